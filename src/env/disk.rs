@@ -28,7 +28,8 @@ pub trait Disk: Debug + Send + Sync + 'static {
     /// Reads a whole file; `None` if it does not exist.
     fn read(&self, name: &str) -> Result<Option<Vec<u8>>, DiskError>;
 
-    /// Replaces a whole file and syncs it. After a crash it has either the old or the new content.
+    /// Replaces a whole file and syncs it. After a crash it has either the old or the new content. If the old
+    /// content was as long as the new one, this also works on a full disk, on most file systems.
     fn write(&self, name: &str, content: &[u8]) -> Result<(), DiskError>;
 
     /// Opens a journal and returns its content. Each journal can be open only once.

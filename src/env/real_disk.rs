@@ -1,6 +1,6 @@
 //! Files in a directory of the real file system.
 
-use std::fs::{self, File};
+use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,10 +22,16 @@ impl RealDisk {
             dir: dir.to_owned(),
         };
         // Otherwise the error would appear only at the first membership change.
-        disk.write(PROBE, b"")?;
-        let probe = disk.dir.join(PROBE);
-        fs::remove_file(&probe).map_err(failed("remove", &probe))?;
+        disk.write(PROBE, PROBE.as_bytes())?;
+        for probe in [disk.dir.join(PROBE), disk.spare(PROBE)] {
+            fs::remove_file(&probe).map_err(failed("remove", &probe))?;
+        }
         Ok(disk)
+    }
+
+    /// The file that a new content is written to, before it gets the name of the old one.
+    fn spare(&self, name: &str) -> PathBuf {
+        self.dir.join(format!("{name}.new"))
     }
 }
 
@@ -41,11 +47,26 @@ impl Disk for RealDisk {
 
     fn write(&self, name: &str, content: &[u8]) -> Result<(), DiskError> {
         let path = self.dir.join(name);
-        let fresh = self.dir.join(format!("{name}.new"));
-        let mut file = File::create(&fresh).map_err(failed("create", &fresh))?;
-        file.write_all(content).map_err(failed("write", &fresh))?;
-        file.sync_all().map_err(failed("sync", &fresh))?;
-        fs::rename(&fresh, &path).map_err(failed("replace", &path))?;
+        // If it is as long as the new content, the same blocks are written again, which works on a full disk too.
+        let spare = self.spare(name);
+        let mut options = OpenOptions::new();
+        let opened = options
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .open(&spare);
+        let mut file = opened.map_err(failed("create", &spare))?;
+        file.write_all(content).map_err(failed("write", &spare))?;
+        let length = content.len() as u64;
+        file.set_len(length).map_err(failed("write", &spare))?;
+        file.sync_all().map_err(failed("sync", &spare))?;
+        if !is_exchanged(&spare, &path) {
+            fs::rename(&spare, &path).map_err(failed("replace", &path))?;
+        }
+        if fs::metadata(&spare).map_or(0, |spare| spare.len()) < length {
+            // Takes the room for the next write. Without it, that one needs free space.
+            let _reserved = fs::write(&spare, content);
+        }
         // The rename itself must survive a power failure, so the directory is synced as well.
         let dir = File::open(&self.dir).map_err(failed("open", &self.dir))?;
         dir.sync_all().map_err(failed("sync", &self.dir))
@@ -55,6 +76,18 @@ impl Disk for RealDisk {
         let (journal, found) = LsmJournal::open(self.dir.join(name))?;
         Ok((Arc::new(journal), found))
     }
+}
+
+/// Exchanges the names of two files in one step. Fails if there is only one of them, or if the file system cannot do it.
+#[cfg(target_os = "linux")]
+fn is_exchanged(one: &Path, other: &Path) -> bool {
+    use rustix::fs::{CWD, RenameFlags, renameat_with};
+    renameat_with(CWD, one, CWD, other, RenameFlags::EXCHANGE).is_ok()
+}
+
+#[cfg(not(target_os = "linux"))]
+fn is_exchanged(_: &Path, _: &Path) -> bool {
+    false
 }
 
 fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DiskError {
@@ -83,6 +116,8 @@ mod tests {
             disk.write("members", b"one").unwrap();
             disk.write("members", b"two").unwrap();
             assert_eq!(disk.read("members").unwrap().as_deref(), Some(&b"two"[..]));
+            disk.write("members", b"1").unwrap();
+            assert_eq!(disk.read("members").unwrap().as_deref(), Some(&b"1"[..]));
         }
     }
 

@@ -257,6 +257,9 @@ impl RingKeeper {
         );
         let mut bytes = Vec::new();
         encode(&stored, &mut bytes);
+        // Always as long, so that a node with a full disk follows the ring: changes would wait for it.
+        let length = (2 * bytes.len()).next_power_of_two().max(LENGTH_MIN);
+        bytes.resize(length, 0);
         self.disk.write(FILE, &bytes)
     }
 
@@ -296,6 +299,8 @@ impl fmt::Debug for RingKeeper {
 }
 
 const NAMES_SHOWN: usize = 20;
+/// The length of the file for up to some sixty nodes.
+const LENGTH_MIN: usize = 64 * 1024;
 /// The file in the data directory.
 const FILE: &str = "ring";
 

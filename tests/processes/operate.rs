@@ -2,8 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io::ErrorKind;
+use std::io::{ErrorKind, Write};
 use std::os::unix::net::UnixDatagram;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
@@ -210,23 +211,70 @@ fn succeeds(command: &str, args: &[&str]) -> bool {
     run.is_ok_and(|status| status.success())
 }
 
-#[test]
-fn a_full_disk_is_named() {
-    let dir = tempfile::tempdir().unwrap();
-    let small = dir.path().to_str().unwrap().to_owned();
-    if !succeeds("mount", &["-t", "tmpfs", "-o", "size=1m", "none", &small]) {
-        return skipped("a_full_disk_is_named", "no file system can be mounted here");
-    }
-    // Dropped after the cluster, which uses it.
-    let _mounted = Mounted(dir.path().to_owned());
-    let mut cluster = Cluster::start(3, &[]);
-    cluster.kill(0);
-    let config = cluster.nodes[0].config.clone();
+/// Mounts a file system of this size in a directory; `None` if that is not possible here.
+fn small_disk(dir: &Path, size: &str) -> Option<Mounted> {
+    let (options, dir_name) = (format!("size={size}"), dir.to_str()?);
+    succeeds("mount", &["-t", "tmpfs", "-o", &options, "none", dir_name])
+        .then(|| Mounted(dir.to_owned()))
+}
+
+/// Restarts a node with its data in another directory.
+fn move_data(cluster: &mut Cluster, node: usize, dir: &Path) {
+    cluster.kill(node);
+    let config = cluster.nodes[node].config.clone();
     let text = fs::read_to_string(&config).unwrap();
     let lines = text.lines().filter(|line| !line.starts_with("data_dir"));
     let text: String = lines.map(|line| format!("{line}\n")).collect();
-    fs::write(&config, format!("{text}data_dir = \"{small}/data\"\n")).unwrap();
-    cluster.restart(0);
+    let data = dir.join("data");
+    fs::write(
+        &config,
+        format!("{text}data_dir = \"{}\"\n", data.display()),
+    )
+    .unwrap();
+    cluster.restart(node);
+}
+
+#[test]
+fn a_node_with_a_full_disk_follows_the_ring() {
+    let dir = tempfile::tempdir().unwrap();
+    let Some(_mounted) = small_disk(dir.path(), "200m") else {
+        return skipped(
+            "a_node_with_a_full_disk_follows_the_ring",
+            "no file system can be mounted here",
+        );
+    };
+    let mut cluster = Cluster::start(3, &[]);
+    eventually("the ring is decided", PATIENCE, || cluster.settled());
+    move_data(&mut cluster, 0, dir.path());
+    eventually("the node is back", PATIENCE, || cluster.settled());
+    let mut zeros = fs::File::create(dir.path().join("zeros")).unwrap();
+    let full = std::iter::repeat_with(|| zeros.write_all(&[0; 4_096]))
+        .find_map(Result::err)
+        .unwrap();
+    assert_eq!(full.kind(), ErrorKind::StorageFull);
+    let members = |cluster: &Cluster, seen_by| {
+        let ring = cluster.ring_status(seen_by);
+        let count = ring["nodes"].as_array().map(Vec::len);
+        count.filter(|_| ring["change"].is_null())
+    };
+    cluster.join(1);
+    eventually("a node has joined", PATIENCE, || {
+        (members(&cluster, 0), members(&cluster, 3)) == (Some(4), Some(4))
+    });
+    let (text, is_done) = cluster.ask(0, &["ring", "leave"]);
+    assert!(is_done, "{text}");
+    assert_eq!(members(&cluster, 1), Some(3));
+}
+
+#[test]
+fn a_full_disk_is_named() {
+    let dir = tempfile::tempdir().unwrap();
+    // Dropped after the cluster, which uses it.
+    let Some(_mounted) = small_disk(dir.path(), "1m") else {
+        return skipped("a_full_disk_is_named", "no file system can be mounted here");
+    };
+    let mut cluster = Cluster::start(3, &[]);
+    move_data(&mut cluster, 0, dir.path());
     eventually("a full disk is named", 3 * PATIENCE, || {
         let (text, is_well) = cluster.doctor(0);
         !is_well && text.contains("disk: only") && text.contains("make room")
