@@ -194,6 +194,39 @@ fn the_rest_of_a_ring_goes_on_by_force() {
     }
 }
 
+/// Three of five nodes cannot be reached for a while. The other two must not change the ring.
+#[test]
+fn the_smaller_side_of_a_split_cannot_change_the_ring() {
+    let cluster = Cluster::start(5, &[]);
+    eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
+    let epoch = cluster.ring_status(0)["ring_epoch"].clone();
+    let others = [2, 3, 4].map(|node| cluster.nodes[node].pid);
+    others.iter().for_each(|node| signal(*node, "-STOP"));
+    eventually("they are seen as down", PATIENCE, || {
+        [0, 1].map(|seen_by| cluster.reachable(seen_by)) == [[true, true, false, false, false]; 2]
+    });
+    for args in [
+        &["ring", "leave", "node-1"][..],
+        &["ring", "remove", "node-4"],
+        &["ring", "replace", "node-1", "node-5"],
+    ] {
+        let (text, is_done) = cluster.ask(0, args);
+        let why = "only 2 of the 5 nodes that decide can be reached";
+        assert!(!is_done && text.contains(why), "{args:?}: {text}");
+    }
+    assert_eq!(cluster.ring_status(0)["ring_epoch"], epoch);
+    others.iter().for_each(|node| signal(*node, "-CONT"));
+    let all = ["node-0", "node-1", "node-2", "node-3", "node-4"];
+    eventually("all agree", PATIENCE, || {
+        (0..5).all(|seen_by| {
+            let is_same = cluster.ring_status(seen_by)["ring_epoch"] == epoch;
+            is_same && members(&cluster, seen_by).is_some_and(|names| names == all)
+        }) && cluster.settled()
+    });
+    let (text, is_done) = cluster.ask(0, &["ring", "leave", "node-1"]);
+    assert!(is_done, "{text}");
+}
+
 #[test]
 fn impossible_changes_are_refused_with_the_reason() {
     let cluster = Cluster::start(3, &[]);
