@@ -34,7 +34,7 @@ use crate::node::membership::{Directory, Load};
 use crate::node::notifier::Notifier;
 use crate::node::pubsub::{Channels, EventClasses, KeyEvent};
 use crate::node::replica::serve::ReplicaService;
-use crate::node::replica::{Replica, SyncState, voting_delay};
+use crate::node::replica::{Merging, Replica, SyncState, voting_delay};
 use crate::node::ring_changes::{self, RingChanges};
 use crate::node::status::NodeStatus;
 use crate::node::sweeper::sweep;
@@ -158,18 +158,7 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
         ..machine
     };
     let held = Held::open(settings, &env, doors.memory, doors.memory_limit)?;
-    let view = doors.directory.view();
-    let partitions = view.borrow().params().partitions;
-    let service = ReplicaService {
-        self_tag: settings.node.tag(),
-        replica: Arc::clone(&held.replica),
-        handoff: Arc::clone(&held.handoff),
-        clock: Arc::clone(&env.clock),
-        hasher: KeyHasher::new(&settings.cluster),
-        partitions,
-        view,
-        ring_since: Mutex::default(),
-    };
+    let service = held.service(settings, &env, &*doors.directory);
     let plan = Plan {
         settings,
         self_tag: service.self_tag,
@@ -500,6 +489,29 @@ struct Held {
 }
 
 impl Held {
+    /// What serves this data.
+    fn service(&self, settings: &Settings, env: &Env, directory: &dyn Directory) -> ReplicaService {
+        let view = directory.view();
+        let partitions = view.borrow().params().partitions;
+        let writer = settings.node.writer_tag(directory.incarnation());
+        let keeper = directory.keeper();
+        let ring_id = Box::new(move || {
+            let record = keeper.as_ref().and_then(|keeper| keeper.record());
+            record.map_or(0, |record| record.ring)
+        });
+        ReplicaService {
+            self_tag: settings.node.tag(),
+            replica: Arc::clone(&self.replica),
+            handoff: Arc::clone(&self.handoff),
+            clock: Arc::clone(&env.clock),
+            hasher: KeyHasher::new(&settings.cluster),
+            partitions,
+            view,
+            ring_since: Mutex::default(),
+            merging: Merging::new(parts::conflicts(settings), writer, partitions, ring_id),
+        }
+    }
+
     /// Creates an empty store and opens the stored hints.
     fn open(
         settings: &Settings,

@@ -14,7 +14,7 @@ use crate::config::{self, Settings};
 use crate::env::Durability;
 use crate::front::doctor;
 use crate::front::resp_server::{self, LevelRules, Password, SlowRules};
-use crate::model::Millis;
+use crate::model::{Conflicts, Millis};
 use crate::net::{
     self, CredentialFiles, Credentials, TlsError, certificate_end, load_chain, load_key,
 };
@@ -264,6 +264,14 @@ pub(super) fn resp_config(settings: &Settings) -> anyhow::Result<resp_server::Co
                 .collect(),
         },
     })
+}
+
+pub(super) fn conflicts(settings: &Settings) -> Conflicts {
+    let keyspaces = settings.keyspace_conflict.iter();
+    Conflicts {
+        keyspaces: keyspaces.map(|of| (&of.prefix, of.kind)).collect(),
+        siblings_max: settings.siblings_max,
+    }
 }
 
 /// When records are evicted, by the prefix of their keys.

@@ -94,6 +94,7 @@ fn document(key: &str, reply: AdminReply) -> anyhow::Result<Value> {
                 Kind::SortedSet => ("members", "member", Some("score")),
                 Kind::Set => ("members", "member", None),
                 Kind::String | Kind::List | Kind::Locked => ("elements", "element", None),
+                Kind::Siblings | Kind::Counter | Kind::MergeableSet => bail!(OTHER_KEYSPACES),
             };
             let entry = |parts: &[ByteBuf]| {
                 let mut entry = Map::new();
@@ -122,6 +123,7 @@ fn shown(kind: Kind, parts: &[ByteBuf]) -> anyhow::Result<Value> {
                 .map(|pair| (pair[0].to_owned(), Value::from(pair[1])))
                 .collect()
         }
+        Kind::Siblings | Kind::Counter | Kind::MergeableSet => bail!(OTHER_KEYSPACES),
         Kind::String | Kind::Set | Kind::List | Kind::Locked => {
             parts.into_iter().map(Value::from).collect()
         }
@@ -187,3 +189,6 @@ pub fn del(args: &DelArgs, out: &mut dyn Write) -> anyhow::Result<()> {
 
 const OTHER_VERSION: &str = "unexpected reply: the node runs another version of quorate";
 const MS_A_SECOND: u64 = 1_000;
+
+const OTHER_KEYSPACES: &str =
+    "the value is mergeable, but keyspace_conflict of this node does not say so";

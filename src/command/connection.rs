@@ -1,7 +1,7 @@
 //! Commands on the client's connection.
 
 use super::error::lossy;
-use super::{Args, Call, CommandError, SessionCommand};
+use super::{Args, Call, Command, CommandError, SessionCommand, siblings};
 use crate::model::Level;
 use crate::resp::integer;
 
@@ -286,8 +286,16 @@ fn pause(call: Call<'_>) -> Result<ClientCommand<'_>, CommandError> {
     Ok(ClientCommand::Pause { ms, is_of_all })
 }
 
+/// `QUORATE ...`
+pub(super) fn quorate(call: Call<'_>) -> Result<Command<'_>, CommandError> {
+    Ok(match siblings::parse(call)? {
+        Some(command) => Command::Data(call.kind, command),
+        None => Command::Session(call.kind, levels(call)?),
+    })
+}
+
 /// `QUORATE LEVEL [READ level] [WRITE level] | LAST`
-pub(super) fn quorate(call: Call<'_>) -> Parsed<'_> {
+fn levels(call: Call<'_>) -> Parsed<'_> {
     match (call.upper(1).as_slice(), call.len()) {
         (b"LAST", 2) => return Ok(SessionCommand::Last),
         (b"LEVEL", _) => {}

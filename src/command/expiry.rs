@@ -169,18 +169,23 @@ impl ExpiryUpdate {
         let Some(known) = state.known() else {
             return Reply::Integer(0);
         };
-        let before = known.expires_at;
-        let (is_met, expires_at) = match self {
-            Self::Persist => (before.is_some(), None),
-            Self::Expire(at, condition) => {
-                let at = at.moment(context.now);
-                (condition.is_met(before, at), Some(at))
-            }
-        };
-        if is_met && before != expires_at {
+        let result = self.result(known.expires_at, context.now);
+        if let Some(expires_at) = result.filter(|at| *at != known.expires_at) {
             state.expire(expires_at, context.now);
         }
-        Reply::Integer(i64::from(is_met))
+        result.is_some().into()
+    }
+
+    /// The expiry of a value that had this one before; `None`: a condition is not met.
+    #[must_use]
+    pub fn result(self, before: Option<Millis>, now: Millis) -> Option<Option<Millis>> {
+        match self {
+            Self::Persist => before.map(|_| None),
+            Self::Expire(at, condition) => {
+                let at = at.moment(now);
+                condition.is_met(before, at).then_some(Some(at))
+            }
+        }
     }
 }
 

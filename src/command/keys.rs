@@ -164,6 +164,7 @@ fn encoding(held: &Held) -> &'static str {
             false => "skiplist",
         },
         Kind::List | Kind::Locked => "quicklist",
+        Kind::Siblings | Kind::Counter | Kind::MergeableSet => "raw",
     }
 }
 

@@ -35,6 +35,7 @@ mod scripting;
 mod server;
 mod sets;
 mod shown;
+mod siblings;
 mod sorted_sets;
 mod state;
 mod strings;
@@ -74,6 +75,7 @@ pub use self::scripting::{Access, Script, ScriptQuery};
 pub use self::server::{CommandFilter, CommandQuery, SlowLogQuery, keys_in};
 pub use self::sets::SetUpdate;
 pub use self::shown::{Part, Show, Shown};
+pub use self::siblings::SiblingsUpdate;
 pub use self::sorted_sets::{
     AddOptions, Compared, NameBound, Page, ScoreBound, Selection, SortedSetUpdate,
 };
@@ -310,6 +312,11 @@ impl<'a> Command<'a> {
             KeyOrNode::Key(command) => Self::Data(kind, command),
             KeyOrNode::Node(command) => Self::Server(kind, command),
         }
+    }
+
+    /// For a parser that returns commands of several classes.
+    const fn any(_: CommandKind, command: Self) -> Self {
+        command
     }
 
     /// Parses a command. `args` must not be empty.

@@ -86,6 +86,7 @@ impl Shown {
             Kind::Set => (Form::Names, Show::Set),
             Kind::SortedSet => (Form::Pairs, Show::Pairs),
             Kind::String | Kind::List | Kind::Locked => (Form::Names, Show::Names),
+            Kind::Siblings | Kind::Counter | Kind::MergeableSet => (Form::Names, Show::Names),
         };
         let count = Entries::of(form, value).count();
         Self::new(form, value.clone(), count, show)

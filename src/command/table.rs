@@ -658,8 +658,8 @@ commands! {
         connection "1.0.0" "O(1)" "Closes the connection."
         => Session connection::quit();
     Quorate "quorate" -2 few (0 0 0) [noscript loading stale fast] [fast connection]
-        connection "1.0.0" "O(1)" "Shows or sets the consistency levels of the connection."
-        => Session connection::quorate();
+        connection "1.0.0" "O(1)" "Sets the consistency levels of the connection, or reads and writes siblings."
+        => any connection::quorate();
     Reset "reset" 1 few (0 0 0) [noscript loading stale fast no_auth allow_busy] [fast connection]
         connection "6.2.0" "O(1)" "Resets the connection."
         => Session connection::reset();

@@ -3,13 +3,14 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::siblings::{NO_SIBLINGS, SiblingsUpdate};
 use super::{
     BitsUpdate, Context, ExpiryArg, ExpiryUpdate, FieldsUpdate, HashUpdate, Held, KeyUpdate, Limit,
     ListUpdate, Question, Reply, Script, SetUpdate, SortedSetUpdate, State, Step, StepReply,
     StringUpdate, script,
 };
 use crate::model::{Collection, Database, Flushes, KeyLock, Kind, Millis, TransactionId, Version};
-use crate::wire::TRANSACTIONS_SINCE;
+use crate::wire::{MERGING_SINCE, TRANSACTIONS_SINCE};
 
 /// The operation of a command on its key: a read or a change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,6 +48,9 @@ pub enum Update {
     /// A script on the key.
     #[serde(rename = "l")]
     Script(Script),
+    /// An operation on siblings.
+    #[serde(rename = "v")]
+    Siblings(SiblingsUpdate),
 }
 
 /// What is needed to execute an [`Update`].
@@ -83,6 +87,7 @@ from_groups!(
     Set(SetUpdate),
     SortedSet(SortedSetUpdate),
     List(ListUpdate),
+    Siblings(SiblingsUpdate),
 );
 
 impl Update {
@@ -99,6 +104,7 @@ impl Update {
             Self::Set(update) => update.apply(state, context),
             Self::SortedSet(update) => update.apply(state, context),
             Self::List(update) => update.apply(state, context),
+            Self::Siblings(_) => Err(Reply::error(NO_SIBLINGS)),
             Self::Script(script) => Ok(script::run_on_one(script, state, context)),
         };
         replied.unwrap_or_else(|error| error)
@@ -145,7 +151,7 @@ impl Update {
                 Self::Hash(_) | Self::Set(_) | Self::SortedSet(_) | Self::List(_) | Self::Key(_),
                 _,
             )
-            | (Self::Fields(_), _)
+            | (Self::Fields(_) | Self::Siblings(_), _)
             | (Self::Expiry(_) | Self::Ask(_) | Self::Script(_), _)
             | (
                 Self::String(_) | Self::Bits(_),
@@ -154,7 +160,10 @@ impl Update {
                 | Kind::SortedSet
                 | Kind::List
                 | Kind::Locked
-                | Kind::TimedHash,
+                | Kind::TimedHash
+                | Kind::Siblings
+                | Kind::Counter
+                | Kind::MergeableSet,
             ) => None,
         }
     }
@@ -168,6 +177,8 @@ impl Update {
             Self::Expiry(ExpiryUpdate::Expire(at, condition)) if condition.is_none() => {
                 Needs::Expiry(Some(*at))
             }
+            // The coordinator gets the whole command.
+            Self::Siblings(_) => Needs::Consensus,
             _ if self.is_read() => Needs::Value,
             Self::Expiry(_)
             | Self::Key(_)
@@ -187,6 +198,7 @@ impl Update {
     pub const fn is_read(&self) -> bool {
         match self {
             Self::Ask(_) => true,
+            Self::Siblings(update) => matches!(update, SiblingsUpdate::Get),
             Self::Key(update) => update.is_read(),
             Self::Expiry(_) | Self::Script(_) => false,
             Self::String(update) => update.is_read(),
@@ -203,6 +215,7 @@ impl Update {
     #[must_use]
     pub const fn wire_version(&self) -> u32 {
         match self {
+            Self::Siblings(_) => MERGING_SINCE,
             Self::Fields(_) => TRANSACTIONS_SINCE,
             Self::Set(_) | Self::SortedSet(_) | Self::List(_) => 10,
             Self::Hash(HashUpdate::Pick(..)) => 10,
@@ -231,7 +244,7 @@ impl Update {
             Self::Ask(_) | Self::Key(_) | Self::Expiry(_) | Self::Bits(_) => false,
             Self::String(update) => update.replies_value(),
             Self::Hash(update) => update.is_read(),
-            Self::Fields(_) => true,
+            Self::Fields(_) | Self::Siblings(_) => true,
             // Also removed entries.
             Self::Set(_) | Self::SortedSet(_) | Self::List(_) | Self::Script(_) => true,
         }
@@ -250,6 +263,7 @@ impl Update {
             Self::Set(update) => update.bytes(),
             Self::SortedSet(update) => update.bytes(),
             Self::List(update) => update.bytes(),
+            Self::Siblings(update) => update.bytes(),
             Self::Script(script) => script.bytes(),
         }
     }
@@ -259,7 +273,7 @@ impl Update {
     pub const fn is_local(&self) -> bool {
         match self {
             Self::Hash(update) => update.is_local(),
-            Self::Fields(_) => false,
+            Self::Fields(_) | Self::Siblings(_) => false,
             Self::Set(update) => update.is_local(),
             Self::SortedSet(update) => update.is_local(),
             Self::List(update) => update.is_local(),
@@ -290,7 +304,7 @@ impl Update {
                 matches!(update, ListUpdate::Range(..) | ListUpdate::Pop(_, Some(_)))
             }
             Self::Ask(_) | Self::Key(_) | Self::Expiry(_) | Self::String(_) => false,
-            Self::Bits(_) | Self::Fields(_) | Self::Script(_) => false,
+            Self::Bits(_) | Self::Fields(_) | Self::Script(_) | Self::Siblings(_) => false,
         }
     }
 
@@ -301,6 +315,7 @@ impl Update {
         let bytes = held_bytes.saturating_add(self.bytes());
         match self {
             Self::Script(_) => true,
+            Self::Siblings(_) => false,
             // These look at all entries, and each change of one copies some of its neighbours.
             Self::Hash(_) | Self::Set(_) | Self::SortedSet(_) | Self::List(_) | Self::Fields(_) => {
                 bytes.saturating_add(self.bytes().saturating_mul(CHANGED_BYTES))

@@ -6,6 +6,7 @@
 //! the environment. This module does not know what the settings are used for.
 
 mod check;
+mod conflict;
 mod key;
 mod load;
 mod problem;
@@ -19,6 +20,7 @@ mod tests;
 mod units;
 mod value;
 
+pub use conflict::ConflictKeyspace;
 pub use load::Checked;
 pub use problem::{ConfigErrors, Fault, Place, Problem, Warning};
 pub use settings::{Settings, TlsFiles};

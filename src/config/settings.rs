@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use super::conflict::ConflictKeyspace;
 use super::key::{Key, Section, is_reloadable};
 use super::problem::Problem;
 use super::rules;
@@ -86,6 +87,15 @@ settings! {
         /// Consistency levels by key prefix. They replace `resp_level` and `resp_socket_level`, but
         /// not what a client sets with QUORATE LEVEL. The longest matching prefix applies.
         pub keyspace_levels: Vec<Keyspace> = [], like ["lock:=linearizable", "seen:=one/quorum"];
+
+        /// What becomes of concurrent writes, by key prefix. "newest" (the default): the newest one
+        /// wins. "siblings": all are kept until a client merges them. "counter", "set": the nodes
+        /// merge them. The longest matching prefix applies. Must be the same on every node before
+        /// such keys are used.
+        pub keyspace_conflict: Vec<ConflictKeyspace> = [], like ["cart:=siblings", "views:=counter", "tags:=set"];
+
+        /// If a key has this many siblings, a write that replaces none of them is refused.
+        pub siblings_max: u32 = 100, like 10, within 1 to 10000;
 
         /// How many partitions the keys are divided into: a power of two. Must be the same on every
         /// node, and cannot be changed once the cluster exists.

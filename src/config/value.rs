@@ -523,7 +523,10 @@ impl Value for Levels {
 }
 
 /// A list in a file, or comma-separated items on the command line.
-fn list<T>(raw: &Raw, item: impl Fn(&str) -> Result<T, Refusal>) -> Result<Vec<T>, Refusal> {
+pub(super) fn list<T>(
+    raw: &Raw,
+    item: impl Fn(&str) -> Result<T, Refusal>,
+) -> Result<Vec<T>, Refusal> {
     match raw {
         Raw::List(items) => items.iter().map(|raw| item(raw.text()?)).collect(),
         Raw::Word(text) if text.starts_with('[') => list(&Raw::from_toml(text), item),
@@ -533,7 +536,7 @@ fn list<T>(raw: &Raw, item: impl Fn(&str) -> Result<T, Refusal>) -> Result<Vec<T
     }
 }
 
-fn list_to_toml(items: &[impl fmt::Display]) -> String {
+pub(super) fn list_to_toml(items: &[impl fmt::Display]) -> String {
     let items: Vec<_> = items.iter().map(|item| quote(&item.to_string())).collect();
     format!("[{}]", items.join(", "))
 }

@@ -100,11 +100,20 @@ pub enum Kind {
     /// As fields, some of which expire: see [`FieldExpiries`](super::FieldExpiries).
     #[serde(rename = "t")]
     TimedHash,
+    /// As concurrent values: see [`Mergeable`](super::Mergeable).
+    #[serde(rename = "S")]
+    Siblings,
+    /// As a counter whose concurrent increments are merged.
+    #[serde(rename = "C")]
+    Counter,
+    /// As a set whose concurrent changes are merged.
+    #[serde(rename = "E")]
+    MergeableSet,
 }
 
 impl Kind {
     /// All kinds, in the order of their numbers in memory.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 10] = [
         Self::String,
         Self::Hash,
         Self::Set,
@@ -112,7 +121,17 @@ impl Kind {
         Self::List,
         Self::Locked,
         Self::TimedHash,
+        Self::Siblings,
+        Self::Counter,
+        Self::MergeableSet,
     ];
+
+    /// Whether two records of this kind are merged. Of others, the newer one wins.
+    #[inline]
+    #[must_use]
+    pub const fn is_mergeable(self) -> bool {
+        matches!(self, Self::Siblings | Self::Counter | Self::MergeableSet)
+    }
 
     /// Whether a record of this kind says what a client wants to know, with or without the value.
     #[must_use]
@@ -121,6 +140,7 @@ impl Kind {
             Self::Locked => false,
             Self::TimedHash => has_value,
             Self::String | Self::Hash | Self::Set | Self::SortedSet | Self::List => true,
+            Self::Siblings | Self::Counter | Self::MergeableSet => true,
         }
     }
 
@@ -130,7 +150,7 @@ impl Kind {
         match self {
             Self::Locked => super::LockedValue::HEADER_BYTES,
             Self::String | Self::Hash | Self::Set | Self::SortedSet | Self::List => 0,
-            Self::TimedHash => 0,
+            Self::TimedHash | Self::Siblings | Self::Counter | Self::MergeableSet => 0,
         }
     }
 
@@ -141,7 +161,7 @@ impl Kind {
             // All fields that expire are looked at.
             Self::TimedHash => bytes.saturating_mul(8),
             Self::String | Self::Hash | Self::Set | Self::SortedSet | Self::List => bytes,
-            Self::Locked => bytes,
+            Self::Locked | Self::Siblings | Self::Counter | Self::MergeableSet => bytes,
         }
     }
 
@@ -149,9 +169,9 @@ impl Kind {
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Self::String => "string",
+            Self::String | Self::Siblings | Self::Counter => "string",
             Self::Hash | Self::TimedHash => "hash",
-            Self::Set => "set",
+            Self::Set | Self::MergeableSet => "set",
             Self::SortedSet => "zset",
             Self::List => "list",
             Self::Locked => "locked",
@@ -336,6 +356,19 @@ impl RecordRef<'_> {
     #[must_use]
     pub fn is_plain(&self) -> bool {
         self.value.is_some() && self.expiry.at.is_none() && self.expiry.version == self.version
+    }
+
+    /// From when on it only hides older states, as a tombstone or an empty mergeable value does. Such a record is purged
+    /// when all homes agree.
+    #[inline]
+    #[must_use]
+    pub fn hides_from(&self) -> Option<Millis> {
+        let written = || self.stamp().newest().hlc.millis();
+        match (self.value, self.expiry.at) {
+            (None, _) => Some(written()),
+            (Some(_), Some(at)) if self.kind.is_mergeable() => Some(at.max(written())),
+            (Some(_), _) => None,
+        }
     }
 
     /// The tombstone that replaces it when it expires.

@@ -11,6 +11,8 @@ use crate::model::{Stamp, Version};
 pub struct HomeState {
     /// Its stamp.
     pub held: Option<Stamp>,
+    /// It holds a mergeable value. A home that lacks one may have evicted an earlier part of it, whatever its version is.
+    pub is_mergeable: bool,
     /// If it holds nothing: it has evicted versions up to this one.
     pub floor: Version,
 }
@@ -33,7 +35,11 @@ pub fn fate_of(states: &[Option<HomeState>], n: u8) -> Fate {
     let Some(newest) = states.iter().flatten().filter_map(|state| state.held).max() else {
         return Fate::Leave;
     };
-    let is_barred = |state: &HomeState| state.held.is_none() && newest.value <= state.floor;
+    let is_mergeable = states.iter().flatten().any(|state| state.is_mergeable);
+    let is_barred = |state: &HomeState| {
+        let may_have_had = is_mergeable && state.floor > Version::default();
+        state.held.is_none() && (newest.value <= state.floor || may_have_had)
+    };
     let holders = states
         .iter()
         .flatten()
@@ -71,6 +77,7 @@ mod tests {
         Some(HomeState {
             held: (hlc > 0).then(|| Stamp::fresh(version(hlc))),
             floor: version(floor),
+            is_mergeable: false,
         })
     }
 

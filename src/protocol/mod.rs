@@ -10,6 +10,7 @@ mod eviction;
 mod exchange;
 mod hints;
 mod keys;
+mod merge;
 mod quorum;
 mod read;
 mod ring_change;
@@ -27,6 +28,10 @@ pub use hints::{
     Ended, HINT_BYTES, Hint, HintLimits, HintQueues, HintSummary, Kept, Missed, MissedExpiry,
 };
 pub use keys::{FoundKey, HomeKeys, KeysPage, KeysReplies, MergedKeys};
+pub use merge::{
+    ContextKey, Edit, EditLimits, Issuer, MergeError, MergeRead, MergeReply, Observed, Planned,
+    Source, reduce,
+};
 pub use quorum::{JointVoters, QuorumNotMet, StandIn, Voters};
 pub use read::{OtherHomes, ReadAction, ReadOp, ReadPlan, ReadReply, StandIns, Want};
 pub use ring_change::{RingProgress, RingProgresses, may_abort, may_advance};

@@ -84,7 +84,7 @@ impl Store {
             let at = place_in_group(self.partition_of(hash));
             let share = self.share(hash, record);
             group.digests.leave_out(at, share, before);
-            if record.value.is_none() {
+            if record.hides_from().is_some() {
                 group.has_aged |= !share.is_counted(epoch);
                 group.due.note(share, record, epoch);
                 return true;
@@ -165,7 +165,7 @@ impl Store {
             let record = packed.record();
             let share = self.share(hash, record);
             // Other replicas may still need tombstones that are old enough to be purged.
-            if record.value.is_none() || share.is_counted(epoch) {
+            if record.hides_from().is_some() || share.is_counted(epoch) {
                 let of_partition = states.entry(self.partition_of(hash)).or_default();
                 of_partition.push((hash, share.digest.0));
             }
@@ -249,7 +249,7 @@ impl Store {
                 let is_aged = !self.share(hash, record).is_counted(epoch);
                 (is_aged, partitions.contains(&self.partition_of(hash)))
             };
-            if record.value.is_some() || packed.is_unreadable() {
+            if record.hides_from().is_none() || packed.is_unreadable() {
                 return true;
             }
             let (is_aged, is_of_these) = is_old();

@@ -17,7 +17,9 @@ impl Due {
         if share.is_counted(epoch) {
             self.leave_out = earlier(self.leave_out, share.until);
         }
-        self.free = earlier(self.free, record.expiry.at);
+        if !record.kind.is_mergeable() {
+            self.free = earlier(self.free, record.expiry.at);
+        }
     }
 }
 

@@ -12,8 +12,10 @@ mod compare;
 mod digests;
 mod due;
 mod evict;
+mod expiry;
 mod flush;
 mod held;
+mod merge;
 mod packed;
 mod promises;
 mod scan;
@@ -29,8 +31,8 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
 use crate::model::{
-    Body, Epoch, Expiry, HashedKey, KeyHasher, Kind, Millis, PartitionId, Prior, Record, RecordRef,
-    Stamp, Summary, Version,
+    Body, Epoch, HashedKey, KeyHasher, Kind, Millis, PartitionId, Prior, Record, RecordRef,
+    Summary, Version,
 };
 
 pub use acceptor::{Accepted, Promised, PromisedRecord, Proposal};
@@ -39,8 +41,10 @@ use digests::{Digests, GROUP, Share};
 use due::Due;
 use evict::{Estimate, EvictionStats, Evictions, Exempt, Followed};
 pub use evict::{EvictedRecords, Eviction, EvictionCheck, EvictionReport, Exemption, HitEstimate};
+pub use expiry::ExpiryChange;
 use flush::HeldFlushes;
 use held::Held;
+pub use merge::Merge;
 use packed::Packed;
 pub use packed::ReadyRecord;
 use promises::Promises;
@@ -95,23 +99,6 @@ pub enum Applied {
     Promised {
         /// The ballot.
         ballot: Version,
-    },
-}
-
-/// The result of a change of expiry alone.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ExpiryChange {
-    /// It took effect, or there was no live value to take effect on.
-    Done {
-        /// What the store holds now.
-        now_held: Option<Summary>,
-        /// The previous expiry of the value.
-        expired_at_before: Option<Millis>,
-    },
-    /// The store holds a newer write or change of expiry.
-    Superseded {
-        /// Its stamp.
-        by: Stamp,
     },
 }
 
@@ -309,7 +296,7 @@ impl Store {
         };
         if let Some(share) = changed.share {
             due.note(share, record, digests.cut());
-            *has_aged |= record.value.is_none() && !share.is_counted(digests.cut());
+            *has_aged |= record.hides_from().is_some() && !share.is_counted(digests.cut());
         }
         promises.on_taken(key.hash, record.stamp());
         if self.estimate.follows(key.hash) {
@@ -343,13 +330,18 @@ impl Store {
         now: Millis,
     ) -> Result<Changed, Applied> {
         let after = Held::arriving(key.bytes, &arriving);
-        let Arriving { record, ready, .. } = arriving;
+        let Arriving {
+            record,
+            ready,
+            is_merged,
+            ..
+        } = arriving;
         slot.set_used();
         let place = slot.place();
         let packed = slab.get(place);
         let prior = self.prior(packed, now);
         let held = packed.record();
-        if held.stamp() > record.stamp() {
+        if held.stamp() > record.stamp() && !is_merged {
             self.cover(key, record, (slab, digests), slot);
             return Err(Applied::Superseded { by: prior });
         }
@@ -431,90 +423,6 @@ impl Store {
         digests.change(place_in_group(key.partition), Some(before), after);
     }
 
-    /// Changes the expiry of a live value and nothing else. `version` is that of the change: a newer
-    /// write or change of expiry wins.
-    pub fn change_expiry(&self, key: HashedKey<'_>, expiry: Expiry, now: Millis) -> ExpiryChange {
-        self.change_expiry_of(key, (expiry, None), now)
-    }
-
-    /// The same for the value with a given version, if that is known: a newer value is left unchanged.
-    pub fn change_expiry_of(
-        &self,
-        key: HashedKey<'_>,
-        (expiry, of): (Expiry, Option<Version>),
-        now: Millis,
-    ) -> ExpiryChange {
-        let nothing = ExpiryChange::Done {
-            now_held: None,
-            expired_at_before: None,
-        };
-        let Some(mut group) = self.groups.get_mut(&group_of(key.partition)) else {
-            return nothing;
-        };
-        let Group {
-            table,
-            slab,
-            due,
-            digests,
-            promises,
-            total,
-            ..
-        } = &mut *group;
-        if let Some(ballot) = promises.of(key.hash)
-            && expiry.version < ballot
-        {
-            let by = Stamp::fresh(ballot);
-            return ExpiryChange::Superseded { by };
-        }
-        let is_key = |slot: &Slot| slab.get(slot.place()).key() == key.bytes;
-        let Some(slot) = table.find_mut(table_hash(key.hash), is_key) else {
-            return nothing;
-        };
-        slot.set_used();
-        let packed = slab.get(slot.place());
-        let held = packed.stamp();
-        if self.flushes.covers(key.bytes, held) {
-            return nothing;
-        }
-        if held.newest() > expiry.version {
-            return ExpiryChange::Superseded { by: held };
-        }
-        if packed.is_expired(now) {
-            return nothing;
-        }
-        let expired_at_before = packed.expires_at();
-        let mut now_held = packed.summary();
-        // Nothing changes: the stamp stays the same, so that no repair is needed.
-        let no_change = (expired_at_before.is_none() && expiry.at.is_none())
-            || of.is_some_and(|of| of < held.value)
-            // Only an update can change that.
-            || !now_held.kind.is_clear(false);
-        if packed.is_value() && !no_change {
-            let before = Held::of(packed);
-            let share_before = self.share(key.hash, packed.record());
-            let place = slab.restamp(slot.place(), |held| {
-                let changed = RecordRef { expiry, ..held };
-                RecordRef {
-                    covers: covers(changed, held),
-                    ..changed
-                }
-            });
-            slot.set_place(place);
-            let packed = slab.get(place);
-            let changed = packed.record();
-            let share = self.share(key.hash, changed);
-            digests.change(place_in_group(key.partition), Some(share_before), share);
-            self.count(total, before, Held::of(packed));
-            now_held = packed.summary();
-            due.note(share, changed, digests.cut());
-            self.compact(table, slab);
-        }
-        ExpiryChange::Done {
-            now_held: Some(now_held),
-            expired_at_before,
-        }
-    }
-
     /// The group of a partition. Most exist already, so look first, and create it only if needed.
     fn group_mut(&self, partition: PartitionId) -> impl DerefMut<Target = Group> {
         let number = group_of(partition);
@@ -534,12 +442,12 @@ impl Store {
         let stamp = record.stamp();
         // The clock of the newer of the two versions.
         let written = stamp.value.hlc.max(stamp.expiry.hlc).millis();
-        let until = match (record.value, record.expiry.at) {
-            (None, _) => Some(written.saturating_add(self.limits.tombstone_age)),
+        let until = match (record.hides_from(), record.expiry.at) {
+            (Some(from), _) => Some(from.saturating_add(self.limits.tombstone_age)),
             // It will leave a tombstone when it expires, so it is counted like one from the start.
-            (Some(_), Some(_)) if record.covers => None,
-            (Some(_), Some(at)) => Some(left_out_from(at, self.partition_of(key_hash))),
-            (Some(_), None) => None,
+            (None, Some(_)) if record.covers => None,
+            (None, Some(at)) => Some(left_out_from(at, self.partition_of(key_hash))),
+            (None, None) => None,
         };
         Share {
             digest: self.hasher.digest_of(key_hash, stamp),
@@ -623,6 +531,8 @@ struct Arriving<'a> {
     ready: Option<ReadyRecord>,
     /// A majority of the homes held it when this was the eviction floor: see [`Store::restore`].
     confirmed_at: Option<Version>,
+    /// It includes the record that is held, whatever their stamps are.
+    is_merged: bool,
 }
 
 impl<'a> Arriving<'a> {
@@ -631,6 +541,7 @@ impl<'a> Arriving<'a> {
             record,
             ready: None,
             confirmed_at: None,
+            is_merged: false,
         }
     }
 }

@@ -5,7 +5,8 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::model::{
-    Body, Digest, HlcTime, KeyLock, Kind, LockedValue, NodeTag, Record, TransactionId, Version,
+    Body, Digest, Expiry, HlcTime, KeyLock, Kind, LockedValue, NodeTag, Record, Stamp,
+    TransactionId, Version,
 };
 
 const NOW: Millis = Millis(1_000);

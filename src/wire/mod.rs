@@ -7,19 +7,21 @@
 //! Variants are renamed to one letter because `MessagePack` transmits their names.
 
 mod frame;
+mod merge;
 
 pub use frame::{
     FrameError, FrameReader, LENGTH_BYTES, OPERATIONS_MAX, ResponseFrame, encode, encode_to,
     finish_frame, split_frame, start_frame,
 };
+pub use merge::{DotsWanted, StatePart, StateWanted};
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes;
 use thiserror::Error;
 
 use crate::model::{
-    ChannelKind, Epoch, Expiry, HlcTime, Kind, Millis, NodeTag, PartitionId, Prior, RecordRef,
-    Stamp, Summary, Version,
+    ChannelKind, DotRange, Epoch, Expiry, HlcTime, Kind, Millis, NodeTag, PartitionId, Prior,
+    RecordRef, Stamp, Summary, Version,
 };
 
 /// The version of everything peers must agree on: frames, gossip, hashes, placement.
@@ -27,7 +29,7 @@ use crate::model::{
 /// Nodes of different versions are in one ring if each is at least the [`WIRE_VERSION_OLDEST`] of the other, so that a
 /// cluster can be upgraded node by node. A change that older nodes do not understand raises both. `frames_stay_the_same`
 /// fails when the encoding changes.
-pub const WIRE_VERSION: u32 = 11;
+pub const WIRE_VERSION: u32 = 12;
 /// The oldest version that this one works with.
 pub const WIRE_VERSION_OLDEST: u32 = 9;
 
@@ -43,6 +45,9 @@ pub const SHORT_FLUSHES_SINCE: u32 = 11;
 /// The first version whose nodes know transactions on several keys.
 pub const TRANSACTIONS_SINCE: u32 = 11;
 
+/// The first version whose nodes know mergeable values.
+pub const MERGING_SINCE: u32 = 12;
+
 /// The first version whose nodes know values of this kind.
 #[must_use]
 pub const fn first_version_with(kind: Kind) -> u32 {
@@ -50,6 +55,7 @@ pub const fn first_version_with(kind: Kind) -> u32 {
         Kind::String | Kind::Hash => 9,
         Kind::Set | Kind::SortedSet | Kind::List => 10,
         Kind::Locked | Kind::TimedHash => TRANSACTIONS_SINCE,
+        Kind::Siblings | Kind::Counter | Kind::MergeableSet => MERGING_SINCE,
     }
 }
 
@@ -252,6 +258,12 @@ pub enum Operation<'a> {
     /// Accept a record for this epoch of the ring.
     #[serde(rename = "A")]
     RingAccept(u64, #[serde(borrow)] WireProposal<'a>),
+    /// Return the state of a mergeable value. This is the only operation in its frame.
+    #[serde(rename = "M")]
+    State(#[serde(borrow)] &'a Bytes, #[serde(borrow)] StateWanted<'a>),
+    /// Issue dots for a write of a mergeable value.
+    #[serde(rename = "I")]
+    Issue(#[serde(borrow)] &'a Bytes, DotsWanted),
 }
 
 /// Records that a home has evicted from a group of neighbouring partitions.
@@ -475,6 +487,13 @@ pub enum Answer<'a> {
     /// To `Evict`: nothing was dropped, because the replica would drop other records than the sender. It needs a list.
     #[serde(rename = "X")]
     Differs,
+    /// To `State`: the requested part, and the summary of the whole. `Evicted` is the answer if there is none, and `Larger`
+    /// if the part is too long.
+    #[serde(rename = "M")]
+    State(#[serde(borrow)] &'a Bytes, Summary),
+    /// To `Issue`.
+    #[serde(rename = "I")]
+    Issued(DotRange),
     /// To any operation: refused.
     #[serde(rename = "f")]
     Refused(Refusal),

@@ -30,6 +30,8 @@ mod large;
 #[cfg(test)]
 mod memory;
 #[cfg(test)]
+mod merging;
+#[cfg(test)]
 mod notifications;
 #[cfg(test)]
 mod operate;

@@ -328,7 +328,10 @@ struct Ran {
 
 const fn fate(error: UpdateError) -> Fate {
     match error {
-        UpdateError::NotMade(_) | UpdateError::Busy | UpdateError::Locked => Fate::NotMade,
+        UpdateError::NotMade(_)
+        | UpdateError::Busy
+        | UpdateError::Locked
+        | UpdateError::Mergeable => Fate::NotMade,
         UpdateError::Uncertain => Fate::Open,
         UpdateError::AnswerLost => Fate::Made,
     }

@@ -93,9 +93,7 @@ impl PeerServer {
                 let table = (self.member_table)();
                 encode(&Answer::Members(ByteSlice::new(&table)), out);
             }
-            Operation::Clock => {
-                encode(&Answer::Clock(clock.machine_wall(), clock.wall()), out);
-            }
+            Operation::Clock => encode(&Answer::Clock(clock.machine_wall(), clock.wall()), out),
             Operation::Compare(partition, key, epoch, count) => {
                 self.responder.compare(partition, key, epoch, count, out);
             }
@@ -123,7 +121,9 @@ impl PeerServer {
             | Operation::Promise(..)
             | Operation::Accept(..)
             | Operation::AcceptChange(..)
-            | Operation::Release(..) => {
+            | Operation::Release(..)
+            | Operation::State(..)
+            | Operation::Issue(..) => {
                 return self
                     .service
                     .serve(operation, context, |answer, is_complete| {
@@ -236,6 +236,11 @@ impl PeerServer {
             }
             Operation::Write(..) | Operation::Accept(..)
                 if is_alone && frame.len() >= LARGE_BYTES =>
+            {
+                self.move_large((frame, operation), ring, (header, wall))
+            }
+            Operation::State(..) | Operation::Write(..)
+                if is_alone && self.service.merges_large(operation) =>
             {
                 self.move_large((frame, operation), ring, (header, wall))
             }
@@ -630,6 +635,8 @@ impl PeerService for PeerServer {
                     encode(&self.deliver(channel, share(frame, message)), out);
                     true
                 }
+                // Each may take a millisecond.
+                Operation::State(..) if count > 1 => return Err(FrameError::Mixed),
                 operation => self.answer(&operation, &context, out),
             };
         }

@@ -28,7 +28,7 @@ use super::stats::Tally;
 use super::{Config, Shared};
 use crate::command::{
     ClientCommand, Command, CommandError, CommandKind, DataCommand, Joint, Limit, Replies, Reply,
-    Script, SessionCommand, Update, check_script, script_name,
+    Script, SessionCommand, SetUpdate, Update, check_script, script_name,
 };
 use crate::env::Now;
 use crate::model::Millis;
@@ -359,12 +359,30 @@ impl Executor<'_> {
         if !self.run_here(kind, &command, bytes) {
             match Wide::of(&command) {
                 Some(wide) => Box::pin(self.plan_wide(kind, wide)).await,
-                None => self.plan.push(kind, command, self.now),
+                None => self.plan_narrow(kind, command),
             }
             if self.plan.is_full() {
                 self.flush().await;
             }
         }
+    }
+
+    /// Adds a command with few keys to the plan.
+    fn plan_narrow(&mut self, kind: CommandKind, command: DataCommand<'_>) {
+        match command {
+            DataCommand::Update {
+                key,
+                update: update @ Update::Set(SetUpdate::Contains(_)),
+            } if self.is_mergeable(key) => self.plan.push_merging(kind, key, update),
+            command => self.plan.push(kind, command, self.now),
+        }
+    }
+
+    /// Whether the value of a key is mergeable. That is the same in all databases.
+    pub(super) fn is_mergeable(&self, key: &[u8]) -> bool {
+        self.shared
+            .coordinator
+            .is_mergeable(&self.session.database().key(key))
     }
 
     /// Runs a short command directly if this node is the only one in its ring. Returns whether it did.

@@ -8,7 +8,7 @@ use crate::command::{Held, Known, Part, Question, Reply, Show, Shown, State, Typ
 use crate::model::{Kind, Millis, Summary};
 use crate::node::consensus::UpdateError;
 use crate::node::coordinator::{Outcome, RequestError};
-use crate::protocol::QuorumNotMet;
+use crate::protocol::{MergeError, QuorumNotMet};
 use crate::resp::{Encoder, Protocol};
 use crate::wire::Refusal;
 
@@ -309,6 +309,15 @@ pub(super) fn error_text(error: RequestError) -> String {
         | RequestError::Overloaded => {
             format!("BUSY {error}")
         }
+        RequestError::Merge(MergeError::Unsupported(_))
+        | RequestError::Update(UpdateError::Mergeable) => format!("WRONGTYPE {error}"),
+        RequestError::Merge(MergeError::TooBig(_) | MergeError::Members) => {
+            format!("TOOBIG {error}")
+        }
+        RequestError::Merge(MergeError::Siblings(_)) => format!("SIBLINGS {error}"),
+        RequestError::Merge(
+            MergeError::Context | MergeError::Overflow | MergeError::NotAnInteger,
+        ) => format!("ERR {error}"),
         error => format!("NOQUORUM {error}"),
     }
 }

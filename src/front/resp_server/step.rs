@@ -33,6 +33,8 @@ pub(super) enum Verb {
     },
     /// The next of the plan's updates.
     Update,
+    /// The same, if that only reads a mergeable value.
+    Ask,
 }
 
 impl Step {
@@ -53,7 +55,9 @@ impl Step {
             Verb::Delete => Action::Delete,
             Verb::Expire { at } => Action::Expire { at: *at },
             // There is one update for each of these steps.
-            Verb::Update => Action::Update(updates.next().map_or(Change::Read, Change::Update)),
+            Verb::Update | Verb::Ask => {
+                Action::Update(updates.next().map_or(Change::Read, Change::Update))
+            }
         };
         self.with(action, buffer, levels)
     }
@@ -73,7 +77,7 @@ impl Step {
     pub(super) fn level(&self, buffer: &[u8], levels: LevelsOf<'_>) -> (Level, bool) {
         let (levels, is_sloppy) = levels(Database::split(&buffer[self.key.clone()]).1);
         let level = match self.verb {
-            Verb::Get | Verb::Look => levels.read,
+            Verb::Get | Verb::Look | Verb::Ask => levels.read,
             Verb::Set { .. } | Verb::Delete | Verb::Expire { .. } | Verb::Update => levels.write,
         };
         (level, is_sloppy)

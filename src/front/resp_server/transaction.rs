@@ -175,6 +175,7 @@ impl Executor<'_> {
     /// many keys for that.
     async fn is_atomic(&mut self, queue: &Queue, watched: &[Watched]) -> bool {
         let (mut keys, mut commands, mut is_read) = (watched.len(), 0, true);
+        let mut mergeable = 0;
         let mut parser = Parser::new(self.config.limits());
         let mut at = 0;
         while let Ok(Parsed::Request { consumed }) = parser.parse(&queue.requests[at..]) {
@@ -183,6 +184,7 @@ impl Executor<'_> {
             if let Ok(Command::Data(_, command)) = Command::parse(parser.args(request)) {
                 commands += 1;
                 keys += command.keys().count();
+                mergeable += command.keys().filter(|key| self.is_mergeable(key)).count();
                 is_read &= command.is_read();
             }
             if keys > KEYS_MAX || at > BYTES_MAX {
@@ -192,7 +194,9 @@ impl Executor<'_> {
             self.output.relieve().await;
         }
         let is_snapshot = self.session.levels().shown().read == Level::Linearizable;
-        let is_possible = self.shared.coordinator.oldest_peer() >= TRANSACTIONS_SINCE;
+        // Changes of mergeable values have no order that a transaction could keep.
+        let is_possible = self.shared.coordinator.oldest_peer() >= TRANSACTIONS_SINCE
+            && (mergeable == 0 || mergeable < keys);
         let makes_difference = commands > 1 && (!is_read || is_snapshot);
         !watched.is_empty() || (is_possible && makes_difference)
     }

@@ -104,6 +104,7 @@ macro_rules! collections {
             pub fn decode(kind: Kind, value: &Bytes) -> Option<Self> {
                 match kind {
                     Kind::String | Kind::Locked | Kind::TimedHash => None,
+                    Kind::Siblings | Kind::Counter | Kind::MergeableSet => None,
                     $(Kind::$kind => $of::find_entries(value).map(Self::$kind),)+
                 }
             }

@@ -93,6 +93,7 @@ impl AntiEntropy {
         let (held, floor) = self.parts.replica.summary_with_floor(key);
         HomeState {
             held: held.map(|held| held.stamp),
+            is_mergeable: held.is_some_and(|held| held.kind.is_mergeable()),
             floor,
         }
     }
@@ -248,6 +249,7 @@ fn read_all(response: &mut Response<'_>) -> Result<(Vec<Reply>, usize), FrameErr
         replies.push(match response.answers.read()? {
             Answer::Summary(held) => state(HomeState {
                 held: held.map(|held| held.stamp),
+                is_mergeable: held.is_some_and(|held| held.kind.is_mergeable()),
                 ..HomeState::default()
             }),
             Answer::Evicted(floor) => state(HomeState {

@@ -120,7 +120,8 @@ impl Responder {
         }
         let (mut count, mut page) = (0, Vec::new());
         self.store.find(partition, hash, |key, record| {
-            if than.is_none_or(|than| record.stamp() > than) {
+            // The stamps of mergeable values do not show which one contains the other.
+            if record.kind.is_mergeable() || than.is_none_or(|than| record.stamp() > than) {
                 encode(&(ByteSlice::new(key), WireRecord::from(record)), &mut page);
                 count += 1;
             }

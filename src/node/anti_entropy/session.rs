@@ -188,6 +188,13 @@ impl AntiEntropy {
                     }),
                     Got::Records(count, records) => {
                         fixed += self.take(count, &records, &mut evicted)?;
+                        if asked.way == Way::Compare && is_mergeable(&records) {
+                            // Each side may lack something.
+                            moves.push_back(Move {
+                                way: Way::Push,
+                                ..asked
+                            });
+                        }
                     }
                     Got::Written(true) => fixed += 1,
                     Got::Written(false) => {
@@ -351,6 +358,12 @@ impl Session {
             _ => None,
         })
     }
+}
+
+/// Whether the first of these records is a mergeable value.
+fn is_mergeable(records: &[u8]) -> bool {
+    let first = FrameReader::new(records).read::<(&ByteSlice, WireRecord<'_>)>();
+    first.is_ok_and(|(_, record)| RecordRef::from(record).kind.is_mergeable())
 }
 
 fn moves_of(partition: PartitionId, differences: &Differences) -> Vec<Move> {

@@ -84,6 +84,11 @@ pub enum UpdateError {
     /// A transaction has locked the key for too long.
     #[error("a transaction has locked the key and does not end; nothing was changed")]
     Locked,
+    /// The key has a mergeable value.
+    #[error(
+        "a mergeable key (keyspace_conflict) cannot be part of an atomic update; nothing was changed"
+    )]
+    Mergeable,
 }
 
 /// Sends updates to the homes that apply them. Clones share their queues.
@@ -139,6 +144,7 @@ impl Updater {
 
     /// Queues an update. Updates of one key are applied in the order in which they are queued.
     pub fn submit(&self, key: &Bytes, change: Change) -> Result<PendingUpdate, UpdateError> {
+        self.check_key(key)?;
         if change.wire_version() > self.0.parts.replica.oldest_peer() {
             // The home that decides could not read it.
             return Err(UpdateError::NotMade(QuorumNotMet {
@@ -164,6 +170,12 @@ impl Updater {
         drop(keys);
         self.start(key.clone());
         Ok(reply_rx)
+    }
+
+    /// Checks that the writes of a key have an order.
+    pub(in crate::node) fn check_key(&self, key: &[u8]) -> Result<(), UpdateError> {
+        let kind = self.0.parts.service.merging.conflicts.kind_of(key);
+        kind.map_or(Ok(()), |_| Err(UpdateError::Mergeable))
     }
 
     /// Starts to process the queue of a key.

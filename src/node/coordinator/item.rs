@@ -6,7 +6,8 @@ use tokio::time::Instant;
 
 use super::{Action, Inner, Outcome, Request, RequestError};
 use crate::model::{
-    Body, Expiry, HashedKey, Kind, Level, Millis, NodeTag, PartitionId, Stamp, Summary, Version,
+    Body, Expiry, HashedKey, Kind, Level, Millis, NodeTag, PartitionId, Record, Stamp, Summary,
+    Version,
 };
 use crate::node::handoff::Owed;
 use crate::node::joint::{other_homes, voters};
@@ -80,6 +81,8 @@ pub(super) struct Payload {
     /// `None`: a tombstone.
     pub(super) value: Option<Bytes>,
     pub(super) expires_at: Option<Millis>,
+    /// A string, or a delta of a mergeable value. The version of a delta never changes.
+    pub(super) kind: Kind,
 }
 
 /// A change of expiry: each replica applies it to its own record and replies with the result. From
@@ -151,7 +154,11 @@ impl Item {
             node: shared.replica.writer(shared.writer),
         };
         let write = |value, expires_at| {
-            let payload = Payload { value, expires_at };
+            let payload = Payload {
+                value,
+                expires_at,
+                kind: Kind::String,
+            };
             let op = homes.write(level, writes, version());
             Op::Write { op, payload }
         };
@@ -160,6 +167,10 @@ impl Item {
             Action::Summary => Op::Read(read(reads, Want::Summary)),
             Action::Set { value, expires_at } => write(Some(value), expires_at),
             Action::Delete => write(None, None),
+            Action::Merge(record) => Op::Write {
+                op: homes.write(level, writes, record.version),
+                payload: Payload::of(&record),
+            },
             // Updates have a queue of their own and never get here.
             Action::Update(_) => Op::Read(read(reads, Want::Summary)),
             Action::Expire { at } => {
@@ -256,6 +267,10 @@ impl Item {
             Op::Write { op, payload } => {
                 let expires_at = payload.expires_at;
                 let action = match payload.value.clone() {
+                    Some(value) if payload.kind.is_mergeable() => Action::Merge(Box::new(Record {
+                        kind: payload.kind,
+                        ..Record::value(op.version(), expires_at, value)
+                    })),
                     Some(value) => Action::Set { value, expires_at },
                     None => Action::Delete,
                 };
@@ -363,6 +378,16 @@ impl Item {
                 Some(Err(error)) => Outcome::Failed(RequestError::Write(*error)),
                 None => unanswered(),
             },
+        }
+    }
+}
+
+impl Payload {
+    fn of(record: &Record) -> Self {
+        Self {
+            value: record.whole().cloned(),
+            expires_at: record.expiry.at,
+            kind: record.kind,
         }
     }
 }

@@ -29,6 +29,7 @@ impl<'a> Local<'a> {
         let view = Arc::clone(&inner.view.borrow());
         // With one copy all consistency levels are the same.
         let is_alone = inner.config.quorum.n() == 1
+            && inner.service.merging.conflicts.keyspaces.is_empty()
             && matches!(view.members(), [member] if member.tag == inner.self_tag);
         is_alone.then(|| Self {
             inner,

@@ -11,13 +11,14 @@ mod databases;
 mod item;
 mod keyspace;
 mod local;
+mod merge;
+mod order;
 mod outbox;
 mod reply;
 mod retries;
 mod stream;
 mod together;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -50,10 +51,10 @@ use crate::command::{Change, Reply};
 use crate::env::{Env, Tasks};
 use crate::model::{
     HashedKey, Hlc, KeyHasher, Kind, LargeCollection, Level, Metric, Millis, NodeTag, PartitionId,
-    Quorum, Stamp, Summary, counters,
+    Quorum, Record, Stamp, Summary, counters,
 };
 use crate::net::{LARGE_BYTES, Transport};
-use crate::protocol::QuorumNotMet;
+use crate::protocol::{MergeError, QuorumNotMet};
 use crate::ring::View;
 
 /// Settings of the coordinator.
@@ -101,6 +102,8 @@ pub enum Action {
     },
     /// Update it atomically.
     Update(Change),
+    /// Send a delta of a mergeable value. The coordinator makes this of other actions.
+    Merge(Box<Record>),
 }
 
 /// The outcome of a [`Request`].
@@ -158,6 +161,9 @@ pub enum RequestError {
          another node, and correct the clock of this one (max_clock_drift)"
     )]
     ClockRefused(u64),
+    /// The request does not fit a mergeable value.
+    #[error(transparent)]
+    Merge(#[from] MergeError),
 }
 
 counters! {
@@ -172,6 +178,8 @@ counters! {
         sloppy_reads = "sloppy_reads", "Reads answered with the help of stand-ins, which may be stale";
         incomplete_reads = "incomplete_reads", "Reads answered by fewer than r complete home nodes, which may be stale";
         floor_misses = "floor_misses", "Reads that found a record on too few replicas, because others had evicted it";
+        siblings_hidden = "siblings_hidden", "Plain reads that returned only the newest of several siblings";
+        siblings_refused = "siblings_refused", "Writes refused because their key had too many siblings";
     } and {
         /// Outcomes of the quorums that reads needed.
         pub reads: QuorumOutcomes,
@@ -369,6 +377,12 @@ impl Coordinator {
                 .outcomes
                 .extend(std::iter::repeat_n(refused, requests.len()));
         }
+        if requests
+            .first()
+            .is_some_and(|first| self.is_mergeable(&first.key))
+        {
+            return Box::pin(self.run_merging(requests, None, ran)).await;
+        }
         if !requests.iter().any(is_update) {
             return self.run_plain(requests, room, ran).await;
         }
@@ -437,6 +451,7 @@ impl Coordinator {
                 Action::Update(change) => of_updates += change.bytes(),
                 Action::Set { value, .. } if is_update(request) => of_updates += value.len(),
                 Action::Set { value, .. } => of_others += value.len(),
+                Action::Merge(record) => of_others += record.value_bytes(),
                 Action::Get | Action::Summary | Action::Delete | Action::Expire { .. } => {}
             }
         }
@@ -462,6 +477,12 @@ impl Coordinator {
 
     /// Reads a value of this length, which must be admitted like other large requests.
     async fn run_large(&self, requests: Vec<Request>, bytes: usize, ran: &mut Ran) {
+        if requests
+            .first()
+            .is_some_and(|first| self.is_mergeable(&first.key))
+        {
+            return Box::pin(self.run_merging(requests, Some(bytes), ran)).await;
+        }
         Box::pin(Batch::run_large(&self.0, requests, bytes, ran)).await;
         if !ran.looks.is_empty() {
             Box::pin(self.retry_as_updates(ran)).await;
@@ -607,34 +628,6 @@ impl Coordinator {
     pub fn stats(&self) -> &CoordinatorStats {
         &self.0.stats
     }
-
-    /// How many of the first requests can be sent together.
-    ///
-    /// Replicas process a frame in order, so writes of one key keep their order. But a write may be
-    /// retried with a newer version, and a read of the same key may then return something else. So
-    /// reads and writes of one key wait for each other.
-    fn independent(&self, requests: &[Request]) -> usize {
-        let mut seen: BTreeMap<u64, Class> = BTreeMap::new();
-        let mut recent: smallvec::SmallVec<[(u64, Class); SCANNED_MAX]> = smallvec::SmallVec::new();
-        for (position, request) in requests.iter().enumerate() {
-            let hash = self.0.hasher.hash(&request.key);
-            let class = Class::of(request);
-            let earlier = if requests.len() <= SCANNED_MAX {
-                let earlier = recent
-                    .iter()
-                    .find(|(h, _)| *h == hash)
-                    .map(|&(_, class)| class);
-                recent.push((hash, class));
-                earlier
-            } else {
-                seen.insert(hash, class)
-            };
-            if earlier.is_some_and(|earlier| !earlier.travels_with(class)) {
-                return position;
-            }
-        }
-        requests.len()
-    }
 }
 
 impl Inner {
@@ -656,32 +649,6 @@ impl fmt::Debug for Inner {
     }
 }
 
-/// Which operations on one key may be sent in one frame.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Class {
-    Read,
-    Write,
-    /// Updates have a queue of their own.
-    Update,
-    /// Its result depends on the current value.
-    Alone,
-}
-
-impl Class {
-    fn of(request: &Request) -> Self {
-        match request.action {
-            Action::Get | Action::Summary => Self::Read,
-            _ if is_update(request) => Self::Update,
-            Action::Set { .. } | Action::Delete => Self::Write,
-            Action::Expire { .. } | Action::Update(_) => Self::Alone,
-        }
-    }
-
-    fn travels_with(self, other: Self) -> bool {
-        self == other && self != Self::Alone
-    }
-}
-
 /// Whether a request needs consensus: every atomic update, and every change at level
 /// `linearizable`.
 fn is_update(request: &Request) -> bool {
@@ -690,7 +657,7 @@ fn is_update(request: &Request) -> bool {
         Action::Set { .. } | Action::Delete | Action::Expire { .. } => {
             request.level == Level::Linearizable
         }
-        Action::Get | Action::Summary => false,
+        Action::Get | Action::Summary | Action::Merge(_) => false,
     }
 }
 
@@ -708,7 +675,8 @@ enum Form {
 fn change(action: Action) -> (Change, Form) {
     match action {
         Action::Get => (Change::Read, Form::Get),
-        Action::Summary => (Change::Read, Form::Summary),
+        // A delta never becomes an update.
+        Action::Summary | Action::Merge(_) => (Change::Read, Form::Summary),
         Action::Set { value, expires_at } => (Change::Set(value, expires_at), Form::Write),
         Action::Delete => (Change::Delete, Form::Delete),
         Action::Expire { at } => (Change::Expire(at), Form::Expire),
@@ -753,6 +721,3 @@ fn why(error: QuorumNotMet) -> String {
         None => String::new(),
     }
 }
-
-/// Up to this many requests, a linear search is faster than a map.
-const SCANNED_MAX: usize = 32;

@@ -92,6 +92,8 @@ impl Reply {
             | Answer::Dropped(_)
             | Answer::Kept
             | Answer::Differs
+            | Answer::State(..)
+            | Answer::Issued(_)
             | Answer::Symbols(..)
             | Answer::States(..) => Self::Failed(None),
         }

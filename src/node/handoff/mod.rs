@@ -335,6 +335,12 @@ impl Handoff {
         read(self.queues().read(key))
     }
 
+    /// All hints for a mergeable value, merged.
+    #[must_use]
+    pub fn read_merged(&self, key: &[u8]) -> Option<Record> {
+        self.queues().read_merged(key)
+    }
+
     /// Its rows in `/metrics`. The ring is needed for the names of the home nodes.
     #[must_use]
     pub fn metrics(&self, view: &View) -> Vec<Metric> {

@@ -10,13 +10,15 @@ use crate::model::{
 };
 use crate::protocol::Proposed;
 use crate::store::{Accepted, Proposal, ReadyRecord};
-use crate::wire::{Answer, Operation, Refusal, WireProposal};
+use crate::wire::{Answer, FrameReader, Operation, Refusal, WireProposal, encode};
 
 /// An operation that may transfer a large value. It no longer borrows from the frame that it came in.
 #[derive(Debug)]
 pub enum LargeOperation {
     /// Return a whole record.
     Read(OwnedKey),
+    /// Return the part of a mergeable value that this encoded `StateWanted` asks for.
+    State(OwnedKey, Vec<u8>),
     /// Return the record of a hint.
     HintedRead(Option<Record>),
     /// Apply a record that was sent to the homes in the ring of this version.
@@ -76,6 +78,11 @@ impl ReplicaService {
         };
         Ok(match *operation {
             Operation::ReadLarge(bytes) => LargeOperation::Read(key(bytes)?),
+            Operation::State(bytes, wanted) => {
+                let mut encoded = Vec::new();
+                encode(&wanted, &mut encoded);
+                LargeOperation::State(key(bytes)?, encoded)
+            }
             Operation::HintedReadLarge(bytes) => {
                 // Not copied: a hint shares its value.
                 let found = self.handoff.read(bytes, |record| record.cloned());
@@ -99,13 +106,17 @@ impl ReplicaService {
     #[must_use]
     pub fn bytes_moved(&self, operation: &LargeOperation) -> usize {
         match operation {
-            LargeOperation::Read(key) | LargeOperation::AcceptChange(key, ..) => {
+            LargeOperation::Read(key)
+            | LargeOperation::State(key, _)
+            | LargeOperation::AcceptChange(key, ..) => {
                 let held = self.replica.summary(key.hashed());
                 let held = held.and_then(|held| held.value_bytes).unwrap_or(0);
                 usize::try_from(held).unwrap_or(usize::MAX)
             }
             LargeOperation::HintedRead(found) => found.as_ref().map_or(0, Record::value_bytes),
-            LargeOperation::Write(_, record, _) => record.value_bytes(),
+            LargeOperation::Write(key, record, _) => {
+                record.value_bytes() + self.replica.mergeable_bytes(key.hashed())
+            }
             LargeOperation::Accept(_, accepting) => accepting.record.value_bytes(),
         }
     }
@@ -126,6 +137,10 @@ impl ReplicaService {
                     reply(evicted.unwrap_or_else(held), is_complete)
                 })
             }
+            LargeOperation::State(key, wanted) => match FrameReader::new(wanted).read() {
+                Ok(wanted) => self.read_state(key.hashed(), wanted, reply),
+                Err(_) => reply(Answer::Refused(Refusal::Busy), true),
+            },
             LargeOperation::HintedRead(found) => {
                 let record = found.as_ref().map(|record| RecordRef::from(record).into());
                 reply(Answer::Record(record), false)

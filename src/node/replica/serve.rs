@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::sync::watch;
 
+use super::merge::{Merging, reply_with_state};
 use super::{Followed, Replica, Voting, Written};
 use crate::env::{Clock, Now};
 use crate::model::{
@@ -19,7 +20,9 @@ use crate::ring::{MemberState, Partitions, View};
 use crate::store::{
     Accepted, Eviction, EvictionCheck, ExpiryChange, Promised, PromisedRecord, Proposal,
 };
-use crate::wire::{Answer, Operation, Refusal, WireEviction, WireProposal, from_wire, to_wire};
+use crate::wire::{
+    Answer, Operation, Refusal, StateWanted, WireEviction, WireProposal, from_wire, to_wire,
+};
 
 /// Serves this node's records and hints.
 #[derive(Debug)]
@@ -40,6 +43,8 @@ pub struct ReplicaService {
     pub view: watch::Receiver<Arc<View>>,
     /// The version of the ring for which it was last asked for its progress, and when that began.
     pub ring_since: Mutex<(u64, Millis)>,
+    /// What mergeable values need.
+    pub merging: Merging,
 }
 
 /// The context of an operation.
@@ -95,13 +100,7 @@ impl ReplicaService {
                 let has_room = context.room > 0;
                 self.read_own(key, reply, |record| record_answer(record, has_room))
             }
-            Operation::Summary(_) => {
-                // Checked before the read, because the partition may become complete meanwhile.
-                let is_complete = self.replica.is_complete(key.partition);
-                let (held, floor) = self.replica.summary_with_floor(key);
-                let evicted = evicted_answer(floor).filter(|_| held.is_none());
-                reply(evicted.unwrap_or(Answer::Summary(held)), is_complete)
-            }
+            Operation::Summary(_) => self.read_summary(key, reply),
             Operation::HintedRead(_) => self.read_hint(key.bytes, |record| {
                 reply(record_answer(record, context.room > 0), false)
             }),
@@ -141,12 +140,59 @@ impl ReplicaService {
                 let accepted = self.change_entries(key, (proposed(&proposal), base), (ring, by));
                 reply(accept_answer(accepted), true)
             }
+            Operation::State(_, wanted) if context.room > 0 => self.read_state(key, wanted, reply),
+            Operation::Issue(_, wanted) => {
+                let issued = self.merging.issue(&self.replica, key.hash, wanted, wall);
+                reply(issued.map_or_else(Answer::Refused, Answer::Issued), true)
+            }
             Operation::Release(_, ballot) => {
                 self.replica.release(key, from_wire(ballot));
                 reply(Answer::Released, true)
             }
             _ => reply(Answer::Refused(Refusal::Busy), true),
         }
+    }
+
+    fn read_summary<T>(&self, key: HashedKey<'_>, reply: impl FnOnce(Answer<'_>, bool) -> T) -> T {
+        // Checked before the read, because the partition may become complete meanwhile.
+        let is_complete = self.replica.is_complete(key.partition);
+        let (held, floor) = self.replica.summary_with_floor(key);
+        let evicted = evicted_answer(floor).filter(|_| held.is_none());
+        reply(evicted.unwrap_or(Answer::Summary(held)), is_complete)
+    }
+
+    /// Replies with a part of a mergeable value, in time proportional to the whole.
+    pub(super) fn read_state<T>(
+        &self,
+        key: HashedKey<'_>,
+        wanted: StateWanted<'_>,
+        reply: impl FnOnce(Answer<'_>, bool) -> T,
+    ) -> T {
+        let is_complete = !wanted.is_hinted && self.replica.is_complete(key.partition);
+        let held = match wanted.is_hinted {
+            true => self
+                .handoff
+                .read_merged(key.bytes)
+                .ok_or_else(Version::default),
+            false => self.replica.mergeable(key),
+        };
+        match held {
+            Ok(record) => reply_with_state(&record, wanted, |answer| reply(answer, is_complete)),
+            Err(floor) => reply(Answer::Evicted(to_wire(floor)), is_complete),
+        }
+    }
+
+    /// Whether an operation works on a large mergeable value, however short it is itself.
+    #[inline]
+    #[must_use]
+    pub fn merges_large(&self, operation: &Operation<'_>) -> bool {
+        let key = match *operation {
+            Operation::State(key, _) => key,
+            Operation::Write(key, record) if RecordRef::from(record).kind.is_mergeable() => key,
+            _ => return false,
+        };
+        self.hashed(key)
+            .is_ok_and(|key| self.replica.mergeable_bytes(key) >= LARGE_BYTES)
     }
 
     /// The summary of the record of a key, if its value is too long for a reply with others. The value is not touched.
@@ -336,7 +382,10 @@ impl ReplicaService {
                         && (now.epoch().is_none() || is_home(now))
                 })
             }
-            Operation::Read(_) | Operation::ReadLarge(_) | Operation::Summary(_) => {
+            Operation::Read(_)
+            | Operation::ReadLarge(_)
+            | Operation::Summary(_)
+            | Operation::State(..) => {
                 ring.is_refused(|now, theirs| now.answers_reads_of(theirs, key.partition))
             }
             // The homes wait for the hints of earlier rings before they change. No others may follow.
@@ -476,7 +525,9 @@ fn key_of<'a>(operation: &Operation<'a>) -> Option<&'a [u8]> {
         | Operation::Promise(key, ..)
         | Operation::Accept(key, ..)
         | Operation::AcceptChange(key, ..)
-        | Operation::Release(key, _) => Some(key),
+        | Operation::Release(key, _)
+        | Operation::State(key, _)
+        | Operation::Issue(key, _) => Some(key),
         _ => None,
     }
 }

@@ -186,6 +186,9 @@ impl Transactions {
             if work.keys.len() > KEYS_MAX {
                 return Err(refused(Refusal::TooBig));
             }
+            for key in &work.keys {
+                self.0.parts.updater.check_key(key)?;
+            }
             let turn = self.0.turns.take(work.keys.iter(), &self.0.parts.hasher);
             let Ok(_turn) = timeout_at(until, turn).await else {
                 return Err(UpdateError::Busy);
@@ -615,7 +618,10 @@ const fn refused(refusal: Refusal) -> UpdateError {
 /// The error of a transaction that is not committed. Whether one of its steps was carried out does not matter then.
 const fn not_made(error: UpdateError) -> UpdateError {
     match error {
-        UpdateError::NotMade(_) | UpdateError::Busy | UpdateError::Locked => error,
+        UpdateError::NotMade(_)
+        | UpdateError::Busy
+        | UpdateError::Locked
+        | UpdateError::Mergeable => error,
         UpdateError::Uncertain | UpdateError::AnswerLost => UpdateError::NotMade(QuorumNotMet {
             need: 1,
             got: 0,

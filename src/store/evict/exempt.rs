@@ -32,7 +32,7 @@ impl Exempt {
     }
 
     /// Whether this key is never evicted.
-    pub(super) fn has(&self, key: &[u8]) -> bool {
+    pub(in crate::store) fn has(&self, key: &[u8]) -> bool {
         let exemption = self.0.read().unwrap_or_else(PoisonError::into_inner);
         exemption
             .as_ref()

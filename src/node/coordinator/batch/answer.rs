@@ -155,7 +155,7 @@ impl Batch {
         let is_superseded = matches!(&reply, Reply::Written(Written::Superseded(_)));
         let is_overtaken = is_superseded && has_later_write(&state.items, item);
         let flushed = self.shared.replica.flush_of(&state.items[item].key);
-        let Op::Write { op, .. } = &mut state.items[item].operation else {
+        let Op::Write { op, payload } = &mut state.items[item].operation else {
             return;
         };
         let What::Written(version) = what else { return };
@@ -181,13 +181,18 @@ impl Batch {
             Reply::Written(Written::Superseded(by)) if !self.is_sane(by) => {
                 op.on_failed(replica, version, Some(Refusal::ClockDrift), &mut actions);
             }
-            Reply::Written(Written::Superseded(by)) if is_overtaken => {
+            // A delta is superseded if its key was flushed or evicted, as it could be a moment later.
+            Reply::Written(Written::Superseded(by))
+                if is_overtaken || payload.kind.is_mergeable() =>
+            {
                 op.on_overtaken(replica, version, by, &mut actions);
             }
             Reply::Written(Written::Superseded(by)) => {
                 op.on_superseded(replica, version, by, &mut actions);
             }
-            Reply::Written(Written::Promised(ballot)) if self.is_sane(Prior::of(ballot)) => {
+            Reply::Written(Written::Promised(ballot))
+                if self.is_sane(Prior::of(ballot)) && !payload.kind.is_mergeable() =>
+            {
                 op.on_promised(replica, version, ballot, &mut actions);
             }
             Reply::Failed(refusal) => op.on_failed(replica, version, refusal, &mut actions),

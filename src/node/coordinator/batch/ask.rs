@@ -8,7 +8,7 @@ use serde_bytes::Bytes as ByteSlice;
 use tokio::time::Instant;
 
 use super::{Batch, Expected, Op, Reply, State, What, count};
-use crate::model::{Expiry, Kind, Millis, RecordRef, Version};
+use crate::model::{Expiry, Millis, RecordRef, Version};
 use crate::net::LARGE_BYTES;
 use crate::node::coordinator::outbox::{Outbox, Own, ReplicaRequest};
 use crate::node::replica::serve::{CallerRing, Context, hint_answer, new_hint};
@@ -97,7 +97,7 @@ impl Batch {
                 floor: Version::default(),
             }));
         }
-        if request.is_large() {
+        if request.is_large() || service.merges_large(&request.operation) {
             let value = request.value;
             let keep = |part: &[u8]| match part.as_ptr() == value.as_ptr() {
                 true if part.len() == value.len() => value.clone(),
@@ -218,7 +218,7 @@ impl Batch {
                 at: payload.expires_at,
             },
             value: payload.value.as_deref(),
-            kind: Kind::String,
+            kind: payload.kind,
             // A read may then ask only homes that miss it. When it expires, the hint must still hide what it has replaced.
             covers: stood_in_for.is_some() && missed_by(op) >= usize::from(quorum.r()),
         };

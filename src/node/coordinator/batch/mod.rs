@@ -684,9 +684,10 @@ fn count_failure(shared: &Inner, is_read: bool) {
 }
 
 /// About how many bytes of a request are sent to each home.
-const fn sent_bytes(request: &Request) -> usize {
+fn sent_bytes(request: &Request) -> usize {
     match &request.action {
         Action::Set { value, .. } => value.len(),
+        Action::Merge(record) => record.value_bytes(),
         Action::Get
         | Action::Summary
         | Action::Delete

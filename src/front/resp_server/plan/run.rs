@@ -1,0 +1,317 @@
+//! Runs the commands of a plan, and sends their replies.
+
+use std::ops::Range;
+
+use crate::command::{CommandKind, Reply, State};
+use crate::node::coordinator::{Action, Outcome, Request, RequestError};
+use crate::resp::Encoder;
+
+use super::{Run, VALUES_BYTES_MAX};
+use crate::front::resp_server::counters::Failed;
+use crate::front::resp_server::output::{BYTES_PER_COMMAND, Closed};
+use crate::front::resp_server::replies::{
+    self, Outcomes, Shape, count_read, counts, encode, encode_value, error_text, found, value_bytes,
+};
+use crate::front::resp_server::step::Step;
+
+/// The combined outcome of a command with several keys.
+#[derive(Default)]
+struct Folded {
+    counted: i64,
+    failed: Option<(usize, RequestError)>,
+}
+
+impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
+    /// Runs a command and adds its reply to the output.
+    pub(super) async fn command(&mut self, kind: CommandKind, shape: Shape, steps: Range<usize>) {
+        let count = steps.len();
+        let failed = match shape {
+            Shape::Values => self.values(steps.clone()).await,
+            Shape::Value => self.value().await,
+            Shape::Count if count > 1 => {
+                let folded = self.fold(kind, steps.clone()).await;
+                self.reply_folded(folded, |folded, reply| reply.integer(folded.counted))
+            }
+            Shape::Ok if count > 1 => {
+                let folded = self.fold(kind, steps.clone()).await;
+                self.reply_folded(folded, |_, reply| reply.simple("OK"))
+            }
+            Shape::Answer(question) => {
+                self.asked = self.next().await;
+                self.answer(question).await
+            }
+            Shape::AnswerAgain(question) => self.answer(question).await,
+            Shape::Update => self.update(kind, steps.start).await,
+            shape => {
+                let mut outcomes = Outcomes::new();
+                for step in steps.clone() {
+                    let outcome = match self.stream.take_done() {
+                        Some(outcome) => Some(outcome),
+                        None => self.stream.next().await,
+                    };
+                    outcomes.extend(outcome.inspect(|outcome| self.note(kind, step, outcome)));
+                }
+                let (now, stats) = (self.now, self.counters.stats);
+                encode(&outcomes, shape, now, stats, &mut self.reply())
+            }
+        };
+        let first = self.steps.get(steps.start);
+        let level = first.map(|step| step.level(self.buffer, self.levels).0);
+        self.counters.stats.count(kind, failed.is_none());
+        self.counters.tally.add(kind, level);
+        if let Some((place, error)) = failed {
+            let step = &self.steps[steps.start + place];
+            let failed = Failed {
+                kind,
+                level: step.level(self.buffer, self.levels).0,
+                key: &self.buffer[step.key.clone()],
+                error,
+            };
+            self.counters
+                .note_failure(self.coordinator, &failed, self.now);
+        }
+    }
+
+    /// The outcome of the next request. A long value is only read when there is room for it, after the previous one was
+    /// sent.
+    async fn next(&mut self) -> Option<Outcome> {
+        self.asked = None;
+        if let Some(bytes) = self.stream.next_beyond_room().await {
+            // Boxed because the future is large and rarely needed.
+            Box::pin(self.output.reserve(bytes)).await;
+        }
+        if self.output.closed().is_some() {
+            return None;
+        }
+        let outcome = self.stream.next().await;
+        self.read_bytes += outcome.as_ref().map_or(0, value_bytes);
+        outcome
+    }
+
+    /// Answers a question from the value that was read, on a background thread if that takes long.
+    async fn answer(&mut self, question: usize) -> Option<(usize, RequestError)> {
+        let (question, now) = (&self.questions[question], self.now);
+        if let Some(Outcome::Failed(error)) = self.asked {
+            self.reply().error(&error_text(error));
+            return Some((0, error));
+        }
+        let found = self.asked.clone().and_then(found);
+        count_read(self.counters.stats, found.is_some());
+        let held_bytes = found.as_ref().map_or(0, State::held_bytes);
+        let is_short =
+            matches!(&self.asked, Some(Outcome::Large(of)) if question.is_quick_on(of.entries()));
+        self.output.spend(held_bytes / BYTES_PER_COMMAND);
+        let seed = match question.is_random() {
+            true => self.coordinator.random(),
+            false => 0,
+        };
+        let is_slow = |found: &State| !is_short && question.is_slow(found.work_bytes());
+        let reply = if found.as_ref().is_some_and(is_slow) {
+            let (tasks, question) = (self.coordinator.tasks(), question.clone());
+            let answered = tasks
+                .compute(move || question.answer(found.unwrap_or_default(), now, seed))
+                .await;
+            answered.unwrap_or_else(|error| {
+                Reply::Error(format!("BUSY {error}; the command was not run"))
+            })
+        } else {
+            question.answer(found.unwrap_or_default(), now, seed)
+        };
+        self.output.hold(reply.memory());
+        replies::send(&reply, self.output, self.protocol).await;
+        None
+    }
+
+    /// Sends the reply to an update.
+    async fn update(&mut self, kind: CommandKind, step: usize) -> Option<(usize, RequestError)> {
+        let outcome = self.next().await;
+        match outcome.inspect(|outcome| self.note(kind, step, outcome)) {
+            Some(Outcome::Updated(reply)) => {
+                self.replied_bytes += reply.bytes();
+                self.output.hold(reply.memory());
+                replies::send(&reply, self.output, self.protocol).await;
+            }
+            Some(Outcome::Failed(error)) => {
+                self.reply().error(&error_text(error));
+                return Some((0, error));
+            }
+            _ => self.reply().null(),
+        }
+        None
+    }
+
+    async fn value(&mut self) -> Option<(usize, RequestError)> {
+        let stats = self.counters.stats;
+        let outcome = match self.stream.take_done() {
+            Some(outcome) => {
+                self.read_bytes += value_bytes(&outcome);
+                Some(outcome)
+            }
+            None => self.next().await,
+        };
+        match outcome {
+            Some(Outcome::Value(Some(value))) => {
+                count_read(stats, true);
+                if value.len() < self.output.gathers() {
+                    self.reply().bulk(&value);
+                } else {
+                    self.output.bulk(&value, self.protocol).await;
+                }
+            }
+            Some(Outcome::Failed(error)) => {
+                self.reply().error(&error_text(error));
+                return Some((0, error));
+            }
+            outcome => outcome
+                .iter()
+                .for_each(|outcome| encode_value(outcome, true, stats, &mut self.reply())),
+        }
+        None
+    }
+
+    /// Sends the values of several keys. As many as fit are read before anything is sent: if one of them cannot be
+    /// read, the reply is an error.
+    async fn values(&mut self, steps: Range<usize>) -> Option<(usize, RequestError)> {
+        let (mut read, mut bytes) = (Vec::new(), 0);
+        while read.len() < steps.len() && bytes < VALUES_BYTES_MAX {
+            // A long value waits for room. Only the last one may do so while the others are in memory.
+            let is_last = read.len() + 1 == steps.len();
+            if !is_last && self.stream.next_beyond_room().await.is_some() {
+                break;
+            }
+            match self.next().await {
+                Some(Outcome::Failed(error)) => {
+                    self.stream.skip(steps.len() - read.len() - 1);
+                    self.reply().error(&error_text(error));
+                    return Some((read.len(), error));
+                }
+                Some(outcome) => {
+                    bytes += value_bytes(&outcome);
+                    read.push(outcome);
+                }
+                None => break,
+            }
+            self.output.relieve().await;
+            if self.output.closed().is_some() {
+                return None;
+            }
+        }
+        if self.output.closed().is_some() {
+            return None;
+        }
+        let rest = steps.start + read.len()..steps.end;
+        if let Some((place, error)) = self.look(rest.clone()).await {
+            self.stream.skip(rest.len());
+            self.reply().error(&error_text(error));
+            return Some((read.len() + place, error));
+        }
+        self.reply().array(steps.len());
+        for outcome in read {
+            self.send_value(outcome).await;
+        }
+        for place in rest {
+            if self.output.closed().is_some() {
+                break;
+            }
+            let mut outcome = self.next().await;
+            if self.output.closed().is_some() {
+                break;
+            }
+            if matches!(outcome, Some(Outcome::Failed(_))) {
+                // A part of the reply was sent already, so this tries once more.
+                let request = self.steps[place].with(Action::Get, self.buffer, self.levels);
+                outcome = self.coordinator.run(vec![request]).await.outcomes.pop();
+            }
+            match outcome {
+                Some(Outcome::Failed(error)) => {
+                    // The client must not take this for a missing value: it must see that the reply is
+                    // incomplete.
+                    self.output.close(Closed::CutShort);
+                    return Some((place - steps.start, error));
+                }
+                Some(outcome) => self.send_value(outcome).await,
+                None => self.output.close(Closed::CutShort),
+            }
+        }
+        None
+    }
+
+    /// Checks that keys can be read, before a reply begins that is sent in parts. Returns the first that cannot.
+    async fn look(&mut self, steps: Range<usize>) -> Option<(usize, RequestError)> {
+        let (buffer, levels) = (self.buffer, self.levels);
+        let looks = self.steps[steps].iter();
+        let looks = looks.map(|step| step.with(Action::Summary, buffer, levels));
+        let looks = self.coordinator.stream(looks, VALUES_BYTES_MAX);
+        let mut looks = looks.with_window(self.window);
+        let mut place = 0;
+        while let Some(outcome) = looks.next().await {
+            if let Outcome::Failed(error) = outcome {
+                return Some((place, error));
+            }
+            place += 1;
+            self.output.relieve().await;
+            if self.output.closed().is_some() {
+                break;
+            }
+        }
+        None
+    }
+
+    async fn send_value(&mut self, outcome: Outcome) {
+        if let Outcome::Value(Some(value)) = &outcome {
+            count_read(self.counters.stats, true);
+            self.output.bulk(value, self.protocol).await;
+        } else {
+            let stats = self.counters.stats;
+            encode_value(&outcome, false, stats, &mut self.reply());
+        }
+        self.output.relieve().await;
+    }
+
+    /// Combines the outcomes of so many requests without storing them.
+    async fn fold(&mut self, kind: CommandKind, steps: Range<usize>) -> Folded {
+        let mut folded = Folded::default();
+        for (place, step) in steps.enumerate() {
+            match self.stream.next().await {
+                Some(Outcome::Failed(error)) => {
+                    folded.failed = folded.failed.or(Some((place, error)));
+                }
+                Some(outcome) => {
+                    self.note(kind, step, &outcome);
+                    folded.counted += i64::from(counts(&outcome));
+                }
+                None => break,
+            }
+            self.output.relieve().await;
+            if self.output.closed().is_some() {
+                // The rest does not run: nobody would receive the reply.
+                break;
+            }
+        }
+        folded
+    }
+
+    fn reply_folded(
+        &mut self,
+        folded: Folded,
+        encode: impl FnOnce(&Folded, &mut Encoder<'_>),
+    ) -> Option<(usize, RequestError)> {
+        let mut reply = self.output.encoder(self.protocol);
+        match &folded.failed {
+            Some((_, error)) => reply.error(&error_text(*error)),
+            None => encode(&folded, &mut reply),
+        }
+        folded.failed
+    }
+
+    /// Tells subscribers what a step has changed.
+    fn note(&self, kind: CommandKind, step: usize, outcome: &Outcome) {
+        let Step { key, verb } = &self.steps[step];
+        let changed = (verb, &self.buffer[key.clone()]);
+        self.counters.note_change(kind, changed, outcome);
+    }
+
+    pub(super) fn reply(&mut self) -> Encoder<'_> {
+        self.output.encoder(self.protocol)
+    }
+}

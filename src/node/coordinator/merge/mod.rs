@@ -1,0 +1,273 @@
+//! Requests for mergeable values. `protocol::merge` explains their steps.
+
+mod intent;
+mod read;
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use serde_bytes::Bytes as ByteSlice;
+use tokio::time::timeout_at;
+
+use self::intent::Intent;
+use super::batch::Batch;
+use super::item::Deferred;
+use super::{Action, Coordinator, Inner, Outcome, Ran, Request, RequestError};
+use crate::model::{DotRange, HlcTime, Kind, Level, NodeTag, Record};
+use crate::net::{LARGE_BYTES, Lane, Operations, Response};
+use crate::node::call::call;
+use crate::node::consensus::UpdateError;
+use crate::node::hedging::late_after;
+use crate::protocol::{EditLimits, MergeError, QuorumNotMet};
+use crate::wire::{Answer, DotsWanted, MERGING_SINCE, Operation, Refusal};
+
+/// One request in progress.
+struct Merger<'a> {
+    inner: &'a Arc<Inner>,
+    key: &'a Bytes,
+    kind: Kind,
+    level: Level,
+    is_sloppy: bool,
+    /// The length of the request or of the state, if one of them is known to be large.
+    large: Option<usize>,
+}
+
+/// Why a request has no outcome.
+enum Stopped {
+    /// It has to be repeated as a large request of so many bytes. Nothing was changed.
+    Large(usize),
+    Failed(RequestError),
+}
+
+impl<E: Into<RequestError>> From<E> for Stopped {
+    fn from(error: E) -> Self {
+        Self::Failed(error.into())
+    }
+}
+
+/// What is left to do when the state was read.
+struct Prepared {
+    outcome: Outcome,
+    delta: Option<Record>,
+    repair: Option<Record>,
+}
+
+impl Coordinator {
+    /// Whether the value of a key is mergeable: see `keyspace_conflict`.
+    #[inline]
+    #[must_use]
+    pub fn is_mergeable(&self, key: &[u8]) -> bool {
+        self.0.service.merging.conflicts.kind_of(key).is_some()
+    }
+
+    /// Runs requests for different mergeable values. Large ones are deferred, unless `large` is their length.
+    pub(super) async fn run_merging(
+        &self,
+        requests: Vec<Request>,
+        large: Option<usize>,
+        ran: &mut Ran,
+    ) {
+        let conflicts = &self.0.service.merging.conflicts;
+        let runs = requests.iter().map(|request| {
+            let is_strict = request.level == Level::Linearizable;
+            let merger = Merger {
+                inner: &self.0,
+                key: &request.key,
+                kind: conflicts.kind_of(&request.key).unwrap_or(Kind::Siblings),
+                level: request.level,
+                is_sloppy: request.is_sloppy && !is_strict,
+                large,
+            };
+            merger.run(request.action.clone())
+        });
+        let results = join_all(runs).await;
+        for (result, request) in results.into_iter().zip(requests) {
+            let outcome = match result {
+                Ok((outcome, sloppy_writes)) => {
+                    ran.sloppy_writes += sloppy_writes;
+                    outcome
+                }
+                Err(Stopped::Failed(error)) => Outcome::Failed(error),
+                Err(Stopped::Large(bytes)) => {
+                    let place = ran.outcomes.len();
+                    ran.deferred
+                        .push((place, request, Deferred::Large { bytes }));
+                    Outcome::Value(None)
+                }
+            };
+            if let Outcome::Failed(RequestError::Merge(MergeError::Siblings(_))) = outcome {
+                self.0
+                    .stats
+                    .siblings_refused
+                    .fetch_add(1, Ordering::Relaxed);
+            }
+            ran.outcomes.push(outcome);
+        }
+    }
+}
+
+impl Merger<'_> {
+    /// Returns the outcome, and how many writes needed stand-ins.
+    async fn run(self, action: Action) -> Result<(Outcome, u64), Stopped> {
+        let prepared = self.prepare(action).await?;
+        if let Some(state) = prepared.repair {
+            self.inner
+                .stats
+                .read_repairs
+                .fetch_add(1, Ordering::Relaxed);
+            // The reply has all acknowledged writes even if this fails.
+            let _repaired = self.write(state).await;
+        }
+        let sloppy_writes = match prepared.delta {
+            Some(delta) => self.write(delta).await?,
+            None => 0,
+        };
+        Ok((prepared.outcome, sloppy_writes))
+    }
+
+    /// Does everything but the write, which has an admission of its own.
+    async fn prepare(&self, action: Action) -> Result<Prepared, Stopped> {
+        let Self { inner, kind, .. } = *self;
+        if inner.replica.oldest_peer() < MERGING_SINCE {
+            return Err(refused(Refusal::EarlierVersion));
+        }
+        let limits = EditLimits {
+            siblings_max: inner.service.merging.conflicts.siblings_max,
+            bytes_max: inner.replica.value_bytes_max() / MERGED_GROWTH_MAX,
+        };
+        let bytes = intent::bytes(&action);
+        limits.check(bytes.saturating_sub(LARGE_BYTES))?;
+        if bytes >= LONG_COMMAND_BYTES && self.large.is_none() {
+            return Err(Stopped::Large(bytes.max(LARGE_BYTES)));
+        }
+        let (admission, timeout) = (&inner.admission, inner.config.timeout);
+        let small = admission
+            .admit_small((1, self.large.unwrap_or(bytes)), timeout)
+            .await;
+        let _small = small.or(Err(RequestError::Overloaded))?;
+        let large = admission.admit(self.large.unwrap_or(0), timeout).await;
+        let _large = large.or(Err(RequestError::Overloaded))?;
+
+        let (shared, key) = (Arc::clone(inner), self.key.clone());
+        let intent = self
+            .work(move || Intent::of(shared, key, kind, action))
+            .await??;
+        let (read, issuer) = self
+            .read(intent.part())
+            .await
+            .map_err(|stopped| match stopped {
+                Stopped::Failed(RequestError::Read(why)) if !intent.is_read() => {
+                    UpdateError::NotMade(why).into()
+                }
+                stopped => stopped,
+            })?;
+        let flushed = inner.replica.flush_of(self.key).unwrap_or_default().hlc;
+        let now = inner.clock.tick(inner.env.clock.wall());
+        let evaluate = move || {
+            let repair = read.repair().filter(|_| intent.repairs());
+            let repair = repair.map(|state| state.to_record());
+            let read = read.finish(flushed, now.millis());
+            (intent.evaluate(&read, limits, now), repair)
+        };
+        let (evaluated, repair) = self.work(evaluate).await?;
+        let (outcome, plan) = evaluated?;
+        let issued = match plan.as_ref().and_then(|plan| plan.wanted()) {
+            Some(wanted) => Some(self.issue(issuer, wanted).await?),
+            None => None,
+        };
+        let encode = move || Some(plan?.finish(issued)?.to_record());
+        Ok(Prepared {
+            outcome,
+            delta: self.work(encode).await?,
+            repair,
+        })
+    }
+
+    /// Gets dots from a home, so that the value has few actors. If that does not reply soon, this node issues them.
+    async fn issue(&self, home: Option<NodeTag>, wanted: DotsWanted) -> Result<DotRange, Stopped> {
+        let inner = self.inner;
+        if let Some(home) = home.filter(|home| *home != inner.self_tag)
+            && let Some(range) = self.issue_at(home, wanted).await
+        {
+            return Ok(range);
+        }
+        let (key_hash, wall) = (inner.hasher.hash(self.key), inner.env.clock.wall());
+        let issued = inner
+            .service
+            .merging
+            .issue(&inner.replica, key_hash, wanted, wall);
+        issued.map_err(refused)
+    }
+
+    async fn issue_at(&self, home: NodeTag, wanted: DotsWanted) -> Option<DotRange> {
+        let inner = self.inner;
+        let now = inner.env.clock.now();
+        let mut operations = Operations::new(inner.replica.frame_context(now.wall));
+        operations.push(&Operation::Issue(ByteSlice::new(self.key), wanted));
+        let read = |response: &mut Response<'_>| {
+            Ok(match response.answers.read()? {
+                Answer::Issued(range) => Some(range),
+                _ => None,
+            })
+        };
+        let slow = inner.hedging.slow_after([home].into_iter());
+        let deadline = now.monotonic + ISSUE_PATIENCE * late_after(slow);
+        let to = (home, Lane::Foreground);
+        let reply = call(&inner.transport, to, &operations, deadline, read).ok()?;
+        let range = timeout_at(deadline, reply).await.ok()?.ok()??;
+        self.observe(range.last.time).ok().map(|()| range)
+    }
+
+    /// Sends a delta or a state to the homes. Returns 1 if its quorum needed stand-ins.
+    async fn write(&self, record: Record) -> Result<u64, RequestError> {
+        let request = Request {
+            key: self.key.clone(),
+            action: Action::Merge(Box::new(record)),
+            level: self.level,
+            is_sloppy: self.is_sloppy,
+        };
+        let mut ran = Ran::new(1);
+        Batch::run(self.inner, vec![request], 0, &mut ran).await;
+        match ran.outcomes.pop() {
+            Some(Outcome::Failed(error)) => Err(error),
+            _ => Ok(ran.sloppy_writes),
+        }
+    }
+
+    /// Runs a computation, for a large request on a background thread.
+    async fn work<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, RequestError> {
+        if self.large.is_none() {
+            return Ok(work());
+        }
+        let done = self.inner.env.tasks.compute(work).await;
+        done.or(Err(RequestError::Overloaded))
+    }
+
+    fn observe(&self, time: HlcTime) -> Result<(), Refusal> {
+        let observed = self.inner.clock.observe(time, self.inner.env.clock.wall());
+        observed.or(Err(Refusal::ClockDrift))
+    }
+}
+
+fn refused(refusal: Refusal) -> Stopped {
+    let why = QuorumNotMet {
+        need: 1,
+        got: 0,
+        refusal: Some(refusal),
+    };
+    UpdateError::NotMade(why).into()
+}
+
+/// Requests that run together. Each may hold a state of almost [`LARGE_BYTES`].
+pub(super) const TOGETHER_MAX: usize = 8;
+/// Clients can fill only this part of a record, because concurrent writes of others are added to theirs.
+const MERGED_GROWTH_MAX: usize = 4;
+/// To sort the members of a longer command may take a millisecond.
+const LONG_COMMAND_BYTES: usize = 32 * 1024;
+/// A dot that arrives too late leaves a gap in the value's ranges, so this waits longer than a read.
+const ISSUE_PATIENCE: u32 = 2;

@@ -1,0 +1,350 @@
+//! Reads the state of a mergeable value from its homes, and from stand-ins if these are not enough.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use serde_bytes::Bytes as ByteSlice;
+use tokio::time::{Instant, timeout_at};
+
+use super::{Merger, Stopped};
+use crate::model::{HlcTime, Mergeable, NodeTag, PartitionId, Summary};
+use crate::net::{CallError, FrameContext, Lane, Operations, Response, time_budget};
+use crate::node::call::call;
+use crate::node::coordinator::RequestError;
+use crate::node::coordinator::retries::Retries;
+use crate::node::hedging::late_after;
+use crate::node::replica::serve::{CallerRing, Context};
+use crate::protocol::{MergeRead, MergeReply, QuorumNotMet, Source};
+use crate::ring::View;
+use crate::wire::{Answer, Operation, Refusal, StatePart, StateWanted, from_wire};
+
+/// One attempt, in one ring.
+struct Reading<'a> {
+    merger: &'a Merger<'a>,
+    view: Arc<View>,
+    partition: PartitionId,
+    part: StatePart<'a>,
+    deadline: Instant,
+    /// The homes whose replies count, this node first.
+    homes: Vec<NodeTag>,
+    need: u8,
+    calls: FuturesUnordered<BoxFuture<'static, (NodeTag, Received)>>,
+    /// Those of the nodes with a call that are neither late nor known to be down.
+    awaited: Vec<NodeTag>,
+    asked: Vec<NodeTag>,
+    replied: Vec<NodeTag>,
+    refusal: Option<Refusal>,
+    /// Another attempt may succeed in a moment.
+    is_to_retry: bool,
+}
+
+/// The answer of a replica. The flags say whether it is complete.
+enum Received {
+    State(Bytes, Summary, bool),
+    Absent(HlcTime, bool),
+    Larger(usize),
+    Failed(Option<Refusal>),
+    Unreachable,
+}
+
+impl Received {
+    fn of(answer: Answer<'_>, is_complete: bool, keep: impl FnOnce(&[u8]) -> Bytes) -> Self {
+        match answer {
+            Answer::State(state, summary) => Self::State(keep(state), summary, is_complete),
+            Answer::Evicted(floor) => Self::Absent(from_wire(floor).hlc, is_complete),
+            Answer::Larger(bytes) => Self::Larger(usize::try_from(bytes).unwrap_or(usize::MAX)),
+            Answer::Refused(refusal) => Self::Failed(Some(refusal)),
+            // Not a valid answer to this request: the same as none.
+            _ => Self::Failed(None),
+        }
+    }
+}
+
+impl Merger<'_> {
+    /// Reads a part of the state. Also returns the first home that has replied.
+    pub(super) async fn read(
+        &self,
+        part: StatePart<'_>,
+    ) -> Result<(MergeRead, Option<NodeTag>), Stopped> {
+        let (inner, stats) = (self.inner, &self.inner.stats);
+        let timeout = time_budget(inner.config.timeout, self.large.unwrap_or(0));
+        let mut retries = Retries::within(inner, inner.env.clock.monotonic(), timeout);
+        loop {
+            let mut reading = Reading::new(self, part, retries.deadline());
+            let read = reading.run().await?;
+            let has_moved = reading.refusal == Some(Refusal::OtherRing);
+            if read.is_complete() || (read.replies() >= reading.need.into() && !has_moved) {
+                stats.reads.met.fetch_add(1, Ordering::Relaxed);
+                stats
+                    .incomplete_reads
+                    .fetch_add((!read.is_complete()).into(), Ordering::Relaxed);
+                let mut homes = reading.homes.into_iter();
+                return Ok((read, homes.find(|home| reading.replied.contains(home))));
+            }
+            if !((reading.is_to_retry || has_moved) && retries.pause().await) {
+                stats.reads.not_met.fetch_add(1, Ordering::Relaxed);
+                stats.quorums_not_met.fetch_add(1, Ordering::Relaxed);
+                return Err(Stopped::Failed(RequestError::Read(QuorumNotMet {
+                    need: reading.need,
+                    got: u8::try_from(read.replies()).unwrap_or(u8::MAX),
+                    refusal: reading.refusal,
+                })));
+            }
+        }
+    }
+}
+
+impl<'a> Reading<'a> {
+    fn new(merger: &'a Merger<'a>, part: StatePart<'a>, deadline: Instant) -> Self {
+        let inner = merger.inner;
+        let view = Arc::clone(&inner.view.borrow());
+        let partition = inner.hashed(&view, merger.key).partition;
+        let zone = |tag| view.member(tag).map(|member| &member.zone);
+        let is_near = |home: NodeTag| zone(home) == zone(inner.self_tag);
+        let mut homes = view.homes(partition).to_vec();
+        let near = homes.iter().filter(|home| is_near(**home)).count();
+        let need = merger
+            .level
+            .read(inner.config.quorum, u8::try_from(near).unwrap_or(u8::MAX));
+        homes.retain(|home| !need.local_only || is_near(*home));
+        homes.sort_by_key(|home| *home != inner.self_tag);
+        Self {
+            merger,
+            view,
+            partition,
+            part,
+            deadline,
+            is_to_retry: homes.len() < need.count.into(),
+            homes,
+            need: need.count,
+            calls: FuturesUnordered::new(),
+            awaited: Vec::new(),
+            asked: Vec::new(),
+            replied: Vec::new(),
+            refusal: None,
+        }
+    }
+
+    /// Collects replies until there are enough, or no better ones can be expected.
+    async fn run(&mut self) -> Result<MergeRead, Stopped> {
+        let inner = self.merger.inner;
+        let mut read = MergeRead::new(self.merger.kind, self.need);
+        let slow = inner.hedging.slow_after(self.homes.iter().copied());
+        let late = late_after(slow).min(inner.config.timeout / 4);
+        let patience = time_budget(late, self.merger.large.unwrap_or(0));
+        if self.need == 1 && self.homes.first() == Some(&inner.self_tag) {
+            self.ask(inner.self_tag);
+        }
+        while !read.is_complete() {
+            if self.awaited.is_empty() && !self.ask_more(&read) {
+                let has_enough = read.replies() >= self.need.into();
+                if self.refusal == Some(Refusal::OtherRing)
+                    || (has_enough && !self.waits_for_homes())
+                {
+                    break;
+                }
+            }
+            let late = self.deadline.min(inner.env.clock.monotonic() + patience);
+            match timeout_at(late, self.calls.next()).await {
+                Ok(Some((from, received))) => read = self.on_received(read, from, received).await?,
+                Err(_) if late < self.deadline => self.awaited.clear(),
+                Ok(None) | Err(_) => break,
+            }
+        }
+        Ok(read)
+    }
+
+    /// Whether a home is only late, and its reply is better than those of stand-ins and incomplete homes.
+    fn waits_for_homes(&self) -> bool {
+        let is_up = |home: &NodeTag| {
+            self.view
+                .member(*home)
+                .is_some_and(|member| member.reachable)
+        };
+        let mut homes = self.homes.iter();
+        let is_late = homes.any(|home| is_up(home) && !self.replied.contains(home));
+        // A write must be left enough time.
+        let now = self.merger.inner.env.clock.monotonic();
+        is_late && now + self.merger.inner.config.timeout / 2 < self.deadline
+    }
+
+    /// Asks the homes, or else further stand-ins. Returns whether there were any.
+    fn ask_more(&mut self, read: &MergeRead) -> bool {
+        let is_new = |tag: &NodeTag| !self.asked.contains(tag);
+        let mut next: Vec<_> = self.homes.iter().copied().filter(is_new).collect();
+        if next.is_empty() && self.merger.is_sloppy && self.refusal != Some(Refusal::OtherRing) {
+            let owed = Arc::clone(&self.merger.inner.owed.borrow());
+            let holds = |tag| {
+                self.homes
+                    .iter()
+                    .any(|home| owed.holders(*home).contains(&tag))
+            };
+            let missing = self.homes.len().saturating_sub(read.replies());
+            let near = self.view.stand_ins(self.partition).take(STAND_INS_MAX);
+            let up = near
+                .filter(|tag| is_new(tag) && self.is_up(*tag))
+                .enumerate();
+            next.extend(
+                up.filter_map(|(place, tag)| (place < missing || holds(tag)).then_some(tag)),
+            );
+        }
+        next.iter().for_each(|tag| self.ask(*tag));
+        !next.is_empty()
+    }
+
+    fn is_up(&self, tag: NodeTag) -> bool {
+        let member = self.view.member(tag);
+        tag == self.merger.inner.self_tag || member.is_some_and(|member| member.reachable)
+    }
+
+    fn ask(&mut self, to: NodeTag) {
+        let wanted = StateWanted {
+            part: self.part,
+            is_hinted: !self.homes.contains(&to),
+            takes_large: self.merger.large.is_some(),
+        };
+        let operation = Operation::State(ByteSlice::new(self.merger.key), wanted);
+        let received = match to == self.merger.inner.self_tag {
+            true => self.ask_self(&operation),
+            false => self.ask_peer(to, &operation),
+        };
+        self.calls
+            .push(Box::pin(async move { (to, received.await) }));
+        self.asked.push(to);
+        if self.is_up(to) {
+            self.awaited.push(to);
+        }
+    }
+
+    fn ask_self(&self, operation: &Operation<'_>) -> BoxFuture<'static, Received> {
+        let inner = Arc::clone(self.merger.inner);
+        let ring = CallerRing::of(Some(self.view.version()), &inner.view);
+        let wall = inner.env.clock.wall();
+        let keep = |answer: Answer<'_>, is_complete| {
+            Received::of(answer, is_complete, Bytes::copy_from_slice)
+        };
+        if !inner.service.merges_large(operation) {
+            let context = Context {
+                wall,
+                ring: &ring,
+                room: usize::MAX,
+                is_own: true,
+            };
+            return Box::pin(std::future::ready(
+                inner.service.serve(operation, &context, keep),
+            ));
+        }
+        let large = inner
+            .service
+            .large(operation, &ring, Bytes::copy_from_slice);
+        let service = Arc::clone(&inner.service);
+        let serve = move || match large {
+            Ok(large) => service.serve_large(&large, (wall, true), keep),
+            Err(refusal) => Received::Failed(Some(refusal)),
+        };
+        Box::pin(async move {
+            let served = inner.env.tasks.compute(serve).await;
+            served.unwrap_or(Received::Failed(Some(Refusal::Busy)))
+        })
+    }
+
+    fn ask_peer(&self, to: NodeTag, operation: &Operation<'_>) -> BoxFuture<'static, Received> {
+        let inner = self.merger.inner;
+        let mut operations = Operations::new(FrameContext {
+            ring: Some(self.view.version()),
+            ..inner.replica.frame_context(inner.env.clock.wall())
+        });
+        operations.push(operation);
+        let shared = Arc::clone(inner);
+        let read = move |response: &mut Response<'_>| {
+            shared
+                .replica
+                .note_clock(response.clock, shared.env.clock.wall());
+            let answer = response.answers.read()?;
+            let keep = |state: &[u8]| response.frame.slice_ref(state);
+            Ok(Received::of(answer, response.is_complete, keep))
+        };
+        let lane = self.merger.large.map_or(Lane::Foreground, |_| Lane::Large);
+        let called = call(
+            &inner.transport,
+            (to, lane),
+            &operations,
+            self.deadline,
+            read,
+        );
+        Box::pin(async move {
+            match async { called?.await }.await {
+                Ok(received) => received,
+                Err(CallError::Unreachable | CallError::ConnectionLost) => Received::Unreachable,
+                Err(CallError::Busy | CallError::TooLong | CallError::TimedOut) => {
+                    Received::Failed(None)
+                }
+            }
+        })
+    }
+
+    async fn on_received(
+        &mut self,
+        mut read: MergeRead,
+        from: NodeTag,
+        received: Received,
+    ) -> Result<MergeRead, Stopped> {
+        let Merger {
+            inner, kind, large, ..
+        } = *self.merger;
+        self.awaited.retain(|tag| *tag != from);
+        let (newest, held, is_complete) = match received {
+            Received::State(state, summary, is_complete) if summary.kind == kind => {
+                (summary.stamp.value.hlc, Some((state, summary)), is_complete)
+            }
+            // The keyspace had another type before.
+            Received::State(.., is_complete) => (HlcTime(0), None, is_complete),
+            Received::Absent(floor, is_complete) => (floor, None, is_complete),
+            Received::Larger(bytes) if large.is_none() => return Err(Stopped::Large(bytes)),
+            Received::Larger(_) => return Ok(read),
+            Received::Failed(refusal) => {
+                if self.refusal != Some(Refusal::OtherRing) {
+                    self.refusal = refusal.or(self.refusal);
+                }
+                return Ok(read);
+            }
+            Received::Unreachable => {
+                self.is_to_retry |= inner
+                    .hedging
+                    .on_unreachable(from, inner.env.clock.monotonic());
+                return Ok(read);
+            }
+        };
+        if let Err(refusal) = self.merger.observe(newest) {
+            self.refusal.get_or_insert(refusal);
+            return Ok(read);
+        }
+        self.replied.push(from);
+        let source = if !self.homes.contains(&from) {
+            Source::StandIn
+        } else if is_complete && inner.owed.borrow().holders(from).is_empty() {
+            Source::CompleteHome
+        } else {
+            Source::IncompleteHome
+        };
+        let merge = move || {
+            let reply = held.map_or(Some(MergeReply::Absent(newest)), |(state, summary)| {
+                let state =
+                    Mergeable::decode(kind, state).filter(|state| state.written() <= newest);
+                Some(MergeReply::Held(Box::new(state?), summary))
+            });
+            if let Some(reply) = reply {
+                read.on_reply(source, reply);
+            }
+            read
+        };
+        Ok(self.merger.work(merge).await?)
+    }
+}
+
+/// How far down the preference list stand-ins are looked for.
+const STAND_INS_MAX: usize = 32;

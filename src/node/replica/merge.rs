@@ -1,0 +1,169 @@
+//! This node as a replica of mergeable values.
+
+use std::fmt;
+use std::sync::Mutex;
+
+use serde_bytes::Bytes as ByteSlice;
+
+use super::{Replica, Written, written};
+use crate::model::{
+    Conflicts, DotRange, HashedKey, Mergeable, Millis, NodeTag, Record, RecordRef, Stamp, Version,
+    lock,
+};
+use crate::net::LARGE_BYTES;
+use crate::protocol::{ContextKey, Issuer, reduce};
+use crate::ring::Partitions;
+use crate::store::Merge;
+use crate::wire::{Answer, DotsWanted, Refusal, StatePart, StateWanted};
+
+/// What a node needs for mergeable values, besides their records.
+pub struct Merging {
+    /// Which keys have them.
+    pub conflicts: Conflicts,
+    writer: NodeTag,
+    partitions: Partitions,
+    ring_id: RingIdSource,
+    issuer: Mutex<Issuer>,
+}
+
+/// Returns [`Merging::ring_id`].
+type RingIdSource = Box<dyn Fn() -> u64 + Send + Sync>;
+
+impl fmt::Debug for Merging {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Merging")
+            .field("conflicts", &self.conflicts)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Merging {
+    /// For the node with this writer ID, in this ring.
+    #[must_use]
+    pub fn new(
+        conflicts: Conflicts,
+        writer: NodeTag,
+        partitions: Partitions,
+        ring_id: RingIdSource,
+    ) -> Self {
+        Self {
+            conflicts,
+            writer,
+            partitions,
+            ring_id,
+            issuer: Mutex::default(),
+        }
+    }
+
+    /// The random number that the ring drew when it was created; 0 before that.
+    #[must_use]
+    pub fn ring_id(&self) -> u64 {
+        (self.ring_id)()
+    }
+
+    /// What authenticates the contexts of a key.
+    #[must_use]
+    pub fn context_key(&self, key: &[u8]) -> ContextKey {
+        ContextKey::new(self.ring_id(), key)
+    }
+
+    /// Issues dots for a write of the key with this hash.
+    ///
+    /// # Errors
+    /// If they would be too far ahead of the clock.
+    pub fn issue(
+        &self,
+        replica: &Replica,
+        key_hash: u64,
+        wanted: DotsWanted,
+        wall: Millis,
+    ) -> Result<DotRange, Refusal> {
+        // std Mutex: never held across an await. The clock is read under it, so that ranges never overlap.
+        let mut issuer = lock(&self.issuer);
+        let node = replica.writer(self.writer);
+        let pass = |hlc| replica.observe(Stamp::fresh(Version { hlc, node }), wall);
+        pass(wanted.after)?;
+        let hlc = replica.clock.tick(wall);
+        let range = issuer.issue(key_hash, wanted, Version { hlc, node });
+        let limit = replica.memory.bytes().unwrap_or(u64::MAX) / ISSUER_PART;
+        let bytes_max = usize::try_from(limit).unwrap_or(usize::MAX);
+        issuer.prune(bytes_max.max(ISSUER_BYTES_MIN), wall, |hash| {
+            replica.store.has_hash(self.partitions.of(hash), hash)
+        });
+        pass(range.last.time).map(|()| range)
+    }
+}
+
+impl Replica {
+    /// Merges a state or a delta into the record of a key; see [`Store::merge`](crate::store::Store::merge).
+    pub(super) fn merge(
+        &self,
+        key: HashedKey<'_>,
+        record: RecordRef<'_>,
+        confirmed_at: Option<Version>,
+        wall: Millis,
+    ) -> Result<Written, Refusal> {
+        self.admit(record, wall)?;
+        // Nobody sends a malformed one. If it is a hint, this refusal drops it.
+        let state = Mergeable::of(record).ok_or(Refusal::TooBig)?;
+        let bytes = match state.entries() {
+            [] => 0,
+            [..] => self.mergeable_bytes(key) + record.value_bytes(),
+        };
+        self.check_room(key, (record, bytes), wall)?;
+        let merge = Merge {
+            state,
+            bytes_max: self.value_bytes_max,
+            confirmed_at,
+        };
+        let merged = self.store.merge(key, merge, self.now(wall).millis());
+        merged.map(written).ok_or(Refusal::TooBig)
+    }
+
+    /// The length of the mergeable value of a key; 0: there is none.
+    pub(super) fn mergeable_bytes(&self, key: HashedKey<'_>) -> usize {
+        let held = self.summary(key).filter(|held| held.kind.is_mergeable());
+        let bytes = held.and_then(|held| held.value_bytes).unwrap_or(0);
+        usize::try_from(bytes).unwrap_or(usize::MAX)
+    }
+
+    /// A copy of the mergeable record of a key. `Err`: there is none, and this is the newest version that may have been
+    /// evicted.
+    pub(super) fn mergeable(&self, key: HashedKey<'_>) -> Result<Record, Version> {
+        if self
+            .summary(key)
+            .is_some_and(|held| !held.kind.is_mergeable())
+        {
+            // It was written before its keyspace was configured.
+            return Err(Version::default());
+        }
+        self.read_with_floor(key, |record, floor| match record {
+            Some(record) => Ok(record.to_record()),
+            None if self.store.is_exempt(key.bytes) => Err(Version::default()),
+            None => Err(floor),
+        })
+    }
+}
+
+/// Replies with the requested part of a record.
+pub(super) fn reply_with_state<T>(
+    record: &Record,
+    wanted: StateWanted<'_>,
+    reply: impl FnOnce(Answer<'_>) -> T,
+) -> T {
+    let mut value = record.whole().cloned().unwrap_or_default();
+    if wanted.part != StatePart::Whole
+        && let Some(mut state) = Mergeable::decode(record.kind, value.clone())
+    {
+        reduce(&mut state, wanted.part);
+        value = state.to_record().whole().cloned().unwrap_or_default();
+    }
+    reply(match value.len() {
+        bytes @ LARGE_BYTES.. if !wanted.takes_large => Answer::Larger(bytes as u64),
+        _ => Answer::State(ByteSlice::new(&value), record.summary()),
+    })
+}
+
+/// The issuer may use this part of the memory limit. That is enough for all keys, even if they are short.
+const ISSUER_PART: u64 = 4;
+const ISSUER_BYTES_MIN: usize = 1024 * 1024;

@@ -1,0 +1,135 @@
+//! A quorum read that merges what the replicas hold.
+
+use crate::model::{HlcTime, Kind, Mergeable, Millis, Summary};
+
+/// What a replica is to a read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Source {
+    /// A home that holds all that it, or a stand-in for it, has acknowledged.
+    CompleteHome,
+    /// Any other home.
+    IncompleteHome,
+    /// A node that may hold hints.
+    StandIn,
+}
+
+/// What one replica holds.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum MergeReply {
+    /// The requested part of its state, and the summary of the whole.
+    Held(Box<Mergeable>, Summary),
+    /// Nothing. It has evicted records up to this time.
+    Absent(HlcTime),
+}
+
+/// The read of one mergeable value.
+#[derive(Debug)]
+pub struct MergeRead {
+    need: usize,
+    state: Mergeable,
+    replies: Vec<Replied>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Replied {
+    source: Source,
+    held: Option<Summary>,
+    evicted: HlcTime,
+}
+
+/// The result of a read.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Observed {
+    /// The merged states, without what has expired or was flushed or evicted.
+    pub state: Mergeable,
+    /// The length of the newest record; 0: it has no live value.
+    pub live_bytes: usize,
+}
+
+impl MergeRead {
+    /// A read that needs so many replies.
+    #[must_use]
+    pub fn new(kind: Kind, need: u8) -> Self {
+        Self {
+            need: need.into(),
+            state: Mergeable::new(kind),
+            replies: Vec::new(),
+        }
+    }
+
+    /// A replica has replied.
+    pub fn on_reply(&mut self, source: Source, reply: MergeReply) {
+        let (held, evicted) = match reply {
+            MergeReply::Held(state, summary) => {
+                self.state.merge(*state);
+                (Some(summary), HlcTime(0))
+            }
+            MergeReply::Absent(evicted) => (None, evicted),
+        };
+        self.replies.push(Replied {
+            source,
+            held,
+            evicted,
+        });
+    }
+
+    /// How many replicas have replied.
+    #[must_use]
+    pub const fn replies(&self) -> usize {
+        self.replies.len()
+    }
+
+    /// Whether it has seen every acknowledged write, so that it needs no further reply.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        let vouches = |reply: &&Replied| {
+            reply.source == Source::CompleteHome && !self.state.is_older_than(reply.evicted)
+        };
+        self.replies.iter().filter(vouches).count() >= self.need
+    }
+
+    /// Whether a home may have evicted a removal, and too few others can rule that out.
+    fn is_evicted(&self) -> bool {
+        self.state.is_older_than(self.evicted()) && !self.is_complete()
+    }
+
+    fn evicted(&self) -> HlcTime {
+        let floors = self.replies.iter().map(|reply| reply.evicted);
+        floors.max().unwrap_or_default()
+    }
+
+    /// What has to be written back, if homes differ. Only for a read of whole states.
+    #[must_use]
+    pub fn repair(&self) -> Option<&Mergeable> {
+        let homes = self.replies.iter().filter(|reply| {
+            reply.source != Source::StandIn && !self.state.is_older_than(reply.evicted)
+        });
+        let mut stamps = homes.map(|reply| reply.held.map(|held| held.stamp));
+        let first = stamps.next()?;
+        (stamps.any(|stamp| stamp != first) && !self.is_evicted()).then_some(&self.state)
+    }
+
+    /// The result at `now`, in a database that was flushed up to `flushed`.
+    #[must_use]
+    pub fn finish(mut self, flushed: HlcTime, now: Millis) -> Observed {
+        self.state.raise_floor(flushed);
+        self.state.drop_expired(now);
+        let evicted = self.evicted();
+        if self.is_evicted() {
+            // A value is evicted as a whole.
+            self.state.raise_floor(evicted.max(self.state.written()));
+        } else if !self.state.is_older_than(evicted) {
+            // This removes nothing that was read, but what a stale home may still hold.
+            self.state.raise_floor(evicted);
+        }
+        let held = self.replies.iter().filter_map(|reply| reply.held);
+        let newest = held.max_by_key(|held| held.stamp);
+        let live =
+            newest.filter(|held| held.is_live(now) && held.stamp.value.hlc > self.state.floor());
+        let bytes = live.and_then(|held| held.value_bytes).unwrap_or(0);
+        Observed {
+            live_bytes: usize::try_from(bytes).unwrap_or(usize::MAX),
+            state: self.state,
+        }
+    }
+}

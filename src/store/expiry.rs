@@ -1,0 +1,109 @@
+//! Changes of the expiry alone.
+
+use super::held::Held;
+use super::slab::Slot;
+use super::{Group, Store, covers, group_of, place_in_group, table_hash};
+use crate::model::{Expiry, HashedKey, Millis, RecordRef, Stamp, Summary, Version};
+
+/// The result of a change of expiry alone.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ExpiryChange {
+    /// It took effect, or there was no live value to take effect on.
+    Done {
+        /// What the store holds now.
+        now_held: Option<Summary>,
+        /// The previous expiry of the value.
+        expired_at_before: Option<Millis>,
+    },
+    /// The store holds a newer write or change of expiry.
+    Superseded {
+        /// Its stamp.
+        by: Stamp,
+    },
+}
+
+impl Store {
+    /// Changes the expiry of a live value and nothing else. `version` is that of the change: a newer
+    /// write or change of expiry wins.
+    pub fn change_expiry(&self, key: HashedKey<'_>, expiry: Expiry, now: Millis) -> ExpiryChange {
+        self.change_expiry_of(key, (expiry, None), now)
+    }
+
+    /// The same for the value with a given version, if that is known: a newer value is left unchanged.
+    pub fn change_expiry_of(
+        &self,
+        key: HashedKey<'_>,
+        (expiry, of): (Expiry, Option<Version>),
+        now: Millis,
+    ) -> ExpiryChange {
+        let nothing = ExpiryChange::Done {
+            now_held: None,
+            expired_at_before: None,
+        };
+        let Some(mut group) = self.groups.get_mut(&group_of(key.partition)) else {
+            return nothing;
+        };
+        let Group {
+            table,
+            slab,
+            due,
+            digests,
+            promises,
+            total,
+            ..
+        } = &mut *group;
+        if let Some(ballot) = promises.of(key.hash)
+            && expiry.version < ballot
+        {
+            let by = Stamp::fresh(ballot);
+            return ExpiryChange::Superseded { by };
+        }
+        let is_key = |slot: &Slot| slab.get(slot.place()).key() == key.bytes;
+        let Some(slot) = table.find_mut(table_hash(key.hash), is_key) else {
+            return nothing;
+        };
+        slot.set_used();
+        let packed = slab.get(slot.place());
+        let held = packed.stamp();
+        if self.flushes.covers(key.bytes, held) {
+            return nothing;
+        }
+        if held.newest() > expiry.version {
+            return ExpiryChange::Superseded { by: held };
+        }
+        if packed.is_expired(now) {
+            return nothing;
+        }
+        let expired_at_before = packed.expires_at();
+        let mut now_held = packed.summary();
+        // Nothing changes: the stamp stays the same, so that no repair is needed.
+        let no_change = (expired_at_before.is_none() && expiry.at.is_none())
+            || of.is_some_and(|of| of < held.value)
+            // Only an update can change that.
+            || !now_held.kind.is_clear(false);
+        if packed.is_value() && !no_change {
+            let before = Held::of(packed);
+            let share_before = self.share(key.hash, packed.record());
+            let place = slab.restamp(slot.place(), |held| {
+                let changed = RecordRef { expiry, ..held };
+                RecordRef {
+                    covers: covers(changed, held),
+                    ..changed
+                }
+            });
+            slot.set_place(place);
+            let packed = slab.get(place);
+            let changed = packed.record();
+            let share = self.share(key.hash, changed);
+            digests.change(place_in_group(key.partition), Some(share_before), share);
+            self.count(total, before, Held::of(packed));
+            now_held = packed.summary();
+            due.note(share, changed, digests.cut());
+            self.compact(table, slab);
+        }
+        ExpiryChange::Done {
+            now_held: Some(now_held),
+            expired_at_before,
+        }
+    }
+}

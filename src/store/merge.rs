@@ -1,0 +1,72 @@
+//! Mergeable values: what arrives is merged with what is held.
+
+use super::{Applied, Arriving, Store, group_of, table_hash};
+use crate::model::{HashedKey, Mergeable, Millis, PartitionId, Prior, RecordRef, Version};
+
+/// A state that is to be merged into the record of its key.
+#[derive(Debug)]
+pub struct Merge {
+    /// The state, or a delta.
+    pub state: Mergeable,
+    /// The result may have so many bytes.
+    pub bytes_max: usize,
+    /// A majority of the homes held it when this was the eviction floor: see [`Store::restore`].
+    pub confirmed_at: Option<Version>,
+}
+
+impl Store {
+    /// Merges a state into the record of a key, in time proportional to both. If that has another type, the newer one
+    /// stays. `None`: the result would be too long, and nothing was changed.
+    ///
+    /// A store that may have evicted the key has forgotten what was removed from it. So it takes only a state that began
+    /// after its eviction floor, or one that is confirmed: otherwise it would vouch for the entries of a stale replica.
+    pub fn merge(&self, key: HashedKey<'_>, merge: Merge, now: Millis) -> Option<Applied> {
+        let mut state = merge.state;
+        let mut group = self.group_mut(key.partition);
+        let floor = group.eviction_floor(key.partition);
+        let held = self.find_in(&group, key).map(|packed| packed.record());
+        let same = held.filter(|held| held.kind == state.kind());
+        let is_merged = same.is_some();
+        if let Some(mut held) = same.and_then(Mergeable::of) {
+            held.merge(state);
+            state = held;
+        } else if held.is_none() && !self.is_exempt(key.bytes) {
+            let is_confirmed = merge.confirmed_at == Some(floor);
+            if !is_confirmed && state.is_older_than(floor.hlc) {
+                let by = Prior::of(floor);
+                return Some(Applied::Superseded { by });
+            }
+            if !is_confirmed {
+                state.raise_floor(floor.hlc);
+            }
+        }
+        let record = state.to_record();
+        if record.value_bytes() > merge.bytes_max {
+            return None;
+        }
+        if let Some(by) = self.flushes.passed_by(key.bytes, record.stamp()) {
+            return Some(Applied::Superseded { by });
+        }
+        let arriving = Arriving {
+            confirmed_at: Some(floor),
+            is_merged,
+            ..Arriving::new(RecordRef::from(&record))
+        };
+        Some(self.apply_in(&mut group, key, arriving, now))
+    }
+
+    /// Whether it holds a key with this hash. This does not count as a use of the key.
+    #[must_use]
+    pub fn has_hash(&self, partition: PartitionId, hash: u64) -> bool {
+        self.groups.get(&group_of(partition)).is_some_and(|group| {
+            let mut slots = group.table.iter_hash(table_hash(hash));
+            slots.any(|slot| self.hasher.hash(group.slab.get(slot.place()).key()) == hash)
+        })
+    }
+
+    /// Whether a key is never evicted.
+    #[must_use]
+    pub fn is_exempt(&self, key: &[u8]) -> bool {
+        self.exempt.has(key)
+    }
+}

@@ -1,0 +1,165 @@
+//! Siblings, counters and sets, as Redis clients see them.
+
+use std::collections::BTreeSet;
+
+use redis::{Commands, Connection, FromRedisValue, RedisResult};
+
+use crate::common::{Cluster, PATIENCE, eventually, signal};
+
+pub(crate) const KEYSPACES: &str = "keyspace_conflict=cart:=siblings,views:=counter,tags:=set";
+
+fn run<T: FromRedisValue>(on: &mut Connection, command: &str) -> RedisResult<T> {
+    let words: Vec<&str> = command.split(' ').collect();
+    redis::cmd(words[0]).arg(&words[1..]).query(on)
+}
+
+fn number(on: &mut Connection, command: &str) -> i64 {
+    run(on, command).unwrap_or_else(|error| panic!("{command}: {error}"))
+}
+
+fn siblings(on: &mut Connection, key: &str) -> (String, Vec<String>) {
+    run(on, &format!("QUORATE SGET {key}")).unwrap()
+}
+
+#[test]
+fn siblings_stay_until_a_write_with_their_context_replaces_them() {
+    let cluster = Cluster::start(4, &[KEYSPACES, "siblings_max=3"]);
+    let [a, b, c, d] = &mut [0, 1, 2, 3].map(|node| cluster.connect(node));
+    run::<()>(a, "SET cart:1 milk").unwrap();
+    let (milk, _) = siblings(b, "cart:1");
+    run::<()>(c, &format!("QUORATE SSET cart:1 {milk} milk,eggs")).unwrap();
+    run::<()>(d, &format!("QUORATE SSET cart:1 {milk} milk,tea EX 100")).unwrap();
+    let (both, values) = siblings(a, "cart:1");
+    assert_eq!(values, ["milk,tea", "milk,eggs"]);
+    assert_eq!(run(a, "GET cart:1"), Ok("milk,tea".to_owned()));
+    assert_eq!(cluster.metric(0, "quorate_siblings_hidden_total"), Some(1));
+    assert!((1..=100).contains(&number(b, "TTL cart:1")));
+    run::<()>(b, "SET cart:1 blind").unwrap();
+    for (command, why) in [
+        ("SET cart:1 fourth", "siblings_max"),
+        (
+            &format!("QUORATE SDEL cart:2 {both}"),
+            "context is not one of this key",
+        ),
+        (
+            "QUORATE SSET cart:1 AAAA x",
+            "context is not one of this key",
+        ),
+        ("QUORATE SGET other", "keyspace_conflict"),
+        ("APPEND cart:1 x", "a value with siblings"),
+        ("RENAME cart:1 other", "atomic update"),
+    ] {
+        let error = run::<()>(a, command).unwrap_err().to_string();
+        assert!(error.contains(why), "{command}: {error}");
+    }
+    assert_eq!(cluster.metric(0, "quorate_siblings_refused_total"), Some(1));
+    run::<()>(c, &format!("QUORATE SDEL cart:1 {both}")).unwrap();
+    assert_eq!(siblings(d, "cart:1").1, ["blind"]);
+    assert_eq!(
+        (number(a, "DEL cart:1"), number(b, "EXISTS cart:1")),
+        (1, 0)
+    );
+    assert_eq!(run(c, "KEYS *"), Ok(Vec::<String>::new()));
+    let long = "x".repeat(1 << 20);
+    for on in [a, b, c, d] {
+        let (context, _) = siblings(on, "cart:long");
+        run::<()>(on, &format!("QUORATE SSET cart:long {context} {long}")).unwrap();
+        assert!(siblings(on, "cart:long").1 == [long.as_str()]);
+    }
+}
+
+#[test]
+fn counters_and_sets_reply_like_those_of_redis() {
+    for nodes in [1, 4] {
+        let cluster = Cluster::start(nodes, &[KEYSPACES]);
+        let mut all: Vec<_> = (0..nodes.into())
+            .map(|node| cluster.connect(node))
+            .collect();
+        let members: Vec<u32> = (0..10_000).collect();
+        assert_eq!(all[0].sadd("tags:many", &members), Ok(10_000));
+        let steps = [
+            ("INCRBY views:1 5", 5),
+            ("DECRBY views:1 7", -2),
+            ("EXPIRE views:1 100 XX", 0),
+            ("EXPIRE views:1 100 NX", 1),
+            ("INCR views:1", -1),
+            ("PERSIST views:1", 1),
+            ("DEL views:1", 1),
+            ("INCR views:1", 1),
+            ("SADD tags:1 a b a", 2),
+            ("SADD tags:1 b c", 1),
+            ("SREM tags:1 a x", 1),
+            ("SISMEMBER tags:1 a", 0),
+            ("EXPIRE tags:1 100", 1),
+            ("SREM tags:1 b c", 2),
+            ("EXISTS tags:1", 0),
+            ("SADD tags:1 a", 1),
+            ("TTL tags:1", -1),
+            ("SADD tags:many 7 new", 1),
+            ("SISMEMBER tags:many 9999", 1),
+            ("SCARD tags:many", 10_001),
+            ("DEL tags:many", 1),
+        ];
+        for (step, (command, reply)) in steps.into_iter().enumerate() {
+            assert_eq!(
+                number(&mut all[step % usize::from(nodes)], command),
+                reply,
+                "{command}"
+            );
+        }
+        let on = &mut all[0];
+        let mut limit = redis::pipe();
+        limit.atomic().incr("views:1", 1).pexpire("views:1", 50);
+        assert_eq!(limit.query(on), Ok((2, 1)));
+        eventually("it expires", PATIENCE, || number(on, "EXISTS views:1") == 0);
+        assert_eq!(
+            (number(on, "INCR views:1"), number(on, "TTL views:1")),
+            (1, -1)
+        );
+        run::<()>(on, "FLUSHDB").unwrap();
+        assert_eq!(
+            (number(on, "INCR views:1"), number(on, "SCARD tags:1")),
+            (1, 0)
+        );
+    }
+}
+
+#[test]
+fn what_nodes_write_without_each_other_is_merged() {
+    let cluster = Cluster::start(3, &[KEYSPACES, "resp_level=one"]);
+    let on = &mut cluster.connect(0);
+    run::<()>(on, "QUORATE LEVEL READ all WRITE all").unwrap();
+    number(on, "SADD tags:1 old");
+    // Each node in turn is the only one that runs.
+    cluster
+        .nodes
+        .iter()
+        .for_each(|node| signal(node.pid, "-STOP"));
+    for node in 0..3 {
+        signal(cluster.nodes[node].pid, "-CONT");
+        eventually("it is alone", PATIENCE, || {
+            cluster.reachable(node).into_iter().filter(|is| *is).count() == 1
+        });
+        let alone = &mut cluster.connect(node);
+        number(alone, "INCRBY views:1 10");
+        number(alone, &format!("SADD tags:1 {node}"));
+        run::<()>(alone, &format!("SET cart:1 {node}")).unwrap();
+        if node == 0 {
+            assert_eq!(number(alone, "SREM tags:1 old"), 1);
+        }
+        signal(cluster.nodes[node].pid, "-STOP");
+    }
+    cluster
+        .nodes
+        .iter()
+        .for_each(|node| signal(node.pid, "-CONT"));
+    for node in 0..3 {
+        let on = &mut cluster.connect(node);
+        eventually("anti-entropy has merged them", PATIENCE, || {
+            let tags: BTreeSet<String> = on.smembers("tags:1").unwrap();
+            tags.iter().eq(["0", "1", "2"])
+                && number(on, "GET views:1") == 30
+                && siblings(on, "cart:1").1.len() == 3
+        });
+    }
+}
