@@ -95,6 +95,14 @@ pub(crate) enum Breakage {
     HalfOfTransactionKept,
     /// A repair copies a locked key without its lock.
     LockLostByRepair,
+    /// A node that has lost its memory issues the same dots again.
+    DotReused,
+    /// A repair copies siblings without the dots of those that they have replaced.
+    ContextDroppedByRepair,
+    /// A delete removes siblings that are not in its context.
+    BlindDeleteWins,
+    /// A hint replaces older siblings.
+    HintOverwritesSibling,
 }
 
 impl Breakage {
@@ -104,6 +112,14 @@ impl Breakage {
         Self::PurgeHomeAway,
         Self::TombstonesUncompared,
         Self::DecoderOffByOne,
+    ];
+
+    /// Breakages of mergeable values.
+    pub(crate) const OF_MERGING: [Self; 4] = [
+        Self::DotReused,
+        Self::ContextDroppedByRepair,
+        Self::BlindDeleteWins,
+        Self::HintOverwritesSibling,
     ];
 
     /// Breakages of evictions.

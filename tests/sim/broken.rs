@@ -22,6 +22,7 @@ use tokio::time::Instant;
 
 use crate::breakage::Breakage;
 use crate::cluster::now;
+use crate::merging;
 use crate::network::Network;
 
 /// The node that a call actually reaches.
@@ -163,6 +164,15 @@ fn serve_one(
 ) -> Served {
     let pass = |operation| serve(service, header, operation);
     match (breakage, operation) {
+        (_, Operation::Write(key, record))
+            if let Some(broken) = merging::broken::record(breakage, lane, record) =>
+        {
+            serve(
+                service,
+                header,
+                Operation::Write(key, RecordRef::from(&broken).into()),
+            )
+        }
         (Breakage::AckWithoutTaking, Operation::Write(_, record)) if sample(record, 2) => {
             Served::acknowledged(header)
         }
@@ -439,6 +449,13 @@ fn serve_copying(
             Operation::Scan(..),
             Ok(Answer::PageOfRest(count, records, next, _)),
         ) => encoded(&Answer::Page(count, records, next)),
+        (Breakage::DotReused, _, Ok(Answer::Issued(range))) => {
+            encoded(&Answer::Issued(merging::broken::reused(range, to)))
+        }
+        (Breakage::ContextDroppedByRepair, _, Ok(Answer::Page(count, records, next))) => {
+            let records = merging::broken::page(breakage, count, records);
+            encoded(&Answer::Page(count, ByteSlice::new(&records), next))
+        }
         (Breakage::EvictionUnsaid, _, Ok(Answer::Evicted(_))) => encoded(&Answer::Record(None)),
         (Breakage::EvictionUnsaid, _, Ok(Answer::PromiseEvicted(floor, _))) => {
             encoded(&Answer::Promise(None, None, floor))

@@ -242,6 +242,7 @@ impl Plan {
             ("max_value_bytes", "1MiB".to_owned()),
             ("max_clock_drift", ms(DRIFT_MAX)),
             ("keyspace_evict", full::kept()),
+            ("keyspace_conflict", crate::merging::KEYSPACES.to_owned()),
         ];
         let set = set.map(|(key, value)| format!("{key}={value}"));
         let sources = Sources {

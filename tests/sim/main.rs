@@ -16,6 +16,7 @@ mod entropy;
 mod evictions;
 mod faults;
 mod full;
+mod merging;
 mod mixed;
 mod network;
 mod ring;
@@ -95,6 +96,7 @@ fn one_seed() {
         Family::Updates => seeds::show(updates::run(seed, breakage)),
         Family::Mixed => seeds::show(mixed::run(seed, breakage)),
         Family::Evictions => seeds::show(evictions::run(seed, breakage)),
+        Family::Merging => seeds::show(merging::run(seed, breakage)),
         Family::Transfers => seeds::show(transfers::run(seed, breakage)),
     }
 }
@@ -253,6 +255,25 @@ fn full_nodes_never_return_an_older_value() {
 }
 
 #[test]
+fn merging_loses_no_write_and_brings_none_back() {
+    let seeds = variable("QUORATE_SIM_MERGING_SEEDS").unwrap_or(MERGING_SEEDS);
+    let first = variable("QUORATE_SIM_FIRST").unwrap_or(0);
+    let tallies = Family::Merging.run_all(first..first + seeds, |seed| merging::run(seed, None));
+    let sum = |of: fn(&merging::Tally) -> u64| tallies.iter().map(of).sum::<u64>();
+    let (operations, failed) = (sum(|of| of.operations), sum(|of| of.failed));
+    let (checked, evicted) = (sum(|of| of.checked_reads), sum(|of| of.evicted));
+    println!(
+        "{seeds} seeds: {operations} operations, {failed} failed, {checked} reads checked, {evicted} evicted"
+    );
+    assert!(failed < operations / 4 && checked > operations / 8 && evicted > 0);
+}
+
+#[test]
+fn every_breakage_of_merging_is_noticed() {
+    all_are_noticed(Family::Merging, from_zero(Breakage::OF_MERGING));
+}
+
+#[test]
 fn a_record_altered_in_memory_is_found_and_healed() {
     for seed in 0..20 {
         zombies::damage(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
@@ -265,5 +286,6 @@ const ZOMBIE_SEEDS: u64 = 100;
 const UPDATE_SEEDS: u64 = 20;
 const MIXED_SEEDS: u64 = 20;
 const TRANSFER_SEEDS: u64 = 20;
+const MERGING_SEEDS: u64 = 30;
 const EVICTION_SEEDS: u64 = 60;
 const BREAKAGE_SEEDS_MAX: u64 = 1_000;

@@ -15,7 +15,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use crate::breakage::Breakage;
 use crate::cluster::Membership;
 use crate::run::{self, NOT_CAUGHT_UP, Setting};
-use crate::{evictions, mixed, ring, transfers, updates, zombies};
+use crate::{evictions, merging, mixed, ring, transfers, updates, zombies};
 
 /// The test that a seed belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,16 +26,18 @@ pub(crate) enum Family {
     Mixed,
     Evictions,
     Transfers,
+    Merging,
 }
 
 impl Family {
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::Levels,
         Self::Zombies,
         Self::Updates,
         Self::Mixed,
         Self::Evictions,
         Self::Transfers,
+        Self::Merging,
     ];
 
     /// The family that `one_seed` runs.
@@ -94,7 +96,7 @@ impl Family {
     fn has_views(self, seed: u64, breakage: Option<Breakage>) -> bool {
         let has_gossip = match self {
             Self::Levels => Setting::of(seed, breakage).membership == Membership::Gossip,
-            Self::Zombies | Self::Evictions => false,
+            Self::Zombies | Self::Evictions | Self::Merging => false,
             Self::Updates | Self::Mixed | Self::Transfers => seed % 10 == 9,
         };
         has_gossip || (self != Self::Zombies && ring::changes_in(seed, breakage))
@@ -156,6 +158,7 @@ impl Family {
             Self::Updates => updates::run(seed, breakage).err(),
             Self::Mixed => mixed::run(seed, breakage).err(),
             Self::Evictions => evictions::run(seed, breakage).err(),
+            Self::Merging => merging::run(seed, breakage).err(),
             Self::Transfers => transfers::run(seed, breakage).err(),
         }
     }
