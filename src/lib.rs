@@ -1,5 +1,15 @@
 //! Quorate: a leaderless peer-to-peer cache node that speaks the Redis protocol.
 //!
+//! Applications need no library: any Redis client works. Those in Rust have two more choices:
+//!
+//! - A [`Client`] sends its requests straight to the home nodes. With `default-features = false`, the server is not
+//!   built.
+//! - A `Node` runs inside their process (feature `server`).
+//!
+//! # Internals
+//!
+//! All other modules may change with any version. `cargo doc --features testing` shows them.
+//!
 //! The modules ("rooms") are on floors. A room imports only from floors below its own:
 //!
 //! ```text
@@ -15,7 +25,8 @@
 //!     config    the configuration file: defaults, checks and messages
 //! F5  net       QUIC endpoint, lanes, trait Transport, gossip messages; net::trust: certificates
 //! F6  node      replica, coordinator, consensus, membership, handoff, anti_entropy, sync, pubsub
-//! F7  front     the servers: RESP, peers, HTTP, admin socket
+//! F7  client    the native client: the coordinator of `node`, driven from outside the ring
+//!     front     the servers: RESP, peers, native clients, HTTP, admin socket
 //! F8  app       assembles a node from its parts, for `run`, the simulator and the tests
 //! F9  cli       subcommands
 //! ```
@@ -24,18 +35,47 @@
 //! receive events and return actions, and use no `async`, clock, randomness or log ("pure"). Modules
 //! that do I/O are thin, and carry the actions out. `tests/tidy.rs` checks this map.
 
+pub mod client;
+
+#[cfg(feature = "server")]
+#[cfg_attr(not(feature = "testing"), doc(hidden))]
 pub mod app;
+#[cfg(feature = "server")]
+#[cfg_attr(not(feature = "testing"), doc(hidden))]
 pub mod cli;
+#[cfg_attr(not(feature = "testing"), doc(hidden))]
 pub mod command;
+#[cfg(feature = "server")]
+#[cfg_attr(not(feature = "testing"), doc(hidden))]
 pub mod config;
+#[cfg_attr(not(feature = "testing"), doc(hidden))]
 pub mod digest;
+#[cfg_attr(not(feature = "testing"), doc(hidden))]
 pub mod env;
+#[cfg(feature = "server")]
+#[cfg_attr(not(feature = "testing"), doc(hidden))]
 pub mod front;
+#[cfg_attr(not(feature = "testing"), doc(hidden))]
 pub mod model;
+#[cfg_attr(not(feature = "testing"), doc(hidden))]
 pub mod net;
+#[cfg_attr(not(feature = "testing"), doc(hidden))]
 pub mod node;
+#[cfg_attr(not(feature = "testing"), doc(hidden))]
 pub mod protocol;
+#[cfg_attr(not(feature = "testing"), doc(hidden))]
 pub mod resp;
+#[cfg_attr(not(feature = "testing"), doc(hidden))]
 pub mod ring;
+#[cfg_attr(not(feature = "testing"), doc(hidden))]
 pub mod store;
+#[cfg_attr(not(feature = "testing"), doc(hidden))]
 pub mod wire;
+
+#[cfg(feature = "server")]
+#[doc(inline)]
+pub use app::embedded::{Node, NodeBuilder, StartError};
+pub use bytes::Bytes;
+pub use client::{Certificates, Client, Error, Value};
+#[doc(inline)]
+pub use model::Level;

@@ -4,6 +4,8 @@
 //! machine; the simulator and the tests provide others. [`Node::start`] starts the background work of a node, all of
 //! it or only the part that a test needs.
 
+pub(crate) mod embedded;
+mod joined;
 mod parts;
 mod service;
 mod trust;
@@ -20,6 +22,7 @@ pub use self::parts::{Unusable, admin_socket, check_files, check_files_of_servic
 pub use self::service::Service;
 use crate::config::Settings;
 use crate::env::{Clock, DiskError, Env};
+use crate::front::client_server::{self, ClientServer};
 use crate::front::peer_server::PeerServer;
 use crate::model::{Epoch, Hlc, KeyHasher, MemoryLimit, Millis, NodeTag};
 use crate::net::Transport;
@@ -40,6 +43,7 @@ use crate::node::status::NodeStatus;
 use crate::node::sweeper::sweep;
 use crate::node::sync::{SyncTask, head_start};
 use crate::node::transfers::Transfers;
+use crate::protocol::ClientSettings;
 #[cfg(feature = "testing")]
 use crate::protocol::RingProgress;
 use crate::ring::{Partitions, RingError};
@@ -132,6 +136,10 @@ pub struct Node {
     pub status: NodeStatus,
     /// Serves the requests of peers.
     pub peer_server: Arc<PeerServer>,
+    /// Serves the requests of native clients.
+    pub client_server: Arc<ClientServer>,
+    /// The settings that they get.
+    pub client_settings: watch::Sender<ClientSettings>,
     #[cfg(feature = "testing")]
     service: Arc<ReplicaService>,
     /// The subscriptions of clients to channels.
@@ -193,8 +201,18 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
         transfers: Arc::clone(&plan.transfers),
     };
     let channels = Arc::clone(&plan.channels);
+    let peer_server = peer_server(&status, Arc::clone(&plan.service), Arc::clone(&channels));
+    let client_settings = watch::Sender::new(parts::client_settings(settings)?);
     Ok(Node {
-        peer_server: peer_server(&status, Arc::clone(&plan.service), Arc::clone(&channels)),
+        client_server: Arc::new(ClientServer::new(client_server::Parts {
+            status: status.clone(),
+            peer_server: Arc::clone(&peer_server),
+            transport: Arc::clone(&plan.transport),
+            owed: plan.owed.subscribe(),
+            settings: client_settings.subscribe(),
+        })),
+        client_settings,
+        peer_server,
         #[cfg(feature = "testing")]
         service: Arc::clone(&plan.service),
         status,

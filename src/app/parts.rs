@@ -22,7 +22,7 @@ use crate::node::anti_entropy;
 use crate::node::handoff;
 use crate::node::membership::{self, Shared};
 use crate::node::replica::EvictionTurns;
-use crate::protocol::HintLimits;
+use crate::protocol::{ClientSettings, HintLimits};
 use crate::ring::{Partitions, RingError, RingParams};
 
 /// The files with the certificates of the node. If they are not set, they are looked for in the
@@ -57,12 +57,22 @@ pub(super) fn credential_files(settings: &Settings) -> anyhow::Result<Credential
 pub(super) fn credentials(settings: &Settings, now: Millis) -> anyhow::Result<Credentials> {
     let files = credential_files(settings)?;
     let credentials = Credentials::load(&files, now)?;
+    check_identity(settings, &credentials, &files.cert)?;
+    Ok(credentials)
+}
+
+/// Checks that a certificate belongs to this node.
+pub(super) fn check_identity(
+    settings: &Settings,
+    credentials: &Credentials,
+    cert: &Path,
+) -> anyhow::Result<()> {
     let identity = credentials.identity();
     let (cluster, name) = (identity.cluster(), identity.name());
     ensure!(
         identity.role() == net::Role::Node,
         "{} is a certificate for a {}, a node needs one from `quorate certs issue --node {}`",
-        files.cert.display(),
+        cert.display(),
         identity.role(),
         settings.node
     );
@@ -70,11 +80,11 @@ pub(super) fn credentials(settings: &Settings, now: Millis) -> anyhow::Result<Cr
         cluster == settings.cluster && *name == settings.node,
         "{} is for node `{name}` of cluster `{cluster}`, but the configuration is for node `{}` of \
          cluster `{}`: use the certificate of this node",
-        files.cert.display(),
+        cert.display(),
         settings.node,
         settings.cluster
     );
-    Ok(credentials)
+    Ok(())
 }
 
 /// The files, directories and sockets in the settings that cannot be used, one per line.
@@ -248,21 +258,25 @@ pub(super) fn resp_config(settings: &Settings) -> anyhow::Result<resp_server::Co
             threshold: settings.slowlog_threshold,
             with_keys: settings.slowlog_keys,
         },
-        levels: LevelRules {
-            tcp: settings.resp_level,
-            socket: settings.resp_socket_level,
-            keyspaces: settings
-                .keyspace_levels
-                .iter()
-                .map(|keyspace| (keyspace.prefix.clone().into_bytes(), keyspace.levels))
-                .collect(),
-            sloppy: settings.sloppy,
-            sloppy_keyspaces: settings
-                .keyspace_sloppy
-                .iter()
-                .map(|keyspace| (keyspace.prefix.clone().into_bytes(), keyspace.is_sloppy))
-                .collect(),
-        },
+        levels: level_rules(settings),
+    })
+}
+
+/// The settings that apply to native clients too.
+pub(super) fn client_settings(settings: &Settings) -> Result<ClientSettings, RingError> {
+    let levels = level_rules(settings);
+    Ok(ClientSettings {
+        cluster: settings.cluster.clone(),
+        partitions: Partitions::new(settings.partitions)?,
+        quorum: settings.quorum(),
+        timeout: settings.request_timeout,
+        drift_max: settings.max_clock_drift,
+        value_bytes_max: usize::try_from(settings.max_value_bytes.0).unwrap_or(usize::MAX),
+        levels: levels.tcp,
+        keyspace_levels: levels.keyspaces,
+        is_sloppy: levels.sloppy,
+        keyspace_sloppy: levels.sloppy_keyspaces,
+        conflicts: conflicts(settings),
     })
 }
 
@@ -271,6 +285,25 @@ pub(super) fn conflicts(settings: &Settings) -> Conflicts {
     Conflicts {
         keyspaces: keyspaces.map(|of| (&of.prefix, of.kind)).collect(),
         siblings_max: settings.siblings_max,
+    }
+}
+
+/// The configured levels of requests.
+fn level_rules(settings: &Settings) -> LevelRules {
+    LevelRules {
+        tcp: settings.resp_level,
+        socket: settings.resp_socket_level,
+        keyspaces: settings
+            .keyspace_levels
+            .iter()
+            .map(|keyspace| (&keyspace.prefix, keyspace.levels))
+            .collect(),
+        sloppy: settings.sloppy,
+        sloppy_keyspaces: settings
+            .keyspace_sloppy
+            .iter()
+            .map(|keyspace| (&keyspace.prefix, keyspace.is_sloppy))
+            .collect(),
     }
 }
 

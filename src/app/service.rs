@@ -10,13 +10,13 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info, warn};
 
+use super::Node;
+use super::joined::Joined;
 use super::parts;
 use super::trust::TrustFiles;
-use super::{Doors, Memory, Node, Work, assemble};
 use crate::config::{MemorySize, OnShutdown, Settings};
 use crate::env::{
-    Env, Listeners, SchedulerWatch, available_bytes, bind_when_free, resident_bytes,
-    trim_after_growth, trim_memory,
+    Env, Listeners, SchedulerWatch, available_bytes, resident_bytes, trim_after_growth, trim_memory,
 };
 use crate::front::admin::{self, AdminDesk};
 use crate::front::certificates::CertificateWatch;
@@ -26,11 +26,12 @@ use crate::front::metrics::Metrics;
 use crate::front::resp_server::{self, LocalFacts, NodeFacts, RespServer};
 use crate::front::takeover::Takeover;
 use crate::model::{MemoryLimit, MemoryUse, Millis};
-use crate::net::{self, Credentials, Endpoint, NetError, PeerService, utc_text};
+use crate::net::{Credentials, Endpoint, utc_text};
 use crate::node::membership::Membership;
 use crate::node::pubsub::Channels;
 use crate::node::ring_requests::RingRequest;
 use crate::node::status::NodeStatus;
+use crate::protocol::ClientSettings;
 use crate::ring::Share;
 use crate::store::{EvictionReport, HitEstimate};
 
@@ -44,6 +45,7 @@ pub struct Service {
     /// When the certificate that peers see expires.
     until: watch::Sender<Option<Millis>>,
     resp: RespServer,
+    client_settings: watch::Sender<ClientSettings>,
     certificates: Arc<CertificateWatch>,
     trust: TrustFiles,
     takeover: Arc<Takeover>,
@@ -59,35 +61,14 @@ impl Service {
         let trust = TrustFiles::new(settings)?;
         let credentials = parts::credentials(settings, env.clock.wall())?;
         let memory = Arc::new(MemoryLimit::new(memory_limit(settings)));
-        let net_config = net::Config {
-            memory: Arc::clone(&memory),
-            listen: settings.quic_listen,
-            background_port: u16::try_from(settings.quic_background_port)?,
-            value_bytes_max: usize::try_from(settings.max_value_bytes.0)?,
-        };
-        let bind = async || Endpoint::bind(&net_config, &credentials, env);
-        let endpoint = bind_when_free(bind, NetError::is_in_use).await?;
-        let config = parts::membership_config(settings)?;
-        let membership = Membership::start(config, env, Arc::new(endpoint.clone())).await?;
-        let until = watch::Sender::new(Some(credentials.not_after()));
-        let mut node = assemble(
-            settings,
-            Doors {
-                env: env.clone(),
-                transport: Arc::new(endpoint.clone()),
-                directory: Arc::new(membership.clone()),
-                certificate_until: until.subscribe(),
-                memory_limit: memory,
-                memory: Memory::Lost,
-            },
-        )?;
-        endpoint.serve(Arc::clone(&node.peer_server) as Arc<dyn PeerService>);
-        node.start(&Work::ALL);
+        let Joined {
+            node,
+            membership,
+            endpoint,
+            until,
+        } = Joined::start(settings, env, &credentials, memory).await?;
         env.tasks.spawn(trim_after_growth(env.tasks.clone()));
         env.tasks.spawn(measure_memory(node.status.clone()));
-        // A client that came before the other nodes are connected would not get what they hold.
-        let mut view = node.status.membership.view();
-        let _some_are_down = timeout(CONNECT_MAX, view.wait_for(|view| view.is_whole())).await;
         let certificates = Arc::new(CertificateWatch::default());
         let takeover = Arc::new(Takeover::new(Arc::clone(&listeners)));
         let servers = (&endpoint, &certificates, &takeover);
@@ -98,6 +79,7 @@ impl Service {
             trust,
             settings: settings.clone(),
             status: node.status,
+            client_settings: node.client_settings,
             membership,
             endpoint,
             until,
@@ -165,6 +147,8 @@ impl Service {
         self.status.replica.set_eviction_turns(turns, wall);
         let watchdog = self.status.env.tasks.watchdog();
         watchdog.set_script_max(next.script_timeout);
+        self.client_settings
+            .send_replace(parts::client_settings(&next)?);
         self.settings = next;
         self.trust.follow(trust);
         for (key, is_reloadable) in changes {
@@ -440,8 +424,6 @@ async fn measure_memory(status: NodeStatus) {
     }
 }
 
-/// Connections to nodes that are up take a few milliseconds.
-const CONNECT_MAX: Duration = Duration::from_millis(500);
 /// Within this time, clients can fill some megabytes with anything but records.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 /// Returning less is not worth the time that it takes.

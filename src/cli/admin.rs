@@ -10,9 +10,12 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use clap::Args;
 
+use crate::client::{Certificates, Client};
 use crate::env::{Clock, SystemClock};
 use crate::front::admin::{self, AdminReply, AdminRequest};
-use crate::net::{CredentialFiles, Credentials, ask_node};
+use crate::net::{CredentialFiles, Credentials, Role, ask_node};
+use crate::node::coordinator::Action;
+use crate::node::status::KeyOwners;
 
 /// How to reach the node and how to print.
 #[derive(Debug, Clone, Args)]
@@ -21,7 +24,8 @@ pub struct AdminArgs {
     /// ./quorate-dev/node-0/admin.sock, /run/quorate/admin.sock and /var/lib/quorate/admin.sock]
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
-    /// QUIC address of a node on another machine; needs an admin certificate
+    /// QUIC address of a node on another machine; needs an admin certificate, or that of a client for `get`,
+    /// `set`, `del` and `ring owners`
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "socket")]
     connect: Option<String>,
     /// With --connect: directory that contains ca.pem and the admin certificate and key
@@ -80,25 +84,52 @@ impl AdminArgs {
     }
 
     fn ask_elsewhere(&self, address: &str, request: &AdminRequest) -> anyhow::Result<AdminReply> {
-        let files = CredentialFiles {
-            ca: self.certs.join("ca.pem"),
-            cert: self.certs.join(format!("{}.pem", self.name)),
-            key: self.certs.join(format!("{}.key", self.name)),
-            crl: Some(self.certs.join("ca.crl")).filter(|path| path.exists()),
-        };
+        let files = CredentialFiles::in_dir(&self.certs, &self.name);
         let credentials = Credentials::load(&files, SystemClock.wall()).context(
             "--connect needs an admin certificate: create it with `quorate certs issue --admin \
              NAME`, then add --certs DIR --as NAME",
         )?;
         let addr = resolve(address)?;
-        let request = admin::encode_request(request)?;
+
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
+        if credentials.identity().role() == Role::Client {
+            return runtime.block_on(ask_homes(credentials, address, request));
+        }
+        let request = admin::encode_request(request)?;
         let answer = runtime.block_on(ask_node(&credentials, addr, &request))?;
         admin::decode_reply(&answer)
             .context("unexpected reply: the node runs another version of quorate")
     }
+}
+
+/// Carries out a request as a native client.
+async fn ask_homes(
+    credentials: Credentials,
+    seed: &str,
+    request: &AdminRequest,
+) -> anyhow::Result<AdminReply> {
+    let identity = credentials.identity().clone();
+    let client = Client::builder(Certificates(credentials))
+        .seed(seed)
+        .connect()
+        .await?;
+    let now = SystemClock.wall();
+    let (key, action) = match request {
+        AdminRequest::RingOwners { key } => {
+            return Ok(AdminReply::RingOwners(KeyOwners::of(key, &client.view())));
+        }
+        AdminRequest::Get { key } => (key, Action::Get),
+        AdminRequest::Delete { key } => (key, Action::Delete),
+        AdminRequest::Set { key, value, ttl_ms } => {
+            let value = value.clone().into();
+            let expires_at = ttl_ms.map(|ms| now.saturating_add(Duration::from_millis(ms)));
+            (key, Action::Set { value, expires_at })
+        }
+        _ => bail!("{identity} is not an admin: `quorate certs issue --admin NAME` makes one"),
+    };
+    Ok(admin::reply_to(client.act(key, action).await?, now))
 }
 
 /// Sends a request to a node through its admin socket.

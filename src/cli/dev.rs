@@ -247,6 +247,9 @@ fn prepare(dir: &Path, planned: &[Planned]) -> anyhow::Result<()> {
             authority
         }
     };
+    let client = Identity::new(CLUSTER, Role::Client, "client".parse()?)?;
+    let issued = authority.issue(&client, &[], CERTIFICATE_DAYS, now)?;
+    issued.save(&certs, Existing::Replace)?;
     planned
         .iter()
         .try_for_each(|planned| prepare_node(&certs, &authority, planned))

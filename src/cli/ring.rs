@@ -457,6 +457,8 @@ fn owners(args: &OwnersArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     writeln!(out, "partition  {}", owners.partition)?;
     writeln!(out, "homes      {}", owners.homes.join(" "))?;
     writeln!(out, "stand-ins  {}", owners.stand_ins.join(" "))?;
+    let contacts: Vec<_> = owners.contacts.iter().map(ToString::to_string).collect();
+    writeln!(out, "contacts   {}", contacts.join(" "))?;
     Ok(())
 }
 

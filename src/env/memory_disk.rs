@@ -1,4 +1,4 @@
-//! Files in memory, for tests and simulations.
+//! Files in memory, for native clients and tests.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -7,7 +7,7 @@ use super::disk::{Disk, DiskError};
 use super::journal::{Found, Journal, MemoryJournal};
 use crate::model::lock;
 
-/// Files in memory, for tests and the simulator.
+/// Files in memory, which end with the process.
 #[derive(Debug, Default)]
 pub struct MemoryDisk {
     files: Mutex<BTreeMap<String, Vec<u8>>>,

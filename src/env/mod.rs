@@ -6,12 +6,13 @@
 mod clock;
 mod disk;
 mod journal;
+#[cfg(feature = "server")]
 mod listeners;
 mod long_turns;
 mod memory;
-#[cfg(any(test, feature = "testing"))]
 mod memory_disk;
 mod moving;
+#[cfg(feature = "server")]
 mod real_disk;
 mod rng;
 mod scheduler_watch;
@@ -20,23 +21,25 @@ mod watchdog;
 
 pub use clock::{Clock, Now, SystemClock};
 pub use disk::{Disk, DiskError};
-#[cfg(any(test, feature = "testing"))]
+#[cfg(feature = "server")]
+pub use journal::JOURNAL_BYTES_MAX;
 pub use journal::MemoryJournal;
 #[doc(hidden)]
+#[cfg(feature = "server")]
 pub use journal::count_entries;
 pub use journal::{
-    Changes, Committed, Durability, Found, JOURNAL_BYTES_MAX, Journal, JournalBusy, JournalFailed,
-    JournalHealth,
+    Changes, Committed, Durability, Found, Journal, JournalBusy, JournalFailed, JournalHealth,
 };
+#[cfg(feature = "server")]
 pub use listeners::{Listeners, MovedConnection, bind_when_free};
 pub use long_turns::LongTurns;
 pub use memory::{
     available_bytes, control_group_bytes, limit_arenas, resident_bytes, trim_after_growth,
     trim_memory,
 };
-#[cfg(any(test, feature = "testing"))]
 pub use memory_disk::MemoryDisk;
 pub use moving::RunsOn;
+#[cfg(feature = "server")]
 pub use real_disk::RealDisk;
 pub use rng::SeededRng;
 pub use scheduler_watch::{DELAY_BOUNDS_US, Delays, LONG_DELAY, LongDelay, SchedulerWatch};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::runtime::{EnterGuard, Handle};
 use tokio::sync::{Semaphore, TryAcquireError};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use super::watchdog::Watchdog;
@@ -183,6 +183,12 @@ impl Tasks {
     /// Stops all tasks. Does not wait for them.
     pub fn stop(&self) {
         self.stop.cancel();
+    }
+
+    /// Stops all tasks when the guard is dropped, unless it is disarmed.
+    #[must_use]
+    pub fn stop_on_drop(&self) -> DropGuard {
+        self.stop.clone().drop_guard()
     }
 
     /// Waits until the group is stopped.

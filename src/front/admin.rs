@@ -417,7 +417,8 @@ async fn carry_out(key: Vec<u8>, action: Action, status: &NodeStatus) -> AdminRe
     }
 }
 
-fn reply_to(outcome: Outcome, now: Millis) -> AdminReply {
+/// The reply to an operation on a key.
+pub(crate) fn reply_to(outcome: Outcome, now: Millis) -> AdminReply {
     match outcome {
         Outcome::Value(value) => AdminReply::Value(value.map(ByteBuf::from)),
         Outcome::Collection(kind, value) => {

@@ -3,12 +3,19 @@
 use std::fmt;
 use std::str::FromStr;
 
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::Quorum;
 
 /// A named consistency level: stronger guarantees cost more replies.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+///
+/// ```
+/// assert_eq!("one".parse(), Ok(quorate::Level::One));
+/// ```
+#[derive(
+    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
+)]
 pub enum Level {
     /// One replica.
     One,
@@ -36,6 +43,7 @@ pub struct Need {
 
 impl Level {
     /// All levels.
+    #[doc(hidden)]
     pub const EVERY: [Self; 5] = [
         Self::One,
         Self::Quorum,
@@ -46,6 +54,7 @@ impl Level {
 
     /// Its name.
     #[must_use]
+    #[doc(hidden)]
     pub const fn name(self) -> &'static str {
         match self {
             Self::One => "one",
@@ -59,12 +68,14 @@ impl Level {
     /// The replies that a read at this level waits for. `in_zone`: how many of the key's homes are in
     /// the coordinator's own zone; if there are none, `LocalQuorum` is the same as `Quorum`.
     #[must_use]
+    #[doc(hidden)]
     pub const fn read(self, quorum: Quorum, in_zone: u8) -> Need {
         self.need(quorum, quorum.r(), in_zone)
     }
 
     /// The acknowledgements that a write at this level waits for.
     #[must_use]
+    #[doc(hidden)]
     pub const fn write(self, quorum: Quorum, in_zone: u8) -> Need {
         self.need(quorum, quorum.w(), in_zone)
     }
@@ -108,7 +119,7 @@ impl FromStr for Level {
 }
 
 /// The levels of reads and of writes.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Levels {
     /// For reads.
     pub read: Level,

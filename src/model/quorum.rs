@@ -1,5 +1,6 @@
 //! The number of copies, of replies for a read and of acknowledgements for a write.
 
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 /// The maximum number of copies of a record: with more, every write would wait for too many nodes.
@@ -8,7 +9,8 @@ pub const REPLICAS_MAX: u8 = 16;
 /// n copies of each record, r replies for a read, w acknowledgements for a write.
 ///
 /// Only [`Quorum::new`] creates one, so 1 <= r <= n and 1 <= w <= n always hold.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "[u8; 3]", into = "[u8; 3]")]
 pub struct Quorum {
     n: u8,
     r: u8,
@@ -90,6 +92,20 @@ impl Quorum {
     #[must_use]
     pub const fn reads_meet_writes(self) -> bool {
         self.r + self.w > self.n
+    }
+}
+
+impl TryFrom<[u8; 3]> for Quorum {
+    type Error = QuorumError;
+
+    fn try_from([n, r, w]: [u8; 3]) -> Result<Self, QuorumError> {
+        Self::new(n, r, w)
+    }
+}
+
+impl From<Quorum> for [u8; 3] {
+    fn from(Quorum { n, r, w }: Quorum) -> Self {
+        [n, r, w]
     }
 }
 

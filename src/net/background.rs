@@ -19,6 +19,7 @@ use super::SERVER_NAME;
 use super::hub::Hub;
 use super::link::{run_calls, serve_lanes};
 use super::peers::{CloseCode, Link, Made, Second};
+use super::transport::PeerService;
 use crate::model::{NodeId, NodeTag, lock};
 
 impl Hub {
@@ -105,6 +106,32 @@ impl Hub {
         connection: Connection,
         generation: u64,
     ) {
+        let service = lock(&self.services).peers.clone();
+        self.serve_calls(id, connection, generation, service).await;
+    }
+
+    /// Serves a native client, until its connection ends.
+    pub(super) async fn serve_client(
+        self: &Arc<Self>,
+        id: NodeId,
+        connection: Connection,
+        generation: u64,
+    ) {
+        let Ok(_place) = self.clients.try_acquire() else {
+            return self.refuse(&connection, "too many native clients are connected");
+        };
+        let service = lock(&self.services).clients.clone();
+        self.serve_calls(id, connection, generation, service).await;
+    }
+
+    /// Serves a connection on which only the other side makes calls.
+    async fn serve_calls(
+        self: &Arc<Self>,
+        id: NodeId,
+        connection: Connection,
+        generation: u64,
+        service: Option<Arc<dyn PeerService>>,
+    ) {
         let dialler = id.tag();
         let link = self.second_link(id, connection, dialler, generation);
         lock(&self.served).push(Arc::clone(&link));
@@ -112,7 +139,7 @@ impl Hub {
             // It was revoked after the handshake, and before `renew` could find this connection.
             link.close(CloseCode::NotAdmitted);
         }
-        serve_lanes(Arc::clone(self), Arc::clone(&link)).await;
+        serve_lanes(Arc::clone(self), Arc::clone(&link), service).await;
         lock(&self.served).retain(|served| !Arc::ptr_eq(served, &link));
     }
 
@@ -134,7 +161,7 @@ impl Hub {
         Arc::new(link)
     }
 
-    /// Closes the second connections of peers that are no longer trusted.
+    /// Closes the second connections of peers, and those of clients, that are no longer trusted.
     pub(super) fn close_untrusted(self: &Arc<Self>) {
         let served = lock(&self.served).clone();
         for link in served {
@@ -171,6 +198,8 @@ impl Link {
     }
 }
 
+/// How many native clients may be connected to a node.
+pub const CLIENTS_MAX: usize = 4_096;
 const DIAL_MAX: Duration = Duration::from_millis(1_500);
 /// A firewall may prevent the connection for good.
 const DIAL_INTERVAL: Duration = Duration::from_secs(10);

@@ -8,23 +8,24 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use quinn::congestion::CubicConfig;
-use quinn::{EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
 use thiserror::Error;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
 use super::admin::serve_admin;
+use super::background::CLIENTS_MAX;
 use super::dial::DialBook;
-use super::driving::QuicRuntime;
 use super::gossip::{GossipMessage, GossipNet};
-use super::hub::{Hub, NetStats, Trust};
-use super::lane::{Frames, STREAM_WINDOW_BYTES};
+use super::hub::{Hub, NetStats, Services, Trust};
+use super::lane::Frames;
 use super::link::run_link;
 use super::peers::{CloseCode, Link, Made, PeerFacts, Peers, RACE_WINDOW};
+use super::quic::{self, SOCKET_BUFFER_BYTES, socket_buffers, transport_config};
 use super::refusals::{Refusals, RefusedConnection};
-use super::tls::{SECOND_ALPN, admit, negotiated_alpn, peer_identity, quic_client, quic_server};
+use super::tls::{
+    CLIENT_ALPN, SECOND_ALPN, admit, negotiated_alpn, peer_identity, quic_client, quic_server,
+};
 use super::transport::{
     AdminService, CallError, Lane, Operations, PeerService, ReplySink, Response, Transport,
 };
@@ -113,7 +114,8 @@ impl Endpoint {
             env: env.clone(),
             peers: Peers::new(),
             dials: Mutex::new(DialBook::new(env.rng.clone())),
-            service: OnceLock::new(),
+            services: Mutex::default(),
+            clients: Semaphore::new(CLIENTS_MAX),
             admin: OnceLock::new(),
             gossip_in,
             gossip_out: Mutex::new(Some(gossip_out)),
@@ -125,9 +127,9 @@ impl Endpoint {
     }
 
     /// Accepts connections, dials the peers that membership asks for, and serves the requests of
-    /// peers. Ends with the tasks of the environment. Only the first call has an effect.
+    /// peers. Ends with the tasks of the environment.
     pub fn serve(&self, service: Arc<dyn PeerService>) {
-        if self.0.service.set(service).is_err() {
+        if lock(&self.0.services).peers.replace(service).is_some() {
             return;
         }
         let tasks = &self.0.env.tasks;
@@ -135,6 +137,11 @@ impl Endpoint {
         tasks.spawn(Arc::clone(&self.0).run_housekeeping());
         let _background = tasks.in_background();
         tasks.spawn(Arc::clone(&self.0).accept_all(self.0.background.clone()));
+    }
+
+    /// Serves native clients from now on.
+    pub fn serve_clients(&self, service: Arc<dyn PeerService>) {
+        lock(&self.0.services).clients = Some(service);
     }
 
     /// Serves admins from now on. Only the first call has an effect.
@@ -246,6 +253,12 @@ impl Endpoint {
         let links = self.0.peers.all();
         let second = links.iter().filter(|link| link.has_second()).count() as u64;
         rows.push(Metric::gauge("peer_background_connections", help, second));
+        let clients = self.0.connected_clients() as u64;
+        rows.push(Metric::gauge(
+            "native_clients",
+            "Native clients connected",
+            clients,
+        ));
         for peer in self.peer_facts() {
             let help = "Smoothed round-trip time to a peer";
             let round_trip = peer.round_trip.as_secs_f64();
@@ -262,19 +275,21 @@ impl Endpoint {
 
     /// Closes all connections and waits a moment, so that the peers are informed.
     pub async fn close(&self) {
-        self.0
-            .peers
-            .all()
-            .iter()
-            .for_each(|link| link.close(CloseCode::Shutdown));
-        let (code, reason) = (CloseCode::Shutdown, CloseCode::Shutdown.text().as_bytes());
-        let (first, second) = (&self.0.quic, &self.0.background);
-        first.close(code.into(), reason);
-        second.close(code.into(), reason);
-        let idle = async { tokio::join!(first.wait_idle(), second.wait_idle()) };
+        self.close_now();
+        let idle = async { tokio::join!(self.0.quic.wait_idle(), self.0.background.wait_idle()) };
         if timeout(GOODBYE_MAX, idle).await.is_err() {
             debug!("closed without waiting for lost packets");
         }
+    }
+
+    /// The same without waiting.
+    pub fn close_now(&self) {
+        let code = CloseCode::Shutdown;
+        self.0.peers.all().iter().for_each(|link| link.close(code));
+        for endpoint in [&self.0.quic, &self.0.background] {
+            endpoint.close(code.into(), code.text().as_bytes());
+        }
+        *lock(&self.0.services) = Services::default();
     }
 }
 
@@ -372,7 +387,7 @@ impl GossipNet for Endpoint {
 impl Hub {
     async fn accept_all(self: Arc<Self>, endpoint: quinn::Endpoint) {
         while let Some(incoming) = endpoint.accept().await {
-            if endpoint.open_connections() > CONNECTIONS_MAX {
+            if endpoint.open_connections() > CONNECTIONS_MAX + self.connected_clients() {
                 incoming.refuse();
                 self.stats
                     .refused_connections
@@ -436,6 +451,10 @@ impl Hub {
                 }
             }
         }
+    }
+
+    fn connected_clients(&self) -> usize {
+        CLIENTS_MAX - self.clients.available_permits()
     }
 
     pub(super) fn has_revoked(&self, link: &Link) -> bool {
@@ -560,6 +579,7 @@ impl Hub {
             Ok(Caller::Second(id)) => {
                 return self.serve_second(id, connection, generation).await;
             }
+            Ok(Caller::Client(id)) => return self.serve_client(id, connection, generation).await,
             Ok(Caller::Admin(identity)) => {
                 return serve_admin(&self, &connection, &identity).await;
             }
@@ -627,6 +647,9 @@ impl Hub {
             return Ok(Caller::Admin(identity));
         }
         let id = identity.name().clone();
+        if alpn == CLIENT_ALPN {
+            return Ok(Caller::Client(id));
+        }
         if let Some(Some(expected)) = dialled
             && *expected != id
         {
@@ -659,6 +682,7 @@ pub(super) enum Caller {
     /// A peer's second connection.
     Second(NodeId),
     Admin(Identity),
+    Client(NodeId),
 }
 
 /// The configurations for accepting and for dialling, for first and second connections.
@@ -682,7 +706,7 @@ fn quic_configs(credentials: &Credentials) -> Result<QuicConfigs, NetError> {
         Ok::<_, TlsError>(client)
     };
     Ok(QuicConfigs {
-        first: server(&[PEER_ALPN, ADMIN_ALPN])?,
+        first: server(&[PEER_ALPN, ADMIN_ALPN, CLIENT_ALPN])?,
         second: server(&[SECOND_ALPN])?,
         dialling: client(PEER_ALPN)?,
         dialling_second: client(SECOND_ALPN)?,
@@ -691,92 +715,17 @@ fn quic_configs(credentials: &Credentials) -> Result<QuicConfigs, NetError> {
 
 /// `setting`: which one has the address or port.
 fn bind(addr: SocketAddr, setting: &'static str) -> Result<UdpSocket, NetError> {
-    let socket = UdpSocket::bind(addr).map_err(|cause| NetError::Bind {
+    quic::bind(addr).map_err(|cause| NetError::Bind {
         addr,
         setting,
         cause,
-    })?;
-    enlarge_buffers(&socket);
-    Ok(socket)
+    })
 }
 
 fn open(socket: UdpSocket, server: quinn::ServerConfig) -> Result<quinn::Endpoint, NetError> {
-    let runtime = Arc::new(QuicRuntime);
-    quinn::Endpoint::new(endpoint_config(), Some(server), socket, runtime)
-        .map_err(NetError::Runtime)
+    quic::open(socket, Some(server)).map_err(NetError::Runtime)
 }
 
-fn endpoint_config() -> EndpointConfig {
-    let mut config = EndpointConfig::default();
-    let set = config.max_udp_payload_size(PACKET_BYTES_MAX);
-    debug_assert!(
-        set.is_ok(),
-        "it is more than the 1,200 bytes that QUIC requires"
-    );
-    config
-}
-
-fn transport_config() -> TransportConfig {
-    let mut packets = MtuDiscoveryConfig::default();
-    packets.upper_bound(PACKET_BYTES_MAX);
-    let mut congestion = CubicConfig::default();
-    // As much as one lane may have in flight. A slow start is not needed in a data centre, and a window of two large
-    // packets would delay pipelines until each is acknowledged.
-    congestion.initial_window(u64::from(STREAM_WINDOW_BYTES));
-    let mut config = TransportConfig::default();
-    config
-        .congestion_controller_factory(Arc::new(congestion))
-        .mtu_discovery_config(Some(packets))
-        .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(IDLE_MAX_MS))))
-        .keep_alive_interval(Some(KEEP_ALIVE))
-        .initial_rtt(INITIAL_RTT)
-        .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
-        .receive_window(VarInt::from_u32(LANES_MAX * STREAM_WINDOW_BYTES))
-        .send_window(u64::from(LANES_MAX * STREAM_WINDOW_BYTES))
-        .max_concurrent_bidi_streams(VarInt::from_u32(LANES_MAX))
-        .max_concurrent_uni_streams(VarInt::from_u32(GOSSIP_STREAMS_MAX))
-        .datagram_receive_buffer_size(None);
-    config
-}
-
-/// Bursts from many peers would overflow the kernel's default of 208 KiB. The kernel limits this to
-/// `net.core.rmem_max`; with less, the node is slower but works.
-fn enlarge_buffers(socket: &UdpSocket) {
-    let socket = socket2::SockRef::from(socket);
-    for enlarged in [
-        socket.set_recv_buffer_size(SOCKET_BUFFER_BYTES),
-        socket.set_send_buffer_size(SOCKET_BUFFER_BYTES),
-    ] {
-        if let Err(error) = enlarged {
-            debug!(%error, "cannot enlarge a UDP buffer");
-        }
-    }
-}
-
-fn socket_buffers(socket: &UdpSocket) -> (usize, usize) {
-    let socket = socket2::SockRef::from(socket);
-    // Linux reports twice the usable size (socket(7)): half is for its own bookkeeping.
-    let granted = |size: std::io::Result<usize>| size.unwrap_or(0) / 2;
-    (
-        granted(socket.recv_buffer_size()),
-        granted(socket.send_buffer_size()),
-    )
-}
-
-/// The upper limit for the discovery of the packet size: a path over standard Ethernet takes 1,452 bytes. Larger
-/// packets, which loopback and most clouds support, halve the processor time for large values. Ten packets are given
-/// to the kernel at once, which accepts 65,507 bytes.
-const PACKET_BYTES_MAX: u16 = 6_500;
-const SOCKET_BUFFER_BYTES: usize = 4 * 1024 * 1024;
-/// Five keep-alives: without any packet for that long, a connection is considered lost.
-const IDLE_MAX_MS: u32 = 2_000;
-const KEEP_ALIVE: Duration = Duration::from_millis(400);
-/// Nodes are usually in the same data centre. With the default, the first lost packet of a
-/// handshake costs a second.
-const INITIAL_RTT: Duration = Duration::from_millis(50);
-/// Three lanes from each side, and as many again while a connection is replaced.
-const LANES_MAX: u32 = 8;
-const GOSSIP_STREAMS_MAX: u32 = 64;
 const GOSSIP_INBOX_MAX: usize = 1_024;
 /// 1,000 nodes, each connected twice for a moment.
 const CONNECTIONS_MAX: usize = 2_000;

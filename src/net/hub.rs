@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
-use tokio::sync::mpsc;
+use tokio::sync::{Semaphore, mpsc};
 
 use super::dial::DialBook;
 use super::gossip::GossipMessage;
@@ -35,7 +35,7 @@ pub(super) struct Hub {
     pub(super) quic: quinn::Endpoint,
     /// The endpoint of second connections.
     pub(super) background: quinn::Endpoint,
-    /// Second connections that peers have dialled.
+    /// Second connections that peers have dialled, and connections of native clients.
     pub(super) served: Mutex<Vec<Arc<Link>>>,
     pub(super) self_id: NodeId,
     pub(super) cluster: String,
@@ -45,7 +45,10 @@ pub(super) struct Hub {
     pub(super) env: Env,
     pub(super) peers: Peers,
     pub(super) dials: Mutex<DialBook>,
-    pub(super) service: OnceLock<Arc<dyn PeerService>>,
+    /// Taken away when the endpoint is closed, because the services refer to it.
+    pub(super) services: Mutex<Services>,
+    /// The free places for native clients.
+    pub(super) clients: Semaphore,
     pub(super) admin: OnceLock<Arc<dyn AdminService>>,
     pub(super) gossip_in: mpsc::Sender<GossipMessage>,
     pub(super) gossip_out: Mutex<Option<mpsc::Receiver<GossipMessage>>>,
@@ -53,6 +56,13 @@ pub(super) struct Hub {
     pub(super) refusals: Refusals,
     pub(super) frame_bytes_max: usize,
     pub(super) frames: Arc<Frames>,
+}
+
+/// What serves the frames that arrive.
+#[derive(Debug, Default)]
+pub(super) struct Services {
+    pub(super) peers: Option<Arc<dyn PeerService>>,
+    pub(super) clients: Option<Arc<dyn PeerService>>,
 }
 
 /// This node's certificate and the trusted ones: always replaced together.
@@ -67,10 +77,6 @@ pub(super) struct Trust {
 }
 
 impl Hub {
-    pub(super) fn service(&self) -> Option<&Arc<dyn PeerService>> {
-        self.service.get()
-    }
-
     pub(super) fn deliver_gossip(&self, message: GossipMessage) {
         self.stats.received_gossip.fetch_add(1, Ordering::Relaxed);
         if self.gossip_in.try_send(message).is_err() {

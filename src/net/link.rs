@@ -14,8 +14,10 @@ use super::gossip::{GOSSIP_BYTES_MAX, GossipMessage};
 use super::hub::Hub;
 use super::lane::serve_lane;
 use super::peers::{CloseCode, Link};
-use super::transport::Lane;
+use super::transport::{Lane, PeerService};
 use crate::env::Tasks;
+use crate::model::lock;
+use crate::wire::FrameError;
 
 /// Runs the tasks of a connection until it ends.
 pub(super) async fn run_link(hub: &Arc<Hub>, link: &Arc<Link>, outbox: mpsc::Receiver<Bytes>) {
@@ -25,7 +27,8 @@ pub(super) async fn run_link(hub: &Arc<Hub>, link: &Arc<Link>, outbox: mpsc::Rec
         &[Lane::Foreground, Lane::Large, Lane::Bulk],
         &tasks,
     );
-    tasks.spawn(serve_lanes(Arc::clone(hub), Arc::clone(link)));
+    let service = lock(&hub.services).peers.clone();
+    tasks.spawn(serve_lanes(Arc::clone(hub), Arc::clone(link), service));
     tasks.spawn(send_gossip(Arc::clone(hub), Arc::clone(link), outbox));
     tasks.spawn(receive_gossip(Arc::clone(hub), Arc::clone(link)));
     let reason = link.connection.closed().await;
@@ -43,46 +46,58 @@ pub(super) async fn run_calls(hub: &Arc<Hub>, link: &Arc<Link>) {
 }
 
 fn spawn_calls((hub, link): (&Arc<Hub>, &Arc<Link>), lanes: &[Lane], tasks: &Tasks) {
-    for lane in lanes {
-        tasks.spawn(call_lane(Arc::clone(hub), Arc::clone(link), *lane));
+    for &lane in lanes {
+        let (hub, link) = (Arc::clone(hub), Arc::clone(link));
+        tasks.spawn(async move {
+            if let Err(error) = call_lane(&link, lane).await {
+                on_malformed(&hub, &link, &error);
+            }
+            // A connection must have all its lanes.
+            link.close(CloseCode::Shutdown);
+        });
     }
 }
 
-/// This node's calls to the peer.
-async fn call_lane(hub: Arc<Hub>, link: Arc<Link>, lane: Lane) {
+/// Sends the calls of one lane, until the connection ends or a response is malformed.
+pub(super) async fn call_lane(link: &Link, lane: Lane) -> Result<(), FrameError> {
     let Ok((mut send, mut recv)) = link.connection.open_bi().await else {
-        return;
+        return Ok(());
     };
     if open(&mut send, lane).await.is_err() {
-        return;
+        return Ok(());
     }
     let queue = link.lane(lane);
-    let read = tokio::select! {
+    tokio::select! {
         biased;
         read = queue.read_from(&mut recv) => read,
         () = queue.write_to(&mut send) => Ok(()),
-    };
-    if let Err(error) = read {
-        on_malformed(&hub, &link, &error);
     }
-    // A connection must have all its lanes.
-    link.close(CloseCode::Shutdown);
 }
 
 /// The peer's calls to this node.
-pub(super) async fn serve_lanes(hub: Arc<Hub>, link: Arc<Link>) {
+pub(super) async fn serve_lanes(
+    hub: Arc<Hub>,
+    link: Arc<Link>,
+    service: Option<Arc<dyn PeerService>>,
+) {
+    let Some(service) = service else {
+        return link.close(CloseCode::Shutdown);
+    };
     let tasks = hub.env.tasks.child();
     while let Ok((send, recv)) = link.connection.accept_bi().await {
         let (hub, link) = (Arc::clone(&hub), Arc::clone(&link));
-        tasks.spawn(serve_one(hub, link, send, recv));
+        tasks.spawn(serve_one(hub, link, Arc::clone(&service), send, recv));
     }
     tasks.stop();
 }
 
-async fn serve_one(hub: Arc<Hub>, link: Arc<Link>, mut send: SendStream, mut recv: RecvStream) {
-    let Some(service) = hub.service() else {
-        return;
-    };
+async fn serve_one(
+    hub: Arc<Hub>,
+    link: Arc<Link>,
+    service: Arc<dyn PeerService>,
+    mut send: SendStream,
+    mut recv: RecvStream,
+) {
     let Some(priority) = accept(&mut recv).await else {
         return on_malformed(&hub, &link, &"a stream of an unknown kind");
     };
@@ -90,7 +105,7 @@ async fn serve_one(hub: Arc<Hub>, link: Arc<Link>, mut send: SendStream, mut rec
         return;
     }
     let frames = (hub.frame_bytes_max, &hub.frames);
-    let served = serve_lane(&mut recv, &mut send, &**service, frames).await;
+    let served = serve_lane(&mut recv, &mut send, &*service, frames).await;
     if let Err(error) = served {
         on_malformed(&hub, &link, &error);
     }
@@ -156,7 +171,10 @@ async fn accept(recv: &mut RecvStream) -> Option<i32> {
 fn on_malformed(hub: &Hub, link: &Link, error: &dyn std::fmt::Display) {
     hub.stats.malformed_frames.fetch_add(1, Ordering::Relaxed);
     warn!(peer = %link.id, %error, "closed a connection because of a malformed frame");
-    link.close(CloseCode::Malformed);
+    let reason = format!("{}: {error}", CloseCode::Malformed.text());
+    link.connection
+        .close(CloseCode::Malformed.into(), reason.as_bytes());
+    link.on_closed();
 }
 
 const FOREGROUND: u8 = b'f';

@@ -5,6 +5,7 @@
 
 mod admin;
 mod background;
+mod client;
 mod dial;
 mod driving;
 mod endpoint;
@@ -17,6 +18,7 @@ mod memory;
 #[cfg(any(test, feature = "testing"))]
 mod memory_gossip;
 mod peers;
+mod quic;
 mod refusals;
 #[cfg(test)]
 mod tests;
@@ -25,6 +27,8 @@ mod transport;
 mod trust;
 
 pub use admin::{AdminCallError, ask_node};
+pub use background::CLIENTS_MAX;
+pub use client::{ClientEndpoint, DialError, Dialler};
 pub use endpoint::{Config, Endpoint, NetError};
 pub use gossip::{GossipMessage, GossipNet};
 pub use hub::NetStats;

@@ -167,7 +167,10 @@ impl Link {
     }
 
     pub(super) fn close(&self, code: CloseCode) {
-        self.connection.close(code.into(), code.text().as_bytes());
+        // The first reason is the one that matters.
+        if self.is_open() {
+            self.connection.close(code.into(), code.text().as_bytes());
+        }
         self.on_closed();
     }
 

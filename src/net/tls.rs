@@ -32,6 +32,9 @@ pub(super) const SECOND_ALPN: &[u8] = b"quorate-background/1";
 /// The protocol for administrators of the cluster.
 pub const ADMIN_ALPN: &[u8] = b"quorate-admin/1";
 
+/// The protocol for native clients.
+pub(super) const CLIENT_ALPN: &[u8] = b"quorate-client/1";
+
 /// The server name that `quinn` requires. It is neither sent nor checked.
 pub const SERVER_NAME: &str = "quorate";
 
@@ -131,6 +134,12 @@ pub enum AdmitError {
         /// The peer.
         identity: Identity,
     },
+    /// The peer uses the protocol for native clients but is not a client.
+    #[error("{identity} is not a client: `quorate certs issue --client NAME` makes one")]
+    NotAClient {
+        /// The peer.
+        identity: Identity,
+    },
     /// The peer uses the protocol for admins but is not an admin.
     #[error("{identity} is not an admin: `quorate certs issue --admin NAME` makes one")]
     NotAnAdmin {
@@ -139,11 +148,11 @@ pub enum AdmitError {
     },
 }
 
-/// Decides whether a peer is accepted: nodes of the cluster with [`PEER_ALPN`] or [`SECOND_ALPN`], its admins with
-/// [`ADMIN_ALPN`]. Returns the identity of an accepted peer.
+/// Decides whether a peer is accepted: nodes, admins and clients of the cluster, each with the protocols of its role.
+/// Returns the identity of an accepted peer.
 pub fn admit(identity: Identity, alpn: &[u8], cluster: &str) -> Result<Identity, AdmitError> {
     let is_peer = alpn == PEER_ALPN || alpn == SECOND_ALPN;
-    if !is_peer && alpn != ADMIN_ALPN {
+    if !is_peer && alpn != ADMIN_ALPN && alpn != CLIENT_ALPN {
         return Err(AdmitError::Protocol {
             alpn: String::from_utf8_lossy(alpn).into_owned(),
         });
@@ -156,6 +165,9 @@ pub fn admit(identity: Identity, alpn: &[u8], cluster: &str) -> Result<Identity,
     }
     if is_peer && identity.role() != Role::Node {
         return Err(AdmitError::NotANode { identity });
+    }
+    if alpn == CLIENT_ALPN && identity.role() != Role::Client {
+        return Err(AdmitError::NotAClient { identity });
     }
     if alpn == ADMIN_ALPN && identity.role() != Role::Admin {
         return Err(AdmitError::NotAnAdmin { identity });

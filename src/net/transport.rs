@@ -112,6 +112,12 @@ impl Operations {
         self.count == 0
     }
 
+    /// What their frame contains about its sender.
+    #[must_use]
+    pub const fn context(&self) -> &FrameContext {
+        &self.context
+    }
+
     /// Sets the context.
     pub fn set_context(&mut self, context: FrameContext) {
         self.context = context;

@@ -15,7 +15,7 @@ use crate::wire::FrameError;
 /// # Errors
 /// When the operations cannot be sent now. Later errors are returned by the future. A malformed response
 /// closes the connection.
-pub(super) fn call<T, F>(
+pub(crate) fn call<T, F>(
     transport: &Arc<dyn Transport>,
     (to, lane): (NodeTag, Lane),
     operations: &Operations,

@@ -3,7 +3,7 @@
 mod admission;
 pub mod agreed_clock;
 pub mod anti_entropy;
-mod call;
+pub(crate) mod call;
 pub mod clock_probe;
 pub mod clock_verdict;
 pub mod consensus;
@@ -15,6 +15,7 @@ mod hedging;
 mod holds;
 mod joint;
 pub mod key_pages;
+#[cfg(feature = "server")]
 pub mod membership;
 pub mod notifier;
 mod pace;
@@ -22,12 +23,16 @@ mod peer_clocks;
 pub mod pubsub;
 pub mod record_pages;
 pub mod replica;
+#[cfg(feature = "server")]
 pub mod ring_changes;
+#[cfg(feature = "server")]
 pub mod ring_keeper;
 pub mod ring_progress;
+#[cfg(feature = "server")]
 pub mod ring_requests;
 mod ring_wait;
 pub mod staleness;
+#[cfg(feature = "server")]
 pub mod status;
 pub mod sweeper;
 pub mod sync;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -242,6 +243,37 @@ pub struct KeyOwners {
     pub homes: Vec<String>,
     /// The nodes that stand in for them, in order of preference.
     pub stand_ins: Vec<String>,
+    /// The addresses that a native client sends its writes to.
+    #[serde(default)]
+    pub contacts: Vec<SocketAddr>,
+}
+
+impl KeyOwners {
+    /// The owners of a key in this ring.
+    #[must_use]
+    pub fn of(key: &str, view: &View) -> Self {
+        let params = view.params();
+        let partition = params
+            .partitions
+            .of(KeyHasher::new(&params.cluster).hash(key.as_bytes()));
+        let name = |tag| view.member(tag).map(|member| member.id.to_string());
+        let writers = view
+            .writers(partition)
+            .iter()
+            .filter_map(|tag| view.member(*tag));
+        Self {
+            key: key.to_owned(),
+            partition: partition.0,
+            homes: view
+                .homes(partition)
+                .iter()
+                .copied()
+                .filter_map(name)
+                .collect(),
+            stand_ins: view.stand_ins(partition).filter_map(name).collect(),
+            contacts: writers.map(|member| member.quic).collect(),
+        }
+    }
 }
 
 impl NodeStatus {
@@ -696,22 +728,7 @@ impl NodeStatus {
     /// The home nodes of a key, and the nodes that stand in for them.
     #[must_use]
     pub fn owners(&self, key: &str) -> KeyOwners {
-        let view = self.coordinator.view();
-        let partition = view
-            .params()
-            .partitions
-            .of(self.hasher.hash(key.as_bytes()));
-        let name = |tag| view.member(tag).map(|member| member.id.to_string());
-        KeyOwners {
-            key: key.to_owned(),
-            partition: partition.0,
-            homes: view
-                .homes(partition)
-                .iter()
-                .filter_map(|&tag| name(tag))
-                .collect(),
-            stand_ins: view.stand_ins(partition).filter_map(name).collect(),
-        }
+        KeyOwners::of(key, &self.coordinator.view())
     }
 }
 

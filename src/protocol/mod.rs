@@ -6,6 +6,7 @@
 
 mod agreement;
 mod caspaxos;
+mod description;
 mod eviction;
 mod exchange;
 mod hints;
@@ -22,6 +23,7 @@ pub use caspaxos::{
     Evaluated, Evaluation, HeldPromise, Lineage, Promise, Proposed, UpdateAction, UpdateId,
     UpdateOp, UpdatePlan, Updated, Updates,
 };
+pub use description::{ClientSettings, Description};
 pub use eviction::{Fate, HomeState, fate_of};
 pub use exchange::{Differences, Exchange, STATE_BYTES, Step};
 pub use hints::{

@@ -13,4 +13,4 @@ pub use partitions::{PARTITIONS_MAX, Partitions, RingError};
 pub use placement::{Candidate, Placement};
 pub use record::{Difference, RingMember, RingRecord, VOTERS_MAX};
 pub use table::{MemberEntry, MemberTable, TableError};
-pub use view::{Member, MemberState, Phase, RingParams, Role, Share, View};
+pub use view::{Member, MemberState, Phase, RingParams, Role, Share, View, epoch_of};

@@ -70,7 +70,7 @@ impl Share {
 }
 
 /// A node of the ring.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
     /// Its name.
     pub id: NodeId,
@@ -545,7 +545,8 @@ fn version(params: &RingParams, members: &[Member]) -> u64 {
 }
 
 /// The epoch with this version.
-const fn epoch_of(version: u64) -> Option<u64> {
+#[must_use]
+pub const fn epoch_of(version: u64) -> Option<u64> {
     if version & UNDECIDED == 0 {
         Some(version)
     } else {

@@ -91,6 +91,7 @@ impl Store {
                     ..changed
                 }
             });
+            self.changes.note(key.hash);
             slot.set_place(place);
             let packed = slab.get(place);
             let changed = packed.record();

@@ -8,6 +8,7 @@
 
 mod acceptor;
 mod account;
+mod changes;
 mod compare;
 mod digests;
 mod due;
@@ -30,6 +31,7 @@ use dashmap::DashMap;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
+use self::changes::ChangeLog;
 use crate::model::{
     Body, Epoch, HashedKey, KeyHasher, Kind, Millis, PartitionId, Prior, Record, RecordRef,
     Summary, Version,
@@ -70,6 +72,7 @@ pub struct Store {
     evictions: EvictionStats,
     exempt: Exempt,
     estimate: Estimate,
+    changes: ChangeLog,
 }
 
 /// The settings of a store.
@@ -120,6 +123,7 @@ impl Store {
             evictions: EvictionStats::default(),
             exempt: Exempt::default(),
             estimate: Estimate::default(),
+            changes: ChangeLog::default(),
         }
     }
 
@@ -264,12 +268,9 @@ impl Store {
                     }
                     None => Ok(false),
                 };
-                let is_main = match admitted {
+                let is_main = match admitted.map_err(Prior::of) {
                     Ok(is_main) => is_main,
-                    Err(floor) => {
-                        let by = Prior::of(floor);
-                        return Applied::Superseded { by };
-                    }
+                    Err(by) => return Applied::Superseded { by },
                 };
                 if let Some(ballot) = promises.keeps_out(key.hash, record, None) {
                     return Applied::Promised { ballot };
@@ -298,6 +299,7 @@ impl Store {
             due.note(share, record, digests.cut());
             *has_aged |= record.hides_from().is_some() && !share.is_counted(digests.cut());
         }
+        self.changes.note(key.hash);
         promises.on_taken(key.hash, record.stamp());
         if self.estimate.follows(key.hash) {
             let value = record.value.map(|_| Followed {

@@ -38,6 +38,9 @@ pub enum FrameError {
         "a frame mixes operations that are answered separately, or has a hint with an invalid key"
     )]
     Mixed,
+    /// A native client has sent an operation of nodes.
+    #[error("only nodes may send this operation")]
+    Forbidden,
     /// A record has a key that no client can have written.
     #[error("malformed frame: {0}")]
     Key(#[from] crate::model::KeyError),

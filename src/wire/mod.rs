@@ -6,9 +6,11 @@
 //!
 //! Variants are renamed to one letter because `MessagePack` transmits their names.
 
+mod client;
 mod frame;
 mod merge;
 
+pub use client::{LogPosition, WireRelay};
 pub use frame::{
     FrameError, FrameReader, LENGTH_BYTES, OPERATIONS_MAX, ResponseFrame, encode, encode_to,
     finish_frame, split_frame, start_frame,
@@ -264,6 +266,15 @@ pub enum Operation<'a> {
     /// Issue dots for a write of a mergeable value.
     #[serde(rename = "I")]
     Issue(#[serde(borrow)] &'a Bytes, DotsWanted),
+    /// Of a native client: describe the cluster. If the description has this hash, wait a moment for it to change.
+    #[serde(rename = "D")]
+    Describe(u64),
+    /// Of a native client: return the keys that have changed since this position, in the partitions whose bits are set.
+    #[serde(rename = "W")]
+    Changes(Option<LogPosition>, #[serde(borrow)] &'a Bytes),
+    /// Of a native client: pass operations on to another node.
+    #[serde(rename = "Y", borrow)]
+    Relay(WireRelay<'a>),
 }
 
 /// Records that a home has evicted from a group of neighbouring partitions.
@@ -494,6 +505,15 @@ pub enum Answer<'a> {
     /// To `Issue`.
     #[serde(rename = "I")]
     Issued(DotRange),
+    /// To `Describe`: the encoded description; empty if it has not changed.
+    #[serde(rename = "B", borrow)]
+    Described(&'a Bytes),
+    /// To `Changes`: the present position, and the hashes of the keys (eight bytes each, little endian) if they are known.
+    #[serde(rename = "W")]
+    Changes(LogPosition, #[serde(borrow)] Option<&'a Bytes>),
+    /// To `Relay`: the response frame of the other node, if it has sent one.
+    #[serde(rename = "Y", borrow)]
+    Relayed(Option<&'a Bytes>),
     /// To any operation: refused.
     #[serde(rename = "f")]
     Refused(Refusal),

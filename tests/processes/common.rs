@@ -40,6 +40,7 @@ pub(crate) struct Cluster {
 pub(crate) struct Node {
     pub(crate) pid: u32,
     pub(crate) resp: String,
+    pub(crate) quic: String,
     pub(crate) http: String,
     pub(crate) socket: PathBuf,
     pub(crate) config: PathBuf,
@@ -84,6 +85,7 @@ impl Cluster {
             Node {
                 pid: u32::try_from(node["pid"].as_u64().unwrap()).unwrap(),
                 resp: text("resp"),
+                quic: text("quic"),
                 http: text("http"),
                 socket: text("socket").into(),
                 config: text("config").into(),
@@ -256,6 +258,7 @@ impl Cluster {
             self.nodes.push(Node {
                 pid: 0,
                 resp,
+                quic,
                 http,
                 socket: dir.join("admin.sock"),
                 config: dir.join("quorate.toml"),

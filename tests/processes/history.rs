@@ -4,13 +4,16 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
+use quorate::Client;
 use quorate::env::SeededRng;
 use redis::{Commands, RedisResult};
+use tokio::runtime::Runtime;
 
 use crate::checker::{
     ABSENT, Kind, NEVER, Operation, Violation, check_linearizable, check_regular,
 };
 use crate::common::{Cluster, PATIENCE, connect, eventually, faketime_library, signal, skipped};
+use crate::native;
 
 /// A check of the history of one key.
 type Check = fn(&[Operation]) -> Result<(), Violation>;
@@ -77,6 +80,27 @@ impl History {
                 operations.len()
             );
         }
+    }
+
+    /// A native client.
+    fn native_client(&self, client: u32, cache: &Client, runtime: &Runtime, stop: &AtomicBool) {
+        let rng = SeededRng::from_seed(u64::from(client));
+        let run = |name: &str, value: Option<u64>| match value {
+            Some(value) => runtime
+                .block_on(cache.set(name, value.to_string()))
+                .map(|()| None),
+            None => {
+                let found = runtime.block_on(cache.get(name))?;
+                Ok(found.map(|text| str::from_utf8(&text).unwrap().parse().unwrap()))
+            }
+        };
+        let mut answered = 0;
+        while !stop.load(Ordering::Relaxed) {
+            let key = usize::try_from(rng.next_u64() % KEYS as u64).unwrap();
+            answered += u64::from(self.operate(client, key, rng.fraction() < 0.4, run).is_ok());
+            std::thread::park_timeout(Duration::from_millis(rng.next_u64() % 4));
+        }
+        assert!(answered > 0, "no request of a native client has succeeded");
     }
 
     /// A client of one node. It reconnects after errors.
@@ -186,13 +210,20 @@ fn holds_under_faults(level: &str, check: Check) {
     (0..3).for_each(|node| until_complete(&cluster, node));
     let history = History::default();
     let stop = AtomicBool::new(false);
+    let runtime = Runtime::new().unwrap();
     std::thread::scope(|scope| {
+        let _stop = StopOnDrop(&stop);
         for client in 0..6u32 {
             let addr = cluster.nodes[client as usize % 3].resp.clone();
             let (history, stop) = (&history, &stop);
             scope.spawn(move || history.client(client, &addr, stop));
         }
-        let _stop = StopOnDrop(&stop);
+        for client in 6..9 {
+            let cache = runtime.block_on(native::connect(&cluster));
+            let (history, runtime, stop) = (&history, &runtime, &stop);
+            scope.spawn(move || history.native_client(client, &cache, runtime, stop));
+        }
+
         faults(&mut cluster, &history);
     });
     for (key, node) in (0..KEYS).flat_map(|key| (0..3).map(move |node| (key, node))) {

@@ -20,6 +20,8 @@ mod console;
 #[cfg(test)]
 mod dev;
 #[cfg(test)]
+mod embedded;
+#[cfg(test)]
 mod history;
 #[cfg(test)]
 mod join;
@@ -31,6 +33,8 @@ mod large;
 mod memory;
 #[cfg(test)]
 mod merging;
+#[cfg(test)]
+mod native;
 #[cfg(test)]
 mod notifications;
 #[cfg(test)]

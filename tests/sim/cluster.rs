@@ -378,7 +378,8 @@ impl Cluster {
             self.copy(&held, &started.status.store);
         }
         let service = Arc::clone(&started.peer_server) as Arc<dyn PeerService>;
-        self.network.connect(tag, epoch, service);
+        self.network
+            .connect(tag, epoch, service, started.client_server.clone());
         let ring = self.rings[self.nodes[number].ring].version();
         self.network.set_ring(tag, ring);
         let works = Work::ALL.into_iter();

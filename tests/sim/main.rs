@@ -18,6 +18,7 @@ mod faults;
 mod full;
 mod merging;
 mod mixed;
+mod native;
 mod network;
 mod ring;
 mod run;

@@ -29,6 +29,7 @@ pub(crate) struct Network(Arc<Mutex<State>>);
 pub(crate) struct State {
     rng: SeededRng,
     peers: BTreeMap<NodeTag, Peer>,
+    clients: BTreeSet<NodeTag>,
     /// From, to: all messages are lost.
     cut_links: BTreeSet<(NodeTag, NodeTag)>,
     /// From, to: the sender believes that there is no connection.
@@ -50,6 +51,7 @@ pub(crate) struct State {
 
 struct Peer {
     service: Arc<dyn PeerService>,
+    client_service: Arc<dyn PeerService>,
     /// Increases with each start of the node. An instance with another epoch is dead.
     epoch: u64,
     is_up: bool,
@@ -91,6 +93,7 @@ impl Network {
             is_once: false,
             rng: SeededRng::from_seed(seed ^ 0x006e_6574),
             peers: BTreeMap::new(),
+            clients: BTreeSet::new(),
             cut_links: BTreeSet::new(),
             believed_away: BTreeSet::new(),
             weather: Weather::default(),
@@ -110,9 +113,16 @@ impl Network {
     }
 
     /// A node has started.
-    pub(crate) fn connect(&self, tag: NodeTag, epoch: u64, service: Arc<dyn PeerService>) {
+    pub(crate) fn connect(
+        &self,
+        tag: NodeTag,
+        epoch: u64,
+        service: Arc<dyn PeerService>,
+        client_service: Arc<dyn PeerService>,
+    ) {
         let peer = Peer {
             service,
+            client_service,
             epoch,
             is_up: true,
             is_paused: false,
@@ -128,6 +138,12 @@ impl Network {
             from,
             epoch,
         }
+    }
+
+    /// The transport for a native client.
+    pub(crate) fn client_transport(&self, client: NodeTag) -> SimTransport {
+        self.lock().clients.insert(client);
+        self.transport(client, 0)
     }
 
     /// Marks a node as dead: messages it has sent may still arrive, messages sent to it do not.
@@ -206,7 +222,7 @@ impl Network {
     fn is_alive(&self, tag: NodeTag, epoch: u64) -> bool {
         let state = self.lock();
         let peer = state.peers.get(&tag);
-        peer.is_some_and(|peer| peer.is_up && peer.epoch == epoch)
+        state.clients.contains(&tag) || peer.is_some_and(|peer| peer.is_up && peer.epoch == epoch)
     }
 
     /// Waits while a node is paused.
@@ -260,7 +276,7 @@ impl Network {
             let at = state.started.elapsed();
             state.note((at, from.0, to.0, request));
             let peer = state.peers.get(&to).filter(|peer| peer.is_up)?;
-            (Arc::clone(&peer.service), state.breakage)
+            (Arc::clone(state.service_for(from, peer)), state.breakage)
         };
         let broken;
         let request = match breakage {
@@ -283,7 +299,7 @@ impl Network {
             // The response was delayed, and the node may have died meanwhile.
             let state = self.lock();
             let peer = state.peers.get(&to)?;
-            if !peer.is_up || !Arc::ptr_eq(&peer.service, &service) {
+            if !peer.is_up || !Arc::ptr_eq(state.service_for(from, peer), &service) {
                 return None;
             }
         }
@@ -342,6 +358,13 @@ impl Network {
 }
 
 impl State {
+    fn service_for<'a>(&self, caller: NodeTag, peer: &'a Peer) -> &'a Arc<dyn PeerService> {
+        match self.clients.contains(&caller) {
+            true => &peer.client_service,
+            false => &peer.service,
+        }
+    }
+
     fn note(&mut self, what: impl Hash) {
         what.hash(&mut self.trace);
     }
@@ -408,7 +431,7 @@ impl Transport for SimTransport {
             let is_duplicated = state.chance(duplication) && !state.is_once;
             (to, is_duplicated, state.chance(0.3))
         };
-        let request = frame(operations);
+        let request = frame(operations, deadline);
         if is_duplicated {
             let (network, request) = (network.clone(), request.clone());
             spawn(async move {
@@ -460,9 +483,10 @@ fn answer(frame: &Bytes, sink: Box<dyn ReplySink>) {
 }
 
 /// The request frame that QUIC would carry, without its length.
-fn frame(operations: &Operations) -> Bytes {
+fn frame(operations: &Operations, deadline: Instant) -> Bytes {
+    let budget_ms = u32::try_from((deadline - now()).as_millis()).unwrap_or(u32::MAX);
     let mut frame = Vec::new();
-    let start = start_frame(&operations.header(0, 0), &mut frame);
+    let start = start_frame(&operations.header(0, budget_ms), &mut frame);
     frame.extend_from_slice(&operations.encoded());
     finish_frame(start, &mut frame);
     Bytes::from(frame).slice(LENGTH_BYTES..)

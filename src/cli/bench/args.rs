@@ -28,6 +28,29 @@ pub struct BenchArgs {
     #[arg(long, value_name = "ADDR", num_args = 1..)]
     pub(super) compare: Vec<TargetGroup>,
 
+    /// Use the native client, with this QUIC address of any node [default: 127.0.0.1:7479]. The
+    /// connections of a thread share one client. With --compare it is measured last
+    #[arg(long, value_name = "HOST:PORT", num_args = 0..=1, default_missing_value = "127.0.0.1:7479", conflicts_with_all = ["target", "wait"])]
+    pub(super) native: Option<String>,
+
+    /// With --native: directory that contains ca.pem and the client's certificate and key
+    #[arg(
+        long,
+        value_name = "DIR",
+        default_value = "quorate-dev/certs",
+        requires = "native"
+    )]
+    pub(super) certs: PathBuf,
+
+    /// With --native: name of the client's certificate and key (NAME.pem, NAME.key)
+    #[arg(
+        long = "as",
+        value_name = "NAME",
+        default_value = "client",
+        requires = "native"
+    )]
+    pub(super) name: String,
+
     /// With --compare: rounds for each server [default: 3, with --trace 1]
     #[arg(long, value_name = "N", requires = "compare", value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(super) rounds: Option<u32>,
@@ -138,6 +161,12 @@ pub(super) enum Target {
     Tcp(String),
     /// The path of a Unix socket.
     Unix(PathBuf),
+    /// A cluster, through the native client.
+    Native {
+        seed: String,
+        certs: PathBuf,
+        name: String,
+    },
 }
 
 /// The ratio of reads to writes; at least one of them is not 0.
@@ -242,6 +271,7 @@ impl fmt::Display for Target {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Tcp(address) => f.write_str(address),
+            Self::Native { seed, .. } => write!(f, "native {seed}"),
             Self::Unix(path) => write!(f, "{}", path.display()),
         }
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OnceCell};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::args::Target;
@@ -11,8 +11,9 @@ use super::exchange::{Exchange, Recorder, Sending, Since};
 use super::pace::Schedule;
 use super::plan::{Job, Password};
 use super::replay::Replay;
-use super::socket::{Loss, Socket};
+use super::socket::{Channel, Loss};
 use super::workload::{Batch, Mix, Sweep};
+use crate::client::Client;
 use crate::env::{Clock, SystemClock};
 
 /// Where a connection's requests come from.
@@ -54,7 +55,7 @@ pub(super) struct Connection {
     pub(super) budget: Option<u64>,
     /// Notified when its next request is due.
     pub(super) alarm: Arc<Notify>,
-    pub(super) socket: Option<Socket>,
+    pub(super) socket: Option<Channel>,
     /// How long to wait before connecting; grows with each loss, and is reset by a success.
     pub(super) pause: Duration,
 }
@@ -65,6 +66,7 @@ pub(super) struct Shared {
     pub(super) job: Arc<Job>,
     pub(super) password: Option<Arc<Password>>,
     pub(super) recorder: Arc<Recorder>,
+    pub(super) client: OnceCell<Client>,
     pub(super) clock: SystemClock,
 }
 
@@ -89,7 +91,7 @@ impl Connection {
     /// Connects before the run starts, so that connecting is not measured. A failure is counted, and the
     /// run tries again.
     pub(super) async fn open(&mut self, shared: &Shared) {
-        match Socket::open(&self.target, shared.password.as_deref()).await {
+        match Channel::open(&self.target, shared.password.as_deref(), &shared.client).await {
             Ok(socket) => self.socket = Some(socket),
             Err(loss) => {
                 self.pause = PAUSE_MIN;
@@ -181,7 +183,7 @@ impl Connection {
     }
 
     /// The open socket, or a new one; `None` if connecting has failed for too long.
-    async fn connected(&mut self, shared: &Shared, times: &Times) -> Option<Socket> {
+    async fn connected(&mut self, shared: &Shared, times: &Times) -> Option<Channel> {
         if let Some(socket) = self.socket.take() {
             return Some(socket);
         }
@@ -193,7 +195,7 @@ impl Connection {
                 return None;
             }
             sleep(self.pause).await;
-            let opening = Socket::open(&self.target, shared.password.as_deref());
+            let opening = Channel::open(&self.target, shared.password.as_deref(), &shared.client);
             match timeout_at(give_up_at, opening).await {
                 Ok(Ok(socket)) => return Some(socket),
                 Ok(Err(loss)) if shared.clock.monotonic() >= times.measure_from => {

@@ -11,10 +11,12 @@ use tokio::time::{Instant, Sleep};
 use super::pace::Schedule;
 use super::record::Tally;
 use super::scanner::{Malformed, Reply, Scanner};
-use super::socket::{Loss, SILENCE_MAX, Socket};
+use super::socket::{Channel, Loss, SILENCE_MAX, Socket};
 use super::workload::{Batch, Kind};
+use crate::client::{Client, Value};
 use crate::env::{Clock, SystemClock};
 use crate::model::lock;
+use crate::resp::{Limits, Parsed, Parser};
 
 /// The counters that all connections of one thread share.
 #[derive(Debug)]
@@ -130,18 +132,63 @@ impl Exchange {
     /// The connection is lost and must not be used again. Unanswered requests count as failed.
     pub(super) async fn run(
         &mut self,
-        socket: &mut Socket,
+        channel: &mut Channel,
         sending: Sending<'_>,
     ) -> Result<(), Loss> {
         self.written = 0;
         self.answered = 0;
         self.misses.clear();
         self.last_read = self.clock.monotonic();
-        let done = std::future::poll_fn(|context| self.poll(socket, &sending, context)).await;
+        let done = match channel {
+            Channel::Resp(socket) => {
+                std::future::poll_fn(|context| self.poll(socket, &sending, context)).await
+            }
+            Channel::Native(client) => self.run_native(client, &sending).await.map_err(Loss::from),
+        };
         if done.is_err() {
             self.on_loss(&sending);
         }
         done
+    }
+
+    /// Runs the commands of a batch through the native client.
+    async fn run_native(
+        &mut self,
+        client: &Client,
+        sending: &Sending<'_>,
+    ) -> Result<(), Malformed> {
+        let mut rest = &sending.batch.bytes[..];
+        let mut parser = Parser::new(Limits {
+            value_bytes_max: rest.len(),
+            request_bytes_max: rest.len(),
+            args_max: rest.len(),
+        });
+        parser.set_authenticated(true);
+        let mut commands: Vec<Vec<Vec<u8>>> = Vec::new();
+        while !rest.is_empty() {
+            let Ok(Parsed::Request { consumed }) = parser.parse(rest) else {
+                return Err(Malformed);
+            };
+            commands.push(parser.args(rest).iter().map(<[u8]>::to_vec).collect());
+            rest = &rest[consumed..];
+        }
+        let results = client.batch(&commands).await;
+        let results = results.unwrap_or_else(|error| vec![Err(error); commands.len()]);
+        let mut count = Count::new(self.clock.monotonic(), sending);
+        for (place, (&kind, result)) in sending.batch.kinds.iter().zip(results).enumerate() {
+            let verdict = match (kind, result) {
+                (_, Err(error)) => Verdict::Failed(error.to_string().into_bytes()),
+                (Kind::Get, Ok(Value::Nil)) => Verdict::Miss,
+                (Kind::Get, Ok(_)) => Verdict::Hit,
+                (Kind::Set | Kind::Del, Ok(_)) => Verdict::Done,
+            };
+            if verdict == Verdict::Miss {
+                self.misses.push(place);
+            }
+            count.add(place, kind, &verdict);
+        }
+        count.finish(commands.len());
+        Ok(())
     }
 
     /// Reads while it writes. Otherwise there would be a deadlock with a server that stops reading until
@@ -197,12 +244,7 @@ impl Exchange {
     fn on_bytes(&mut self, sending: &Sending<'_>) -> Result<(), Malformed> {
         let now = self.clock.monotonic();
         self.last_read = now;
-        let mut count = Count {
-            now,
-            sending,
-            tally: sending.recorder.tally(),
-            succeeded: [(Kind::Get, 0), (Kind::Set, 0), (Kind::Del, 0)],
-        };
+        let mut count = Count::new(now, sending);
         let answered_before = self.answered;
         let mut at = 0;
         let scanned = self.scan(&mut at, &mut count);
@@ -314,7 +356,16 @@ struct Count<'a> {
     succeeded: [(Kind, u64); 3],
 }
 
-impl Count<'_> {
+impl<'a> Count<'a> {
+    fn new(now: Instant, sending: &'a Sending<'a>) -> Self {
+        Self {
+            now,
+            sending,
+            tally: sending.recorder.tally(),
+            succeeded: [(Kind::Get, 0), (Kind::Set, 0), (Kind::Del, 0)],
+        }
+    }
+
     fn add(&mut self, place: usize, kind: Kind, verdict: &Verdict) {
         if let Verdict::Failed(_) = verdict {
             self.sending.recorder.failed.fetch_add(1, Ordering::Relaxed);

@@ -160,7 +160,9 @@ fn check_reachable(plan: &Plan, group: &TargetGroup) -> anyhow::Result<()> {
     };
     match loss {
         // These texts already say what to do.
-        Loss::PasswordNeeded | Loss::PasswordRefused(_) => bail!("cannot use {target}: {loss}"),
+        Loss::PasswordNeeded | Loss::PasswordRefused(_) | Loss::Native(_) => {
+            bail!("cannot use {target}: {loss}")
+        }
         Loss::Io(_) | Loss::Closed | Loss::Silent(_) | Loss::Malformed(_) => bail!(
             "cannot use {target}: {loss}; is a server running there? Start one with \
              `quorate dev`, or give another address with --target"

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-use super::args::{BenchArgs, Ratio, TargetGroup, VALUE_SIZE};
+use super::args::{BenchArgs, Ratio, Target, TargetGroup, VALUE_SIZE};
 use super::commands::{Commands, Shape, digits};
 use super::replay::Writes;
 use super::workload::{Keys, Kind};
@@ -93,11 +93,15 @@ impl Plan {
         let writes = wants_populate || args.ratio.sets > 0;
         let populate =
             (wants_populate && args.trace.is_none()).then(|| Arc::new(sweep(args, Kind::Set)));
-        let groups = if args.compare.is_empty() {
+        let native = args.native.clone().map(|seed| {
+            let (certs, name) = (args.certs.clone(), args.name.clone());
+            TargetGroup(vec![Target::Native { seed, certs, name }])
+        });
+        let groups = if args.compare.is_empty() && native.is_none() {
             let all = args.target.iter().flat_map(|group| group.0.clone());
             vec![TargetGroup(all.collect())]
         } else {
-            args.compare.clone()
+            args.compare.iter().cloned().chain(native).collect()
         };
         // A second replay would find the keys that the first has written, and measure something else.
         let rounds_default = if args.trace.is_some() { 1 } else { ROUNDS };

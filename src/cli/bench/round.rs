@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::Context;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OnceCell};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
@@ -190,6 +190,7 @@ impl Workers {
                 shared: Arc::new(Shared {
                     job: Arc::clone(job),
                     password: plan.password.clone(),
+                    client: OnceCell::new(),
                     recorder,
                     clock,
                 }),

@@ -8,11 +8,13 @@ use std::time::Duration;
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
+use tokio::sync::OnceCell;
 use tokio::time::timeout;
 
 use super::args::Target;
 use super::plan::Password;
 use super::scanner::Malformed;
+use crate::client::{Certificates, Client, ConnectError};
 
 /// Why a connection could not be opened, or was lost.
 #[derive(Debug, Error)]
@@ -29,6 +31,8 @@ pub(super) enum Loss {
     PasswordNeeded,
     #[error("the server refused the password of {PASSWORD_VARIABLE}: {0}")]
     PasswordRefused(String),
+    #[error(transparent)]
+    Native(#[from] ConnectError),
 }
 
 impl Loss {
@@ -42,11 +46,40 @@ impl Loss {
                 io::ErrorKind::NotFound => "not_found",
                 _ => "io",
             },
+            Self::Native(_) => "native",
             Self::Closed => "closed",
             Self::Silent(_) => "timeout",
             Self::Malformed(_) => "protocol",
             Self::PasswordNeeded | Self::PasswordRefused(_) => "password",
         }
+    }
+}
+
+/// What requests are sent through.
+#[derive(Debug)]
+pub(super) enum Channel {
+    Resp(Socket),
+    Native(Client),
+}
+
+impl Channel {
+    /// Opens a socket, or shares the native client of this thread.
+    pub(super) async fn open(
+        target: &Target,
+        password: Option<&Password>,
+        client: &OnceCell<Client>,
+    ) -> Result<Self, Loss> {
+        let Target::Native { seed, certs, name } = target else {
+            return Socket::open(target, password).await.map(Self::Resp);
+        };
+        let connect = || async {
+            Client::builder(Certificates::read(certs, name)?)
+                .seed(seed)
+                .in_flight_max(usize::MAX)
+                .connect()
+                .await
+        };
+        Ok(Self::Native(client.get_or_try_init(connect).await?.clone()))
     }
 }
 
@@ -75,7 +108,10 @@ impl Socket {
 
     /// Checks that a RESP server replies and accepts the password.
     pub(super) async fn probe(target: &Target, password: Option<&Password>) -> Result<(), Loss> {
-        let mut socket = Self::open(target, password).await?;
+        let Channel::Resp(mut socket) = Channel::open(target, password, &OnceCell::new()).await?
+        else {
+            return Ok(());
+        };
         let reply = in_time(socket.ask(&[b"PING"])).await?;
         if reply.starts_with("-NOAUTH") {
             return Err(Loss::PasswordNeeded);
@@ -127,6 +163,7 @@ impl Socket {
                 stream.set_nodelay(true)?;
                 Ok(Self::Tcp(stream))
             }
+            Target::Native { .. } => Err(io::Error::from(io::ErrorKind::Unsupported).into()),
             Target::Unix(path) => Ok(Self::Unix(UnixStream::connect(path).await?)),
         }
     }

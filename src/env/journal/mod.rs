@@ -3,10 +3,12 @@
 //! [`Disk`](super::Disk) replaces whole files; a journal changes single entries. Its calls never
 //! block: changes are queued and written by another thread, many with one sync.
 
+#[cfg(feature = "server")]
 mod frame;
+#[cfg(feature = "server")]
 mod lsm;
-#[cfg(any(test, feature = "testing"))]
 mod memory;
+#[cfg(feature = "server")]
 mod sparse;
 
 use std::fmt::Debug;
@@ -14,10 +16,12 @@ use std::fmt::Debug;
 use thiserror::Error;
 
 #[doc(hidden)]
+#[cfg(feature = "server")]
 pub use frame::count_entries;
+#[cfg(feature = "server")]
 pub use lsm::JOURNAL_BYTES_MAX;
+#[cfg(feature = "server")]
 pub(super) use lsm::LsmJournal;
-#[cfg(any(test, feature = "testing"))]
 pub use memory::MemoryJournal;
 
 /// A map from keys to values on disk.
@@ -50,6 +54,7 @@ pub struct Changes {
     pub removes: Vec<Vec<u8>>,
 }
 
+#[cfg(feature = "server")]
 impl Changes {
     fn bytes(&self) -> usize {
         let puts = self.puts.iter().map(|(key, value)| key.len() + value.len());
@@ -98,6 +103,7 @@ pub struct Found {
     pub entries: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
+#[cfg(feature = "server")]
 impl Found {
     fn bytes(&self) -> usize {
         let entries = self.entries.iter();
@@ -105,4 +111,5 @@ impl Found {
     }
 }
 
+#[cfg(feature = "server")]
 const CHANGES_BYTES: usize = 64;

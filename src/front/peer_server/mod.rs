@@ -15,7 +15,7 @@ use tokio::time::sleep;
 pub use self::large::TAKING_BYTES_MAX;
 use self::large::Turns;
 use self::load::Load;
-use crate::command::{Pattern, Reply};
+use crate::command::{Change, Pattern, Reply};
 use crate::env::Tasks;
 use crate::model::{ChannelKind, Database, DatabaseSet, Millis, Stamp, Version};
 use crate::net::{LARGE_BYTES, LateResponse, PeerService};
@@ -75,6 +75,7 @@ impl PeerServer {
     }
 
     /// Answers one operation. Returns whether the answer is complete: see [`ResponseHeader::is_complete`].
+    #[expect(clippy::too_many_lines, reason = "it names every operation")]
     fn answer(&self, operation: &Operation<'_>, context: &Context<'_>, out: &mut Vec<u8>) -> bool {
         let clock = &self.service.clock;
         match *operation {
@@ -147,6 +148,9 @@ impl PeerServer {
             | Operation::Flush(..)
             | Operation::ReadLarge(_)
             | Operation::HintedReadLarge(_)
+            | Operation::Describe(_)
+            | Operation::Changes(..)
+            | Operation::Relay(_)
             | Operation::Count(_) => encode(&Answer::Refused(Refusal::Busy), out),
         }
         true
@@ -582,8 +586,14 @@ impl PeerServer {
     }
 }
 
-impl PeerService for PeerServer {
-    fn serve(&self, frame: &Bytes, out: &mut Vec<u8>) -> Result<Option<LateResponse>, FrameError> {
+impl PeerServer {
+    /// Serves a frame, up to an operation that its sender may not use.
+    pub(super) fn serve_only(
+        &self,
+        frame: &Bytes,
+        out: &mut Vec<u8>,
+        is_allowed: impl Fn(&Operation<'_>) -> bool,
+    ) -> Result<Option<LateResponse>, FrameError> {
         let mut operations = FrameReader::new(frame);
         let request = operations.read_request()?;
         let count = request.count;
@@ -604,6 +614,9 @@ impl PeerService for PeerServer {
         let mut is_complete = true;
         for number in 0..count {
             let operation = operations.read()?;
+            if !is_allowed(&operation) {
+                return Err(FrameError::Forbidden);
+            }
             if number == 0 {
                 let late = self.serve_late(frame, &operation, &ring, (header, wall));
                 match late? {
@@ -644,6 +657,12 @@ impl PeerService for PeerServer {
         self.load.on_frame();
         Ok(None)
     }
+}
+
+impl PeerService for PeerServer {
+    fn serve(&self, frame: &Bytes, out: &mut Vec<u8>) -> Result<Option<LateResponse>, FrameError> {
+        self.serve_only(frame, out, |_| true)
+    }
 
     fn is_bulk(&self, frame: &Bytes) -> bool {
         let mut operations = FrameReader::new(frame);
@@ -663,6 +682,28 @@ impl fmt::Debug for PeerServer {
             .field("replica", &self.service.replica)
             .finish_non_exhaustive()
     }
+}
+
+/// Checks that a node would not take a frame with these operations of a client for malformed.
+pub(super) fn check_frame(operations: &[Operation<'_>]) -> Result<(), FrameError> {
+    for operation in operations {
+        let fits = match (&operations[0], operation) {
+            (Operation::Hint(..) | Operation::HintExpiry(..), _) => new_hint(operation).is_some(),
+            (Operation::Update(..), Operation::Update(_, updates)) => {
+                FrameReader::new(updates.changes)
+                    .read::<Vec<Change>>()
+                    .is_ok()
+            }
+            (Operation::Keys(..), Operation::Keys(..)) => true,
+            (Operation::Update(..) | Operation::Keys(..), _) => false,
+            (_, Operation::State(..)) => operations.len() == 1,
+            _ => true,
+        };
+        if !fits {
+            return Err(FrameError::Mixed);
+        }
+    }
+    Ok(())
 }
 
 /// A part of a frame. A long one is most of it, and is not copied.

@@ -3,14 +3,14 @@
 use tokio::time::Instant;
 
 use super::clients::Client;
-use super::replies::error_text;
+
 use super::slowlog::{KEY_BYTES_SHOWN, SlowEntry, SlowLog, SlowRules};
 use super::stats::{RespStats, Tally};
 use super::step::Verb;
 use crate::command::{CommandKind, Reply};
 use crate::env::Clock;
 use crate::model::{Level, Millis};
-use crate::node::coordinator::{Coordinator, Outcome, RequestError};
+use crate::node::coordinator::{Coordinator, Outcome, RequestError, error_text};
 use crate::node::pubsub::{KeyEvent, KeyEvents};
 
 /// The counters and the slow log, for the commands of one client that run together.

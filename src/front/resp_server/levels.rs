@@ -1,7 +1,7 @@
 //! The consistency level of each request.
 
 use crate::command::DataCommand;
-use crate::model::{Level, Levels};
+use crate::model::{Keyspaces, Level, Levels};
 
 /// The configured levels.
 #[derive(Debug, Clone, Default)]
@@ -11,11 +11,11 @@ pub struct LevelRules {
     /// For clients over the Unix socket.
     pub socket: Levels,
     /// For keys that begin with a prefix.
-    pub keyspaces: Vec<(Vec<u8>, Levels)>,
+    pub keyspaces: Keyspaces<Levels>,
     /// Whether other nodes may stand in for home nodes (sloppy quorum).
     pub sloppy: bool,
     /// The same for keys that begin with a prefix.
-    pub sloppy_keyspaces: Vec<(Vec<u8>, bool)>,
+    pub sloppy_keyspaces: Keyspaces<bool>,
 }
 
 /// The listener that a client connected to.
@@ -36,21 +36,13 @@ impl LevelRules {
 
     /// The levels of a key's keyspace, which is the longest prefix that matches.
     pub(super) fn of_keyspace(&self, key: &[u8]) -> Option<Levels> {
-        longest_prefix(&self.keyspaces, key)
+        self.keyspaces.of(key)
     }
 
     /// Whether other nodes may stand in for the home nodes of a key.
     pub(super) fn is_sloppy(&self, key: &[u8]) -> bool {
-        longest_prefix(&self.sloppy_keyspaces, key).unwrap_or(self.sloppy)
+        self.sloppy_keyspaces.of(key).unwrap_or(self.sloppy)
     }
-}
-
-fn longest_prefix<T: Copy>(keyspaces: &[(Vec<u8>, T)], key: &[u8]) -> Option<T> {
-    let fitting = keyspaces
-        .iter()
-        .filter(|(prefix, _)| key.starts_with(prefix));
-    let (_, found) = fitting.max_by_key(|(prefix, _)| prefix.len())?;
-    Some(*found)
 }
 
 /// The levels of one connection: those that the client has requested, or else those of the key's keyspace, or else
@@ -127,10 +119,10 @@ mod tests {
     fn a_requested_level_goes_before_the_keyspace_and_that_before_the_listener() {
         let levels = |text: &str| text.parse::<Levels>().unwrap();
         let rules = LevelRules {
-            keyspaces: vec![
+            keyspaces: Keyspaces::from_iter([
                 (b"a".to_vec(), levels("one")),
                 (b"a:b".to_vec(), levels("linearizable")),
-            ],
+            ]),
             ..LevelRules::default()
         };
         let mut connection = ConnectionLevels::of_door(levels("all"));
@@ -148,7 +140,10 @@ mod tests {
     fn the_longest_prefix_decides_whether_others_may_stand_in() {
         let rules = LevelRules {
             sloppy: true,
-            sloppy_keyspaces: vec![(b"lock:".to_vec(), false), (b"lock:soft:".to_vec(), true)],
+            sloppy_keyspaces: Keyspaces::from_iter([
+                (b"lock:".to_vec(), false),
+                (b"lock:soft:".to_vec(), true),
+            ]),
             ..LevelRules::default()
         };
         let keys: [&[u8]; 3] = [b"a", b"lock:a", b"lock:soft:a"];

@@ -4,13 +4,10 @@ use smallvec::{SmallVec, smallvec};
 
 use super::output::Output;
 use super::stats::RespStats;
-use crate::command::{Held, Known, Part, Question, Reply, Show, Shown, State, Typed, WRONG_TYPE};
-use crate::model::{Kind, Millis, Summary};
-use crate::node::consensus::UpdateError;
-use crate::node::coordinator::{Outcome, RequestError};
-use crate::protocol::{MergeError, QuorumNotMet};
+use crate::command::{Known, Part, Question, Reply, Show, Shown, Typed, WRONG_TYPE};
+use crate::model::{Millis, Summary};
+use crate::node::coordinator::{Outcome, RequestError, error_text};
 use crate::resp::{Encoder, Protocol};
-use crate::wire::Refusal;
 
 /// How outcomes become a reply.
 #[derive(Debug, Clone)]
@@ -98,22 +95,6 @@ pub(super) fn encode_value(
         Outcome::Collection(..) | Outcome::Large(_) if is_strict => reply.error(WRONG_TYPE),
         _ => reply.null(),
     }
-}
-
-/// The value that a read has found; `None`: there is none.
-pub(super) fn found(outcome: Outcome) -> Option<State> {
-    let (value, kind) = match outcome {
-        Outcome::Value(Some(value)) => (value, Kind::String),
-        Outcome::Collection(kind, value) => (value, kind),
-        Outcome::Large(large) => return Some(State::from(*large)),
-        _ => return None,
-    };
-    let held = Held {
-        value,
-        kind,
-        expires_at: None,
-    };
-    Some(Some(held).into())
 }
 
 /// Sends the reply to an update or a read, in parts. It may contain the same value many times, and must not be copied
@@ -264,61 +245,6 @@ const fn looked(outcomes: &[Outcome]) -> Option<Summary> {
     match outcomes {
         [Outcome::Summary(summary)] => *summary,
         _ => None,
-    }
-}
-
-/// The text of Redis, by which clients know this error.
-const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
-
-/// The text of an error reply.
-pub(super) fn error_text(error: RequestError) -> String {
-    match error {
-        // Nothing was changed: no home node has it.
-        RequestError::Write(QuorumNotMet {
-            got: 0,
-            refusal: Some(refusal @ Refusal::ExceedsMemory),
-            ..
-        }) => format!("TOOBIG {refusal}; nothing was written"),
-        RequestError::Read(quorum)
-        | RequestError::Write(quorum)
-        | RequestError::Update(UpdateError::NotMade(quorum))
-            if matches!(
-                quorum.refusal,
-                Some(Refusal::TooBig | Refusal::ExceedsMemory)
-            ) =>
-        {
-            format!("TOOBIG {error}")
-        }
-        // The same.
-        RequestError::Write(QuorumNotMet {
-            got: 0,
-            refusal: Some(Refusal::OutOfMemory),
-            ..
-        })
-        | RequestError::Update(UpdateError::NotMade(QuorumNotMet {
-            refusal: Some(Refusal::OutOfMemory),
-            ..
-        })) => OUT_OF_MEMORY.to_owned(),
-        RequestError::Write(quorum) if quorum.refusal == Some(Refusal::OutOfMemory) => {
-            format!("OOM {error}")
-        }
-        RequestError::Update(UpdateError::Uncertain | UpdateError::AnswerLost) => {
-            format!("UNCERTAIN {error}")
-        }
-        RequestError::Update(UpdateError::Busy | UpdateError::Locked)
-        | RequestError::Overloaded => {
-            format!("BUSY {error}")
-        }
-        RequestError::Merge(MergeError::Unsupported(_))
-        | RequestError::Update(UpdateError::Mergeable) => format!("WRONGTYPE {error}"),
-        RequestError::Merge(MergeError::TooBig(_) | MergeError::Members) => {
-            format!("TOOBIG {error}")
-        }
-        RequestError::Merge(MergeError::Siblings(_)) => format!("SIBLINGS {error}"),
-        RequestError::Merge(
-            MergeError::Context | MergeError::Overflow | MergeError::NotAnInteger,
-        ) => format!("ERR {error}"),
-        error => format!("NOQUORUM {error}"),
     }
 }
 

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 
 use super::executor::Executor;
-use super::replies::error_text;
+
 use super::{Shared, channels, keys};
 use crate::command::{KeysQuery, Reply, RingCommand};
 use crate::model::{Database, Level};
-use crate::node::coordinator::{Action, Outcome, Request};
+use crate::node::coordinator::{Action, Outcome, Request, error_text};
 
 impl Executor<'_> {
     /// Runs a command and replies to it. Returns whether it succeeded.

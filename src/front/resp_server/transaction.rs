@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::executor::Executor;
 use super::output::BYTES_PER_COMMAND;
-use super::replies::{self, error_text};
+use super::replies::{self};
 use super::ring_wide::ask;
 use super::scripts::NO_SCRIPT;
 use super::session::{Next, Queue, WATCHED_MAX, Watched};
@@ -17,7 +17,7 @@ use crate::command::{
 };
 use crate::model::{Database, Level};
 use crate::net::LARGE_BYTES;
-use crate::node::coordinator::{Action, Outcome, Request, Together};
+use crate::node::coordinator::{Action, Outcome, Request, Together, error_text};
 use crate::resp::{Parsed, Parser};
 use crate::wire::TRANSACTIONS_SINCE;
 

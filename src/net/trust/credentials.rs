@@ -41,6 +41,17 @@ pub struct CredentialFiles {
 }
 
 impl CredentialFiles {
+    /// The files that `quorate certs` writes into a directory for the holder with this name.
+    #[must_use]
+    pub fn in_dir(dir: &Path, name: &str) -> Self {
+        Self {
+            ca: dir.join("ca.pem"),
+            cert: dir.join(format!("{name}.pem")),
+            key: dir.join(format!("{name}.key")),
+            crl: Some(dir.join("ca.crl")).filter(|path| path.exists()),
+        }
+    }
+
     /// The paths of all these files.
     pub fn all(&self) -> impl Iterator<Item = &Path> {
         let crl = self.crl.as_deref();
@@ -193,10 +204,15 @@ impl Credentials {
         issued: &IssuedCertificate,
         now: Millis,
     ) -> Result<Self, TlsError> {
+        Self::from_pem([ca_pem, &issued.cert_pem, &issued.key_pem], now)
+    }
+
+    /// Creates credentials from texts in PEM format: the authorities, our certificate, and its key.
+    pub fn from_pem([ca, cert, key]: [&str; 3], now: Millis) -> Result<Self, TlsError> {
         let material = Material {
-            ca: ca_pem.into(),
-            cert: issued.cert_pem.as_str().into(),
-            key: issued.key_pem.as_str().into(),
+            ca: ca.into(),
+            cert: cert.into(),
+            key: key.into(),
         };
         let names = CredentialFiles {
             ca: "<authority>".into(),

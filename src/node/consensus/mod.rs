@@ -13,6 +13,7 @@ mod attempt;
 mod begun;
 mod budget;
 mod contended;
+#[cfg(feature = "server")]
 mod decide;
 mod homes;
 mod large;
@@ -42,6 +43,7 @@ use tokio::time::{Instant, timeout_at};
 use self::attempt::{Attempt, Judged, Results, lost, made};
 use self::begun::Begun;
 use self::contended::Contended;
+#[cfg(feature = "server")]
 pub(in crate::node) use self::decide::Proposing;
 pub use self::large::UPDATED_BYTES_MAX;
 pub(in crate::node) use self::parts::Parts;

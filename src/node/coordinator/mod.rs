@@ -8,6 +8,7 @@
 mod batch;
 mod channels;
 mod databases;
+mod errors;
 mod item;
 mod keyspace;
 mod local;
@@ -30,6 +31,7 @@ use tokio::sync::{SemaphorePermit, watch};
 
 use self::batch::Batch;
 pub use self::channels::ChannelNames;
+pub use self::errors::error_text;
 use self::item::Deferred;
 pub use self::keyspace::{KeyPage, PAGE_TOLD_BYTES_MAX};
 pub use self::local::Local;
@@ -47,7 +49,7 @@ use super::replica::Replica;
 use super::replica::serve::ReplicaService;
 use super::staleness::StalenessMeter;
 use super::transactions::{self, Transactions};
-use crate::command::{Change, Reply};
+use crate::command::{Change, Held, Reply, State};
 use crate::env::{Env, Tasks};
 use crate::model::{
     HashedKey, Hlc, KeyHasher, Kind, LargeCollection, Level, Metric, Millis, NodeTag, PartitionId,
@@ -106,6 +108,19 @@ pub enum Action {
     Merge(Box<Record>),
 }
 
+impl Action {
+    /// About how many bytes of it are sent to each home.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Set { value, .. } => value.len(),
+            Self::Update(change) => change.bytes(),
+            Self::Merge(record) => record.value_bytes(),
+            Self::Get | Self::Summary | Self::Delete | Self::Expire { .. } => 0,
+        }
+    }
+}
+
 /// The outcome of a [`Request`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
@@ -132,6 +147,30 @@ pub enum Outcome {
     Updated(Reply),
     /// Of any.
     Failed(RequestError),
+}
+
+impl Outcome {
+    /// The value that a read has found; `None`: there is none.
+    #[must_use]
+    pub fn found(self) -> Option<State> {
+        let (value, kind) = match self {
+            Self::Value(value) => (value?, Kind::String),
+            Self::Collection(kind, value) => (value, kind),
+            Self::Large(large) => return Some(State::from(*large)),
+            Self::Summary(_)
+            | Self::Written
+            | Self::Deleted(_)
+            | Self::Expiry { .. }
+            | Self::Updated(_)
+            | Self::Failed(_) => return None,
+        };
+        let held = Held {
+            value,
+            kind,
+            expires_at: None,
+        };
+        Some(Some(held).into())
+    }
 }
 
 /// Why a request failed. The server translates it to the error codes of its protocol.

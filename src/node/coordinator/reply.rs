@@ -92,6 +92,9 @@ impl Reply {
             | Answer::Dropped(_)
             | Answer::Kept
             | Answer::Differs
+            | Answer::Described(_)
+            | Answer::Changes(..)
+            | Answer::Relayed(_)
             | Answer::State(..)
             | Answer::Issued(_)
             | Answer::Symbols(..)

@@ -19,6 +19,13 @@ impl Owed {
         Self(owed)
     }
 
+    /// What [`Owed::new`] takes.
+    pub fn pairs(&self) -> impl Iterator<Item = (NodeTag, NodeTag)> {
+        self.0
+            .iter()
+            .flat_map(|(home, holders)| holders.iter().map(|holder| (*holder, *home)))
+    }
+
     /// Whether there are no hints in the ring.
     #[must_use]
     pub fn is_empty(&self) -> bool {

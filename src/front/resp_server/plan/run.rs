@@ -3,14 +3,14 @@
 use std::ops::Range;
 
 use crate::command::{CommandKind, Reply, State};
-use crate::node::coordinator::{Action, Outcome, Request, RequestError};
+use crate::node::coordinator::{Action, Outcome, Request, RequestError, error_text};
 use crate::resp::Encoder;
 
 use super::{Run, VALUES_BYTES_MAX};
 use crate::front::resp_server::counters::Failed;
 use crate::front::resp_server::output::{BYTES_PER_COMMAND, Closed};
 use crate::front::resp_server::replies::{
-    self, Outcomes, Shape, count_read, counts, encode, encode_value, error_text, found, value_bytes,
+    self, Outcomes, Shape, count_read, counts, encode, encode_value, value_bytes,
 };
 use crate::front::resp_server::step::Step;
 
@@ -95,7 +95,7 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
             self.reply().error(&error_text(error));
             return Some((0, error));
         }
-        let found = self.asked.clone().and_then(found);
+        let found = self.asked.clone().and_then(Outcome::found);
         count_read(self.counters.stats, found.is_some());
         let held_bytes = found.as_ref().map_or(0, State::held_bytes);
         let is_short =

@@ -19,7 +19,7 @@ use super::item::{Deferred, ExpireOp, Item, Op, RetriedRequest, Start};
 use super::outbox::{Expected, Outbox, PeerBatch, What};
 use super::reply::Reply;
 use super::retries::Retries;
-use super::{Action, Inner, Outcome, Ran, Request, RequestError};
+use super::{Inner, Outcome, Ran, Request, RequestError};
 use crate::env::Now;
 use crate::model::{Millis, NodeTag, PartitionId, Prior, Summary, lock};
 use crate::net::{CallError, FrameContext, LARGE_BYTES, Lane, ReplySink, Response, time_budget};
@@ -107,7 +107,7 @@ impl Batch {
         room: usize,
         ran: &mut Ran,
     ) {
-        let bytes = requests.iter().map(sent_bytes).sum();
+        let bytes = requests.iter().map(|request| request.action.bytes()).sum();
         let turn = Turn {
             bytes,
             takes_large: false,
@@ -681,19 +681,6 @@ fn count_failure(shared: &Inner, is_read: bool) {
     let outcomes = if is_read { &stats.reads } else { &stats.writes };
     count(&outcomes.not_met, 1);
     count(&stats.quorums_not_met, 1);
-}
-
-/// About how many bytes of a request are sent to each home.
-fn sent_bytes(request: &Request) -> usize {
-    match &request.action {
-        Action::Set { value, .. } => value.len(),
-        Action::Merge(record) => record.value_bytes(),
-        Action::Get
-        | Action::Summary
-        | Action::Delete
-        | Action::Expire { .. }
-        | Action::Update(_) => 0,
-    }
 }
 
 /// Nodes that are unreachable, or have not replied to recent requests.

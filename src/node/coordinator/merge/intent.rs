@@ -225,16 +225,3 @@ fn plain(state: &Mergeable) -> Option<Held> {
         expires_at: state.expires_at(),
     })
 }
-
-/// The length of what a client has sent.
-pub(super) fn bytes(action: &Action) -> usize {
-    match action {
-        Action::Set { value, .. } => value.len(),
-        Action::Update(change) => change.bytes(),
-        Action::Get
-        | Action::Summary
-        | Action::Delete
-        | Action::Expire { .. }
-        | Action::Merge(_) => 0,
-    }
-}

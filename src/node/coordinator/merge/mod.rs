@@ -62,6 +62,12 @@ impl Coordinator {
         self.0.service.merging.conflicts.kind_of(key).is_some()
     }
 
+    /// The random number that the ring drew when it was created. It authenticates contexts.
+    #[must_use]
+    pub fn ring_id(&self) -> u64 {
+        self.0.service.merging.ring_id()
+    }
+
     /// Runs requests for different mergeable values. Large ones are deferred, unless `large` is their length.
     pub(super) async fn run_merging(
         &self,
@@ -137,7 +143,7 @@ impl Merger<'_> {
             siblings_max: inner.service.merging.conflicts.siblings_max,
             bytes_max: inner.replica.value_bytes_max() / MERGED_GROWTH_MAX,
         };
-        let bytes = intent::bytes(&action);
+        let bytes = action.bytes();
         limits.check(bytes.saturating_sub(LARGE_BYTES))?;
         if bytes >= LONG_COMMAND_BYTES && self.large.is_none() {
             return Err(Stopped::Large(bytes.max(LARGE_BYTES)));

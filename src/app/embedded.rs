@@ -1,0 +1,216 @@
+//! A node inside the process of an application.
+
+use std::fmt::Display;
+use std::ops::Deref;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use thiserror::Error;
+use tokio::time::{sleep, timeout};
+
+use super::joined::Joined;
+use super::parts;
+use crate::client::{Certificates, Client, Error};
+use crate::config::{Checked, Settings, Sources};
+use crate::env::{Env, RealDisk, SeededRng, SystemClock, Tasks, available_bytes};
+use crate::model::MemoryLimit;
+use crate::net::Endpoint;
+use crate::node::membership::Membership;
+use crate::node::status::NodeStatus;
+
+/// A node of a cluster inside this process. It has all methods of a [`Client`], and stops when it is dropped.
+///
+/// It serves other nodes and native clients, but no Redis clients and administrators. It installs no signal handlers and
+/// has no global state, so a process can have several.
+///
+/// ```no_run
+/// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+/// use std::time::Duration;
+///
+/// let node = quorate::Node::builder(quorate::Certificates::read("certs", "app-1")?)
+///     .set("quic_listen", "10.0.0.2:7479")
+///     .set("seeds", "10.0.0.1:7479")
+///     .set("data_dir", "/var/lib/app/quorate")
+///     .start()
+///     .await?;
+/// node.ready(Duration::from_secs(10)).await?;
+/// node.set("user:42", "Ada").await?;
+/// node.stop(Duration::from_secs(5)).await;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug)]
+pub struct Node {
+    client: Client,
+    status: NodeStatus,
+    membership: Membership,
+    endpoint: Endpoint,
+}
+
+/// The settings of a [`Node`].
+///
+/// ```no_run
+/// # async fn example(builder: quorate::NodeBuilder) -> Result<(), quorate::StartError> {
+/// let node = builder.set("max_memory", "1GiB").start().await?;
+/// # Ok(()) }
+/// ```
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct NodeBuilder {
+    certificates: Certificates,
+    sources: Sources,
+}
+
+/// Why a [`Node`] cannot start.
+///
+/// ```no_run
+/// # async fn example(builder: quorate::NodeBuilder) -> Result<(), quorate::StartError> {
+/// let started = builder.set("n", 0).start().await;
+/// assert!(matches!(started, Err(quorate::StartError::Settings(_))));
+/// # Ok(()) }
+/// ```
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum StartError {
+    /// Settings are wrong.
+    #[error("{0}")]
+    Settings(String),
+    /// A certificate, file or port cannot be used.
+    #[error("{0}")]
+    Unusable(String),
+}
+
+impl NodeBuilder {
+    /// Sets a key of the configuration file: see `quorate config default`. Those of listeners other than `quic_listen`, of
+    /// the log and of threads have no effect. `max_memory` is for records only, and its default is 25 %.
+    ///
+    /// ```no_run
+    /// # async fn example(builder: quorate::NodeBuilder) -> Result<(), quorate::StartError> {
+    /// let node = builder.set("seeds", "10.0.0.1:7479,10.0.0.2:7479").set("n", 5).start().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn set(mut self, key: &str, value: impl Display) -> Self {
+        self.sources.set.push(format!("{key}={value}"));
+        self
+    }
+
+    /// Starts the node on the current Tokio runtime.
+    ///
+    /// ```no_run
+    /// # async fn example(builder: quorate::NodeBuilder) -> Result<(), quorate::StartError> {
+    /// let node = builder.start().await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn start(self) -> Result<Node, StartError> {
+        let checked = Settings::load(&self.sources);
+        let Checked { settings, .. } =
+            checked.map_err(|errors| StartError::Settings(errors.to_string()))?;
+        let started = self.start_with(&settings).await;
+        started.map_err(|error| StartError::Unusable(format!("{error:#}")))
+    }
+
+    async fn start_with(&self, settings: &Settings) -> anyhow::Result<Node> {
+        let credentials = &self.certificates.0;
+        parts::check_identity(settings, credentials, Path::new("this"))?;
+        let env = Env {
+            clock: Arc::new(SystemClock),
+            rng: SeededRng::from_system()?,
+            tasks: Tasks::new(),
+            disk: Arc::new(RealDisk::open(&settings.data_dir)?),
+        };
+        env.tasks.watchdog().set_script_max(settings.script_timeout);
+        let memory = Arc::new(MemoryLimit::new(
+            settings.max_memory.bytes(available_bytes()),
+        ));
+        let failure = env.tasks.stop_on_drop();
+        let joined = Joined::start(settings, &env, credentials, memory).await?;
+        failure.disarm();
+        let (status, settings) = (joined.node.status, joined.node.client_settings.subscribe());
+        Ok(Node {
+            client: Client::of_node(status.coordinator.clone(), status.env.clone(), settings),
+            status,
+            membership: joined.membership,
+            endpoint: joined.endpoint,
+        })
+    }
+}
+
+impl Node {
+    /// Begins to configure the node that the certificates are for.
+    ///
+    /// ```no_run
+    /// let builder = quorate::Node::builder(quorate::Certificates::read("certs", "app-1")?);
+    /// # Ok::<(), quorate::client::ConnectError>(())
+    /// ```
+    pub fn builder(certificates: Certificates) -> NodeBuilder {
+        let identity = certificates.0.identity().clone();
+        let sources = Sources::default();
+        NodeBuilder {
+            certificates,
+            sources,
+        }
+        .set("cluster", identity.cluster())
+        .set("node", identity.name())
+        .set("max_memory", "25%")
+        .set("ca_file", IN_MEMORY)
+        .set("cert_file", IN_MEMORY)
+        .set("key_file", IN_MEMORY)
+    }
+
+    /// Waits until requests for all keys can be served. After `wait_max`, the error says why they cannot.
+    ///
+    /// ```no_run
+    /// # async fn example(node: quorate::Node) -> Result<(), quorate::Error> {
+    /// node.ready(std::time::Duration::from_secs(10)).await
+    /// # }
+    /// ```
+    pub async fn ready(&self, wait_max: Duration) -> Result<(), Error> {
+        let is_ready = async {
+            while self.status.readiness().is_err() {
+                sleep(READY_INTERVAL).await;
+            }
+        };
+        let _in_time = timeout(wait_max, is_ready).await;
+        self.status
+            .readiness()
+            .map_err(|why| Error::Unavailable(why.to_string()))
+    }
+
+    /// Informs the other nodes, writes its hints to the disk, and stops. Each of these steps takes `wait_max` at most. Its
+    /// port and directory are free once all clones of its client are dropped too.
+    ///
+    /// ```no_run
+    /// # async fn example(node: quorate::Node) {
+    /// node.stop(std::time::Duration::from_secs(5)).await;
+    /// # }
+    /// ```
+    pub async fn stop(self, wait_max: Duration) {
+        drop(timeout(wait_max, self.status.drain(true)).await);
+        drop(timeout(wait_max, self.status.handoff.flush()).await);
+        self.membership.stop();
+        let _have_ended = self.status.env.tasks.shutdown(wait_max).await;
+        // Closed last, so that no task opens new connections.
+        self.endpoint.close().await;
+    }
+}
+
+impl Deref for Node {
+    type Target = Client;
+
+    fn deref(&self) -> &Client {
+        &self.client
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.membership.stop();
+        self.status.env.tasks.stop();
+        self.endpoint.close_now();
+    }
+}
+
+const READY_INTERVAL: Duration = Duration::from_millis(20);
+/// These settings are required, but no such file is read.
+const IN_MEMORY: &str = "in memory";

@@ -1,0 +1,304 @@
+//! Connects a client, and assembles it from the parts of a node that holds no data.
+
+use std::io;
+use std::path::Path;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::Client;
+use super::error::ConnectError;
+use super::near::NearCache;
+use super::requests::IN_FLIGHT_MAX;
+use super::routes::Routes;
+use super::topology::{Nodes, Topology};
+use crate::env::{Clock, Durability, Env, MemoryDisk, SeededRng, SystemClock, Tasks};
+use crate::model::{Hlc, KeyHasher, NodeTag};
+use crate::net::{ClientEndpoint, CredentialFiles, Credentials, Dialler, Role, TlsError};
+use crate::node::coordinator::{self, Coordinator};
+use crate::node::handoff::{self, Handoff};
+use crate::node::pubsub::Channels;
+use crate::node::replica::serve::ReplicaService;
+use crate::node::replica::{Merging, Replica, SyncState};
+use crate::protocol::{ClientSettings, HintLimits};
+use crate::store::{Limits, Store};
+use crate::wire::WIRE_VERSION;
+
+/// The certificate of a client or node, with its key and the authority of its cluster. `quorate certs issue` makes them.
+///
+/// ```no_run
+/// let certificates = quorate::Certificates::read("/etc/shop/quorate", "shop")?;
+/// # Ok::<(), quorate::client::ConnectError>(())
+/// ```
+#[derive(Debug, Clone)]
+pub struct Certificates(pub(crate) Credentials);
+
+impl Certificates {
+    /// Reads `ca.pem`, `NAME.pem` and `NAME.key` in a directory, and `ca.crl` if it is there.
+    ///
+    /// ```no_run
+    /// let certificates = quorate::Certificates::read("quorate-dev/certs", "client")?;
+    /// # Ok::<(), quorate::client::ConnectError>(())
+    /// ```
+    pub fn read(dir: impl AsRef<Path>, name: &str) -> Result<Self, ConnectError> {
+        let files = CredentialFiles::in_dir(dir.as_ref(), name);
+        Credentials::load(&files, SystemClock.wall())
+            .map(Self)
+            .map_err(unusable)
+    }
+
+    /// Takes them from texts in PEM format.
+    ///
+    /// ```no_run
+    /// use std::env::var;
+    ///
+    /// let certificates = quorate::Certificates::from_pem(&var("CA")?, &var("CERT")?, &var("KEY")?)?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn from_pem(authority: &str, certificate: &str, key: &str) -> Result<Self, ConnectError> {
+        let credentials = Credentials::from_pem([authority, certificate, key], SystemClock.wall());
+        credentials.map(Self).map_err(unusable)
+    }
+}
+
+fn unusable(error: TlsError) -> ConnectError {
+    ConnectError::Certificates(error.to_string())
+}
+
+/// The settings of a [`Client`]. All others come from the cluster.
+///
+/// ```no_run
+/// # async fn example(builder: quorate::client::ClientBuilder) -> Result<(), quorate::client::ConnectError> {
+/// let cache = builder.seed("10.0.0.5:7479").near_cache(64 << 20).connect().await?;
+/// # Ok(()) }
+/// ```
+#[derive(Debug, Clone)]
+#[must_use]
+pub struct ClientBuilder {
+    certificates: Certificates,
+    seeds: Vec<String>,
+    near_bytes_max: usize,
+    in_flight_max: usize,
+}
+
+impl ClientBuilder {
+    /// Adds the `HOST:PORT` of a node's `quic_listen`. One that replies is enough. The default is `127.0.0.1:7479`.
+    ///
+    /// ```no_run
+    /// # async fn example(builder: quorate::client::ClientBuilder) -> Result<(), quorate::client::ConnectError> {
+    /// let cache = builder.seed("cache-1:7479").seed("cache-2:7479").connect().await?;
+    /// # Ok(()) }
+    /// ```
+    pub fn seed(mut self, address: impl Into<String>) -> Self {
+        self.seeds.push(address.into());
+        self
+    }
+
+    /// Keeps up to so many bytes of what [`Client::get`] has read in this process. The default is 0.
+    ///
+    /// The client sees its own writes at once, and 99 % of the writes of others within 100 ms. If it is cut off from
+    /// nodes, a value is at most 2 s stale. Keys at level `linearizable` are never kept.
+    ///
+    /// ```no_run
+    /// # async fn example(builder: quorate::client::ClientBuilder) -> Result<(), quorate::client::ConnectError> {
+    /// let cache = builder.near_cache(64 << 20).connect().await?;
+    /// # Ok(()) }
+    /// ```
+    pub const fn near_cache(mut self, bytes_max: usize) -> Self {
+        self.near_bytes_max = bytes_max;
+        self
+    }
+
+    /// Limits the requests and batches in flight; the default is 16,384. Further ones fail with
+    /// [`Error::Busy`](super::Error::Busy).
+    ///
+    /// ```no_run
+    /// # async fn example(builder: quorate::client::ClientBuilder) -> Result<(), quorate::client::ConnectError> {
+    /// let cache = builder.in_flight_max(1_000).connect().await?;
+    /// # Ok(()) }
+    /// ```
+    pub const fn in_flight_max(mut self, requests: usize) -> Self {
+        self.in_flight_max = requests;
+        self
+    }
+
+    /// Connects to the cluster. The client runs on the current Tokio runtime.
+    ///
+    /// ```no_run
+    /// # async fn example(builder: quorate::client::ClientBuilder) -> Result<(), quorate::client::ConnectError> {
+    /// let cache = builder.connect().await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn connect(mut self) -> Result<Client, ConnectError> {
+        let identity = self.certificates.0.identity();
+        if identity.role() != Role::Client {
+            return Err(ConnectError::Certificates(format!(
+                "{identity} is not a client: `quorate certs issue --client NAME` makes one"
+            )));
+        }
+        let env = Env {
+            clock: Arc::new(SystemClock),
+            rng: SeededRng::from_system()?,
+            tasks: Tasks::new(),
+            disk: Arc::new(MemoryDisk::default()),
+        };
+        if self.seeds.is_empty() {
+            self.seeds.push(LOCAL_NODE.to_owned());
+        }
+        let nodes = Nodes {
+            dialler: Arc::new(ClientEndpoint::new(&self.certificates.0, &env).map_err(unusable)?),
+            seeds: self.seeds,
+            env,
+        };
+        assemble(nodes, self.near_bytes_max, self.in_flight_max).await
+    }
+}
+
+impl Client {
+    /// Begins to configure a client.
+    ///
+    /// ```no_run
+    /// let builder = quorate::Client::builder(quorate::Certificates::read("certs", "shop")?);
+    /// # Ok::<(), quorate::client::ConnectError>(())
+    /// ```
+    pub const fn builder(certificates: Certificates) -> ClientBuilder {
+        ClientBuilder {
+            certificates,
+            seeds: Vec::new(),
+            near_bytes_max: 0,
+            in_flight_max: IN_FLIGHT_MAX,
+        }
+    }
+
+    /// A client with another network and clock, for the simulator.
+    #[cfg(feature = "testing")]
+    pub async fn simulated(
+        env: Env,
+        dialler: Arc<dyn Dialler>,
+        seed: &str,
+        near_bytes_max: usize,
+    ) -> Result<Self, ConnectError> {
+        let seeds = vec![seed.to_owned()];
+        assemble(
+            Nodes {
+                env,
+                dialler,
+                seeds,
+            },
+            near_bytes_max,
+            IN_FLIGHT_MAX,
+        )
+        .await
+    }
+}
+
+async fn assemble(
+    nodes: Nodes,
+    near_bytes_max: usize,
+    in_flight_max: usize,
+) -> Result<Client, ConnectError> {
+    let (env, dialler): (_, Arc<dyn Dialler>) = (nodes.env.clone(), Arc::clone(&nodes.dialler));
+    let failure = env.tasks.stop_on_drop();
+    let seed = nodes.ask_seeds().await.map_err(ConnectError::Unreachable)?;
+    let settings = seed.description.settings.clone();
+    let skew_ms = seed.clock.millis().0.abs_diff(env.clock.wall().0);
+    if Duration::from_millis(skew_ms) > settings.drift_max {
+        return Err(ConnectError::Clock(skew_ms));
+    }
+    if seed.description.oldest_client > WIRE_VERSION {
+        return Err(ConnectError::Version);
+    }
+    let hasher = KeyHasher::new(&settings.cluster);
+    let clock = Arc::new(Hlc::new(settings.drift_max));
+    let (replica, handoff) = without_data(&settings, &env, &clock)?;
+    replica.note_clock(seed.clock, env.clock.wall());
+    let near = (near_bytes_max > 0).then(|| Arc::new(NearCache::new(hasher, near_bytes_max)));
+    let topology = Topology::follow(nodes, seed, Arc::clone(&replica), near.clone());
+    // Many processes may have the same certificate, so its name cannot be the writer ID.
+    let writer = NodeTag(env.rng.next_u64());
+    let ring_id = Arc::clone(&topology.ring_id);
+    let ring_id = Box::new(move || ring_id.load(Ordering::Relaxed));
+    let coordinator = Coordinator::new(coordinator::Parts {
+        config: coordinator::Config {
+            quorum: settings.quorum,
+            timeout: settings.timeout,
+        },
+        channels: Arc::new(Channels::new(replica.memory())),
+        service: Arc::new(ReplicaService {
+            self_tag: writer,
+            replica,
+            handoff,
+            clock: Arc::clone(&env.clock),
+            hasher,
+            partitions: settings.partitions,
+            view: topology.view.subscribe(),
+            ring_since: Mutex::default(),
+            merging: Merging::new(settings.conflicts, writer, settings.partitions, ring_id),
+        }),
+        writer,
+        env: env.clone(),
+        clock,
+        transport: Arc::new(Routes {
+            transport: dialler,
+            reach: topology.reach.subscribe(),
+        }),
+        owed: topology.owed.subscribe(),
+    });
+    let mut reach = topology.reach.subscribe();
+    drop(
+        timeout(
+            CONNECT_ALL_MAX,
+            reach.wait_for(|reach| reach.relays.is_empty()),
+        )
+        .await,
+    );
+    failure.disarm();
+    Ok(Client::new(
+        coordinator,
+        env,
+        topology.settings.subscribe(),
+        near,
+        in_flight_max,
+    ))
+}
+
+/// A client is in no preference list, so its replica only keeps the flushes and clocks that it learns of.
+fn without_data(
+    settings: &ClientSettings,
+    env: &Env,
+    clock: &Arc<Hlc>,
+) -> io::Result<(Arc<Replica>, Arc<Handoff>)> {
+    let limits = Limits {
+        partitions: settings.partitions.count(),
+        tombstone_age: Duration::ZERO,
+    };
+    let replica = Arc::new(Replica::new(
+        Arc::new(Store::new(KeyHasher::new(&settings.cluster), limits)),
+        Arc::clone(clock),
+        settings.value_bytes_max,
+        Arc::default(),
+        SyncState::syncing(settings.partitions),
+    ));
+    let no_hints = handoff::Config {
+        limits: HintLimits {
+            bytes_max: 0,
+            window: Duration::ZERO,
+        },
+        durability: Durability::Written,
+        replay_bytes_per_s: 1,
+    };
+    let handoff = Handoff::open(
+        no_hints,
+        &*env.disk,
+        Arc::clone(&env.clock),
+        Arc::clone(&replica),
+    );
+    Ok((replica, handoff.map_err(io::Error::other)?))
+}
+
+/// The default of `quic_listen`.
+const LOCAL_NODE: &str = "127.0.0.1:7479";
+/// Connections to nodes that can be reached take a few milliseconds. Requests for the others are relayed.
+const CONNECT_ALL_MAX: Duration = Duration::from_millis(500);

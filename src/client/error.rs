@@ -1,0 +1,109 @@
+//! Why a client cannot connect, and why a request fails.
+
+use thiserror::Error;
+
+use crate::node::consensus::UpdateError;
+use crate::node::coordinator::{RequestError, error_text};
+use crate::wire::Refusal;
+
+/// Why a request has failed. After any error but [`Error::Uncertain`], nothing was changed.
+///
+/// ```no_run
+/// # async fn example(cache: quorate::Client) {
+/// match cache.increment("orders", 1).await {
+///     Ok(number) => println!("order {number}"),
+///     Err(quorate::Error::Uncertain(_)) => println!("a retry may count it twice"),
+///     Err(error) => println!("it was not counted: {error}"),
+/// }
+/// # }
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum Error {
+    /// A write may have taken effect, or may still do so.
+    #[error("{0}")]
+    Uncertain(String),
+    /// Too few home nodes have replied.
+    #[error("{0}")]
+    Unavailable(String),
+    /// Too many requests are in flight.
+    #[error("too many requests are in flight; nothing was changed")]
+    Busy,
+    /// The deadline of a read has passed.
+    #[error("the deadline has passed")]
+    TimedOut,
+    /// The request is wrong, does not fit the value, or exceeds a limit. The text is that for Redis clients. A script that
+    /// fails keeps its earlier changes, as in Redis.
+    #[error("{0}")]
+    Refused(String),
+}
+
+impl Error {
+    pub(super) fn of(error: RequestError) -> Self {
+        match error {
+            RequestError::Write(why)
+                if why.got == 0
+                    && matches!(
+                        why.refusal,
+                        Some(Refusal::OutOfMemory | Refusal::ExceedsMemory)
+                    ) =>
+            {
+                Self::Refused(error_text(error))
+            }
+            RequestError::Write(_)
+            | RequestError::Update(UpdateError::Uncertain | UpdateError::AnswerLost) => {
+                Self::Uncertain(error.to_string())
+            }
+            RequestError::Update(UpdateError::NotMade(why))
+                if why.refusal.is_some_and(Refusal::is_final) =>
+            {
+                Self::Refused(error_text(error))
+            }
+            RequestError::Read(_)
+            | RequestError::Contended
+            | RequestError::ClockRefused(_)
+            | RequestError::Update(UpdateError::NotMade(_) | UpdateError::Locked) => {
+                Self::Unavailable(error.to_string())
+            }
+            RequestError::Overloaded | RequestError::Update(UpdateError::Busy) => Self::Busy,
+            RequestError::Merge(_) | RequestError::Update(UpdateError::Mergeable) => {
+                Self::Refused(error_text(error))
+            }
+        }
+    }
+
+    /// A node has replied with something that the request cannot return.
+    pub(super) fn unexpected() -> Self {
+        Self::Uncertain("unexpected reply: a node runs another version of quorate".to_owned())
+    }
+}
+
+/// Why a client cannot connect.
+///
+/// ```
+/// use quorate::client::{Certificates, ConnectError};
+///
+/// let missing = Certificates::read("/nowhere", "app");
+/// assert!(matches!(missing, Err(ConnectError::Certificates(_))));
+/// ```
+#[derive(Debug, Error)]
+#[non_exhaustive]
+pub enum ConnectError {
+    /// The certificates cannot be read, do not belong together, or are not those of a client.
+    #[error("{0}")]
+    Certificates(String),
+    /// No seed has replied and accepted the client. There is one reason for each.
+    #[error("cannot connect to any node: {}", .0.join("; "))]
+    Unreachable(Vec<String>),
+    /// The nodes are too new for this client.
+    #[error("the nodes no longer work with this version of the client: upgrade it")]
+    Version,
+    /// The clock of this machine differs from that of a node by so many milliseconds.
+    #[error(
+        "this machine's clock differs from the cluster's by {0} ms, more than max_clock_drift: correct it"
+    )]
+    Clock(u64),
+    /// The operating system has failed.
+    #[error(transparent)]
+    System(#[from] std::io::Error),
+}

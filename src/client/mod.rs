@@ -1,0 +1,203 @@
+//! The native client: it sends each request straight to the home nodes of its key, and decides the quorum itself.
+//!
+//! It runs the same coordinator as a node, so levels, read repair, hedging, hints and atomic updates work as they do for
+//! Redis clients. But it needs no node on its own machine, and the death of any one node fails none of its requests.
+//!
+//! ```no_run
+//! use quorate::client::{Certificates, Client};
+//!
+//! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+//! let certificates = Certificates::read("quorate-dev/certs", "client")?;
+//! let cache = Client::builder(certificates).seed("127.0.0.1:7479").connect().await?;
+//! cache.set("greeting", "hello").await?;
+//! assert_eq!(cache.get("greeting").await?.unwrap(), "hello");
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! Its clock must be as good as those of the nodes (`max_clock_drift`). It has no zone, so `local_quorum` is `quorum`.
+//! Its writes cause no keyspace notifications, and `MONITOR` does not show them.
+
+mod builder;
+mod commands;
+mod compute;
+mod error;
+mod near;
+mod requests;
+mod routes;
+mod siblings;
+mod topology;
+mod value;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+pub use self::builder::{Certificates, ClientBuilder};
+pub use self::error::{ConnectError, Error};
+use self::requests::Shared;
+pub use self::siblings::{CausalContext, Siblings};
+pub use self::value::Value;
+use crate::command::WRONG_TYPE;
+use crate::model::{Database, Level, Millis};
+use crate::node::coordinator::{Action, Outcome};
+
+/// The access to a cluster. Clones share their connections, which are closed when the last one is dropped.
+///
+/// To cancel a request, drop its future. A write may take effect all the same.
+///
+/// ```no_run
+/// # async fn example(cache: quorate::Client) -> Result<(), quorate::Error> {
+/// let (user, visits) = tokio::try_join!(cache.get("user:42"), cache.increment("visits", 1))?;
+/// # Ok(()) }
+/// ```
+#[derive(Debug, Clone)]
+pub struct Client {
+    shared: Arc<Shared>,
+    level: Option<Level>,
+    deadline: Option<Duration>,
+}
+
+impl Client {
+    /// The same client with another consistency level. By default each key has that of the cluster's settings
+    /// `resp_level` and `keyspace_levels`. Its reads do not use the near cache.
+    ///
+    /// ```no_run
+    /// # async fn example(cache: quorate::Client) -> Result<(), quorate::Error> {
+    /// let balance = cache.at(quorate::Level::Linearizable).get("balance").await?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn at(&self, level: Level) -> Self {
+        Self {
+            level: Some(level),
+            ..self.clone()
+        }
+    }
+
+    /// The same client with a deadline for each request, including its retries. Without one, each of up to three attempts
+    /// has the cluster's `request_timeout`.
+    ///
+    /// ```no_run
+    /// # async fn example(cache: quorate::Client) -> Result<(), quorate::Error> {
+    /// let page = cache.within(std::time::Duration::from_millis(20)).get("page").await?;
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn within(&self, deadline: Duration) -> Self {
+        Self {
+            deadline: Some(deadline),
+            ..self.clone()
+        }
+    }
+
+    /// Reads a string.
+    ///
+    /// ```no_run
+    /// # async fn example(cache: quorate::Client) -> Result<(), quorate::Error> {
+    /// let name: Option<quorate::Bytes> = cache.get("user:42").await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<Bytes>, Error> {
+        let request = self.request(key.as_ref(), Action::Get)?;
+        let may_be_stale = self.level.is_none() && request.level != Level::Linearizable;
+        let outcome = match self.shared.near.as_ref().filter(|_| may_be_stale) {
+            Some(near) => self.get_near(near, request).await?,
+            None => self.run(request).await?,
+        };
+        string(outcome)
+    }
+
+    /// Writes a string that does not expire.
+    ///
+    /// ```no_run
+    /// # async fn example(cache: quorate::Client) -> Result<(), quorate::Error> {
+    /// cache.set("user:42", "Ada").await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn set(&self, key: impl AsRef<[u8]>, value: impl Into<Bytes>) -> Result<(), Error> {
+        let (value, expires_at) = (value.into(), None);
+        self.act(key.as_ref(), Action::Set { value, expires_at })
+            .await
+            .map(drop)
+    }
+
+    /// Writes a string that expires after this time.
+    ///
+    /// ```no_run
+    /// # async fn example(cache: quorate::Client) -> Result<(), quorate::Error> {
+    /// cache.set_for("session:1", "Ada", std::time::Duration::from_secs(3600)).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn set_for(
+        &self,
+        key: impl AsRef<[u8]>,
+        value: impl Into<Bytes>,
+        ttl: Duration,
+    ) -> Result<(), Error> {
+        let (value, expires_at) = (value.into(), Some(self.after(ttl)));
+        self.act(key.as_ref(), Action::Set { value, expires_at })
+            .await
+            .map(drop)
+    }
+
+    /// Deletes a value of any type. Returns whether there was one.
+    ///
+    /// ```no_run
+    /// # async fn example(cache: quorate::Client) -> Result<(), quorate::Error> {
+    /// let was_logged_in = cache.delete("session:1").await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, Error> {
+        Ok(self.act(key.as_ref(), Action::Delete).await? == Outcome::Deleted(true))
+    }
+
+    /// Lets a value expire after this time. Returns whether there is one.
+    ///
+    /// ```no_run
+    /// # async fn example(cache: quorate::Client) -> Result<(), quorate::Error> {
+    /// cache.expire("session:1", std::time::Duration::from_secs(60)).await?;
+    /// # Ok(()) }
+    /// ```
+    pub async fn expire(&self, key: impl AsRef<[u8]>, ttl: Duration) -> Result<bool, Error> {
+        if ttl.is_zero() {
+            return self.delete(key).await;
+        }
+        let at = Some(self.after(ttl));
+        let expiry = self.act(key.as_ref(), Action::Expire { at }).await?;
+        Ok(matches!(expiry, Outcome::Expiry { existed: true, .. }))
+    }
+
+    /// The names of the home nodes of a key: those that its requests are sent to.
+    ///
+    /// ```no_run
+    /// # async fn example(cache: quorate::Client) -> Result<(), quorate::Error> {
+    /// println!("{:?}", cache.homes("user:42"));
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn homes(&self, key: impl AsRef<[u8]>) -> Vec<String> {
+        let key = Database::default().key(key.as_ref());
+        let (_, homes) = self.shared.coordinator.homes_of(&key);
+        homes.into_iter().map(|(name, _)| name).collect()
+    }
+
+    /// The ring as it knows it.
+    #[cfg(feature = "server")]
+    pub(crate) fn view(&self) -> Arc<crate::ring::View> {
+        self.shared.coordinator.view()
+    }
+
+    fn after(&self, time: Duration) -> Millis {
+        self.shared.env.clock.wall().saturating_add(time)
+    }
+}
+
+/// The string that a read has found.
+fn string(outcome: Outcome) -> Result<Option<Bytes>, Error> {
+    let Outcome::Value(value) = outcome else {
+        return Err(Error::Refused(WRONG_TYPE.to_owned()));
+    };
+    Ok(value)
+}

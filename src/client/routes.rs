@@ -1,0 +1,83 @@
+//! Calls to nodes: directly, or through another node if the client cannot reach one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use serde_bytes::Bytes as ByteSlice;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::model::NodeTag;
+use crate::net::{CallError, LARGE_BYTES, Lane, Operations, ReplySink, Response, Transport};
+use crate::wire::{Answer, FrameError, FrameReader, Operation, ResponseHeader, WireRelay};
+
+/// The transport of a client's coordinator. A relayed update has the same ID as a direct one, so the route can change at
+/// any time.
+#[derive(Debug)]
+pub(super) struct Routes {
+    pub(super) transport: Arc<dyn Transport>,
+    pub(super) reach: watch::Receiver<Reach>,
+}
+
+/// Which nodes a client reaches, and how.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Reach {
+    /// Those that reply to the client itself.
+    pub(super) direct: BTreeSet<NodeTag>,
+    /// Others, each with a node that can reach it.
+    pub(super) relays: BTreeMap<NodeTag, NodeTag>,
+}
+
+impl Transport for Routes {
+    fn call(
+        &self,
+        to: NodeTag,
+        lane: Lane,
+        operations: &Operations,
+        deadline: Instant,
+        sink: Box<dyn ReplySink>,
+    ) -> Result<(), CallError> {
+        let Some(relay) = self.reach.borrow().relays.get(&to).copied() else {
+            return self.transport.call(to, lane, operations, deadline, sink);
+        };
+        let count = operations.count();
+        let mut wrapped = Operations::new(operations.context().clone());
+        wrapped.push(&Operation::Relay(WireRelay {
+            to,
+            is_large: lane == Lane::Large || operations.bytes() >= LARGE_BYTES,
+            count,
+            operations: ByteSlice::new(&operations.encoded()),
+        }));
+        let sink = move |response: Result<Response<'_>, CallError>| unwrap(response, count, sink);
+        self.transport
+            .call(relay, lane, &wrapped, deadline, Box::new(sink))
+    }
+}
+
+/// Passes on the response that is inside that of a relay.
+fn unwrap(
+    outer: Result<Response<'_>, CallError>,
+    count: u32,
+    sink: Box<dyn ReplySink>,
+) -> Result<(), FrameError> {
+    sink.on_reply(outer.and_then(|mut outer| {
+        let mut answers = match outer.answers.read() {
+            Ok(Answer::Relayed(Some(frame))) => FrameReader::new(frame),
+            // It was not sent.
+            Ok(Answer::Refused(_)) => return Err(CallError::Unreachable),
+            Ok(_) | Err(_) => return Err(CallError::ConnectionLost),
+        };
+        let header = answers.read::<ResponseHeader<'_>>().ok();
+        let header = header
+            .filter(|header| header.count == count)
+            .ok_or(CallError::ConnectionLost)?;
+        Ok(Response {
+            frame: outer.frame,
+            answers,
+            count,
+            clock: header.clock,
+            flushes: header.flushes.map(|flushes| &flushes[..]),
+            is_complete: header.is_complete,
+        })
+    }))
+}

@@ -1,0 +1,62 @@
+//! Errors as Redis clients see them.
+
+use super::RequestError;
+use crate::node::consensus::UpdateError;
+use crate::protocol::{MergeError, QuorumNotMet};
+use crate::wire::Refusal;
+
+/// The text of Redis, by which clients know this error.
+const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'maxmemory'.";
+
+/// The text of an error reply.
+#[must_use]
+pub fn error_text(error: RequestError) -> String {
+    match error {
+        // Nothing was changed: no home node has it.
+        RequestError::Write(QuorumNotMet {
+            got: 0,
+            refusal: Some(refusal @ Refusal::ExceedsMemory),
+            ..
+        }) => format!("TOOBIG {refusal}; nothing was written"),
+        RequestError::Read(quorum)
+        | RequestError::Write(quorum)
+        | RequestError::Update(UpdateError::NotMade(quorum))
+            if matches!(
+                quorum.refusal,
+                Some(Refusal::TooBig | Refusal::ExceedsMemory)
+            ) =>
+        {
+            format!("TOOBIG {error}")
+        }
+        // The same.
+        RequestError::Write(QuorumNotMet {
+            got: 0,
+            refusal: Some(Refusal::OutOfMemory),
+            ..
+        })
+        | RequestError::Update(UpdateError::NotMade(QuorumNotMet {
+            refusal: Some(Refusal::OutOfMemory),
+            ..
+        })) => OUT_OF_MEMORY.to_owned(),
+        RequestError::Write(quorum) if quorum.refusal == Some(Refusal::OutOfMemory) => {
+            format!("OOM {error}")
+        }
+        RequestError::Update(UpdateError::Uncertain | UpdateError::AnswerLost) => {
+            format!("UNCERTAIN {error}")
+        }
+        RequestError::Update(UpdateError::Busy | UpdateError::Locked)
+        | RequestError::Overloaded => {
+            format!("BUSY {error}")
+        }
+        RequestError::Merge(MergeError::Unsupported(_))
+        | RequestError::Update(UpdateError::Mergeable) => format!("WRONGTYPE {error}"),
+        RequestError::Merge(MergeError::TooBig(_) | MergeError::Members) => {
+            format!("TOOBIG {error}")
+        }
+        RequestError::Merge(MergeError::Siblings(_)) => format!("SIBLINGS {error}"),
+        RequestError::Merge(
+            MergeError::Context | MergeError::Overflow | MergeError::NotAnInteger,
+        ) => format!("ERR {error}"),
+        error => format!("NOQUORUM {error}"),
+    }
+}

@@ -1,0 +1,84 @@
+//! What a native client must know about a cluster to coordinate its own requests.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::{Conflicts, Keyspaces, Levels, NodeTag, Quorum};
+use crate::ring::{Member, Partitions, Phase};
+
+/// The cluster as one node sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Description {
+    /// The settings of the node.
+    pub settings: ClientSettings,
+    /// The random number that the ring drew when it was created; 0 before that.
+    pub ring_id: u64,
+    /// See [`View::version`](crate::ring::View::version).
+    pub version: u64,
+    /// How far the present change of the ring is.
+    pub phase: Phase,
+    /// The members, and whether the node can reach them.
+    pub members: Vec<Member>,
+    /// Nodes that hold hints, each with the home that they are for.
+    pub hints: Vec<(NodeTag, NodeTag)>,
+    /// The earliest version of the wire format that a member uses.
+    pub oldest_peer: u32,
+    /// The earliest version that the node works with.
+    pub oldest_client: u32,
+    /// The node is about to stop.
+    pub is_stopping: bool,
+}
+
+/// The settings that apply to native clients too.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClientSettings {
+    /// `cluster`
+    pub cluster: String,
+    /// `partitions`
+    pub partitions: Partitions,
+    /// `n`, `r` and `w`
+    pub quorum: Quorum,
+    /// `request_timeout`
+    pub timeout: Duration,
+    /// `max_clock_drift`
+    pub drift_max: Duration,
+    /// `max_value_bytes`
+    pub value_bytes_max: usize,
+    /// `resp_level`
+    pub levels: Levels,
+    /// `keyspace_levels`
+    pub keyspace_levels: Keyspaces<Levels>,
+    /// `sloppy`
+    pub is_sloppy: bool,
+    /// `keyspace_sloppy`
+    pub keyspace_sloppy: Keyspaces<bool>,
+    /// `keyspace_conflict` and `siblings_max`
+    pub conflicts: Conflicts,
+}
+
+impl Description {
+    /// Encodes it with the names of its fields, so that later versions can add some.
+    #[must_use]
+    pub fn encode(&self) -> Vec<u8> {
+        // This cannot fail: it contains only text and numbers.
+        rmp_serde::to_vec_named(self).unwrap_or_default()
+    }
+
+    /// Decodes it; `None`: it is malformed, or no node can have such settings.
+    #[must_use]
+    pub fn decode(encoded: &[u8]) -> Option<Self> {
+        let description: Self = crate::wire::FrameReader::new(encoded).read().ok()?;
+        let settings = &description.settings;
+        let is_possible = description.members.len() <= MEMBERS_MAX
+            && settings.timeout.max(settings.drift_max) <= DURATION_MAX
+            && settings.value_bytes_max <= VALUE_BYTES_MAX;
+        is_possible.then_some(description)
+    }
+}
+
+/// As many as a member table can have.
+const MEMBERS_MAX: usize = 2_048;
+/// The limits of the configuration file.
+const DURATION_MAX: Duration = Duration::from_hours(24);
+const VALUE_BYTES_MAX: usize = 512 * 1024 * 1024;
