@@ -4,17 +4,25 @@
 //! A body panics when an invariant is violated. Its caller checks run time and memory.
 
 use std::borrow::Cow;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use quorate::app::{Doors, Memory, assemble};
 use quorate::command::{Change, Context, Limit, Pattern, State};
-use quorate::model::{Database, HlcTime, Kind, Millis, NodeTag, Record, Version};
+use quorate::config::{Settings, Sources};
+use quorate::env::{Env, MemoryDisk, SeededRng, SystemClock, Tasks};
+use quorate::model::{Database, HlcTime, Kind, Mergeable, Millis, NodeTag, Record, Version};
+use quorate::net::{MemoryNetwork, PeerService};
 use quorate::node::{handoff, membership};
-use quorate::protocol::Lineage;
+use quorate::protocol::{ContextKey, Description, Lineage};
 use quorate::resp::{Args, Limits, Parsed, Parser, decode};
-use quorate::ring::MemberTable;
+use quorate::ring::{Member, MemberTable, Partitions, RingParams, View};
 use quorate::wire::{
-    Answer, FrameReader, Operation, RequestHeader, ResponseHeader, encode, split_frame,
+    Answer, FrameReader, LENGTH_BYTES, Operation, RequestHeader, ResponseHeader, encode,
+    split_frame,
 };
+use tokio::sync::watch;
 
 /// The name of a target and its body.
 pub type Target = (&'static str, fn(&[u8]));
@@ -30,6 +38,8 @@ pub const TARGETS: &[Target] = &[
     ("cert_name", cert_name),
     ("script", script),
     ("glob", glob),
+    ("causal_context", causal_context),
+    ("client_frame", client_frame),
 ];
 
 /// The parser of requests. The first byte is the size of the pieces in which the rest arrives; the
@@ -182,6 +192,111 @@ fn read_frame(frame: &[u8]) {
     }
 }
 
+/// A causal context from a client, and two states of a mergeable value. The first byte is the length of the first state.
+pub fn causal_context(input: &[u8]) {
+    let key = ContextKey::new(1, b"key");
+    assert_eq!(
+        key.open(input).is_some(),
+        input.is_empty(),
+        "a forged context is accepted"
+    );
+    let Some((&length, rest)) = input.split_first() else {
+        return;
+    };
+    let (first, second) = rest.split_at(rest.len().min(length.into()));
+    for kind in [Kind::Siblings, Kind::Counter] {
+        let mut merged = Mergeable::new(kind);
+        for state in [first, second] {
+            let state = Mergeable::decode(kind, Bytes::copy_from_slice(state));
+            state.into_iter().for_each(|state| merged.merge(state));
+        }
+        merged.drop_expired(NOW);
+        let _count = merged.count();
+        if kind == Kind::Siblings {
+            assert_eq!(
+                key.open(&key.seal(merged.seen())).as_ref(),
+                Some(merged.seen())
+            );
+        }
+        assert_eq!(Mergeable::of((&merged.to_record()).into()), Some(merged));
+    }
+}
+
+/// A frame of a native client, served twice by a new node, and a description that a client receives.
+pub fn client_frame(input: &[u8]) {
+    if let Some(description) = Description::decode(input) {
+        assert_eq!(
+            Description::decode(&description.encode()),
+            Some(description)
+        );
+    }
+    if FrameReader::new(input).read_request().is_err() {
+        return;
+    }
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    let runtime = runtime
+        .enable_time()
+        .start_paused(true)
+        .build()
+        .expect("a runtime");
+    runtime.block_on(async {
+        let (server, frame) = (client_server(), Bytes::copy_from_slice(input));
+        for _ in 0..2 {
+            let mut out = Vec::new();
+            match server.serve(&frame, &mut out) {
+                Ok(Some(late)) => out = late.await,
+                Ok(None) => {}
+                Err(_malformed) => return,
+            }
+            let mut answers = FrameReader::new(&out[LENGTH_BYTES..]);
+            let header: ResponseHeader<'_> = answers.read().expect("a header");
+            for _ in 0..header.count {
+                answers
+                    .read::<Answer<'_>>()
+                    .expect("an answer for each operation");
+            }
+        }
+    });
+}
+
+/// The server for native clients of a node that is alone in its ring.
+fn client_server() -> Arc<dyn PeerService> {
+    static SETTINGS: LazyLock<Settings> = LazyLock::new(|| {
+        let set = "node=a n=1 partitions=1 max_value_bytes=64KiB ca_file=- cert_file=- key_file=-";
+        let sources = Sources {
+            set: set.split(' ').map(str::to_owned).collect(),
+            ..Sources::default()
+        };
+        Settings::load(&sources).expect("valid settings").settings
+    });
+    let (id, tasks) = (&SETTINGS.node, Tasks::inline());
+    let params = RingParams {
+        cluster: SETTINGS.cluster.clone(),
+        partitions: Partitions::new(1).expect("a power of two"),
+        n: 1,
+    };
+    let view = watch::Sender::new(Arc::new(View::new(params, vec![Member::new(id.clone())])));
+    let doors = Doors {
+        transport: Arc::new(MemoryNetwork::new(tasks.clone(), Duration::ZERO).transport(id.tag())),
+        env: Env {
+            clock: Arc::new(SystemClock),
+            rng: SeededRng::from_seed(0),
+            tasks,
+            disk: Arc::new(MemoryDisk::default()),
+        },
+        directory: Arc::new(membership::MemoryDirectory::new(
+            id.clone(),
+            1,
+            view,
+            membership::MemoryBoard::default(),
+        )),
+        certificate_until: watch::Sender::new(None).subscribe(),
+        memory_limit: Arc::default(),
+        memory: Memory::Complete,
+    };
+    assemble(&SETTINGS, doors).expect("a node").client_server
+}
+
 /// A gossip message from a peer.
 pub fn gossip_message(input: &[u8]) {
     let _is_trusted = membership::is_trusted("peer", input);
@@ -296,8 +411,8 @@ const NOW: Millis = Millis(1_700_000_000_000);
 const COMMANDS_MAX: usize = 64;
 const CLUSTER: &str = "blue";
 const PARTITIONS: u32 = 64;
-/// A fiftieth of the limit of a node. The instrumentation of the fuzzer makes each step many times slower,
-/// and an input that uses all its steps must not look like one that hangs.
-const SCRIPT_STEPS_MAX: u64 = 100_000;
+/// Far less than the limit of a node. With 100,000 steps the fuzzer spent nearly all its time in endless loops, at a hundred
+/// inputs per second.
+const SCRIPT_STEPS_MAX: u64 = 1_000;
 /// The largest reply of a script.
 const SCRIPT_REPLY_BYTES_MAX: usize = 64 << 20;
