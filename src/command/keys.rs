@@ -48,13 +48,13 @@ pub enum ObjectQuery {
     /// The encoding that Redis would use.
     #[serde(rename = "e")]
     Encoding,
-    /// The time since the last access, in seconds. It is not recorded, so this is always 0.
+    /// See [`crate::model::KeyUsage::idle_seconds`].
     #[serde(rename = "i")]
     IdleTime,
     /// The number of references.
     #[serde(rename = "r")]
     References,
-    /// The access frequency, which is not recorded.
+    /// See [`crate::model::KeyUsage::frequency`].
     #[serde(rename = "f")]
     Frequency,
 }
@@ -80,6 +80,14 @@ pub enum KeysQuery<'a> {
     },
     /// `RANDOMKEY`
     Random,
+}
+
+impl ObjectQuery {
+    /// Whether eviction knows the answer.
+    #[must_use]
+    pub const fn is_about_use(self) -> bool {
+        matches!(self, Self::IdleTime | Self::Frequency)
+    }
 }
 
 impl Condition {
@@ -140,9 +148,11 @@ impl KeyUpdate {
             Self::Object(query) => match (state.held_if(*query == ObjectQuery::Encoding), query) {
                 (None, _) => Ok(Reply::Nil),
                 (Some(held), ObjectQuery::Encoding) => Ok(Reply::bulk(encoding(held).as_bytes())),
+                // The script or transaction that asks has just used the key.
                 (Some(_), ObjectQuery::IdleTime) => Ok(Reply::Integer(0)),
-                (Some(_), ObjectQuery::References) => Ok(Reply::Integer(1)),
-                (Some(_), ObjectQuery::Frequency) => Err(Reply::error(NO_FREQUENCY)),
+                (Some(_), ObjectQuery::References | ObjectQuery::Frequency) => {
+                    Ok(Reply::Integer(1))
+                }
             },
         }
     }
@@ -383,8 +393,6 @@ pub(super) fn checked(pattern: &[u8]) -> Result<&[u8], CommandError> {
     Ok(pattern)
 }
 
-const NO_FREQUENCY: &str = "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please note \
-     that when switching between policies at runtime LRU and LFU data will take some time to adjust.";
 /// Redis stores longer strings separately from their header.
 const EMBEDDED_BYTES_MAX: usize = 44;
 /// The defaults of Redis.

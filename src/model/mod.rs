@@ -23,6 +23,7 @@ mod quorum;
 mod record;
 mod timed_hash;
 mod transaction;
+mod usage;
 
 pub use account::{MemoryAccount, MemoryUse};
 pub use channel::{ChannelKind, Published};
@@ -49,3 +50,4 @@ pub use quorum::{Quorum, QuorumError, REPLICAS_MAX};
 pub use record::{Body, Expiry, Kind, Prior, Record, RecordRef, Stamp, Summary, Version};
 pub use timed_hash::{FieldExpiries, encode_expiries, expiries_bytes, own_expiry, split_expiries};
 pub use transaction::{KeyLock, LockedValue, TransactionId};
+pub use usage::KeyUsage;

@@ -33,8 +33,8 @@ use hashbrown::hash_table::Entry;
 
 use self::changes::ChangeLog;
 use crate::model::{
-    Body, Epoch, HashedKey, KeyHasher, Kind, Millis, PartitionId, Prior, Record, RecordRef,
-    Summary, Version,
+    Body, Epoch, HashedKey, KeyHasher, KeyUsage, Kind, Millis, PartitionId, Prior, Record,
+    RecordRef, Summary, Version,
 };
 
 pub use acceptor::{Accepted, Promised, PromisedRecord, Proposal};
@@ -172,6 +172,20 @@ impl Store {
             None => self.exempt.floor(key.bytes, floor),
         };
         read(found, floor)
+    }
+
+    /// What eviction knows of a key. Unlike a read, this does not count as a use.
+    #[must_use]
+    pub fn usage(&self, key: HashedKey<'_>) -> Option<KeyUsage> {
+        let group = self.groups.get(&group_of(key.partition))?;
+        let is_key = |slot: &Slot| group.slab.get(slot.place()).key() == key.bytes;
+        let slot = group.table.find(table_hash(key.hash), is_key)?;
+        let summary = group.slab.get(slot.place()).summary();
+        (!self.flushes.covers(key.bytes, summary.stamp)).then(|| KeyUsage {
+            summary,
+            is_used: slot.is_used(),
+            is_main: slot.is_main(),
+        })
     }
 
     /// The record of a key, if its value is a large collection. It shares the memory of the store.

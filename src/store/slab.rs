@@ -83,6 +83,11 @@ impl Slot {
         }
     }
 
+    /// Whether the record was requested since the last call of [`Slot::take_used`].
+    pub(super) fn is_used(&self) -> bool {
+        self.0.load(Ordering::Relaxed) & IS_USED != 0
+    }
+
     /// Whether the record was requested since the last call.
     pub(super) fn take_used(&mut self) -> bool {
         let slot = self.0.get_mut();

@@ -64,6 +64,7 @@ impl Operation<'_> {
             | Self::Hold(..)
             | Self::Flush(..)
             | Self::Count(..)
+            | Self::Usage(..)
             | Self::Channels(..)
             | Self::Subscribers(..)
             | Self::Evict(..)

@@ -22,8 +22,8 @@ use serde_bytes::Bytes;
 use thiserror::Error;
 
 use crate::model::{
-    ChannelKind, DotRange, Epoch, Expiry, HlcTime, Kind, Millis, NodeTag, PartitionId, Prior,
-    RecordRef, Stamp, Summary, Version,
+    ChannelKind, DotRange, Epoch, Expiry, HlcTime, KeyUsage, Kind, Millis, NodeTag, PartitionId,
+    Prior, RecordRef, Stamp, Summary, Version,
 };
 
 /// The version of everything peers must agree on: frames, gossip, hashes, placement.
@@ -49,6 +49,9 @@ pub const TRANSACTIONS_SINCE: u32 = 11;
 
 /// The first version whose nodes know mergeable values.
 pub const MERGING_SINCE: u32 = 12;
+
+/// The first version whose nodes answer [`Operation::Usage`].
+pub const USAGE_SINCE: u32 = 12;
 
 /// The first version whose nodes know values of this kind.
 #[must_use]
@@ -275,6 +278,9 @@ pub enum Operation<'a> {
     /// Of a native client: pass operations on to another node.
     #[serde(rename = "Y", borrow)]
     Relay(WireRelay<'a>),
+    /// What eviction knows of a key.
+    #[serde(rename = "U", borrow)]
+    Usage(&'a Bytes),
 }
 
 /// Records that a home has evicted from a group of neighbouring partitions.
@@ -505,6 +511,9 @@ pub enum Answer<'a> {
     /// To `Issue`.
     #[serde(rename = "I")]
     Issued(DotRange),
+    /// To `Usage`.
+    #[serde(rename = "Us")]
+    Usage(Option<KeyUsage>),
     /// To `Describe`: the encoded description; empty if it has not changed.
     #[serde(rename = "B", borrow)]
     Described(&'a Bytes),

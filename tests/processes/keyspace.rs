@@ -198,3 +198,32 @@ fn a_flush_empties_one_database_on_every_node_even_if_it_was_unreachable() {
     let _: () = redis::cmd("FLUSHALL").query(&mut last).unwrap();
     assert_eq!(sizes(&cluster, 1), vec![0; 3]);
 }
+
+#[test]
+fn a_key_is_idle_until_it_is_read() {
+    for nodes in [1, 4] {
+        let cluster = Cluster::start(nodes, &[]);
+        let ask = |query: &str, key: &str| -> Vec<Option<u64>> {
+            let through = |node| {
+                redis::cmd("OBJECT")
+                    .arg(query)
+                    .arg(key)
+                    .query(&mut cluster.connect(node))
+                    .unwrap()
+            };
+            (0..usize::from(nodes)).map(through).collect()
+        };
+        let all = |figure| vec![figure; usize::from(nodes)];
+        let mut connection = cluster.connect(0);
+        let () = connection.mset(&[("read", 1), ("idle", 1)]).unwrap();
+        eventually("the key is idle", PATIENCE, || {
+            ask("IDLETIME", "read").iter().all(|idle| *idle > Some(0))
+        });
+        assert_eq!(connection.get("read"), Ok(1));
+        assert_eq!(ask("IDLETIME", "read"), all(Some(0)));
+        assert_eq!(ask("FREQ", "read"), all(Some(1)));
+        assert_eq!(ask("FREQ", "idle"), all(Some(0)));
+        assert_eq!(connection.del("idle"), Ok(1));
+        assert_eq!(ask("IDLETIME", "idle"), all(None));
+    }
+}

@@ -124,6 +124,7 @@ impl PeerServer {
             | Operation::AcceptChange(..)
             | Operation::Release(..)
             | Operation::State(..)
+            | Operation::Usage(_)
             | Operation::Issue(..) => {
                 return self
                     .service

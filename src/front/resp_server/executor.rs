@@ -18,6 +18,7 @@ use super::output::{BYTES_PER_COMMAND, Closed, Output, Signals};
 use super::plan::Plan;
 use super::reading::whole_request;
 use super::replies;
+
 use super::scripts::NO_SCRIPT;
 use super::session::{Next, Session, Step};
 use super::shapes::{WORK_OF_OTHERS, Wide, is_never_paused, work_of};
@@ -27,8 +28,9 @@ use super::socket::Socket;
 use super::stats::Tally;
 use super::{Config, Shared};
 use crate::command::{
-    ClientCommand, Command, CommandError, CommandKind, DataCommand, Joint, Limit, Replies, Reply,
-    Script, SessionCommand, SetUpdate, Update, check_script, script_name,
+    ClientCommand, Command, CommandError, CommandKind, DataCommand, Joint, KeyUpdate, Limit,
+    ObjectQuery, Replies, Reply, Script, SessionCommand, SetUpdate, Update, check_script,
+    script_name,
 };
 use crate::env::Now;
 use crate::model::Millis;
@@ -292,6 +294,15 @@ impl Executor<'_> {
             Command::Data(kind, DataCommand::Joint(joint)) => {
                 Box::pin(self.run_joint(kind, joint)).await;
             }
+            Command::Data(
+                kind,
+                DataCommand::Update {
+                    key,
+                    update: Update::Key(KeyUpdate::Object(query)),
+                },
+            ) if query.is_about_use() => {
+                Box::pin(self.run_usage(kind, key, query)).await;
+            }
             Command::Data(kind, command) => self.run_data(kind, command, bytes).await,
             Command::Ring(kind, command) => {
                 if !self.begin_alone(kind, WORK_OF_OTHERS).await {
@@ -318,6 +329,26 @@ impl Executor<'_> {
             }
         }
         Next::Go
+    }
+
+    /// `OBJECT IDLETIME` and `FREQ`. They do not read the key, which would count as a use.
+    async fn run_usage(&mut self, kind: CommandKind, key: &[u8], query: ObjectQuery) {
+        if !self.begin_alone(kind, WORK_OF_OTHERS).await {
+            return;
+        }
+        let stored = self.session.database().key(key);
+        let Some(usage) = self.shared.coordinator.usage(&stored).await else {
+            let update = KeyUpdate::Object(query).into();
+            return self.plan_narrow(kind, DataCommand::Update { key, update });
+        };
+        let figure = if query == ObjectQuery::IdleTime {
+            usage.idle_seconds(self.shared.env.clock.wall())
+        } else {
+            usage.frequency()
+        };
+        self.reply()
+            .integer(i64::try_from(figure).unwrap_or(i64::MAX));
+        self.count(kind, true);
     }
 
     /// Prepares for a command that runs outside the plan: earlier commands run and get their replies first. Returns

@@ -19,6 +19,7 @@ mod reply;
 mod retries;
 mod stream;
 mod together;
+mod usage;
 
 use std::fmt;
 use std::sync::Arc;

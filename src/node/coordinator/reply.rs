@@ -92,11 +92,12 @@ impl Reply {
             | Answer::Dropped(_)
             | Answer::Kept
             | Answer::Differs
-            | Answer::Described(_)
+            | Answer::Described(..)
             | Answer::Changes(..)
             | Answer::Relayed(_)
             | Answer::State(..)
             | Answer::Issued(_)
+            | Answer::Usage(_)
             | Answer::Symbols(..)
             | Answer::States(..) => Self::Failed(None),
         }

@@ -10,8 +10,8 @@ use super::merge::{Merging, reply_with_state};
 use super::{Followed, Replica, Voting, Written};
 use crate::env::{Clock, Now};
 use crate::model::{
-    HashedKey, KeyHasher, Millis, NodeTag, PartitionId, Record, RecordRef, Summary, Version,
-    changes, check_key, lock,
+    HashedKey, KeyHasher, KeyUsage, Millis, NodeTag, PartitionId, Record, RecordRef, Summary,
+    Version, changes, check_key, lock,
 };
 use crate::net::LARGE_BYTES;
 use crate::node::handoff::{Handoff, HintReply, MissedRef, NewHint};
@@ -69,6 +69,14 @@ pub struct CallerRing {
     other: Option<Arc<View>>,
 }
 
+impl Replica {
+    /// What eviction knows of a key.
+    #[must_use]
+    pub fn usage(&self, key: HashedKey<'_>) -> Option<KeyUsage> {
+        self.store.usage(key)
+    }
+}
+
 impl ReplicaService {
     /// Runs an operation on one key. `reply` gets the answer, and whether this node's copy is
     /// complete. It may run under a lock and must be short.
@@ -97,8 +105,7 @@ impl ReplicaService {
                 self.replica.is_complete(key.partition),
             ),
             Operation::Read(_) => {
-                let has_room = context.room > 0;
-                self.read_own(key, reply, |record| record_answer(record, has_room))
+                self.read_own(key, reply, |record| record_answer(record, context.room > 0))
             }
             Operation::Summary(_) => self.read_summary(key, reply),
             Operation::HintedRead(_) => self.read_hint(key.bytes, |record| {
@@ -141,6 +148,7 @@ impl ReplicaService {
                 reply(accept_answer(accepted), true)
             }
             Operation::State(_, wanted) if context.room > 0 => self.read_state(key, wanted, reply),
+            Operation::Usage(_) => reply(Answer::Usage(self.replica.usage(key)), true),
             Operation::Issue(_, wanted) => {
                 let issued = self.merging.issue(&self.replica, key.hash, wanted, wall);
                 reply(issued.map_or_else(Answer::Refused, Answer::Issued), true)
@@ -527,6 +535,7 @@ fn key_of<'a>(operation: &Operation<'a>) -> Option<&'a [u8]> {
         | Operation::AcceptChange(key, ..)
         | Operation::Release(key, _)
         | Operation::State(key, _)
+        | Operation::Usage(key)
         | Operation::Issue(key, _) => Some(key),
         _ => None,
     }

@@ -1,0 +1,60 @@
+//! Asks the homes of a key how much it is used.
+
+use std::sync::Arc;
+
+use serde_bytes::Bytes as ByteSlice;
+use tokio::time::timeout_at;
+
+use super::Coordinator;
+use crate::model::KeyUsage;
+use crate::net::Operations;
+use crate::node::call::Collector;
+use crate::node::hedging::late_after;
+use crate::wire::{Answer, Operation, USAGE_SINCE};
+
+impl Coordinator {
+    /// What the homes of a key know of its use. Unlike a read, this does not count as a use.
+    ///
+    /// `None`: the key has no value, or too few homes have answered. A read tells these apart.
+    pub async fn usage(&self, key: &[u8]) -> Option<KeyUsage> {
+        let inner = &self.0;
+        if inner.replica.oldest_peer() < USAGE_SINCE {
+            return None;
+        }
+        let (view, now) = (Arc::clone(&inner.view.borrow()), inner.env.clock.now());
+        let hashed = inner.hashed(&view, key);
+        let homes = view.homes(hashed.partition);
+        let mut operations = Operations::new(inner.replica.frame_context(now.wall));
+        operations.push(&Operation::Usage(ByteSlice::new(key)));
+        let (collector, mut replies) = Collector::new(homes.len(), |response| {
+            Ok(match response.answers.read()? {
+                Answer::Usage(usage) => usage,
+                _ => None,
+            })
+        });
+        let deadline = now.monotonic + inner.config.timeout;
+        let mut found = Vec::new();
+        for &home in homes {
+            if home == inner.self_tag {
+                found.extend(inner.replica.usage(hashed));
+            } else {
+                collector.call(&inner.transport, home, &operations, deadline);
+            }
+        }
+        drop(collector);
+        let need = homes.len() / 2 + 1;
+        let late = now.monotonic + late_after(inner.hedging.slow_after(homes.iter().copied()));
+        for _ in homes {
+            let until = if found.len() < need { deadline } else { late };
+            match timeout_at(until, replies.recv()).await {
+                Ok(Some((_, usage))) => found.extend(usage),
+                Ok(None) | Err(_) => break,
+            }
+        }
+        let usage = found.iter().copied().reduce(KeyUsage::combined)?;
+        (found.len() >= need
+            && usage.summary.is_live(now.wall)
+            && usage.summary.kind.is_clear(false))
+        .then_some(usage)
+    }
+}
