@@ -1,7 +1,9 @@
 //! Mergeable values: what arrives is merged with what is held.
 
 use super::{Applied, Arriving, Store, group_of, table_hash};
-use crate::model::{HashedKey, Mergeable, Millis, PartitionId, Prior, RecordRef, Version};
+use crate::model::{
+    HashedKey, Kind, Mergeable, Millis, PartitionId, Prior, Record, RecordRef, Version,
+};
 
 /// A state that is to be merged into the record of its key.
 #[derive(Debug)]
@@ -21,6 +23,39 @@ impl Store {
     /// A store that may have evicted the key has forgotten what was removed from it. So it takes only a state that began
     /// after its eviction floor, or one that is confirmed: otherwise it would vouch for the entries of a stale replica.
     pub fn merge(&self, key: HashedKey<'_>, merge: Merge, now: Millis) -> Option<Applied> {
+        for _ in 0..ATTEMPTS_WITHOUT_LOCK {
+            let Some(held) = self.large_state(key, merge.state.kind()) else {
+                break;
+            };
+            let mut state = Mergeable::of((&held).into())?;
+            state.merge(merge.state.clone());
+            let record = state.to_record();
+            if record.value_bytes() > merge.bytes_max {
+                return None;
+            }
+            let mut group = self.group_mut(key.partition);
+            if self
+                .find_in(&group, key)
+                .is_some_and(|now| now.stamp() == held.stamp())
+            {
+                let arriving = Arriving {
+                    is_merged: true,
+                    ..Arriving::new(RecordRef::from(&record))
+                };
+                return Some(self.apply_in(&mut group, key, arriving, now));
+            }
+        }
+        self.merge_locked(key, merge, now)
+    }
+
+    /// A copy of the record, if merging it under the lock would hold up requests for other keys.
+    fn large_state(&self, key: HashedKey<'_>, kind: Kind) -> Option<Record> {
+        let group = self.groups.get(&group_of(key.partition))?;
+        let held = self.find_in(&group, key)?.record();
+        (held.kind == kind && held.value?.len() > LOCKED_BYTES_MAX).then(|| held.to_record())
+    }
+
+    fn merge_locked(&self, key: HashedKey<'_>, merge: Merge, now: Millis) -> Option<Applied> {
         let mut state = merge.state;
         let mut group = self.group_mut(key.partition);
         let floor = group.eviction_floor(key.partition);
@@ -70,3 +105,8 @@ impl Store {
         self.exempt.has(key)
     }
 }
+
+/// A merge of so many bytes takes some tenths of a millisecond.
+const LOCKED_BYTES_MAX: usize = 128 * 1024;
+/// An attempt fails if another merge of the same key ends first.
+const ATTEMPTS_WITHOUT_LOCK: usize = 3;

@@ -119,7 +119,12 @@ impl Mergeable {
         if let (set_at, Some(at)) = self.expiry
             && at <= now
         {
-            self.raise_floor(HlcTime::from_millis(at).max(set_at));
+            let mut end = HlcTime::from_millis(at);
+            if self.kind == Kind::Siblings {
+                // A later sibling, which this state has missed, has set another expiry.
+                end = end.min(self.seen.newest());
+            }
+            self.raise_floor(end.max(set_at));
         }
     }
 
@@ -171,6 +176,20 @@ impl Mergeable {
     #[must_use]
     pub fn is_older_than(&self, evicted: HlcTime) -> bool {
         self.since <= evicted && self.floor < evicted
+    }
+
+    /// [`Mergeable::is_older_than`] for the value of a record, in constant time.
+    #[must_use]
+    pub fn is_value_older_than(mut value: &[u8], evicted: HlcTime) -> bool {
+        let [_written, since, floor] =
+            std::array::from_fn(|_| HlcTime(value.try_get_u64().unwrap_or(0)));
+        since <= evicted && floor < evicted
+    }
+
+    /// No write in it is older.
+    #[must_use]
+    pub const fn since(&self) -> HlcTime {
+        self.since
     }
 
     /// When it expires.

@@ -131,7 +131,7 @@ impl Edit {
             is_change: true,
             result: i64::from(!state.is_empty()),
         };
-        if read.live_bytes == 0 && state.expires_at().is_some() {
+        if read.live_bytes == Some(0) && state.is_empty() && state.expires_at().is_some() {
             // As in Redis, a key that was emptied has lost its expiry.
             plan.delta.expire(None);
         }
@@ -159,7 +159,7 @@ impl Edit {
                 let new = members.difference(&present);
                 let growth: usize = new.map(|member| member.len() + ENTRY_BYTES).sum();
                 if growth > 0 {
-                    limits.check(read.live_bytes.saturating_add(growth))?;
+                    limits.check(read.live_bytes.unwrap_or(0).saturating_add(growth))?;
                 }
                 plan.result = i64::try_from(members.len() - present.len()).unwrap_or(i64::MAX);
                 plan.values = members.into_iter().map(Bytes::copy_from_slice).collect();
@@ -215,10 +215,12 @@ impl Planned {
     /// The dots that it needs, if it adds something.
     #[must_use]
     pub fn wanted(&self) -> Option<DotsWanted> {
+        // A sum that began long before this value belongs to an earlier one, which some replicas have purged.
+        let earlier = Millis(self.delta.since().millis().0.saturating_sub(CONCURRENT_MS));
         (self.amount.is_some() || !self.values.is_empty()).then(|| DotsWanted {
             count: u16::try_from(self.values.len()).unwrap_or(u16::MAX),
             amount: self.amount,
-            floor: self.delta.floor(),
+            floor: self.delta.floor().max(HlcTime::from_millis(earlier)),
             after: self.delta.written(),
         })
     }
@@ -253,3 +255,6 @@ pub fn reduce(state: &mut Mergeable, part: StatePart<'_>) {
 fn member_hash(member: &[u8]) -> [u8; 8] {
     xxh3_64(member).to_be_bytes()
 }
+
+/// The first writes of a value, which do not see each other, are closer together than this.
+const CONCURRENT_MS: u64 = 10_000;

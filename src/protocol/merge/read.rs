@@ -42,8 +42,8 @@ struct Replied {
 pub struct Observed {
     /// The merged states, without what has expired or was flushed or evicted.
     pub state: Mergeable,
-    /// The length of the newest record; 0: it has no live value.
-    pub live_bytes: usize,
+    /// The length of the newest record of a home; 0: it has no live value. `None`: no home has a record.
+    pub live_bytes: Option<usize>,
 }
 
 impl MergeRead {
@@ -122,13 +122,22 @@ impl MergeRead {
             // This removes nothing that was read, but what a stale home may still hold.
             self.state.raise_floor(evicted);
         }
-        let held = self.replies.iter().filter_map(|reply| reply.held);
-        let newest = held.max_by_key(|held| held.stamp);
-        let live =
-            newest.filter(|held| held.is_live(now) && held.stamp.value.hlc > self.state.floor());
-        let bytes = live.and_then(|held| held.value_bytes).unwrap_or(0);
+        let live_bytes = |held: Summary| {
+            let is_live = held.is_live(now) && held.stamp.value.hlc > self.state.floor();
+            held.value_bytes.filter(|_| is_live).unwrap_or(0)
+        };
+        // A stand-in holds only the last changes, and so may an incomplete home.
+        let homes = self
+            .replies
+            .iter()
+            .filter(|reply| reply.source != Source::StandIn);
+        let held =
+            homes.filter_map(|reply| Some((reply.source == Source::CompleteHome, reply.held?)));
+        let newest = held.max_by_key(|(is_complete, held)| {
+            (*is_complete, held.stamp.value.hlc, live_bytes(*held))
+        });
         Observed {
-            live_bytes: usize::try_from(bytes).unwrap_or(usize::MAX),
+            live_bytes: newest.and_then(|(_, held)| usize::try_from(live_bytes(held)).ok()),
             state: self.state,
         }
     }

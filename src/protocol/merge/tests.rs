@@ -240,3 +240,41 @@ fn a_context_is_valid_only_unchanged_and_for_its_key_and_ring() {
         assert_eq!(key.open(&forged), None);
     }
 }
+
+#[test]
+fn an_expiry_that_one_side_has_renewed_does_not_remove_its_sibling() {
+    let [mut fresh, mut stale, _] = homes(Kind::Siblings);
+    fresh.edit(Edit::Put(
+        Dots::default(),
+        "old".into(),
+        Some(Millis(2_000)),
+    ));
+    stale.receive(&fresh);
+    fresh.put(&fresh.state.seen().clone(), "renewed");
+    stale.now = Millis(3_000);
+    stale.put(&Dots::default(), "new");
+    fresh.receive(&stale);
+    assert_eq!(fresh.values(), ["new", "renewed"]);
+}
+
+#[test]
+fn a_hint_with_only_an_expiry_is_not_an_emptied_set() {
+    let [mut home, mut stand_in, _] = homes(Kind::MergeableSet);
+    home.edit(Edit::Insert(member("a")));
+    let mut read = MergeRead::new(Kind::MergeableSet, 2);
+    read.on_reply(Source::IncompleteHome, home.reply(StatePart::Whole));
+    stand_in.state = home.edit(Edit::Expire(Some(Millis(9_000))));
+    read.on_reply(Source::StandIn, stand_in.reply(StatePart::Whole));
+    assert!(read.finish(HlcTime(0), home.now).live_bytes > Some(0));
+}
+
+#[test]
+fn a_counter_that_begins_again_after_a_purge_does_not_expire_with_the_old_one() {
+    let [mut purged, mut late, _] = homes(Kind::Counter);
+    purged.edit(Edit::Reset(5, Some(Millis(2_000))));
+    late.receive(&purged);
+    (purged.state, purged.now) = (Mergeable::new(Kind::Counter), Millis(3_600_000));
+    late.state.merge(purged.edit(Edit::Add(1)));
+    late.state.drop_expired(purged.now);
+    assert_eq!(late.state.count(), 1);
+}

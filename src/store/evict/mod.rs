@@ -44,7 +44,8 @@ use serde::{Deserialize, Serialize};
 use super::digests::GROUP;
 use super::{Applied, Arriving, Group, Held, Slot, Store, place_in_group, table_hash};
 use crate::model::{
-    Epoch, EvictionTurn, HashedKey, HlcTime, Metric, Millis, PartitionId, RecordRef, Version,
+    Epoch, EvictionTurn, HashedKey, HlcTime, Mergeable, Metric, Millis, PartitionId, RecordRef,
+    Version,
 };
 
 pub use estimate::HitEstimate;
@@ -501,8 +502,13 @@ impl Store {
             slot.is_some_and(|slot| {
                 let packed = group.slab.get(slot.place());
                 let hash = self.hasher.hash(packed.key());
+                let record = packed.record();
+                // A new write does not replace the old parts of a mergeable value.
+                let state = record.value.filter(|_| record.kind.is_mergeable());
+                let has_old_parts =
+                    state.is_some_and(|state| Mergeable::is_value_older_than(state, floor.hlc));
                 !packed.is_unreadable()
-                    && packed.stamp().value <= floor
+                    && (packed.stamp().value <= floor || has_old_parts)
                     && self.partition_of(hash) == partition
                     && !stays(packed.key(), hash)
             })

@@ -123,8 +123,13 @@ impl Merger<'_> {
                 .stats
                 .read_repairs
                 .fetch_add(1, Ordering::Relaxed);
-            // The reply has all acknowledged writes even if this fails.
-            let _repaired = self.write(state).await;
+            // The reply has all acknowledged writes even if this fails. A whole state would leave no room for deltas in a hint.
+            let _repaired = Self {
+                is_sloppy: false,
+                ..self
+            }
+            .write(state)
+            .await;
         }
         let sloppy_writes = match prepared.delta {
             Some(delta) => self.write(delta).await?,
