@@ -11,8 +11,9 @@ use tokio::time::{sleep, timeout};
 
 use super::joined::Joined;
 use super::parts;
+use super::service::leave;
 use crate::client::{Certificates, Client, Error};
-use crate::config::{Checked, Settings, Sources};
+use crate::config::{Checked, OnShutdown, Settings, Sources};
 use crate::env::{Env, RealDisk, SeededRng, SystemClock, Tasks, available_bytes};
 use crate::model::MemoryLimit;
 use crate::net::Endpoint;
@@ -46,6 +47,7 @@ pub struct Node {
     status: NodeStatus,
     membership: Membership,
     endpoint: Endpoint,
+    settings: Settings,
 }
 
 /// The settings of a [`Node`].
@@ -83,7 +85,8 @@ pub enum StartError {
 
 impl NodeBuilder {
     /// Sets a key of the configuration file: see `quorate config default`. Those of listeners other than `quic_listen`, of
-    /// the log and of threads have no effect. `max_memory` is for records only, and its default is 25 %.
+    /// certificate files, of the log and of threads have no effect.
+    /// `max_memory` is for records only, and its default is 25 %.
     ///
     /// ```no_run
     /// # async fn example(builder: quorate::NodeBuilder) -> Result<(), quorate::StartError> {
@@ -126,12 +129,13 @@ impl NodeBuilder {
         let failure = env.tasks.stop_on_drop();
         let joined = Joined::start(settings, &env, credentials, memory).await?;
         failure.disarm();
-        let (status, settings) = (joined.node.status, joined.node.client_settings.subscribe());
+        let (status, for_clients) = (joined.node.status, joined.node.client_settings.subscribe());
         Ok(Node {
-            client: Client::of_node(status.coordinator.clone(), status.env.clone(), settings),
+            client: Client::of_node(status.coordinator.clone(), status.env.clone(), for_clients),
             status,
             membership: joined.membership,
             endpoint: joined.endpoint,
+            settings: settings.clone(),
         })
     }
 }
@@ -177,8 +181,22 @@ impl Node {
             .map_err(|why| Error::Unavailable(why.to_string()))
     }
 
+    /// Goes on with renewed certificates for the same node, and disconnects those that their `ca.crl` revokes.
+    ///
+    /// ```no_run
+    /// # fn example(node: quorate::Node) -> Result<(), Box<dyn std::error::Error>> {
+    /// node.renew(&quorate::Certificates::read("certs", "app-1")?)?;
+    /// # Ok(()) }
+    /// ```
+    pub fn renew(&self, certificates: &Certificates) -> Result<(), StartError> {
+        let renewed = parts::check_identity(&self.settings, &certificates.0, Path::new("this"))
+            .and_then(|()| Ok(self.endpoint.renew(&certificates.0)?));
+        renewed.map_err(|error| StartError::Unusable(format!("{error:#}")))
+    }
+
     /// Informs the other nodes, writes its hints to the disk, and stops. Each of these steps takes `wait_max` at most. Its
-    /// port and directory are free once all clones of its client are dropped too.
+    /// port and directory are free once all clones of its client are dropped too. With `on_shutdown = "leave"` it leaves the
+    /// ring first.
     ///
     /// ```no_run
     /// # async fn example(node: quorate::Node) {
@@ -186,6 +204,9 @@ impl Node {
     /// # }
     /// ```
     pub async fn stop(self, wait_max: Duration) {
+        if self.settings.on_shutdown == OnShutdown::Leave {
+            leave(&self.status, self.settings.leave_timeout).await;
+        }
         drop(timeout(wait_max, self.status.drain(true)).await);
         drop(timeout(wait_max, self.status.handoff.flush()).await);
         self.membership.stop();

@@ -255,7 +255,7 @@ impl Service {
 }
 
 /// Leaves the ring. Clients are still served meanwhile.
-async fn leave(status: &NodeStatus, wait_max: Duration) {
+pub(super) async fn leave(status: &NodeStatus, wait_max: Duration) {
     if let Err(why) = status.change_ring(RingRequest::Leave(None)).await {
         return warn!(why, "this node stays in the ring (on_shutdown)");
     }

@@ -147,11 +147,8 @@ impl ClientBuilder {
         if self.seeds.is_empty() {
             self.seeds.push(LOCAL_NODE.to_owned());
         }
-        let nodes = Nodes {
-            dialler: Arc::new(ClientEndpoint::new(&self.certificates.0, &env).map_err(unusable)?),
-            seeds: self.seeds,
-            env,
-        };
+        let dialler = Arc::new(ClientEndpoint::new(&self.certificates.0, &env).map_err(unusable)?);
+        let nodes = Nodes::new(env, dialler, self.seeds);
         assemble(nodes, self.near_bytes_max, self.in_flight_max).await
     }
 }
@@ -182,11 +179,7 @@ impl Client {
     ) -> Result<Self, ConnectError> {
         let seeds = vec![seed.to_owned()];
         assemble(
-            Nodes {
-                env,
-                dialler,
-                seeds,
-            },
+            Nodes::new(env, dialler, seeds),
             near_bytes_max,
             IN_FLIGHT_MAX,
         )
@@ -203,10 +196,7 @@ async fn assemble(
     let failure = env.tasks.stop_on_drop();
     let seed = nodes.ask_seeds().await.map_err(ConnectError::Unreachable)?;
     let settings = seed.description.settings.clone();
-    let skew_ms = seed.clock.millis().0.abs_diff(env.clock.wall().0);
-    if Duration::from_millis(skew_ms) > settings.drift_max {
-        return Err(ConnectError::Clock(skew_ms));
-    }
+
     if seed.description.oldest_client > WIRE_VERSION {
         return Err(ConnectError::Version);
     }

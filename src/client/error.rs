@@ -98,11 +98,7 @@ pub enum ConnectError {
     /// The nodes are too new for this client.
     #[error("the nodes no longer work with this version of the client: upgrade it")]
     Version,
-    /// The clock of this machine differs from that of a node by so many milliseconds.
-    #[error(
-        "this machine's clock differs from the cluster's by {0} ms, more than max_clock_drift: correct it"
-    )]
-    Clock(u64),
+
     /// The operating system has failed.
     #[error(transparent)]
     System(#[from] std::io::Error),

@@ -15,10 +15,12 @@
 //! # }
 //! ```
 //!
-//! Its clock must be as good as those of the nodes (`max_clock_drift`). It has no zone, so `local_quorum` is `quorum`.
-//! Its writes cause no keyspace notifications, and `MONITOR` does not show them.
+//! It uses the clock of the cluster, not that of its machine. It has no zone, so `local_quorum` is `quorum`.
+//! Its writes cause no keyspace notifications, and `MONITOR` does not show them. As for Redis clients, a script is
+//! [`Error::Uncertain`] if the home that runs it dies: it is not sent to another one, which it might stop too.
 
 mod builder;
+mod clock;
 mod commands;
 mod compute;
 mod error;

@@ -54,6 +54,7 @@ struct Cached {
     value: Option<Bytes>,
     expires_at: Option<Millis>,
     read_at: Instant,
+    may_be_stale: bool,
 }
 
 /// The permission to fill a slot with what a read returns.
@@ -62,6 +63,8 @@ pub(super) struct Ticket {
     key_hash: u64,
     number: u64,
     read_at: Instant,
+    /// The read may have missed a write of which no home will tell again, so leases do not prolong its result.
+    pub(super) may_be_stale: bool,
 }
 
 /// What a node has replied.
@@ -100,12 +103,13 @@ impl NearCache {
         if let Some(cached) = slot.as_ref().and_then(|slot| slot.cached.as_ref())
             && cached.key == key
             && cached.expires_at.is_none_or(|at| now.wall < at)
+            && let leased_at = leased_at.filter(|_| !cached.may_be_stale)
             && now.monotonic < leased_at.map_or(cached.read_at, |at| at.max(cached.read_at)) + LEASE
         {
             return Ok(cached.value.clone());
         }
         let number = slot.map(|slot| slot.number);
-let number = number.unwrap_or_else(|| {
+        let number = number.unwrap_or_else(|| {
             state.made += 1;
             let (number, ring) = (state.made, view.version());
             state.put(
@@ -123,6 +127,7 @@ let number = number.unwrap_or_else(|| {
             key_hash,
             number,
             read_at: now.monotonic,
+            may_be_stale: false,
         })
     }
 
@@ -143,6 +148,7 @@ let number = number.unwrap_or_else(|| {
             value: value.map(Bytes::copy_from_slice),
             expires_at,
             read_at: ticket.read_at,
+            may_be_stale: ticket.may_be_stale,
         });
         let mut state = lock(&self.state);
         if let Some(&Slot { number, ring, .. }) = state.slots.get(&ticket.key_hash)

@@ -15,7 +15,7 @@ use super::error::Error;
 use super::near::NearCache;
 use crate::command::Change;
 use crate::env::Env;
-use crate::model::{Database, check_key};
+use crate::model::{Database, Level, check_key};
 use crate::node::coordinator::{Action, Coordinator, Outcome, Request};
 use crate::protocol::ClientSettings;
 
@@ -178,7 +178,7 @@ impl Client {
         request: Request,
     ) -> Result<Outcome, Error> {
         let view = self.shared.coordinator.view();
-        let ticket = match near.get(&request.key, &view, self.shared.env.clock.now()) {
+        let mut ticket = match near.get(&request.key, &view, self.shared.env.clock.now()) {
             Ok(value) => return Ok(Outcome::Value(value)),
             Err(ticket) => ticket,
         };
@@ -188,7 +188,16 @@ impl Client {
             ..request.clone()
         };
         let key = request.key.clone();
+        let incomplete = || {
+            self.shared
+                .coordinator
+                .stats()
+                .incomplete_reads
+                .load(Ordering::Relaxed)
+        };
+        let (level, incomplete_before) = (request.level, incomplete());
         let mut results = self.run_all(vec![request, summary]).await?.into_iter();
+        ticket.may_be_stale = level == Level::One || incomplete() > incomplete_before;
         let outcome = results.next().ok_or_else(Error::unexpected)??;
         if let (Outcome::Value(value), Some(Ok(Outcome::Summary(summary)))) =
             (&outcome, results.next())

@@ -16,11 +16,13 @@ use tokio::time::sleep;
 use tracing::debug;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::clock::ClockReadings;
 use super::near::{Invalidation, NearCache, POLL_INTERVAL};
 use super::routes::Reach;
 use crate::env::{Env, Tasks};
 use crate::model::{Flushes, HlcTime, NodeTag, lock};
 use crate::net::{CallError, Dialler, Lane, Operations, Response, Transport};
+use crate::node::agreed_clock::AgreedClock;
 use crate::node::call::call;
 use crate::node::handoff::Owed;
 use crate::node::replica::Replica;
@@ -33,7 +35,8 @@ use crate::wire::{Answer, FrameError, LogPosition, Operation, WIRE_VERSION};
 pub(super) struct Nodes {
     pub(super) env: Env,
     pub(super) dialler: Arc<dyn Dialler>,
-    pub(super) seeds: Vec<String>,
+    seeds: Vec<String>,
+    clocks: Arc<ClockReadings>,
 }
 
 /// What a node has replied.
@@ -67,6 +70,16 @@ struct Known {
 }
 
 impl Nodes {
+    pub(super) fn new(env: Env, dialler: Arc<dyn Dialler>, seeds: Vec<String>) -> Self {
+        let clock = AgreedClock::new(env.clock);
+        Self {
+            clocks: Arc::new(ClockReadings::new(Arc::clone(&clock))),
+            env: Env { clock, ..env },
+            dialler,
+            seeds,
+        }
+    }
+
     /// The description of the first seed that replies, or why none does.
     pub(super) async fn ask_seeds(&self) -> Result<Described, Vec<String>> {
         let mut replies: FuturesUnordered<_> =
@@ -97,21 +110,22 @@ impl Nodes {
 
     /// `None`: the description still has this hash.
     async fn describe(&self, node: NodeTag, known: u64) -> Result<Option<Described>, CallError> {
+        let clocks = Arc::clone(&self.clocks);
         let read = move |response: &mut Response<'_>| {
-            Ok(match response.answers.read()? {
-                Answer::Described(encoded) if encoded.is_empty() => Ok(None),
-                Answer::Described(encoded)
-                    if let Some(description) = Description::decode(encoded) =>
-                {
-                    Ok(Some(Described {
-                        node,
-                        description,
-                        clock: response.clock,
-                        hash: xxh3_64(encoded),
-                    }))
-                }
-                _ => Err(CallError::Busy),
-            })
+            let Answer::Described(encoded, wall) = response.answers.read()? else {
+                return Ok(Err(CallError::Busy));
+            };
+            clocks.on_reading(node, wall);
+            if encoded.is_empty() {
+                return Ok(Ok(None));
+            }
+            let described = Description::decode(encoded).map(|description| Described {
+                node,
+                description,
+                clock: response.clock,
+                hash: xxh3_64(encoded),
+            });
+            Ok(described.map(Some).ok_or(CallError::Busy))
         };
         self.ask(node, &Operation::Describe(known), read).await?
     }
@@ -126,14 +140,13 @@ impl Nodes {
         operations.push(operation);
         let transport: Arc<dyn Transport> = self.dialler.clone();
         let deadline = self.env.clock.monotonic() + REPLY_MAX;
-        call(
-            &transport,
-            (node, Lane::Foreground),
-            &operations,
-            deadline,
-            read,
-        )?
-        .await
+        // A call that waits at the head of a lane keeps the places of all later ones.
+        let lane = if matches!(operation, Operation::Describe(_)) {
+            Lane::Bulk
+        } else {
+            Lane::Foreground
+        };
+        call(&transport, (node, lane), &operations, deadline, read)?.await
     }
 }
 
@@ -236,7 +249,9 @@ impl Topology {
         match description.filter(|description| params(&description.settings) == *view.params()) {
             Some(description) => {
                 known.descriptions.remove(&node);
-                view = self.adopt(view, &description, known.descriptions.is_empty());
+                let ring_id = self.ring_id.load(Ordering::Relaxed);
+                let is_gone = known.descriptions.values().all(|of| of.ring_id != ring_id);
+                view = self.adopt(view, &description, is_gone);
                 known.descriptions.insert(node, description);
             }
             None if known.descriptions.remove(&node).is_none() => return,
@@ -268,11 +283,12 @@ impl Topology {
         self.follow_members(&mut known.followers, &view);
     }
 
-    /// The ring of a description, unless the known one is newer. Another ring counts only if no other node replies.
-    fn adopt(&self, mut view: View, description: &Description, is_alone: bool) -> View {
+    /// The ring of a description, unless the known one is newer. Another ring counts only if the known one `is_gone`: no node
+    /// describes it.
+    fn adopt(&self, mut view: View, description: &Description, is_gone: bool) -> View {
         let epoch = epoch_of(description.version);
         let is_other = description.ring_id != self.ring_id.load(Ordering::Relaxed);
-        if is_other && epoch.is_some() && (is_alone || view.epoch().is_none()) {
+        if is_other && epoch.is_some() && (is_gone || view.epoch().is_none()) {
             self.ring_id.store(description.ring_id, Ordering::Relaxed);
             view = View::new(view.params().clone(), Vec::new());
         } else if epoch < view.epoch() || (is_other && view.epoch().is_some()) {

@@ -23,7 +23,7 @@ use crate::node::status::NodeStatus;
 use crate::protocol::{ClientSettings, Description};
 use crate::wire::{
     Answer, FrameError, FrameReader, LogPosition, OPERATIONS_MAX, Operation, Refusal,
-    RequestHeader, ResponseFrame, ResponseHeader, WIRE_VERSION_OLDEST, encode,
+    RequestHeader, ResponseFrame, ResponseHeader, StateWanted, WIRE_VERSION_OLDEST, encode,
 };
 
 /// Runs the operations that native clients request.
@@ -85,7 +85,8 @@ impl ClientServer {
                     Err(_unchanged) => Vec::new(),
                 };
             }
-            parts.response(id, &Answer::Described(ByteSlice::new(&description)))
+            let wall = parts.status.env.clock.wall();
+            parts.response(id, &Answer::Described(ByteSlice::new(&description), wall))
         }))
     }
 
@@ -193,10 +194,12 @@ impl PeerService for ClientServer {
                 });
                 // The other node would close the connection to this one if the frame were malformed.
                 Flushes::decode(request.flushes.map_or(&[], |flushes| flushes))?;
+                let mut is_large = relay.is_large;
                 for operation in relayed(relay.count, relay.operations)? {
+                    is_large |= has_large_answer(&operation);
                     operations.push(&operation);
                 }
-                let lane = if relay.is_large {
+                let lane = if is_large {
                     Lane::Large
                 } else {
                     Lane::Foreground
@@ -216,8 +219,30 @@ impl PeerService for ClientServer {
     }
 
     fn is_bulk(&self, frame: &Bytes) -> bool {
-        self.parts.peer_server.is_bulk(frame)
+        let mut operations = FrameReader::new(frame);
+        let first = operations.read_request().and_then(|_| operations.read());
+        first.is_ok_and(|first| match first {
+            Operation::Relay(relay) => FrameReader::new(relay.operations)
+                .read()
+                .is_ok_and(|first| has_large_answer(&first)),
+            first => has_large_answer(&first) || matches!(first, Operation::Keys(..)),
+        })
     }
+}
+
+const fn has_large_answer(operation: &Operation<'_>) -> bool {
+    matches!(
+        operation,
+        Operation::ReadLarge(_)
+            | Operation::HintedReadLarge(_)
+            | Operation::State(
+                _,
+                StateWanted {
+                    takes_large: true,
+                    ..
+                }
+            )
+    )
 }
 
 /// Decodes operations that are to be relayed, and checks that they are a valid frame of a client.

@@ -17,6 +17,7 @@ use tracing::{debug, warn};
 
 use super::SERVER_NAME;
 use super::hub::Hub;
+use super::lane::Frames;
 use super::link::{run_calls, serve_lanes};
 use super::peers::{CloseCode, Link, Made, Second};
 use super::transport::PeerService;
@@ -107,7 +108,8 @@ impl Hub {
         generation: u64,
     ) {
         let service = lock(&self.services).peers.clone();
-        self.serve_calls(id, connection, generation, service).await;
+        let link = self.second_link(id.clone(), connection, id.tag(), generation);
+        self.serve_calls(link, service, &self.frames).await;
     }
 
     /// Serves a native client, until its connection ends.
@@ -121,25 +123,29 @@ impl Hub {
             return self.refuse(&connection, "too many native clients are connected");
         };
         let service = lock(&self.services).clients.clone();
-        self.serve_calls(id, connection, generation, service).await;
+        let link = self.second_link(id.clone(), connection, id.tag(), generation);
+        self.serve_calls(link, service, &self.client_frames).await;
     }
 
     /// Serves a connection on which only the other side makes calls.
     async fn serve_calls(
         self: &Arc<Self>,
-        id: NodeId,
-        connection: Connection,
-        generation: u64,
+        link: Arc<Link>,
         service: Option<Arc<dyn PeerService>>,
+        frames: &Arc<Frames>,
     ) {
-        let dialler = id.tag();
-        let link = self.second_link(id, connection, dialler, generation);
         lock(&self.served).push(Arc::clone(&link));
         if self.has_revoked(&link) {
             // It was revoked after the handshake, and before `renew` could find this connection.
             link.close(CloseCode::NotAdmitted);
         }
-        serve_lanes(Arc::clone(self), Arc::clone(&link), service).await;
+        serve_lanes(
+            Arc::clone(self),
+            Arc::clone(&link),
+            service,
+            Arc::clone(frames),
+        )
+        .await;
         lock(&self.served).retain(|served| !Arc::ptr_eq(served, &link));
     }
 

@@ -123,6 +123,10 @@ impl Endpoint {
             refusals: Refusals::default(),
             frame_bytes_max: frame_bytes_max(config.value_bytes_max),
             frames: Arc::new(Frames::new(&config.memory)),
+            client_frames: Arc::new(Frames::of_clients(
+                &config.memory,
+                frame_bytes_max(config.value_bytes_max),
+            )),
         })))
     }
 
@@ -238,7 +242,7 @@ impl Endpoint {
     /// The memory of frames from and for peers, in bytes.
     #[must_use]
     pub fn frame_bytes(&self) -> u64 {
-        self.0.frames.bytes() as u64
+        (self.0.frames.bytes() + self.0.client_frames.bytes()) as u64
     }
 
     /// The metrics of the endpoint.

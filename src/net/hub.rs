@@ -56,6 +56,8 @@ pub(super) struct Hub {
     pub(super) refusals: Refusals,
     pub(super) frame_bytes_max: usize,
     pub(super) frames: Arc<Frames>,
+    /// The same for native clients.
+    pub(super) client_frames: Arc<Frames>,
 }
 
 /// What serves the frames that arrive.

@@ -11,6 +11,7 @@
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -19,9 +20,11 @@ use bytes::{Bytes, BytesMut};
 use quinn::{RecvStream, SendStream};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep, sleep, timeout};
 
-use super::transport::{CallError, LARGE_BYTES, Operations, PeerService, ReplySink, Response};
+use super::transport::{
+    CallError, LARGE_BYTES, Operations, PeerService, ReplySink, Response, time_budget,
+};
 use crate::model::{MemoryLimit, MemoryPart, MemoryShare, lock};
 use crate::wire::{
     self, FrameError, FrameReader, LENGTH_BYTES, RequestHeader, ResponseHeader, finish_frame,
@@ -46,6 +49,10 @@ pub(super) struct Frames {
     received_max: MemoryPart,
     /// The free memory for large frames that are being received.
     received: Arc<Semaphore>,
+    /// Limits the large responses that are being made or sent.
+    answering: Arc<Semaphore>,
+    /// How long a caller may take to send a large frame or to read a response; `None`: as long as it is connected.
+    transfer_max: Option<Duration>,
 }
 
 /// The memory that is reserved for a large frame while one lane receives it.
@@ -53,6 +60,8 @@ pub(super) struct Frames {
 struct Receiving {
     frames: Arc<Frames>,
     room: Option<OwnedSemaphorePermit>,
+    /// Ends when the frame that has the room is overdue.
+    overdue: Option<Pin<Box<Sleep>>>,
 }
 
 struct State {
@@ -286,6 +295,26 @@ impl Frames {
             queued_max: MemoryPart::new(limit, MemoryShare::Queues, QUEUES_BYTES_MAX),
             received_max: MemoryPart::new(limit, MemoryShare::Received, RECEIVED_BYTES_MAX),
             received: Arc::new(Semaphore::new(RECEIVED_KIB_MAX as usize)),
+            answering: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
+            transfer_max: None,
+        }
+    }
+
+    /// For native clients, which are many and may hang. They cannot take what peers need.
+    pub(super) fn of_clients(limit: &Arc<MemoryLimit>, frame_bytes_max: usize) -> Self {
+        Self {
+            answering: Arc::new(Semaphore::new(CLIENT_ANSWERS_MAX)),
+            transfer_max: Some(time_budget(CLIENT_PAUSE_MAX, frame_bytes_max)),
+            ..Self::new(limit)
+        }
+    }
+
+    /// Sends responses. Returns whether the caller has taken them in time.
+    async fn send(&self, stream: &mut SendStream, responses: Vec<u8>) -> bool {
+        let sending = stream.write_chunk(responses.into());
+        match self.transfer_max {
+            Some(transfer_max) => matches!(timeout(transfer_max, sending).await, Ok(Ok(()))),
+            None => sending.await.is_ok(),
         }
     }
 
@@ -309,7 +338,11 @@ impl Frames {
 impl Receiving {
     fn new(frames: &Arc<Frames>) -> Self {
         let frames = Arc::clone(frames);
-        Self { frames, room: None }
+        Self {
+            frames,
+            room: None,
+            overdue: None,
+        }
     }
 
     /// Waits until there is memory for a frame of this size, if it is large. Meanwhile the sender waits too, because
@@ -324,6 +357,7 @@ impl Receiving {
         // The semaphore is never closed.
         let room = received.acquire_many_owned(permits);
         self.room = room.await.ok();
+        self.overdue = self.frames.transfer_max.map(|time| Box::pin(sleep(time)));
     }
 }
 
@@ -424,17 +458,20 @@ pub(super) async fn serve_lane(
             && let Some(response) = bulk.pop_front()
         {
             bulk_begun += 1;
-            late.spawn(async { (true, response.await) });
+            let turn = Arc::clone(&frames.answering).acquire_owned();
+            late.spawn(async { (turn.await.ok(), response.await) });
         }
-        let mut out = Vec::new();
+        let (mut out, mut turns) = (Vec::new(), Vec::new());
+        let has_room = bulk.len() < BULK_WAITING_MAX;
         tokio::select! {
             // Responses that had to wait go first, because they are older.
             biased;
             Some(response) = late.join_next(), if !late.is_empty() => {
                 let mut next = Some(response);
                 while let Some(response) = next {
-                    let (is_bulk, response) = response.unwrap_or_default();
-                    bulk_begun -= usize::from(is_bulk);
+                    let (turn, response) = response.unwrap_or_default();
+                    bulk_begun -= usize::from(turn.is_some());
+                    turns.extend(turn);
                     match out.is_empty() {
                         true => out = response,
                         false => out.extend(response),
@@ -445,9 +482,10 @@ pub(super) async fn serve_lane(
                     };
                 }
             }
-            has_more = read_more(recv, &mut input, (frame_bytes_max, &mut receiving)) => if !has_more {
+            has_more = read_more(recv, &mut input, (frame_bytes_max, &mut receiving)), if has_room => if !has_more {
                 return Ok(());
             },
+            else => return Ok(()),
         }
         while let Some(frame) = next_frame(&mut input, frame_bytes_max)? {
             receiving.room = None;
@@ -455,23 +493,21 @@ pub(super) async fn serve_lane(
                 if service.is_bulk(&frame) {
                     bulk.push_back(response);
                 } else {
-                    late.spawn(async { (false, response.await) });
+                    late.spawn(async { (None, response.await) });
                 }
             }
             // With large values, the responses so far are sent before the next request is
             // processed.
             if out.len() > wire::RESPONSE_VALUES_BYTES_MAX
-                && send
-                    .write_chunk(std::mem::take(&mut out).into())
-                    .await
-                    .is_err()
+                && !frames.send(send, std::mem::take(&mut out)).await
             {
                 return Ok(());
             }
         }
-        if !out.is_empty() && send.write_chunk(out.into()).await.is_err() {
+        if !out.is_empty() && !frames.send(send, out).await {
             return Ok(());
         }
+        drop(turns);
     }
 }
 
@@ -485,7 +521,16 @@ async fn read_more(
     // Everything that has arrived is copied once into one buffer, so that each frame is contiguous,
     // no matter how it was split into packets.
     let mut chunks = [const { Bytes::new() }; CHUNKS_A_READ];
-    let Ok(Some(count)) = stream.read_chunks(&mut chunks).await else {
+    let reading = stream.read_chunks(&mut chunks);
+    let read = match receiving.room.as_ref().and(receiving.overdue.as_mut()) {
+        Some(overdue) => tokio::select! {
+            biased;
+            () = overdue => return false,
+            read = reading => read,
+        },
+        None => reading.await,
+    };
+    let Ok(Some(count)) = read else {
         return false;
     };
     let chunks = &chunks[..count];
@@ -566,6 +611,12 @@ const WAITING_MAX: usize = 65_536;
 const BUFFER_BYTES_KEPT: usize = 64 * 1024;
 /// Large responses that are made for a peer at the same time. A node that copies records asks for a few.
 const BULK_AT_ONCE: usize = 16;
+/// While so many further ones wait, the lane is not read.
+const BULK_WAITING_MAX: usize = 256;
+/// Large responses that are in memory for all native clients together.
+const CLIENT_ANSWERS_MAX: usize = 8;
+/// How long a native client may be silent in the middle of a frame.
+const CLIENT_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// A chunk is the content of one packet.
 const CHUNKS_A_READ: usize = 64;
 

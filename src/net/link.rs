@@ -12,7 +12,7 @@ use tracing::{debug, info, warn};
 
 use super::gossip::{GOSSIP_BYTES_MAX, GossipMessage};
 use super::hub::Hub;
-use super::lane::serve_lane;
+use super::lane::{Frames, serve_lane};
 use super::peers::{CloseCode, Link};
 use super::transport::{Lane, PeerService};
 use crate::env::Tasks;
@@ -28,7 +28,12 @@ pub(super) async fn run_link(hub: &Arc<Hub>, link: &Arc<Link>, outbox: mpsc::Rec
         &tasks,
     );
     let service = lock(&hub.services).peers.clone();
-    tasks.spawn(serve_lanes(Arc::clone(hub), Arc::clone(link), service));
+    tasks.spawn(serve_lanes(
+        Arc::clone(hub),
+        Arc::clone(link),
+        service,
+        Arc::clone(&hub.frames),
+    ));
     tasks.spawn(send_gossip(Arc::clone(hub), Arc::clone(link), outbox));
     tasks.spawn(receive_gossip(Arc::clone(hub), Arc::clone(link)));
     let reason = link.connection.closed().await;
@@ -79,14 +84,21 @@ pub(super) async fn serve_lanes(
     hub: Arc<Hub>,
     link: Arc<Link>,
     service: Option<Arc<dyn PeerService>>,
+    frames: Arc<Frames>,
 ) {
     let Some(service) = service else {
         return link.close(CloseCode::Shutdown);
     };
     let tasks = hub.env.tasks.child();
-    while let Ok((send, recv)) = link.connection.accept_bi().await {
+    while let Ok(stream) = link.connection.accept_bi().await {
         let (hub, link) = (Arc::clone(&hub), Arc::clone(&link));
-        tasks.spawn(serve_one(hub, link, Arc::clone(&service), send, recv));
+        tasks.spawn(serve_one(
+            hub,
+            link,
+            Arc::clone(&service),
+            Arc::clone(&frames),
+            stream,
+        ));
     }
     tasks.stop();
 }
@@ -95,16 +107,17 @@ async fn serve_one(
     hub: Arc<Hub>,
     link: Arc<Link>,
     service: Arc<dyn PeerService>,
-    mut send: SendStream,
-    mut recv: RecvStream,
+    frames: Arc<Frames>,
+    stream: (SendStream, RecvStream),
 ) {
+    let (mut send, mut recv) = stream;
     let Some(priority) = accept(&mut recv).await else {
         return on_malformed(&hub, &link, &"a stream of an unknown kind");
     };
     if send.set_priority(priority).is_err() {
         return;
     }
-    let frames = (hub.frame_bytes_max, &hub.frames);
+    let frames = (hub.frame_bytes_max, &frames);
     let served = serve_lane(&mut recv, &mut send, &*service, frames).await;
     if let Err(error) = served {
         on_malformed(&hub, &link, &error);

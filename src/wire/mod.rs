@@ -514,9 +514,9 @@ pub enum Answer<'a> {
     /// To `Usage`.
     #[serde(rename = "Us")]
     Usage(Option<KeyUsage>),
-    /// To `Describe`: the encoded description; empty if it has not changed.
-    #[serde(rename = "B", borrow)]
-    Described(&'a Bytes),
+    /// To `Describe`: the encoded description; empty if it has not changed. And the wall clock that the ring agrees on.
+    #[serde(rename = "B")]
+    Described(#[serde(borrow)] &'a Bytes, Millis),
     /// To `Changes`: the present position, and the hashes of the keys (eight bytes each, little endian) if they are known.
     #[serde(rename = "W")]
     Changes(LogPosition, #[serde(borrow)] Option<&'a Bytes>),

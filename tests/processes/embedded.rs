@@ -44,6 +44,9 @@ async fn applications_have_nodes_in_their_own_process() {
     let logins = nodes.iter().cycle().take(60);
     join_all(logins.map(|node| node.increment("logins", 1))).await;
 
+    let renewed = Certificates::read(dir.path(), NAMES[1]).unwrap();
+    assert!(nodes[1].renew(&renewed).is_ok() && nodes[2].renew(&renewed).is_err());
+
     // One stops, and starts again with the same port and directory.
     nodes.remove(0).stop(Duration::from_secs(5)).await;
     assert_eq!(nodes[0].increment("logins", 1).await, Ok(61));

@@ -74,15 +74,14 @@ async fn it_shares_all_types_of_values_with_redis_clients() {
     assert_eq!(cache.batch(&commands).await, Ok(replies));
     cache.command(&["RENAME", "user", "moved"]).await.unwrap();
     assert_eq!(redis.hget("moved", "a"), Ok(1));
-
-    }
+}
 
 #[tokio::test]
 async fn it_merges_siblings_and_refuses_bad_requests() {
-let cluster = Cluster::start(4, &[KEYSPACES, "request_timeout=10s"]);
-let (cache, mut redis) = (connect(&cluster).await, cluster.connect(2));
-assert_eq!(redis.hset("moved", "a", 1), Ok(1));
-for item in ["milk", "eggs"] {
+    let cluster = Cluster::start(4, &[KEYSPACES, "request_timeout=10s"]);
+    let (cache, mut redis) = (connect(&cluster).await, cluster.connect(2));
+    assert_eq!(redis.hset("moved", "a", 1), Ok(1));
+    for item in ["milk", "eggs"] {
         cache
             .put("cart:1", &CausalContext::default(), item, None)
             .await

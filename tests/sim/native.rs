@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use quorate::env::{Clock, Env, MemoryDisk, SeededRng, Tasks};
-use quorate::model::{Database, NodeTag, lock};
+use quorate::model::{Database, Millis, NodeTag, lock};
 use quorate::net::{CallError, DialError, Dialler, Lane, Operations, ReplySink, Transport};
 use quorate::wire::{FrameReader, Operation};
 use quorate::{Client, Error};
@@ -52,6 +52,20 @@ impl Dialler for Counting {
     }
 }
 
+/// The machine of a client. Its wall clock must not matter.
+#[derive(Debug)]
+struct WrongClock;
+
+impl Clock for WrongClock {
+    fn wall(&self) -> Millis {
+        Millis(1 << 45)
+    }
+
+    fn monotonic(&self) -> Instant {
+        now()
+    }
+}
+
 /// A cluster whose nodes are complete, on a network that loses nothing.
 async fn start(seed: u64, nodes: u8, plan: Plan) -> Cluster {
     let cluster = Cluster::start(seed, nodes, plan);
@@ -63,7 +77,7 @@ async fn start(seed: u64, nodes: u8, plan: Plan) -> Cluster {
 /// Connects the client that has this number as its tag in the network.
 async fn connect(cluster: &Cluster, number: u64, near_bytes_max: usize) -> (Client, Arc<Counting>) {
     let env = Env {
-        clock: Arc::clone(&cluster.nodes[1].clock) as Arc<dyn Clock>,
+        clock: Arc::new(WrongClock),
         rng: SeededRng::from_seed(number),
         tasks: Tasks::inline(),
         disk: Arc::new(MemoryDisk::default()),
@@ -183,6 +197,7 @@ fn a_near_cache_is_stale_for_100_ms_and_if_it_is_cut_off_for_2_s() {
         let mut connected = Vec::new();
         for round in 0..2_000 {
             sleep(Duration::from_millis(rng.next_u64() % 50)).await;
+            reader.get((round % 20).to_string()).await.unwrap();
             connected.push(
                 staleness(
                     &reader,
