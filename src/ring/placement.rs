@@ -41,6 +41,8 @@ pub struct Placement {
     homes: Vec<NodeTag>,
     homes_each: usize,
     orders: Orders,
+    /// The zone of each member of `orders`.
+    zones: Vec<String>,
     /// The number of partitions of which each member is a home.
     held: BTreeMap<NodeTag, usize>,
 }
@@ -71,7 +73,22 @@ impl Placement {
                 .collect(),
             homes_each,
             orders,
+            zones: candidates
+                .iter()
+                .map(|member| member.zone.to_owned())
+                .collect(),
         }
+    }
+
+    /// Whether it was made for these members, in any order.
+    pub(super) fn is_of(&self, candidates: &[Candidate<'_>]) -> bool {
+        let mut candidates = candidates.to_vec();
+        candidates.sort_by_key(|member| member.tag);
+        let theirs = candidates
+            .iter()
+            .map(|of| (of.tag, of.place, weight(of), of.zone));
+        let ours = self.orders.members.iter().zip(&self.zones);
+        theirs.eq(ours.map(|(of, zone)| (of.tag, of.place, of.weight, zone.as_str())))
     }
 
     /// The homes of a partition, in order.

@@ -174,7 +174,7 @@ struct Homes {
 /// The homes on the side of a change that reads do not ask.
 #[derive(Debug)]
 struct Others {
-    placement: Placement,
+    placement: Arc<Placement>,
     /// The homes of each partition on both sides: those that reads ask come first. Empty where the sides do not differ.
     both: Vec<Vec<NodeTag>>,
     /// How many copies of partitions each node makes.
@@ -182,7 +182,12 @@ struct Others {
 }
 
 impl Others {
-    fn new(params: &RingParams, phase: Phase, placement: &Placement, others: Placement) -> Self {
+    fn new(
+        params: &RingParams,
+        phase: Phase,
+        placement: &Placement,
+        others: Arc<Placement>,
+    ) -> Self {
         let mut copies_made = BTreeMap::new();
         let of_both = |partition| {
             let (homes, others) = (placement.homes(partition), others.homes(partition));
@@ -215,9 +220,25 @@ impl Others {
 }
 
 impl Homes {
-    fn new(params: &RingParams, phase: Phase, members: &[Member]) -> Self {
-        let before = || place(params, members, Side::Before);
-        let after = || place(params, members, Side::After);
+    /// Takes over the placements of the `previous` ring where they fit: the phases of a change have only one that is new.
+    fn new(params: &RingParams, phase: Phase, members: &[Member], previous: Option<&Self>) -> Self {
+        let place = |side| {
+            let holders = holders(members, side);
+            let others = previous.and_then(|homes| homes.others.as_ref());
+            let known = [
+                previous.map(|homes| &homes.placement),
+                others.map(|others| &others.placement),
+            ];
+            let known = known
+                .into_iter()
+                .flatten()
+                .find(|known| known.is_of(&holders));
+            known.map_or_else(
+                || Arc::new(Placement::new(&holders, params.n, params.partitions)),
+                Arc::clone,
+            )
+        };
+        let (before, after) = (|| place(Side::Before), || place(Side::After));
         let (placement, others) = match phase {
             Phase::Stable => (before(), None),
             Phase::Copying => (before(), Some(after())),
@@ -226,7 +247,7 @@ impl Homes {
         let others = others.map(|others| Others::new(params, phase, &placement, others));
         Self {
             phase,
-            placement: Arc::new(placement),
+            placement,
             others: others.map(Arc::new),
         }
     }
@@ -255,7 +276,7 @@ impl View {
         Self {
             version: version(&params, &members),
             is_whole: members.iter().all(|member| member.reachable),
-            homes: Homes::new(&params, Phase::Stable, &members),
+            homes: Homes::new(&params, Phase::Stable, &members, None),
             params: Arc::new(params),
             members,
             former: Arc::new([]),
@@ -283,7 +304,10 @@ impl View {
         } else {
             let this = std::iter::once((self.version, self.homes.clone()));
             let former = this.chain(self.former.iter().cloned()).take(FORMER_MAX);
-            (Homes::new(&self.params, phase, &members), former.collect())
+            (
+                Homes::new(&self.params, phase, &members, Some(&self.homes)),
+                former.collect(),
+            )
         };
         Self {
             params: Arc::clone(&self.params),
@@ -508,8 +532,8 @@ enum Side {
     After,
 }
 
-/// Places data on the members of one side.
-fn place(params: &RingParams, members: &[Member], side: Side) -> Placement {
+/// The members that hold data on one side.
+fn holders(members: &[Member], side: Side) -> Vec<Candidate<'_>> {
     let is_in = |member: &&Member| {
         let is_in = match member.state {
             MemberState::Up => true,
@@ -519,12 +543,11 @@ fn place(params: &RingParams, members: &[Member], side: Side) -> Placement {
         };
         is_in && member.role == Role::Member
     };
-    let holders: Vec<_> = members
+    members
         .iter()
         .filter(is_in)
         .map(|member| member.candidate(side))
-        .collect();
-    Placement::new(&holders, params.n, params.partitions)
+        .collect()
 }
 
 /// A hash of everything that decides the placement of keys, and nothing else.
@@ -752,6 +775,25 @@ mod tests {
         assert_ne!(changed(|m| m.zone = "z".to_owned()), VERSION_OF_A_B);
         assert_ne!(changed(|m| m.role = Role::Proxy), VERSION_OF_A_B);
         assert_ne!(changed(|m| m.state = MemberState::Leaving), VERSION_OF_A_B);
+    }
+
+    #[test]
+    fn a_placement_is_computed_again_only_if_its_members_change() {
+        let before = view(["a", "b", "c", "d"].map(member).into());
+        let same = before.turn(1, Phase::Copying, before.members().to_vec());
+        assert!(Arc::ptr_eq(&before.homes.placement, &same.homes.placement));
+        let changes: [fn(&mut Member); 4] = [
+            |m| m.weight = 2,
+            |m| m.zone = "z".to_owned(),
+            |m| m.place = Some(NodeTag(1)),
+            |m| m.role = Role::Proxy,
+        ];
+        for change in changes {
+            let mut members = before.members().to_vec();
+            change(&mut members[0]);
+            let after = before.turn(1, Phase::Stable, members.clone());
+            assert!(after.homes.placement == view(members).homes.placement);
+        }
     }
 
     const VERSION_OF_A_B: u64 = 10_839_540_876_157_715_885;
