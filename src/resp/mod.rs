@@ -5,10 +5,12 @@
 
 mod args;
 mod decode;
+mod look_ahead;
 mod parser;
 mod reply;
 
 pub use args::{Args, KeptRequest};
 pub use decode::{Reply, ReplyError, decode};
+pub use look_ahead::LookAhead;
 pub use parser::{Limits, Parsed, Parser, ProtocolError, integer};
 pub use reply::{Encoder, Protocol};

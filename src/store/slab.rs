@@ -159,6 +159,15 @@ impl Slab {
         }
     }
 
+    /// The memory that begins with a record, without reading any of it.
+    #[inline]
+    pub(super) fn bytes_from(&self, place: Place) -> &[u8] {
+        match place.kind() {
+            Kind::Short { segment, offset } => self.segments[segment].from(offset),
+            Kind::Long(index) => self.long(index).map_or(&[], |long| &long.bytes),
+        }
+    }
+
     /// All records, in the order of their position in memory, which is many times faster than following
     /// their places. Records behind one with damaged lengths are missing: see [`Slab::rescue`].
     pub(super) fn iter(&self) -> impl Iterator<Item = Packed<'_>> {

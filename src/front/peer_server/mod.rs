@@ -4,6 +4,7 @@ mod flushes;
 mod large;
 mod load;
 
+use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
@@ -29,7 +30,7 @@ use crate::node::replica::serve::{CallerRing, Context, ReplicaService, hint_answ
 use crate::node::ring_keeper::{RingKeeper, ring_ballot};
 use crate::protocol::{RingProgress, UpdateId, Updated, Updates};
 use crate::ring::RingRecord;
-use crate::store::ScanSlice;
+use crate::store::{PREFETCH_KEYS, ScanSlice};
 use crate::wire::{
     Answer, FrameError, FrameReader, Operation, RESPONSE_VALUES_BYTES_MAX, Refusal, RequestHeader,
     ResponseFrame, ResponseHeader, WireUpdates, encode, frame_bytes_max, from_wire, to_wire,
@@ -588,6 +589,22 @@ impl PeerServer {
 }
 
 impl PeerServer {
+    /// Decodes the next few of the `left` operations of a frame, and prefetches their records.
+    fn read_ahead<'a>(
+        &self,
+        operations: &mut FrameReader<'a>,
+        left: u32,
+        ahead: &mut VecDeque<Operation<'a>>,
+    ) -> Result<(), FrameError> {
+        let count = PREFETCH_KEYS.min(left as usize);
+        ahead.reserve(count);
+        for _ in 0..count {
+            ahead.push_back(operations.read()?);
+        }
+        self.service.replica.prefetch_for(ahead.make_contiguous());
+        Ok(())
+    }
+
     /// Serves a frame, up to an operation that its sender may not use.
     pub(super) fn serve_only(
         &self,
@@ -613,8 +630,12 @@ impl PeerServer {
         let ring = CallerRing::of(request.ring, &self.service.view);
         let started = ResponseFrame::start(&header, out);
         let mut is_complete = true;
+        let mut ahead = VecDeque::new();
         for number in 0..count {
-            let operation = operations.read()?;
+            if number > 0 && ahead.is_empty() {
+                self.read_ahead(&mut operations, count - number, &mut ahead)?;
+            }
+            let operation = ahead.pop_front().map_or_else(|| operations.read(), Ok)?;
             if !is_allowed(&operation) {
                 return Err(FrameError::Forbidden);
             }

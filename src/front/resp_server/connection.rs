@@ -28,7 +28,8 @@ use crate::env::RunsOn;
 use crate::front::places::{Place, Source};
 use crate::net::LARGE_BYTES;
 use crate::node::pubsub::Delivery;
-use crate::resp::{Parsed, Parser};
+use crate::resp::{LookAhead, Parsed, Parser};
+use crate::store::PREFETCH_KEYS;
 
 /// A connection's state between two reads.
 pub(super) struct Connection<'a> {
@@ -294,7 +295,10 @@ impl<'a> Connection<'a> {
         let started = executor.begin().monotonic;
         let (mut at, mut next) = (0, Next::Go);
         let (mut has_logged_in_or_out, mut has_taken_large) = (false, false);
+        let mut requests = 0;
         while next == Next::Go && executor.output.closed().is_none() {
+            prefetch(executor, requests, &input[at..]);
+            requests += 1;
             match parser.parse(&input[at..]) {
                 Ok(Parsed::Request { consumed }) => {
                     let (large, kept);
@@ -401,6 +405,16 @@ impl<'a> Connection<'a> {
             all_bytes_max: self.shared.input_bytes_max(config),
             missing_bytes: self.parser.missing(self.input.len()),
         }
+    }
+}
+
+/// Prefetches the records for the `rest` of a pipeline, every few `requests`. A client without a pipeline pays nothing.
+fn prefetch(executor: &Executor<'_>, requests: usize, rest: &[u8]) {
+    if let Some(local) = &executor.local
+        && requests % PREFETCH_KEYS == 1
+        && !rest.is_empty()
+    {
+        local.prefetch(LookAhead(rest));
     }
 }
 

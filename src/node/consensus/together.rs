@@ -22,6 +22,7 @@ use super::round::Round;
 use crate::model::Version;
 use crate::net::LARGE_BYTES;
 use crate::protocol::{UpdateAction, UpdateOp, Updated, Updates};
+use crate::store::PREFETCH_KEYS;
 
 /// How the attempt to decide updates of a key has ended.
 #[derive(Debug)]
@@ -67,6 +68,9 @@ impl Proposer {
         let mut ballots: Vec<Version> = Vec::with_capacity(keys.len());
         let mut left = 0;
         for (place, (key, updates)) in keys.iter().zip(all_updates).enumerate() {
+            if place % PREFETCH_KEYS == 0 {
+                self.parts().0.replica.prefetch(keys[place..].iter());
+            }
             match self.begin_together((place, key), updates, &replies) {
                 Ok((item, Step::Waits)) => {
                     left += 1;

@@ -112,13 +112,14 @@ pub(super) struct Start<'a> {
 impl Item {
     pub(super) fn new(start: &Start<'_>, again: RetriedRequest) -> Self {
         let RetriedRequest { request, earlier } = again;
+        let Some(Earlier { write, before }) = earlier.as_deref() else {
+            return Self::of(start, request);
+        };
         let mut item = Self::of(start, request);
-        if let Some(Earlier { write, before }) = earlier.as_deref() {
-            match (&mut item.operation, write) {
-                (Op::Write { op, .. }, Some(write)) => op.follow(write),
-                (Op::Expire(op), _) => op.before = *before,
-                _ => {}
-            }
+        match (&mut item.operation, write) {
+            (Op::Write { op, .. }, Some(write)) => op.follow(write),
+            (Op::Expire(op), _) => op.before = *before,
+            _ => {}
         }
         item
     }
@@ -455,9 +456,11 @@ impl<'a> Homes<'a> {
         let homes = view.homes(partition);
         let zone = |tag| view.member(tag).map(|member| member.zone.as_str());
         let own_zone = zone(shared.self_tag);
+        let is_all_near = own_zone.is_some() && !view.has_zones();
+        let is_near = |&home: &NodeTag| is_all_near || zone(home) == own_zone;
         Self {
             homes,
-            near: homes.iter().map(|&home| zone(home) == own_zone).collect(),
+            near: homes.iter().map(is_near).collect(),
             own: homes.iter().position(|&home| home == shared.self_tag),
             is_sloppy: false,
             owed: Voters::NOBODY,
@@ -465,7 +468,7 @@ impl<'a> Homes<'a> {
                 let writers = view.writers(partition).iter();
                 BothSides {
                     voters: voters(view, partition),
-                    near: writers.map(|&home| zone(home) == own_zone).collect(),
+                    near: writers.map(is_near).collect(),
                     of_reads: other_homes(view, partition),
                 }
             }),

@@ -10,6 +10,7 @@ use crate::model::{
     Version,
 };
 use crate::node::replica::Written;
+use crate::resp::LookAhead;
 use crate::ring::View;
 use crate::store::ExpiryChange;
 use crate::wire::Refusal;
@@ -42,6 +43,13 @@ impl<'a> Local<'a> {
     /// Selects the database of the requests that follow.
     pub const fn select(&mut self, database: Database) {
         self.database = database;
+    }
+
+    /// See [`Store::prefetch`](crate::store::Store::prefetch).
+    pub fn prefetch(&self, keys: LookAhead<'_>) {
+        self.inner
+            .replica
+            .prefetch(keys.map(|key| self.database.key(key)));
     }
 
     /// Reads a live value in place: `read` runs under a lock and must be short.

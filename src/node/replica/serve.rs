@@ -70,6 +70,16 @@ pub struct CallerRing {
 }
 
 impl Replica {
+    /// See [`Store::prefetch`](crate::store::Store::prefetch).
+    pub fn prefetch<K: AsRef<[u8]>>(&self, keys: impl Iterator<Item = K>) {
+        self.store.prefetch(keys);
+    }
+
+    /// The same for the keys of operations.
+    pub fn prefetch_for(&self, operations: &[Operation<'_>]) {
+        self.prefetch(operations.iter().filter_map(key_of));
+    }
+
     /// What eviction knows of a key.
     #[must_use]
     pub fn usage(&self, key: HashedKey<'_>) -> Option<KeyUsage> {

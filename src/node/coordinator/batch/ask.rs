@@ -13,9 +13,22 @@ use crate::net::LARGE_BYTES;
 use crate::node::coordinator::outbox::{Outbox, Own, ReplicaRequest};
 use crate::node::replica::serve::{CallerRing, Context, hint_answer, new_hint};
 use crate::protocol::{ReadOp, ReadReply, WriteOp};
+use crate::store::PREFETCH_KEYS;
 use crate::wire::{Operation, Refusal, to_wire};
 
 impl Batch {
+    pub(super) fn start_all(&self, state: &mut State) {
+        for number in 0..state.items.len() {
+            if number % PREFETCH_KEYS == 0 && number + 1 < state.items.len() {
+                let next = state.items[number..].iter().take(PREFETCH_KEYS);
+                let own =
+                    next.filter(|item| self.homes(item.partition).contains(&self.shared.self_tag));
+                self.shared.replica.prefetch(own.map(|item| &item.key));
+            }
+            self.start(state, number);
+        }
+    }
+
     pub(super) fn start(&self, state: &mut State, number: usize) {
         if state.items[number].is_left_to_update() {
             return state.leave_to_update(number);

@@ -247,9 +247,7 @@ impl Batch {
             state: Mutex::new(state),
             answered: Notify::new(),
         });
-        batch.with_state((now, deadline), |batch, state| {
-            (0..state.items.len()).for_each(|item| batch.start(state, item));
-        });
+        batch.with_state((now, deadline), Self::start_all);
         batch.wait(deadline).await;
         let state = batch.lock();
         // Later than the clock of any replica when it replied.
