@@ -1,6 +1,6 @@
 //! Mergeable values: what arrives is merged with what is held.
 
-use super::{Applied, Arriving, Store, group_of, table_hash};
+use super::{Applied, Arriving, Store, group_of, place_in_group, table_hash};
 use crate::model::{
     HashedKey, Kind, Mergeable, Millis, PartitionId, Prior, Record, RecordRef, Version,
 };
@@ -68,6 +68,15 @@ impl Store {
         } else if held.is_none() && !self.is_exempt(key.bytes) {
             let is_confirmed = merge.confirmed_at == Some(floor);
             if !is_confirmed && state.is_older_than(floor.hlc) {
+                // The sender counts it as stored and evicted, so the floor must cover what it removes.
+                let floor = floor.max(Version {
+                    hlc: state.written(),
+                    ..floor
+                });
+                group
+                    .evictions
+                    .get_or_insert_default()
+                    .raise_floor(place_in_group(key.partition), floor);
                 let by = Prior::of(floor);
                 return Some(Applied::Superseded { by });
             }
@@ -110,3 +119,47 @@ impl Store {
 const LOCKED_BYTES_MAX: usize = 128 * 1024;
 /// An attempt fails if another merge of the same key ends first.
 const ATTEMPTS_WITHOUT_LOCK: usize = 3;
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::model::{Epoch, HlcTime, KeyHasher};
+    use crate::store::Limits;
+
+    #[test]
+    fn a_change_that_is_refused_counts_as_evicted() {
+        let hasher = KeyHasher::new("test");
+        let store = Store::new(
+            hasher,
+            Limits {
+                partitions: 1,
+                tombstone_age: Duration::ZERO,
+            },
+        );
+        let key = HashedKey {
+            bytes: b"cart",
+            hash: hasher.hash(b"cart"),
+            partition: PartitionId(0),
+        };
+        let floor = Version {
+            hlc: HlcTime(5),
+            ..Version::default()
+        };
+        store.merge_floor(key.partition, floor, |_, _| true, Epoch(0));
+        let state = Mergeable::new(Kind::Siblings)
+            .delta(HlcTime(4))
+            .delta(HlcTime(9));
+        let merge = Merge {
+            state,
+            bytes_max: 1_000,
+            confirmed_at: None,
+        };
+        assert!(matches!(
+            store.merge(key, merge, Millis(0)),
+            Some(Applied::Superseded { .. })
+        ));
+        assert_eq!(store.eviction_floor(key.partition).hlc, HlcTime(9));
+    }
+}

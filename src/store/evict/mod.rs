@@ -167,7 +167,7 @@ impl Evictions {
         self.floors[place]
     }
 
-    fn raise_floor(&mut self, place: usize, floor: Version) {
+    pub(super) fn raise_floor(&mut self, place: usize, floor: Version) {
         self.floors[place] = self.floors[place].max(floor);
     }
 
