@@ -319,6 +319,8 @@ impl Seen {
     }
 
     async fn work(self: Arc<Self>, cache: Client, name: usize) {
+        // Unoptimised nodes must have processor time left to copy partitions, which has a low priority.
+        let pause = Duration::from_millis(std::env::var_os(OTHER).map_or(200, |_| 50));
         for round in (0..).take_while(|_| !self.stop.load(Ordering::Relaxed)) {
             let (key, value) = (format!("{name}:{}", round % 10), round.to_string());
             self.expect((), cache.set(&key, value.clone())).await;
@@ -328,7 +330,7 @@ impl Seen {
             self.expect(round / 10 + 1, cache.increment(format!("views:{key}"), 1))
                 .await;
             self.rounds.fetch_add(1, Ordering::Relaxed);
-            sleep(Duration::from_millis(50)).await;
+            sleep(pause).await;
         }
     }
 
