@@ -44,8 +44,8 @@ impl Coordinator {
         drop(collector);
         let need = homes.len() / 2 + 1;
         let late = now.monotonic + late_after(inner.hedging.slow_after(homes.iter().copied()));
-        for _ in homes {
-            let until = if found.len() < need { deadline } else { late };
+        for replied in usize::from(homes.contains(&inner.self_tag))..homes.len() {
+            let until = if replied < need { deadline } else { late };
             match timeout_at(until, replies.recv()).await {
                 Ok(Some((_, usage))) => found.extend(usage),
                 Ok(None) | Err(_) => break,
