@@ -77,7 +77,8 @@ impl Replica {
 
     /// The same for the keys of operations.
     pub fn prefetch_for(&self, operations: &[Operation<'_>]) {
-        self.prefetch(operations.iter().filter_map(key_of));
+        let keys = operations.iter().filter_map(key_of);
+        self.prefetch(keys.filter(|key| check_key(key).is_ok()));
     }
 
     /// What eviction knows of a key.
