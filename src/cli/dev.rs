@@ -427,8 +427,10 @@ fn plan(args: &DevArgs, dir: &Path, number: u16) -> anyhow::Result<Planned> {
         format!("http_listen=127.0.0.1:{}", port(HTTP_OFFSET)?),
         format!("admin_socket={}", node_dir.join(SOCKET_FILE).display()),
     ];
-    if number > 0 {
-        set.push(format!("seeds=[\"127.0.0.1:{}\"]", quic_port - number));
+    if args.nodes > 1 {
+        // The first node too: without seeds it would begin a ring of its own if it lost its data.
+        let seed = quic_port - number + u16::from(number == 0);
+        set.push(format!("seeds=[\"127.0.0.1:{seed}\"]"));
     }
     set.extend(args.set.iter().cloned());
     let Checked { settings, .. } = Settings::load(&Sources {

@@ -248,6 +248,7 @@ impl RingChanges {
         let has_ring = seen.progress.values().any(|of| of.epoch > 0);
         let is_alone = nodes.len() < 2 && self.has_seeds;
         let calm = match known == nodes.len() {
+            true if known == 1 && self.quorum.n() > 1 => CALM_ALONE,
             true => CALM_AT_FIRST,
             // The others are down. With fewer than a majority they could begin a ring themselves.
             false => ABANDON_AFTER,
@@ -496,6 +497,9 @@ const PAUSE_IN_CHANGE: Duration = Duration::from_millis(50);
 const ASK_MAX: Duration = Duration::from_secs(1);
 /// Nodes that are started together see each other within this time.
 const CALM_AT_FIRST: Duration = Duration::from_secs(2);
+/// A node without seeds may be a member that has lost its data. The others take two seconds to notice that their
+/// connections have ended, and up to two more to dial it.
+const CALM_ALONE: Duration = Duration::from_secs(8);
 /// Nodes that come and go within this time do so in one change.
 const CALM: Duration = Duration::from_secs(1);
 /// A node that joins and is away for so long may never come back.

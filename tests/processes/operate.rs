@@ -235,6 +235,22 @@ fn move_data(cluster: &mut Cluster, node: usize, dir: &Path) {
 }
 
 #[test]
+fn a_member_without_seeds_and_data_does_not_begin_a_second_ring() {
+    let mut cluster = Cluster::start(3, &[]);
+    let epoch = |cluster: &Cluster, node| cluster.ring_status(node)["ring_epoch"].as_u64();
+    eventually("the ring is decided", PATIENCE, || {
+        (0..3).all(|node| epoch(&cluster, node) == Some(1))
+    });
+    cluster.kill(0);
+    cluster.empty(0);
+    cluster.restart_with(0, &[("QUORATE_SEEDS", "[]")]);
+    eventually("the node votes again", PATIENCE, || {
+        epoch(&cluster, 0) == Some(2)
+    });
+    assert!(!cluster.log(0).contains("two rings"));
+}
+
+#[test]
 fn a_node_with_a_full_disk_follows_the_ring() {
     let dir = tempfile::tempdir().unwrap();
     let Some(_mounted) = small_disk(dir.path(), "200m") else {
