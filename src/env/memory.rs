@@ -83,7 +83,7 @@ pub async fn trim_after_growth(tasks: Tasks) {
 
 /// Returns freed memory to the system, also where it lies between memory in use. The arenas of glibc shrink only at
 /// their ends: after a flush of 600 MB a node kept all of it, and a node near the limit of its control group could
-/// not recover. With other C libraries this does nothing.
+/// not recover. With other C libraries this returns only small blocks.
 ///
 /// Takes about a millisecond for every few megabytes that are returned. Meanwhile allocations of other threads may
 /// wait, in one arena at a time. So call it on a background thread, after much memory was freed.
@@ -92,6 +92,8 @@ pub async fn trim_after_growth(tasks: Tasks) {
     expect(unsafe_code, reason = "there is no safe wrapper of malloc_trim(3)")
 )]
 pub fn trim_memory() {
+    #[cfg(feature = "server")]
+    mimalloc::collect(true);
     #[cfg(all(target_os = "linux", target_env = "gnu"))]
     // SAFETY: malloc_trim takes a number, is thread-safe (MT-Safe according to its manual), and does not touch
     // allocated memory.

@@ -3,6 +3,8 @@
 //! All modules above take these as arguments, so that the simulator can provide its own. Monotonic
 //! time is that of `tokio::time`, which becomes virtual time in a paused runtime.
 
+#[cfg(feature = "server")]
+mod allocator;
 mod clock;
 mod disk;
 mod journal;
@@ -19,6 +21,8 @@ mod scheduler_watch;
 mod tasks;
 mod watchdog;
 
+#[cfg(feature = "server")]
+pub use allocator::Allocator;
 pub use clock::{Clock, Now, SystemClock};
 pub use disk::{Disk, DiskError};
 #[cfg(feature = "server")]
