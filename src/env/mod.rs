@@ -20,6 +20,7 @@ mod rng;
 mod scheduler_watch;
 mod tasks;
 mod watchdog;
+mod when_woken;
 
 #[cfg(feature = "server")]
 pub use allocator::Allocator;
@@ -49,6 +50,7 @@ pub use rng::SeededRng;
 pub use scheduler_watch::{DELAY_BOUNDS_US, Delays, LONG_DELAY, LongDelay, SchedulerWatch};
 pub use tasks::{ComputeError, Tasks, WAITING_MAX, pool_threads};
 pub use watchdog::{CallObserver, Watchdog};
+pub use when_woken::WhenWoken;
 
 use std::sync::Arc;
 

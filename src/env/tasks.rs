@@ -2,6 +2,7 @@
 
 use std::future::Future;
 use std::num::NonZeroUsize;
+use std::pin::pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -13,6 +14,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use super::watchdog::Watchdog;
+use super::when_woken::WhenWoken;
 
 /// A group of tasks that is stopped together. Clones share the group.
 ///
@@ -82,8 +84,9 @@ impl Tasks {
             reason = "this is the only place that starts tasks"
         )]
         tokio::spawn(self.tracker.track_future(async move {
+            let stopped = pin!(stop.cancelled());
             // Stopping has priority: after the group is stopped, no task continues.
-            tokio::select! { biased; () = stop.cancelled() => {} () = task => {} }
+            tokio::select! { biased; () = WhenWoken::new(stopped) => {} () = task => {} }
         }));
     }
 

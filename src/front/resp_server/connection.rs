@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::net::IpAddr;
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -24,7 +25,7 @@ use super::reading::{HasRead, Reading, read};
 use super::session::{Next, SessionState};
 use super::socket::Socket;
 use crate::command::Command;
-use crate::env::RunsOn;
+use crate::env::{RunsOn, WhenWoken};
 use crate::front::places::{Place, Source};
 use crate::net::LARGE_BYTES;
 use crate::node::pubsub::Delivery;
@@ -180,6 +181,8 @@ impl<'a> Connection<'a> {
     async fn serve(&mut self) -> End {
         let mut killed = self.executor.session.client().killed();
         let can_move = self.executor.output.stream.can_move();
+        let killed = pin!(async { drop(killed.wait_for(|is_killed| *is_killed).await) });
+        let mut killed = WhenWoken::new(killed);
         let mut ending = Ending::new(self.shared, can_move);
         loop {
             let is_killed = self.executor.output.is_killed();
@@ -213,7 +216,7 @@ impl<'a> Connection<'a> {
                     Ok(HasRead::TooMuch) => Event::Killed,
                     Ok(HasRead::End) | Err(_) => return End::ByClient,
                 },
-                _ = killed.wait_for(|is_killed| *is_killed) => Event::Killed,
+                () = &mut killed => Event::Killed,
                 is_over = ending.begins() => Event::Shutdown { is_over },
                 delivery = listening.next() => Event::Delivery(delivery),
             };

@@ -6,17 +6,20 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Shared;
 use super::moved::Moving;
-use crate::env::Clock;
+use crate::env::{Clock, WhenWoken};
 
 /// What one connection knows of the shutdown.
 pub(super) struct Ending<'a> {
     closes_soon: watch::Receiver<Option<Instant>>,
     draining: watch::Receiver<bool>,
+    /// Resolves when the shutdown begins. `None`: it has.
+    until_shutdown: Option<WhenWoken<BoxFuture<'static, ()>>>,
     /// If another process can continue with this connection.
     moving: Option<&'a Moving>,
     clock: Arc<dyn Clock>,
@@ -27,8 +30,12 @@ pub(super) struct Ending<'a> {
 
 impl<'a> Ending<'a> {
     pub(super) fn new(shared: &'a Shared, can_move: bool) -> Self {
+        let mut closes_soon = shared.closes_soon.subscribe();
+        // The senders live as long as the server.
+        let shutdown = async move { drop(closes_soon.wait_for(Option::is_some).await) };
         Self {
             closes_soon: shared.closes_soon.subscribe(),
+            until_shutdown: Some(WhenWoken::new(Box::pin(shutdown))),
             draining: shared.draining.subscribe(),
             moving: can_move.then_some(&shared.moving),
             clock: Arc::clone(&shared.env.clock),
@@ -50,8 +57,10 @@ impl<'a> Ending<'a> {
     /// Resolves when the connection has to end: `true`. Or when it is to move from now on.
     pub(super) async fn begins(&mut self) -> bool {
         self.note_draining();
-        // The senders live as long as the server.
-        drop(self.closes_soon.wait_for(Option::is_some).await);
+        if let Some(shutdown) = &mut self.until_shutdown {
+            shutdown.await;
+            self.until_shutdown = None;
+        }
         match self.closes_at {
             _ if self.rounds_left < DRAIN_ROUNDS => {}
             Some(closes_at) => sleep_until(closes_at).await,
