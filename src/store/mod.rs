@@ -22,8 +22,9 @@ mod prefetch;
 mod promises;
 mod scan;
 mod slab;
+mod spread;
 
-use std::hash::{BuildHasherDefault, Hasher};
+use std::hash::BuildHasherDefault;
 use std::ops::DerefMut;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -33,6 +34,7 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
 use self::changes::ChangeLog;
+use self::spread::Spread;
 use crate::model::{
     Body, Epoch, HashedKey, KeyHasher, KeyUsage, Kind, Millis, PartitionId, Prior, Record,
     RecordRef, Summary, Version,
@@ -60,7 +62,7 @@ use slab::{Place, Slab, Slot};
 pub struct Store {
     hasher: KeyHasher,
     limits: Limits,
-    groups: DashMap<u16, Group, BuildHasherDefault<GroupHasher>>,
+    groups: DashMap<u16, Group, BuildHasherDefault<Spread>>,
     flushes: HeldFlushes,
     /// The newest digest epoch that any group was advanced to.
     epoch: AtomicU64,
@@ -686,26 +688,6 @@ const fn place_in_group(partition: PartitionId) -> usize {
 /// bits. Rotating brings other bits to the top; otherwise every probe would compare keys.
 const fn table_hash(key_hash: u64) -> u64 {
     key_hash.rotate_left(32)
-}
-
-/// Spreads consecutive group numbers over the shards of dashmap, which it selects by the top bits.
-#[derive(Debug, Default)]
-struct GroupHasher(u64);
-
-impl Hasher for GroupHasher {
-    fn finish(&self) -> u64 {
-        self.0
-    }
-
-    fn write(&mut self, bytes: &[u8]) {
-        for &byte in bytes {
-            self.write_u16(u16::from(byte));
-        }
-    }
-
-    fn write_u16(&mut self, number: u16) {
-        self.0 = (self.0 ^ u64::from(number)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    }
 }
 
 /// Digests leave out records that expire within this time after a digest epoch, or a round of epochs

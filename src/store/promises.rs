@@ -14,16 +14,19 @@
 //! this, and the promise is released, so that many of them do not fill the table. There may be an older
 //! promise to another proposer, which is then valid again.
 
-use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::hash::BuildHasherDefault;
+
+use hashbrown::HashMap;
+use hashbrown::hash_map::Entry;
 
 use super::acceptor::oldest;
+use super::spread::Spread;
 use crate::model::{Millis, RecordRef, Stamp, Version};
 
 /// The promises of a group of partitions.
 #[derive(Debug, Default)]
 pub(super) struct Promises {
-    of_keys: BTreeMap<u64, Kept>,
+    of_keys: HashMap<u64, Box<Kept>, BuildHasherDefault<Spread>>,
     floor: Version,
     /// Bytes of all lineages.
     lineage_bytes: usize,
@@ -54,8 +57,7 @@ enum Under {
 impl Promises {
     /// About how many bytes they take.
     pub(super) fn bytes(&self) -> usize {
-        // The nodes of a B-tree are two thirds full on average.
-        self.of_keys.len() * size_of::<(u64, Kept)>() * 3 / 2 + self.lineage_bytes
+        self.of_keys.allocation_size() + self.of_keys.len() * size_of::<Kept>() + self.lineage_bytes
     }
 
     /// The version that a record of this key must exceed. Most groups have no promises, which is
@@ -209,15 +211,19 @@ impl Promises {
     /// promise while its update is in progress.
     pub(super) fn expire(&mut self, now: Millis) {
         if !self.of_keys.is_empty() {
-            self.drop_old(now, KEPT_MAX);
+            self.drop_old(now);
         }
+        self.of_keys.shrink_to(2 * self.of_keys.len());
     }
 
     fn make_room(&mut self, now: Millis) {
-        self.drop_old(now, KEPT_MAX / 2);
+        self.drop_old(now);
+        if self.of_keys.len() > KEPT_MAX / 2 {
+            self.drop_lineages();
+        }
     }
 
-    fn drop_old(&mut self, now: Millis, mut lineages_left: usize) {
+    fn drop_old(&mut self, now: Millis) {
         let (floor, bytes, oldest) = (&mut self.floor, &mut self.lineage_bytes, oldest(now));
         self.of_keys.retain(|_, kept| {
             if let Some(promise) = kept.promise.filter(|promise| *promise <= oldest) {
@@ -227,12 +233,12 @@ impl Promises {
             }
             let age_ms = now.0.saturating_sub(kept.changed.0);
             if let Some(lineage) = &kept.lineage
-                && (age_ms > LINEAGE_MS || lineages_left == 0)
+                && age_ms > LINEAGE_MS
             {
                 *bytes -= lineage.len();
                 kept.lineage = None;
             }
-            lineages_left -= usize::from(kept.lineage.is_some());
+
             kept.promise.is_some() || kept.lineage.is_some()
         });
     }

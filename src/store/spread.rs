@@ -1,0 +1,28 @@
+//! The hash function for numbers that no client can choose.
+
+use std::hash::Hasher;
+
+/// Spreads numbers over the top bits, by which dashmap selects a shard and hashbrown tags an entry. Numbers of groups
+/// are consecutive, and the hashes of the keys of one group have the same top bits.
+#[derive(Debug, Default)]
+pub(super) struct Spread(u64);
+
+impl Hasher for Spread {
+    fn finish(&self) -> u64 {
+        self.0
+    }
+
+    fn write(&mut self, bytes: &[u8]) {
+        for &byte in bytes {
+            self.write_u64(byte.into());
+        }
+    }
+
+    fn write_u16(&mut self, number: u16) {
+        self.write_u64(number.into());
+    }
+
+    fn write_u64(&mut self, number: u64) {
+        self.0 = (self.0 ^ number).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    }
+}
