@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde_bytes::Bytes as ByteSlice;
+use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::answer::{HomeReply, failed, home_reply};
@@ -23,7 +24,7 @@ pub(super) struct Homes<'a> {
     parts: &'a Arc<Parts>,
     outbox: &'a Outbox,
     key: HashedKey<'a>,
-    homes: Vec<NodeTag>,
+    homes: SmallVec<[NodeTag; 3]>,
     voters: JointVoters,
     /// The ring in which these are the homes.
     ring: u64,
@@ -38,7 +39,7 @@ impl<'a> Homes<'a> {
         Self {
             parts,
             outbox,
-            homes: view.writers(key.partition).to_vec(),
+            homes: SmallVec::from_slice(view.writers(key.partition)),
             voters: voters(view, key.partition),
             key,
             ring: view.version(),

@@ -217,7 +217,8 @@ impl Updater {
         // Lets all connections that are ready add theirs first.
         tokio::task::yield_now().await;
         let fresh = self.take_fresh();
-        let (mut batch, mut senders) = (Vec::new(), Vec::new());
+        let mut batch = Vec::with_capacity(fresh.len());
+        let mut senders = Vec::with_capacity(fresh.len());
         for key in fresh {
             let (changes, reply_to) = self.take_changes(&key);
             if changes.is_empty() {
@@ -378,39 +379,20 @@ impl Updater {
         rest.rev().for_each(|pending| queue.push_front(pending));
     }
 
-    /// The queued updates that are decided together, and who waits for them.
+    /// The queued updates that are decided together, and who waits for them. If there are none, removes the queue.
     fn take_changes(&self, key: &Bytes) -> (Vec<Change>, Vec<ReplyTo>) {
-        let taken = self.take(key).into_iter();
-        taken
-            .map(|pending| (pending.change, pending.reply_to))
-            .unzip()
-    }
-
-    /// Takes the queued updates that are sent together. If there are none, removes the queue.
-    fn take(&self, key: &Bytes) -> Vec<Pending> {
         let mut keys = self.keys();
-        let Some(queue) = keys.get_mut(key) else {
-            return Vec::new();
-        };
-        let (mut taken, mut bytes) = (Vec::<Pending>::new(), 0);
-        while let Some(pending) = queue.front() {
-            // Scripts are sent separately, so that one that takes too long does not make other updates fail.
-            let is_script = |pending: &Pending| pending.change.is_script();
-            if taken
-                .first()
-                .is_some_and(|first| is_script(first) != is_script(pending))
-            {
-                break;
-            }
-            bytes += pending.change.bytes();
-            if !taken.is_empty() && (bytes > TOGETHER_BYTES_MAX || taken.len() >= TOGETHER_MAX) {
-                break;
-            }
-            taken.extend(queue.pop_front());
-        }
-        if taken.is_empty() {
+        let Some(queue) = keys.get_mut(key).filter(|queue| !queue.is_empty()) else {
             keys.remove(key);
-        }
+            return (Vec::new(), Vec::new());
+        };
+        let count = sent_together(queue);
+        let mut taken = (Vec::with_capacity(count), Vec::with_capacity(count));
+        taken.extend(
+            queue
+                .drain(..count)
+                .map(|pending| (pending.change, pending.reply_to)),
+        );
         taken
     }
 
@@ -717,6 +699,22 @@ impl Updater {
         // std Mutex: never held across an await. One entry per member of the ring.
         lock(&self.0.avoided)
     }
+}
+
+/// How many of the first updates of a queue are sent together: at least one.
+fn sent_together(queue: &VecDeque<Pending>) -> usize {
+    let mut bytes = 0;
+    let fits = |pending: &&Pending| {
+        bytes += pending.change.bytes();
+        // Scripts are sent separately, so that one that takes too long does not make other updates fail.
+        bytes <= TOGETHER_BYTES_MAX && pending.change.is_script() == queue[0].change.is_script()
+    };
+    queue
+        .iter()
+        .take(TOGETHER_MAX)
+        .take_while(fits)
+        .count()
+        .max(1)
 }
 
 impl fmt::Debug for Updater {

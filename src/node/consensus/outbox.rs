@@ -167,7 +167,8 @@ fn send(parts: &Arc<Parts>, to: NodeTag, batch: PeerBatch, lane: Lane) {
         parts.hedging.on_sent(to, sent);
     }
     // The call takes ownership of the sink: keep what is needed if the call is refused.
-    let refused = waiting.clone();
+    let waiting = Arc::new(waiting);
+    let refused = Arc::clone(&waiting);
     let sink = Box::new(BatchSink {
         parts: Arc::clone(parts),
         to,
@@ -180,7 +181,7 @@ fn send(parts: &Arc<Parts>, to: NodeTag, batch: PeerBatch, lane: Lane) {
         .call(to, lane, &operations, deadline, sink)
         .is_err()
     {
-        refused.into_iter().for_each(Waiting::fail);
+        refused.iter().for_each(Waiting::fail);
     }
 }
 
@@ -190,7 +191,7 @@ struct BatchSink {
     sent: Instant,
     /// Whether its duration counts as a sample of the peer's latency.
     is_timed: bool,
-    waiting: Vec<Waiting>,
+    waiting: Arc<Vec<Waiting>>,
 }
 
 impl ReplySink for BatchSink {
@@ -203,7 +204,7 @@ impl ReplySink for BatchSink {
             waiting,
         } = *self;
         let Ok(mut response) = reply else {
-            waiting.into_iter().for_each(Waiting::fail);
+            waiting.iter().for_each(Waiting::fail);
             return Ok(());
         };
         let clock = &parts.env.clock;
@@ -215,7 +216,7 @@ impl ReplySink for BatchSink {
         parts.replica.note_peer_clock(to, response.clock, now);
         parts.replica.note_clock(response.clock, clock.wall());
         let mut malformed = Ok(());
-        for waiting in waiting {
+        for waiting in waiting.iter() {
             // After a malformed answer it is unknown where the next one begins.
             match malformed {
                 Ok(()) => malformed = waiting.read(&mut response),

@@ -54,10 +54,10 @@ pub(super) fn reach(view: &View, key_hash: u64, self_tag: NodeTag) -> QuorumNotM
     };
     let (homes, others) = (view.homes(partition), view.others(partition));
     // While the homes change, a majority of both groups is needed.
-    let others = others.unwrap_or(homes);
+    let of_others = others.map_or(u8::MAX, reachable);
     QuorumNotMet {
-        need: majority(homes.len().max(others.len())),
-        got: reachable(homes).min(reachable(others)),
+        need: majority(homes.len().max(others.map_or(0, <[_]>::len))),
+        got: reachable(homes).min(of_others),
         refusal: None,
     }
 }

@@ -23,8 +23,14 @@ struct Inner {
 
 impl ReplyQueue {
     pub(super) fn push(&self, reply: HomeReply) {
-        self.replies().push_back(reply);
-        self.0.wake.notify_one();
+        let mut replies = self.replies();
+        replies.push_back(reply);
+        // The proposer waits only while there is none.
+        let is_first = replies.len() == 1;
+        drop(replies);
+        if is_first {
+            self.0.wake.notify_one();
+        }
     }
 
     /// The next reply; `None` if there was none until this time.
@@ -65,13 +71,13 @@ pub(super) struct Waiting {
 
 impl Waiting {
     /// Reports that there is no reply.
-    pub(super) fn fail(self) {
+    pub(super) fn fail(&self) {
         let reply = failed(self.home, self.ballot, None);
         self.queue.push(reply);
     }
 
     /// Reads the next answer of a response.
-    pub(super) fn read(self, response: &mut Response<'_>) -> Result<(), FrameError> {
+    pub(super) fn read(&self, response: &mut Response<'_>) -> Result<(), FrameError> {
         match self.answer(response) {
             Ok(reply) => {
                 self.queue.push(reply);

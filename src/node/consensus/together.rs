@@ -63,7 +63,8 @@ impl Proposer {
     ) {
         let replies = ReplyQueue::default();
         let (keys, all_updates): (Vec<Bytes>, Vec<Updates>) = batch.into_iter().unzip();
-        let mut items: Vec<Option<Item<'_>>> = Vec::with_capacity(keys.len());
+        // Boxed: an item takes most of a kilobyte.
+        let mut items: Vec<Option<Box<Item<'_>>>> = Vec::with_capacity(keys.len());
         // Each has a ballot of its own, in rising order.
         let mut ballots: Vec<Version> = Vec::with_capacity(keys.len());
         let mut left = 0;
@@ -77,7 +78,7 @@ impl Proposer {
                     ballots.push(item.op.ballot());
                     items.push(Some(item));
                 }
-                Ok((item, Step::Ended)) => report(place, self.end_together(item)),
+                Ok((item, Step::Ended)) => report(place, self.end_together(*item)),
                 Err(updates) => {
                     let left = Tried::Left {
                         updates,
@@ -95,14 +96,14 @@ impl Proposer {
             };
             let Some(arrived) = replies.next_all(end).await else {
                 for item in &mut items {
-                    let is_late = |item: &mut Item<'_>| item.round.end <= end;
+                    let is_late = |item: &mut Box<Item<'_>>| item.round.end <= end;
                     if let Some(mut late) = item.take_if(is_late) {
                         let action = late.op.on_slow();
                         match action.map_or(Step::Ended, |next| self.advance(&mut late, next)) {
                             Step::Waits => *item = Some(late),
                             Step::Ended => {
                                 left -= 1;
-                                report(late.place, self.end_together(late));
+                                report(late.place, self.end_together(*late));
                             }
                         }
                     }
@@ -122,7 +123,7 @@ impl Proposer {
                     && let Some(item) = items[number].take()
                 {
                     left -= 1;
-                    report(item.place, self.end_together(item));
+                    report(item.place, self.end_together(*item));
                 }
             }
             self.flush();
@@ -135,7 +136,7 @@ impl Proposer {
         (place, key): (usize, &'a Bytes),
         updates: Updates,
         replies: &ReplyQueue,
-    ) -> Result<(Item<'a>, Step), Updates> {
+    ) -> Result<(Box<Item<'a>>, Step), Updates> {
         let (parts, outbox) = self.parts();
         let view = Arc::clone(&parts.view.borrow());
         let hashed = self.hashed(key, &view);
@@ -170,7 +171,7 @@ impl Proposer {
         round.begin_question(begun, 0);
         self.stats().promises_asked.fetch_add(1, Ordering::Relaxed);
         let own = round.homes.ask_promise(ballot, round.end, replies);
-        let mut item = Item { place, op, round };
+        let mut item = Box::new(Item { place, op, round });
         let step = own.map_or(Step::Waits, |own| self.on_reply_together(&mut item, own));
         Ok((item, step))
     }

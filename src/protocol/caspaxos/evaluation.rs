@@ -78,9 +78,9 @@ impl Evaluation {
     /// Applies the updates to the state, within one time limit for all of them. Changes for which no time is left
     /// are not started, and run with the next updates. The first change always runs.
     #[must_use]
-    pub fn run(self, limit: &Limit) -> Evaluated {
+    pub fn run(mut self, limit: &Limit) -> Evaluated {
         let record = self.on.record.as_ref();
-        let mut lineage = self.on.lineage.clone();
+        let mut lineage = std::mem::take(&mut self.on.lineage);
         let context = Context {
             now: self.now,
             database: self.database,
@@ -102,7 +102,7 @@ impl Evaluation {
                     Verdict::NotMade if room == 0 => self.not_begun(),
                     Verdict::NotMade => {
                         state.set_changed(false);
-                        let mut replies = Vec::new();
+                        let mut replies = Vec::with_capacity(updates.changes.len());
                         for change in &updates.changes {
                             if has_begun && limit.is_over() {
                                 room = 0;

@@ -75,7 +75,7 @@ impl Lineage {
     /// Encodes it.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        let mut bytes = Vec::new();
+        let mut bytes = Vec::with_capacity(USUAL_BYTES);
         encode(&(self.known_from, &self.made), &mut bytes);
         bytes
     }
@@ -118,6 +118,7 @@ impl Lineage {
             let forgotten = self.made.remove(0);
             self.known_from = self.known_from.max(forgotten.at);
         }
+        self.made.reserve_exact(1);
         self.made.push(Made {
             coordinator: id.coordinator,
             sequence: id.sequence,
@@ -146,6 +147,8 @@ fn bytes(replies: &[Reply]) -> usize {
     replies.iter().map(Reply::bytes).sum()
 }
 
+/// The encoded length with two coordinators and short replies.
+const USUAL_BYTES: usize = 112;
 /// The last updates of this many coordinators are stored for a key.
 const COORDINATORS_MAX: usize = 16;
 /// Bytes of all replies that are stored for a key: enough for some dozens of numbers. A lineage is sent

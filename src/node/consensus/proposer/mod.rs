@@ -758,6 +758,9 @@ impl Proposer {
 
     fn observe_moment(&self, moment: HlcTime) -> Result<(), Refusal> {
         let parts = &self.0.parts;
+        if parts.clock.has_passed(moment) {
+            return Ok(());
+        }
         let seen = parts.clock.observe(moment, parts.env.clock.wall());
         seen.map_err(|_drift| Refusal::ClockDrift)
     }
