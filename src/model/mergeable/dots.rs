@@ -3,6 +3,7 @@
 use bytes::{Buf, BufMut};
 use serde::{Deserialize, Serialize};
 
+use super::numbers::{get_count, get_signed, get_time, put_count, put_signed, put_time};
 use crate::model::{HlcTime, NodeTag};
 
 /// The name of one write of a key. No dot is issued twice: the actor is one start of one node, and its clock never
@@ -93,9 +94,20 @@ impl Dots {
     /// Whether it contains the dot of a sibling or a member, in logarithmic time.
     #[must_use]
     pub fn contains(&self, dot: Dot) -> bool {
+        self.position(dot).is_some()
+    }
+
+    /// The number of the range that contains a dot.
+    pub(super) fn position(&self, dot: Dot) -> Option<usize> {
         let is_before = |range: &DotRange| (range.actor, range.last.time) < (dot.actor, dot.time);
-        let range = self.0.get(self.0.partition_point(is_before));
-        range.is_some_and(|range| range.actor == dot.actor && range.after.time < dot.time)
+        let position = self.0.partition_point(is_before);
+        let range = self.0.get(position)?;
+        (range.actor == dot.actor && range.after.time < dot.time).then_some(position)
+    }
+
+    /// The actor of the range with this number.
+    pub(super) fn actor(&self, position: usize) -> Option<NodeTag> {
+        self.0.get(position).map(|range| range.actor)
     }
 
     /// The time of the newest dot.
@@ -122,35 +134,38 @@ impl Dots {
         });
     }
 
-    /// Appends four bytes, and 24 for each range; with the totals of a counter 48.
-    pub fn encode(&self, has_totals: bool, out: &mut Vec<u8>) {
-        out.put_u32(u32::try_from(self.0.len()).unwrap_or(u32::MAX));
+    /// Appends their number, and at most 24 bytes for each range of the 34 years before `base`. The totals of a counter
+    /// take a few more.
+    pub fn encode(&self, has_totals: bool, base: HlcTime, out: &mut Vec<u8>) {
+        put_count(self.0.len(), out);
         for range in &self.0 {
             out.put_u64(range.actor.0);
-            out.put_u64(range.after.time.0);
-            out.put_u64(range.last.time.0);
+            put_time(range.last.time, base, out);
+            put_time(range.after.time, range.last.time, out);
             if has_totals {
-                out.put_u64(range.born.0);
-                out.put_i64(range.after.total);
-                out.put_i64(range.last.total);
+                put_time(range.born, range.last.time, out);
+                put_signed(range.after.total, out);
+                put_signed(range.last.total, out);
             }
         }
     }
 
     /// Reads what [`Dots::encode`] wrote, with memory in proportion to its bytes; `None`: it is malformed.
-    pub fn decode(has_totals: bool, input: &mut impl Buf) -> Option<Self> {
-        let count = input.try_get_u32().ok()?;
+    pub fn decode(has_totals: bool, base: HlcTime, input: &mut impl Buf) -> Option<Self> {
+        let count = get_count(input)?;
         let range = |_| {
+            let actor = NodeTag(input.try_get_u64().ok()?);
+            let last = get_time(base, input)?;
             let mut range = DotRange {
-                actor: NodeTag(input.try_get_u64().ok()?),
+                actor,
                 born: HlcTime(0),
-                after: Mark::at(HlcTime(input.try_get_u64().ok()?)),
-                last: Mark::at(HlcTime(input.try_get_u64().ok()?)),
+                after: Mark::at(get_time(last, input)?),
+                last: Mark::at(last),
             };
             if has_totals {
-                range.born = HlcTime(input.try_get_u64().ok().filter(|born| *born > 0)?);
-                range.after.total = input.try_get_i64().ok()?;
-                range.last.total = input.try_get_i64().ok()?;
+                range.born = get_time(last, input).filter(|born| born.0 > 0)?;
+                range.after.total = get_signed(input)?;
+                range.last.total = get_signed(input)?;
             }
             Some(range)
         };

@@ -16,6 +16,7 @@
 //! can bring it back.
 
 mod dots;
+mod numbers;
 #[cfg(test)]
 mod tests;
 
@@ -23,6 +24,7 @@ use bytes::{Buf, BufMut, Bytes};
 use xxhash_rust::xxh3::xxh3_64;
 
 pub use self::dots::{Dot, DotRange, Dots, Mark};
+use self::numbers::{get_count, get_time, get_unsigned, put_count, put_time, put_unsigned};
 use super::{HlcTime, Kind, Millis, NodeTag, Record, RecordRef, Version};
 
 /// The state of a mergeable value, or a delta.
@@ -181,9 +183,8 @@ impl Mergeable {
     /// [`Mergeable::is_older_than`] for the value of a record, in constant time.
     #[must_use]
     pub fn is_value_older_than(mut value: &[u8], evicted: HlcTime) -> bool {
-        let [_written, since, floor] =
-            std::array::from_fn(|_| HlcTime(value.try_get_u64().unwrap_or(0)));
-        since <= evicted && floor < evicted
+        get_times(&mut value)
+            .is_none_or(|[_written, since, floor]| since <= evicted && floor < evicted)
     }
 
     /// No write in it is older.
@@ -229,19 +230,21 @@ impl Mergeable {
         let entries = self.entries.iter();
         let bytes: usize = entries.map(|(_, value)| ENTRY_BYTES + value.len()).sum();
         let mut out = Vec::with_capacity(bytes + USUAL_HEADER_BYTES);
-        for time in [self.written, self.since, self.floor, self.expiry.0] {
-            out.put_u64(time.0);
+        out.put_u64(self.written.0);
+        for time in [self.since, self.floor, self.expiry.0] {
+            put_time(time, self.written, &mut out);
         }
-        out.put_u64(self.expiry.1.map_or(u64::MAX, |at| at.0));
+        put_unsigned(self.expiry.1.map_or(0, |at| at.0.wrapping_add(1)), &mut out);
         let is_counter = self.kind == Kind::Counter;
-        self.seen.encode(is_counter, &mut out);
+        self.seen.encode(is_counter, self.written, &mut out);
         if is_counter {
-            self.deleted.encode(is_counter, &mut out);
+            self.deleted.encode(is_counter, self.written, &mut out);
         }
         for (dot, value) in &self.entries {
             out.put_u64(dot.time.0);
-            out.put_u64(dot.actor.0);
-            out.put_u32(u32::try_from(value.len()).unwrap_or(u32::MAX));
+            // It has seen all its entries.
+            put_count(self.seen.position(*dot).unwrap_or(usize::MAX), &mut out);
+            put_count(value.len(), &mut out);
             out.put_slice(value);
         }
         let version = Version {
@@ -280,26 +283,26 @@ impl Mergeable {
     /// Decodes the value of a record, with time and memory in proportion to its bytes; `None`: it is malformed.
     #[must_use]
     pub fn decode(kind: Kind, mut input: Bytes) -> Option<Self> {
-        let mut time = || input.try_get_u64().ok().map(HlcTime);
-        let (written, since, floor, set_at) = (time()?, time()?, time()?, time()?);
-        let at = input.try_get_u64().ok()?;
+        let [written, since, floor] = get_times(&mut input)?;
+        let set_at = get_time(written, &mut input)?;
+        let at = get_unsigned(&mut input)?.checked_sub(1);
         let is_counter = kind == Kind::Counter;
         let mut state = Self {
             written,
             since,
-            expiry: (set_at, (at != u64::MAX).then_some(Millis(at))),
-            seen: Dots::decode(is_counter, &mut input)?,
+            expiry: (set_at, at.map(Millis)),
+            seen: Dots::decode(is_counter, written, &mut input)?,
             ..Self::new(kind)
         };
         if is_counter {
-            state.deleted = Dots::decode(is_counter, &mut input)?;
+            state.deleted = Dots::decode(is_counter, written, &mut input)?;
         }
         while !input.is_empty() {
             let dot = Dot {
                 time: HlcTime(input.try_get_u64().ok()?),
-                actor: NodeTag(input.try_get_u64().ok()?),
+                actor: state.seen.actor(get_count(&mut input)?)?,
             };
-            let bytes = usize::try_from(input.try_get_u32().ok()?).ok()?;
+            let bytes = get_count(&mut input)?;
             let is_next = state.entries.last().is_none_or(|(last, _)| *last < dot);
             if is_counter || bytes > input.len() || !is_next || !state.seen.contains(dot) {
                 return None;
@@ -312,8 +315,18 @@ impl Mergeable {
     }
 }
 
-/// What a sibling or member takes in addition to its bytes: its dot and its length.
-pub const ENTRY_BYTES: usize = 20;
+/// Reads the beginning of an encoded state: `written`, `since` and `floor`.
+fn get_times(input: &mut impl Buf) -> Option<[HlcTime; 3]> {
+    let written = HlcTime(input.try_get_u64().ok()?);
+    Some([
+        written,
+        get_time(written, input)?,
+        get_time(written, input)?,
+    ])
+}
+
+/// About what a sibling or member takes in addition to its bytes: its dot and its length.
+pub const ENTRY_BYTES: usize = 12;
 /// Everything before the entries, with a few actors.
 const USUAL_HEADER_BYTES: usize = 256;
 

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use ring::hmac;
 
-use crate::model::Dots;
+use crate::model::{Dots, HlcTime};
 
 /// Authenticates contexts. A made-up one could remove writes that its sender has never read, even future ones.
 #[derive(Debug)]
@@ -24,7 +24,7 @@ impl ContextKey {
     #[must_use]
     pub fn seal(&self, context: &Dots) -> Bytes {
         let mut sealed = Vec::new();
-        context.encode(false, &mut sealed);
+        context.encode(false, HlcTime(0), &mut sealed);
         let tag = hmac::sign(&self.0, &sealed);
         sealed.extend_from_slice(tag.as_ref());
         URL_SAFE_NO_PAD.encode(sealed).into()
@@ -40,7 +40,7 @@ impl ContextKey {
         let sealed = URL_SAFE_NO_PAD.decode(text).ok()?;
         let (mut context, tag) = sealed.split_last_chunk::<TAG_BYTES>()?;
         hmac::verify(&self.0, context, tag).ok()?;
-        Dots::decode(false, &mut context)
+        Dots::decode(false, HlcTime(0), &mut context)
     }
 }
 
