@@ -4,12 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{Millis, Summary};
 
-/// The two bits that eviction keeps of a record. There is no time of access: it would cost four bytes per key.
+/// What eviction knows of a record. There is no time of access: it would cost four bytes per key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyUsage {
     /// The record.
     pub summary: Summary,
-    /// It was requested since it was created, or since eviction last looked at it.
+    /// It was requested lately: each time that eviction looks at it, one request is forgotten.
     pub is_used: bool,
     /// Eviction has found it used, and has kept it.
     pub is_main: bool,

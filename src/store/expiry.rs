@@ -62,7 +62,7 @@ impl Store {
         let Some(slot) = table.find_mut(table_hash(key.hash), is_key) else {
             return nothing;
         };
-        slot.set_used();
+        slot.add_use();
         let packed = slab.get(slot.place());
         let held = packed.stamp();
         if self.flushes.covers(key.bytes, held) {

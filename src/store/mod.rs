@@ -182,12 +182,11 @@ impl Store {
     #[must_use]
     pub fn usage(&self, key: HashedKey<'_>) -> Option<KeyUsage> {
         let group = self.groups.get(&group_of(key.partition))?;
-        let is_key = |slot: &Slot| group.slab.get(slot.place()).key() == key.bytes;
-        let slot = group.table.find(table_hash(key.hash), is_key)?;
+        let slot = group.slot(key)?;
         let summary = group.slab.get(slot.place()).summary();
         (!self.flushes.covers(key.bytes, summary.stamp)).then(|| KeyUsage {
             summary,
-            is_used: slot.is_used(),
+            is_used: slot.uses() > 0,
             is_main: slot.is_main(),
         })
     }
@@ -195,6 +194,11 @@ impl Store {
     /// The record of a key, if its value is a large collection. It shares the memory of the store.
     #[must_use]
     pub fn collection(&self, key: HashedKey<'_>, now: Millis) -> Option<Record> {
+        {
+            // Another value is read next, which must count as one use.
+            let group = self.groups.get(&group_of(key.partition))?;
+            group.slab.get(group.slot(key)?.place()).entries()?;
+        }
         self.look(key, now, |found, _| {
             let packed = found?;
             let entries = packed.entries()?.clone();
@@ -356,7 +360,7 @@ impl Store {
             is_merged,
             ..
         } = arriving;
-        slot.set_used();
+        slot.add_use();
         let place = slot.place();
         let packed = slab.get(place);
         let prior = self.prior(packed, now);
@@ -650,13 +654,19 @@ impl Group {
         evictions.map_or_else(Version::default, floor)
     }
 
+    /// Unlike [`Group::find`], this does not count as a use.
+    fn slot(&self, key: HashedKey<'_>) -> Option<&Slot> {
+        let is_key = |slot: &Slot| self.slab.get(slot.place()).key() == key.bytes;
+        self.table.find(table_hash(key.hash), is_key)
+    }
+
     fn find(&self, key: HashedKey<'_>) -> Option<Packed<'_>> {
         let mut found = None;
         let is_key = |slot: &Slot| {
             let packed = self.slab.get(slot.place());
             let is_key = packed.key() == key.bytes;
             if is_key {
-                slot.set_used();
+                slot.add_use();
                 found = Some(packed);
             }
             is_key

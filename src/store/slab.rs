@@ -33,7 +33,7 @@ impl Place {
     }
 
     fn of_long(index: usize) -> Self {
-        // Half a billion of them would need terabytes.
+        // So many of them would need 400 GB in one group.
         Self(LONG | (u32::try_from(index).unwrap_or(u32::MAX) & (LONG - 1)))
     }
 
@@ -57,7 +57,8 @@ pub(super) struct Slot(AtomicU32);
 impl Slot {
     /// The slot of a new record. `is_main`: see [`Slot::is_main`].
     pub(super) const fn new(place: Place, is_main: bool) -> Self {
-        let main = if is_main { IS_MAIN } else { 0 };
+        // The miss that has brought it back was a request.
+        let main = if is_main { IS_MAIN | ONE_USE } else { 0 };
         Self(AtomicU32::new(place.0 | main))
     }
 
@@ -74,26 +75,26 @@ impl Slot {
     }
 
     /// The record was requested. All callers hold a lock of the group, and only readers hold it at the same time:
-    /// they set the same bit.
+    /// at worst two of them count as one.
     #[inline]
-    pub(super) fn set_used(&self) {
+    pub(super) fn add_use(&self) {
         let slot = self.0.load(Ordering::Relaxed);
-        if slot & IS_USED == 0 {
-            self.0.store(slot | IS_USED, Ordering::Relaxed);
+        if let Some(slot) = slot.checked_add(ONE_USE) {
+            self.0.store(slot, Ordering::Relaxed);
         }
     }
 
-    /// Whether the record was requested since the last call of [`Slot::take_used`].
-    pub(super) fn is_used(&self) -> bool {
-        self.0.load(Ordering::Relaxed) & IS_USED != 0
+    /// How many requests count for the record, up to three.
+    pub(super) fn uses(&self) -> u32 {
+        self.0.load(Ordering::Relaxed) / ONE_USE
     }
 
-    /// Whether the record was requested since the last call.
-    pub(super) fn take_used(&mut self) -> bool {
+    /// Counts one request less. Returns whether there was one.
+    pub(super) fn take_use(&mut self) -> bool {
         let slot = self.0.get_mut();
-        let is_used = *slot & IS_USED != 0;
-        *slot &= !IS_USED;
-        is_used
+        slot.checked_sub(ONE_USE)
+            .inspect(|less| *slot = *less)
+            .is_some()
     }
 
     /// Whether the record has proved useful: it was requested again after it was written.
@@ -101,9 +102,9 @@ impl Slot {
         self.0.load(Ordering::Relaxed) & IS_MAIN != 0
     }
 
-    /// The record has proved useful.
+    /// The record has proved useful. Its requests are counted anew.
     pub(super) fn set_main(&mut self) {
-        *self.0.get_mut() |= IS_MAIN;
+        *self.0.get_mut() = self.place().0 | IS_MAIN;
     }
 }
 
@@ -452,11 +453,12 @@ const OFFSET_BITS: u32 = 15;
 /// Compacting one takes about ten microseconds.
 const SEGMENT_BYTES: usize = 1 << OFFSET_BITS;
 const OFFSET_MASK: u32 = (1 << OFFSET_BITS) - 1;
-const IS_USED: u32 = 1 << 31;
-const IS_MAIN: u32 = 1 << 30;
+/// The top two bits count requests.
+const ONE_USE: u32 = 1 << 30;
+const IS_MAIN: u32 = 1 << 29;
 const PLACE_MASK: u32 = IS_MAIN - 1;
-const LONG: u32 = 1 << 29;
-/// 512 MiB of short records in one group; further ones have an allocation each.
+const LONG: u32 = 1 << 28;
+/// 256 MiB of short records in one group; further ones have an allocation each.
 const SEGMENTS_MAX: u32 = LONG >> OFFSET_BITS;
 /// If the next record does not fit, the end of a segment stays empty: at most 5 % of it.
 const SHORT_RECORD_BYTES_MAX: usize = 1_536;

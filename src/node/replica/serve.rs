@@ -219,7 +219,8 @@ impl ReplicaService {
         if self.replica.longest() < LARGE_BYTES as u64 {
             return None;
         }
-        let held = self.replica.summary(key);
+        // The read that follows counts as the use.
+        let held = self.replica.usage(key).map(|usage| usage.summary);
         held.filter(|held| {
             held.value_bytes
                 .is_some_and(|bytes| bytes >= LARGE_BYTES as u64)

@@ -3,16 +3,15 @@
 //! # Which records
 //!
 //! S3-FIFO (Yang, Zhang, Qiu, Yue, Rashmi, *FIFO queues are all you need for cache eviction*, SOSP 2023): a
-//! new record is *small*. When the small records exceed a tenth of the memory, the oldest of them leaves, or
-//! becomes a *main* record if it was requested meanwhile. Main records leave in turn, except for those that
-//! were requested since their last turn. A record that was evicted not long ago and is written again becomes
-//! a main record at once.
+//! new record is *small*. When memory is needed, the oldest small record leaves, or becomes a *main* record if it was
+//! requested twice meanwhile. Main records leave in turn, but each of their last three requests saves them once. A
+//! record that was evicted not long ago and is written again becomes a main record at once.
 //!
 //! There are no queues here: they would need an order of all records, in memory and under locks. The table of
-//! a group has two marks for each record, *used* and *main*, in bits that its place does not need. A turn
+//! a group has a count of requests and a mark *main* for each record, in bits that its place does not need. A turn
 //! looks at a window of some thousand records, takes the age of small ones from their versions, and lets a
 //! hand move through the main ones. It evicts a quarter of the window. On three traces of real caches, its
-//! hit ratio is at most 0.7 points below that of the queues.
+//! hit ratio is at most 0.5 points below that of the queues.
 //!
 //! # What is remembered
 //!
@@ -33,7 +32,7 @@ mod estimate;
 mod exempt;
 
 use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::{BinaryHeap, VecDeque};
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -238,19 +237,13 @@ impl Evictions {
         let place = usize::try_from(key_hash >> 16).unwrap_or(0);
         // Zero stands for none.
         let ghost = u16::from_le_bytes([bytes[0], bytes[1]]) | 1;
-        (place & self.ghosts.len().wrapping_sub(1), ghost)
+        (place % self.ghosts.len().max(1), ghost)
     }
 
-    /// About as many ghosts as records.
+    /// About as many ghosts as records. All are lost when their number changes, so that must be rare.
     fn size_ghosts(&mut self, records: usize) {
-        let above = records.next_power_of_two();
-        let wanted = if records * 4 < above * 3 {
-            above / 2
-        } else {
-            above
-        };
-        if self.ghosts.len() != wanted {
-            self.ghosts = vec![0; wanted];
+        if !(records * 2 / 3..=records * 2).contains(&self.ghosts.len()) {
+            self.ghosts = vec![0; records];
         }
     }
 }
@@ -655,7 +648,7 @@ fn choose(
         let Some(slot) = group.table.get_bucket_mut(oldest.bucket) else {
             continue;
         };
-        if slot.take_used() && oldest.written != Reverse(0) {
+        if slot.uses() >= USES_OF_MAIN && oldest.written != Reverse(0) {
             slot.set_main();
         } else {
             victims.small.push(oldest.bucket);
@@ -721,8 +714,8 @@ fn look(
     window
 }
 
-/// Moves the hand of a window through its main records until enough is evicted. Those that were requested since the
-/// hand passed them last stay; but in the second round, none of them was.
+/// Moves the hand of a window through its main records until enough is evicted. One that was requested stays and
+/// loses a request, so there are at most four rounds.
 fn turn_hand(
     group: &mut Group,
     (number, first): (usize, usize),
@@ -738,28 +731,18 @@ fn turn_hand(
         return;
     };
     let from = main.partition_point(|one| one.bucket < first + usize::from(*hand));
-    let mut stayed = Vec::new();
-    let mut evict = |one: &Candidate, victims: &mut Victims| {
-        victims.main.push(one.bucket);
-        victims.bytes += one.bytes;
-        *hand = u16::try_from(one.bucket - first + 1).unwrap_or(0);
-    };
-    for one in main[from..].iter().chain(&main[..from]) {
-        if victims.bytes >= wanted {
-            return;
-        }
+    let mut ahead: VecDeque<_> = main[from..].iter().chain(&main[..from]).collect();
+    while victims.bytes < wanted
+        && let Some(one) = ahead.pop_front()
+    {
         let slot = group.table.get_bucket_mut(one.bucket);
-        if slot.is_some_and(Slot::take_used) {
-            stayed.push(one);
+        if slot.is_some_and(Slot::take_use) {
+            ahead.push_back(one);
         } else {
-            evict(one, victims);
+            victims.main.push(one.bucket);
+            victims.bytes += one.bytes;
+            *hand = u16::try_from(one.bucket - first + 1).unwrap_or(0);
         }
-    }
-    for one in stayed {
-        if victims.bytes >= wanted {
-            return;
-        }
-        evict(one, victims);
     }
 }
 
@@ -771,8 +754,10 @@ const WINDOW: usize = 16_384;
 const FOLLOWED_MAX: usize = 2 * WINDOW;
 /// A turn evicts this part of a window.
 const PART: u64 = 4;
-/// Small records may use this part of the memory.
-const SMALL_PART: u64 = 10;
+/// A turn leaves this part of a window to small records. Until the next turn, they also get all that it has freed.
+const SMALL_PART: u64 = 50;
+/// So many requests make a small record a main one.
+const USES_OF_MAIN: u32 = 2;
 /// Nearly always, a write has reached all reachable homes within this time.
 const SPARED_MS: u64 = 50;
 /// A record that arrives so long after it was written is a copy.
