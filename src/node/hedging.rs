@@ -74,7 +74,8 @@ impl Hedging {
             let silent = peer
                 .silent_since
                 .map(|since| now.saturating_duration_since(since));
-            silent.is_some_and(|silent| silent > late_after(peer.latency.p95()))
+            silent
+                .is_some_and(|silent| silent > LATE_MIN && silent > late_after(peer.latency.p95()))
         };
         let peers = self.peers();
         let silent = peers.iter().filter(|(_, peer)| is_silent(peer));

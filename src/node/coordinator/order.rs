@@ -12,6 +12,9 @@ impl Coordinator {
     /// retried with a newer version, and a read of the same key may then return something else. So
     /// reads and writes of one key wait for each other. Mergeable values are not mixed with others.
     pub(super) fn independent(&self, requests: &[Request]) -> usize {
+        if requests.len() == 1 {
+            return 1;
+        }
         let is_merging = requests
             .first()
             .is_some_and(|first| self.is_mergeable(&first.key));

@@ -153,7 +153,7 @@ impl Batch {
         let first = ran.outcomes.len();
         let mut now = shared.env.clock.now();
         let mut retries = Retries::within(shared, now.monotonic, timeout);
-        let mut places: Vec<usize> = (first..first + requests.len()).collect();
+        let mut places: SmallVec<[usize; 2]> = (first..first + requests.len()).collect();
         let mut first_try = Some(requests.into_iter().map(RetriedRequest::from));
         let mut requests: Vec<RetriedRequest> = Vec::new();
         loop {
@@ -773,5 +773,7 @@ fn collect(items: &[Item], room: usize, now: Millis, ran: &mut Ran) {
 }
 
 fn count(counter: &AtomicU64, more: usize) {
-    counter.fetch_add(more as u64, Ordering::Relaxed);
+    if more > 0 {
+        counter.fetch_add(more as u64, Ordering::Relaxed);
+    }
 }
