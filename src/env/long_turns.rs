@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::task::yield_now;
 
+use super::background::give_way;
 use super::{Clock, SystemClock};
 
 /// A task that, after a long poll, is polled again only when the scheduler has checked its sockets.
@@ -42,6 +43,7 @@ impl<F: Future + Unpin> Future for LongTurns<F> {
         let begun = SystemClock.monotonic();
         let polled = Pin::new(&mut self.task).poll(context);
         self.was_long = begun.elapsed() >= LONG_TURN;
+        give_way();
         polled
     }
 }

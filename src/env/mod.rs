@@ -5,6 +5,7 @@
 
 #[cfg(feature = "server")]
 mod allocator;
+mod background;
 mod clock;
 mod disk;
 mod journal;
@@ -24,6 +25,7 @@ mod when_woken;
 
 #[cfg(feature = "server")]
 pub use allocator::Allocator;
+pub use background::{become_background, give_way};
 pub use clock::{Clock, Now, SystemClock};
 pub use disk::{Disk, DiskError};
 #[cfg(feature = "server")]

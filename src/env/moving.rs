@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 
 use super::Tasks;
+use super::background::give_way;
 
 /// Which threads run a task. Clones share the choice.
 ///
@@ -41,6 +42,7 @@ impl Tasks {
         let run = poll_fn(move |context| {
             if let Some(running) = &mut task {
                 let polled = running.as_mut().poll(context);
+                give_way();
                 if polled.is_ready() || runs_on.is_background() == here {
                     return polled;
                 }

@@ -30,7 +30,7 @@ impl Hub {
         let now = self.env.clock.monotonic();
         let mut second = lock(&first.second);
         match &mut *second {
-            Second::Open { link, used_at } if link.is_open() => {
+            Second::Open { link, used_at } if !link.has_ended() => {
                 *used_at = now;
                 return Some(Arc::clone(link));
             }

@@ -105,6 +105,7 @@ impl Endpoint {
         let (gossip_in, gossip_out) = mpsc::channel(GOSSIP_INBOX_MAX);
         Ok(Self(Arc::new(Hub {
             quic,
+            background_port: background.local_addr().ok().map(|address| address.port()),
             background,
             served: Mutex::default(),
             self_id: credentials.identity().name().clone(),
@@ -351,8 +352,7 @@ impl GossipNet for Endpoint {
     }
 
     fn background_port(&self) -> Option<u16> {
-        let address = self.0.background.local_addr();
-        address.ok().map(|address| address.port())
+        self.0.background_port
     }
 
     fn on_background_port(&self, peer: NodeTag, port: u16) {

@@ -35,6 +35,8 @@ pub(super) struct Hub {
     pub(super) quic: quinn::Endpoint,
     /// The endpoint of second connections.
     pub(super) background: quinn::Endpoint,
+    /// Its port. To ask the endpoint would wait for a thread with a low priority.
+    pub(super) background_port: Option<u16>,
     /// Second connections that peers have dialled, and connections of native clients.
     pub(super) served: Mutex<Vec<Arc<Link>>>,
     pub(super) self_id: NodeId,

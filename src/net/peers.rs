@@ -45,6 +45,7 @@ pub(super) struct Link {
     pub(super) generation: u64,
     /// A new connection is being opened to replace it.
     pub(super) is_replaced: AtomicBool,
+    has_ended: AtomicBool,
     pub(super) gossip: mpsc::Sender<Bytes>,
     /// The peer's port for second connections. 0: not known.
     background_port: AtomicU16,
@@ -97,6 +98,7 @@ impl Link {
                 since: made.since,
                 generation: made.generation,
                 is_replaced: AtomicBool::new(false),
+                has_ended: AtomicBool::new(false),
                 gossip,
                 background_port: AtomicU16::new(0),
                 second: Mutex::new(Second::Closed {
@@ -135,8 +137,13 @@ impl Link {
         self.connection.close_reason().is_none()
     }
 
+    /// It notices the end a moment later than [`Link::is_open`], but does not wait for the thread that runs the connection.
+    pub(super) fn has_ended(&self) -> bool {
+        self.has_ended.load(Ordering::Relaxed)
+    }
+
     pub(super) fn has_second(&self) -> bool {
-        matches!(&*lock(&self.second), Second::Open { link, .. } if link.is_open())
+        matches!(&*lock(&self.second), Second::Open { link, .. } if !link.has_ended())
     }
 
     pub(super) fn background_port(&self) -> Option<u16> {
@@ -176,6 +183,7 @@ impl Link {
 
     /// Fails the calls that still wait, and closes the second connection.
     pub(super) fn on_closed(&self) {
+        self.has_ended.store(true, Ordering::Relaxed);
         self.lanes().into_iter().for_each(|lane| lane.close());
         let closed = Second::Closed {
             dial_after: self.since,

@@ -20,7 +20,7 @@
 //! length gives that of the value.
 
 use bytes::Bytes;
-use xxhash_rust::xxh3::xxh3_64;
+use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 use crate::model::{
     Body, Collection, Expiry, HlcTime, KEY_BYTES_MAX, Kind, LARGE_COLLECTION_BYTES, Millis,
@@ -189,7 +189,7 @@ impl<'a> Packed<'a> {
     /// Whether it is unaltered. The check of the header was verified when it was read.
     pub(super) fn is_intact(self) -> bool {
         let (checks, body) = self.bytes[self.head.check_at()..].split_at(CHECKSUM_BYTES);
-        checks[1..] == body_check(body)
+        checks[1..] == body_check(xxh3_64(body))
     }
 
     fn has(self, flag: u8) -> bool {
@@ -231,6 +231,12 @@ impl ReadyRecord {
     /// Packs a record: copies it and computes its checksum.
     #[must_use]
     pub fn new(key: &[u8], record: RecordRef<'_>) -> Self {
+        Self::in_parts(key, record, || {})
+    }
+
+    /// The same. It calls `pause` after each part of a long value.
+    #[must_use]
+    pub fn in_parts(key: &[u8], record: RecordRef<'_>, pause: impl Fn()) -> Self {
         let value = record.value.unwrap_or_default();
         if value.len() >= LARGE_COLLECTION_BYTES
             && let Some(entries) = Collection::decode(record.kind, &Bytes::copy_from_slice(value))
@@ -239,7 +245,15 @@ impl ReadyRecord {
         }
         let layout = Layout::of(key, record);
         let mut bytes = Vec::with_capacity(layout.total());
-        layout.write(key, record, &mut bytes);
+        let check_at = layout.write_head(key, record, &mut bytes);
+        let mut hash = Xxh3Default::new();
+        hash.update(&bytes[check_at + CHECKSUM_BYTES..]);
+        for part in value.chunks(PART_BYTES) {
+            bytes.extend_from_slice(part);
+            hash.update(part);
+            pause();
+        }
+        put_checks(&mut bytes, check_at, hash.digest());
         Self {
             bytes,
             entries: None,
@@ -427,6 +441,15 @@ impl Layout {
     /// Appends the record.
     pub(super) fn write(self, key: &[u8], record: RecordRef<'_>, out: &mut Vec<u8>) {
         let before = out.len();
+        let checksum_at = self.write_head(key, record, out);
+        out.extend_from_slice(record.value.unwrap_or_default());
+        set_checks(&mut out[before..], checksum_at - before);
+        debug_assert_eq!(out.len() - before, self.total);
+    }
+
+    /// Appends all that comes before the value. Returns where the checksum belongs.
+    #[inline]
+    fn write_head(self, key: &[u8], record: RecordRef<'_>, out: &mut Vec<u8>) -> usize {
         out.push(self.flags);
         let length_less_one = u16::try_from(key.len().saturating_sub(1)).unwrap_or(u16::MAX);
         let [low, high] = length_less_one.to_le_bytes();
@@ -448,9 +471,7 @@ impl Layout {
             out.push(record.kind as u8);
         }
         out.extend_from_slice(key);
-        out.extend_from_slice(value);
-        set_checks(&mut out[before..], checksum_at - before);
-        debug_assert_eq!(out.len() - before, self.total);
+        checksum_at
     }
 
     /// Overwrites a record of the same key if the layouts are the same; returns whether they were.
@@ -491,10 +512,18 @@ impl Layout {
 
 /// Writes the checksum of a record.
 fn set_checks(record: &mut [u8], check_at: usize) {
-    let (head, rest) = record.split_at_mut(check_at);
-    let (checks, body) = rest.split_at_mut(CHECKSUM_BYTES);
+    put_checks(
+        record,
+        check_at,
+        xxh3_64(&record[check_at + CHECKSUM_BYTES..]),
+    );
+}
+
+/// The same, if the hash of all that follows the checksum is known.
+fn put_checks(record: &mut [u8], check_at: usize, body_hash: u64) {
+    let (head, checks) = record.split_at_mut(check_at);
     checks[0] = head_check(head);
-    checks[1..].copy_from_slice(&body_check(body));
+    checks[1..CHECKSUM_BYTES].copy_from_slice(&body_check(body_hash));
 }
 
 /// Each byte enters the check by a bijection: every change of a single byte is detected.
@@ -504,8 +533,8 @@ fn head_check(head: &[u8]) -> u8 {
         .fold(HEAD_CHECK_START, |check, byte| check.rotate_left(3) ^ byte)
 }
 
-fn body_check(body: &[u8]) -> [u8; CHECKSUM_BYTES - 1] {
-    let [a, b, c, ..] = xxh3_64(body).to_le_bytes();
+const fn body_check(body_hash: u64) -> [u8; CHECKSUM_BYTES - 1] {
+    let [a, b, c, ..] = body_hash.to_le_bytes();
     [a, b, c]
 }
 
@@ -529,6 +558,8 @@ const IS_DEAD: u8 = 32;
 const COVERS: u8 = 64;
 const HAS_KIND: u8 = 128;
 
+/// A part of a value that is hashed while it is still in the processor's cache.
+const PART_BYTES: usize = 128 * 1024;
 const VERSION_BYTES: usize = 16;
 const KIND_BYTES: usize = 1;
 const VALUE_LENGTH_BYTES: usize = 2;

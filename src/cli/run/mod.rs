@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use clap::Args;
-use rustix::process::{Resource, Rlimit, getrlimit, setpriority_process, setrlimit};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
 use tokio::runtime::{Handle, Runtime};
 use tokio::signal::unix::{SignalKind, signal};
@@ -20,7 +20,9 @@ use self::log::Log;
 use self::takeover::take_over;
 use crate::app::{Service, admin_socket, check_files};
 use crate::config::{Checked, LogFormat, OnShutdown, Settings, Sources};
-use crate::env::{Clock, Env, Listeners, RealDisk, SeededRng, SystemClock, Tasks, limit_arenas};
+use crate::env::{
+    Clock, Env, Listeners, RealDisk, SeededRng, SystemClock, Tasks, become_background, limit_arenas,
+};
 
 /// Arguments of `run`.
 #[derive(Debug, Args)]
@@ -215,9 +217,8 @@ fn background_runtime(threads: u32) -> anyhow::Result<Runtime> {
         .worker_threads(thread_count(threads)?)
         .thread_name("background")
         .on_thread_start(|| {
-            // On Linux, this concerns only the calling thread. An error: requests may have to wait longer.
-            if let Err(error) = setpriority_process(None, BACKGROUND_NICE) {
-                debug!(%error, "background work has the priority of requests");
+            if let Err(error) = become_background() {
+                debug!(%error, "background work may delay requests");
             }
         })
         .enable_all()
@@ -232,8 +233,6 @@ fn thread_count(setting: u32) -> anyhow::Result<usize> {
     })
 }
 
-/// With this niceness, a thread gets about a tenth of a processor that others want too.
-const BACKGROUND_NICE: i32 = 10;
 /// How long running computations may take to finish after the node has stopped.
 const COMPUTING_MAX: Duration = Duration::from_secs(1);
 /// How often certificate files are checked for changes, and the status is sent to systemd.

@@ -20,7 +20,7 @@ pub use self::room::{Evicted, EvictionTurns, Followed};
 pub use self::sync_state::{SyncState, Voting, voting_delay};
 use super::holds::Holds;
 use super::peer_clocks::PeerClocks;
-use crate::env::Now;
+use crate::env::{Now, give_way};
 use crate::model::{
     ClockDrift, Database, Expiry, HashedKey, Hlc, HlcTime, MemoryLimit, Millis, NodeTag,
     PartitionId, Prior, Record, RecordRef, Stamp, Summary, Version,
@@ -340,7 +340,7 @@ impl Replica {
         }
         self.admit(record, wall)?;
         self.check_room(key, (record, 0), wall)?;
-        let ready = ReadyRecord::new(key.bytes, record);
+        let ready = ReadyRecord::in_parts(key.bytes, record, give_way);
         if is_moved() {
             return Err(Refusal::OtherRing);
         }
@@ -445,7 +445,7 @@ impl Replica {
         voting: Voting,
     ) -> Result<Accepted, Refusal> {
         self.admit(proposal.record, voting.now.wall)?;
-        let ready = ReadyRecord::new(key.bytes, proposal.record);
+        let ready = ReadyRecord::in_parts(key.bytes, proposal.record, give_way);
         self.accept_ready(key, (proposal, Some(ready)), voting)
     }
 
