@@ -11,7 +11,7 @@
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -25,7 +25,6 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 use super::transport::{
     CallError, LARGE_BYTES, Operations, PeerService, ReplySink, Response, time_budget,
 };
-use crate::env::{Clock, SystemClock};
 use crate::model::{MemoryLimit, MemoryPart, MemoryShare, lock};
 use crate::wire::{
     self, FrameError, FrameReader, LENGTH_BYTES, RequestHeader, ResponseHeader, finish_frame,
@@ -191,10 +190,6 @@ impl LaneQueue {
 
     /// Writes what is queued until the lane or the stream ends.
     pub(super) async fn write_to(&self, stream: &mut SendStream) {
-        // tokio makes a system call for each new timer that ends before all those it knew when it last waited, and most
-        // callers start one. So while the lane is in use, it keeps a timer that ends before theirs.
-        let mut soon = pin!(sleep(Duration::ZERO));
-        soon.as_mut().await;
         loop {
             let next = {
                 let mut state = self.lock();
@@ -208,9 +203,6 @@ impl LaneQueue {
             match next {
                 None => {
                     self.wake.notified().await;
-                    if soon.is_elapsed() {
-                        soon.as_mut().reset(SystemClock.monotonic() + TIMER_TICK);
-                    }
                     // Other tasks that are ready to run may add frames to this write.
                     tokio::task::yield_now().await;
                 }
@@ -625,8 +617,6 @@ const BULK_WAITING_MAX: usize = 256;
 const CLIENT_ANSWERS_MAX: usize = 8;
 /// How long a native client may be silent in the middle of a frame.
 const CLIENT_PAUSE_MAX: Duration = Duration::from_secs(2);
-/// The precision of timers.
-const TIMER_TICK: Duration = Duration::from_millis(1);
 /// A chunk is the content of one packet.
 const CHUNKS_A_READ: usize = 64;
 
