@@ -73,6 +73,8 @@ pub struct Store {
     longest: AtomicU64,
     /// Whether a transaction may have locked some key.
     has_locked: AtomicBool,
+    /// Whether it has ever held anything but strings.
+    has_collections: AtomicBool,
     evictions: EvictionStats,
     exempt: Exempt,
     estimate: Estimate,
@@ -124,6 +126,7 @@ impl Store {
             bytes: AtomicU64::new(0),
             longest: AtomicU64::new(0),
             has_locked: AtomicBool::new(false),
+            has_collections: AtomicBool::new(false),
             evictions: EvictionStats::default(),
             exempt: Exempt::default(),
             estimate: Estimate::default(),
@@ -337,7 +340,16 @@ impl Store {
         }
     }
 
+    /// A cheap check that saves [`Store::collection`] where there are only strings.
+    #[must_use]
+    pub fn may_have_collections(&self) -> bool {
+        self.has_collections.load(Ordering::Relaxed)
+    }
+
     fn note_kind(&self, kind: Kind) {
+        if kind != Kind::String && !self.may_have_collections() {
+            self.has_collections.store(true, Ordering::Relaxed);
+        }
         if kind == Kind::Locked {
             self.has_locked.store(true, Ordering::Relaxed);
         }

@@ -249,14 +249,16 @@ impl<'a> Connection<'a> {
         if ends {
             self.executor.output.stream.hold_back(true);
         }
+        let polled = self.executor.output.polled();
         let next = self.process().await;
+        let has_waited = self.executor.output.polled() != polled;
         let is_last = (ends && !self.expects_more()) || ending.is_overdue();
         if ends && !is_last {
             self.executor.output.stream.hold_back(false);
         }
-        if self.shared.stats.connections_open.load(Ordering::Relaxed) > 1 {
+        if !has_waited && self.shared.stats.connections_open.load(Ordering::Relaxed) > 1 {
             // Let other busy connections run first. The replies are then sent together, and a client with many connections
-            // wakes up once, not once for each.
+            // wakes up once, not once for each. Those that have waited for other nodes are together already.
             tokio::task::yield_now().await;
         }
         self.executor.output.send().await;

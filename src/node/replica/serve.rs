@@ -251,6 +251,9 @@ impl ReplicaService {
         let (Operation::Read(key) | Operation::ReadLarge(key)) = operation else {
             return None;
         };
+        if !self.replica.store.may_have_collections() {
+            return None;
+        }
         let key = self.hashed(key).ok()?;
         if self.has_other_homes(ring, operation, key) {
             return None;
