@@ -17,7 +17,7 @@ use crate::front::resp_server::{
     PLANS_BYTES_MAX, Password, SCRIPTS_KEPT_BYTES_MAX, SLOW_LOG_BYTES_MAX, UNREAD_BYTES_MAX,
 };
 use crate::model::{MemoryShare, changed_bytes_max};
-use crate::net::{QUEUES_BYTES_MAX, RECEIVED_BYTES_MAX};
+use crate::net::{CLIENT_ANSWERS_MAX, QUEUES_BYTES_MAX, RECEIVED_BYTES_MAX};
 use crate::node::LARGE_UNDER_WAY_BYTES_MAX;
 use crate::node::consensus::UPDATED_BYTES_MAX;
 use crate::node::pubsub::{SHORT_BYTES_MAX, SUBSCRIPTION_BYTES_MAX, WAITING_BYTES_MAX};
@@ -123,6 +123,12 @@ fn of_peers(settings: &Settings, of: impl Fn(MemoryShare, usize) -> u64) -> Vec<
         bound(
             "large records being received from other nodes or sent to them",
             value.max(of(MemoryShare::Transfers, TAKING_BYTES_MAX)),
+        ),
+        bound(
+            "large frames from and for native clients",
+            value
+                .saturating_mul(bytes(CLIENT_ANSWERS_MAX))
+                .saturating_add(value.max(of(MemoryShare::Received, RECEIVED_BYTES_MAX))),
         ),
         bound(
             "hints (hint_max_bytes) and their journal",

@@ -51,6 +51,8 @@ pub(super) struct Frames {
     received: Arc<Semaphore>,
     /// Limits the large responses that are being made or sent.
     answering: Arc<Semaphore>,
+    /// How many of them one lane may have.
+    answers_of_lane: usize,
     /// How long a caller may take to send a large frame or to read a response; `None`: as long as it is connected.
     transfer_max: Option<Duration>,
 }
@@ -296,6 +298,7 @@ impl Frames {
             received_max: MemoryPart::new(limit, MemoryShare::Received, RECEIVED_BYTES_MAX),
             received: Arc::new(Semaphore::new(RECEIVED_KIB_MAX as usize)),
             answering: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
+            answers_of_lane: BULK_AT_ONCE,
             transfer_max: None,
         }
     }
@@ -304,6 +307,8 @@ impl Frames {
     pub(super) fn of_clients(limit: &Arc<MemoryLimit>, frame_bytes_max: usize) -> Self {
         Self {
             answering: Arc::new(Semaphore::new(CLIENT_ANSWERS_MAX)),
+            // One that does not read leaves enough for the others.
+            answers_of_lane: CLIENT_ANSWERS_MAX / 4,
             transfer_max: Some(time_budget(CLIENT_PAUSE_MAX, frame_bytes_max)),
             ..Self::new(limit)
         }
@@ -454,7 +459,7 @@ pub(super) async fn serve_lane(
     let mut late = JoinSet::new();
     let (mut bulk, mut bulk_begun) = (VecDeque::new(), 0);
     loop {
-        while bulk_begun < BULK_AT_ONCE
+        while bulk_begun < frames.answers_of_lane
             && let Some(response) = bulk.pop_front()
         {
             bulk_begun += 1;
@@ -614,7 +619,7 @@ const BULK_AT_ONCE: usize = 16;
 /// While so many further ones wait, the lane is not read.
 const BULK_WAITING_MAX: usize = 256;
 /// Large responses that are in memory for all native clients together.
-const CLIENT_ANSWERS_MAX: usize = 8;
+pub const CLIENT_ANSWERS_MAX: usize = 8;
 /// How long a native client may be silent in the middle of a frame.
 const CLIENT_PAUSE_MAX: Duration = Duration::from_secs(2);
 /// A chunk is the content of one packet.

@@ -32,7 +32,7 @@ pub use client::{ClientEndpoint, DialError, Dialler};
 pub use endpoint::{Config, Endpoint, NetError};
 pub use gossip::{GossipMessage, GossipNet};
 pub use hub::NetStats;
-pub use lane::{QUEUES_BYTES_MAX, RECEIVED_BYTES_MAX};
+pub use lane::{CLIENT_ANSWERS_MAX, QUEUES_BYTES_MAX, RECEIVED_BYTES_MAX};
 #[cfg(any(test, feature = "testing"))]
 pub use memory::{MemoryNetwork, MemoryTransport};
 #[cfg(any(test, feature = "testing"))]

@@ -1,7 +1,7 @@
 //! Endpoints on loopback, with real certificates and real QUIC.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -64,6 +64,13 @@ impl ReplySink for Sink {
     }
 }
 
+fn credentials(authority: &CertificateAuthority, role: Role, name: &str) -> Credentials {
+    let identity = Identity::new(authority.cluster(), role, id(name)).unwrap();
+    let now = SystemClock.wall();
+    let issued = authority.issue(&identity, &[], 1, now).unwrap();
+    Credentials::from_issued(authority.cert_pem(), &issued, now).unwrap()
+}
+
 fn endpoint(authority: &CertificateAuthority, name: &'static str) -> (Endpoint, Tasks) {
     let env = Env {
         clock: Arc::new(SystemClock),
@@ -71,11 +78,7 @@ fn endpoint(authority: &CertificateAuthority, name: &'static str) -> (Endpoint, 
         tasks: Tasks::new(),
         disk: Arc::new(MemoryDisk::default()),
     };
-    let id: NodeId = name.parse().unwrap();
-    let identity = Identity::new(authority.cluster(), Role::Node, id).unwrap();
-    let now = env.clock.wall();
-    let issued = authority.issue(&identity, &[], 1, now).unwrap();
-    let credentials = Credentials::from_issued(authority.cert_pem(), &issued, now).unwrap();
+    let credentials = credentials(authority, Role::Node, name);
     let config = Config {
         listen: ([127, 0, 0, 1], 0).into(),
         background_port: 0,
@@ -275,4 +278,70 @@ async fn of_two_names_with_the_same_hash_only_one_is_connected() {
     assert_eq!(answer, Ok(Bytes::from(first)));
 }
 
+/// Replies to each frame with more bytes than QUIC buffers.
+#[derive(Debug, Default)]
+struct LargeAnswers {
+    made: Arc<AtomicUsize>,
+}
+
+impl PeerService for LargeAnswers {
+    fn serve(&self, _: &Bytes, _: &mut Vec<u8>) -> Result<Option<LateResponse>, FrameError> {
+        let made = Arc::clone(&self.made);
+        Ok(Some(Box::pin(async move {
+            made.fetch_add(1, Ordering::Relaxed);
+            vec![0; ANSWER_BYTES]
+        })))
+    }
+
+    fn is_bulk(&self, _: &Bytes) -> bool {
+        true
+    }
+}
+
+/// Connects as a native client, and sends these bytes on the lane for large frames.
+async fn send_as_client(
+    authority: &CertificateAuthority,
+    node: &Endpoint,
+    bytes: &[u8],
+) -> (quinn::SendStream, quinn::RecvStream) {
+    let credentials = credentials(authority, Role::Client, "app");
+    let mut config = quinn::ClientConfig::new(quic_client(&credentials, tls::CLIENT_ALPN).unwrap());
+    config.transport_config(Arc::new(quic::transport_config()));
+    let socket = quic::open(quic::bind(([127, 0, 0, 1], 0).into()).unwrap(), None).unwrap();
+    let connecting = socket.connect_with(config, node.local_addr().unwrap(), SERVER_NAME);
+    let (mut send, recv) = connecting.unwrap().await.unwrap().open_bi().await.unwrap();
+    send.write_all(&[b"l", bytes].concat()).await.unwrap();
+    (send, recv)
+}
+
+#[tokio::test]
+async fn a_client_that_does_not_read_gets_few_answers_and_is_stopped() {
+    let authority = authority();
+    let (node, _tasks) = endpoint(&authority, "a");
+    let service = Arc::new(LargeAnswers::default());
+    node.serve_clients(service.clone());
+    let made = || service.made.load(Ordering::Relaxed);
+    let frame = [1, 0, 0, 0, 0];
+    let (silent, _unread) = send_as_client(&authority, &node, &frame.repeat(100)).await;
+    eventually("it is answered", || made() > 0).await;
+    let (_other, mut answers) = send_as_client(&authority, &node, &frame).await;
+    timeout(PATIENCE, answers.read_exact(&mut vec![0; ANSWER_BYTES]))
+        .await
+        .unwrap()
+        .unwrap();
+    assert!(timeout(PATIENCE, silent.stopped()).await.is_ok());
+    assert!(made() < CLIENT_ANSWERS_MAX / 2, "{}", made());
+}
+
+#[tokio::test]
+async fn a_client_that_hangs_within_a_large_frame_loses_its_memory() {
+    let authority = authority();
+    let (node, _tasks) = endpoint(&authority, "a");
+    node.serve_clients(Arc::new(LargeAnswers::default()));
+    let _hanging = send_as_client(&authority, &node, &1_000_000_u32.to_le_bytes()).await;
+    eventually("memory is reserved", || node.frame_bytes() > 0).await;
+    eventually("it is free again", || node.frame_bytes() == 0).await;
+}
+
+const ANSWER_BYTES: usize = 1 << 20;
 const PATIENCE: Duration = Duration::from_secs(20);

@@ -152,6 +152,7 @@ mod tests {
         let moving = Moving::default();
         moving.begin();
         let mut ending = Ending {
+            until_shutdown: None,
             closes_soon: closes_soon.subscribe(),
             draining: draining.subscribe(),
             moving: Some(&moving),
