@@ -71,6 +71,12 @@ pub(crate) enum Breakage {
     EvictionUnsaid,
     /// A home takes records that are older than what it has evicted.
     TakeBelowFloor,
+    /// A repair or a hint brings back what a home has evicted.
+    RepairUndoesEviction,
+    /// A home that follows an eviction also drops newer versions of its keys.
+    EvictNewer,
+    /// Each home evicts by the hits that it has counted itself, and ignores the evictions of the others.
+    EvictByOwnHits,
     /// New homes count as complete before they have copied their partitions.
     RingUncopied,
     /// A ring with other homes replaces the present one at once.
@@ -123,7 +129,13 @@ impl Breakage {
     ];
 
     /// Breakages of evictions.
-    pub(crate) const OF_EVICTIONS: [Self; 2] = [Self::EvictionUnsaid, Self::TakeBelowFloor];
+    pub(crate) const OF_EVICTIONS: [Self; 5] = [
+        Self::EvictionUnsaid,
+        Self::TakeBelowFloor,
+        Self::RepairUndoesEviction,
+        Self::EvictNewer,
+        Self::EvictByOwnHits,
+    ];
 
     /// Breakages of ring changes. Some are detected only by one seed in dozens: the search starts at one that did.
     pub(crate) const OF_RING: [(Self, u64); 6] = [

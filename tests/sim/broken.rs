@@ -270,6 +270,7 @@ fn serve_one(
                 _ => served,
             }
         }
+
         (Breakage::IgnoreVersions, Operation::Summary(_)) => Served {
             answer: encoded(&Answer::Summary(None)),
             ..pass(operation)
@@ -289,11 +290,11 @@ fn serve_one(
     }
 }
 
-/// The breakages of updates.
+/// The breakages of updates, and of messages about evictions.
 fn serve_update(
     breakage: Breakage,
     network: &Network,
-    Sent { to, .. }: Sent,
+    Sent { to, lane, .. }: Sent,
     header: &RequestHeader<'_>,
     operation: Operation<'_>,
     service: &Arc<dyn PeerService>,
@@ -341,6 +342,17 @@ fn serve_update(
             let proposal = WireProposal::new(record, proposal.lineage, None);
             pass(Operation::Accept(key, proposal, ring))
         }
+        (Breakage::RepairUndoesEviction, _) if lane == Lane::Bulk => {
+            serve_copying(Breakage::TakeBelowFloor, to, header, operation, service)
+        }
+        (Breakage::EvictNewer, Operation::Evict(mut eviction)) => {
+            eviction.up_to = (u64::MAX, 0);
+            pass(Operation::Evict(eviction))
+        }
+        (Breakage::EvictByOwnHits, Operation::Evict(_)) => Served {
+            answer: encoded(&Answer::Dropped(0)),
+            ..Served::acknowledged(header)
+        },
         _ => serve_transaction(breakage, to, header, operation, service),
     }
 }
@@ -708,7 +720,7 @@ fn held(served: &Served) -> Option<Version> {
     }
 }
 
-fn parse(request: &Bytes) -> (RequestHeader<'_>, Vec<Operation<'_>>) {
+pub(crate) fn parse(request: &Bytes) -> (RequestHeader<'_>, Vec<Operation<'_>>) {
     let mut reader = FrameReader::new(request);
     let header: RequestHeader<'_> = reader.read().expect("a well-formed request");
     let operations = (0..header.count).map(|_| reader.read().expect("a well-formed request"));

@@ -14,7 +14,7 @@ use quorate::model::{
     Database, HashedKey, KeyHasher, MemoryLimit, Millis, NodeId, NodeTag, PartitionId, Quorum,
     RecordRef,
 };
-use quorate::net::{MemoryGossip, PeerService};
+use quorate::net::MemoryGossip;
 use quorate::node::anti_entropy::AntiEntropy;
 use quorate::node::coordinator::{Coordinator, Outcome, Request, RequestError};
 use quorate::node::membership::{
@@ -377,9 +377,7 @@ impl Cluster {
         if let Some(held) = held {
             self.copy(&held, &started.status.store);
         }
-        let service = Arc::clone(&started.peer_server) as Arc<dyn PeerService>;
-        self.network
-            .connect(tag, epoch, service, started.client_server.clone());
+        self.network.connect(tag, epoch, &started);
         let ring = self.rings[self.nodes[number].ring].version();
         self.network.set_ring(tag, ring);
         let works = Work::ALL.into_iter();

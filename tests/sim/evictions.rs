@@ -3,6 +3,7 @@
 //! - **Never older.** At `quorum` a read returns the last acknowledged number or a greater one, or nothing. It never
 //!   returns an older one, whatever was evicted, deleted or has expired.
 //! - **An eviction happens once.** At `linearizable`, a number that was missing is never seen again.
+//! - **Never newer.** A home that follows an eviction keeps what was written since.
 //! - **Counters.** An increment continues from the last number, or begins again at 1.
 //! - **Agreement.** When the load and the faults end, all homes hold the same.
 //!
@@ -108,6 +109,7 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
         history: Arc::default(),
         started: now(),
     };
+    world.cluster().network.lock().newer_dropped = Some(0);
     sleep(Duration::from_secs(8)).await;
     let until = now() + VIRTUAL_TIME;
     let clients: Vec<_> = (0..CLIENTS)
@@ -168,6 +170,12 @@ impl World {
     /// Without load and faults, all homes soon hold the same. A node with little memory holds less.
     async fn settle(&self, has_small: bool) {
         let mut differs = None;
+        let dropped = self.cluster().network.lock().newer_dropped;
+        if let Some(dropped @ 1..) = dropped {
+            return self
+                .history()
+                .is_wrong("", format!("evictions dropped {dropped} newer records"));
+        }
         for _ in 0..AGREEMENT_TICKS {
             sleep(Duration::from_secs(5)).await;
             differs = self.cluster().difference();

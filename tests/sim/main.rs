@@ -20,6 +20,7 @@ mod merging;
 mod mixed;
 mod native;
 mod network;
+mod newer;
 mod ring;
 mod run;
 mod seeds;

@@ -7,9 +7,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use quorate::app::Node;
 use quorate::env::SeededRng;
 use quorate::model::{NodeTag, RecordRef};
 use quorate::net::{CallError, Lane, Operations, PeerService, ReplySink, Response, Transport};
+use quorate::store::Store;
 use quorate::wire::{
     FrameReader, LENGTH_BYTES, ResponseHeader, WireRecord, finish_frame, split_frame, start_frame,
 };
@@ -21,6 +23,7 @@ use crate::broken::{
     has_to_wait, made_up, stand_in_as_home,
 };
 use crate::cluster::now;
+use crate::newer::Newer;
 
 /// A network that loses, delays, duplicates and reorders messages as the seed decides. Clones share it.
 #[derive(Clone)]
@@ -45,11 +48,15 @@ pub(crate) struct State {
     trace: DefaultHasher,
     started: Instant,
     pub(crate) messages: u64,
+
+    /// See [`Newer`]. `None`: they are not counted.
+    pub(crate) newer_dropped: Option<usize>,
     /// Requests are never duplicated, as over QUIC.
     is_once: bool,
 }
 
 struct Peer {
+    store: Arc<Store>,
     service: Arc<dyn PeerService>,
     client_service: Arc<dyn PeerService>,
     /// Increases with each start of the node. An instance with another epoch is dead.
@@ -105,6 +112,8 @@ impl Network {
             trace: DefaultHasher::new(),
             started: now(),
             messages: 0,
+
+            newer_dropped: None,
         })))
     }
 
@@ -113,16 +122,11 @@ impl Network {
     }
 
     /// A node has started.
-    pub(crate) fn connect(
-        &self,
-        tag: NodeTag,
-        epoch: u64,
-        service: Arc<dyn PeerService>,
-        client_service: Arc<dyn PeerService>,
-    ) {
+    pub(crate) fn connect(&self, tag: NodeTag, epoch: u64, node: &Node) {
         let peer = Peer {
-            service,
-            client_service,
+            service: node.peer_server.clone(),
+            client_service: node.client_server.clone(),
+            store: Arc::clone(&node.status.store),
             epoch,
             is_up: true,
             is_paused: false,
@@ -237,9 +241,13 @@ impl Network {
         let (there, back) = self.lock().delays(from, to);
         sleep(there).await;
         self.until_running(to).await;
+        let newer = self.newer(to, lane, &request);
         let Some(response) = self.serve(from, to, lane, &request).await else {
             return std::future::pending().await;
         };
+        if let (Some(newer), Some(dropped)) = (newer, &mut self.lock().newer_dropped) {
+            *dropped += newer.dropped();
+        }
         sleep(back).await;
         self.until_running(from).await;
         if self.lock().is_lost(to, from) {
@@ -308,6 +316,12 @@ impl Network {
             Some(breakage) => broken_response(breakage, response),
             None => response,
         })
+    }
+
+    fn newer(&self, at: NodeTag, lane: Lane, request: &Bytes) -> Option<Newer> {
+        let state = self.lock();
+        state.newer_dropped.filter(|_| lane == Lane::Bulk)?;
+        Newer::before(request, Arc::clone(&state.peers.get(&at)?.store))
     }
 
     fn breakage(&self) -> Option<Breakage> {
