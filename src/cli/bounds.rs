@@ -98,7 +98,7 @@ fn of_clients(settings: &Settings, of: impl Fn(MemoryShare, usize) -> u64) -> Ve
         ),
         bound(
             "keys being listed (SCAN, KEYS)",
-            bytes(KEYS_BYTES_MAX + PAGES_BYTES_MAX),
+            of(MemoryShare::Requests, KEYS_BYTES_MAX) + bytes(PAGES_BYTES_MAX),
         ),
     ]
 }
@@ -150,6 +150,14 @@ fn of_work(settings: &Settings, of: impl Fn(MemoryShare, usize) -> u64) -> Vec<B
         bound(
             "large values being updated",
             bytes(value)
+                .max(of(MemoryShare::Updates, UPDATED_BYTES_MAX))
+                .saturating_mul(2),
+        ),
+        // It may read them twice.
+        bound(
+            "values that commands on several keys have read",
+            bytes(value)
+                .saturating_mul(2)
                 .max(of(MemoryShare::Updates, UPDATED_BYTES_MAX))
                 .saturating_mul(2),
         ),

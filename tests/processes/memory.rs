@@ -249,6 +249,78 @@ fn clients_that_read_nothing_do_not_take_the_memory_of_a_node() {
     assert!(most < limit / 4 * 5, "{most} of {limit}");
 }
 
+#[test]
+fn deletions_of_missing_keys_do_not_exceed_the_limit() {
+    let cluster = Cluster::start(1, &["max_memory=64MiB", "eviction=none"]);
+    let mut connection = cluster.connect(0);
+    let mut delete = |key| {
+        redis::cmd("DEL")
+            .arg(format!("{key:60000}"))
+            .exec(&mut connection)
+    };
+    let refused = (0..2_000).find_map(|key| delete(key).err()).unwrap();
+    assert_eq!(refused.code(), Some("OOM"));
+    delete(0).unwrap();
+}
+
+#[test]
+fn short_commands_do_not_take_much_memory() {
+    let cluster = Cluster::start(1, &["max_memory=128MiB", "max_value_bytes=1MiB"]);
+    let mut connection = cluster.connect(0);
+    let id: u64 = redis::cmd("CLIENT")
+        .arg("ID")
+        .query(&mut connection)
+        .unwrap();
+    let list: String = redis::cmd("CLIENT")
+        .arg(&["LIST", "ID"])
+        .arg(&[id; 100])
+        .query(&mut connection)
+        .unwrap();
+    assert_eq!(list.lines().count(), 1);
+
+    let keys: Vec<u32> = (0..20).collect();
+    for key in &keys {
+        redis::cmd("SET")
+            .arg(key)
+            .arg(vec![b'v'; 1_000_000])
+            .exec(&mut connection)
+            .unwrap();
+    }
+    let mut combine = |keys| {
+        redis::cmd("BITOP")
+            .arg(&["OR", "all"])
+            .arg(keys)
+            .exec(&mut connection)
+    };
+    assert_eq!(combine(&keys[..]).unwrap_err().code(), Some("TOOBIG"));
+    combine(&keys[..2]).unwrap();
+
+    for key in 0..300 {
+        redis::cmd("SET")
+            .arg(format!("{key:60000}"))
+            .arg(1)
+            .exec(&mut connection)
+            .unwrap();
+    }
+    let listed = redis::cmd("KEYS").arg("*").exec(&mut connection);
+    assert_eq!(listed.unwrap_err().code(), Some("TOOBIG"));
+}
+
+#[test]
+fn watched_keys_count_as_unfinished_input() {
+    let cluster = Cluster::start(1, &[]);
+    let mut connection = cluster.connect(0);
+    for key in 0..100 {
+        redis::cmd("WATCH")
+            .arg(format!("{key:60000}"))
+            .exec(&mut connection)
+            .unwrap();
+    }
+    eventually("they are counted", RETURNED_WITHIN, || {
+        cluster.metric(0, "quorate_memory_bytes{kind=\"commands\"}") >= Some(6_000_000)
+    });
+}
+
 /// Clients that do not read their replies.
 const CLIENTS_MAX: usize = 1_000;
 const FILLED_BYTES: u64 = 150_000_000;

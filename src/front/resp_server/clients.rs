@@ -1,6 +1,6 @@
 //! The connections of the RESP server, as `CLIENT LIST` shows them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -204,6 +204,9 @@ impl Clients {
                 }
                 ClientFilter::Ids(ids) => {
                     let ids = ids.iter().filter_map(|id| u64::try_from(integer(id)?).ok());
+                    // Each only once: a line is a hundred times as long as its number.
+                    let mut listed = BTreeSet::new();
+                    let ids = ids.filter(|id| open.contains_key(id) && listed.insert(*id));
                     ids.filter_map(|id| open.get(&id).cloned()).collect()
                 }
             }

@@ -6,7 +6,7 @@ use tokio::sync::Semaphore;
 use super::output::Output;
 use crate::command::{KeysQuery, Pattern};
 use crate::env::Env;
-use crate::model::{Database, Kind};
+use crate::model::{Database, Kind, MemoryPart, MemoryShare};
 use crate::node::coordinator::{Coordinator, PAGE_TOLD_BYTES_MAX};
 use crate::protocol::FoundKey;
 use crate::resp::Protocol;
@@ -103,20 +103,26 @@ async fn page(of: Of<'_>, cursor: u64, count: usize) -> Result<(Vec<FoundKey>, u
 
 async fn all(pattern: &Pattern, of: Of<'_>) -> Result<Found, String> {
     let _turn = of.listings.all.acquire().await;
+    let bytes_max = MemoryPart::new(
+        of.coordinator.memory(),
+        MemoryShare::Requests,
+        KEYS_BYTES_MAX,
+    )
+    .bytes();
     let (mut found, mut bytes, mut cursor, mut steps) = (Vec::new(), 0, 0, 0);
     loop {
         let (keys, next) = page(of, cursor, KEYS_A_PAGE).await?;
         for FoundKey { key, version, .. } in keys {
             if pattern.matches_counted(&key, &mut steps) {
-                bytes += key.len();
+                bytes += key.len() + KEY_BYTES;
                 // A copy, because the key itself would keep its whole page in memory.
                 found.push((Bytes::copy_from_slice(&key), version));
             }
             give_way(&mut steps).await;
         }
-        if bytes > MATCHES_BYTES_MAX || found.len() > KEYS_MAX {
+        if bytes > bytes_max || found.len() > KEYS_MAX {
             return Err(format!(
-                "TOOBIG more than {KEYS_MAX} keys or {MATCHES_BYTES_MAX} bytes of them match: use SCAN"
+                "TOOBIG more than {KEYS_MAX} keys match, or they take more than {bytes_max} bytes: use SCAN"
             ));
         }
         if next == 0 {

@@ -351,11 +351,14 @@ impl Session {
         self.is_logged_in
     }
 
-    /// Bytes of commands that are queued for `EXEC`.
+    /// Bytes of commands that are queued for `EXEC`, and of watched keys.
     pub(super) fn queued_bytes(&self) -> usize {
-        self.queue
-            .as_ref()
-            .map_or(0, |queue| queue.requests.capacity())
+        let watched: usize = self.watched.iter().map(|watched| watched.key.len()).sum();
+        watched
+            + self
+                .queue
+                .as_ref()
+                .map_or(0, |queue| queue.requests.capacity())
     }
 
     /// Applies the result of a login. An error is the text of the reply.

@@ -53,8 +53,8 @@ use super::transactions::{self, Transactions};
 use crate::command::{Change, Held, Reply, State};
 use crate::env::{Env, Tasks};
 use crate::model::{
-    HashedKey, Hlc, KeyHasher, Kind, LargeCollection, Level, Metric, Millis, NodeTag, PartitionId,
-    Quorum, Record, Stamp, Summary, counters,
+    HashedKey, Hlc, KeyHasher, Kind, LargeCollection, Level, MemoryLimit, Metric, Millis, NodeTag,
+    PartitionId, Quorum, Record, Stamp, Summary, counters,
 };
 use crate::net::{LARGE_BYTES, Transport};
 use crate::protocol::{MergeError, QuorumNotMet};
@@ -617,6 +617,12 @@ impl Coordinator {
     #[must_use]
     pub fn local(&self) -> Option<Local<'_>> {
         Local::new(&self.0)
+    }
+
+    /// The memory limit of this node.
+    #[must_use]
+    pub fn memory(&self) -> &Arc<MemoryLimit> {
+        self.0.replica.memory()
     }
 
     /// The settings.

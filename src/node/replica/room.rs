@@ -2,7 +2,8 @@
 //!
 //! Close to its limit, a node evicts records in the background ([`crate::node::evictor`]), and at the limit before
 //! it takes a new one. If no record may be evicted, it refuses what needs more memory: new records and longer values.
-//! Reads, deletions, changes of expiry and values that are not longer than before are still served.
+//! Reads, deletions, changes of expiry and values that are not longer than before are still served. Only the
+//! deletion of a missing key takes memory, for its tombstone. It may exceed the limit as much as a repair.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
@@ -427,13 +428,17 @@ impl Replica {
         wall: Millis,
     ) -> Result<(), Refusal> {
         let value_bytes = record.value_bytes().max(packed_bytes);
-        let needed = record.value.map_or(0, |_| value_bytes + key.bytes.len());
+        let needed = value_bytes + key.bytes.len();
         if self.make_room(needed, wall) {
             return Ok(());
         }
         let held = self.summary(key);
         if held.is_some_and(|held| held.stamp >= record.stamp()) {
             // The store keeps what it holds.
+            return Ok(());
+        }
+        let is_deletion = record.value.is_none();
+        if is_deletion && held.is_some() {
             return Ok(());
         }
         // A plain write is not needed to unlock a key.
@@ -454,7 +459,7 @@ impl Replica {
             record.version.hlc.millis().saturating_add(REPAIR_AGE) < self.now(wall).millis();
         if growth == 0
             || self.memory.has_room(records)
-            || is_repair && self.memory.has_room_for_repairs(records)
+            || (is_repair || is_deletion) && self.memory.has_room_for_repairs(records)
         {
             return Ok(());
         }

@@ -60,12 +60,13 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use self::slots::{Slot, Slots};
 use self::turns::Turns;
-use super::consensus::{LockWait, UpdateError, Updater};
+use super::consensus::{LockWait, UPDATED_BYTES_MAX, UpdateError, Updater};
 use super::replica::Replica;
 use crate::command::{Change, Context, Held, Limit, Reply, States, Step, StepReply, Write};
 use crate::env::Env;
 use crate::model::{
-    Database, Hlc, KeyHasher, KeyLock, Metric, Millis, NodeTag, TransactionId, Version, counters,
+    Database, Hlc, KeyHasher, KeyLock, MemoryPart, MemoryShare, Metric, Millis, NodeTag,
+    TransactionId, Version, counters,
 };
 use crate::protocol::QuorumNotMet;
 use crate::wire::{Refusal, TRANSACTIONS_SINCE};
@@ -189,6 +190,8 @@ impl Transactions {
             for key in &work.keys {
                 self.0.parts.updater.check_key(key)?;
             }
+            let held = |key| self.0.parts.updater.proposer().held_bytes(key);
+            self.check_read(work.keys.iter().map(held).sum())?;
             let turn = self.0.turns.take(work.keys.iter(), &self.0.parts.hasher);
             let Ok(_turn) = timeout_at(until, turn).await else {
                 return Err(UpdateError::Busy);
@@ -239,13 +242,35 @@ impl Transactions {
 
     async fn read_once(&self, keys: &BTreeSet<Bytes>) -> Result<Vec<Seen>, UpdateError> {
         let submit = |key| self.0.parts.updater.submit(key, Change::Read);
-        let pending: Vec<_> = keys.iter().map(submit).collect();
         let mut seen = Vec::with_capacity(keys.len());
-        for (key, pending) in keys.iter().zip(pending) {
-            let reply = pending?.await.unwrap_or(Err(UpdateError::Uncertain))?;
-            seen.push(Seen::of(key, reply).ok_or(UpdateError::Uncertain)?);
+        for some in Vec::from_iter(keys).chunks(self.keys_at_once()) {
+            let pending: Vec<_> = some.iter().copied().map(submit).collect();
+            for (key, pending) in some.iter().zip(pending) {
+                let reply = pending?.await.unwrap_or(Err(UpdateError::Uncertain))?;
+                seen.push(Seen::of(key, reply).ok_or(UpdateError::Uncertain)?);
+            }
+            self.check_read(Seen::bytes(&seen))?;
         }
         Ok(seen)
+    }
+
+    /// How many values are read before their lengths are checked: few if there are long ones.
+    fn keys_at_once(&self) -> usize {
+        match self.0.parts.replica.longest() < SHORT_BYTES as u64 {
+            true => SHORT_AT_ONCE,
+            false => LONG_AT_ONCE,
+        }
+    }
+
+    /// Checks that a transaction may have values of so many bytes in memory.
+    fn check_read(&self, bytes: usize) -> Result<(), UpdateError> {
+        let replica = &self.0.parts.replica;
+        let share = MemoryPart::new(replica.memory(), MemoryShare::Updates, UPDATED_BYTES_MAX);
+        // A command with a source and a target always fits.
+        match bytes <= share.bytes().max(2 * replica.value_bytes_max()) {
+            true => Ok(()),
+            false => Err(refused(Refusal::TooBig)),
+        }
     }
 
     /// Runs the work on these values. Returns what it has changed, and its reply.
@@ -384,20 +409,25 @@ impl Transactions {
         }
     }
 
-    /// Locks all keys at once, and returns their values.
+    /// Locks all keys without waiting for others, and returns their values.
     async fn lock_together(
         &self,
         keys: &BTreeSet<Bytes>,
         lock: KeyLock,
         until: Instant,
     ) -> Result<Vec<Seen>, Attempted> {
-        let steps = keys.iter().map(|key| (key.clone(), Step::Lock(lock)));
-        let replies = self.0.parts.updater.steps(steps.collect(), until).await;
-        let seen = keys.iter().zip(replies).map(|(key, reply)| match reply {
-            Ok(reply) => Seen::of(key, reply).ok_or(Attempted::Contended),
-            Err(error) => Err(Attempted::Failed(not_made(error))),
-        });
-        seen.collect()
+        let mut all = Vec::with_capacity(keys.len());
+        for some in Vec::from_iter(keys).chunks(self.keys_at_once()) {
+            let steps = some.iter().map(|&key| (key.clone(), Step::Lock(lock)));
+            let replies = self.0.parts.updater.steps(steps.collect(), until).await;
+            for (key, reply) in some.iter().zip(replies) {
+                let reply = reply.map_err(|error| Attempted::Failed(not_made(error)))?;
+                all.push(Seen::of(key, reply).ok_or(Attempted::Contended)?);
+            }
+            self.check_read(Seen::bytes(&all))
+                .map_err(Attempted::Failed)?;
+        }
+        Ok(all)
     }
 
     /// Locks one key after the other, and waits where others have locked them.
@@ -425,6 +455,8 @@ impl Transactions {
                 }
             };
             all.push(seen.ok_or(Attempted::Contended)?);
+            self.check_read(Seen::bytes(&all))
+                .map_err(Attempted::Failed)?;
         }
         Ok(all)
     }
@@ -584,6 +616,12 @@ struct Seen {
 }
 
 impl Seen {
+    /// The total length of these values.
+    fn bytes(all: &[Self]) -> usize {
+        let held = all.iter().filter_map(|seen| seen.held.as_ref());
+        held.map(|held| held.value.len()).sum()
+    }
+
     /// `None`: it was not read.
     fn of(key: &Bytes, reply: Reply) -> Option<Self> {
         let Reply::Seen(seen, version) = reply else {
@@ -640,6 +678,8 @@ impl fmt::Debug for Transactions {
 
 /// The most keys of one transaction.
 pub const KEYS_MAX: usize = 1_024;
+const SHORT_AT_ONCE: usize = 128;
+const LONG_AT_ONCE: usize = 8;
 /// So often a transaction that only reads is tried without locks.
 const READS_MAX: u32 = 4;
 /// Commands on values of this length take less than a millisecond.
