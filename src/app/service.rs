@@ -140,8 +140,13 @@ impl Service {
         let share = Share::of(&next.zone, next.weight);
         self.status.membership.set_share(share);
         let memory = self.status.replica.memory();
-        memory.set(memory_limit(&next));
-        memory.set_policy(next.eviction);
+        // What `CONFIG SET` has changed stays, unless it was changed here too.
+        if next.max_memory != self.settings.max_memory {
+            memory.set(memory_limit(&next));
+        }
+        if next.eviction != self.settings.eviction {
+            memory.set_policy(next.eviction);
+        }
         let turns = parts::eviction_turns(&next);
         let wall = self.status.env.clock.wall();
         self.status.replica.set_eviction_turns(turns, wall);

@@ -51,6 +51,15 @@ pub fn run(command: &ConfigCommand, out: &mut dyn Write) -> anyhow::Result<()> {
             for warning in &warnings {
                 writeln!(out, "warning: {warning}")?;
             }
+            if let Some(available) = available_bytes()
+                && !args.settings_only
+                && settings.max_memory.bytes(Some(available)) > Some(available)
+            {
+                writeln!(
+                    out,
+                    "warning: max_memory is more than the {available} bytes that are available here"
+                )?;
+            }
             let unchecked = check_machine(&settings, args.settings_only)?;
             writeln!(out, "{}: the configuration is good", args.file.display())?;
             writeln!(out, "not checked: {}", unchecked.join("; "))?;

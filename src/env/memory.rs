@@ -1,7 +1,7 @@
 //! Measures the memory of the process, and returns freed memory to the system.
 
 use std::fs;
-use std::path::PathBuf;
+use std::path::Path;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -41,11 +41,35 @@ const fn machine_bytes() -> Option<u64> {
 #[must_use]
 pub fn control_group_bytes() -> Option<u64> {
     let groups = fs::read_to_string("/proc/self/cgroup").ok()?;
-    // Version 2 has one line: `0::/path`.
-    let path = groups.lines().find_map(|line| line.strip_prefix("0::"))?;
-    let path = PathBuf::from("/sys/fs/cgroup").join(path.trim_start_matches('/'));
-    let limit = fs::read_to_string(path.join("memory.max")).ok()?;
-    limit.trim().parse().ok()
+    least_limit(Path::new("/sys/fs/cgroup"), &groups)
+}
+
+/// The least memory limit of these control groups, and of those that contain them.
+fn least_limit(root: &Path, groups: &str) -> Option<u64> {
+    let of_line = |line: &str| {
+        // Version 2 has one line, `0::/path`. Version 1 has one for each controller.
+        let (dir, file, group) = match line.strip_prefix("0::/") {
+            Some(group) => ("", "memory.max", group),
+            None => (
+                "memory",
+                "memory.limit_in_bytes",
+                line.split_once(":memory:/")?.1,
+            ),
+        };
+        let limit = |group| {
+            fs::read_to_string(root.join(dir).join(group).join(file))
+                .ok()?
+                .trim()
+                .parse()
+                .ok()
+        };
+        Path::new(group).ancestors().filter_map(limit).min()
+    };
+    groups
+        .lines()
+        .filter_map(of_line)
+        .min()
+        .filter(|limit| *limit < UNLIMITED)
 }
 
 /// The bytes in a line such as `VmRSS:   1024 kB`.
@@ -125,6 +149,8 @@ pub fn limit_arenas() {
     }
 }
 
+/// Version 1 of control groups shows more than this if there is no limit.
+const UNLIMITED: u64 = 1 << 62;
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 /// Smaller amounts are soon used again while requests arrive.
 const GROWTH_BYTES: u64 = 128 * 1024 * 1024;
@@ -132,3 +158,29 @@ const GROWTH_BYTES: u64 = 128 * 1024 * 1024;
 const NOISE_BYTES: u64 = 4 * 1024 * 1024;
 /// After half a minute a replica has dropped the state of updates.
 const QUIET_LOOKS: u32 = 8;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_limit_of_a_parent_group_counts_in_both_versions() {
+        let root = tempfile::tempdir().unwrap();
+        for (file, limit) in [
+            ("a/memory.max", "100\n"),
+            ("a/b/memory.max", "max\n"),
+            ("memory/memory.limit_in_bytes", "9223372036854771712\n"),
+            ("memory/a/memory.limit_in_bytes", "200\n"),
+        ] {
+            let file = root.path().join(file);
+            fs::create_dir_all(file.parent().unwrap()).unwrap();
+            fs::write(file, limit).unwrap();
+        }
+        assert_eq!(least_limit(root.path(), "0::/a/b\n"), Some(100));
+        assert_eq!(
+            least_limit(root.path(), "5:cpu:/\n4:memory:/a/b\n0::/\n"),
+            Some(200)
+        );
+        assert_eq!(least_limit(root.path(), "4:memory:/\n"), None);
+    }
+}

@@ -4,10 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tracing::warn;
 
 use super::executor::Executor;
 use super::{Config, Shared, command_info, info, replies};
 use crate::command::{Reply, ScriptQuery, ServerCommand, SlowLogQuery};
+use crate::env::available_bytes;
 use crate::model::{EvictionPolicy, MEMORY_MIN};
 use crate::node::pubsub::EventClasses;
 use crate::resp::{Args, integer};
@@ -198,10 +200,7 @@ fn config_set(pairs: Args<'_>, shared: &Shared) -> Result<(), String> {
         seen.push(name);
     }
     if let Some(limit) = memory {
-        shared
-            .facts
-            .memory_limit()
-            .set((limit > 0).then_some(limit));
+        set_memory_limit(limit, shared);
     }
     if let Some(classes) = events {
         shared.channels.key_events().set(classes);
@@ -213,6 +212,20 @@ fn config_set(pairs: Args<'_>, shared: &Shared) -> Result<(), String> {
         set_slow_threshold(threshold, shared);
     }
     Ok(())
+}
+
+/// Sets the memory limit in bytes; 0: none.
+fn set_memory_limit(limit: u64, shared: &Shared) {
+    if let Some(available) = available_bytes().filter(|available| limit > *available) {
+        warn!(
+            limit,
+            available, "maxmemory is more than this process can have"
+        );
+    }
+    shared
+        .facts
+        .memory_limit()
+        .set((limit > 0).then_some(limit));
 }
 
 /// Sets from which duration on a command is slow.
