@@ -4,6 +4,7 @@
 use bytes::Bytes;
 
 use super::serve::{CallerRing, ReplicaService, accept_answer, evicted_answer, write_answer};
+use crate::env::give_way;
 use crate::model::{
     Body, Collection, HashedKey, LargeCollection, Millis, OwnedKey, Record, RecordRef, Stamp,
     Version, patched,
@@ -273,9 +274,12 @@ impl ReplicaService {
         accepting: &Accepting,
         (wall, is_own): (Millis, bool),
     ) -> Result<Accepted, Refusal> {
-        let voting = self.voting(key.hashed(), accepting.ring, wall)?;
+        let (key, proposal) = (key.hashed(), accepting.proposal());
+        let ready = ReadyRecord::in_parts(key.bytes, proposal.record, give_way);
+        // Checked after the value was copied, because the ring may have changed meanwhile.
+        let voting = self.voting(key, accepting.ring, wall)?;
         self.check(accepting.record.version, is_own)?;
         self.replica
-            .accept_large(key.hashed(), accepting.proposal(), voting)
+            .accept_ready(key, (proposal, Some(ready)), voting)
     }
 }

@@ -437,18 +437,6 @@ impl Replica {
         self.accept_ready(key, (proposal, None), voting)
     }
 
-    /// The same for a large value; see [`Replica::write_large`].
-    pub fn accept_large(
-        &self,
-        key: HashedKey<'_>,
-        proposal: Proposal<'_>,
-        voting: Voting,
-    ) -> Result<Accepted, Refusal> {
-        self.admit(proposal.record, voting.now.wall)?;
-        let ready = ReadyRecord::in_parts(key.bytes, proposal.record, give_way);
-        self.accept_ready(key, (proposal, Some(ready)), voting)
-    }
-
     pub(super) fn accept_ready(
         &self,
         key: HashedKey<'_>,
