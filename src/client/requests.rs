@@ -155,14 +155,15 @@ impl Client {
         if shared.retry_budget.load(Ordering::Relaxed) < RETRY_BUDGET_MAX {
             shared.retry_budget.fetch_add(1, Ordering::Relaxed);
         }
+        let _forgotten = shared
+            .near
+            .as_deref()
+            .map(|near| Forgotten { near, written });
         let done = match self.deadline {
             Some(deadline) => timeout(deadline, work).await.ok(),
             None => Some(work.await),
         };
-        if let Some(near) = &shared.near {
-            // A client reads its own writes.
-            written.iter().for_each(|key| near.forget(key));
-        }
+
         done.ok_or_else(|| match written {
             [] => Error::TimedOut,
             [..] => Error::Uncertain(
@@ -249,3 +250,15 @@ const ATTEMPTS_MAX: u32 = 3;
 const RETRY_COST: u32 = 10;
 const RETRY_BUDGET_MAX: u32 = 100 * RETRY_COST;
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// Removes keys from the near cache when their write ends or is cancelled, so that a client reads its own writes.
+struct Forgotten<'a> {
+    near: &'a NearCache,
+    written: &'a [Bytes],
+}
+
+impl Drop for Forgotten<'_> {
+    fn drop(&mut self) {
+        self.written.iter().for_each(|key| self.near.forget(key));
+    }
+}
