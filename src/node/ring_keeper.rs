@@ -145,8 +145,6 @@ impl RingKeeper {
             None => true,
             Some(known) if known.ring != record.ring => {
                 warn!(
-                    ours = format_args!("{:016x}", known.ring),
-                    theirs = format_args!("{:016x}", record.ring),
                     our_members = record_names(known),
                     their_members = record_names(&record),
                     "this cluster has two rings, which do not mix. Keep one: stop the nodes of the other, empty their \

@@ -40,7 +40,7 @@ impl ContextKey {
         let sealed = URL_SAFE_NO_PAD.decode(text).ok()?;
         let (mut context, tag) = sealed.split_last_chunk::<TAG_BYTES>()?;
         hmac::verify(&self.0, context, tag).ok()?;
-        Dots::decode(false, HlcTime(0), &mut context)
+        Dots::decode(false, HlcTime(0), &mut context).filter(|_| context.is_empty())
     }
 }
 
