@@ -5,14 +5,14 @@ use serde_bytes::Bytes as ByteSlice;
 use super::replica::Replica;
 use crate::model::Version;
 use crate::store::{ScanSlice, Store};
-use crate::wire::{WireRecord, encode};
+use crate::wire::{FrameReader, WireRecord, encode};
 
 /// A page of one partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RecordPage {
     /// How many records there are.
     pub count: u32,
-    /// The encoded records.
+    /// The encoded records. If any of them is in use, a string follows with a byte for each: see [`Store::uses`].
     pub records: Vec<u8>,
     /// The hash to continue after; `None` at the end of the partition.
     pub next: Option<u64>,
@@ -34,16 +34,28 @@ pub fn record_pages(replica: &Replica, wanted: &[ScanSlice]) -> Vec<RecordPage> 
     for of_group in wanted.chunk_by(is_same_group) {
         for some in of_group.chunks(SLICES_MAX) {
             let first = pages.len();
-            if !pages_of_group(replica, some, &mut room, &mut pages) {
-                return pages;
-            }
+            let has_all = pages_of_group(replica, some, &mut room, &mut pages);
             for (page, slice) in pages[first..].iter_mut().zip(some) {
                 // Read after the records, so that it includes whatever was evicted before.
                 page.floor = replica.eviction_floor(slice.partition);
+                add_uses(replica, page);
+            }
+            if !has_all {
+                return pages;
             }
         }
     }
     pages
+}
+
+fn add_uses(replica: &Replica, page: &mut RecordPage) {
+    let mut records = FrameReader::new(&page.records);
+    let records =
+        (0..page.count).map_while(|_| records.read::<(&ByteSlice, WireRecord<'_>)>().ok());
+    let uses: Vec<u8> = records.map(|(key, _)| replica.uses(key)).collect();
+    if uses.iter().any(|uses| *uses > 0) {
+        encode(&ByteSlice::new(&uses), &mut page.records);
+    }
 }
 
 /// Adds the pages of partitions of one group, as far as there is room. Returns whether there was room for all.
@@ -141,6 +153,9 @@ mod tests {
                 .write(key, RecordRef::from(&record), Millis(5))
                 .unwrap();
         }
+        partitions
+            .all()
+            .for_each(|partition| replica.merge_floor(partition, version, |_| true, Millis(5)));
         let slice = |partition| ScanSlice {
             partition,
             after: None,
@@ -150,6 +165,10 @@ mod tests {
         while !wanted.is_empty() {
             let pages = record_pages(&replica, &wanted);
             assert!(!pages.is_empty(), "it always gets on");
+            assert!(
+                pages.iter().all(|page| page.floor == version),
+                "also in a full response"
+            );
             let bytes: usize = pages.iter().map(|page| page.records.len()).sum();
             assert!(bytes < PAGES_BYTES_MAX + LONG + 100, "{bytes}");
             let mut left = Vec::new();

@@ -473,12 +473,14 @@ impl Storing {
     /// newer version that the sender would accept as well, judging by its `clock`.
     fn store(&self, count: u32, records: &[u8]) -> Result<(Vec<u64>, bool), FrameError> {
         let (mut keys, mut has_all) = (Vec::new(), true);
+        let mut names = Vec::new();
         let mut records = FrameReader::new(records);
         for _ in 0..count {
             let (key, record): (&ByteSlice, WireRecord<'_>) = records.read()?;
             check_key(key)?;
             let hash = self.hasher.hash(key);
             keys.push(hash);
+            names.push(key);
             // Computed here, because the peer may send records of another partition.
             let key = HashedKey {
                 bytes: key,
@@ -501,6 +503,10 @@ impl Storing {
                     has_all = false;
                 }
             }
+        }
+        let uses = records.read::<&ByteSlice>().map_or(&[][..], |uses| uses);
+        for (name, &uses) in names.iter().zip(uses).filter(|(_, uses)| **uses > 0) {
+            self.replica.raise_uses(name, uses);
         }
         Ok((keys, has_all))
     }

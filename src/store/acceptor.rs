@@ -82,7 +82,7 @@ impl Store {
         if !group.promises.promise(key.hash, ballot, now.millis()) {
             return Promised::Full;
         }
-        let found = self.find_in(group, key);
+        let found = self.use_in(group, key);
         let lineage = found.and_then(|packed| {
             let version = packed.stamp().value;
             group.promises.lineage(key.hash, version)

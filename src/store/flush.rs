@@ -252,7 +252,15 @@ impl Store {
 
     /// The record of a key, unless it was flushed.
     pub(super) fn find_in<'a>(&self, group: &'a Group, key: HashedKey<'_>) -> Option<Packed<'a>> {
-        let found = group.find(key)?;
+        let (_, found) = group.find(key)?;
+        (!self.flushes.covers(key.bytes, found.stamp())).then_some(found)
+    }
+
+    /// The same, and eviction counts it as a use. Each request does this once.
+    #[inline]
+    pub(super) fn use_in<'a>(&self, group: &'a Group, key: HashedKey<'_>) -> Option<Packed<'a>> {
+        let (slot, found) = group.find(key)?;
+        slot.add_use();
         (!self.flushes.covers(key.bytes, found.stamp())).then_some(found)
     }
 }

@@ -23,6 +23,7 @@ mod promises;
 mod scan;
 mod slab;
 mod spread;
+mod uses;
 
 use std::hash::BuildHasherDefault;
 use std::ops::DerefMut;
@@ -34,6 +35,7 @@ use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 
 use self::changes::ChangeLog;
+use self::slab::Arrival;
 use self::spread::Spread;
 use crate::model::{
     Body, Epoch, HashedKey, KeyHasher, KeyUsage, Kind, Millis, PartitionId, Prior, Record,
@@ -167,7 +169,7 @@ impl Store {
         let Some(group) = self.groups.get(&group_of(key.partition)) else {
             return read(None, Version::default());
         };
-        let found = self.find_in(&group, key);
+        let found = self.use_in(&group, key);
         let found = found.filter(|packed| !packed.is_expired(now));
         if self.estimate.follows(key.hash) {
             let value = found.filter(|packed| packed.is_value());
@@ -185,8 +187,8 @@ impl Store {
     #[must_use]
     pub fn usage(&self, key: HashedKey<'_>) -> Option<KeyUsage> {
         let group = self.groups.get(&group_of(key.partition))?;
-        let slot = group.slot(key)?;
-        let summary = group.slab.get(slot.place()).summary();
+        let (slot, packed) = group.find(key)?;
+        let summary = packed.summary();
         (!self.flushes.covers(key.bytes, summary.stamp)).then(|| KeyUsage {
             summary,
             is_used: slot.uses() > 0,
@@ -200,7 +202,7 @@ impl Store {
         {
             // Another value is read next, which must count as one use.
             let group = self.groups.get(&group_of(key.partition))?;
-            group.slab.get(group.slot(key)?.place()).entries()?;
+            self.find_in(&group, key)?.entries()?;
         }
         self.look(key, now, |found, _| {
             let packed = found?;
@@ -214,7 +216,8 @@ impl Store {
     /// The type of the value of a key, if it is a large collection.
     #[must_use]
     pub fn collection_kind(&self, key: HashedKey<'_>) -> Option<Kind> {
-        self.look(key, Millis(0), |found, _| Some(found?.entries()?.kind()))
+        let group = self.groups.get(&group_of(key.partition))?;
+        Some(self.find_in(&group, key)?.entries()?.kind())
     }
 
     /// The state of a key, without its value.
@@ -291,10 +294,10 @@ impl Store {
                         let floor = |floor| self.exempt.floor(key.bytes, floor);
                         evictions.admit(key, (&arriving, floor), now, &self.evictions)
                     }
-                    None => Ok(false),
+                    None => Ok(Arrival::New),
                 };
-                let is_main = match admitted.map_err(Prior::of) {
-                    Ok(is_main) => is_main,
+                let arrival = match admitted.map_err(Prior::of) {
+                    Ok(arrival) => arrival,
                     Err(by) => return Applied::Superseded { by },
                 };
                 if let Some(ballot) = promises.keeps_out(key.hash, record, None) {
@@ -302,7 +305,7 @@ impl Store {
                 }
                 let after = Held::arriving(key.bytes, &arriving);
                 let place = insert(slab, key.bytes, (record, arriving.ready));
-                vacant.insert(Slot::new(place, is_main));
+                vacant.insert(Slot::new(place, arrival));
                 let share = self.share(key.hash, record);
                 digests.change(place_in_group(key.partition), None, share);
                 Changed {
@@ -666,25 +669,17 @@ impl Group {
         evictions.map_or_else(Version::default, floor)
     }
 
-    /// Unlike [`Group::find`], this does not count as a use.
-    fn slot(&self, key: HashedKey<'_>) -> Option<&Slot> {
-        let is_key = |slot: &Slot| self.slab.get(slot.place()).key() == key.bytes;
-        self.table.find(table_hash(key.hash), is_key)
-    }
-
-    fn find(&self, key: HashedKey<'_>) -> Option<Packed<'_>> {
+    fn find(&self, key: HashedKey<'_>) -> Option<(&Slot, Packed<'_>)> {
         let mut found = None;
         let is_key = |slot: &Slot| {
             let packed = self.slab.get(slot.place());
             let is_key = packed.key() == key.bytes;
             if is_key {
-                slot.add_use();
                 found = Some(packed);
             }
             is_key
         };
-        self.table.find(table_hash(key.hash), is_key)?;
-        found
+        self.table.find(table_hash(key.hash), is_key).zip(found)
     }
 }
 

@@ -50,16 +50,29 @@ impl Place {
     }
 }
 
+/// Why a record arrives whose key is not held.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Arrival {
+    New,
+    /// The other homes have kept it.
+    Copy,
+    /// It was evicted not long ago, and a client has missed it.
+    Return,
+}
+
 /// An entry of the table: the place of a record, and what eviction needs to know of it.
 #[derive(Debug)]
 pub(super) struct Slot(AtomicU32);
 
 impl Slot {
-    /// The slot of a new record. `is_main`: see [`Slot::is_main`].
-    pub(super) const fn new(place: Place, is_main: bool) -> Self {
-        // The miss that has brought it back was a request.
-        let main = if is_main { IS_MAIN | ONE_USE } else { 0 };
-        Self(AtomicU32::new(place.0 | main))
+    /// The slot of a record whose key was not held.
+    pub(super) const fn new(place: Place, arrival: Arrival) -> Self {
+        let marks = match arrival {
+            Arrival::New => 0,
+            Arrival::Copy => IS_MAIN,
+            Arrival::Return => IS_MAIN | ONE_USE,
+        };
+        Self(AtomicU32::new(place.0 | marks))
     }
 
     /// The place of the record.

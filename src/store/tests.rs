@@ -190,7 +190,7 @@ proptest! {
             let k = key(&forward, name);
             prop_assert_eq!(held(&forward, name, 0), held(&shuffled, name, 0));
             prop_assert_eq!(forward.digest(k.partition), shuffled.digest(k.partition));
-            bytes += forward.groups.get(&group_of(k.partition)).map_or(0, |p| p.find(k).map_or(0, Packed::bytes));
+            bytes += forward.groups.get(&group_of(k.partition)).map_or(0, |p| p.find(k).map_or(0, |(_, packed)| packed.bytes()));
         }
         prop_assert_eq!(forward.bytes(), bytes);
         prop_assert_eq!(forward.keys() + forward.tombstones(), shuffled.keys() + shuffled.tombstones());

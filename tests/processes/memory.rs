@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::common::{Cluster, eventually};
+use crate::common::{Cluster, PATIENCE, eventually};
 
 /// Regression test: after a flush, the resident memory of a node did not shrink.
 #[test]
@@ -247,6 +247,40 @@ fn clients_that_read_nothing_do_not_take_the_memory_of_a_node() {
     });
     // Some more than promised, because tests run side by side and the program is not optimised.
     assert!(most < limit / 4 * 5, "{most} of {limit}");
+}
+
+#[test]
+fn a_node_that_restarts_with_less_memory_keeps_the_useful_records() {
+    let mut cluster = Cluster::start(3, &[]);
+    let mut connection = cluster.connect(0);
+    let is_useful = |key: &u32| key.is_multiple_of(20);
+    for key in 0..6_000 {
+        let mut pipeline = redis::pipe();
+        pipeline.set(key, vec![b'v'; 15_000]);
+        if is_useful(&key) {
+            pipeline.exists(key).exists(key).exists(key);
+        }
+        pipeline.exec(&mut connection).unwrap();
+    }
+    cluster.kill(2);
+    cluster.restart_with(2, &[("QUORATE_MAX_MEMORY", "96MiB")]);
+    eventually("it has copied", PATIENCE, || cluster.settled());
+    assert!(cluster.metric(2, "quorate_store_keys") < Some(5_000));
+    cluster.kill(0);
+    cluster.kill(1);
+    let mut connection = cluster.connect(2);
+    redis::cmd("QUORATE")
+        .arg(&["LEVEL", "READ", "one"])
+        .exec(&mut connection)
+        .unwrap();
+    let is_held = |key: &u32| {
+        redis::cmd("EXISTS")
+            .arg(key)
+            .query(&mut connection)
+            .unwrap_or(false)
+    };
+    let held = (0..6_000).filter(is_useful).filter(is_held).count();
+    assert!(held >= 270, "{held} of 300");
 }
 
 #[test]

@@ -80,7 +80,7 @@ impl<'a> Local<'a> {
     pub fn look(&self, key: &[u8]) -> Option<Summary> {
         let key = self.database.key(key);
         let key = self.inner.hashed(&self.view, &key);
-        let summary = self.inner.replica.summary(key);
+        let (summary, _floor) = self.inner.replica.summary_with_floor(key);
         summary.filter(|summary| summary.is_live(self.now()))
     }
 

@@ -130,10 +130,10 @@ impl Replica {
         self.value_bytes_max
     }
 
-    /// The summary of the record held for a key; see [`Replica::read`].
+    /// The summary of the record held for a key; see [`Replica::read`]. It does not count as a use.
     #[must_use]
     pub fn summary(&self, key: HashedKey<'_>) -> Option<Summary> {
-        self.store.summary(key, Millis(0))
+        self.store.usage(key).map(|usage| usage.summary)
     }
 
     /// See [`Store::longest`].

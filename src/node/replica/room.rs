@@ -392,6 +392,17 @@ impl Replica {
         self.store.merge_floor(partition, floor, stays, epoch);
     }
 
+    /// See [`Store::uses`](crate::store::Store::uses).
+    #[must_use]
+    pub fn uses(&self, key: &[u8]) -> u8 {
+        self.store.uses(key)
+    }
+
+    /// See [`Store::raise_uses`](crate::store::Store::raise_uses).
+    pub fn raise_uses(&self, key: &[u8], uses: u8) {
+        self.store.raise_uses(key, uses);
+    }
+
     /// The memory limit of this node.
     #[must_use]
     pub const fn memory(&self) -> &Arc<MemoryLimit> {

@@ -219,8 +219,7 @@ impl ReplicaService {
         if self.replica.longest() < LARGE_BYTES as u64 {
             return None;
         }
-        // The read that follows counts as the use.
-        let held = self.replica.usage(key).map(|usage| usage.summary);
+        let held = self.replica.summary(key);
         held.filter(|held| {
             held.value_bytes
                 .is_some_and(|bytes| bytes >= LARGE_BYTES as u64)

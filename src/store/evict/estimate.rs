@@ -186,7 +186,8 @@ impl Followed {
     }
 }
 
-/// A simulated cache: S3-FIFO, as described in [`super`], but with its queues.
+/// A simulated cache: S3-FIFO with its queues, and with one bit for the requests of a record. Its hit ratio is within about
+/// a point of that of [`super`].
 #[derive(Debug, Default)]
 struct Cache {
     room: u64,

@@ -41,6 +41,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::digests::GROUP;
+use super::slab::Arrival;
 use super::{Applied, Arriving, Group, Held, Slot, Store, place_in_group, table_hash};
 use crate::model::{
     Epoch, EvictionTurn, HashedKey, HlcTime, Mergeable, Metric, Millis, PartitionId, RecordRef,
@@ -186,7 +187,7 @@ impl Evictions {
     }
 
     /// Checks a record of a key that the store does not hold: its version must be above the floor, which is returned
-    /// otherwise. Returns whether it begins as a main record.
+    /// otherwise.
     ///
     /// `floor_of` returns the part of the floor that counts for this key: see [`Exempt`].
     pub(super) fn admit(
@@ -195,7 +196,7 @@ impl Evictions {
         (arriving, floor_of): (&Arriving<'_>, impl Fn(Version) -> Version),
         now: Millis,
         stats: &EvictionStats,
-    ) -> Result<bool, Version> {
+    ) -> Result<Arrival, Version> {
         let (version, floor) = (
             arriving.record.version,
             self.floor(place_in_group(key.partition)),
@@ -206,13 +207,14 @@ impl Evictions {
                 return Err(floor);
             }
         }
-        // A copy of an older record, which the other homes have kept.
-        let is_copy = version.hlc.millis().saturating_add(LATE) < now;
-        let has_returned = !is_copy && self.take_ghost(key.hash);
-        if has_returned {
-            stats.returned.fetch_add(1, Ordering::Relaxed);
+        if version.hlc.millis().saturating_add(LATE) < now {
+            return Ok(Arrival::Copy);
         }
-        Ok(is_copy || has_returned)
+        if !self.take_ghost(key.hash) {
+            return Ok(Arrival::New);
+        }
+        stats.returned.fetch_add(1, Ordering::Relaxed);
+        Ok(Arrival::Return)
     }
 
     /// Whether a record with this hash was evicted not long ago.
