@@ -97,3 +97,10 @@ groups:
         annotations:
           summary: "Clients use wrong passwords at {{ $labels.instance }}"
           description: "The log of the node shows their addresses."
+      - alert: QuorateRingChangeStuck
+        expr: quorate_ring_changing == 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The ring of {{ $labels.instance }} has been changing for half an hour"
+          description: "`quorate ring status` shows how far it is. Run `quorate doctor` on the nodes that copy, or `quorate ring abort`."

@@ -153,6 +153,12 @@ pub fn run(command: &RingCommand, out: &mut dyn Write) -> anyhow::Result<()> {
         }
         RingCommand::Remove(args) => match args.force {
             true => {
+                if !args.change.admin.json {
+                    writeln!(
+                        out,
+                        "this gives up what only these nodes hold, and what they accept if they still run"
+                    )?;
+                }
                 let request = RingRequest::RemoveForced(args.nodes.clone());
                 change(&args.change, [request], &args.nodes, out)
             }
@@ -307,7 +313,10 @@ fn change_text(change: &RingChange) -> String {
     let percent = (moved * 100).checked_div(*total).unwrap_or(100).min(100);
     let done = usize::try_from(percent / 5).unwrap_or(0);
     let left = match eta_s {
-        Some(seconds) if phase == "copying" => format!(", about {} left", duration(*seconds)),
+        Some(seconds) if phase == "copying" => {
+            let rate = bytes(total.saturating_sub(*moved) / seconds.max(&1));
+            format!(", {rate}/s, about {} left", duration(*seconds))
+        }
         _ => String::new(),
     };
     format!(
@@ -366,6 +375,9 @@ fn plan(args: &PlanArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         plan.balance_after,
         plan.balance_before
     )?;
+    if let Some(seconds @ 1..) = plan.eta_s {
+        writeln!(out, "copying takes about {}", duration(seconds))?;
+    }
     Ok(())
 }
 

@@ -22,14 +22,17 @@ impl Pace {
         }
     }
 
+    pub(super) fn get(&self) -> u64 {
+        self.bytes_per_s.load(Ordering::Relaxed).max(1)
+    }
+
     pub(super) fn set(&self, bytes_per_s: u64) {
         self.bytes_per_s.store(bytes_per_s, Ordering::Relaxed);
     }
 
     /// Accounts for bytes that are transferred from `now` on. Returns when more may follow.
     pub(super) fn take(&self, bytes: u64, now: Instant) -> Instant {
-        let ns = u128::from(bytes) * 1_000_000_000
-            / u128::from(self.bytes_per_s.load(Ordering::Relaxed).max(1));
+        let ns = u128::from(bytes) * 1_000_000_000 / u128::from(self.get());
         let takes = Duration::from_nanos(u64::try_from(ns).unwrap_or(u64::MAX));
         let mut free_at = lock(&self.free_at);
         let begins = free_at.map_or(now, |at| at.max(now));

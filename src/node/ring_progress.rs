@@ -190,6 +190,9 @@ pub struct RingPlan {
     pub bytes: u64,
     /// Which node copies from which.
     pub moves: Vec<PlannedMove>,
+    /// About how many seconds it takes; `null` if that is not known.
+    #[serde(default)]
+    pub eta_s: Option<u64>,
 }
 
 /// What one node copies from another.
@@ -206,6 +209,20 @@ pub struct PlannedMove {
 }
 
 impl RingPlan {
+    /// Adds the time that it takes if each node copies so many bytes in a second.
+    #[must_use]
+    pub fn at_pace(self, bytes_per_s: u64) -> Self {
+        let mut received = BTreeMap::<&str, u64>::new();
+        for moved in &self.moves {
+            *received.entry(&moved.to).or_default() += moved.bytes;
+        }
+        let most = received.into_values().max().unwrap_or(0);
+        Self {
+            eta_s: Some(most.div_ceil(bytes_per_s.max(1))),
+            ..self
+        }
+    }
+
     /// Plans that some nodes join and others leave.
     ///
     /// # Errors
@@ -271,6 +288,7 @@ impl RingPlan {
             balance_after: after.balance(),
             partitions: copies,
             bytes: scaled(moved, each),
+            eta_s: None,
             moves: moves
                 .into_iter()
                 .map(|((from, to), partitions)| PlannedMove {

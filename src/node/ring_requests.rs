@@ -95,7 +95,14 @@ impl RingDesk<'_> {
 
     fn abort(&self) -> Result<(), String> {
         let waiting = self.directory.candidates().into_iter();
-        let waiting = waiting.filter(|node| node.entry.successor.is_some());
+        // Also those whose change has not begun yet. Those that have left already stay out.
+        let is_member = |id: &NodeId| {
+            self.view
+                .member(id.tag())
+                .is_some_and(|member| member.state != MemberState::Joining)
+        };
+        let waiting = waiting
+            .filter(|node| node.entry.state == MemberState::Left && is_member(&node.entry.id));
         let waiting: Vec<NodeId> = waiting.map(|node| node.entry.id).collect();
         for id in &waiting {
             self.directory.set_wanted(id, Wanted::Stays);

@@ -515,7 +515,8 @@ impl NodeStatus {
         // It places a large ring several times.
         let plan = move || RingPlan::new(&view, stored, &joining, &leaving);
         let planned = self.env.tasks.compute(plan).await;
-        planned.map_err(|error| error.to_string())?
+        let plan = planned.map_err(|error| error.to_string())??;
+        Ok(plan.at_pace(self.transfers.expected_pace()))
     }
 
     /// Why the present change of the ring cannot go on; `None`: it can, or there is none.
@@ -596,16 +597,6 @@ impl NodeStatus {
                 "Seconds since the node started",
                 self.uptime_s(),
             ),
-            gauge(
-                "ring_epoch",
-                "How many epochs the ring has had; 0 while it is being formed",
-                view.epoch().unwrap_or(0),
-            ),
-            count(
-                "transfer_bytes",
-                "Bytes of records copied from other nodes after a start or a change of the ring",
-                self.transfers.bytes(),
-            ),
             gauge("store_keys", "Values held", self.store.keys()),
             gauge(
                 "store_tombstones",
@@ -639,12 +630,33 @@ impl NodeStatus {
                 drift,
             ),
         ];
+        rows.extend(self.ring_metrics(&view));
         rows.extend(self.replica.memory_metrics());
         rows.extend(self.peer_metrics(&view));
         rows.extend(self.coordinator.metrics());
         rows.extend(self.handoff.metrics(&view));
         rows.extend(self.anti_entropy.metrics());
         rows
+    }
+
+    fn ring_metrics(&self, view: &View) -> [Metric; 3] {
+        [
+            Metric::gauge(
+                "ring_epoch",
+                "How many epochs the ring has had; 0 while it is being formed",
+                view.epoch().unwrap_or(0),
+            ),
+            Metric::gauge(
+                "ring_changing",
+                "1 while nodes join, leave or change their share",
+                u64::from(view.phase() != Phase::Stable),
+            ),
+            Metric::count(
+                "transfer_bytes",
+                "Bytes of records copied from other nodes after a start or a change of the ring",
+                self.transfers.bytes(),
+            ),
+        ]
     }
 
     fn peer_metrics(&self, view: &View) -> Vec<Metric> {

@@ -23,6 +23,12 @@ impl Transfers {
         }
     }
 
+    /// About how many bytes a node copies in a second.
+    #[must_use]
+    pub fn expected_pace(&self) -> u64 {
+        self.pace.get().min(UNLIMITED_BYTES_PER_S)
+    }
+
     /// Changes the limit.
     pub fn set_pace(&self, bytes_per_s: u64) {
         self.pace.set(bytes_per_s);
@@ -40,3 +46,6 @@ impl Transfers {
         self.pace.take(bytes, now)
     }
 }
+
+/// Measured with records of 1 KiB, and five nodes on two cores.
+const UNLIMITED_BYTES_PER_S: u64 = 50_000_000;

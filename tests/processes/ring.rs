@@ -144,6 +144,11 @@ fn a_new_node_takes_the_place_of_another_one() {
     let held = before.remove("node-1").unwrap();
     before.insert("node-4".to_owned(), held);
     assert_eq!(partitions(&cluster, 0), before, "nothing else has moved");
+    let (text, _) = cluster.ask(0, &["ring", "abort"]);
+    assert!(
+        text.contains("the ring is not changing"),
+        "it cannot be undone: {text}"
+    );
 }
 
 #[test]
@@ -252,6 +257,44 @@ fn impossible_changes_are_refused_with_the_reason() {
     eventually("it sees the ring without itself", PATIENCE, || {
         members(&cluster, 2).is_some_and(|names| names == ["node-0", "node-1"])
     });
+}
+
+#[test]
+fn a_slow_join_is_aborted() {
+    let mut cluster = Cluster::start(3, &["transfer_bytes_per_s=1MiB"]);
+    eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
+    let value = vec![b'v'; 40_000];
+    let mut connection = cluster.connect(0);
+    (0..1_000).for_each(|key| connection.set::<_, _, ()>(key, &value).unwrap());
+    eventually("the plan says that it takes long", PATIENCE, || {
+        let (plan, _) = cluster.ask(0, &["ring", "plan", "--join", "1", "--json"]);
+        let plan: serde_json::Value = serde_json::from_str(&plan).unwrap();
+        matches!(plan["eta_s"].as_u64(), Some(27..32))
+    });
+    cluster.join(1);
+    eventually("it copies", PATIENCE, || {
+        cluster.metric(0, "quorate_ring_changing") == Some(1)
+    });
+    let (text, is_done) = cluster.ask(0, &["ring", "abort"]);
+    assert!(is_done && text.contains("the ring has 3 nodes"), "{text}");
+    assert!((0..1_000).all(|key| connection.get::<_, Vec<u8>>(key).unwrap() == value));
+}
+
+#[test]
+fn a_cluster_that_was_killed_as_a_whole_has_the_same_ring() {
+    let mut cluster = Cluster::start(4, &[]);
+    eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
+    let ring = |cluster: &Cluster, node| {
+        (
+            cluster.ring_status(node)["ring_epoch"].clone(),
+            partitions(cluster, node),
+        )
+    };
+    let before = ring(&cluster, 0);
+    (0..4).for_each(|node| cluster.kill(node));
+    (0..4).rev().for_each(|node| cluster.restart(node));
+    eventually("all are back", PATIENCE, || cluster.settled());
+    (0..4).for_each(|node| assert_eq!(ring(&cluster, node), before));
 }
 
 const KEYS: u64 = 5_000;
