@@ -577,7 +577,6 @@ impl Hub {
         generation: u64,
         dialled: Option<Option<NodeId>>,
     ) {
-        let from = connection.remote_address();
         let id = match self.identify(&connection, dialled.as_ref()) {
             Ok(Caller::Peer(id)) => id,
             Ok(Caller::Second(id)) => {
@@ -602,7 +601,33 @@ impl Hub {
         let frames = (self.frame_bytes_max, &self.frames);
         let (link, outbox) = Link::new(id, connection, made, frames);
         let link = Arc::new(link);
-        let retired = match self.peers.adopt(&link) {
+        let namesake = self.peers.namesake(&link).filter(|_| dialled.is_none());
+        let adopting = async {
+            if let Some(first) = namesake {
+                // If both are of one process, it closes the first. If that has died, its connection ends soon.
+                let either = async {
+                    tokio::select! { biased; _ = link.connection.closed() => {} _ = first.connection.closed() => {} }
+                };
+                if timeout(RETIRED_MAX + RACE_WINDOW, either).await.is_err() {
+                    let (id, at) = (&link.id, first.connection.remote_address());
+                    let reason = format!(
+                        "a node named `{id}` runs already, at {at}: give one of them another name"
+                    );
+                    self.refuse(&link.connection, &reason);
+                }
+            }
+            if link.is_open() {
+                self.adopt(&link);
+            }
+        };
+        tokio::join!(biased; adopting, run_link(&self, &link, outbox));
+        self.peers.forget(&link);
+        link.on_closed();
+    }
+
+    /// Makes a connection the one to its peer.
+    fn adopt(self: &Arc<Self>, link: &Arc<Link>) {
+        let retired = match self.peers.adopt(link) {
             Ok(retired) => retired,
             Err(other) => {
                 let reason = format!(
@@ -612,19 +637,17 @@ impl Hub {
                 return self.refuse(&link.connection, &reason);
             }
         };
-        if self.has_revoked(&link) {
-            // It was revoked after the check above, and before `renew` could find this connection.
+        link.is_adopted.store(true, Ordering::Relaxed);
+        if self.has_revoked(link) {
+            // It was revoked after the handshake, and before `renew` could find this connection.
             link.close(CloseCode::NotAdmitted);
         }
         if let Some(retired) = retired {
             // The peer may have calls under way on it, whichever of the two it is.
-            let inner = Arc::clone(&self);
+            let inner = Arc::clone(self);
             self.env.tasks.spawn(inner.retire(retired));
         }
-        debug!(peer = %link.id, %from, "connected");
-        run_link(&self, &link, outbox).await;
-        self.peers.forget(&link);
-        link.on_closed();
+        debug!(peer = %link.id, from = %link.connection.remote_address(), "connected");
     }
 
     pub(super) fn refuse(&self, connection: &quinn::Connection, reason: &str) {

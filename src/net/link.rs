@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quinn::{RecvStream, SendStream};
+use quinn::{ConnectionError, RecvStream, SendStream};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
@@ -37,7 +37,17 @@ pub(super) async fn run_link(hub: &Arc<Hub>, link: &Arc<Link>, outbox: mpsc::Rec
     tasks.spawn(send_gossip(Arc::clone(hub), Arc::clone(link), outbox));
     tasks.spawn(receive_gossip(Arc::clone(hub), Arc::clone(link)));
     let reason = link.connection.closed().await;
-    info!(peer = %link.id, %reason, "connection ended");
+    if matches!(&reason, ConnectionError::ApplicationClosed(close) if close.error_code == CloseCode::NotAdmitted.into())
+    {
+        hub.refusals.note(
+            link.connection.remote_address(),
+            &reason.to_string(),
+            hub.env.clock.wall(),
+        );
+        warn!(peer = %link.id, %reason, "a peer has refused this node");
+    } else {
+        info!(peer = %link.id, %reason, "connection ended");
+    }
     tasks.stop();
 }
 
@@ -147,6 +157,9 @@ async fn receive_gossip(hub: Arc<Hub>, link: Arc<Link>) {
             hub.stats.dropped_gossip.fetch_add(1, Ordering::Relaxed);
             continue;
         };
+        if !link.is_adopted.load(Ordering::Relaxed) {
+            continue;
+        }
         let from_addr = link.connection.remote_address();
         hub.deliver_gossip(GossipMessage {
             from: link.id.clone(),

@@ -46,6 +46,8 @@ pub(super) struct Link {
     /// A new connection is being opened to replace it.
     pub(super) is_replaced: AtomicBool,
     has_ended: AtomicBool,
+    /// It is or was the connection to its peer. Until then its requests are served, but its gossip is ignored.
+    pub(super) is_adopted: AtomicBool,
     pub(super) gossip: mpsc::Sender<Bytes>,
     /// The peer's port for second connections. 0: not known.
     background_port: AtomicU16,
@@ -99,6 +101,7 @@ impl Link {
                 generation: made.generation,
                 is_replaced: AtomicBool::new(false),
                 has_ended: AtomicBool::new(false),
+                is_adopted: AtomicBool::new(false),
                 gossip,
                 background_port: AtomicU16::new(0),
                 second: Mutex::new(Second::Closed {
@@ -264,6 +267,19 @@ impl Peers {
             .values()
             .cloned()
             .collect()
+    }
+
+    /// An open connection to a node of the same name at another address. There may be two such nodes, or one that has
+    /// several addresses or has just moved.
+    pub(super) fn namesake(&self, new: &Link) -> Option<Arc<Link>> {
+        self.link(new.id.tag()).filter(|old| {
+            let is_race =
+                new.since.duration_since(old.since) < RACE_WINDOW && old.dialler != new.dialler;
+            old.id == new.id
+                && old.is_open()
+                && !is_race
+                && old.connection.remote_address() != new.connection.remote_address()
+        })
     }
 
     /// Makes this the connection to its peer, or keeps the existing one. If there are two, returns

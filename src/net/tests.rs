@@ -278,6 +278,30 @@ async fn of_two_names_with_the_same_hash_only_one_is_connected() {
     assert_eq!(answer, Ok(Bytes::from(first)));
 }
 
+#[tokio::test]
+async fn a_second_node_with_the_same_name_is_refused_while_the_first_runs() {
+    let authority = authority();
+    let [
+        (a, _a_tasks),
+        (first, _first_tasks),
+        (second, _second_tasks),
+    ] = ["a", "b", "b"].map(|name| endpoint(&authority, name));
+    let is_in_use = |b: &Endpoint| {
+        b.meet(&id("a"), a.local_addr().unwrap());
+        a.peers().borrow().get(&id("b")) == b.local_addr().ok().as_ref()
+    };
+    eventually("the first is connected", || is_in_use(&first)).await;
+    eventually("both sides know why the second is not", || {
+        assert!(!is_in_use(&second));
+        [&a, &second]
+            .iter()
+            .all(|node| format!("{:?}", node.refusals()).contains("runs already"))
+    })
+    .await;
+    first.close().await;
+    eventually("the second takes its place", || is_in_use(&second)).await;
+}
+
 /// Replies to each frame with more bytes than QUIC buffers.
 #[derive(Debug, Default)]
 struct LargeAnswers {
@@ -344,4 +368,4 @@ async fn a_client_that_hangs_within_a_large_frame_loses_its_memory() {
 }
 
 const ANSWER_BYTES: usize = 1 << 20;
-const PATIENCE: Duration = Duration::from_secs(20);
+const PATIENCE: Duration = Duration::from_secs(30);
