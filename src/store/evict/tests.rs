@@ -155,8 +155,8 @@ fn an_eviction_without_a_list_is_followed_only_by_equal_homes() {
             }
         }
     }
-    // This one stays, although it is among the oldest.
-    assert!(holds(&one, 0));
+    // This one stays, although it is among the oldest: it is requested twice.
+    (0..2).for_each(|_| assert!(holds(&one, 0)));
     let evicted = evict(&one, 9_000);
     let rest: Vec<u32> = evicted.rest.unwrap().iter().map(|(_, key)| *key).collect();
     assert_eq!(rest.len(), 1);
