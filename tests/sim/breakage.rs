@@ -67,6 +67,12 @@ pub(crate) enum Breakage {
     OpenUnsaid,
     /// A write counts as applied although the home refused it because of a promise.
     PromisedIsTaken,
+    /// An update reports that a value has expired, but the other homes do not store its tombstone.
+    ExpiredNotWrittenBack,
+    /// A flush gets its version from the coordinator's clock alone, whatever the homes hold.
+    FlushNotPastHeld,
+    /// A client is told that nothing was changed, although an earlier home may have applied its update.
+    UncertainIsNotMade,
     /// A home that has evicted a record replies that it has never known it.
     EvictionUnsaid,
     /// A home takes records that are older than what it has evicted.
@@ -141,14 +147,14 @@ impl Breakage {
     pub(crate) const OF_RING: [(Self, u64); 6] = [
         (Self::RingUncopied, 0),
         (Self::RingNotJoint, 0),
-        (Self::RingFromOlder, 33),
+        (Self::RingFromOlder, 64),
         (Self::RingCopyUnchecked, 17),
         (Self::RingReadsEarly, 174),
-        (Self::RingOlderServed, 174),
+        (Self::RingOlderServed, 236),
     ];
 
     /// Breakages of ring changes that only updates show.
-    pub(crate) const OF_RING_WITH_UPDATES: [(Self, u64); 1] = [(Self::RingForgetsPromises, 18)];
+    pub(crate) const OF_RING_WITH_UPDATES: [(Self, u64); 1] = [(Self::RingForgetsPromises, 43)];
 
     /// Breakages of ring changes that only evictions show.
     pub(crate) const OF_RING_WITH_EVICTIONS: [(Self, u64); 1] = [(Self::RingFloorUncopied, 462)];
@@ -171,7 +177,9 @@ impl Breakage {
     ];
 
     /// Breakages that show up when levels, updates, expiry and flushes are mixed.
-    pub(crate) const OF_MIX: [Self; 5] = [
+    pub(crate) const OF_MIX: [Self; 7] = [
+        Self::FlushNotPastHeld,
+        Self::UncertainIsNotMade,
         Self::ChangeOtherBase,
         Self::ApplyTwice,
         Self::ForgetPromise,
@@ -180,7 +188,10 @@ impl Breakage {
     ];
 
     /// The same, but detected only by one seed in a hundred or more.
-    pub(crate) const RARE_OF_MIX: [Self; 1] = [Self::PromisedIsTaken];
+    pub(crate) const RARE_OF_MIX: [(Self, u64); 2] = [
+        (Self::PromisedIsTaken, 0),
+        (Self::ExpiredNotWrittenBack, 230),
+    ];
 
     /// Breakages of hints that one seed in a hundred detects.
     pub(crate) const RARE_OF_HINTS: [Self; 1] = [Self::HintsUnsynced];

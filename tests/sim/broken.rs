@@ -304,6 +304,11 @@ fn serve_update(
         (Breakage::ForgetPromise, Operation::Promise(key, ..)) => {
             promised(pass(Operation::Read(key)), None)
         }
+        (Breakage::ExpiredNotWrittenBack, Operation::Accept(_, proposal, _))
+            if RecordRef::from(proposal.record).value.is_none() =>
+        {
+            Served::accepted(header)
+        }
         (Breakage::ApplyTwice, Operation::Promise(..)) => {
             let served = pass(operation);
             let nothing_made = Lineage::default().encode();
@@ -433,7 +438,7 @@ fn serve_copying(
     service: &Arc<dyn PeerService>,
 ) -> Served {
     let pass = |operation| serve(service, header, operation);
-    let served = pass(operation);
+    let mut served = pass(operation);
     let answer = FrameReader::new(&served.answer).read();
     let answer = match (breakage, operation, answer) {
         (
@@ -467,6 +472,10 @@ fn serve_copying(
         (Breakage::ContextDroppedByRepair, _, Ok(Answer::Page(count, records, next))) => {
             let records = merging::broken::page(breakage, count, records);
             encoded(&Answer::Page(count, ByteSlice::new(&records), next))
+        }
+        (Breakage::FlushNotPastHeld, _, Ok(Answer::Held(_, complete))) => {
+            served.header.clock = header.clock;
+            encoded(&Answer::Held(HlcTime(0), complete))
         }
         (Breakage::EvictionUnsaid, _, Ok(Answer::Evicted(_))) => encoded(&Answer::Record(None)),
         (Breakage::EvictionUnsaid, _, Ok(Answer::PromiseEvicted(floor, _))) => {

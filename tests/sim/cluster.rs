@@ -535,9 +535,15 @@ impl Cluster {
 
     /// Whether every node is up and complete in every partition that it is a home of.
     pub(crate) fn is_complete(&self) -> bool {
+        self.incomplete().next().is_none()
+    }
+
+    /// The nodes that are not.
+    pub(crate) fn incomplete(&self) -> impl Iterator<Item = usize> {
         let partitions = self.view().params().partitions;
-        self.nodes.iter().all(|node| {
-            node.running.as_ref().is_some_and(|running| {
+        (0..self.nodes.len()).filter(move |number| {
+            let node = &self.nodes[*number];
+            !node.running.as_ref().is_some_and(|running| {
                 let is_home = |p: &_| self.view().homes(*p).contains(&node.id.tag());
                 let mut homes = partitions.all().filter(is_home);
                 homes.all(|partition| running.node.status.replica.is_complete(partition))

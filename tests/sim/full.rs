@@ -90,7 +90,7 @@ pub(crate) fn kept() -> String {
     KEPT.map(|prefix| format!("{prefix}=never")).join(",")
 }
 
-/// Locks, counters that must be exact, and what a run reads right after it was written.
-const KEPT: [&str; 5] = ["c0", "c1", "live", "lock", "t"];
+/// Locks, accounts and counters that must be exact, and what a run reads right after it was written.
+const KEPT: [&str; 6] = ["b", "c0", "c1", "live", "lock", "t"];
 /// Greater than all values that clients write.
 pub(crate) const EVICTED: u64 = 1 << 40;

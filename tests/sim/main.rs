@@ -162,7 +162,7 @@ fn every_breakage_of_the_mix_is_noticed() {
 #[ignore = "takes minutes; CI runs it"]
 fn rare_breakages_are_noticed() {
     all_are_noticed(Family::Levels, from_zero(Breakage::RARE_OF_HINTS));
-    all_are_noticed(Family::Mixed, from_zero(Breakage::RARE_OF_MIX));
+    all_are_noticed(Family::Mixed, Breakage::RARE_OF_MIX);
 }
 
 #[test]

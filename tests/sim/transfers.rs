@@ -23,8 +23,8 @@ use tokio::time::{Instant, sleep};
 use crate::breakage::Breakage;
 use crate::cluster::{Cluster, Door, Membership, PARTITIONS, Plan, REQUEST_MAX, now};
 use crate::faults::{Fault, Faults};
-use crate::ring;
 use crate::run::{run_seed, spawn};
+use crate::{full, ring};
 
 /// The result of one run.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -457,6 +457,10 @@ pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
 async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String> {
     let rng = SeededRng::from_seed(seed);
     let nodes = 3 + u8::try_from(rng.next_u64() % 3).unwrap_or(0);
+    // Accounts and decision records are never evicted.
+    let memory = full::memory_of_seed(seed)
+        .filter(|_| breakage.is_none())
+        .map(|memory| 256 * memory);
     let plan = Plan {
         quorum: Quorum::majority(3).expect("three"),
         breakage,
@@ -468,7 +472,7 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
         hint_window: Duration::from_secs(3_600),
         timeout: REQUEST_MAX,
         partitions: PARTITIONS,
-        memory: None,
+        memory,
         has_small: false,
         has_ring_changes: ring::changes_in(seed, breakage),
     };
@@ -492,6 +496,7 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
     let clients: Vec<_> = (0..CLIENTS)
         .map(|client| spawn(world.clone().client(client, seed, until)))
         .collect();
+    spawn(full::fill(Arc::clone(&world.cluster), memory, seed, until));
     spawn(ring::change(Arc::clone(&world.cluster), seed, until));
     let of_seed = Fault::ALL.into_iter();
     let of_seed = of_seed.filter(|fault| *fault != Fault::Duplication);

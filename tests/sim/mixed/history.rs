@@ -143,7 +143,15 @@ impl History {
                     }
                 }
             }
-            (What::Get | What::Write(_) | What::Free(_) | What::Delete | What::Shorten(_), _) => {}
+            (
+                What::Get
+                | What::Write(_)
+                | What::Free(_)
+                | What::Delete
+                | What::Shorten(_)
+                | What::Expire(_),
+                _,
+            ) => {}
         }
     }
 

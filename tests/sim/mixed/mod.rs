@@ -23,9 +23,6 @@
 //!
 //! Unlike in `updates`, requests are not duplicated here, because QUIC delivers a request once. With duplicates, an
 //! update that was reported as not applied could still be applied by its duplicate.
-//!
-//! **Open problem.** In some of the runs with that fault (seeds 15, 25, 26, 43), `linearizable` makes no progress
-//! within ten seconds on one node of the majority. The cause is not known yet, so that level is not checked there.
 
 mod history;
 mod work;
@@ -151,9 +148,8 @@ pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
 
 async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String> {
     let mut swarm = Swarm::of_seed(seed);
-    if breakage == Some(Breakage::PromisedIsTaken) {
-        // Nothing else shows it.
-        swarm.works = vec![Work::Add];
+    if let Some(work) = breakage.and_then(Work::showing) {
+        swarm.works = vec![work];
     }
     let started = now();
     let plan = swarm.plan(seed, breakage);
@@ -221,19 +217,23 @@ async fn rest(world: &World) -> bool {
     false
 }
 
-/// Breaks one node for good, and checks that the others make progress at all levels.
+/// Keeps one node broken when the faults end, and checks that the others make progress at all levels.
 async fn progress(world: &World, seed: u64) -> Result<bool, String> {
     let rng = SeededRng::from_seed(seed ^ 0x6c69_7665);
-    if !rest(world).await {
-        return Err(NOT_COMPLETE.to_owned());
-    }
+
     let nodes = world.cluster().nodes.len();
     // Only one node: with n = 3 a second one could leave some key without a majority.
     let drawn = usize::try_from(rng.next_u64() % nodes as u64).unwrap_or(0);
+    let hurt: Vec<usize> = world.cluster().incomplete().collect();
     let broken = match world.faults.contains(&Fault::ClockHour) {
         true => ASTRAY,
-        false => drawn,
+        false => hurt.first().copied().unwrap_or(drawn),
     };
+    // A node without its data needs two other homes to copy from. So does a new home.
+    let needs_all = hurt.iter().any(|node| *node != broken) || world.cluster().has_ring_changes();
+    if needs_all && !rest(world).await {
+        return Err(NOT_COMPLETE.to_owned());
+    }
     let how = rng.next_u64() % 3;
     {
         let mut cluster = world.cluster();
@@ -249,14 +249,10 @@ async fn progress(world: &World, seed: u64) -> Result<bool, String> {
             }),
         }
     }
-    let broken_is_astray = world.faults.contains(&Fault::ClockHour);
+
     let mut stuck = Vec::new();
     for node in (0..nodes).filter(|node| *node != broken) {
         for level in [Level::One, Level::Quorum, Level::Linearizable] {
-            if level == Level::Linearizable && broken_is_astray {
-                // Open problem: see the module's docs.
-                continue;
-            }
             let begun = now();
             let mut is_done = false;
             while !is_done && begun.elapsed() < PROGRESS_MAX {

@@ -6,14 +6,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate::command::{Change, Reply, Update};
-use quorate::env::SeededRng;
-use quorate::model::{Database, Level, Version};
+use quorate::env::{Clock, SeededRng};
+use quorate::model::{Database, Level, Millis, Version};
 use quorate::node::consensus::UpdateError;
 use quorate::node::coordinator::{Action, Outcome, Request, RequestError};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use super::history::{Fate, History, Seen};
+use crate::breakage::Breakage;
 use crate::cluster::{Cluster, Door, now};
 use crate::faults::Fault;
 
@@ -32,6 +33,16 @@ pub(crate) enum Work {
 
 impl Work {
     pub(crate) const ALL: [Self; 4] = [Self::Tag, Self::Add, Self::Expire, Self::Flush];
+
+    /// The only work that shows a rare breakage.
+    pub(super) const fn showing(breakage: Breakage) -> Option<Self> {
+        match breakage {
+            Breakage::PromisedIsTaken => Some(Self::Add),
+            Breakage::ExpiredNotWrittenBack => Some(Self::Expire),
+            Breakage::FlushNotPastHeld => Some(Self::Flush),
+            _ => None,
+        }
+    }
 }
 
 /// One request, and what is needed to check its reply.
@@ -57,6 +68,8 @@ pub(super) enum What {
     Swap(u64),
     /// Shortens the TTL.
     Shorten(u64),
+    /// Changes the expiry without consensus, so that stand-ins may take it.
+    Expire(Option<Millis>),
     Count,
     Write(u64),
     Get,
@@ -118,6 +131,7 @@ impl Job {
                 value: Bytes::from(value.to_string()),
                 expires_at: None,
             },
+            What::Expire(at) => Action::Expire { at: *at },
             What::Delete => Action::Delete,
             What::Get => Action::Get,
         }
@@ -196,7 +210,14 @@ impl World {
                 job.level, job.what
             );
             self.cluster().network.note((call, end, &note));
-            history.note(job, (call, end), seen(outcome), (note, is_astray));
+            let is_denied = self.cluster().is_broken(Breakage::UncertainIsNotMade)
+                && outcome == Some(&Outcome::Failed(UpdateError::Uncertain.into()));
+            let seen = if is_denied {
+                Seen::Fate(Fate::NotApplied)
+            } else {
+                seen(outcome)
+            };
+            history.note(job, (call, end), seen, (note, is_astray));
         }
     }
 
@@ -266,6 +287,10 @@ impl World {
             (Work::Expire, 5) => What::Shorten(50 + below(300) as u64),
             (Work::Flush, 0..4) => What::Count,
             (Work::Flush, 4..6) => What::Write(self.value()),
+            (Work::Flush, 6) => {
+                let at = Millis(self.cluster().nodes[node].clock.wall().0 + below(3_000) as u64);
+                What::Expire((below(3) > 0).then_some(at))
+            }
             (Work::Tag | Work::Add | Work::Expire | Work::Flush, _) => What::Get,
         };
         Job {
