@@ -25,6 +25,7 @@ use tokio::time::{Instant, Sleep, sleep, timeout};
 use super::transport::{
     CallError, LARGE_BYTES, Operations, PeerService, ReplySink, Response, time_budget,
 };
+use crate::env::give_way;
 use crate::model::{MemoryLimit, MemoryPart, MemoryShare, lock};
 use crate::wire::{
     self, FrameError, FrameReader, LENGTH_BYTES, RequestHeader, ResponseHeader, finish_frame,
@@ -544,6 +545,7 @@ async fn read_more(
     chunks
         .iter()
         .for_each(|chunk| input.extend_from_slice(chunk));
+    give_way();
     true
 }
 

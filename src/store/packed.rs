@@ -238,7 +238,8 @@ impl ReadyRecord {
     #[must_use]
     pub fn in_parts(key: &[u8], record: RecordRef<'_>, pause: impl Fn()) -> Self {
         let value = record.value.unwrap_or_default();
-        if value.len() >= LARGE_COLLECTION_BYTES
+        if record.kind != Kind::String
+            && value.len() >= LARGE_COLLECTION_BYTES
             && let Some(entries) = Collection::decode(record.kind, &Bytes::copy_from_slice(value))
         {
             return Self::of_collection(key, record, entries.owned().indexed());

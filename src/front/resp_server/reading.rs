@@ -10,6 +10,7 @@ use tracing::debug;
 
 use super::inputs::HeldInput;
 use super::output::BUFFER_BYTES_KEPT;
+use crate::env::give_way;
 use crate::net::LARGE_BYTES;
 
 /// How to wait for the next input.
@@ -42,6 +43,7 @@ pub(super) async fn read(
     reading: Reading,
     stream: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<HasRead> {
+    give_way();
     let is_large = input.capacity() > 2 * BUFFER_BYTES_KEPT;
     if input.is_empty() && (is_large || held.is_tight(reading.all_bytes_max)) {
         // The memory of a large value must not stay allocated until the connection ends.
