@@ -80,7 +80,8 @@ impl Estimate {
             return;
         };
         // One record in 2^shift is followed. The shift changes late, so that it does not change often.
-        let shift = (records / FOLLOWED_MIN).checked_ilog2().unwrap_or(0);
+        let followed = (records / FOLLOWED_PART).clamp(FOLLOWED_MIN, FOLLOWED_ENOUGH);
+        let shift = (records / followed).checked_ilog2().unwrap_or(0);
         let present = mask.count_ones();
         let shift = match present {
             64 => shift,
@@ -342,7 +343,10 @@ pub(in crate::store) const FACTORS: [f64; 4] = [0.5, 1.0, 2.0, 4.0];
 /// The position of the present limit.
 const PRESENT: usize = 1;
 /// At least so many records are followed, if there are that many.
-const FOLLOWED_MIN: u64 = 2_048;
+const FOLLOWED_MIN: u64 = 512;
+/// Each takes more than a kilobyte in all simulations together, so a small store follows only this part of its records.
+const FOLLOWED_PART: u64 = 256;
+const FOLLOWED_ENOUGH: u64 = 2_048;
 const SMALL_PART: u64 = 10;
 /// An estimate from fewer reads would be noise.
 const READS_MIN: f64 = 500.0;
