@@ -143,6 +143,13 @@ impl MemoryLimit {
         let limit = self.bytes.load(Ordering::Relaxed);
         self.used(records) <= limit.saturating_add(limit / REPAIRS_PART)
     }
+
+    /// The same for the tombstone of a missing key, which leaves half of that to repairs.
+    #[must_use]
+    pub fn has_room_for_deletions(&self, records: u64) -> bool {
+        let limit = self.bytes.load(Ordering::Relaxed);
+        self.used(records) <= limit.saturating_add(limit / REPAIRS_PART / 2)
+    }
 }
 
 /// A use of memory besides records, with a limit of its own.

@@ -3,7 +3,7 @@
 //! Close to its limit, a node evicts records in the background ([`crate::node::evictor`]), and at the limit before
 //! it takes a new one. If no record may be evicted, it refuses what needs more memory: new records and longer values.
 //! Reads, deletions, changes of expiry and values that are not longer than before are still served. Only the
-//! deletion of a missing key takes memory, for its tombstone. It may exceed the limit as much as a repair.
+//! deletion of a missing key takes memory, for its tombstone. It may exceed the limit half as much as a repair.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
@@ -448,8 +448,11 @@ impl Replica {
             // The store keeps what it holds.
             return Ok(());
         }
+        let is_repair =
+            record.version.hlc.millis().saturating_add(REPAIR_AGE) < self.now(wall).millis();
         let is_deletion = record.value.is_none();
-        if is_deletion && held.is_some() {
+        // Tombstones are purged only if all homes hold them, so one that another home has taken is never refused.
+        if is_deletion && (held.is_some() || is_repair) {
             return Ok(());
         }
         // A plain write is not needed to unlock a key.
@@ -466,11 +469,11 @@ impl Replica {
             (value_bytes as u64).saturating_sub(replaced)
         });
         let records = self.store.bytes().saturating_add(growth);
-        let is_repair =
-            record.version.hlc.millis().saturating_add(REPAIR_AGE) < self.now(wall).millis();
+
         if growth == 0
             || self.memory.has_room(records)
-            || (is_repair || is_deletion) && self.memory.has_room_for_repairs(records)
+            || is_repair && self.memory.has_room_for_repairs(records)
+            || is_deletion && self.memory.has_room_for_deletions(records)
         {
             return Ok(());
         }
