@@ -155,7 +155,7 @@ fn of_work(settings: &Settings, of: impl Fn(MemoryShare, usize) -> u64) -> Vec<B
         ),
         // It may read them twice.
         bound(
-            "values that commands on several keys have read",
+            "values that one command on several keys has read",
             bytes(value)
                 .saturating_mul(2)
                 .max(of(MemoryShare::Updates, UPDATED_BYTES_MAX))

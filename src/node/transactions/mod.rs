@@ -40,7 +40,7 @@
 //!
 //! # Waiting for each other
 //!
-//! Transactions of one node wait in turn. Those of different nodes first try to lock all keys at once. If one is locked,
+//! Transactions of one node wait in turn. Those of different nodes first try to lock their keys together. If one is locked,
 //! they give up the others, and then lock one key after the other, in the order of the keys. So none waits for a lock while
 //! it holds one that the other waits for.
 
@@ -256,10 +256,8 @@ impl Transactions {
 
     /// How many values are read before their lengths are checked: few if there are long ones.
     fn keys_at_once(&self) -> usize {
-        match self.0.parts.replica.longest() < SHORT_BYTES as u64 {
-            true => SHORT_AT_ONCE,
-            false => LONG_AT_ONCE,
-        }
+        let longest = usize::try_from(self.0.parts.replica.longest()).unwrap_or(usize::MAX);
+        (UPDATED_BYTES_MAX / longest.max(1)).clamp(LONG_AT_ONCE, SHORT_AT_ONCE)
     }
 
     /// Checks that a transaction may have values of so many bytes in memory.
