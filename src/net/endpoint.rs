@@ -608,7 +608,11 @@ impl Hub {
                 let either = async {
                     tokio::select! { biased; _ = link.connection.closed() => {} _ = first.connection.closed() => {} }
                 };
-                if timeout(RETIRED_MAX + RACE_WINDOW, either).await.is_err() {
+                // There, a revocation finds it.
+                lock(&self.served).push(Arc::clone(&link));
+                let ended = timeout(RETIRED_MAX + RACE_WINDOW, either).await;
+                lock(&self.served).retain(|served| !Arc::ptr_eq(served, &link));
+                if ended.is_err() {
                     let (id, at) = (&link.id, first.connection.remote_address());
                     let reason = format!(
                         "a node named `{id}` runs already, at {at}: give one of them another name"
