@@ -39,6 +39,8 @@ use crate::store::{EvictionReport, HitEstimate};
 #[derive(Debug)]
 pub struct Service {
     settings: Settings,
+    /// What `max_memory` in these settings came to, in bytes.
+    configured_memory: Option<u64>,
     status: NodeStatus,
     membership: Membership,
     endpoint: Endpoint,
@@ -60,7 +62,8 @@ impl Service {
     ) -> anyhow::Result<Self> {
         let trust = TrustFiles::new(settings)?;
         let credentials = parts::credentials(settings, env.clock.wall())?;
-        let memory = Arc::new(MemoryLimit::new(memory_limit(settings)));
+        let configured_memory = memory_limit(settings);
+        let memory = Arc::new(MemoryLimit::new(configured_memory));
         let Joined {
             node,
             membership,
@@ -78,6 +81,7 @@ impl Service {
         Ok(Self {
             trust,
             settings: settings.clone(),
+            configured_memory,
             status: node.status,
             client_settings: node.client_settings,
             membership,
@@ -141,8 +145,9 @@ impl Service {
         self.status.membership.set_share(share);
         let memory = self.status.replica.memory();
         // What `CONFIG SET` has changed stays, unless it was changed here too.
-        if next.max_memory != self.settings.max_memory {
-            memory.set(memory_limit(&next));
+        let limit = memory_limit(&next);
+        if std::mem::replace(&mut self.configured_memory, limit) != limit {
+            memory.set(limit);
         }
         if next.eviction != self.settings.eviction {
             memory.set_policy(next.eviction);
