@@ -113,7 +113,7 @@ impl RingDesk<'_> {
                 false => Ok(()),
             };
         }
-        let mut is_aborted = false;
+        let mut is_aborted = !waiting.is_empty();
         for member in self.view.members() {
             let wanted = match member.state {
                 MemberState::Joining => Wanted::Leaves,

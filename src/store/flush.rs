@@ -256,7 +256,7 @@ impl Store {
         (!self.flushes.covers(key.bytes, found.stamp())).then_some(found)
     }
 
-    /// The same, and eviction counts it as a use. Each request does this once.
+    /// The same, and eviction counts it as a use. A read does this once, and so does each round of an update.
     #[inline]
     pub(super) fn use_in<'a>(&self, group: &'a Group, key: HashedKey<'_>) -> Option<Packed<'a>> {
         let (slot, found) = group.find(key)?;
