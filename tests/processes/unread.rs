@@ -89,6 +89,19 @@ fn a_reply_of_many_long_values_is_not_held_in_memory() {
     }
 }
 
+/// Regression test: the node waited for the client to read, and the client for the node.
+#[test]
+fn a_long_pipeline_is_sent_before_its_first_reply_is_read() {
+    let cluster = settled(1, &[]);
+    let texts: Vec<String> = (0..50_000).map(|number| format!("{number:1000}")).collect();
+    let mut pipeline = redis::pipe();
+    texts
+        .iter()
+        .for_each(|text| _ = pipeline.cmd("ECHO").arg(text));
+    let replies: Vec<String> = pipeline.query(&mut cluster.connect(0)).unwrap();
+    assert!(replies == texts);
+}
+
 /// 20 clients that request 100 values each.
 #[test]
 fn pipelines_that_are_not_read_do_not_fill_the_memory() {

@@ -13,7 +13,7 @@ pub(super) struct Memory {
     pub(super) unread: Arc<Unread>,
     /// Replies that are collected before they are sent.
     pub(super) buffers: Arc<Budget>,
-    /// Copies of commands that run together, and the values that they read.
+    /// Commands that were read ahead, copies of those that run together, and the values that they read.
     pub(super) plans: Arc<Budget>,
 }
 

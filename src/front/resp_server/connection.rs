@@ -83,6 +83,8 @@ impl<'a> Connection<'a> {
             let places = &self.shared.unauthenticated;
             places.take(Source::of(*peer_ip), lost)
         });
+        let memory = is_logged_in.then(|| Arc::clone(&self.shared.memory.plans));
+        self.executor.output.stream.read_ahead(memory);
     }
 
     /// The connection's task runs as `runs_on` says, which this connection changes.
@@ -129,7 +131,8 @@ impl<'a> Connection<'a> {
         let Executor {
             session, listening, ..
         } = &self.executor;
-        !self.has_begun_request() && session.is_idle() && !listening.is_active()
+        let has_input = self.has_begun_request() || self.executor.output.stream.has_read_ahead();
+        !has_input && session.is_idle() && !listening.is_active()
     }
 
     /// Whether a part of a request has arrived.

@@ -18,7 +18,8 @@
 //!   known: a value that does not fit is read again in its turn. At most 16 updates whose replies may contain a
 //!   value run together, fewer after long replies.
 //! - **Replies** are sent when there are 64 KiB of them, or 8 KiB if many connections are busy. While a client does
-//!   not read, no more commands are read from it or run for it; after `unread_timeout` without 64 KiB of progress
+//!   not read, no more commands run for it. They are read ahead, up to 128 MiB for all clients and their plans
+//!   (`read_ahead`); after `unread_timeout` without 64 KiB of progress
 //!   it is disconnected. If a reply with several values has begun and cannot be completed, the connection is closed:
 //!   the client must not take a missing value for null.
 //! - **Long replies**: 256 MiB for all clients together, or a fixed part of `max_memory` if that is less. Without
@@ -52,6 +53,7 @@ mod moved;
 mod output;
 mod pause;
 mod plan;
+mod read_ahead;
 mod reading;
 mod replies;
 mod ring_wide;
@@ -104,6 +106,7 @@ use self::moved::{Moved, Moving};
 pub use self::output::OWN_BUFFER_BYTES;
 use self::pause::Pause;
 pub use self::plan::OWN_PLAN_BYTES;
+use self::read_ahead::ReadAhead;
 pub use self::scripts::BYTES_MAX as SCRIPTS_KEPT_BYTES_MAX;
 use self::scripts::Scripts;
 use self::showing::ScriptCalls;
@@ -546,7 +549,8 @@ impl Shared {
                 client: Arc::clone(&client),
             };
             let door = (ends.door, ends.peer_ip);
-            let mut connection = Connection::new(&shared, client, door, Box::new(stream));
+            let stream = Box::new(ReadAhead::new(stream));
+            let mut connection = Connection::new(&shared, client, door, stream);
             connection.set_threads(runs_on);
             if let Some(session) = session {
                 connection.restore(&session);

@@ -1,13 +1,24 @@
 //! The streams of connections: TCP, TLS and Unix sockets.
 
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::server::TlsStream;
 
+use super::budget::Budget;
+
 /// The stream of a connection, of any kind.
 pub(super) trait Socket: AsyncRead + AsyncWrite + Unpin + Send + Sync {
+    /// Sets the memory for input that arrives while a write waits, if the stream can take any.
+    fn read_ahead(&mut self, _memory: Option<Arc<Budget>>) {}
+
+    /// Whether it has such input, which another process would not get.
+    fn has_read_ahead(&self) -> bool {
+        false
+    }
+
     /// Holds what is written from now on back until the stream is shut down, but not for long: the other side then gets
     /// it together with the end of the connection. `false`: sends it at once after all. Only if the stream can do this.
     fn hold_back(&self, _is_held: bool) {}
