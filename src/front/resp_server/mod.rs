@@ -444,6 +444,9 @@ impl Shared {
                 debug!(%error, "cannot set TCP_NODELAY");
             }
             bound_unsent(&stream);
+            if peer.ip().is_loopback() {
+                bound_received(&stream);
+            }
             keep_alive(&stream);
             let ends = Ends {
                 peer: peer.to_string(),
@@ -638,6 +641,16 @@ fn bound_unsent(stream: &TcpStream) {
 
 #[cfg(not(target_os = "linux"))]
 fn bound_unsent(_: &TcpStream) {}
+
+/// Limits what the kernel holds of a client on this machine. It would take a whole large value at once, in memory that no
+/// limit counts, and keep a processor for milliseconds meanwhile.
+fn bound_received(stream: &TcpStream) {
+    const RECEIVED_BYTES_MAX: usize = 128 * 1024;
+    let socket = socket2::SockRef::from(stream);
+    if let Err(error) = socket.set_recv_buffer_size(RECEIVED_BYTES_MAX) {
+        debug!(%error, "cannot set SO_RCVBUF");
+    }
+}
 
 /// Notices clients that are gone without a word, such as after a power failure. They would keep their places for ever.
 fn keep_alive(stream: &TcpStream) {
