@@ -92,7 +92,7 @@ fn a_reply_of_many_long_values_is_not_held_in_memory() {
 /// Regression test: the node waited for the client to read, and the client for the node.
 #[test]
 fn a_long_pipeline_is_sent_before_its_first_reply_is_read() {
-    let cluster = settled(1, &[]);
+    let cluster = settled(1, &["max_memory=2GiB"]);
     let texts: Vec<String> = (0..50_000).map(|number| format!("{number:1000}")).collect();
     let mut pipeline = redis::pipe();
     texts

@@ -64,7 +64,15 @@ impl Budget {
 
     /// Takes so many bytes, if they are left.
     pub(super) fn take(self: &Arc<Self>, bytes: usize) -> Option<Share> {
-        let limit = self.limit.bytes();
+        self.take_below(bytes, self.limit.bytes())
+    }
+
+    /// The same if a quarter stays free: one client must not slow down the pipelines of all others.
+    pub(super) fn take_spare(self: &Arc<Self>, bytes: usize) -> Option<Share> {
+        self.take_below(bytes, self.limit.bytes() / 4 * 3)
+    }
+
+    fn take_below(self: &Arc<Self>, bytes: usize, limit: usize) -> Option<Share> {
         let more = |taken: usize| Some(taken.saturating_add(bytes)).filter(|taken| *taken <= limit);
         let taken = self
             .taken

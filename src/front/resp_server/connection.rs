@@ -83,8 +83,7 @@ impl<'a> Connection<'a> {
             let places = &self.shared.unauthenticated;
             places.take(Source::of(*peer_ip), lost)
         });
-        let memory = is_logged_in.then(|| Arc::clone(&self.shared.memory.plans));
-        self.executor.output.stream.read_ahead(memory);
+        allow_read_ahead(&mut self.executor);
     }
 
     /// The connection's task runs as `runs_on` says, which this connection changes.
@@ -274,9 +273,11 @@ impl<'a> Connection<'a> {
     }
 
     /// Whether the client will send another command at once, without a look at whether the connection has ended: after a
-    /// login, or within a transaction.
+    /// login, within a transaction, or within a long pipeline.
     fn expects_more(&self) -> bool {
-        self.is_setting_up || self.executor.session.is_in_transaction()
+        self.is_setting_up
+            || self.executor.session.is_in_transaction()
+            || self.executor.output.stream.has_read_ahead()
     }
 
     /// Sends the reason to a client that is closed because of its incomplete commands.
@@ -346,8 +347,11 @@ impl<'a> Connection<'a> {
                     }
                     executor.plan.lend(Bytes::new());
                     let is_logged_in = executor.session.is_logged_in();
-                    has_logged_in_or_out |= parser.is_authenticated() != is_logged_in;
-                    parser.set_authenticated(is_logged_in);
+                    if parser.is_authenticated() != is_logged_in {
+                        has_logged_in_or_out = true;
+                        parser.set_authenticated(is_logged_in);
+                        allow_read_ahead(executor);
+                    }
                 }
                 Ok(Parsed::TooBig { consumed, bytes }) => {
                     at += consumed;
@@ -414,6 +418,13 @@ impl<'a> Connection<'a> {
             missing_bytes: self.parser.missing(self.input.len()),
         }
     }
+}
+
+/// Only clients that are logged in get memory for commands that wait.
+fn allow_read_ahead(executor: &mut Executor<'_>) {
+    let is_allowed = executor.session.is_logged_in();
+    let memory = is_allowed.then(|| Arc::clone(&executor.shared.memory.plans));
+    executor.output.stream.read_ahead(memory);
 }
 
 /// Prefetches the records for the `rest` of a pipeline, every few `requests`. A client without a pipeline pays nothing.

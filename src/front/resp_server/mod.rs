@@ -18,7 +18,7 @@
 //!   known: a value that does not fit is read again in its turn. At most 16 updates whose replies may contain a
 //!   value run together, fewer after long replies.
 //! - **Replies** are sent when there are 64 KiB of them, or 8 KiB if many connections are busy. While a client does
-//!   not read, no more commands run for it. They are read ahead, up to 128 MiB for all clients and their plans
+//!   not read, no more commands run for it. They are read ahead, into three quarters of the memory for plans
 //!   (`read_ahead`); after `unread_timeout` without 64 KiB of progress
 //!   it is disconnected. If a reply with several values has begun and cannot be completed, the connection is closed:
 //!   the client must not take a missing value for null.

@@ -9,10 +9,12 @@ use std::os::fd::OwnedFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::coop::poll_proceed;
+use tokio::time::{Sleep, sleep};
 
 use super::budget::{Budget, Share};
 use super::socket::Socket;
@@ -23,6 +25,8 @@ pub(super) struct ReadAhead<S> {
     /// `None`: it does not read ahead.
     memory: Option<Arc<Budget>>,
     parts: VecDeque<Part>,
+    /// When to try again to get memory.
+    retry: Option<Pin<Box<Sleep>>>,
 }
 
 /// Input that the connection has not asked for yet. It is never empty.
@@ -37,29 +41,49 @@ impl<S: Socket> ReadAhead<S> {
             stream,
             memory: None,
             parts: VecDeque::new(),
+            retry: None,
         }
     }
 
     /// Reads what has arrived. The end of the stream, or an error, is found again by the next read or write.
     #[cold]
     fn fill(&mut self, context: &mut Context<'_>) {
+        let Some(memory) = &self.memory else {
+            return;
+        };
         let mut buffer = [0; PART_BYTES];
-        while let Some(share) = self.memory.as_ref().and_then(|of| of.take(PART_BYTES)) {
-            let mut read = ReadBuf::new(&mut buffer);
+        loop {
+            let room = self
+                .parts
+                .back()
+                .map_or(0, |last| last.bytes.capacity() - last.bytes.len());
+            let share = match room {
+                0 if self.parts.len() < FIRST_PARTS => memory.take(PART_BYTES),
+                0 => memory.take_spare(PART_BYTES),
+                _ => None,
+            };
+            let room = if share.is_some() { PART_BYTES } else { room };
+            if room == 0 {
+                // Nothing else wakes this task when other clients return memory.
+                let _pending = self
+                    .retry
+                    .insert(Box::pin(sleep(RETRY_AFTER)))
+                    .as_mut()
+                    .poll(context);
+                return;
+            }
+            let mut read = ReadBuf::new(&mut buffer[..room]);
             let polled = Pin::new(&mut self.stream).poll_read(context, &mut read);
             let (Poll::Ready(Ok(())), read @ [_, ..]) = (polled, read.filled()) else {
                 return;
             };
-            let has_room =
-                |part: &&mut Part| part.bytes.len() + read.len() <= part.bytes.capacity();
-            let last = match self.parts.back_mut().filter(has_room) {
-                Some(last) => last,
-                None => self.parts.push_back_mut(Part {
-                    bytes: BytesMut::with_capacity(PART_BYTES),
-                    _share: share,
-                }),
-            };
-            last.bytes.extend_from_slice(read);
+            self.parts.extend(share.map(|share| Part {
+                bytes: BytesMut::with_capacity(PART_BYTES),
+                _share: share,
+            }));
+            if let Some(last) = self.parts.back_mut() {
+                last.bytes.extend_from_slice(read);
+            }
         }
     }
 }
@@ -70,15 +94,19 @@ impl<S: Socket> AsyncRead for ReadAhead<S> {
         context: &mut Context<'_>,
         out: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let Some(Part { bytes, .. }) = self.parts.front_mut() else {
+        if self.parts.is_empty() {
             return Pin::new(&mut self.stream).poll_read(context, out);
-        };
+        }
         // Like a socket, it lets other tasks run from time to time.
         ready!(poll_proceed(context)).made_progress();
-        let count = bytes.len().min(out.remaining());
-        out.put_slice(&bytes[..count]);
-        bytes.advance(count);
-        self.parts.pop_front_if(|part| part.bytes.is_empty());
+        while out.remaining() > 0
+            && let Some(Part { bytes, .. }) = self.parts.front_mut()
+        {
+            let count = bytes.len().min(out.remaining());
+            out.put_slice(&bytes[..count]);
+            bytes.advance(count);
+            self.parts.pop_front_if(|part| part.bytes.is_empty());
+        }
         if self.parts.is_empty() {
             self.parts = VecDeque::new();
         }
@@ -135,3 +163,6 @@ impl<S: Socket> Socket for ReadAhead<S> {
 }
 
 const PART_BYTES: usize = 16 * 1024;
+/// So many parts may come from the memory that longer pipelines leave free.
+const FIRST_PARTS: usize = 4;
+const RETRY_AFTER: Duration = Duration::from_millis(100);
