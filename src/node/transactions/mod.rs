@@ -257,15 +257,24 @@ impl Transactions {
     /// How many values are read before their lengths are checked: few if there are long ones.
     fn keys_at_once(&self) -> usize {
         let longest = usize::try_from(self.0.parts.replica.longest()).unwrap_or(usize::MAX);
-        (UPDATED_BYTES_MAX / longest.max(1)).clamp(LONG_AT_ONCE, SHORT_AT_ONCE)
+        (self.memory_share() / longest.max(1)).clamp(LONG_AT_ONCE, SHORT_AT_ONCE)
+    }
+
+    /// The bytes of this node's memory that are meant for updates.
+    fn memory_share(&self) -> usize {
+        MemoryPart::new(
+            self.0.parts.replica.memory(),
+            MemoryShare::Updates,
+            UPDATED_BYTES_MAX,
+        )
+        .bytes()
     }
 
     /// Checks that a transaction may have values of so many bytes in memory.
     fn check_read(&self, bytes: usize) -> Result<(), UpdateError> {
         let replica = &self.0.parts.replica;
-        let share = MemoryPart::new(replica.memory(), MemoryShare::Updates, UPDATED_BYTES_MAX);
         // A command with a source and a target always fits.
-        match bytes <= share.bytes().max(2 * replica.value_bytes_max()) {
+        match bytes <= self.memory_share().max(2 * replica.value_bytes_max()) {
             true => Ok(()),
             false => Err(refused(Refusal::TooBig)),
         }
