@@ -146,7 +146,8 @@ impl Service {
         let memory = self.status.replica.memory();
         // What `CONFIG SET` has changed stays, unless it was changed here too.
         let limit = memory_limit(&next);
-        if std::mem::replace(&mut self.configured_memory, limit) != limit {
+        let is_unknown = limit.is_none() && matches!(next.max_memory, MemorySize::Percent(_));
+        if !is_unknown && std::mem::replace(&mut self.configured_memory, limit) != limit {
             memory.set(limit);
         }
         if next.eviction != self.settings.eviction {
