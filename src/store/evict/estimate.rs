@@ -444,7 +444,15 @@ mod tests {
     #[test]
     fn fewer_keys_are_followed_when_there_are_more() {
         let estimate = Estimate::default();
-        for (records, followed) in [(3_000, 1), (4_096, 2), (20_000, 8), (8_200, 8), (6_000, 2)] {
+        for (records, followed) in [
+            (750, 1),
+            (1_024, 2),
+            (5_000, 8),
+            (2_050, 8),
+            (1_500, 2),
+            (300_000, 256),
+            (2_100_000, 1_024),
+        ] {
             estimate.resize(Some((records, [1 << 30; 4])), Millis(1));
             let of = (0..1_024)
                 .filter(|key_hash| estimate.follows(*key_hash))
