@@ -111,6 +111,17 @@ impl Cluster {
         std::fs::read_to_string(log).unwrap()
     }
 
+    /// Prints the end of each log, which is deleted with the cluster.
+    fn print_logs(&self) {
+        for node in 0..self.nodes.len() {
+            let log = self.dir.path().join(format!("c/node-{node}/log"));
+            let log = std::fs::read_to_string(log).unwrap_or_default();
+            let lines: Vec<&str> = log.lines().collect();
+            let last = &lines[lines.len().saturating_sub(25)..];
+            println!("-- node-{node}\n{}", last.join("\n"));
+        }
+    }
+
     /// Where further processes of a node log.
     fn log_file(&self, node: usize) -> File {
         let log = self.dir.path().join(format!("c/node-{node}/log"));
@@ -308,6 +319,9 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.print_logs();
+        }
         if self.dev.try_wait().unwrap().is_none() {
             self.stop();
         }
