@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::gossip_id::GossipId;
 use super::refusals::Refusal;
@@ -20,6 +20,8 @@ pub(super) struct KnownIds {
     own: GossipId,
     state: Mutex<State>,
     is_impersonated: AtomicBool,
+    /// The version of the last key that this node has published.
+    published: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -44,6 +46,7 @@ impl KnownIds {
             own,
             state: Mutex::new(state),
             is_impersonated: AtomicBool::new(false),
+            published: AtomicU64::new(0),
         }
     }
 
@@ -51,6 +54,16 @@ impl KnownIds {
     /// that data, and would ignore what this node publishes under the same id: see [`Self::is_impersonated`].
     pub(super) fn is_own(&self, id: GossipId) -> bool {
         id == self.own
+    }
+
+    /// Notes the version of this node's keys. Call it before chitchat can send them.
+    pub(super) fn on_published(&self, version: u64) {
+        self.published.fetch_max(version, Ordering::Relaxed);
+    }
+
+    /// Whether this node's keys have reached a version.
+    pub(super) fn has_published(&self, version: u64) -> bool {
+        version <= self.published.load(Ordering::Relaxed)
     }
 
     /// Notes that another node has sent data in the name of this start of this node.

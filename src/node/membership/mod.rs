@@ -265,7 +265,7 @@ impl Directory for Membership {
             };
             let gossip = inner.gossip();
             let publish = |chitchat: &mut Chitchat| chitchat.self_node_state().set(LOAD_KEY, &load);
-            gossip.chitchat.with_chitchat(publish).await;
+            gossip.publish(publish).await;
             let rounds = inner.config.gossip_interval * GOODBYE_ROUNDS;
             tokio::time::sleep(rounds.min(GOODBYE_MAX)).await;
         })
@@ -344,6 +344,7 @@ impl Gossip {
         refusals: &Arc<Refusals>,
     ) -> Result<Self, MembershipError> {
         let known_ids = Arc::new(KnownIds::new(first.id, first.members));
+        known_ids.on_published(first.keys.len() as u64);
         let transport = GossipTransport {
             own: first.id.addr,
             net: Arc::clone(net),
@@ -359,6 +360,16 @@ impl Gossip {
             incarnation: first.id.incarnation,
             known_ids,
         })
+    }
+
+    /// Changes the keys of this node.
+    async fn publish(&self, change: impl Fn(&mut Chitchat)) {
+        let publish = |chitchat: &mut Chitchat| {
+            change(chitchat);
+            let version = chitchat.self_node_state().max_version();
+            self.known_ids.on_published(version);
+        };
+        self.chitchat.with_chitchat(publish).await;
     }
 
     /// Resolves when this run must be replaced: chitchat has ended, or another node has published data in this
@@ -417,17 +428,7 @@ impl Inner {
         let first = {
             let mut roster = self.roster();
             let incarnation = next_incarnation(&self.env, &self.config.id, roster.table());
-            let own = own_entry(&self.config, incarnation);
-            // They may have changed since the start.
-            let own = match roster.own() {
-                None => own,
-                Some(MemberEntry { zone, weight, .. }) => MemberEntry {
-                    zone: zone.clone(),
-                    weight: *weight,
-                    ..own
-                },
-            };
-            roster.on_restart(own.clone());
+            let own = roster.on_restart(own_entry(&self.config, incarnation));
             First::new(&self.config, &own, &roster)
         };
         let gossip = Gossip::start(first, &self.net, &self.inbox, &self.refusals).await?;
@@ -473,7 +474,7 @@ impl Inner {
                 self.publish_state(chitchat, &table_saved);
                 self.publish_digests(chitchat, gossip.incarnation);
             };
-            gossip.chitchat.with_chitchat(publish).await;
+            gossip.publish(publish).await;
         }
     }
 

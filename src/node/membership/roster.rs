@@ -290,9 +290,14 @@ impl Roster {
         }
     }
 
-    /// This node has restarted its gossip under a new incarnation.
-    pub(super) fn on_restart(&mut self, own: MemberEntry) {
-        self.merge_entry(own);
+    /// This node has restarted its gossip under a new incarnation. Returns its entry, which keeps what was changed since
+    /// the start: a node that has left must not join again.
+    pub(super) fn on_restart(&mut self, fresh: MemberEntry) -> MemberEntry {
+        let incarnation = fresh.incarnation;
+        let mut own = self.own().cloned().unwrap_or(fresh);
+        own.incarnation = incarnation;
+        self.merge_entry(own.clone());
+        own
     }
 
     /// Merges the member table of a ring member.

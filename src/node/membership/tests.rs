@@ -393,6 +393,19 @@ async fn gossip_that_has_failed_is_restarted() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_node_that_has_left_stays_out_when_its_gossip_is_restarted() {
+    let [first, second, _third] = three(&MemoryGossip::default()).await;
+    let before = first.membership.incarnation();
+    first
+        .membership
+        .set_wanted(&first.id, super::Wanted::Leaves);
+    first.membership.0.gossip().chitchat.abort();
+    sleep(Duration::from_secs(10)).await;
+    assert!(first.membership.incarnation() > before);
+    assert_eq!(second.sees(), "n1 n2");
+}
+
 /// What one node sends per second, on average over nodes and time: with digests that change in every
 /// epoch, with digests that never change, or without digests.
 async fn bytes_a_second(nodes: u16, partitions: u16, is_published: bool, changes: bool) -> f64 {

@@ -113,25 +113,22 @@ fn without(body: &[u8], left_out: &BTreeSet<GossipId>) -> Option<Vec<u8>> {
     Some(message)
 }
 
-/// Checks what chitchat asserts when it applies a delta, and that the delta contains no data of this node
-/// itself.
+/// Checks what chitchat asserts when it applies a delta, and that the delta has no news about this node itself.
+/// It may repeat what this node has published: the digest that it replies to can be older than what its sender knows.
 fn check_delta(blocks: &[u8], known: &KnownIds) -> Result<(), &'static str> {
     let ops = unpack(blocks).ok_or("malformed delta")?;
     let mut rest = ops.as_slice();
-    let mut max_version = None;
+    let (mut max_version, mut is_own) = (None, false);
     while !rest.is_empty() {
         let tag = u8::deserialize(&mut rest).map_err(|_error| "malformed delta")?;
-        match tag {
+        let version = match tag {
             NODE => {
                 let id = sane_id(&mut rest).ok_or("malformed node in a delta")?;
-                if known.is_own(id) {
-                    known.set_impersonated();
-                    return Err("data in the name of this node from another node");
-                }
-                for _ in 0..2 {
-                    sane_version(&mut rest).ok_or("a version out of range")?;
-                }
+                is_own = known.is_own(id);
+                let last_gc = sane_version(&mut rest).ok_or("a version out of range")?;
+                sane_version(&mut rest).ok_or("a version out of range")?;
                 max_version = Some(0);
+                last_gc
             }
             KEY_VALUE => {
                 for bytes_max in [KEY_BYTES_MAX, VALUE_BYTES_MAX] {
@@ -146,6 +143,7 @@ fn check_delta(blocks: &[u8], known: &KnownIds) -> Result<(), &'static str> {
                 if before.is_none_or(|before| version <= before) {
                     return Err("versions that do not increase");
                 }
+                version
             }
             MAX_VERSION => {
                 let version = sane_version(&mut rest).ok_or("a version out of range")?;
@@ -153,8 +151,13 @@ fn check_delta(blocks: &[u8], known: &KnownIds) -> Result<(), &'static str> {
                 if before.is_none_or(|before| version < before) {
                     return Err("a maximum version below that of a key");
                 }
+                version
             }
             _ => return Err("malformed delta"),
+        };
+        if is_own && !known.has_published(version) {
+            known.set_impersonated();
+            return Err("data in the name of this node from another node");
         }
     }
     Ok(())
@@ -344,6 +347,23 @@ mod tests {
         assert!(validate("a", &ack("b", &[(KEY_VALUE, 1)]), &known).is_ok());
         assert!(!known.is_impersonated());
         assert!(validate("a", &ack("self", &[(KEY_VALUE, 1)]), &known).is_err());
+        assert!(known.is_impersonated());
+    }
+
+    #[test]
+    fn an_echo_of_what_this_node_has_published_is_no_impersonation() {
+        let known = known();
+        known.on_published(7);
+        assert!(validate("a", &ack("self", &[(KEY_VALUE, 7)]), &known).is_ok());
+        assert!(!known.is_impersonated());
+        assert!(
+            validate(
+                "a",
+                &ack("self", &[(KEY_VALUE, 7), (MAX_VERSION, 8)]),
+                &known
+            )
+            .is_err()
+        );
         assert!(known.is_impersonated());
     }
 
