@@ -346,12 +346,7 @@ impl<'a> Connection<'a> {
                         }
                     }
                     executor.plan.lend(Bytes::new());
-                    let is_logged_in = executor.session.is_logged_in();
-                    if parser.is_authenticated() != is_logged_in {
-                        has_logged_in_or_out = true;
-                        parser.set_authenticated(is_logged_in);
-                        allow_read_ahead(executor);
-                    }
+                    has_logged_in_or_out |= apply_login(parser, executor);
                 }
                 Ok(Parsed::TooBig { consumed, bytes }) => {
                     at += consumed;
@@ -418,6 +413,17 @@ impl<'a> Connection<'a> {
             missing_bytes: self.parser.missing(self.input.len()),
         }
     }
+}
+
+/// Sets the limits for the rest of a pipeline. Returns whether its last command has logged in or out.
+fn apply_login(parser: &mut Parser, executor: &mut Executor<'_>) -> bool {
+    let is_logged_in = executor.session.is_logged_in();
+    let has_changed = parser.is_authenticated() != is_logged_in;
+    if has_changed {
+        parser.set_authenticated(is_logged_in);
+        allow_read_ahead(executor);
+    }
+    has_changed
 }
 
 /// Only clients that are logged in get memory for commands that wait.
