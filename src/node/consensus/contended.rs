@@ -14,15 +14,20 @@ use crate::model::lock;
 pub(super) struct Contended(Mutex<HashMap<u64, Instant>>);
 
 impl Contended {
-    /// Whether updates of this key go to its first home now.
-    pub(super) fn contains(&self, key_hash: u64, now: Instant) -> bool {
+    /// Whether an update of this key goes to its first home now. That lasts while updates follow each other closely: to try
+    /// whether the others have stopped would interrupt them, and the first home needs only one round for such a key.
+    pub(super) fn on_update(&self, key_hash: u64, now: Instant) -> bool {
         // std Mutex: never held across an await.
         let mut keys = lock(&self.0);
-        let is_contended = keys.get(&key_hash).is_some_and(|until| *until > now);
-        if !is_contended && !keys.is_empty() {
-            keys.remove(&key_hash);
+        match keys.get_mut(&key_hash) {
+            Some(until) if *until > now => {
+                *until = (*until).max(now + FOLLOWED_WITHIN);
+                return true;
+            }
+            Some(_) => _ = keys.remove(&key_hash),
+            None => {}
         }
-        is_contended
+        false
     }
 
     /// Another node has updated this key at the same time.
@@ -38,6 +43,7 @@ impl Contended {
 }
 
 const CONTENDED_FOR: Duration = Duration::from_secs(1);
+const FOLLOWED_WITHIN: Duration = Duration::from_millis(250);
 /// Of further keys, each update is tried together with others first.
 const KEYS_MAX: usize = 10_000;
 
@@ -50,9 +56,9 @@ mod tests {
     fn a_key_is_contended_for_a_while() {
         let (keys, now) = (Contended::default(), SystemClock.monotonic());
         keys.note(1, now);
-        assert!(keys.contains(1, now + CONTENDED_FOR / 2));
-        assert!(!keys.contains(2, now));
-        assert!(!keys.contains(1, now + CONTENDED_FOR));
+        assert!(keys.on_update(1, now + CONTENDED_FOR / 2));
+        assert!(!keys.on_update(2, now));
+        assert!(!keys.on_update(1, now + CONTENDED_FOR));
         assert!(lock(&keys.0).is_empty());
     }
 }

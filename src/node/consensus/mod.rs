@@ -185,7 +185,7 @@ impl Updater {
         let (this, tasks) = (self.clone(), &self.0.parts.env.tasks);
         let now = self.0.parts.env.clock.monotonic();
         let key_hash = self.0.parts.hasher.hash(&key);
-        if self.0.contended.contains(key_hash, now) {
+        if self.0.contended.on_update(key_hash, now) || self.0.proposer.is_active(&key) {
             tasks.spawn(Box::pin(async move { this.work(key, None).await }));
             return;
         }
@@ -320,6 +320,8 @@ impl Updater {
                 continue;
             }
             let attempt = self.attempt(&key, changes);
+            let key_hash = self.0.parts.hasher.hash(&key);
+            self.0.contended.on_update(key_hash, attempt.started);
             lock = self.carry_out_and_deliver(&key, attempt, reply_to).await;
         }
     }
@@ -524,7 +526,9 @@ impl Updater {
     /// Until when to wait for a home before the next one is tried. Large values get more time.
     fn patience(&self, home: NodeTag, (now, attempt): (Instant, &Attempt)) -> Instant {
         let slow = self.0.parts.hedging.slow_after([home].into_iter());
-        now + attempt.time(PATIENCE * late_after(slow))
+        // A home that is silent is given up earlier. One that is only busy would compete with the next one.
+        let least = PATIENCE_MIN.min(self.0.parts.timeout / 5);
+        now + attempt.time(least.max(PATIENCE * late_after(slow)))
     }
 
     fn avoid(&self, home: NodeTag, now: Instant) {
@@ -735,6 +739,7 @@ const TOGETHER_BYTES_MAX: usize = 1024 * 1024;
 /// A home may take this many times as long as a replica before it is late: an update takes two
 /// round trips to replicas, and waits for others of its key.
 const PATIENCE: u32 = 2;
+const PATIENCE_MIN: Duration = Duration::from_millis(200);
 /// For this long fewer homes than a majority may appear reachable: gossip may be wrong for a moment.
 const CUT_OFF_FOR: Duration = Duration::from_millis(100);
 /// Ballots that are promised in advance are further ahead than this, by more than clocks usually differ.

@@ -83,7 +83,7 @@ impl Updater {
             let attempt = self.step_attempt(key, step.clone());
             let is_contended = || {
                 let key_hash = self.0.parts.hasher.hash(key);
-                self.0.contended.contains(key_hash, now)
+                self.0.contended.on_update(key_hash, now)
             };
             if !attempt.is_alone() && !is_contended() {
                 batch.push((key.clone(), attempt.updates));

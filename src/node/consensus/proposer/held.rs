@@ -87,7 +87,7 @@ impl Proposer {
 /// Well below the age at which homes refuse a ballot as too old.
 const STANDING_MS_MAX: u64 = 1_000;
 /// About as long as an unused ballot is kept, see `LINGER`.
-const RESERVED_AHEAD: Duration = Duration::from_millis(20);
+pub(super) const RESERVED_AHEAD: Duration = Duration::from_millis(20);
 /// A sixteenth of a millisecond. No round is faster, so ballots do not run ahead of the clock. With
 /// a smaller step, updates that start after this round could be newer than the ballot.
 const RESERVED_STEP: u64 = 1 << 12;

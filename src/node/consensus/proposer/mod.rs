@@ -4,6 +4,7 @@
 //! then proposers do not compete, and updates that arrive together are applied together.
 
 mod held;
+mod rivals;
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
@@ -22,14 +23,14 @@ use super::homes::{Homes, held_bytes, is_large};
 use super::large::{LargePromise, LargePromises, LargeTurns};
 use super::outbox::Outbox;
 use super::parts::Parts;
-use super::reach::{is_preferred_elsewhere, reach};
+use super::reach::reach;
 use super::reply_queue::ReplyQueue;
 use super::round::Round;
 use crate::command::Limit;
 use crate::env::ComputeError;
 use crate::model::{HashedKey, HlcTime, Record, Version, counters, lock};
 use crate::node::hedging::late_after;
-use crate::node::ring_wait::wait_for_ring;
+
 use crate::protocol::{
     Evaluated, HeldPromise, Lineage, Promise, Proposed, UpdateAction, UpdateOp, UpdatePlan,
     Updated, Updates,
@@ -105,6 +106,11 @@ impl Proposer {
     #[must_use]
     pub fn held_bytes(&self, key: &Bytes) -> usize {
         held_bytes(&self.0.parts, key)
+    }
+
+    /// Whether it applies updates of this key now, or expects more.
+    pub(super) fn is_active(&self, key: &Bytes) -> bool {
+        self.keys().contains_key(key)
     }
 
     /// Queues updates of a key. They are not started after `until`.
@@ -343,17 +349,17 @@ impl Proposer {
             let own = match action {
                 UpdateAction::Finished => return,
                 UpdateAction::Retry { past, pause } => {
-                    if !is_first {
+                    let leaves = self.leaves_to_others(op, round);
+                    if !is_first && !leaves {
                         self.0.stats.rounds_again.fetch_add(1, Ordering::Relaxed);
                         self.pause(pause, round).await;
                     }
-                    let is_over = clock.monotonic() >= round.budget.deadline();
-                    if is_over || self.leaves_to_others(op, round) {
+                    if leaves || clock.monotonic() >= round.budget.deadline() {
                         op.on_deadline();
                         return;
                     }
                     self.follow_ring(op, round);
-                    let ballot = match self.stamp_past(past) {
+                    let ballot = match self.stamp_past(self.to_outbid(op, past, pause)) {
                         Ok(ballot) => ballot,
                         Err(refusal) => {
                             op.on_hopeless(refusal);
@@ -392,15 +398,6 @@ impl Proposer {
                 None => self.wait_for_reply(op, round).await,
             };
         }
-    }
-
-    /// Whether another home should apply these updates: it keeps preempting this node, and could do so until the deadline.
-    fn leaves_to_others(&self, op: &UpdateOp, round: &Round<'_>) -> bool {
-        let parts = &self.0.parts;
-        round.is_own
-            && op.is_preempted()
-            && op.rounds() >= PREEMPTED_MAX
-            && is_preferred_elsewhere(parts, parts.hasher.hash(round.key))
     }
 
     /// Sends the result to the homes. Returns the reply of this node's own copy.
@@ -710,17 +707,6 @@ impl Proposer {
         }
     }
 
-    /// Waits for about this time, randomly varied because other proposers may be retrying as well.
-    async fn pause(&self, about: Duration, round: &Round<'_>) {
-        if about.is_zero() {
-            return;
-        }
-        let env = &self.0.parts.env;
-        let pause = about.mul_f64(0.5 + env.rng.fraction());
-        let until = (env.clock.monotonic() + pause).min(round.budget.deadline());
-        wait_for_ring(&self.0.parts.view, until).await;
-    }
-
     pub(super) fn count(&self, updates: &Updates, updated: &Updated) {
         let stats = &self.0.stats;
         let counter = match updated {
@@ -791,5 +777,3 @@ const LINGER: Duration = Duration::from_millis(20);
 /// With more keys in progress than this, no such ballots are kept.
 const LINGERING_MAX: usize = 1_000;
 const FEW_KEYS: usize = 32;
-/// Rounds of pauses that double: some ten milliseconds.
-const PREEMPTED_MAX: u32 = 5;

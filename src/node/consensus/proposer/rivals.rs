@@ -1,0 +1,57 @@
+//! What a proposer does when another one works on the same key. Safety depends on none of this.
+
+use std::time::Duration;
+
+use super::Proposer;
+use super::held::RESERVED_AHEAD;
+use crate::model::{HlcTime, Version};
+use crate::node::consensus::reach::is_preferred_elsewhere;
+use crate::node::consensus::round::Round;
+use crate::node::ring_wait::wait_for_ring;
+use crate::protocol::UpdateOp;
+
+impl Proposer {
+    /// Whether another home should apply these updates: it keeps preempting this node, and could do so until the deadline.
+    pub(super) fn leaves_to_others(&self, op: &UpdateOp, round: &Round<'_>) -> bool {
+        let parts = &self.0.parts;
+        round.is_own
+            && op.is_preempted()
+            && op.rounds() >= PREEMPTED_MAX
+            && is_preferred_elsewhere(parts, parts.hasher.hash(round.key))
+    }
+
+    /// Waits for about this time, randomly varied because other proposers may be retrying as well.
+    pub(super) async fn pause(&self, about: Duration, round: &Round<'_>) {
+        if about.is_zero() {
+            return;
+        }
+        let env = &self.0.parts.env;
+        let pause = about.mul_f64(0.5 + env.rng.fraction());
+        let until = (env.clock.monotonic() + pause).min(round.budget.deadline());
+        wait_for_ring(&self.0.parts.view, until).await;
+    }
+
+    /// What the next ballot must exceed, after a pause of about this length.
+    ///
+    /// A busy proposer reserves ballots ahead of the clock, and has reserved later ones during the pause. A ballot that
+    /// exceeds only the one that was seen would lose every round.
+    pub(super) fn to_outbid(&self, op: &UpdateOp, past: Version, pause: Duration) -> Version {
+        if !op.is_preempted() {
+            return past;
+        }
+        let parts = &self.0.parts;
+        let wall = parts.env.clock.wall();
+        let by_now = past.hlc.millis().saturating_add(2 * pause + ON_THE_WAY);
+        let hlc =
+            HlcTime::from_millis(by_now.min(wall.saturating_add(RESERVED_AHEAD + ON_THE_WAY)));
+        match parts.clock.check(hlc, wall) {
+            Ok(()) => past.max(Version { hlc, ..past }),
+            Err(_too_far_ahead) => past,
+        }
+    }
+}
+
+/// Rounds of pauses that double: some ten milliseconds.
+const PREEMPTED_MAX: u32 = 5;
+/// About how long a request takes to reach a busy home.
+const ON_THE_WAY: Duration = Duration::from_millis(3);
