@@ -10,7 +10,7 @@ use quorate::env::{Clock, SeededRng, SystemClock};
 use self::clients::{Phase, Work};
 use crate::checker::check_linearizable;
 use crate::common::{Cluster, OTHER, PATIENCE, eventually, json};
-use crate::history::until_complete;
+
 use crate::takeover::take_over;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -211,7 +211,15 @@ impl Ring {
             ring["change"].is_null() && up == names
         };
         let begun = SystemClock.monotonic();
-        while !self.members.iter().all(|member| has_members(*member)) {
+        let is_complete =
+            |member: usize| self.cluster.metric(member, "quorate_partitions_unsure") == Some(0);
+        let mut waiting = self.members.clone();
+        // One at a time: to ask all of them all the time would slow down the requests that are measured.
+        while let Some(&member) = waiting.last() {
+            if is_complete(member) && has_members(member) {
+                waiting.pop();
+                continue;
+            }
             if begun.elapsed() > SETTLED_MAX {
                 let ring = self.cluster.ask(0, &["ring", "status"]).0;
                 let doctor = self.cluster.ask(0, &["doctor"]).0;
@@ -219,9 +227,6 @@ impl Ring {
             }
             std::thread::park_timeout(POLL);
         }
-        self.members
-            .iter()
-            .for_each(|member| until_complete(&self.cluster, *member));
     }
 
     /// Waits until all copies of everything are equal.
@@ -314,4 +319,4 @@ const QUIET: Duration = Duration::from_secs(2);
 const DISTURBED_AFTER: Duration = Duration::from_secs(2);
 const DISTURBED_FOR: Duration = Duration::from_secs(1);
 const SETTLED_MAX: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(100);
+const POLL: Duration = Duration::from_millis(250);
