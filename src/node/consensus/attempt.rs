@@ -125,6 +125,7 @@ impl Attempt {
     /// Whether other homes are preferred for a while.
     pub(super) fn is_to_avoid(asked: &Asked) -> bool {
         match asked {
+            Asked::HomeReply(updated) if *updated == Updated::refused(Refusal::NoVote) => true,
             Asked::HomeReply(Updated::NotMade(why)) => is_for_good(*why),
             Asked::HomeReply(_) | Asked::Larger(_) => false,
             Asked::Unreached | Asked::Silent => true,

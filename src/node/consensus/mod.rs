@@ -499,7 +499,11 @@ impl Updater {
         let avoided = self.avoided();
         let is_avoided = |home: NodeTag| {
             let is_late = avoided.get(&home).is_some_and(|until| *until > now);
-            home != parts.self_tag && (is_late || silent.contains(&home))
+            match home == parts.self_tag {
+                // The others avoid it for as long.
+                true => !parts.replica.has_waited(now),
+                false => is_late || silent.contains(&home),
+            }
         };
         let can_be_asked = |&&home: &&NodeTag| {
             let is_reachable = view.member(home).is_some_and(|member| member.reachable);
