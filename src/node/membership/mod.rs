@@ -445,7 +445,8 @@ impl Inner {
         let mut connected = self.net.peers();
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut table_saved = String::new();
+        // It was saved at the start. Clients may be waiting for the first view, so that must not wait for the disk.
+        let mut table_saved = self.roster().digest().to_owned();
         let mut record = self.keeper.watch();
         loop {
             tokio::select! {
