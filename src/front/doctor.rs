@@ -262,8 +262,8 @@ impl Doctor {
             differing.retain(|id| still.contains(id));
         }
         if let Some(why) = self.status.stuck_change() {
-            let advice = "start the nodes that it names; if they are gone for good, end the change with \
-                          `quorate ring abort`, then remove them with `quorate ring remove`";
+            let advice = "start the nodes that are down, and run `quorate doctor` on those that copy; \
+                          `quorate ring abort` ends the change, `quorate ring remove` removes a lost node";
             return vec![Finding::problem(CHECK, why, advice)];
         }
         if differing.is_empty() {

@@ -56,24 +56,35 @@ struct Begun {
     version: u64,
     at: Instant,
     missing: u64,
+    /// How many copies are missing now, and since when.
+    last: (u64, Instant),
 }
 
 impl ChangeTimer {
     /// Notes how many copies are missing in this version of the ring. Returns the seconds until there are none.
     pub fn note(&self, version: u64, missing: u64, now: Instant) -> Option<u64> {
         let mut begun = lock(&self.0);
-        let begun = match *begun {
-            Some(begun) if begun.version == version && begun.missing >= missing => begun,
-            _ => *begun.insert(Begun {
-                version,
-                at: now,
-                missing,
-            }),
-        };
+        let same = begun.filter(|begun| begun.version == version && begun.missing >= missing);
+        let begun = begun.insert(same.unwrap_or(Begun {
+            version,
+            at: now,
+            missing,
+            last: (missing, now),
+        }));
+        if begun.last.0 != missing {
+            begun.last = (missing, now);
+        }
         let made = begun.missing - missing;
         let took = now.saturating_duration_since(begun.at).as_millis();
         let left = took * u128::from(missing) / u128::from(made).max(1) / 1_000;
         (made > 0 || missing == 0).then(|| u64::try_from(left).unwrap_or(u64::MAX))
+    }
+
+    /// Whether this version of the ring has lasted for a minute in which no partition was copied.
+    #[must_use]
+    pub fn has_stalled(&self, version: u64, now: Instant) -> bool {
+        lock(&self.0)
+            .is_some_and(|begun| begun.version == version && now >= begun.last.1 + STALLED_AFTER)
     }
 }
 
@@ -171,6 +182,8 @@ fn copied_from(view: &View) -> f64 {
 fn scaled(copies: u64, bytes_each: f64) -> u64 {
     (copies as f64 * bytes_each) as u64
 }
+
+const STALLED_AFTER: Duration = Duration::from_secs(60);
 
 /// The most nodes that can join in one plan: placement takes longer the more there are.
 pub const PLANNED_MAX: usize = 100;
@@ -378,5 +391,20 @@ mod tests {
         assert_eq!(timer.note(2, 75, after(10)), Some(30));
         assert_eq!(timer.note(2, 0, after(30)), Some(0));
         assert_eq!(timer.note(3, 50, after(40)), None, "another change");
+    }
+
+    #[test]
+    fn a_change_has_stalled_after_a_minute_without_a_copy() {
+        let (timer, start) = (
+            ChangeTimer::default(),
+            crate::env::Clock::monotonic(&crate::env::SystemClock),
+        );
+        let later = start + STALLED_AFTER;
+        timer.note(2, 100, start);
+        timer.note(2, 100, later);
+        assert!(timer.has_stalled(2, later));
+        assert!(!timer.has_stalled(3, later), "the next phase has begun");
+        timer.note(2, 99, later);
+        assert!(!timer.has_stalled(2, later));
     }
 }

@@ -528,9 +528,14 @@ impl NodeStatus {
         let lost = view.members().iter().filter(is_lost);
         let lost: Vec<_> = lost.map(|member| member.id.to_string()).collect();
         let what = format!("the {} of {}", change.kind, change.nodes.join(", "));
+        let has_stalled = self
+            .change_timer
+            .has_stalled(view.version(), self.env.clock.monotonic());
         match why_undecidable(&view) {
             Some(why) => Some(format!("{what} cannot go on: {why}")),
-            None if lost.is_empty() => None,
+            None if lost.is_empty() => {
+                has_stalled.then(|| format!("{what} has made no progress for a minute"))
+            }
             None => Some(format!(
                 "{what} may wait for {}, which cannot be reached",
                 lost.join(", ")
