@@ -182,6 +182,9 @@ pub enum NotReady {
         /// How many r and w need.
         need: usize,
     },
+    /// The nodes of a new cluster have not agreed on their ring yet.
+    #[error("the ring is still being formed")]
+    Forming,
     /// It started a moment ago.
     #[error("the node is not a voter on atomic updates yet")]
     NoVoter,
@@ -732,6 +735,11 @@ impl NodeStatus {
         let reachable = reachable.count();
         if reachable < need {
             return Err(NotReady::Alone { reachable, need });
+        }
+        // Until then, nodes may disagree about the homes of a key.
+        let is_forming = view.epoch().is_none() && view.members().len() > 1;
+        if is_forming && self.membership.keeper().is_some() {
+            return Err(NotReady::Forming);
         }
         // Rolling restarts wait for this. There is a time limit, because the nodes to copy from may be down.
         match (self.syncing_partitions(), self.has_votes()) {
