@@ -36,22 +36,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_bytes::Bytes as ByteSlice;
+use thiserror::Error;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tracing::{debug, info, warn};
 
 use super::call::call;
 use super::flush_exchange::FlushExchange;
+use super::record_pages::{BrokenSeal, RecordPage};
 use super::replica::{Replica, Written};
 use super::transfers::Transfers;
 use crate::env::Env;
 use crate::model::{
-    HashedKey, HlcTime, KeyHasher, Millis, NodeTag, PartitionId, RecordRef, Stamp, Version,
-    check_key,
+    HashedKey, HlcTime, KeyHasher, Millis, NodeTag, PartitionId, RecordRef, Stamp, check_key,
 };
 use crate::net::{CallError, Lane, Operations, Response, Transport, time_budget};
 use crate::ring::{Member, MemberState, Partitions, Phase, View};
-use crate::wire::{Answer, FrameError, FrameReader, Operation, Refusal, WireRecord, from_wire};
+use crate::wire::{FrameError, FrameReader, Operation, Refusal, WireRecord};
 
 /// The task that keeps the partitions of one node complete.
 pub struct SyncTask {
@@ -352,7 +353,7 @@ impl SyncTask {
                     bytes += pages
                         .pages
                         .iter()
-                        .map(|page| page.records.len() as u64)
+                        .map(|page| page.bytes() as u64)
                         .sum::<u64>();
                     let source = (pages.is_complete, pages.clock);
                     for (partition, page) in partitions.into_iter().zip(pages.pages) {
@@ -392,7 +393,7 @@ impl SyncTask {
         progress: &mut Progress,
         home: NodeTag,
         partition: PartitionId,
-        page: Page,
+        page: RecordPage,
         (is_complete, clock): (bool, HlcTime),
     ) -> bool {
         let Some(copying) = progress.homes.get_mut(&partition) else {
@@ -408,12 +409,7 @@ impl SyncTask {
             return false;
         }
         let copied = copying.at.entry(home).or_default();
-        let Page {
-            count,
-            records,
-            next,
-            floor,
-        } = page;
+        let RecordPage { next, floor, .. } = page;
         let storing = Storing {
             replica: Arc::clone(&self.replica),
             hasher: self.hasher,
@@ -422,11 +418,7 @@ impl SyncTask {
             wall,
         };
         // A page takes a fraction of a millisecond, and there are thousands of them.
-        let stored = self
-            .env
-            .tasks
-            .offload(move || storing.store(count, &records))
-            .await;
+        let stored = self.env.tasks.offload(move || storing.store(page)).await;
         match stored {
             Ok(Ok((keys, true))) => copied.keys.extend(keys),
             // Some records could not be stored: the page is requested again. Or the node is stopping.
@@ -458,6 +450,15 @@ impl SyncTask {
     }
 }
 
+/// Why a page is requested again.
+#[derive(Debug, Error)]
+enum BadPage {
+    #[error(transparent)]
+    Altered(#[from] BrokenSeal),
+    #[error(transparent)]
+    Malformed(#[from] FrameError),
+}
+
 /// What is needed to store the records of a page.
 struct Storing {
     replica: Arc<Replica>,
@@ -471,13 +472,14 @@ struct Storing {
 impl Storing {
     /// Stores the records of a page. Returns the hashes of their keys, and whether this node now holds each of them, or a
     /// newer version that the sender would accept as well, judging by its `clock`.
-    fn store(&self, count: u32, records: &[u8]) -> Result<(Vec<u64>, bool), FrameError> {
+    fn store(&self, page: RecordPage) -> Result<(Vec<u64>, bool), BadPage> {
+        let RecordPage { count, records, .. } = page.open()?;
         let (mut keys, mut has_all) = (Vec::new(), true);
         let mut names = Vec::new();
-        let mut records = FrameReader::new(records);
+        let mut records = FrameReader::new(&records);
         for _ in 0..count {
             let (key, record): (&ByteSlice, WireRecord<'_>) = records.read()?;
-            check_key(key)?;
+            check_key(key).map_err(FrameError::from)?;
             let hash = self.hasher.hash(key);
             keys.push(hash);
             names.push(key);
@@ -512,19 +514,9 @@ impl Storing {
     }
 }
 
-/// One page of a partition.
-#[derive(Debug)]
-struct Page {
-    count: u32,
-    records: Vec<u8>,
-    next: Option<u64>,
-    /// The sender has evicted versions up to this one.
-    floor: Version,
-}
-
 #[derive(Debug)]
 struct Pages {
-    pages: Vec<Page>,
+    pages: Vec<RecordPage>,
     is_complete: bool,
     clock: HlcTime,
 }
@@ -532,21 +524,9 @@ struct Pages {
 fn read_pages(response: &mut Response<'_>) -> Result<Pages, FrameError> {
     let mut pages = Vec::new();
     for _ in 0..response.count {
-        let page = match response.answers.read()? {
-            Answer::Page(count, records, next) => Page {
-                count,
-                records: records.to_vec(),
-                next,
-                floor: Version::default(),
-            },
-            Answer::PageOfRest(count, records, next, floor) => Page {
-                count,
-                records: records.to_vec(),
-                next,
-                floor: from_wire(floor),
-            },
+        let Some(page) = RecordPage::from_answer(&response.answers.read()?) else {
             // An unexpected answer: this page and those after it are requested again.
-            _ => break,
+            break;
         };
         pages.push(page);
     }
@@ -571,7 +551,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 mod tests {
     use super::*;
     use crate::env::{Clock, MemoryDisk, SeededRng, SystemClock, Tasks};
-    use crate::model::{EvictionTurn, Expiry, Hlc, Kind, Millis};
+    use crate::model::{EvictionTurn, Expiry, Hlc, Kind, Millis, Version};
     use crate::net::MemoryNetwork;
     use crate::node::replica::{EvictionTurns, SyncState};
     use crate::ring::{Member, Partitions, RingParams};

@@ -46,6 +46,34 @@ impl Store {
         &self,
         slices: &[ScanSlice],
         mut show: impl FnMut(usize, &[u8], RecordRef<'_>) -> bool,
+        end: impl FnMut(usize, Option<u64>),
+    ) -> usize {
+        self.scan_packed(
+            slices,
+            |number, packed| packed.show(|record| show(number, packed.key(), record)),
+            end,
+        )
+    }
+
+    /// The same for records that are copied to another node, which would give them new checksums. So these are verified:
+    /// `show` gets `None` for a damaged record.
+    pub fn scan_verified(
+        &self,
+        slices: &[ScanSlice],
+        mut show: impl FnMut(usize, &[u8], Option<RecordRef<'_>>) -> bool,
+        end: impl FnMut(usize, Option<u64>),
+    ) {
+        let show = |number, packed: Packed<'_>| match packed.is_intact() {
+            true => packed.show(|record| show(number, packed.key(), Some(record))),
+            false => show(number, packed.key(), None),
+        };
+        self.scan_packed(slices, show, end);
+    }
+
+    fn scan_packed(
+        &self,
+        slices: &[ScanSlice],
+        mut show: impl FnMut(usize, Packed<'_>) -> bool,
         mut end: impl FnMut(usize, Option<u64>),
     ) -> usize {
         let group = slices.first().map(|slice| group_of(slice.partition));
@@ -67,7 +95,7 @@ impl Store {
         }
         for (number, mut found) in of.into_iter().enumerate() {
             found.sort_unstable_by_key(|(hash, _)| *hash);
-            let next = self.show_in_order(&found, |key, record| show(number, key, record));
+            let next = self.show_in_order(&found, |packed| show(number, packed));
             end(number, next);
         }
         bytes_read
@@ -130,7 +158,7 @@ impl Store {
     fn show_in_order(
         &self,
         found: &[(u64, Packed<'_>)],
-        mut show: impl FnMut(&[u8], RecordRef<'_>) -> bool,
+        mut show: impl FnMut(Packed<'_>) -> bool,
     ) -> Option<u64> {
         let mut last = None;
         for &(hash, packed) in found {
@@ -142,7 +170,7 @@ impl Store {
             if self.flushes.covers(packed.key(), packed.stamp()) {
                 continue;
             }
-            last = Some((hash, packed.show(|record| show(packed.key(), record))));
+            last = Some((hash, show(packed)));
         }
         None
     }

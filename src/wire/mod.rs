@@ -53,6 +53,9 @@ pub const MERGING_SINCE: u32 = 12;
 /// The first version whose nodes answer [`Operation::Usage`].
 pub const USAGE_SINCE: u32 = 12;
 
+/// The first version whose nodes know [`Answer::SealedPage`].
+pub const SEALED_SINCE: u32 = 12;
+
 /// The first version whose nodes know values of this kind.
 #[must_use]
 pub const fn first_version_with(kind: Kind) -> u32 {
@@ -495,6 +498,15 @@ pub enum Answer<'a> {
     /// To `Scan`, if records were evicted: the same as `Page`, and up to which version.
     #[serde(rename = "P")]
     PageOfRest(u32, #[serde(borrow)] &'a Bytes, Option<u64>, WireVersion),
+    /// To `Scan`: the same as `PageOfRest`, and how to check and unpack its records.
+    #[serde(rename = "Ps")]
+    SealedPage(
+        u32,
+        #[serde(borrow)] &'a Bytes,
+        Option<u64>,
+        WireVersion,
+        Seal,
+    ),
     /// To `Evict`: this many records were dropped.
     #[serde(rename = "D")]
     Dropped(u64),
@@ -603,6 +615,15 @@ impl Refusal {
                 | Self::EarlierVersion
         )
     }
+}
+
+/// What the receiver of a page needs to check and unpack its records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Seal {
+    /// XXH3 of the records before compression, seeded with their number.
+    pub digest: u64,
+    /// Their length in bytes, if they are compressed with Zstandard.
+    pub unpacked_bytes: Option<u32>,
 }
 
 /// The number of a flush: the tag of its node, and that node's own number for it.

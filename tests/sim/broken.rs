@@ -11,6 +11,7 @@ use quorate::model::{
     HlcTime, Kind, LockedValue, NodeTag, Prior, RecordRef, Stamp, Summary, Version,
 };
 use quorate::net::{Lane, PeerService};
+use quorate::node::record_pages::RecordPage;
 use quorate::protocol::Lineage;
 use quorate::wire::{
     Answer, FrameReader, LENGTH_BYTES, Operation, Refusal, RequestHeader, ResponseHeader,
@@ -444,7 +445,11 @@ fn serve_copying(
         (
             Breakage::RingCopyUnchecked,
             Operation::Scan(partition, None, _),
-            Ok(Answer::Page(_, _, next) | Answer::PageOfRest(_, _, next, _)),
+            Ok(
+                Answer::Page(_, _, next)
+                | Answer::PageOfRest(_, _, next, _)
+                | Answer::SealedPage(_, _, next, ..),
+            ),
         ) if (u64::from(partition.0) ^ to.0).is_multiple_of(2) => {
             encoded(&Answer::Page(0, ByteSlice::new(&[]), next))
         }
@@ -466,12 +471,20 @@ fn serve_copying(
             Operation::Scan(..),
             Ok(Answer::PageOfRest(count, records, next, _)),
         ) => encoded(&Answer::Page(count, records, next)),
+        (Breakage::RingFloorUncopied, _, Ok(Answer::SealedPage(count, records, next, _, seal))) => {
+            encoded(&Answer::SealedPage(count, records, next, (0, 0), seal))
+        }
         (Breakage::DotReused, _, Ok(Answer::Issued(range))) => {
             encoded(&Answer::Issued(merging::broken::reused(range, to)))
         }
-        (Breakage::ContextDroppedByRepair, _, Ok(Answer::Page(count, records, next))) => {
-            let records = merging::broken::page(breakage, count, records);
-            encoded(&Answer::Page(count, ByteSlice::new(&records), next))
+        (
+            Breakage::ContextDroppedByRepair,
+            _,
+            Ok(page @ (Answer::Page(..) | Answer::SealedPage(..))),
+        ) => {
+            let mut page = RecordPage::from_answer(&page).unwrap().open().unwrap();
+            page.records = merging::broken::page(breakage, page.count, &page.records);
+            encoded(&page.answer())
         }
         (Breakage::FlushNotPastHeld, _, Ok(Answer::Held(_, complete))) => {
             served.header.clock = header.clock;

@@ -18,13 +18,13 @@ use self::large::Turns;
 use self::load::Load;
 use crate::command::{Change, Pattern, Reply};
 use crate::env::Tasks;
-use crate::model::{ChannelKind, Database, DatabaseSet, Millis, Stamp, Version};
+use crate::model::{ChannelKind, Database, DatabaseSet, Millis, Stamp};
 use crate::net::{LARGE_BYTES, LateResponse, PeerService};
 use crate::node::anti_entropy::Responder;
 use crate::node::consensus::Proposer;
 use crate::node::key_pages::{KeysWanted, key_pages};
 use crate::node::pubsub::Channels;
-use crate::node::record_pages::record_pages;
+use crate::node::record_pages::{RecordPages, record_pages};
 use crate::node::replica::Replica;
 use crate::node::replica::serve::{CallerRing, Context, ReplicaService, hint_answer, new_hint};
 use crate::node::ring_keeper::{RingKeeper, ring_ballot};
@@ -33,7 +33,7 @@ use crate::ring::RingRecord;
 use crate::store::{PREFETCH_KEYS, ScanSlice};
 use crate::wire::{
     Answer, FrameError, FrameReader, Operation, RESPONSE_VALUES_BYTES_MAX, Refusal, RequestHeader,
-    ResponseFrame, ResponseHeader, WireUpdates, encode, frame_bytes_max, from_wire, to_wire,
+    ResponseFrame, ResponseHeader, WireUpdates, encode, frame_bytes_max, from_wire,
 };
 
 /// Where a node's encoded member table comes from.
@@ -504,16 +504,16 @@ impl PeerServer {
             let (replica, clock) = (Arc::clone(&service.replica), Arc::clone(&service.clock));
             let begun = clock.monotonic();
             let read = move || {
-                let pages = match ring == service.view.borrow().version() {
+                let is_same_ring = ring == service.view.borrow().version();
+                let RecordPages { pages, has_gaps } = match is_same_ring {
                     true => record_pages(&service.replica, &wanted),
-                    // The caller sees another ring.
-                    false => Vec::new(),
+                    false => RecordPages::default(),
                 };
                 // Whether it has all writes that were acknowledged in these partitions.
                 let is_source =
                     |slice: &ScanSlice| service.replica.is_source(slice.partition, ring);
                 let has_all = wanted.iter().take(pages.len()).all(is_source);
-                (pages, has_all)
+                (pages, has_all && !has_gaps)
             };
             // An error: the node is stopping.
             let (pages, has_all) = tasks.offload(read).await.unwrap_or_default();
@@ -522,15 +522,7 @@ impl PeerServer {
             let mut out = Vec::new();
             let response = ResponseFrame::start(&header, &mut out);
             for page in &pages {
-                let records = ByteSlice::new(&page.records);
-                let answer = match page.floor > Version::default() {
-                    true => {
-                        let floor = to_wire(page.floor);
-                        Answer::PageOfRest(page.count, records, page.next, floor)
-                    }
-                    false => Answer::Page(page.count, records, page.next),
-                };
-                encode(&answer, &mut out);
+                encode(&page.answer(), &mut out);
             }
             let answered = u32::try_from(pages.len()).unwrap_or(u32::MAX);
             for _ in answered..header.count {

@@ -88,6 +88,7 @@ impl Reply {
             | Answer::Keys(..)
             | Answer::Page(..)
             | Answer::PageOfRest(..)
+            | Answer::SealedPage(..)
             | Answer::PromiseEvicted(..)
             | Answer::Dropped(_)
             | Answer::Kept

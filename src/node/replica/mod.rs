@@ -265,6 +265,16 @@ impl Replica {
         self.store.scan_group(slices, show, end)
     }
 
+    /// See [`Store::scan_verified`].
+    pub fn scan_verified(
+        &self,
+        slices: &[ScanSlice],
+        show: impl FnMut(usize, &[u8], Option<RecordRef<'_>>) -> bool,
+        end: impl FnMut(usize, Option<u64>),
+    ) {
+        self.store.scan_verified(slices, show, end);
+    }
+
     /// This node's reading of the cluster's clock. It decides what has expired, so that an expired
     /// value does not reappear because another node's wall clock is behind.
     #[must_use]
