@@ -26,9 +26,9 @@
 //! before, and only the least possible data moves. If that home is down, or if there is none because the ring has fewer
 //! than n nodes, the rule above applies, and copies of all present homes are enough too.
 //!
-//! A ring with fewer than n - majority + 1 other nodes cannot make a node complete. This matters after the loss
-//! of a disk: such a node starts like the first node of a new cluster, and it must not conclude from finding no
-//! other nodes that there are none.
+//! A ring may have fewer homes than that. Then all of them are copied from, once the ring is decided and has more than one
+//! member. Until then a node does not become complete. This matters after the loss of a disk: such a node starts like the
+//! first node of a new cluster, and it must not conclude from finding no other nodes that there are none.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
@@ -111,6 +111,8 @@ struct Copying {
     replaced: Option<NodeTag>,
     /// The ring changes, and this node is not yet a home that reads ask. Then the others are known to be all of them.
     is_next: bool,
+    /// Several nodes have agreed on the ring, so there are no other homes than these.
+    is_agreed: bool,
     /// See [`Replica::begun`].
     begun: u64,
     /// The nodes whose whole copy was read, and was complete.
@@ -138,14 +140,14 @@ impl Copying {
     /// and all other nodes.
     fn is_done(&self, n: u8, holders: &BTreeSet<NodeTag>) -> bool {
         let has_all = self.has_all_homes() && holders.is_subset(&self.copied);
-        let is_known = self.others.len() + self.gone >= sources_needed(n);
+        // Even with a single copy of each key, a new home has a source.
+        let needed = sources_needed(n).max(usize::from(self.is_next));
+        let is_known = self.is_agreed || self.others.len() + self.gone >= needed;
         let has_replaced = self
             .replaced
             .is_some_and(|home| self.complete.contains(&home));
         let has_every_home = self.is_next && self.others.is_subset(&self.complete);
-        has_replaced
-            || has_every_home
-            || (is_known && (has_all || self.complete.len() >= sources_needed(n)))
+        has_replaced || has_every_home || (is_known && (has_all || self.complete.len() >= needed))
     }
 
     fn has_all_homes(&self) -> bool {
@@ -299,6 +301,7 @@ impl SyncTask {
                 };
             }
             copying.gone = gone.len();
+            copying.is_agreed = view.epoch().is_some() && view.members().len() > 1;
             let replaced = view.replaced_by(partition, self.self_tag);
             copying.replaced = replaced.filter(|home| progress.holders.contains(home));
             copying.is_next =

@@ -255,16 +255,18 @@ impl Cluster {
             std::fs::create_dir_all(dir.join("data")).unwrap();
             let address = |offset: u16| format!("127.0.0.1:{}", ports + offset + number);
             let (resp, quic, http) = (address(0), address(100), address(200));
-            // The settings of a node that has seeds, with another name and other ports.
-            let text = std::fs::read_to_string(&self.nodes[1].config).unwrap();
-            let text = text.replace("node-1", &name);
+            // The settings of the first node, with another name and other ports.
+            let text = std::fs::read_to_string(&self.nodes[0].config).unwrap();
+            let text = text.replace("node-0", &name);
             let line = |line: &str| match line.split_once(" = ") {
                 Some((key @ "resp_listen", _)) => format!("{key} = \"{resp}\"\n"),
                 Some((key @ "quic_listen", _)) => format!("{key} = \"{quic}\"\n"),
                 Some((key @ "http_listen", _)) => format!("{key} = \"{http}\"\n"),
+                Some(("seeds", _)) => String::new(),
                 _ => format!("{line}\n"),
             };
             let text: String = text.lines().map(line).collect();
+            let text = format!("seeds = [\"{}\"]\n{text}", self.nodes[0].quic);
             std::fs::write(dir.join("quorate.toml"), text).unwrap();
             self.nodes.push(Node {
                 pid: 0,

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use redis::Commands;
 
 use crate::common::{Clients, Cluster, PATIENCE, eventually, signal};
+use crate::history::until_complete;
 
 /// The names of the members, once the ring does not change.
 fn members(cluster: &Cluster, seen_by: usize) -> Option<Vec<String>> {
@@ -295,6 +296,45 @@ fn a_cluster_that_was_killed_as_a_whole_has_the_same_ring() {
     (0..4).rev().for_each(|node| cluster.restart(node));
     eventually("all are back", PATIENCE, || cluster.settled());
     (0..4).for_each(|node| assert_eq!(ring(&cluster, node), before));
+}
+
+fn fill(cluster: &Cluster) {
+    let mut pipeline = redis::pipe();
+    (0..KEYS).for_each(|key| _ = pipeline.set(key, key).ignore());
+    let () = pipeline.query(&mut cluster.connect(0)).unwrap();
+}
+
+/// Waits until the ring consists of these nodes, and reads what [`fill`] has written.
+fn check(cluster: &Cluster, nodes: &[usize]) {
+    let names: Vec<String> = nodes.iter().map(|node| format!("node-{node}")).collect();
+    for &node in nodes {
+        eventually("the ring has changed", PATIENCE, || {
+            members(cluster, node).as_ref() == Some(&names)
+        });
+        until_complete(cluster, node);
+    }
+    let mut connection = cluster.connect(nodes[0]);
+    let read: Vec<Option<u64>> = connection.mget(Vec::from_iter(0..KEYS)).unwrap();
+    let wrong = read
+        .iter()
+        .zip(0..)
+        .filter(|(read, key)| **read != Some(*key));
+    assert_eq!(wrong.count(), 0);
+    let _count: u64 = connection.incr("count", 1).unwrap();
+}
+
+/// Regression test: with fewer than n nodes the join never ended, and with n = 1 it copied nothing.
+#[test]
+fn a_ring_grows_from_one_node() {
+    for n in ["n=3", "n=1"] {
+        let mut cluster = Cluster::start(1, &[n, "r=1", "w=1"]);
+        eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
+        fill(&cluster);
+        for nodes in [&[0, 1][..], &[0, 1, 2]] {
+            cluster.join(1);
+            check(&cluster, nodes);
+        }
+    }
 }
 
 const KEYS: u64 = 5_000;
