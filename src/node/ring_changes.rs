@@ -23,7 +23,7 @@ use super::consensus::Proposing;
 use super::membership::{Candidate, Directory};
 use super::replica::serve::ReplicaService;
 use super::ring_keeper::RingKeeper;
-use super::ring_requests::{RingDesk, RingRequest};
+use super::ring_requests::{FORCED_AHEAD, RingDesk, RingRequest};
 use crate::env::Env;
 use crate::model::{Hlc, NodeId, NodeTag, Quorum};
 use crate::net::{Lane, Operations, Transport};
@@ -86,7 +86,7 @@ struct Seen {
     away: BTreeMap<NodeId, Instant>,
 }
 
-/// Since when nodes have acted by another epoch than this one.
+/// The nodes that act by another epoch than this one, and from when they cannot lead.
 type Lagging = BTreeMap<NodeId, Instant>;
 
 impl RingChanges {
@@ -157,9 +157,13 @@ impl RingChanges {
         let loads = self.directory.loads().into_iter();
         let others = loads.filter(|(_, load)| epoch > 0 && load.ring != epoch);
         let (before, now) = (std::mem::take(lagging), self.now());
-        lagging.extend(others.map(|(id, _)| {
-            let since = before.get(&id).copied().unwrap_or(now);
-            (id, since)
+        lagging.extend(others.map(|(id, load)| {
+            // An epoch that was forced is known only where that happened.
+            let from = match epoch.saturating_sub(load.ring) >= FORCED_AHEAD {
+                true => now,
+                false => before.get(&id).copied().unwrap_or(now + self.lag_max),
+            };
+            (id, from)
         }));
     }
 
@@ -167,11 +171,7 @@ impl RingChanges {
     /// count: it may have missed the news, and gets them only from a leader that has them.
     fn leads(&self, record: Option<&RingRecord>, nodes: &[Candidate], lagging: &Lagging) -> bool {
         let now = self.now();
-        let lags = |id: &NodeId| {
-            lagging
-                .get(id)
-                .is_some_and(|since| now >= *since + self.lag_max)
-        };
+        let lags = |id: &NodeId| lagging.get(id).is_some_and(|from| now >= *from);
         let is_member = |id: &NodeId| match record {
             None => true,
             Some(record) => record
@@ -286,18 +286,20 @@ impl RingChanges {
                 }
                 MemberState::Left => false,
             };
+            let now = self.now();
+            let is_lost = |tag| {
+                view.member(tag)
+                    .is_some_and(|of| seen.is_away(&of.id, now, ABANDON_AFTER))
+            };
             if record.members.iter().any(is_over) {
-                let is_lost = |tag| {
-                    let member = record.members.iter().find(|member| member.id.tag() == tag);
-                    member.is_some_and(|of| seen.is_away(&of.id, self.now(), ABANDON_AFTER))
-                };
                 if !may_abort(&view, &seen.progress, self.quorum, is_lost) {
                     return None;
                 }
                 warn!("the change of the ring is aborted");
                 return Some(record.abort());
             }
-            return may_advance(&view, &seen.progress, self.quorum).then(|| record.advance());
+            return may_advance(&view, &seen.progress, self.quorum, is_lost)
+                .then(|| record.advance());
         }
         let is_up_to_date = |member: &RingMember| {
             let progress = seen.progress.get(&member.id.tag());

@@ -133,7 +133,7 @@ impl RingDesk<'_> {
     }
 
     fn remove_forced(&self, names: &[String]) -> Result<(), String> {
-        if why_undecidable(self.view).is_none() {
+        if why_undecidable(self.view).is_none() && why_immovable(self.view, None).is_none() {
             return Err(
                 "most nodes can be reached, so nothing has to be forced: leave out --force"
                     .to_owned(),
@@ -184,6 +184,9 @@ impl RingDesk<'_> {
     }
 
     fn set_wanted(&self, id: &NodeId, wanted: Wanted) -> Result<(), String> {
+        if let Some(why) = why_immovable(self.view, Some(id)) {
+            return Err(why);
+        }
         let joins = usize::from(matches!(wanted, Wanted::ReplacedBy(_)));
         let going = self.directory.candidates().into_iter();
         let going = going.filter(|node| node.entry.state == MemberState::Left);
@@ -229,8 +232,23 @@ pub(super) fn why_undecidable(view: &View) -> Option<String> {
     })
 }
 
+/// Why the partitions of a node, or of any, cannot get other homes now: most homes of one are down. If these are only cut
+/// off, they still serve it.
+fn why_immovable(view: &View, of: Option<&NodeId>) -> Option<String> {
+    let partitions = view.params().partitions.all();
+    let all = partitions.map(|partition| view.homes(partition));
+    let mut held = all.filter(|homes| of.is_none_or(|id| homes.contains(&id.tag())));
+    held.find_map(|homes| {
+let members = homes.iter().filter_map(|home| view.member(*home));
+let down: Vec<&str> = members.filter(|member| !member.reachable).map(|member| member.id.as_str()).collect();
+(down.len() > homes.len() / 2).then(|| format!(
+"most copies of some keys are on nodes that are down: start them. If they are lost for good, give up \
+                 what only they hold: `quorate ring remove --force {}`", down.join(" ")))
+})
+}
+
 /// More epochs than lost nodes could decide until someone finds them running after all.
-const FORCED_AHEAD: u64 = 1 << 20;
+pub(super) const FORCED_AHEAD: u64 = 1 << 20;
 
 #[cfg(test)]
 mod tests {

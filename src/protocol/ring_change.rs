@@ -16,11 +16,13 @@
 //! - *An aborted change* goes back through the same epochs, behind the same fence. But it would never end if new homes that
 //!   are lost had to know an epoch. So those that nobody has reached for half a minute are not waited for: if they run
 //!   somewhere after all, clients there may read outdated values until they can be reached.
+//! - *A lost node that is removed* is a quorum by itself if r or w is 1. It is not waited for after half a minute either.
+//!   A majority of the homes always is: to remove so many at once takes `--force`.
 
 use std::collections::BTreeMap;
 
 use crate::model::{NodeTag, PartitionId, Quorum};
-use crate::ring::{Phase, View};
+use crate::ring::{MemberState, Phase, View};
 
 /// What a node has replied about its part in a change.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -40,13 +42,27 @@ pub struct RingProgress {
 pub type RingProgresses = BTreeMap<NodeTag, RingProgress>;
 
 /// Whether the next phase of a change may begin. `view` is the ring of the present epoch.
+/// `is_lost`: nobody has reached this node for a long time.
 #[must_use]
-pub fn may_advance(view: &View, progress: &RingProgresses, quorum: Quorum) -> bool {
+pub fn may_advance(
+    view: &View,
+    progress: &RingProgresses,
+    quorum: Quorum,
+    is_lost: impl Fn(NodeTag) -> bool,
+) -> bool {
+    let is_removed = |home| {
+        view.member(home)
+            .is_some_and(|member| member.state == MemberState::Leaving)
+            && is_lost(home)
+    };
     let are_hints_delivered = || progress.values().all(|of| of.hints == 0);
     let is_copied = |partition| {
         view.others(partition).is_none() || is_copied(view, partition, progress, quorum)
     };
-    is_fenced(view, quorum, |home| knows(view, progress, home))
+    is_fenced(view, quorum.n() / 2 + 1, |home| knows(view, progress, home))
+        && is_fenced(view, smallest(quorum), |home| {
+            knows(view, progress, home) || is_removed(home)
+        })
         && (view.phase() != Phase::Copying
             || (view.params().partitions.all().all(is_copied) && are_hints_delivered()))
 }
@@ -60,7 +76,7 @@ pub fn may_abort(
     is_lost: impl Fn(NodeTag) -> bool,
 ) -> bool {
     let is_known = |home| knows(view, progress, home) || is_lost(home);
-    is_fenced(view, quorum, is_known)
+    is_fenced(view, smallest(quorum), is_known)
 }
 
 /// Whether a node acts by the present epoch.
@@ -69,9 +85,13 @@ fn knows(view: &View, progress: &RingProgresses, tag: NodeTag) -> bool {
     progress.is_some_and(|of| of.epoch == view.version())
 }
 
-/// Whether too few homes are left in earlier epochs for a quorum, on both sides of each partition that moves.
-fn is_fenced(view: &View, quorum: Quorum, is_known: impl Fn(NodeTag) -> bool) -> bool {
-    let fewest = quorum.r().min(quorum.w()).min(quorum.n() / 2 + 1);
+/// The size of the smallest quorum.
+fn smallest(quorum: Quorum) -> u8 {
+    quorum.r().min(quorum.w()).min(quorum.n() / 2 + 1)
+}
+
+/// Whether fewer than `fewest` homes are left in earlier epochs, on both sides of each partition that moves.
+fn is_fenced(view: &View, fewest: u8, is_known: impl Fn(NodeTag) -> bool) -> bool {
     let is_fenced = |homes: &[NodeTag]| {
         let known = homes.iter().filter(|&&home| is_known(home)).count();
         known > homes.len().saturating_sub(usize::from(fewest))
@@ -105,7 +125,7 @@ fn is_copied(
 mod tests {
     use super::*;
     use crate::model::NodeId;
-    use crate::ring::{Member, MemberState, Partitions, RingParams};
+    use crate::ring::{Member, Partitions, RingParams};
 
     fn member(name: &str, state: MemberState) -> Member {
         Member {
@@ -145,7 +165,7 @@ mod tests {
             let may = |change: &dyn Fn(&mut RingProgresses)| {
                 let mut progress = all.clone();
                 change(&mut progress);
-                may_advance(&view, &progress, quorum)
+                may_advance(&view, &progress, quorum, |_| false)
             };
             assert!(may(&|_| {}));
             // With one home in an older epoch there is no quorum of those, with two there is.
@@ -160,6 +180,18 @@ mod tests {
             let hints = may(&|progress| progress.get_mut(&tag("c")).unwrap().hints = 1);
             assert_eq!(hints, !is_copying);
         }
+    }
+
+    #[test]
+    fn a_lost_node_is_removed_although_it_is_a_quorum() {
+        let (view, mut progress) = change(Phase::Switching);
+        let [a, b] = ["a", "b"].map(|name| name.parse::<NodeId>().unwrap().tag());
+        let quorum = Quorum::new(3, 1, 3).unwrap();
+        progress.remove(&a);
+        assert!(!may_advance(&view, &progress, quorum, |_| false));
+        assert!(may_advance(&view, &progress, quorum, |_| true));
+        progress.remove(&b);
+        assert!(!may_advance(&view, &progress, quorum, |_| true));
     }
 
     #[test]

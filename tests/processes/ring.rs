@@ -337,6 +337,23 @@ fn a_ring_grows_from_one_node() {
     }
 }
 
+/// Regression test: the change never ended, and `--force` was refused.
+#[test]
+fn two_lost_nodes_of_five_are_removed_by_force() {
+    let cluster = Cluster::start(5, &["w=3", "hint_max_bytes=0"]);
+    eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
+    fill(&cluster);
+    [3, 4].into_iter().for_each(|node| cluster.kill(node));
+    eventually("they are seen as down", PATIENCE, || {
+        cluster.reachable(2) == [true, true, true, false, false]
+    });
+    let (text, is_done) = cluster.ask(2, &["ring", "remove", "node-3"]);
+    assert!(!is_done && text.contains("--force node-"), "{text}");
+    let (text, is_done) = cluster.ask(2, &["ring", "remove", "--force", "node-3", "node-4"]);
+    assert!(is_done, "{text}");
+    check(&cluster, &[0, 1, 2]);
+}
+
 const KEYS: u64 = 5_000;
 
 /// Regression test: the first node by name waited for news of the ring, which only the first node sends.

@@ -175,7 +175,7 @@ impl Cluster {
         }
         match is_aborted {
             true => may_abort(&view, &progress, self.quorum(), |_| false),
-            false => may_advance(&view, &progress, self.quorum()),
+            false => may_advance(&view, &progress, self.quorum(), |_| false),
         }
     }
 
