@@ -354,6 +354,37 @@ fn two_lost_nodes_of_five_are_removed_by_force() {
     check(&cluster, &[0, 1, 2]);
 }
 
+#[test]
+fn a_zone_is_lost_and_removed() {
+    let cluster = Cluster::start(5, &[]);
+    eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
+    fill(&cluster);
+    let zones = ["a", "a", "b", "c", "c"];
+    for (node, zone) in cluster.nodes.iter().zip(zones) {
+        let text = std::fs::read_to_string(&node.config).unwrap();
+        std::fs::write(&node.config, format!("zone = \"{zone}\"\n{text}")).unwrap();
+        signal(node.pid, "-HUP");
+    }
+    eventually("all are in their zones", PATIENCE, || {
+        let ring = cluster.ring_status(0);
+        ring["change"].is_null() && (0..5).all(|node| ring["nodes"][node]["zone"] == zones[node])
+    });
+    check(&cluster, &[0, 1, 2, 3, 4]);
+    [3, 4].into_iter().for_each(|node| cluster.kill(node));
+    eventually("they are seen as down", PATIENCE, || {
+        cluster.reachable(0) == [true, true, true, false, false]
+    });
+    for node in ["node-3", "node-4"] {
+        let (text, is_done) = cluster.ask(0, &["ring", "remove", node]);
+        assert!(is_done, "{text}");
+    }
+    check(&cluster, &[0, 1, 2]);
+    assert!(
+        partitions(&cluster, 0).values().all(|held| *held == 4_096),
+        "two zones hold three copies"
+    );
+}
+
 const KEYS: u64 = 5_000;
 
 /// Regression test: the first node by name waited for news of the ring, which only the first node sends.

@@ -72,6 +72,9 @@ struct Ring {
     members: Vec<usize>,
     /// Nodes that have left. They may join again, with what is on their disks.
     left: Vec<usize>,
+    /// The node that gets the request for the present change.
+    asker: usize,
+    request: Vec<String>,
 }
 
 impl Ring {
@@ -109,6 +112,11 @@ impl Ring {
     fn make(&mut self, change: Change, is_disturbed: bool) {
         let leaving = self.any(&self.members);
         let name = format!("node-{leaving}");
+        self.asker = match is_disturbed {
+            // So that it may be the one that is killed.
+            true => self.any(&self.members),
+            false => self.below(WITH_CLIENTS),
+        };
         match change {
             Change::Join | Change::TwoJoin | Change::JoinAndLeave => self.join(change.joining()),
             Change::Replace => {
@@ -183,6 +191,14 @@ impl Ring {
         let killed = self.any(&self.members);
         println!("  node-{killed} is killed");
         self.cluster.kill(killed);
+        if killed == self.asker
+            && leaving.is_some()
+            && self.cluster.ring_status(0)["change"].is_null()
+        {
+            // The request may have died with it. If it has not, this one changes nothing.
+            self.cluster
+                .ask(0, &Vec::from_iter(self.request.iter().map(String::as_str)));
+        }
         if Some(killed) != leaving {
             self.pause(DISTURBED_FOR);
             self.cluster.restart(killed);
@@ -193,8 +209,9 @@ impl Ring {
         std::thread::park_timeout(max.mul_f64(self.rng.fraction()));
     }
 
-    fn ask(&self, args: &[&str]) {
-        let (text, is_done) = self.cluster.ask(self.below(WITH_CLIENTS), args);
+    fn ask(&mut self, args: &[&str]) {
+        self.request = args.iter().map(ToString::to_string).collect();
+        let (text, is_done) = self.cluster.ask(self.asker, args);
         assert!(is_done, "{args:?}: {text}");
     }
 
@@ -263,6 +280,8 @@ fn a_ring_that_changes_all_the_time_fails_no_request_and_loses_nothing() {
         rng: SeededRng::from_seed(seed),
         members: (0..3).collect(),
         left: Vec::new(),
+        asker: 0,
+        request: Vec::new(),
     };
     ring.settle();
     let addresses = [0, 1].map(|node| ring.cluster.nodes[node].resp.clone());
@@ -276,7 +295,8 @@ fn a_ring_that_changes_all_the_time_fails_no_request_and_loses_nothing() {
             std::thread::park_timeout(QUIET);
             phases.push(Phase::new("quiet".to_owned(), from, work.elapsed()));
             let change = ring.next();
-            let is_disturbed = change.moves() && ring.rng.fraction() < 0.5;
+            let is_disturbed =
+                change.moves() && ring.rng.next_u64() % 100 < variable("KILLS").unwrap_or(50);
             let name = format!(
                 "{change:?}{}",
                 if is_disturbed { " and a kill" } else { "" }
