@@ -395,10 +395,7 @@ mod tests {
 
     #[test]
     fn a_change_has_stalled_after_a_minute_without_a_copy() {
-        let (timer, start) = (
-            ChangeTimer::default(),
-            crate::env::Clock::monotonic(&crate::env::SystemClock),
-        );
+        let (timer, start) = (ChangeTimer::default(), SystemClock.monotonic());
         let later = start + STALLED_AFTER;
         timer.note(2, 100, start);
         timer.note(2, 100, later);

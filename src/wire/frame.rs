@@ -228,10 +228,10 @@ mod tests {
 
     use super::*;
     use crate::model::{
-        Expiry, HlcTime, Kind, Millis, NodeTag, PartitionId, Prior, RecordRef, Stamp, Summary,
-        Version,
+        ChannelKind, Epoch, Expiry, HlcTime, Kind, Millis, NodeTag, PartitionId, Prior, Record,
+        RecordRef, Stamp, Summary, Version,
     };
-    use crate::wire::{Answer, Operation, Refusal};
+    use crate::wire::{Answer, Operation, Refusal, WireEviction, WireProposal, WireUpdates};
 
     fn version(hlc: u64, node: u64) -> Version {
         Version {
@@ -336,7 +336,7 @@ mod tests {
             covers: true,
         };
         let (key, ballot) = (ByteSlice::new(b"key"), (0x99, 3));
-        let proposal = || crate::wire::WireProposal::new(record, b"lineage", None);
+        let proposal = || WireProposal::new(record, b"lineage", None);
         let operations = [
             Operation::Read(key),
             Operation::Summary(key),
@@ -383,6 +383,72 @@ mod tests {
             .chain(answers.iter().map(line))
             .collect();
         assert_eq!(text, include_str!("frames-9.txt"), "{text}");
+    }
+
+    /// The rest of what nodes of version 11 send.
+    #[test]
+    fn later_frames_stay_the_same() {
+        let (key, ballot, partition) = (ByteSlice::new(b"key"), (0x99, 3), PartitionId(7));
+        let stamp = Stamp::fresh(version(0x1234, 5));
+        let record = Record::tombstone(stamp.value);
+        let proposal = WireProposal::new((&record).into(), b"lineage", None);
+        let (epoch, kind) = (Epoch(6), ChannelKind::Pattern);
+        let operations = [
+            Operation::ReadLarge(key),
+            Operation::Clock,
+            Operation::Keys(partition, Some(1), 2),
+            Operation::HintedSummary(key),
+            Operation::Compare(partition, (1, 2), epoch, 3),
+            Operation::Symbols((1, 2), 3, 4),
+            Operation::States(partition, epoch, Some((1, 2))),
+            Operation::Fetch(partition, 1, Some(stamp)),
+            Operation::AcceptChange(key, proposal, stamp, 4),
+            Operation::Hold(1, (2, 3)),
+            Operation::Flush(1, ballot, (2, 3)),
+            Operation::Count(1),
+            Operation::Publish(key, key),
+            Operation::PublishSharded(key, key),
+            Operation::Channels(kind, key, None),
+            Operation::Subscribers(kind, key),
+            Operation::Update(
+                key,
+                WireUpdates {
+                    coordinator: NodeTag(1),
+                    sequence: 2,
+                    begun: HlcTime(3),
+                    until: HlcTime(4),
+                    is_open: true,
+                    value_bytes: 5,
+                    changes: key,
+                },
+            ),
+            Operation::Evict(WireEviction {
+                group: 1,
+                epoch,
+                up_to: ballot,
+                memory: 2,
+                keys: key,
+                all_but: Some((3, 4, 5)),
+            }),
+        ];
+        let answers = [
+            Answer::Summary(Some(record.summary())),
+            Answer::Keys(1, key, None),
+            Answer::Clock(Millis(1), Millis(2)),
+            Answer::Symbols(1, key),
+            Answer::Promised(ballot),
+            Answer::Held(HlcTime(1), key),
+            Answer::Channels(key, None),
+            Answer::Updated(key),
+            Answer::Evicted(ballot),
+            Answer::PromiseEvicted(ballot, ballot),
+        ];
+        let text: String = operations
+            .iter()
+            .map(line)
+            .chain(answers.iter().map(line))
+            .collect();
+        assert_eq!(text, include_str!("frames-11.txt"), "{text}");
     }
 
     #[test]

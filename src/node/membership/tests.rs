@@ -397,13 +397,43 @@ async fn gossip_that_has_failed_is_restarted() {
 async fn a_node_that_has_left_stays_out_when_its_gossip_is_restarted() {
     let [first, second, _third] = three(&MemoryGossip::default()).await;
     let before = first.membership.incarnation();
-    first
-        .membership
-        .set_wanted(&first.id, super::Wanted::Leaves);
+    first.membership.set_wanted(&first.id, Wanted::Leaves);
     first.membership.0.gossip().chitchat.abort();
     sleep(Duration::from_secs(10)).await;
     assert!(first.membership.incarnation() > before);
     assert_eq!(second.sees(), "n1 n2");
+}
+
+/// The files are those of `node-0` of `quorate dev`, in hexadecimal and without their padding.
+#[test]
+fn the_files_and_the_gossip_of_version_11_are_read() {
+    let disk = new_disk();
+    for line in include_str!("files-11.txt").lines() {
+        let (name, hex) = line.split_once(' ').unwrap();
+        let byte = |at| u8::from_str_radix(hex.get(at..at + 2).unwrap(), 16).unwrap();
+        let bytes: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
+        disk.write(name, &bytes).unwrap();
+    }
+    let own: NodeId = "node-0".parse().unwrap();
+    let members = disk.read(TABLE_FILE).unwrap().unwrap();
+    let table = MemberTable::from_bytes(&members, "dev", 4_096).unwrap();
+    assert_eq!(table.to_bytes("dev", 4_096), members);
+    let keeper = RingKeeper::open(own.clone(), disk, &SeededRng::from_seed(1)).unwrap();
+    let ring = keeper.record().unwrap();
+    assert_eq!((ring.epoch, ring.members.len()), (1, 3));
+    assert!(ring.voters().contains(&(own.tag(), keeper.disk_id())));
+
+    let gossip: Vec<&str> = include_str!("gossip-11.txt").lines().collect();
+    assert_eq!(entry_text(table.get(&own).unwrap()), gossip[0]);
+    assert_eq!(
+        load_text(&published::parse_load(gossip[1]).unwrap()),
+        gossip[1]
+    );
+    let params = RingParams {
+        partitions: Partitions::new(4_096).unwrap(),
+        ..config(0).params
+    };
+    assert!(Params::of(&params).works_with(&gossip[2].parse().unwrap()));
 }
 
 /// What one node sends per second, on average over nodes and time: with digests that change in every
