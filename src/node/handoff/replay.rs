@@ -345,7 +345,9 @@ impl Replay {
     /// could; the others are tried again last.
     async fn readdress(&self, gone: NodeTag, hints: &[(bytes::Bytes, Missed)]) -> usize {
         let view = Arc::clone(&self.view.borrow());
-        let (moved, done) = self.addressed(&view, hints, |_, home| home != gone);
+        // Otherwise hints would go back and forth between two homes that are removed together.
+        let stays = |_, home| home != gone && !is_gone(view.member(home));
+        let (moved, done) = self.addressed(&view, hints, stays);
         if done.len() < hints.len() {
             let mut queues = self.handoff.queues();
             let is_left = |hint: &&(bytes::Bytes, Missed)| !done.contains(&key_and_stamp(hint));
