@@ -71,9 +71,10 @@ pub struct LeaveArgs {
 #[derive(Debug, Args)]
 pub struct RemoveArgs {
     /// The nodes.
-    #[arg(required = true, value_name = "NODE")]
+    #[arg(required_unless_present = "force", value_name = "NODE")]
     nodes: Vec<String>,
     /// Remove them without the votes of a majority: for when most nodes are lost for good.
+    /// Nodes that are back with an empty data directory get their votes again.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -153,7 +154,7 @@ pub fn run(command: &RingCommand, out: &mut dyn Write) -> anyhow::Result<()> {
         }
         RingCommand::Remove(args) => match args.force {
             true => {
-                if !args.change.admin.json {
+                if !args.change.admin.json && !args.nodes.is_empty() {
                     writeln!(
                         out,
                         "this gives up what only these nodes hold, and what they accept if they still run"

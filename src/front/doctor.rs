@@ -673,9 +673,8 @@ impl Doctor {
         let mut findings = Vec::new();
         let syncing = self.status.syncing_partitions();
         if self.status.replica.is_waiting_for_room() {
-            let found = format!(
-                "{syncing} partitions cannot be copied from other home nodes: there is no memory for them"
-            );
+            let found =
+                "partitions cannot be copied from other home nodes: there is no memory for them";
             let advice = "raise the memory limit, delete keys, or add nodes; this node serves what it \
                           holds, and continues automatically when there is memory";
             findings.push(Finding::problem(CHECK, found, advice));

@@ -124,6 +124,12 @@ impl RingKeeper {
         self.disk_id
     }
 
+    /// The same, if the ring knows this node with another one.
+    #[must_use]
+    pub fn new_disk(&self) -> Option<u64> {
+        (self.record()?.member(&self.own)?.disk != self.disk_id).then_some(self.disk_id)
+    }
+
     /// Sets what is called with the partitions of which this node becomes a home.
     pub fn set_on_gain(&self, on_gain: OnGain) {
         // Later calls have no effect.

@@ -1,10 +1,13 @@
 //! What an administrator can ask of the ring: that a node leaves it, or that a change is aborted.
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::membership::{Directory, Wanted};
+use super::ring_progress::{RingChange, Stored};
 use crate::model::{NodeId, Quorum};
-use crate::ring::{MemberState, Phase, Role, VOTERS_MAX, View};
+use crate::ring::{Member, MemberState, Phase, Role, VOTERS_MAX, View};
 
 /// A request to change the ring.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,7 +49,7 @@ impl RingDesk<'_> {
         if let RingRequest::RemoveForced(names) = request {
             return self.remove_forced(names);
         }
-        if let Some(why) = why_undecidable(self.view) {
+        if let Some(why) = self.why_no_majority() {
             return Err(why);
         }
         match request {
@@ -72,6 +75,73 @@ impl RingDesk<'_> {
             // Handled above.
             RingRequest::RemoveForced(_) => Ok(()),
         }
+    }
+
+    /// Why the ring does not change although it should. `has_stalled`: nothing was copied for a minute.
+    #[must_use]
+    pub fn why_stuck(&self, has_stalled: bool) -> Option<String> {
+        let Some(change) = RingChange::of(self.view, Stored::default(), None) else {
+            return self.why_votes_are_lost().or_else(|| self.why_leaves_wait());
+        };
+        let is_lost = |member: &&Member| !member.reachable && member.state != MemberState::Leaving;
+        let lost = self.view.members().iter().filter(is_lost);
+        let lost: Vec<_> = lost.map(|member| member.id.as_str()).collect();
+        let what = format!("the {} of {}", change.kind, change.nodes.join(", "));
+        match self.why_no_majority() {
+            Some(why) => Some(format!("{what} cannot go on: {why}")),
+            None if lost.is_empty() => {
+                has_stalled.then(|| format!("{what} has made no progress for a minute"))
+            }
+            None => Some(format!(
+                "{what} may wait for {}, which cannot be reached",
+                lost.join(", ")
+            )),
+        }
+    }
+
+    fn why_no_majority(&self) -> Option<String> {
+        why_undecidable(self.view).or_else(|| self.why_votes_are_lost())
+    }
+
+    /// Nodes with an empty data directory have forgotten their votes. A majority of the others must admit them again.
+    fn why_votes_are_lost(&self) -> Option<String> {
+        let (voters, emptied) = (voters(self.view), self.new_disks());
+        let votes = voters
+            .iter()
+            .filter(|voter| voter.reachable && !emptied.contains_key(&voter.id));
+        (!emptied.is_empty() && votes.count() <= voters.len() / 2).then(|| {
+let names: Vec<&str> = emptied.keys().map(NodeId::as_str).collect();
+format!("the ring cannot change: {} came back with an empty data_dir, and the other nodes that are up are no \
+                 majority. Run `quorate ring remove --force`, with the names of lost nodes if there are any", names.join(", "))
+})
+    }
+
+    fn why_leaves_wait(&self) -> Option<String> {
+        let mut nodes = self
+            .directory
+            .candidates()
+            .into_iter()
+            .map(|node| node.entry);
+        let waits = nodes.find(|node| {
+            node.state == MemberState::Left
+                && node.successor.is_none()
+                && self.view.member(node.id.tag()).is_some()
+        })?;
+        self.check_rest(&waits.id, 0).err()
+    }
+
+    /// The members whose data directory is not the one that the ring names, and its number.
+    fn new_disks(&self) -> BTreeMap<NodeId, u64> {
+        let own = self.directory.keeper().and_then(|keeper| keeper.new_disk());
+        let loads = self
+            .directory
+            .loads()
+            .into_iter()
+            .filter(|(_, load)| load.ring == self.view.version());
+        let all = loads
+            .map(|(id, load)| (id, load.new_disk))
+            .chain([(self.own.clone(), own)]);
+        all.filter_map(|(id, disk)| Some((id, disk?))).collect()
     }
 
     fn replace(&self, old: &str, new: &str) -> Result<(), String> {
@@ -133,7 +203,7 @@ impl RingDesk<'_> {
     }
 
     fn remove_forced(&self, names: &[String]) -> Result<(), String> {
-        if why_undecidable(self.view).is_none() && why_immovable(self.view, None).is_none() {
+        if self.why_no_majority().is_none() && why_immovable(self.view, None).is_none() {
             return Err(
                 "most nodes can be reached, so nothing has to be forced: leave out --force"
                     .to_owned(),
@@ -153,7 +223,14 @@ impl RingDesk<'_> {
         let keeper = keeper.ok_or("this ring never changes")?;
         let record = keeper.record().ok_or("the ring is still being formed")?;
         // If two sides of a split do this at the same time, one of them wins.
-        let next = record.without(&lost, FORCED_AHEAD + self.own.tag().0 % FORCED_AHEAD);
+        let mut next = record.without(&lost, FORCED_AHEAD + self.own.tag().0 % FORCED_AHEAD);
+        let disks = self.new_disks();
+        if lost.is_empty() && disks.is_empty() {
+            return Err("name the nodes that are lost".to_owned());
+        }
+        for member in &mut next.members {
+            member.disk = disks.get(&member.id).copied().unwrap_or(member.disk);
+        }
         let is_up = |tag| self.view.member(tag).is_some_and(|member| member.reachable);
         let voters = next.voters();
         let reached = voters.iter().filter(|(tag, _)| is_up(*tag)).count();
@@ -187,7 +264,15 @@ impl RingDesk<'_> {
         if let Some(why) = why_immovable(self.view, Some(id)) {
             return Err(why);
         }
-        let joins = usize::from(matches!(wanted, Wanted::ReplacedBy(_)));
+        self.check_rest(id, usize::from(matches!(wanted, Wanted::ReplacedBy(_))))?;
+        match self.directory.set_wanted(id, wanted) {
+            true => Ok(()),
+            false => Err(format!("`{id}` is not known to this node yet")),
+        }
+    }
+
+    /// Checks that enough nodes stay for requests if this one leaves, and so many join.
+    fn check_rest(&self, id: &NodeId, joins: usize) -> Result<(), String> {
         let going = self.directory.candidates().into_iter();
         let going = going.filter(|node| node.entry.state == MemberState::Left);
         let going: Vec<NodeId> = going.map(|node| node.entry.id).collect();
@@ -204,22 +289,26 @@ impl RingDesk<'_> {
                 "without `{id}` there would be {rest} nodes with data, and requests need {need}: add a node first"
             ));
         }
-        match self.directory.set_wanted(id, wanted) {
-            true => Ok(()),
-            false => Err(format!("`{id}` is not known to this node yet")),
-        }
+        Ok(())
     }
 }
 
-/// Why no change can be decided now; `None`: it can. A request that waited for the other side of a split would be
-/// carried out when it heals, perhaps on a node that is up again by then.
-pub(super) fn why_undecidable(view: &View) -> Option<String> {
+/// The members that decide the next epoch.
+fn voters(view: &View) -> Vec<&Member> {
     let members = view.members().iter();
     let mut voters: Vec<_> = members
         .filter(|member| member.role == Role::Member && member.state != MemberState::Joining)
         .collect();
     voters.sort_unstable_by_key(|member| member.tag);
     voters.truncate(VOTERS_MAX);
+    voters
+}
+
+/// Why no change can be decided now; `None`: it can. A request that waited for the other side of a split would be
+/// carried out when it heals, perhaps on a node that is up again by then.
+fn why_undecidable(view: &View) -> Option<String> {
+    let voters = voters(view);
+
     let reached = voters.iter().filter(|member| member.reachable).count();
     let need = voters.len() / 2 + 1;
     (reached < need).then(|| {

@@ -18,7 +18,7 @@ use super::handoff::{Handoff, HintsReport};
 use super::membership::{Absence, Directory, HINTS_FOR_MAX, IncompatiblePeer, Load, Shared};
 use super::replica::{Replica, Voting};
 use super::ring_progress::{ChangeTimer, RingChange, RingPlan, Stored, SyncProgress};
-use super::ring_requests::{RingDesk, RingRequest, why_undecidable};
+use super::ring_requests::{RingDesk, RingRequest};
 use super::transfers::Transfers;
 use crate::env::Env;
 use crate::model::{
@@ -300,6 +300,10 @@ impl NodeStatus {
             flushes: self.flushes(),
             is_stopping: false,
             key_events: 0,
+            new_disk: self
+                .membership
+                .keeper()
+                .and_then(|keeper| keeper.new_disk()),
             is_syncing: self.syncing_partitions() > 0,
             missing: self.missing_partitions(),
         }
@@ -522,28 +526,20 @@ impl NodeStatus {
         Ok(plan.at_pace(self.transfers.expected_pace()))
     }
 
-    /// Why the present change of the ring cannot go on; `None`: it can, or there is none.
+    /// Why the ring does not change although it should; `None`: nothing holds it up.
     #[must_use]
     pub fn stuck_change(&self) -> Option<String> {
         let view = self.coordinator.view();
-        let change = RingChange::of(&view, Stored::default(), None)?;
-        let is_lost = |member: &&Member| !member.reachable && member.state != MemberState::Leaving;
-        let lost = view.members().iter().filter(is_lost);
-        let lost: Vec<_> = lost.map(|member| member.id.to_string()).collect();
-        let what = format!("the {} of {}", change.kind, change.nodes.join(", "));
-        let has_stalled = self
-            .change_timer
-            .has_stalled(view.version(), self.env.clock.monotonic());
-        match why_undecidable(&view) {
-            Some(why) => Some(format!("{what} cannot go on: {why}")),
-            None if lost.is_empty() => {
-                has_stalled.then(|| format!("{what} has made no progress for a minute"))
-            }
-            None => Some(format!(
-                "{what} may wait for {}, which cannot be reached",
-                lost.join(", ")
-            )),
-        }
+        let desk = RingDesk {
+            own: &self.self_id,
+            quorum: self.coordinator.config().quorum,
+            view: &view,
+            directory: &*self.membership,
+        };
+        desk.why_stuck(
+            self.change_timer
+                .has_stalled(view.version(), self.env.clock.monotonic()),
+        )
     }
 
     /// Notes how far the present change of the ring is, for the estimate of its end.
@@ -573,7 +569,8 @@ impl NodeStatus {
         for (member, load) in others.filter_map(|member| Some((member, loads.get(&member.id)?))) {
             stored.bytes += load.bytes;
             // Until it has published its progress in this ring, it has made none.
-            stored.missing += match load.ring == view.version() {
+            stored.missing += match load.ring == view.version() || view.phase() == Phase::Switching
+            {
                 true => load.missing,
                 false => view.copies_made_by(member.tag),
             };

@@ -385,6 +385,29 @@ fn a_zone_is_lost_and_removed() {
     );
 }
 
+/// Regression test: the ring could never change again, and nothing said so.
+#[test]
+fn most_nodes_come_back_without_their_votes() {
+    let mut cluster = Cluster::start(3, &["w=3"]);
+    eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
+    fill(&cluster);
+    [1, 2].into_iter().for_each(|node| cluster.kill(node));
+    for node in [1, 2] {
+        cluster.empty(node);
+        cluster.restart(node);
+    }
+    eventually("it is noticed", PATIENCE, || {
+        cluster
+            .doctor(0)
+            .0
+            .contains("the ring cannot change: node-1, node-2")
+    });
+    let (text, is_done) = cluster.ask(0, &["ring", "remove", "--force"]);
+    assert!(is_done, "{text}");
+    cluster.join(1);
+    check(&cluster, &[0, 1, 2, 3]);
+}
+
 const KEYS: u64 = 5_000;
 
 /// Regression test: the first node by name waited for news of the ring, which only the first node sends.

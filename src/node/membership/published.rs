@@ -76,6 +76,9 @@ pub struct Load {
     /// The keyspace notifications that its clients want, one bit for each class.
     #[serde(default, skip_serializing_if = "is_none")]
     pub key_events: u16,
+    /// The number of its data directory, if the ring names another one. Until the ring names this one, it cannot vote.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub new_disk: Option<u64>,
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde needs it")]
@@ -208,6 +211,7 @@ mod tests {
             started_at: Millis(1 << 41),
             version: "0.10.10".to_owned(),
             ring: number,
+            new_disk: Some(number),
             certificate_until: Some(Millis(1 << 41)),
             flushes: vec![(15, 1 << 57, number); 16],
             ..Load::default()
