@@ -116,12 +116,24 @@ impl RingChanges {
 
     /// Runs for as long as the environment's tasks run.
     pub async fn run(self) {
+        self.check_role();
         let (mut seen, mut lagging) = (Seen::default(), Lagging::new());
         let mut record = self.proposing.keeper.watch();
         loop {
             let pause = self.round(&mut seen, &mut lagging).await;
             // A new epoch may come from another node.
             let _news = timeout(pause, record.changed()).await;
+        }
+    }
+
+    /// A member keeps the role with which it has joined.
+    fn check_role(&self) {
+        let mut nodes = self.directory.candidates().into_iter();
+        if let Some(own) = nodes.find(|node| node.entry.id == self.self_id)
+            && let Some(member) = self.view.borrow().member(self.self_id.tag())
+            && member.role != own.entry.role
+        {
+            warn!("the new `role` has no effect: run `quorate ring leave`, then restart this node");
         }
     }
 
@@ -317,8 +329,9 @@ impl RingChanges {
             return Some(record.with_disk(&member.id, disk(member)?));
         }
         self.remove_lost(record, &view, seen);
+        let least = self.quorum.r().max(self.quorum.w()).into();
         match seen.is_calm(self.now(), CALM) {
-            true => record.begin(seen.difference(record, nodes)),
+            true => record.begin(record.keeping(least, seen.difference(record, nodes))),
             false => None,
         }
     }

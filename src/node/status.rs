@@ -25,7 +25,7 @@ use crate::model::{
     ClockDrift, Database, HlcTime, KeyHasher, Metric, Millis, NodeId, NodeTag, PartitionId, Version,
 };
 use crate::net::{days_left, utc_text};
-use crate::ring::{Member, MemberState, Phase, View};
+use crate::ring::{Phase, View};
 use crate::store::Store;
 use crate::wire::WIRE_VERSION;
 

@@ -75,6 +75,25 @@ impl RingRecord {
         }
     }
 
+    /// Leaves out of a change those leaves after which fewer than `least` members would hold data. Each node checks this
+    /// when it is asked, but several may be asked at the same time.
+    #[must_use]
+    pub fn keeping(&self, least: usize, mut difference: Difference) -> Difference {
+        let all = self.members.iter().chain(&difference.joining);
+        let mut spare = all
+            .filter(|member| member.holds_data())
+            .count()
+            .saturating_sub(least);
+        difference.leaving.retain(|id| {
+            let takes = usize::from(self.member(id).is_some_and(RingMember::holds_data));
+            spare
+                .checked_sub(takes)
+                .inspect(|rest| spare = *rest)
+                .is_some()
+        });
+        difference
+    }
+
     /// The epoch that begins a change: some nodes join, others leave, or hold another share. `None` if nothing would
     /// change, or no member with data would remain.
     #[must_use]
@@ -335,6 +354,17 @@ mod tests {
             record.phase,
             members.collect::<String>()
         )
+    }
+
+    #[test]
+    fn leaves_wait_if_too_few_members_would_stay() {
+        let ring = RingRecord::first(7, ["a", "b", "c"].map(member).to_vec());
+        assert_eq!(
+            ring.keeping(2, difference(&[], &["a", "b"])),
+            difference(&[], &["a"])
+        );
+        let with_join = difference(&["d"], &["a", "b"]);
+        assert_eq!(ring.keeping(2, with_join.clone()), with_join);
     }
 
     #[test]
