@@ -508,7 +508,8 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
     }
     let settled = world.settle().await;
     let history = world.history();
-    if let Err(why) = history.check().and(settled) {
+    // The check needs the last reads, of all accounts.
+    if let Err(why) = settled.and_then(|()| history.check()) {
         let mut lines = String::new();
         for note in &history.notes {
             writeln!(lines, "{note}").expect("writing to a string cannot fail");
