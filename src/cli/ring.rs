@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
-use tokio::time::Instant;
 
 use super::admin::AdminArgs;
 use super::table::{Table, TableStyle, WideArgs, bytes, duration};
@@ -255,7 +254,7 @@ fn change(
         return Ok(());
     }
     let (mut shown, mut since) = (String::new(), SystemClock.monotonic());
-    let mut seen_leaving = None;
+
     loop {
         let ring = ring(args)?;
         let staying = ring.nodes.iter().find(|node| gone.contains(&node.id));
@@ -274,8 +273,13 @@ fn change(
             }
             return Ok(());
         }
-        if let Some(node) = staying {
-            check_leaving(&ring, &node.id, &mut seen_leaving)?;
+        if let Some(node) =
+            staying.filter(|node| ring.change.is_none() && node.leaves == Some(false))
+        {
+            bail!(
+                "`{}` stays in the ring: the change was aborted, or the node was restarted",
+                node.id
+            );
         }
         let now = match &ring.change {
             Some(change) => change_text(change),
@@ -304,23 +308,6 @@ fn change(
         )]
         std::thread::sleep(CHANGE_INTERVAL);
     }
-}
-
-/// Fails if a node has begun to leave, and has not gone on for a while. `seen`: when it was last seen leaving.
-fn check_leaving(
-    ring: &RingStatus,
-    node: &String,
-    seen: &mut Option<Instant>,
-) -> anyhow::Result<()> {
-    let now = SystemClock.monotonic();
-    match &ring.change {
-        Some(change) if seen.is_some() || change.nodes.contains(node) => *seen = Some(now),
-        None if seen.is_some_and(|seen| now >= seen + ABORTED_AFTER) => {
-            bail!("the change was aborted, or `{node}` was restarted: it is still in the ring")
-        }
-        _ => {}
-    }
-    Ok(())
 }
 
 /// How far a change is, in one line.
@@ -616,6 +603,3 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// A change that does not get on for this long waits for something that may never happen.
 const NO_PROGRESS_MAX: Duration = Duration::from_secs(60);
 const CHANGE_INTERVAL: Duration = Duration::from_millis(200);
-
-/// A change that was aborted because of another node begins again within this time.
-const ABORTED_AFTER: Duration = Duration::from_secs(10);

@@ -25,7 +25,7 @@ use crate::model::{
     ClockDrift, Database, HlcTime, KeyHasher, Metric, Millis, NodeId, NodeTag, PartitionId, Version,
 };
 use crate::net::{days_left, utc_text};
-use crate::ring::{Phase, View};
+use crate::ring::{MemberState, Phase, View};
 use crate::store::Store;
 use crate::wire::WIRE_VERSION;
 
@@ -157,6 +157,9 @@ pub struct NodeRow {
     /// The node that will take its place; `null` if there is none, or it has done so.
     #[serde(default)]
     pub replaced_by: Option<String>,
+    /// Whether it was asked to leave, also if that has not begun yet; `null` from earlier versions.
+    #[serde(default)]
+    pub leaves: Option<bool>,
 }
 
 /// Why a node cannot serve requests for all keys.
@@ -381,7 +384,7 @@ impl NodeStatus {
         let view = self.coordinator.view();
         let loads = self.membership.loads();
         let absences = self.membership.absences();
-        let successors = self.successors();
+        let leaving = self.leaving();
         let config = self.coordinator.config();
         let (now, monotonic) = (self.env.clock.wall(), self.env.clock.monotonic());
         let copies = view.members().iter().map(|m| view.homes_held(m.tag)).sum();
@@ -422,7 +425,8 @@ impl NodeStatus {
                 share: share(view.homes_held(member.tag), copies),
                 certificate_until: load.certificate_until.map(utc_text),
                 certificate_days: load.certificate_until.map(|end| days_left(end, now)),
-                replaced_by: successors.get(&member.id).map(NodeId::to_string),
+                replaced_by: leaving.get(&member.id).cloned().flatten(),
+                leaves: Some(leaving.contains_key(&member.id)),
             }
         });
         let stored = self.stored(&view, &loads);
@@ -446,11 +450,15 @@ impl NodeStatus {
         }
     }
 
-    /// The nodes that shall be replaced, and by which.
-    fn successors(&self) -> BTreeMap<NodeId, NodeId> {
+    /// The nodes that shall leave, and the names of those that take their places.
+    fn leaving(&self) -> BTreeMap<NodeId, Option<String>> {
         let nodes = self.membership.candidates().into_iter();
-        let replaced = nodes.filter_map(|node| Some((node.entry.id, node.entry.successor?)));
-        replaced.collect()
+        let leaving = nodes
+            .map(|node| node.entry)
+            .filter(|node| node.state == MemberState::Left);
+        leaving
+            .map(|node| (node.id, node.successor.map(|new| new.to_string())))
+            .collect()
     }
 
     fn refused(&self) -> Vec<RefusedRow> {
