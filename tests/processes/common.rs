@@ -262,6 +262,7 @@ impl Cluster {
                 Some((key @ "resp_listen", _)) => format!("{key} = \"{resp}\"\n"),
                 Some((key @ "quic_listen", _)) => format!("{key} = \"{quic}\"\n"),
                 Some((key @ "http_listen", _)) => format!("{key} = \"{http}\"\n"),
+                Some(("data_dir", _)) => format!("data_dir = \"{}\"\n", dir.join("data").display()),
                 Some(("seeds", _)) => String::new(),
                 _ => format!("{line}\n"),
             };

@@ -192,12 +192,16 @@ impl Ring {
         println!("  node-{killed} is killed");
         self.cluster.kill(killed);
         if killed == self.asker
-            && leaving.is_some()
-            && self.cluster.ring_status(0)["change"].is_null()
+            && let Some(leaving) = leaving
         {
             // The request may have died with it. If it has not, this one changes nothing.
-            self.cluster
-                .ask(0, &Vec::from_iter(self.request.iter().map(String::as_str)));
+            let request: Vec<&str> = self.request.iter().map(String::as_str).collect();
+            if self.cluster.ask(0, &request).0.contains("is down: use") {
+                self.cluster.ask(
+                    0,
+                    &["ring", "remove", &format!("node-{leaving}"), "--no-wait"],
+                );
+            }
         }
         if Some(killed) != leaving {
             self.pause(DISTURBED_FOR);
