@@ -133,7 +133,7 @@ fn seal(pages: &mut [RecordPage]) {
 pub struct RecordPages {
     /// In the order of the request.
     pub pages: Vec<RecordPage>,
-    /// Damaged records were left out, so the receiver must copy from the other homes too.
+    /// Damaged records were left out, so the receiver must copy from the other homes too. Such a page is sent alone.
     pub has_gaps: bool,
 }
 
@@ -189,7 +189,7 @@ fn pages_of_group(
     let first = pages.len();
     pages.resize(first + some.len(), RecordPage::default());
     let mut next = vec![None; some.len()];
-    // The first partition for which there was no room.
+    // The first partition that is left for another response.
     let mut left_out = some.len();
     replica.scan_verified(
         some,
@@ -201,8 +201,10 @@ fn pages_of_group(
                 return false;
             }
             let Some(record) = record else {
-                *has_gaps = true;
-                return true;
+                let is_first = first + number == 0;
+                *has_gaps |= is_first;
+                left_out = left_out.min(number + usize::from(is_first));
+                return is_first;
             };
             let before = page.records.len();
             let record = (ByteSlice::new(key), WireRecord::from(record));
@@ -217,7 +219,7 @@ fn pages_of_group(
         page.next = next;
     }
     pages.truncate(first + left_out);
-    left_out == some.len()
+    left_out == some.len() && !*has_gaps
 }
 
 /// The number of partitions in a group. Each record is compared with each slice.
@@ -291,6 +293,17 @@ mod tests {
         assert_eq!(read(), (1, false));
         assert!(store.alter(key, |bytes| bytes[80] ^= 4));
         assert_eq!(read(), (0, true));
+        let other = partitions.all().find(|other| *other != partition).unwrap();
+        for (wanted, has_gaps) in [([other, partition], false), ([partition, other], true)] {
+            let read = record_pages(
+                &replica,
+                &wanted.map(|partition| ScanSlice {
+                    partition,
+                    after: None,
+                }),
+            );
+            assert_eq!((read.pages.len(), read.has_gaps), (1, has_gaps));
+        }
     }
 
     #[test]
