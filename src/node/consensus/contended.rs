@@ -53,6 +53,14 @@ mod tests {
     use crate::env::{Clock, SystemClock};
 
     #[test]
+    fn a_key_stays_with_its_first_home_while_it_is_busy() {
+        let (keys, now) = (Contended::default(), SystemClock.monotonic());
+        keys.note(1, now);
+        assert!((0..100).all(|step| keys.on_update(1, now + FOLLOWED_WITHIN / 2 * step)));
+        assert!(!keys.on_update(1, now + FOLLOWED_WITHIN * 51));
+    }
+
+    #[test]
     fn a_key_is_contended_for_a_while() {
         let (keys, now) = (Contended::default(), SystemClock.monotonic());
         keys.note(1, now);

@@ -348,18 +348,18 @@ impl Proposer {
         loop {
             let own = match action {
                 UpdateAction::Finished => return,
-                UpdateAction::Retry { past, pause } => {
+                UpdateAction::Retry { mut past, pause } => {
                     let leaves = self.leaves_to_others(op, round);
                     if !is_first && !leaves {
                         self.0.stats.rounds_again.fetch_add(1, Ordering::Relaxed);
-                        self.pause(pause, round).await;
+                        past = self.back_off(op, round, (past, pause)).await;
                     }
                     if leaves || clock.monotonic() >= round.budget.deadline() {
                         op.on_deadline();
                         return;
                     }
                     self.follow_ring(op, round);
-                    let ballot = match self.stamp_past(self.to_outbid(op, past, pause)) {
+                    let ballot = match self.stamp_past(past) {
                         Ok(ballot) => ballot,
                         Err(refusal) => {
                             op.on_hopeless(refusal);

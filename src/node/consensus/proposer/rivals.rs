@@ -21,7 +21,7 @@ impl Proposer {
     }
 
     /// Waits for about this time, randomly varied because other proposers may be retrying as well.
-    pub(super) async fn pause(&self, about: Duration, round: &Round<'_>) {
+    async fn pause(&self, about: Duration, round: &Round<'_>) {
         if about.is_zero() {
             return;
         }
@@ -31,15 +31,22 @@ impl Proposer {
         wait_for_ring(&self.0.parts.view, until).await;
     }
 
-    /// What the next ballot must exceed, after a pause of about this length.
+    /// Pauses before another round. Returns what its ballot must exceed.
     ///
     /// A busy proposer reserves ballots ahead of the clock, and has reserved later ones during the pause. A ballot that
     /// exceeds only the one that was seen would lose every round.
-    pub(super) fn to_outbid(&self, op: &UpdateOp, past: Version, pause: Duration) -> Version {
-        if !op.is_preempted() {
+    pub(super) async fn back_off(
+        &self,
+        op: &UpdateOp,
+        round: &Round<'_>,
+        (past, pause): (Version, Duration),
+    ) -> Version {
+        let parts = &self.0.parts;
+        let is_reserved = op.is_preempted() && past.hlc.millis() > parts.env.clock.wall();
+        self.pause(pause, round).await;
+        if !is_reserved {
             return past;
         }
-        let parts = &self.0.parts;
         let wall = parts.env.clock.wall();
         let by_now = past.hlc.millis().saturating_add(2 * pause + ON_THE_WAY);
         let hlc =
