@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::membership::{Directory, Wanted};
 use super::ring_progress::{RingChange, Stored};
-use crate::model::{NodeId, Quorum};
+use crate::model::{NodeId, NodeTag, Quorum};
 use crate::ring::{Member, MemberState, Phase, Role, VOTERS_MAX, View};
 
 /// A request to change the ring.
@@ -109,11 +109,15 @@ impl RingDesk<'_> {
         let votes = voters
             .iter()
             .filter(|voter| voter.reachable && !emptied.contains_key(&voter.id));
-        (!emptied.is_empty() && votes.count() <= voters.len() / 2).then(|| {
-let names: Vec<&str> = emptied.keys().map(NodeId::as_str).collect();
-format!("the ring cannot change: {} came back with an empty data_dir, and the other nodes that are up are no \
-                 majority. Run `quorate ring remove --force`, with the names of lost nodes if there are any", names.join(", "))
-})
+        if emptied.is_empty() || votes.count() > voters.len() / 2 {
+            return None;
+        }
+        let names = Vec::from_iter(emptied.keys().map(NodeId::as_str)).join(", ");
+        Some(format!(
+            "the ring cannot change: {names} came back with an empty data_dir, and the other nodes \
+             that are up are no majority. Run `quorate ring remove --force`, with the names of \
+             lost nodes if there are any"
+        ))
     }
 
     fn why_leaves_wait(&self) -> Option<String> {
@@ -327,13 +331,14 @@ fn why_immovable(view: &View, of: Option<&NodeId>) -> Option<String> {
     let partitions = view.params().partitions.all();
     let all = partitions.map(|partition| view.homes(partition));
     let mut held = all.filter(|homes| of.is_none_or(|id| homes.contains(&id.tag())));
-    held.find_map(|homes| {
-let members = homes.iter().filter_map(|home| view.member(*home));
-let down: Vec<&str> = members.filter(|member| !member.reachable).map(|member| member.id.as_str()).collect();
-(down.len() > homes.len() / 2).then(|| format!(
-"most copies of some keys are on nodes that are down: start them. If they are lost for good, give up \
-                 what only they hold: `quorate ring remove --force {}`", down.join(" ")))
-})
+    let is_down = |home: &&NodeTag| view.member(**home).is_some_and(|member| !member.reachable);
+    held.find(|homes| homes.iter().filter(is_down).count() > homes.len() / 2)?;
+    let down = view.members().iter().filter(|member| !member.reachable);
+    let down = Vec::from_iter(down.map(|member| member.id.as_str())).join(" ");
+    Some(format!(
+        "most copies of some keys are on nodes that are down: start them. If they are lost \
+         for good, give up what only they hold: `quorate ring remove --force {down}`"
+    ))
 }
 
 /// More epochs than lost nodes could decide until someone finds them running after all.
