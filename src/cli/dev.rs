@@ -523,8 +523,9 @@ async fn wait_until_met(running: &mut [Running]) -> anyhow::Result<RingStatus> {
             && seen.iter().all(has_met_all)
         {
             let met = *met.get_or_insert_with(|| SystemClock.monotonic());
-            // With fewer nodes than n, no node ever becomes ready.
-            let can_be_ready = all >= usize::from(first.n) && met.elapsed() < READY_MAX;
+            // With fewer nodes, none ever becomes ready.
+            let least = first.r.max(first.w).max(first.n.min(2));
+            let can_be_ready = all >= usize::from(least) && met.elapsed() < READY_MAX;
             if !can_be_ready || seen.iter().all(|ring| ring.ready) {
                 return Ok(first.clone());
             }

@@ -51,7 +51,7 @@ use crate::model::{
     HashedKey, HlcTime, KeyHasher, Millis, NodeTag, PartitionId, RecordRef, Stamp, check_key,
 };
 use crate::net::{CallError, Lane, Operations, Response, Transport, time_budget};
-use crate::ring::{Member, MemberState, Partitions, Phase, View};
+use crate::ring::{Member, MemberState, Partitions, Phase, Role, View};
 use crate::wire::{FrameError, FrameReader, Operation, Refusal, WireRecord};
 
 /// The task that keeps the partitions of one node complete.
@@ -257,6 +257,8 @@ impl SyncTask {
             member.reachable && member.tag != self.self_tag && view.homes_held(member.tag) > 0
         });
         progress.holders = holders.map(|member| member.tag).collect();
+        let with_data = view.members().iter().filter(|of| of.role == Role::Member);
+        let is_agreed = view.epoch().is_some() && with_data.count() > 1;
         let now = self.env.clock.monotonic();
         let is_leaving =
             |member: &&Member| member.state == MemberState::Leaving && !member.reachable;
@@ -301,7 +303,7 @@ impl SyncTask {
                 };
             }
             copying.gone = gone.len();
-            copying.is_agreed = view.epoch().is_some() && view.members().len() > 1;
+            copying.is_agreed = is_agreed;
             let replaced = view.replaced_by(partition, self.self_tag);
             copying.replaced = replaced.filter(|home| progress.holders.contains(home));
             copying.is_next =
