@@ -410,9 +410,14 @@ fn memory_limit(settings: &Settings) -> Option<u64> {
 /// returns freed memory to the system: otherwise more records would be evicted than necessary.
 async fn measure_memory(status: NodeStatus) {
     let (store, limit) = (&status.store, status.replica.memory());
-    let mut after_trim = 0;
+    let (mut after_trim, mut is_close) = (0, false);
     loop {
-        sleep(MEASURE_INTERVAL).await;
+        sleep(if is_close {
+            CLOSE_INTERVAL
+        } else {
+            MEASURE_INTERVAL
+        })
+        .await;
         // It cannot be read while the process has no file descriptor left.
         let Some(resident) = resident_bytes() else {
             continue;
@@ -425,6 +430,7 @@ async fn measure_memory(status: NodeStatus) {
         after_trim = others.min(after_trim);
         let bytes = limit.bytes().unwrap_or(u64::MAX);
         let freed_min = (bytes / 32).min(FREED_BYTES_MIN);
+        is_close = resident > bytes / 8 * 7;
         if resident > bytes / 10 * 9 && others - after_trim >= freed_min {
             // If there is no thread for it, the next round tries again.
             let _ended = status.env.tasks.offload(trim_memory).await;
@@ -437,5 +443,7 @@ async fn measure_memory(status: NodeStatus) {
 
 /// Within this time, clients can fill some megabytes with anything but records.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
+/// The same close to the limit.
+const CLOSE_INTERVAL: Duration = Duration::from_millis(20);
 /// Returning less is not worth the time that it takes.
 const FREED_BYTES_MIN: u64 = 8 * 1024 * 1024;

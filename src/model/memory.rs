@@ -43,6 +43,8 @@ pub struct MemoryLimit {
     bytes: AtomicU64,
     /// What the process used besides records when it was last measured.
     others: AtomicU64,
+    /// All that it used then.
+    resident: AtomicU64,
     /// The position of the policy in `EvictionPolicy::EVERY`.
     policy: AtomicU8,
 }
@@ -54,6 +56,7 @@ impl MemoryLimit {
         Self {
             bytes: AtomicU64::new(bytes.unwrap_or(u64::MAX)),
             others: AtomicU64::new(0),
+            resident: AtomicU64::new(0),
             policy: AtomicU8::new(0),
         }
     }
@@ -114,8 +117,16 @@ impl MemoryLimit {
 
     /// Notes a measurement: the resident bytes of the process, and the bytes of records at the same time.
     pub fn on_measured(&self, resident: u64, records: u64) {
+        self.resident.store(resident, Ordering::Relaxed);
         self.others
             .store(resident.saturating_sub(records), Ordering::Relaxed);
+    }
+
+    /// The limit, if the process was above it when it was last measured.
+    #[must_use]
+    pub fn exceeded(&self) -> Option<u64> {
+        self.bytes()
+            .filter(|limit| self.resident.load(Ordering::Relaxed) > *limit)
     }
 
     /// What the process uses in total while its records have this many bytes.

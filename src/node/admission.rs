@@ -24,9 +24,10 @@ use std::time::Duration;
 
 use thiserror::Error;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use crate::env::pool_threads;
+use super::pace::Pace;
+use crate::env::{Clock, pool_threads};
 use crate::model::{MemoryLimit, MemoryPart, MemoryShare};
 use crate::net::{LARGE_BYTES, time_budget};
 
@@ -39,6 +40,9 @@ pub(super) struct Admission {
     waiting_bytes: Arc<AtomicUsize>,
     small: Turns,
     small_updates: Turns,
+    memory: Arc<MemoryLimit>,
+    /// Of writes, while the process is above its memory limit.
+    slowed: Pace,
 }
 
 /// Limits how many small requests are in progress.
@@ -101,7 +105,21 @@ impl Admission {
             waiting_bytes: Arc::default(),
             small: Turns::new(REQUESTS_PER_PROCESSOR),
             small_updates: Turns::new(UPDATES_PER_PROCESSOR),
+            memory: Arc::clone(limit),
+            slowed: Pace::new(0),
         }
+    }
+
+    /// Until when writes of so many bytes wait, if the process is above its memory limit. Their copies for a slow peer can
+    /// grow faster than the memory of evicted records is returned.
+    pub(super) fn slowed_until(&self, bytes: usize, clock: &dyn Clock) -> Option<Instant> {
+        let limit = self
+            .memory
+            .exceeded()
+            .filter(|_| bytes >= SLOWED_BYTES_MIN)?;
+        self.slowed.set(limit / SLOWED_PART);
+        let now = clock.monotonic();
+        Some(self.slowed.take_within(bytes as u64, now, SLOWED_MAX))
     }
 
     /// Waits until so many reads and plain writes may start, unless they are large together: then [`Self::admit`] is
@@ -191,6 +209,11 @@ const UNITS: usize = UNDER_WAY_BYTES_MAX / 1024;
 /// a limit of its own.
 pub const WAITING_BYTES_MAX: usize = 1024 * 1024 * 1024;
 const TURNS_WAITED_MAX: u32 = 10;
+/// Above the memory limit, this part of it may be written in a second.
+const SLOWED_PART: u64 = 16;
+/// Less is not worth a timer.
+const SLOWED_BYTES_MIN: usize = 1024;
+const SLOWED_MAX: Duration = Duration::from_millis(100);
 
 #[cfg(test)]
 mod tests {
@@ -224,7 +247,7 @@ mod tests {
         assert!(now(&mut next).is_none());
         drop(last);
         let next = next.await.unwrap();
-        let clock = || crate::env::Clock::monotonic(&crate::env::SystemClock);
+        let clock = || crate::env::SystemClock.monotonic();
         let begun = clock();
         assert!(admission.admit_small((most, 0), SECOND).await.is_err());
         assert_eq!(clock() - begun, SECOND);
@@ -298,6 +321,20 @@ mod tests {
         assert_eq!(waiting.len(), WAITING_BYTES_MAX / (64 * MIB));
         waiting.pop();
         assert!(now(&mut Box::pin(admission.admit(64 * MIB, SECOND))).is_none());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn writes_are_slowed_above_the_memory_limit() {
+        let limit = Arc::new(MemoryLimit::new(Some(256 << 20)));
+        let (admission, clock) = (Admission::new(&limit), crate::env::SystemClock);
+        limit.on_measured(256 << 20, 0);
+        assert_eq!(admission.slowed_until(MIB, &clock), None);
+        limit.on_measured(257 << 20, 0);
+        assert_eq!(admission.slowed_until(0, &clock), None, "reads go on");
+        let last = (0..20)
+            .filter_map(|_| admission.slowed_until(MIB, &clock))
+            .max();
+        assert_eq!(last, Some(clock.monotonic() + SLOWED_MAX));
     }
 
     #[tokio::test(start_paused = true)]

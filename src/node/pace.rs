@@ -38,4 +38,10 @@ impl Pace {
         let begins = free_at.map_or(now, |at| at.max(now));
         *free_at.insert(begins + takes)
     }
+
+    /// The same, but nothing waits for longer than `wait_max`. What is above that is forgotten.
+    pub(super) fn take_within(&self, bytes: u64, now: Instant, wait_max: Duration) -> Instant {
+        let until = self.take(bytes, now).min(now + wait_max);
+        *lock(&self.free_at).insert(until)
+    }
 }
