@@ -114,7 +114,7 @@ fn of_peers(settings: &Settings, of: impl Fn(MemoryShare, usize) -> u64) -> Vec<
         ),
         bound(
             "frames for other nodes that they have not read yet",
-            of(MemoryShare::Queues, QUEUES_BYTES_MAX),
+            2 * of(MemoryShare::Queues, QUEUES_BYTES_MAX),
         ),
         bound(
             "large frames being received from other nodes",
@@ -243,7 +243,7 @@ mod tests {
             "256MiB  long replies",
             "32MiB  large requests of clients in progress",
             "256MiB  large records being received",
-            "256MiB  frames for other nodes",
+            "512MiB  frames for other nodes",
         ] {
             assert!(text.contains(line), "{line} is not in\n{text}");
         }

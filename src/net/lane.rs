@@ -44,8 +44,9 @@ pub(super) struct LaneQueue {
 /// The memory that the frames of all lanes of a node use.
 #[derive(Debug)]
 pub(super) struct Frames {
-    /// Bytes that are queued for the network.
-    queued: AtomicUsize,
+    /// Bytes that are queued for the network, in small frames and in large ones.
+    queued: [AtomicUsize; 2],
+    /// The limit for each of the two. Large frames share their values with the requests, which have a limit of their own.
     queued_max: MemoryPart,
     received_max: MemoryPart,
     /// The free memory for large frames that are being received.
@@ -72,8 +73,10 @@ struct State {
     queue: VecDeque<Queued>,
     /// The size of these frames and of a large frame that is being passed to QUIC.
     queued_bytes: usize,
-    /// How much of that is included in [`Frames::queued`].
-    counted_bytes: usize,
+    /// How much of that is in small frames.
+    small_bytes: usize,
+    /// What is included in [`Frames::queued`].
+    counted_bytes: [usize; 2],
     /// The size of the last buffer of small frames.
     buffer_bytes: usize,
     /// The waiting callers, oldest first. The frame of the first one has the number `first_id`.
@@ -105,7 +108,8 @@ impl LaneQueue {
         let state = State {
             queue: VecDeque::new(),
             queued_bytes: 0,
-            counted_bytes: 0,
+            small_bytes: 0,
+            counted_bytes: [0; 2],
             buffer_bytes: 0,
             waiting: VecDeque::new(),
             first_id: 0,
@@ -135,11 +139,16 @@ impl LaneQueue {
         if state.closed {
             return Err(CallError::Unreachable);
         }
+        let [small, large] = self.frames.queued();
+        let taken = match operations.bytes() {
+            LARGE_BYTES.. => large,
+            // A lane leaves as much free as it takes, so that one to a dead peer cannot block those to the others.
+            _ => small + state.small_bytes,
+        };
         // An empty queue accepts one frame of any size.
         let is_full = state.queued_bytes > 0
             && (state.queued_bytes + bytes > QUEUE_BYTES_MAX
-                || self.frames.queued.load(Ordering::Relaxed) + bytes
-                    > self.frames.queued_max.bytes());
+                || taken + bytes > self.frames.queued_max.bytes());
         if is_full || state.waiting.len() >= WAITING_MAX {
             return Err(CallError::Busy);
         }
@@ -173,6 +182,10 @@ impl LaneQueue {
             }
         }
         state.drop_answered();
+        if !expired.is_empty() {
+            state.drop_unwanted();
+            self.frames.count(&mut state);
+        }
         drop(state);
         fail_all(expired, CallError::TimedOut);
     }
@@ -279,8 +292,9 @@ impl LaneQueue {
 
 impl Drop for LaneQueue {
     fn drop(&mut self) {
-        let counted = self.lock().counted_bytes;
-        self.frames.queued.fetch_sub(counted, Ordering::Relaxed);
+        let mut state = self.lock();
+        (state.queued_bytes, state.small_bytes) = (0, 0);
+        self.frames.count(&mut state);
     }
 }
 
@@ -294,7 +308,7 @@ impl Frames {
     /// Parts of this limit.
     pub(super) fn new(limit: &Arc<MemoryLimit>) -> Self {
         Self {
-            queued: AtomicUsize::new(0),
+            queued: Default::default(),
             queued_max: MemoryPart::new(limit, MemoryShare::Queues, QUEUES_BYTES_MAX),
             received_max: MemoryPart::new(limit, MemoryShare::Received, RECEIVED_BYTES_MAX),
             received: Arc::new(Semaphore::new(RECEIVED_KIB_MAX as usize)),
@@ -328,16 +342,23 @@ impl Frames {
     pub(super) fn bytes(&self) -> usize {
         let free = self.received.available_permits();
         let taken = (RECEIVED_KIB_MAX as usize).saturating_sub(free);
-        self.queued.load(Ordering::Relaxed)
+        self.queued().iter().sum::<usize>()
             + self.received_max.bytes() / RECEIVED_KIB_MAX as usize * taken
     }
 
     /// Updates the total after the queue of a lane has changed.
     fn count(&self, state: &mut State) {
-        let before = std::mem::replace(&mut state.counted_bytes, state.queued_bytes);
-        // The change can be negative: wrapping arithmetic gives the right sum.
-        let change = state.queued_bytes.wrapping_sub(before);
-        self.queued.fetch_add(change, Ordering::Relaxed);
+        let now = [state.small_bytes, state.queued_bytes - state.small_bytes];
+        let before = std::mem::replace(&mut state.counted_bytes, now);
+        for kind in (0..2).filter(|&kind| now[kind] != before[kind]) {
+            // The change can be negative: wrapping arithmetic gives the right sum.
+            let change = now[kind].wrapping_sub(before[kind]);
+            self.queued[kind].fetch_add(change, Ordering::Relaxed);
+        }
+    }
+
+    fn queued(&self) -> [usize; 2] {
+        self.queued.each_ref().map(|of| of.load(Ordering::Relaxed))
     }
 }
 
@@ -381,7 +402,8 @@ impl State {
             let frame = LargeFrame { id, pieces, bytes };
             return self.queue.push_back(Queued::Large(frame));
         }
-        if !matches!(self.queue.back(), Some(Queued::Small(_))) {
+        // A buffer is no longer counted while it is written, and is freed only as a whole.
+        if !matches!(self.queue.back(), Some(Queued::Small(last)) if last.len() < LARGE_BYTES) {
             let buffer = Vec::with_capacity(self.buffer_bytes.min(BUFFER_BYTES_KEPT));
             self.queue.push_back(Queued::Small(buffer));
         }
@@ -391,6 +413,7 @@ impl State {
             buffer.extend_from_slice(&operations.encoded());
             finish_frame(start, buffer);
             self.queued_bytes += buffer.len() - before;
+            self.small_bytes += buffer.len() - before;
         }
     }
 
@@ -400,6 +423,7 @@ impl State {
             match self.queue.pop_front()? {
                 Queued::Small(frames) => {
                     self.queued_bytes -= frames.len();
+                    self.small_bytes -= frames.len();
                     self.buffer_bytes = frames.len();
                     return Some(Queued::Small(frames));
                 }
@@ -407,6 +431,18 @@ impl State {
                     return Some(Queued::Large(frame));
                 }
                 Queued::Large(frame) => self.queued_bytes -= frame.bytes,
+            }
+        }
+    }
+
+    /// Frees such frames early: nothing is written to a dead peer.
+    fn drop_unwanted(&mut self) {
+        for queued in std::mem::take(&mut self.queue) {
+            match queued {
+                Queued::Large(frame) if !self.is_waited_for(frame.id) => {
+                    self.queued_bytes -= frame.bytes;
+                }
+                kept => self.queue.push_back(kept),
             }
         }
     }
@@ -675,6 +711,21 @@ mod tests {
         assert!(state.next().is_none());
     }
 
+    /// Regression test: requests failed for two seconds after a node had died.
+    #[tokio::test(start_paused = true)]
+    async fn a_dead_peer_leaves_room_for_the_others() {
+        let frames = Arc::new(Frames::new(&Arc::new(MemoryLimit::new(Some(256 << 20)))));
+        let [dead, alive] = [(); 2].map(|()| LaneQueue::new(usize::MAX, Arc::clone(&frames)));
+        let now = SystemClock.monotonic();
+        for bytes in [10_000, LARGE_BYTES] {
+            while call(&dead, bytes, now).is_ok() {}
+            (0..4).for_each(|_| call(&alive, bytes, now).unwrap());
+        }
+        dead.expire(now);
+        alive.expire(now);
+        assert_eq!(frames.queued()[1], 0);
+    }
+
     /// Regression test: the end of a value of 16 MiB came together with the next frame, did not fit into the buffer,
     /// and the whole value was moved.
     #[test]
@@ -733,11 +784,11 @@ mod tests {
             assert_eq!(call(lane), Ok(()));
             while call(lane).is_ok() {}
         }
-        let queued = frames.queued.load(Ordering::Relaxed);
+        let [_, queued] = frames.queued();
         assert!(queued <= QUEUES_BYTES_MAX + 8 * 9 * 1024 * 1024, "{queued}");
         let other = lanes.last().unwrap();
         assert!(matches!(other.lock().next(), Some(Queued::Large(_))));
         drop(lanes);
-        assert_eq!(frames.queued.load(Ordering::Relaxed), 0);
+        assert_eq!(frames.queued(), [0, 0]);
     }
 }
