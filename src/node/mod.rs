@@ -21,12 +21,14 @@ pub mod notifier;
 mod pace;
 mod peer_clocks;
 pub mod pubsub;
+#[cfg(feature = "server")]
 pub mod record_pages;
 pub mod replica;
 #[cfg(feature = "server")]
 pub mod ring_changes;
 #[cfg(feature = "server")]
 pub mod ring_keeper;
+#[cfg(feature = "server")]
 pub mod ring_progress;
 #[cfg(feature = "server")]
 pub mod ring_requests;
@@ -35,8 +37,10 @@ pub mod staleness;
 #[cfg(feature = "server")]
 pub mod status;
 pub mod sweeper;
+#[cfg(feature = "server")]
 pub mod sync;
 pub mod transactions;
+#[cfg(feature = "server")]
 pub mod transfers;
 
 pub use admission::{
