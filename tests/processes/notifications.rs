@@ -30,10 +30,14 @@ fn clients_of_any_node_learn_once_what_happens_to_keys() {
     // Another node tells the others that it wants messages.
     wants(&mut cluster.connect(1), "Eg$x");
     let mut writer = cluster.connect(2);
-    eventually("all nodes send messages", PATIENCE, || {
-        let () = writer.set("first", "v").unwrap();
-        next(&mut messages, Duration::from_millis(100)).is_some()
-    });
+    for node in 0..3 {
+        let (mut connection, key) = (cluster.connect(node), format!("first:{node}"));
+        eventually("all nodes send messages", PATIENCE, || {
+            let () = connection.set(&key, "v").unwrap();
+            next(&mut messages, Duration::from_millis(100))
+                .is_some_and(|message| message.ends_with(&key))
+        });
+    }
     while next(&mut messages, Duration::from_millis(300)).is_some() {}
 
     let commands = "SET a 1|SETNX a 2|SETNX b 2|MSET c 1 d 1|GETSET a 3|DEL a b none|GETDEL c|GETDEL none|\
