@@ -189,7 +189,7 @@ pub(super) fn parse_load(text: &str) -> Option<Load> {
 
 /// This many tags of up to twenty digits fit into the gossip entry of a node. If more homes than this are down
 /// at once, reads may miss the hints of some.
-pub const HINTS_FOR_MAX: usize = 44;
+pub const HINTS_FOR_MAX: usize = 42;
 /// Enough for a name, a zone and three addresses of reasonable length.
 const ENTRY_BYTES_MAX: usize = 2_048;
 
