@@ -190,7 +190,7 @@ impl Breakage {
     /// The same, but detected only by one seed in a hundred or more.
     pub(crate) const RARE_OF_MIX: [(Self, u64); 2] = [
         (Self::PromisedIsTaken, 0),
-        (Self::ExpiredNotWrittenBack, 230),
+        (Self::ExpiredNotWrittenBack, 548),
     ];
 
     /// Breakages of hints that one seed in a hundred detects.
