@@ -16,8 +16,8 @@
 //! - *An aborted change* goes back through the same epochs, behind the same fence. But it would never end if new homes that
 //!   are lost had to know an epoch. So those that nobody has reached for half a minute are not waited for: if they run
 //!   somewhere after all, clients there may read outdated values until they can be reached.
-//! - *A lost node that is removed* is a quorum by itself if r or w is 1. It is not waited for after half a minute either.
-//!   A majority of the homes always is: to remove so many at once takes `--force`.
+//! - *Lost nodes that are removed* can be a quorum if r or w is less than a majority. After half a minute the change goes on
+//!   without them. It always waits for a majority of the homes: to remove so many at once takes `--force`.
 
 use std::collections::BTreeMap;
 

@@ -75,8 +75,8 @@ impl RingRecord {
         }
     }
 
-    /// Leaves out of a change those leaves after which fewer than `least` members would hold data. Each node checks this
-    /// when it is asked, but several may be asked at the same time.
+    /// Postpones leaves after which fewer than `least` members would hold data. Each node checks this when it is asked, but
+    /// several may be asked at the same time.
     #[must_use]
     pub fn keeping(&self, least: usize, mut difference: Difference) -> Difference {
         let all = self.members.iter().chain(&difference.joining);
