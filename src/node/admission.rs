@@ -8,8 +8,9 @@
 //!
 //! Small requests (below [`LARGE_BYTES`]) are limited in number. If all that arrive were begun at once, each would get
 //! slower until none met its deadline. So those beyond a limit wait, and their timeout starts with their turn.
-//! If that takes longer than the timeout, more arrive than this node can serve, and it refuses them before it has done any
-//! work for them. Atomic updates have a limit of their own: they take longer, and must not hold up reads.
+//! If the queue stays long ([`Backlog`]), or a request has waited for the timeout, more arrive than this node can serve, and
+//! it refuses them before it has done any work for them. Atomic updates have a limit of their own: they take longer, and
+//! must not hold up reads.
 //!
 //! Large requests that wait are limited in bytes, and in time by [`Admission::wait_max`]. A request beyond these
 //! limits fails with [`Overloaded`] before anything was sent.
@@ -18,17 +19,18 @@
 //! queue of a lane limits what waits for one peer (64 MiB), and its flow control window limits what is in
 //! flight to that peer. The peer server limits what a node accepts from its peers at once.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use thiserror::Error;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout};
 
+use super::backlog::Backlog;
 use super::pace::Pace;
 use crate::env::{Clock, pool_threads};
-use crate::model::{MemoryLimit, MemoryPart, MemoryShare};
+use crate::model::{MemoryLimit, MemoryPart, MemoryShare, lock};
 use crate::net::{LARGE_BYTES, time_budget};
 
 /// Admits large requests in order of arrival.
@@ -43,6 +45,9 @@ pub(super) struct Admission {
     memory: Arc<MemoryLimit>,
     /// Of writes, while the process is above its memory limit.
     slowed: Pace,
+    /// Of refused batches.
+    refusals: Pace,
+    clock: Arc<dyn Clock>,
 }
 
 /// Limits how many small requests are in progress.
@@ -51,6 +56,8 @@ struct Turns {
     /// One permit per request.
     free: Semaphore,
     all: usize,
+    // std Mutex: never held across an await.
+    backlog: Mutex<Backlog>,
 }
 
 impl Turns {
@@ -59,23 +66,51 @@ impl Turns {
         Self {
             free: Semaphore::new(all),
             all,
+            backlog: Mutex::default(),
         }
     }
 
-    /// Waits until so many requests may start, or refuses them after `wait_max`.
+    /// Waits until so many requests may start. Refuses them at once in overload, and otherwise after `wait_max`.
     async fn take(
         &self,
         count: usize,
         wait_max: Duration,
+        clock: &dyn Clock,
     ) -> Result<SemaphorePermit<'_>, Overloaded> {
-        let count = u32::try_from(count.min(self.all)).unwrap_or(u32::MAX);
-        if let Ok(permit) = self.free.try_acquire_many(count) {
+        let count = count.min(self.all);
+        let permits = u32::try_from(count).unwrap_or(u32::MAX);
+        if let Ok(permit) = self.free.try_acquire_many(permits) {
             return Ok(permit);
         }
+        let (backlog, now) = (&self.backlog, clock.monotonic());
+        if !lock(backlog).enter(count, now, wait_max) {
+            return Err(Overloaded);
+        }
+        let mut queued = Queued {
+            backlog,
+            count,
+            is_served: false,
+        };
         // Boxed because it is rarely needed.
-        let turn = Box::pin(timeout(wait_max, self.free.acquire_many(count)));
+        let turn = Box::pin(timeout(wait_max, self.free.acquire_many(permits)));
         // The semaphore is never closed.
-        turn.await.ok().and_then(Result::ok).ok_or(Overloaded)
+        let turn = turn.await.ok().and_then(Result::ok);
+        queued.is_served = turn.is_some();
+        drop(queued);
+        turn.ok_or(Overloaded)
+    }
+}
+
+/// Counts a batch in a [`Backlog`] until it is dropped.
+struct Queued<'a> {
+    backlog: &'a Mutex<Backlog>,
+    count: usize,
+    is_served: bool,
+}
+
+impl Drop for Queued<'_> {
+    fn drop(&mut self) {
+        lock(self.backlog).leave(self.count, self.is_served);
     }
 }
 
@@ -90,15 +125,9 @@ pub(super) struct Admitted {
 #[error("too many requests are waiting")]
 pub(super) struct Overloaded;
 
-impl Default for Admission {
-    fn default() -> Self {
-        Self::new(&Arc::default())
-    }
-}
-
 impl Admission {
     /// Requests may use a part of this limit.
-    pub(super) fn new(limit: &Arc<MemoryLimit>) -> Self {
+    pub(super) fn new(limit: &Arc<MemoryLimit>, clock: &Arc<dyn Clock>) -> Self {
         Self {
             units: Arc::new(Semaphore::new(UNITS)),
             limit: MemoryPart::new(limit, MemoryShare::Requests, UNDER_WAY_BYTES_MAX),
@@ -107,7 +136,16 @@ impl Admission {
             small_updates: Turns::new(UPDATES_PER_PROCESSOR),
             memory: Arc::clone(limit),
             slowed: Pace::new(0),
+            refusals: Pace::new(REFUSALS_PER_PROCESSOR_S * pool_threads() as u64),
+            clock: Arc::clone(clock),
         }
+    }
+
+    /// Until when a client whose requests were refused should not be read from. A refusal is not free, and clients that
+    /// retry at once would take the processors from those that are served. The more are refused, the longer the pause.
+    pub(super) fn back_off_until(&self) -> Instant {
+        let now = self.clock.monotonic();
+        self.refusals.take_within(1, now, BACK_OFF_MAX)
     }
 
     /// Until when writes of so many bytes wait, if the process is above its memory limit. Their copies for a slow peer can
@@ -126,22 +164,26 @@ impl Admission {
     /// enough, and they must not hold up small ones.
     pub(super) async fn admit_small(
         &self,
-        (count, bytes): (usize, usize),
+        count: usize,
+        bytes: usize,
         request_timeout: Duration,
     ) -> Result<SemaphorePermit<'_>, Overloaded> {
         let count = if bytes < LARGE_BYTES { count } else { 0 };
-        self.small.take(count, request_timeout).await
+        self.small.take(count, request_timeout, &*self.clock).await
     }
 
     /// The same for atomic updates. A request that has this permit may wait for the one of [`Self::admit_small`], never
     /// the other way round: they could wait for each other.
     pub(super) async fn admit_small_updates(
         &self,
-        (count, bytes): (usize, usize),
+        count: usize,
+        bytes: usize,
         request_timeout: Duration,
     ) -> Result<SemaphorePermit<'_>, Overloaded> {
         let count = if bytes < LARGE_BYTES { count } else { 0 };
-        self.small_updates.take(count, request_timeout).await
+        self.small_updates
+            .take(count, request_timeout, &*self.clock)
+            .await
     }
 
     /// Waits until a request of this size may start. `request_timeout` is the timeout of small requests.
@@ -199,9 +241,12 @@ impl Drop for Waiting {
 }
 
 /// More in progress do not raise the throughput: on two processors it was highest with about 1,600.
-const REQUESTS_PER_PROCESSOR: usize = 2_048;
+const REQUESTS_PER_PROCESSOR: usize = 1_024;
 /// An update takes about ten times as long as a read.
 const UPDATES_PER_PROCESSOR: usize = 1_024;
+/// Refused batches per second: a few percent of a processor's time.
+const REFUSALS_PER_PROCESSOR_S: u64 = 1_000;
+const BACK_OFF_MAX: Duration = Duration::from_secs(1);
 /// Two values of the default maximum size: one is prepared while the other is being sent.
 pub const UNDER_WAY_BYTES_MAX: usize = 32 * 1024 * 1024;
 const UNITS: usize = UNDER_WAY_BYTES_MAX / 1024;
@@ -225,6 +270,11 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
     const MIB: usize = 1024 * 1024;
 
+    fn admission(limit: &Arc<MemoryLimit>) -> Admission {
+        let clock: Arc<dyn Clock> = Arc::new(crate::env::SystemClock);
+        Admission::new(limit, &clock)
+    }
+
     /// The result of a future if it is ready now.
     fn now<T>(future: &mut Pin<Box<impl Future<Output = T>>>) -> Option<T> {
         match future
@@ -238,34 +288,57 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn more_small_requests_than_can_be_served_are_refused_in_time() {
-        let admission = Admission::default();
+        let admission = admission(&Arc::default());
         let most = admission.small.all;
-        let first = admission.admit_small((most - 1, 0), SECOND).await.unwrap();
-        let last = admission.admit_small((1, 0), SECOND).await.unwrap();
+        let first = admission.admit_small(most - 1, 0, SECOND).await.unwrap();
+        let last = admission.admit_small(1, 0, SECOND).await.unwrap();
         // The next ones wait for a turn, in their order.
-        let mut next = Box::pin(admission.admit_small((1, 0), SECOND));
+        let mut next = Box::pin(admission.admit_small(1, 0, SECOND));
         assert!(now(&mut next).is_none());
         drop(last);
         let next = next.await.unwrap();
         let clock = || crate::env::SystemClock.monotonic();
         let begun = clock();
-        assert!(admission.admit_small((most, 0), SECOND).await.is_err());
+        assert!(admission.admit_small(most, 0, SECOND).await.is_err());
         assert_eq!(clock() - begun, SECOND);
         // Large ones have a limit of their own.
-        assert!(
-            admission
-                .admit_small((9, LARGE_BYTES), SECOND)
-                .await
-                .is_ok()
-        );
+        assert!(admission.admit_small(9, LARGE_BYTES, SECOND).await.is_ok());
         drop((first, next));
         // A batch above the limit runs alone.
-        assert!(admission.admit_small((2 * most, 0), SECOND).await.is_ok());
+        assert!(admission.admit_small(2 * most, 0, SECOND).await.is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn in_overload_requests_are_refused_at_once_and_their_clients_pause() {
+        let admission = admission(&Arc::default());
+        let all = admission.admit_small(usize::MAX, 0, SECOND).await;
+        let mut waiting = Vec::new();
+        let refused = loop {
+            assert!(waiting.len() < 2_000, "none is refused");
+            let mut next = Box::pin(admission.admit_small(1, 0, SECOND));
+            match now(&mut next) {
+                None => waiting.push(next),
+                Some(refused) => break refused,
+            }
+            tokio::time::advance(SECOND / 1_000).await;
+        };
+        assert!(refused.is_err());
+        let begun = admission.clock.monotonic();
+        assert!(admission.back_off_until() <= begun + SECOND / 1_000);
+        let last = (0..REFUSALS_PER_PROCESSOR_S * pool_threads() as u64 * 2)
+            .map(|_| admission.back_off_until());
+        assert_eq!(last.max(), Some(begun + BACK_OFF_MAX));
+        // Cancelled requests leave the queue.
+        drop(waiting);
+        let mut next = Box::pin(admission.admit_small(1, 0, SECOND));
+        assert!(now(&mut next).is_none());
+        drop(all);
+        assert!(next.await.is_ok());
     }
 
     #[tokio::test(start_paused = true)]
     async fn large_requests_take_turns_in_the_order_in_which_they_came() {
-        let admission = Admission::default();
+        let admission = admission(&Arc::default());
         let first = admission.admit(UNDER_WAY_BYTES_MAX, SECOND).await;
         let sizes = [LARGE_BYTES, UNDER_WAY_BYTES_MAX, LARGE_BYTES, 16 * MIB];
         let mut waiting: Vec<_> = sizes
@@ -296,7 +369,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn bytes_under_way_are_bounded_and_small_requests_are_not_held_up() {
-        let admission = Admission::default();
+        let admission = admission(&Arc::default());
         let mut under_way = Vec::new();
         while let Some(admitted) = now(&mut Box::pin(admission.admit(16 * MIB, SECOND))) {
             under_way.push(admitted.unwrap());
@@ -308,7 +381,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn waiting_bytes_are_bounded_and_cancelled_requests_are_not_counted() {
-        let admission = Admission::default();
+        let admission = admission(&Arc::default());
         let _all = admission.admit(usize::MAX / 2, SECOND).await.unwrap();
         let mut waiting = Vec::new();
         loop {
@@ -326,7 +399,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn writes_are_slowed_above_the_memory_limit() {
         let limit = Arc::new(MemoryLimit::new(Some(256 << 20)));
-        let (admission, clock) = (Admission::new(&limit), crate::env::SystemClock);
+        let (admission, clock) = (admission(&limit), crate::env::SystemClock);
         limit.on_measured(256 << 20, 0);
         assert_eq!(admission.slowed_until(MIB, &clock), None);
         limit.on_measured(257 << 20, 0);
@@ -339,7 +412,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn waiting_for_a_turn_times_out() {
-        let admission = Admission::default();
+        let admission = admission(&Arc::default());
         let _all = admission.admit(usize::MAX / 2, SECOND).await.unwrap();
         assert!(admission.admit(16 * MIB, SECOND).await.is_err());
     }

@@ -3,6 +3,7 @@
 mod admission;
 pub mod agreed_clock;
 pub mod anti_entropy;
+mod backlog;
 pub(crate) mod call;
 pub mod clock_probe;
 pub mod clock_verdict;

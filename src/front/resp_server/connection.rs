@@ -266,6 +266,9 @@ impl<'a> Connection<'a> {
         self.executor.output.send().await;
         // Messages must not wait until the client sends no more commands.
         self.executor.tell_waiting().await;
+        if std::mem::take(&mut self.executor.output.is_shed) && !ends {
+            Box::pin(self.shared.coordinator.back_off()).await;
+        }
         match is_last && ending.on_last_reply() {
             true => Next::Close,
             false => next,

@@ -44,6 +44,8 @@ pub(super) struct Output {
     clock: Arc<dyn Clock>,
     /// How long a client may read nothing.
     pub(super) write_max: Duration,
+    /// A request was refused because of overload: the connection pauses after this reply.
+    pub(super) is_shed: bool,
     closed: Option<Closed>,
     /// Bytes sent since this last yielded to other tasks.
     sent: usize,
@@ -118,6 +120,7 @@ impl Output {
             reserved: None,
             clock,
             write_max,
+            is_shed: false,
             closed,
             sent: 0,
             turn,

@@ -354,6 +354,7 @@ impl Coordinator {
             timeout: config.timeout,
         });
         Self(Arc::new(Inner {
+            admission: Admission::new(replica.memory(), &env.clock),
             config,
             self_tag,
             writer,
@@ -367,7 +368,6 @@ impl Coordinator {
             owed,
             stats,
             hedging,
-            admission: Admission::new(replica.memory()),
             transactions,
             replica,
             updater,
@@ -496,7 +496,7 @@ impl Coordinator {
             }
         }
         let (admission, timeout) = (&self.0.admission, self.0.config.timeout);
-        let small = admission.admit_small_updates((updates, of_updates), timeout);
+        let small = admission.admit_small_updates(updates, of_updates, timeout);
         let small = small.await?;
         let large = match of_others {
             // The batch admits these writes itself. A large request that was admitted must not wait for
@@ -593,6 +593,12 @@ impl Coordinator {
                 *outcome = form.outcome(reply);
             }
         }
+    }
+
+    /// Call it after a client was sent [`RequestError::Overloaded`], before more of its requests are read. It takes up to
+    /// a second, so that clients that retry at once leave time for requests that are served.
+    pub async fn back_off(&self) {
+        tokio::time::sleep_until(self.0.admission.back_off_until()).await;
     }
 
     /// A seed for commands that return random entries.

@@ -60,6 +60,7 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
         self.counters.stats.count(kind, failed.is_none());
         self.counters.tally.add(kind, level);
         if let Some((place, error)) = failed {
+            self.output.is_shed |= error == RequestError::Overloaded;
             let step = &self.steps[steps.start + place];
             let failed = Failed {
                 kind,

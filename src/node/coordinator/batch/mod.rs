@@ -117,7 +117,7 @@ impl Batch {
             // Boxed because it is rarely needed.
             Box::pin(sleep_until(until)).await;
         }
-        let small = admission.admit_small((requests.len(), bytes), shared.config.timeout);
+        let small = admission.admit_small(requests.len(), bytes, shared.config.timeout);
         let Ok(_small) = small.await else {
             return refuse(requests.len(), ran);
         };

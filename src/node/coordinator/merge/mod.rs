@@ -155,7 +155,7 @@ impl Merger<'_> {
         }
         let (admission, timeout) = (&inner.admission, inner.config.timeout);
         let small = admission
-            .admit_small((1, self.large.unwrap_or(bytes)), timeout)
+            .admit_small(1, self.large.unwrap_or(bytes), timeout)
             .await;
         let _small = small.or(Err(RequestError::Overloaded))?;
         let large = admission.admit(self.large.unwrap_or(0), timeout).await;
