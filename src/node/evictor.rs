@@ -61,7 +61,7 @@ impl Evictor {
                 tokio::task::yield_now().await;
             }
             self.send_all();
-            let has_no_victims = fruitless > 0 && self.replica.is_full();
+            let has_no_victims = fruitless >= self.replica.eviction_turns();
             self.replica.set_no_victims(has_no_victims);
             if has_no_victims {
                 // All records must stay, or are still being copied.

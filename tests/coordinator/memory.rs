@@ -175,6 +175,59 @@ async fn writes_go_on_while_a_lowered_limit_is_exceeded() {
     assert!(held < before - 100 * 2_000, "{held} of {before}");
 }
 
+impl Ring {
+    /// Writes so many bytes to a key through the first node.
+    async fn put(&self, key: usize, bytes: usize) -> Outcome {
+        let request = Request {
+            key: Bytes::from(format!("key:{key}")),
+            action: Action::Set {
+                value: Bytes::from(vec![b'v'; bytes]),
+                expires_at: None,
+            },
+            level: Level::Quorum,
+            is_sloppy: false,
+        };
+        let mut ran = self.nodes[0].coordinator.run(vec![request]).await;
+        ran.outcomes.pop().unwrap()
+    }
+
+    /// All nodes have this limit, and may evict all records.
+    fn limit(&self, bytes: u64) {
+        for node in &self.nodes {
+            node.replica.memory().set_policy(EvictionPolicy::All);
+            node.replica.memory().set(Some(bytes));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_go_on_while_buffers_fill_the_memory() {
+    let ring = Ring::new(3, 2, 2);
+    ring.limit(160_000);
+    for node in &ring.nodes {
+        node.replica.memory().on_measured(160_001, 0);
+    }
+    for key in 0..200 {
+        assert_eq!(ring.put(key, 500).await, Outcome::Written);
+        assert!(ring.nodes[0].store.bytes() < 12_000);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_search_again_once_a_record_was_evicted() {
+    let ring = Ring::new(1, 1, 1);
+    for key in 0..100 {
+        ring.put(key, 500).await;
+    }
+    ring.limit(20_000);
+    let node = &ring.nodes[0];
+    node.replica.set_no_victims(true);
+    let refused = ring.put(100, 500).await;
+    assert_eq!(refusal(&refused), Some(Refusal::OutOfMemory));
+    assert!(node.replica.evict(node.clock.wall()) > 0);
+    assert_eq!(ring.put(100, 500).await, Outcome::Written);
+}
+
 /// It must be certain that nothing was changed: clients retry updates that failed.
 #[tokio::test(start_paused = true)]
 async fn full_homes_refuse_updates_that_make_a_value_longer() {

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use thiserror::Error;
 use tokio::sync::Notify;
 use tracing::warn;
 
@@ -58,6 +59,29 @@ pub enum Followed {
     Kept,
     /// The other home must list the keys.
     Differs,
+}
+
+/// Why no room was made for a write.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+enum NoRoom {
+    #[error("eviction is turned off")]
+    NoEviction,
+    #[error("the value has half of max_memory or more")]
+    TooBig,
+    #[error("no record was found that may be evicted")]
+    NoVictims,
+    #[error("too few records may be evicted")]
+    FewVictims,
+    #[error("nearly all memory is used for other things than records")]
+    FewRecords,
+}
+
+/// The result of one turn of eviction.
+#[derive(Debug, Clone, Copy)]
+struct Turn {
+    bytes: u64,
+    /// In records that were examined.
+    cost: usize,
 }
 
 /// When records are evicted, by the prefix of their keys. The longest matching prefix applies.
@@ -201,7 +225,7 @@ impl Replica {
         self.store.groups()
     }
 
-    /// Sets whether a search of all groups has found nothing to evict. Until one does, writes do not search.
+    /// Sets whether a search of all groups has found nothing to evict. Until a record is evicted, writes do not search.
     /// While this node copies its records, there is no search, and writes do.
     pub fn set_no_victims(&self, has_no_victims: bool) {
         let has_no_victims = has_no_victims && !self.is_copying();
@@ -223,7 +247,7 @@ impl Replica {
         match self.is_copying() {
             // It would evict what it has just copied. The other homes evict too, and this node follows.
             true => 0,
-            false => self.evict_now(wall),
+            false => self.evict_now(wall).bytes,
         }
     }
 
@@ -232,7 +256,7 @@ impl Replica {
         self.sync_state.is_copying.load(Ordering::Relaxed)
     }
 
-    fn evict_now(&self, wall: Millis) -> u64 {
+    fn evict_now(&self, wall: Millis) -> Turn {
         let groups = self.store.groups().max(1);
         let group = self.room.next.fetch_add(1, Ordering::Relaxed) % groups;
         let policy = self.memory.policy();
@@ -244,7 +268,10 @@ impl Replica {
         };
         let now = self.now(wall).millis();
         let records = self.store.evict(group, now, turn_of);
-        let bytes = records.bytes;
+        let (bytes, cost) = (records.bytes, TURN_COST + records.examined);
+        if bytes > 0 {
+            self.room.has_no_victims.store(false, Ordering::Relaxed);
+        }
         if bytes > 0 && self.is_copying() {
             self.set_evicts_alone(wall);
         } else if bytes > 0 {
@@ -260,7 +287,7 @@ impl Replica {
                 records,
             });
         }
-        bytes
+        Turn { bytes, cost }
     }
 
     /// The evictions that the other homes do not know yet.
@@ -308,45 +335,73 @@ impl Replica {
     /// enough. Writes are not refused meanwhile. Each evicts twice the bytes that it adds, so that records still shrink.
     #[must_use]
     pub fn make_room(&self, growth: usize, wall: Millis) -> bool {
+        self.try_make_room(growth, wall).is_ok()
+    }
+
+    fn try_make_room(&self, growth: usize, wall: Millis) -> Result<(), NoRoom> {
         self.check_fullness();
         if self.has_room(growth) {
-            return true;
+            Ok(())
+        } else if self.memory.policy() == EvictionPolicy::None {
+            Err(NoRoom::NoEviction)
+        } else if self.memory.is_too_big(growth) {
+            Err(NoRoom::TooBig)
+        } else if self.room.has_no_victims.load(Ordering::Relaxed) {
+            Err(NoRoom::NoVictims)
+        } else {
+            // The credit is this write's own meanwhile: many small writes would use it up before a large one has enough.
+            let mut credit = self.take_credit(growth as u64);
+            let evicted = self.evict_for(growth, &mut credit, wall);
+            self.room.credit.fetch_add(credit, Ordering::Relaxed);
+            evicted
         }
-        let has_no_victims = self.room.has_no_victims.load(Ordering::Relaxed);
-        if self.memory.policy() == EvictionPolicy::None
-            || self.memory.is_too_big(growth)
-            || has_no_victims
-        {
-            return false;
-        }
+    }
+
+    /// Takes up to so many bytes of the credit.
+    fn take_credit(&self, bytes: u64) -> u64 {
+        let less = |credit: u64| Some(credit.saturating_sub(bytes));
         let credit = &self.room.credit;
-        let take = || {
-            let less = |credit: u64| credit.checked_sub(growth as u64);
-            let taken = credit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
-            taken.is_ok()
-        };
-        if take() {
-            return true;
-        }
-        let mut left = FRUITLESS_MAX;
-        for _ in 0..TURNS_MAX {
+        let before = credit.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+        before.map_or(0, |before| before.min(bytes))
+    }
+
+    /// Evicts until there is room, or enough credit, which is then spent. Its time is linear in `growth`: a few
+    /// milliseconds for a value that is written on a thread that serves requests.
+    fn evict_for(&self, growth: usize, credit: &mut u64, wall: Millis) -> Result<(), NoRoom> {
+        let (mut cost, mut fruitless_cost, mut fruitless_turns) = (0, 0, 0);
+        loop {
+            if let Some(rest) = credit.checked_sub(growth as u64) {
+                *credit = rest;
+                return Ok(());
+            }
+            if self.has_room(growth) {
+                return Ok(());
+            }
             if !self.memory.may_evict(self.store.bytes()) {
-                return false;
+                // Buffers fill the memory, for a moment. Records keep their least share, and writes are slowed.
+                let is_all = self.memory.policy() == EvictionPolicy::All;
+                let fits = is_all && !self.memory.may_evict(growth as u64);
+                return fits.then_some(()).ok_or(NoRoom::FewRecords);
             }
-            match self.evict_now(wall) {
-                0 if left == 0 => return false,
-                0 => left -= 1,
-                bytes => {
-                    left = FRUITLESS_MAX;
-                    credit.fetch_add(bytes / 2, Ordering::Relaxed);
-                }
+            let has_seen_all = fruitless_turns > self.store.groups().max(FRUITLESS_MIN);
+            if has_seen_all || fruitless_cost > SEARCH_COST_MAX {
+                return Err(NoRoom::NoVictims);
             }
-            if self.has_room(growth) || take() {
+            if cost > SEARCH_COST_MAX + growth / BYTES_PER_EXAMINED {
+                return Err(NoRoom::FewVictims);
+            }
+            let turn = self.evict_now(wall);
+            cost += turn.cost;
+            if turn.bytes == 0 {
+                fruitless_cost += turn.cost;
+                fruitless_turns += 1;
+            } else {
+                (fruitless_cost, fruitless_turns) = (0, 0);
+                *credit += turn.bytes / 2;
+                // The other homes must learn of it.
                 self.room.full.notify_one();
-                return true;
             }
         }
-        false
     }
 
     /// Applies a record that another home holds, while this node copies its partition.
@@ -440,9 +495,9 @@ impl Replica {
     ) -> Result<(), Refusal> {
         let value_bytes = record.value_bytes().max(packed_bytes);
         let needed = value_bytes + key.bytes.len();
-        if self.make_room(needed, wall) {
+        let Err(reason) = self.try_make_room(needed, wall) else {
             return Ok(());
-        }
+        };
         let held = self.summary(key);
         if held.is_some_and(|held| held.stamp >= record.stamp()) {
             // The store keeps what it holds.
@@ -485,6 +540,7 @@ impl Replica {
         if refused.is_power_of_two() {
             warn!(
                 refused,
+                %reason,
                 "refused a write: this node uses all the memory that it may (max_memory)"
             );
         }
@@ -511,10 +567,14 @@ impl Replica {
     }
 }
 
-/// Each of them frees up to a quarter of a group: enough for the longest values.
-const TURNS_MAX: usize = 256;
-/// Turns in succession that evict nothing before a write is refused. They take a few milliseconds.
-const FRUITLESS_MAX: u32 = 8;
+/// So many records are examined in a few milliseconds.
+const SEARCH_COST_MAX: usize = 32 * 1024;
+/// A turn in an empty group takes about as long as to examine so many.
+const TURN_COST: usize = 4;
+/// A record has at least 16 bytes, a turn evicts a quarter of what it examines, and half of that is credit.
+const BYTES_PER_EXAMINED: usize = 2;
+/// A turn may only promote records, so a store with few groups needs more than one turn in each.
+const FRUITLESS_MIN: u16 = 8;
 /// A record of this age is a repair, or a long value on a slow connection. It may exceed the limit a little, because a
 /// key that some homes have no memory for cannot be read at `quorum`: the homes must agree first.
 const REPAIR_AGE: Duration = Duration::from_secs(1);
@@ -526,3 +586,56 @@ const OWN_BYTES_MAX: usize = 512;
 const ALONE: Duration = Duration::from_secs(60);
 /// Evictions that wait to be sent: more than a node makes while it waits for its peers.
 const UNSENT_MAX: usize = 1_024;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{Expiry, Hlc, HlcTime, KeyHasher};
+    use crate::node::replica::SyncState;
+    use crate::ring::Partitions;
+    use crate::store::{Limits, Store};
+
+    #[test]
+    fn a_write_finds_its_victim_among_many_empty_groups() {
+        let (hasher, partitions) = (KeyHasher::new("test"), Partitions::new(4_096).unwrap());
+        let limits = Limits {
+            partitions: partitions.count(),
+            tombstone_age: Duration::from_secs(3_600),
+        };
+        let memory = Arc::new(MemoryLimit::new(Some(1_000_000)));
+        memory.set_policy(EvictionPolicy::All);
+        let replica = Replica::new(
+            Arc::new(Store::new(hasher, limits)),
+            Arc::new(Hlc::new(Duration::from_secs(10))),
+            1_000_000,
+            memory,
+            SyncState::complete(partitions),
+        );
+        let value = vec![b'v'; 100_000];
+        for number in 1..100_u64 {
+            let (bytes, version) = (
+                &number.to_le_bytes(),
+                Version {
+                    hlc: HlcTime(number),
+                    node: NodeTag(1),
+                },
+            );
+            let hash = hasher.hash(bytes);
+            let key = HashedKey {
+                bytes,
+                hash,
+                partition: partitions.of(hash),
+            };
+            let record = RecordRef {
+                version,
+                expiry: Expiry { version, at: None },
+                value: Some(&value),
+                kind: Kind::String,
+                covers: false,
+            };
+            let written = replica.write(key, record, Millis(500));
+            assert!(matches!(written, Ok(Written::Applied(_))), "{number}");
+        }
+        assert!(replica.store.keys() <= 10);
+    }
+}

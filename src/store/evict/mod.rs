@@ -97,6 +97,8 @@ pub struct EvictedRecords {
     pub up_to: Version,
     /// How many bytes they had.
     pub bytes: u64,
+    /// How many records were examined to choose them: the cost of the turn.
+    pub examined: usize,
     /// The keys of the group that stay, although they are not newer. `None`: they are many, or not known.
     pub rest: Option<Vec<(PartitionId, u32)>>,
     /// The whole keys, if somebody wants to know them: see [`Store::set_names_wanted`].
@@ -275,6 +277,7 @@ struct Victims {
     expired: Vec<usize>,
     main: Vec<usize>,
     bytes: u64,
+    examined: usize,
     /// The age and the bucket of every record of the group, if the turn has looked at all of them.
     all: Option<Vec<(u64, usize)>>,
 }
@@ -315,6 +318,7 @@ impl Store {
         let buckets = victims.small.into_iter().chain(victims.main);
         let buckets = buckets.chain(victims.expired);
         let evicted = EvictedRecords {
+            examined: victims.examined,
             rest,
             names,
             ..self.remove(group, (buckets, small), Epoch::of(now))
@@ -680,6 +684,7 @@ fn look(
         let Some(slot) = group.table.get_bucket(bucket) else {
             continue;
         };
+        victims.examined += 1;
         let packed = group.slab.get(slot.place());
         if packed.is_unreadable() {
             continue;
