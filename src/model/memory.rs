@@ -148,6 +148,16 @@ impl MemoryLimit {
         bytes as u64 >= self.bytes.load(Ordering::Relaxed) / 2
     }
 
+    /// How many bytes should be free before a value of this length is written, for the copies that are made on the way.
+    /// `None`: what a full node keeps spare is enough, or nothing is evicted for this value.
+    #[must_use]
+    pub fn room_for_copies(&self, bytes: usize) -> Option<u64> {
+        let limit = self.bytes()?;
+        let copies = (bytes as u64).saturating_mul(COPIES);
+        let may_evict = self.policy() != EvictionPolicy::None && !self.is_too_big(bytes);
+        (may_evict && copies > limit / SPARE_PART).then_some(copies.min(limit / COPIES_PART))
+    }
+
     /// Whether records may have this many bytes for the sake of a repair, which may exceed the limit a little.
     #[must_use]
     pub fn has_room_for_repairs(&self, records: u64) -> bool {
@@ -244,6 +254,10 @@ impl MemoryPart {
 /// Eviction begins when less than this part of the limit is free: enough for what a node writes between two
 /// measurements of its memory.
 const SPARE_PART: u64 = 16;
+/// Besides the request itself: the frame for the peers, their queues, and the record.
+const COPIES: u64 = 3;
+/// At most this part of the limit is freed for them.
+const COPIES_PART: u64 = 4;
 /// By this part of the limit repairs may exceed it.
 const REPAIRS_PART: u64 = 32;
 

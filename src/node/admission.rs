@@ -25,11 +25,12 @@ use std::time::Duration;
 
 use thiserror::Error;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::backlog::Backlog;
 use super::pace::Pace;
-use crate::env::{Clock, pool_threads};
+use super::replica::Replica;
+use crate::env::{Clock, Tasks, pool_threads, trim_memory};
 use crate::model::{MemoryLimit, MemoryPart, MemoryShare, lock};
 use crate::net::{LARGE_BYTES, time_budget};
 
@@ -45,6 +46,8 @@ pub(super) struct Admission {
     memory: Arc<MemoryLimit>,
     /// Of writes, while the process is above its memory limit.
     slowed: Pace,
+    /// One permit.
+    making_room: Semaphore,
     /// Of refused batches.
     refusals: Pace,
     clock: Arc<dyn Clock>,
@@ -136,6 +139,7 @@ impl Admission {
             small_updates: Turns::new(UPDATES_PER_PROCESSOR),
             memory: Arc::clone(limit),
             slowed: Pace::new(0),
+            making_room: Semaphore::new(1),
             refusals: Pace::new(REFUSALS_PER_PROCESSOR_S * pool_threads() as u64),
             clock: Arc::clone(clock),
         }
@@ -148,16 +152,48 @@ impl Admission {
         self.refusals.take_within(1, now, BACK_OFF_MAX)
     }
 
-    /// Until when writes of so many bytes wait, if the process is above its memory limit. Their copies for a slow peer can
-    /// grow faster than the memory of evicted records is returned.
-    pub(super) fn slowed_until(&self, bytes: usize, clock: &dyn Clock) -> Option<Instant> {
-        let limit = self
-            .memory
-            .exceeded()
-            .filter(|_| bytes >= SLOWED_BYTES_MIN)?;
-        self.slowed.set(limit / SLOWED_PART);
-        let now = clock.monotonic();
+    /// Waits until the memory of this node allows writes of so many bytes to begin: see [`Self::slowed_until`] and
+    /// [`Self::make_room_ahead`]. It never fails, and takes about a second at most.
+    pub(super) async fn wait_for_memory(&self, bytes: usize, replica: &Replica, tasks: &Tasks) {
+        // Boxed because they are rarely needed.
+        if let Some(until) = self.slowed_until(bytes) {
+            Box::pin(sleep_until(until)).await;
+        }
+        if bytes >= LARGE_BYTES {
+            let room = self.make_room_ahead(bytes, replica, tasks);
+            let _timed_out = Box::pin(timeout(ROOM_WAIT_MAX, room)).await;
+        }
+    }
+
+    /// Whether writes of so many bytes are slowed, because the process is above its memory limit.
+    pub(super) fn is_slowed(&self, bytes: usize) -> bool {
+        bytes >= SLOWED_BYTES_MIN && self.memory.exceeded().is_some()
+    }
+
+    /// Until when writes of so many bytes wait, if they are slowed. Their copies for a slow peer can grow faster than the
+    /// memory of evicted records is returned.
+    fn slowed_until(&self, bytes: usize) -> Option<Instant> {
+        if !self.is_slowed(bytes) {
+            return None;
+        }
+        self.slowed.set(self.memory.bytes()? / SLOWED_PART);
+        let now = self.clock.monotonic();
         Some(self.slowed.take_within(bytes as u64, now, SLOWED_MAX))
+    }
+
+    /// Evicts records for the copies that are made of a large write, if the spare memory of a full node is too little
+    /// for them. The other homes follow the evictions, so they get room too.
+    async fn make_room_ahead(&self, bytes: usize, replica: &Replica, tasks: &Tasks) {
+        let Some(copies) = self.memory.room_for_copies(bytes) else {
+            return;
+        };
+        // One at a time: each would evict for the same lack.
+        let _alone = self.making_room.acquire().await;
+        if replica.evict_ahead(copies, &*self.clock).await > 0 {
+            // An error means that the node is stopping.
+            let _ended = tasks.offload(trim_memory).await;
+            sleep(MEASURED_WITHIN).await;
+        }
     }
 
     /// Waits until so many reads and plain writes may start, unless they are large together: then [`Self::admit`] is
@@ -259,6 +295,10 @@ const SLOWED_PART: u64 = 16;
 /// Less is not worth a timer.
 const SLOWED_BYTES_MIN: usize = 1024;
 const SLOWED_MAX: Duration = Duration::from_millis(100);
+/// Enough to evict a million records.
+const ROOM_WAIT_MAX: Duration = Duration::from_secs(1);
+/// Close to its limit, a node measures its memory every 20 ms.
+const MEASURED_WITHIN: Duration = Duration::from_millis(25);
 
 #[cfg(test)]
 mod tests {
@@ -401,12 +441,10 @@ mod tests {
         let limit = Arc::new(MemoryLimit::new(Some(256 << 20)));
         let (admission, clock) = (admission(&limit), crate::env::SystemClock);
         limit.on_measured(256 << 20, 0);
-        assert_eq!(admission.slowed_until(MIB, &clock), None);
+        assert_eq!(admission.slowed_until(MIB), None);
         limit.on_measured(257 << 20, 0);
-        assert_eq!(admission.slowed_until(0, &clock), None, "reads go on");
-        let last = (0..20)
-            .filter_map(|_| admission.slowed_until(MIB, &clock))
-            .max();
+        assert_eq!(admission.slowed_until(0), None, "reads go on");
+        let last = (0..20).filter_map(|_| admission.slowed_until(MIB)).max();
         assert_eq!(last, Some(clock.monotonic() + SLOWED_MAX));
     }
 

@@ -228,6 +228,31 @@ async fn writes_search_again_once_a_record_was_evicted() {
     assert_eq!(ring.put(100, 500).await, Outcome::Written);
 }
 
+#[tokio::test(start_paused = true)]
+async fn updates_are_slowed_above_the_limit() {
+    let ring = Ring::new(1, 1, 1);
+    ring.limit(160_000);
+    ring.nodes[0].replica.memory().on_measured(160_001, 0);
+    let append = Change::of(&format!("APPEND key {}", "v".repeat(2_000)));
+    let begun = SystemClock.monotonic();
+    let outcome = ring.run(0, Action::Update(append)).await;
+    assert_eq!(outcome, Outcome::Updated(Reply::Integer(2_000)));
+    assert!(begun.elapsed() >= Duration::from_millis(100));
+}
+
+#[tokio::test(start_paused = true)]
+async fn room_is_made_for_the_copies_of_a_large_value() {
+    let ring = Ring::new(1, 1, 1);
+    ring.limit(4_000_000);
+    for key in 0..370 {
+        ring.put(key, 10_000).await;
+    }
+    assert!(ring.nodes[0].store.bytes() > 3_700_000);
+    assert_eq!(ring.put(370, 250_000).await, Outcome::Written);
+    let free = 4_000_000 - ring.nodes[0].store.bytes();
+    assert!((490_000..800_000).contains(&free), "{free}");
+}
+
 /// It must be certain that nothing was changed: clients retry updates that failed.
 #[tokio::test(start_paused = true)]
 async fn full_homes_refuse_updates_that_make_a_value_longer() {

@@ -22,6 +22,9 @@ pub(super) fn run_local(
     stats: &RespStats,
     reply: &mut Encoder<'_>,
 ) -> Option<bool> {
+    if local.is_slowed(bytes) {
+        return None;
+    }
     let (outcomes, shape): (Outcomes, _) = match *command {
         // Values go straight from the store into the output.
         DataCommand::Get { key } => return get(local, (key, true), stats, reply).then_some(true),

@@ -45,6 +45,12 @@ impl<'a> Local<'a> {
         self.database = database;
     }
 
+    /// Whether a command of so many bytes must take the usual path, which slows writes above the memory limit.
+    #[must_use]
+    pub fn is_slowed(&self, bytes: usize) -> bool {
+        self.inner.admission.is_slowed(bytes)
+    }
+
     /// See [`Store::prefetch`](crate::store::Store::prefetch).
     pub fn prefetch(&self, keys: LookAhead<'_>) {
         self.inner

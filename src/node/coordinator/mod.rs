@@ -496,6 +496,7 @@ impl Coordinator {
             }
         }
         let (admission, timeout) = (&self.0.admission, self.0.config.timeout);
+        self.0.wait_for_memory(of_updates).await;
         let small = admission.admit_small_updates(updates, of_updates, timeout);
         let small = small.await?;
         let large = match of_others {
@@ -683,6 +684,12 @@ impl Coordinator {
 }
 
 impl Inner {
+    /// See [`Admission::wait_for_memory`].
+    fn wait_for_memory(&self, bytes: usize) -> impl Future<Output = ()> {
+        self.admission
+            .wait_for_memory(bytes, &self.replica, &self.env.tasks)
+    }
+
     pub(super) fn hashed<'a>(&self, view: &View, bytes: &'a [u8]) -> HashedKey<'a> {
         let hash = self.hasher.hash(bytes);
         HashedKey {

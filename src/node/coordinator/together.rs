@@ -66,6 +66,7 @@ impl Coordinator {
         let (admission, timeout) = (&self.0.admission, self.0.config.timeout);
         let proposer = self.0.updater.proposer();
         let held: usize = work.keys.iter().map(|key| proposer.held_bytes(key)).sum();
+        self.0.wait_for_memory(bytes).await;
         let small = admission.admit_small_updates(work.keys.len(), bytes, timeout);
         let Ok(_small) = small.await else {
             return Err(RequestError::Overloaded);

@@ -17,6 +17,7 @@ use tracing::warn;
 use bytes::Bytes;
 
 use super::{Replica, Written};
+use crate::env::Clock;
 use crate::model::{
     Database, Epoch, EvictionPolicy, EvictionTurn, HashedKey, KeyLock, Kind, MemoryLimit, Metric,
     Millis, NodeTag, PartitionId, Record, RecordRef, Summary, Version, lock,
@@ -249,6 +250,27 @@ impl Replica {
             true => 0,
             false => self.evict_now(wall).bytes,
         }
+    }
+
+    /// Evicts until so many bytes are free, and lets other tasks run in between. Returns the bytes that were evicted.
+    pub async fn evict_ahead(&self, free: u64, clock: &dyn Clock) -> u64 {
+        // Computed once: until freed memory is returned to the system, measurements count it as used.
+        let wanted = self.memory.used(self.store.bytes()).saturating_add(free);
+        let lack = wanted.saturating_sub(self.memory.bytes().unwrap_or(u64::MAX));
+        let (mut evicted, mut fruitless) = (0, 0);
+        while evicted < lack
+            && fruitless < self.store.groups()
+            && self.memory.may_evict(self.store.bytes())
+            && !self.room.has_no_victims.load(Ordering::Relaxed)
+        {
+            let bytes = self.evict(clock.wall());
+            fruitless = if bytes == 0 { fruitless + 1 } else { 0 };
+            evicted += bytes;
+            // The other homes must learn of it.
+            self.room.full.notify_one();
+            tokio::task::yield_now().await;
+        }
+        evicted
     }
 
     /// Whether this node is still copying its records from others: then it does not know which of them are in use.

@@ -13,7 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::item::{Deferred, ExpireOp, Item, Op, RetriedRequest, Start};
 use super::outbox::{Expected, Outbox, PeerBatch, What};
@@ -113,10 +113,7 @@ impl Batch {
             takes_large: false,
         };
         let admission = &shared.admission;
-        if let Some(until) = admission.slowed_until(bytes, &*shared.env.clock) {
-            // Boxed because it is rarely needed.
-            Box::pin(sleep_until(until)).await;
-        }
+        shared.wait_for_memory(bytes).await;
         let small = admission.admit_small(requests.len(), bytes, shared.config.timeout);
         let Ok(_small) = small.await else {
             return refuse(requests.len(), ran);
