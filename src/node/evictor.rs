@@ -8,20 +8,22 @@
 //! A node with much less memory than another home evicts alone: the other one keeps its records. The digests of the
 //! small node then differ from those of the others for good, so it publishes none for a while.
 //!
-//! If a message is lost, or a home was down, the homes differ. Anti-entropy finds the difference and decides it.
+//! A lost message is sent again a few times. If that fails too, or a home was down, the homes differ. Anti-entropy finds
+//! the difference and decides it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde_bytes::Bytes as ByteSlice;
-use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::sleep;
 
+use super::call::call;
 use super::pubsub::{Channels, KeyEvent};
 use super::replica::{Evicted, Replica};
-use crate::env::Env;
-use crate::model::{Epoch, Millis, NodeTag, Version};
+use crate::env::{Clock, Env};
+use crate::model::{Epoch, NodeTag, Version};
 use crate::net::{CallError, Lane, Operations, Response, Transport};
 use crate::ring::View;
 use crate::store::EvictionCheck;
@@ -40,13 +42,14 @@ pub struct Evictor {
     pub replica: Arc<Replica>,
     /// Calls to peers.
     pub transport: Arc<dyn Transport>,
-    /// Knows who wants to be told of evicted keys.
+    /// Knows who subscribes to notifications of evicted keys.
     pub channels: Arc<Channels>,
 }
 
 impl Evictor {
     /// Evicts whenever memory runs out, for as long as the environment's tasks run.
     pub async fn run(self) {
+        let retrying = Arc::new(Semaphore::new(RETRYING_MAX));
         let mut pause = PAUSE_MIN;
         loop {
             self.replica.full().await;
@@ -56,16 +59,16 @@ impl Evictor {
                     0 => fruitless += 1,
                     _ => fruitless = 0,
                 }
-                self.send_all();
+                self.send_all(&retrying);
                 // Requests come first.
                 tokio::task::yield_now().await;
             }
-            self.send_all();
+            self.send_all(&retrying);
             let has_no_victims = fruitless >= self.replica.eviction_turns();
             self.replica.set_no_victims(has_no_victims);
             if has_no_victims {
                 // All records must stay, or are still being copied.
-                tokio::time::sleep(pause).await;
+                sleep(pause).await;
                 pause = (pause * 2).min(PAUSE_MAX);
             } else {
                 pause = PAUSE_MIN;
@@ -73,17 +76,17 @@ impl Evictor {
         }
     }
 
-    fn send_all(&self) {
+    fn send_all(&self, retrying: &Arc<Semaphore>) {
         for evicted in self.replica.unsent_evictions() {
             for key in &evicted.records.names {
                 self.channels.key_events().note(KeyEvent::Evicted, key);
             }
-            self.send(&evicted);
+            self.send(&evicted, retrying);
         }
     }
 
     /// Sends an eviction to the other homes of the records.
-    fn send(&self, evicted: &Evicted) {
+    fn send(&self, evicted: &Evicted, retrying: &Arc<Semaphore>) {
         let view = Arc::clone(&self.view.borrow());
         let mut of_homes: BTreeMap<NodeTag, Keys> = BTreeMap::new();
         let others = |partition| {
@@ -108,14 +111,14 @@ impl Evictor {
             group: evicted.group,
             epoch: evicted.epoch,
             up_to: evicted.records.up_to,
-            wall: self.env.clock.wall(),
-            deadline: self.env.clock.monotonic() + CALL_MAX,
+            has_rest: evicted.records.rest.is_some(),
+            clock: Arc::clone(&self.env.clock),
             replica: Arc::clone(&self.replica),
             transport: Arc::clone(&self.transport),
+            retrying: Arc::clone(retrying),
         };
         for (home, keys) in of_homes {
-            let has_rest = evicted.records.rest.is_some();
-            message.clone().send(home, keys, has_rest);
+            self.env.tasks.spawn(message.clone().deliver(home, keys));
         }
     }
 }
@@ -129,48 +132,91 @@ struct Keys {
     check: EvictionCheck,
 }
 
-/// What homes must know of an eviction besides its keys.
+/// An eviction on its way to the other homes.
 #[derive(Clone)]
 struct Message {
     group: u16,
     epoch: Epoch,
     up_to: Version,
-    wall: Millis,
-    deadline: Instant,
+    has_rest: bool,
+    clock: Arc<dyn Clock>,
     replica: Arc<Replica>,
     transport: Arc<dyn Transport>,
+    /// A permit for each message that is being sent again.
+    retrying: Arc<Semaphore>,
+}
+
+/// What came of sending an eviction once.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Sent {
+    /// The home has replied, or is down.
+    Done,
+    /// The home holds other records, and needs the keys that were evicted.
+    Differs,
+    /// It was lost or refused, or its reply was lost.
+    Failed,
 }
 
 impl Message {
-    /// Sends the keys that stay, if they are known, and otherwise those that were evicted. A home that holds other
-    /// records asks for the latter.
-    fn send(self, home: NodeTag, keys: Keys, has_rest: bool) {
-        let check = keys.check;
+    /// Sends the keys that stay, if they are known, and otherwise those that were evicted. If that fails, the latter are
+    /// sent a few more times: it is harmless if they arrive twice, and much cheaper than a repair.
+    async fn deliver(self, home: NodeTag, keys: Keys) {
+        let mut sent = self.send(home, &keys, self.has_rest).await;
+        if sent == Sent::Differs && self.has_rest {
+            sent = self.send(home, &keys, false).await;
+        }
+        if sent != Sent::Failed {
+            return;
+        }
+        // Without a permit, or after the last retry, anti-entropy finds the difference.
+        let Ok(_retrying) = self.retrying.try_acquire() else {
+            return;
+        };
+        for _ in 0..RETRIES_MAX {
+            sleep(RETRY_PAUSE).await;
+            if self.send(home, &keys, false).await != Sent::Failed {
+                return;
+            }
+        }
+    }
+
+    async fn send(&self, home: NodeTag, keys: &Keys, is_rest: bool) -> Sent {
+        let (now, check) = (self.clock.now(), keys.check);
         let operation = Operation::Evict(WireEviction {
             group: self.group,
             epoch: self.epoch,
             up_to: to_wire(self.up_to),
             memory: self.replica.memory().bytes().unwrap_or(0),
-            keys: ByteSlice::new(if has_rest { &keys.rest } else { &keys.evicted }),
-            all_but: has_rest.then_some((check.partitions, check.count, check.sum)),
+            keys: ByteSlice::new(if is_rest { &keys.rest } else { &keys.evicted }),
+            all_but: is_rest.then_some((check.partitions, check.count, check.sum)),
         });
-        let mut operations = Operations::new(self.replica.frame_context(self.wall));
+        let mut operations = Operations::new(self.replica.frame_context(now.wall));
         operations.push(&operation);
         self.replica.count_eviction_bytes(operations.bytes());
-        let (transport, deadline) = (Arc::clone(&self.transport), self.deadline);
-        let on_response = move |response: Result<Response<'_>, CallError>| {
-            if let Ok(mut response) = response {
-                match response.answers.read()? {
-                    Answer::Kept => self.replica.set_evicts_alone(self.wall),
-                    Answer::Differs if has_rest => self.send(home, keys, false),
-                    _ => {}
+        let replica = Arc::clone(&self.replica);
+        let read = move |response: &mut Response<'_>| {
+            Ok(match response.answers.read()? {
+                Answer::Kept => {
+                    replica.set_evicts_alone(now.wall);
+                    Sent::Done
                 }
-            }
-            Ok(())
+                Answer::Differs => Sent::Differs,
+                Answer::Refused(_) => Sent::Failed,
+                _ => Sent::Done,
+            })
         };
-        // If it is not sent, anti-entropy finds the difference.
-        let sink = Box::new(on_response);
-        let _sent = transport.call(home, Lane::Bulk, &operations, deadline, sink);
+        let (to, deadline) = ((home, Lane::Bulk), now.monotonic + CALL_MAX);
+        let reply = call(&self.transport, to, &operations, deadline, read);
+        drop(operations);
+        let sent = match reply {
+            Ok(reply) => reply.await,
+            Err(error) => Err(error),
+        };
+        match sent {
+            Ok(sent) => sent,
+            Err(CallError::Unreachable | CallError::TooLong) => Sent::Done,
+            Err(CallError::Busy | CallError::ConnectionLost | CallError::TimedOut) => Sent::Failed,
+        }
     }
 }
 
@@ -178,3 +224,8 @@ impl Message {
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 const CALL_MAX: Duration = Duration::from_secs(1);
+/// With their timeouts they take four seconds, a digest epoch. Repair begins after digests have differed in two.
+const RETRIES_MAX: u32 = 3;
+const RETRY_PAUSE: Duration = Duration::from_millis(300);
+/// A message has at most 64 KiB, and usually about one.
+const RETRYING_MAX: usize = 512;

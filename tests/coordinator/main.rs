@@ -78,6 +78,8 @@ struct Ring {
     view: Arc<View>,
     quorum: Quorum,
     is_sloppy: bool,
+    /// What nodes do in the background, if they start from now on.
+    works: &'static [Work],
     started: Instant,
     tasks: Tasks,
 }
@@ -140,6 +142,7 @@ impl Ring {
             view: Arc::new(View::new(params, members.collect())),
             quorum,
             is_sloppy: true,
+            works: &[Work::Replay],
             started: SystemClock.monotonic(),
             tasks,
         };
@@ -180,7 +183,7 @@ impl Ring {
         let mut node = assemble(&settings(id, self.quorum), doors).unwrap();
         let service = Arc::clone(&node.peer_server) as Arc<dyn PeerService>;
         self.network.connect(id.tag(), service);
-        node.start(&[Work::Replay]);
+        node.start(self.works);
         let status = node.status;
         Node {
             id: id.clone(),

@@ -253,6 +253,30 @@ async fn room_is_made_for_the_copies_of_a_large_value() {
     assert!((490_000..800_000).contains(&free), "{free}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_lost_eviction_is_sent_again() {
+    let mut ring = Ring::new(3, 2, 2);
+    // Only the first node evicts by itself.
+    ring.works = &[Work::Evict];
+    let (id, disk) = (ring.nodes[0].id.clone(), Arc::clone(&ring.nodes[0].disk));
+    ring.nodes[0].tasks.stop();
+    ring.nodes[0] = ring.start(&id, Memory::Complete, 2, disk);
+    for key in 0..100 {
+        ring.put(key, 500).await;
+    }
+    settle().await;
+    ring.isolate(0);
+    ring.limit(30_000);
+    ring.nodes[0].replica.check_fullness();
+    tokio::time::sleep(Duration::from_millis(1_500)).await;
+    let keys = || ring.nodes.iter().map(|node| node.store.keys());
+    let left = ring.nodes[0].store.keys();
+    assert!(left < 60 && keys().eq([left, 100, 100]));
+    ring.heal(0);
+    settle().await;
+    assert!(keys().eq([left; 3]));
+}
+
 /// It must be certain that nothing was changed: clients retry updates that failed.
 #[tokio::test(start_paused = true)]
 async fn full_homes_refuse_updates_that_make_a_value_longer() {
