@@ -598,6 +598,15 @@ impl Doctor {
                           manifest): otherwise the system ends this process before the limit is reached";
             return vec![Finding::problem(CHECK, found, advice)];
         }
+        if self
+            .status
+            .replica
+            .evicts_alone(self.status.env.clock.wall())
+        {
+            found += "; it evicts alone: anti-entropy skips it, and tombstones are not purged";
+            let advice = "give all nodes the same max_memory";
+            return vec![Finding::warning(CHECK, found, advice)];
+        }
         if self.status.replica.memory().policy() != EvictionPolicy::None {
             let Some(age) = self.status.store.evicted_age() else {
                 return vec![Finding::ok(CHECK, found)];

@@ -6,7 +6,8 @@
 //! equal: an eviction counts from the digest epoch in which it was decided, whenever the message arrives.
 //!
 //! A node with much less memory than another home evicts alone: the other one keeps its records. The digests of the
-//! small node then differ from those of the others for good, so it publishes none for a while.
+//! small node then differ from those of the others for good, so it publishes none for a while. Meanwhile no home of
+//! its partitions purges tombstones: that needs equal digests, also for keys that are never evicted.
 //!
 //! A lost message is sent again a few times. If that fails too, or a home was down, the homes differ. Anti-entropy finds
 //! the difference and decides it.

@@ -266,6 +266,8 @@ fn a_node_that_restarts_with_less_memory_keeps_the_useful_records() {
     cluster.restart_with(2, &[("QUORATE_MAX_MEMORY", "96MiB")]);
     eventually("it has copied", PATIENCE, || cluster.settled());
     assert!(cluster.metric(2, "quorate_store_keys") < Some(5_000));
+    let (findings, _is_well) = cluster.doctor(2);
+    assert!(findings.contains("evicts alone"), "{findings}");
     cluster.kill(0);
     cluster.kill(1);
     let mut connection = cluster.connect(2);
