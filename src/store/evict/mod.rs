@@ -30,22 +30,20 @@
 
 mod estimate;
 mod exempt;
+mod victims;
 
-use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
-use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use self::victims::{Victims, WINDOW, choose};
 use super::digests::GROUP;
 use super::slab::Arrival;
-use super::{Applied, Arriving, Group, Held, Slot, Store, place_in_group, table_hash};
+use super::{Applied, Arriving, Group, Held, Store, place_in_group, table_hash};
 use crate::model::{
-    Epoch, EvictionTurn, HashedKey, HlcTime, Mergeable, Metric, Millis, PartitionId, RecordRef,
-    Version,
+    Epoch, EvictionTurn, HashedKey, Mergeable, Metric, Millis, PartitionId, RecordRef, Version,
 };
 
 pub use estimate::HitEstimate;
@@ -250,36 +248,6 @@ impl Evictions {
             self.ghosts = vec![0; records];
         }
     }
-}
-
-/// A record that may be evicted. The order is by age: the greatest is the oldest.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Candidate {
-    written: Reverse<u64>,
-    bucket: usize,
-    bytes: u64,
-}
-
-/// The records of a window.
-#[derive(Debug, Default)]
-struct Window {
-    small: Vec<Candidate>,
-    /// In the order of their buckets.
-    main: Vec<Candidate>,
-    small_bytes: u64,
-    bytes: u64,
-}
-
-/// The records that a turn evicts, by their buckets.
-#[derive(Debug, Default)]
-struct Victims {
-    small: Vec<usize>,
-    expired: Vec<usize>,
-    main: Vec<usize>,
-    bytes: u64,
-    examined: usize,
-    /// The age and the bucket of every record of the group, if the turn has looked at all of them.
-    all: Option<Vec<(u64, usize)>>,
 }
 
 impl Store {
@@ -614,159 +582,10 @@ impl Store {
     }
 }
 
-/// Chooses the records to evict from the window whose turn it is.
-fn choose(
-    group: &mut Group,
-    now: Millis,
-    turn_of: &impl Fn(&[u8], bool) -> EvictionTurn,
-) -> Victims {
-    let buckets = group.table.num_buckets();
-    let windows = buckets.div_ceil(WINDOW).max(1);
-    let evictions = group.evictions.get_or_insert_default();
-    evictions.hands.resize(windows, 0);
-    let turn = evictions.next;
-    let (mut number, mut window, mut victims) = (0, Window::default(), Victims::default());
-    // A table that has shrunk may have empty windows.
-    for turn in turn..turn + windows {
-        number = turn % windows;
-        let first = number * WINDOW;
-        let buckets = first..(first + WINDOW).min(buckets);
-        victims.all = (windows == 1).then(Vec::new);
-        window = look(group, buckets, (now, &mut victims), turn_of);
-        if window.bytes + victims.bytes > 0 {
-            break;
-        }
-    }
-    if let Some(evictions) = &mut group.evictions {
-        evictions.next = number + 1;
-    }
-    let first = number * WINDOW;
-    let wanted = (window.bytes + victims.bytes) / PART;
-    let spared = Millis(now.0.saturating_sub(SPARED_MS));
-    let (mut small, mut small_bytes) = (BinaryHeap::from(window.small), window.small_bytes);
-    while victims.bytes < wanted
-        && let Some(oldest) = small.peek().copied()
-        && (small_bytes > window.bytes / SMALL_PART || window.main.is_empty())
-        && HlcTime(oldest.written.0).millis() < spared
-    {
-        small.pop();
-        small_bytes -= oldest.bytes;
-        let Some(slot) = group.table.get_bucket_mut(oldest.bucket) else {
-            continue;
-        };
-        if slot.uses() >= USES_OF_MAIN && oldest.written != Reverse(0) {
-            slot.set_main();
-        } else {
-            victims.small.push(oldest.bucket);
-            victims.bytes += oldest.bytes;
-        }
-    }
-    turn_hand(group, (number, first), &window.main, wanted, &mut victims);
-    if victims.bytes == 0 {
-        // Only young records are left.
-        if let Some(young) = small.pop() {
-            victims.small.push(young.bucket);
-            victims.bytes += young.bytes;
-        }
-    }
-    victims
-}
-
-/// Collects the records in these buckets. Those that have expired are evicted at once.
-fn look(
-    group: &Group,
-    buckets: Range<usize>,
-    (now, victims): (Millis, &mut Victims),
-    turn_of: &impl Fn(&[u8], bool) -> EvictionTurn,
-) -> Window {
-    let mut window = Window::default();
-    for bucket in buckets {
-        let Some(slot) = group.table.get_bucket(bucket) else {
-            continue;
-        };
-        victims.examined += 1;
-        let packed = group.slab.get(slot.place());
-        if packed.is_unreadable() {
-            continue;
-        }
-        let (bytes, written) = (packed.bytes(), packed.stamp().newest().hlc.0);
-        if let Some(all) = &mut victims.all {
-            all.push((written, bucket));
-        }
-        let turn = turn_of(packed.key(), packed.expires_at().is_some());
-        if turn == EvictionTurn::Never {
-            // Nor if it has expired: it may have to leave a tombstone.
-            continue;
-        }
-        if packed.is_expired(now) {
-            victims.expired.push(bucket);
-            victims.bytes += bytes;
-            continue;
-        }
-        let is_first = turn == EvictionTurn::First;
-        let candidate = Candidate {
-            // As if it were the oldest.
-            written: Reverse(if is_first { 0 } else { written }),
-            bucket,
-            bytes,
-        };
-        window.bytes += bytes;
-        if slot.is_main() && !is_first {
-            window.main.push(candidate);
-        } else {
-            window.small.push(candidate);
-            window.small_bytes += bytes;
-        }
-    }
-    window
-}
-
-/// Moves the hand of a window through its main records until enough is evicted. One that was requested stays and
-/// loses a request, so there are at most four rounds.
-fn turn_hand(
-    group: &mut Group,
-    (number, first): (usize, usize),
-    main: &[Candidate],
-    wanted: u64,
-    victims: &mut Victims,
-) {
-    let Some(hand) = group
-        .evictions
-        .as_mut()
-        .and_then(|evictions| evictions.hands.get_mut(number))
-    else {
-        return;
-    };
-    let from = main.partition_point(|one| one.bucket < first + usize::from(*hand));
-    let mut ahead: VecDeque<_> = main[from..].iter().chain(&main[..from]).collect();
-    while victims.bytes < wanted
-        && let Some(one) = ahead.pop_front()
-    {
-        let slot = group.table.get_bucket_mut(one.bucket);
-        if slot.is_some_and(Slot::take_use) {
-            ahead.push_back(one);
-        } else {
-            victims.main.push(one.bucket);
-            victims.bytes += one.bytes;
-            *hand = u16::try_from(one.bucket - first + 1).unwrap_or(0);
-        }
-    }
-}
-
 /// The table tags entries with the seven bits above this one.
 const KEY_SHIFT: u32 = 25;
-/// Buckets: few enough for a turn of a millisecond. If the whole group fits, other homes need no list of its victims.
-const WINDOW: usize = 16_384;
 /// Keys or buckets that are looked at for one eviction of another home. Its table may be half as large as this one.
 const FOLLOWED_MAX: usize = 2 * WINDOW;
-/// A turn evicts this part of a window.
-const PART: u64 = 4;
-/// A turn leaves this part of a window to small records. Until the next turn, they also get all that it has freed.
-const SMALL_PART: u64 = 50;
-/// So many requests make a small record a main one.
-const USES_OF_MAIN: u32 = 2;
-/// Nearly always, a write has reached all reachable homes within this time.
-const SPARED_MS: u64 = 50;
 /// A record that arrives so long after it was written is a copy.
 const LATE: Duration = Duration::from_secs(10);
 

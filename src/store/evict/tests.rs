@@ -2,7 +2,7 @@ use bytes::Bytes;
 
 use super::super::{Limits, Promised};
 use super::*;
-use crate::model::{Expiry, KeyHasher, NodeTag, Prior, Record, Stamp};
+use crate::model::{Expiry, HlcTime, KeyHasher, NodeTag, Prior, Record, Stamp};
 
 /// All keys of these stores are in one group.
 fn store() -> Store {
