@@ -10,8 +10,8 @@
 //! There are no queues here: they would need an order of all records, in memory and under locks. The table of
 //! a group has a count of requests and a mark *main* for each record, in bits that its place does not need. A turn
 //! looks at a window of some thousand records, takes the age of small ones from their versions, and lets a
-//! hand move through the main ones. It evicts a quarter of the window. On three traces of real caches, its
-//! hit ratio is at most 0.5 points below that of the queues.
+//! hand move through the main ones. It evicts a quarter of the window. On traces of real caches, its
+//! hit ratio was up to 0.7 points below that of the queues.
 //!
 //! # What is remembered
 //!
@@ -25,8 +25,41 @@
 //! acknowledged, w replicas have acknowledged it, and at most n - w < r can hold an older one. So a read
 //! returns the newest version that was acknowledged, or nothing, but never an older one.
 //!
-//! The price is that a replica which missed a record cannot take it later if it has evicted something newer.
-//! If a majority holds the record, anti-entropy restores it ([`Store::restore`]).
+//! # Why nothing older gets in
+//!
+//! - **Late messages and hints.** Writes, replayed hints, read repairs and records of anti-entropy are all checked
+//!   against the floor, under the lock that evictions take. A stand-in's hint is not evicted. A late eviction names a
+//!   version, drops nothing newer, and can only raise the floor; so it may arrive twice.
+//! - **Repairs below the floor.** [`Store::restore`] takes a record that a majority holds, but only if the floor is still
+//!   the one that was seen together with that majority. Otherwise a newer version may have come and gone.
+//! - **Expiry.** The floor takes the newest version of a record, that of its last change of expiry included, and is
+//!   compared with the version of the value that arrives. Once a partition has a floor, freeing an expired record raises
+//!   it too: the record that it replaced may have been evicted here, and still be held elsewhere.
+//! - **Crashes.** Floors are in memory, like records. A node that has lost them is syncing, and is not counted among the
+//!   r replicas until it has caught up. (A read that cannot reach r complete replicas promises less: see `CONSISTENCY.md`.)
+//! - **Catch-up.** A syncing node copies from enough homes to meet one of each write quorum. From each it takes over the
+//!   floor, and drops the records up to that floor which that home does not hold ([`Store::merge_floor`]). So each
+//!   version that was acknowledged is either copied or below its floor.
+//! - **Ring views.** A new home catches up in the same way before it is complete, so the floor moves with the partition.
+//!   An eviction that is sent by an outdated view may miss a home. That home just keeps a record, which it may.
+//! - **`FLUSHDB`.** A flush is a second bound, per database, which also drops what is held. It refuses older records by
+//!   itself, so freeing flushed records needs no floor, and it never lowers one.
+//! - **Updates.** A home that holds nothing promises with its floor. If no majority holds the newest state and a floor
+//!   reaches it, the key counts as evicted. That is accepted by a majority before anything that depends on it is
+//!   answered, so a value that was missing at `linearizable` does not come back from a home that was slow.
+//!
+//! Keys that are never evicted are exempt from the part of the floor that was raised since they are: see [`Exemption`].
+//!
+//! # Why floors alone are enough
+//!
+//! A ghost per evicted key, with its version, would let a replica vouch for more: it could tell a key that it has missed
+//! from one that it has evicted. But ghosts are bounded, so they would have to be folded into a floor anyway, and safety
+//! would rest on that floor. They could only save misses, and there are few to save: homes evict the same records, and a
+//! replica that holds a record counts whatever its floor is. The ghosts of S3-FIFO here have no version; they serve the
+//! policy only.
+//!
+//! The price is that a replica which missed a record cannot take it later if it has evicted something newer. If a
+//! majority holds the record, anti-entropy restores it. If not, reads miss (`quorate_floor_misses_total`).
 
 mod estimate;
 mod exempt;
