@@ -7,7 +7,8 @@
 //! - **Counters.** An increment continues from the last number, or begins again at 1.
 //! - **Agreement.** When the load and the faults end, all homes hold the same.
 //!
-//! In some runs one node has much less memory than the others. It evicts alone, and is not compared.
+//! In some runs one node has much less memory than the others. It evicts alone, and is not compared. Some runs
+//! have five copies, with r = w = 3.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -93,8 +94,11 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
     let nodes = 3 + u8::try_from(rng.next_u64() % 3).unwrap_or(0);
     let memory = 3_000 << (rng.next_u64() % 3);
     let has_small = rng.next_u64().is_multiple_of(4);
+    let has_ring_changes = ring::changes_in(seed, breakage);
+    // With three copies, one home that confirms a record makes a quorum with its holder. With five it does not.
+    let has_five = nodes == 5 && !has_ring_changes && breakage.is_none() && seed.is_multiple_of(2);
     let plan = Plan {
-        quorum: Quorum::majority(3).expect("two of three"),
+        quorum: Quorum::majority(if has_five { 5 } else { 3 }).expect("a majority"),
         breakage,
         membership: Membership::Oracle,
         hint_window: Duration::from_secs(3_600),
@@ -102,7 +106,7 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
         partitions: PARTITIONS,
         memory: Some(memory),
         has_small,
-        has_ring_changes: ring::changes_in(seed, breakage),
+        has_ring_changes,
     };
     let world = World {
         cluster: Arc::new(Mutex::new(Cluster::start(seed, nodes, plan))),
