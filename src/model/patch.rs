@@ -12,13 +12,14 @@ use super::packed::{packed_bytes, put_part, split_part};
 #[must_use]
 pub fn difference(old: &[Bytes], new: &[Bytes]) -> Option<Bytes> {
     let bytes = new.iter().map(Bytes::len).sum::<usize>();
-    difference_from(0, (old, new), bytes / 2)
+    difference_from(0, old, new, bytes / 2)
 }
 
 /// The same for values whose first `offset` bytes are equal. Returns `None` if the difference is longer than `bytes_max`.
 pub(super) fn difference_from(
     mut offset: usize,
-    (old, new): (&[Bytes], &[Bytes]),
+    old: &[Bytes],
+    new: &[Bytes],
     bytes_max: usize,
 ) -> Option<Bytes> {
     let (mut out, mut added) = (BytesMut::new(), BytesMut::new());
@@ -34,17 +35,17 @@ pub(super) fn difference_from(
             continue;
         };
         let gone = rest[..place].concat();
-        put((&gone, offset), &added, &mut out);
+        put(&gone, offset, &added, &mut out);
         added.clear();
         offset += gone.len() + part.len();
         rest = &rest[place + 1..];
     }
-    put((&rest.concat(), offset), &added, &mut out);
+    put(&rest.concat(), offset, &added, &mut out);
     (out.len() <= bytes_max).then(|| out.freeze())
 }
 
 /// Adds one change, without the bytes that stay the same at its beginning and end.
-fn put((gone, offset): (&[u8], usize), added: &[u8], out: &mut BytesMut) {
+fn put(gone: &[u8], offset: usize, added: &[u8], out: &mut BytesMut) {
     let same = |(a, b): &(&u8, &u8)| a == b;
     let begin = gone.iter().zip(added).take_while(same).count();
     let (gone, added) = (&gone[begin..], &added[begin..]);

@@ -44,8 +44,8 @@ impl Notifier {
             let messages = self.channels.key_events().next().await;
             let now = self.env.clock.monotonic();
             for message in &messages {
-                let to = (message.kind, &message.channel);
-                self.channels.publish(to, &message.text, now);
+                self.channels
+                    .publish(message.kind, &message.channel, &message.text, now);
                 // With very many patterns, each message takes about a millisecond.
                 tokio::task::yield_now().await;
             }

@@ -26,14 +26,15 @@ impl Store {
     /// Changes the expiry of a live value and nothing else. `version` is that of the change: a newer
     /// write or change of expiry wins.
     pub fn change_expiry(&self, key: HashedKey<'_>, expiry: Expiry, now: Millis) -> ExpiryChange {
-        self.change_expiry_of(key, (expiry, None), now)
+        self.change_expiry_of(key, expiry, None, now)
     }
 
     /// The same for the value with a given version, if that is known: a newer value is left unchanged.
     pub fn change_expiry_of(
         &self,
         key: HashedKey<'_>,
-        (expiry, of): (Expiry, Option<Version>),
+        expiry: Expiry,
+        of: Option<Version>,
         now: Millis,
     ) -> ExpiryChange {
         let nothing = ExpiryChange::Done {

@@ -246,7 +246,8 @@ impl Store {
     pub fn apply_ready(
         &self,
         key: HashedKey<'_>,
-        (record, ready): (RecordRef<'_>, ReadyRecord),
+        record: RecordRef<'_>,
+        ready: ReadyRecord,
         now: Millis,
     ) -> Applied {
         let arriving = Arriving {
@@ -289,11 +290,9 @@ impl Store {
         let rehash = |slot: &Slot| table_hash(self.hasher.hash(slab.get(slot.place()).key()));
         let changed = match table.entry(table_hash(key.hash), is_key, rehash) {
             Entry::Vacant(vacant) => {
+                let floor = |floor| self.exempt.floor(key.bytes, floor);
                 let admitted = match evictions {
-                    Some(evictions) => {
-                        let floor = |floor| self.exempt.floor(key.bytes, floor);
-                        evictions.admit(key, (&arriving, floor), now, &self.evictions)
-                    }
+                    Some(past) => past.admit(key, &arriving, floor, now, &self.evictions),
                     None => Ok(Arrival::New),
                 };
                 let arrival = match admitted.map_err(Prior::of) {
@@ -304,7 +303,7 @@ impl Store {
                     return Applied::Promised { ballot };
                 }
                 let after = Held::arriving(key.bytes, &arriving);
-                let place = insert(slab, key.bytes, (record, arriving.ready));
+                let place = insert(slab, key.bytes, record, arriving.ready);
                 vacant.insert(Slot::new(place, arrival));
                 let share = self.share(key.hash, record);
                 digests.change(place_in_group(key.partition), None, share);
@@ -316,7 +315,11 @@ impl Store {
                 }
             }
             Entry::Occupied(mut occupied) => {
-                let of_group = (&mut *slab, &mut *digests, &*promises);
+                let of_group = GroupParts {
+                    slab,
+                    digests,
+                    promises,
+                };
                 match self.replace_in(of_group, occupied.get_mut(), key, arriving, now) {
                     Ok(changed) => changed,
                     Err(refused) => return refused,
@@ -362,7 +365,11 @@ impl Store {
     #[inline]
     fn replace_in(
         &self,
-        (slab, digests, promises): (&mut Slab, &mut Digests, &Promises),
+        GroupParts {
+            slab,
+            digests,
+            promises,
+        }: GroupParts<'_>,
         slot: &mut Slot,
         key: HashedKey<'_>,
         arriving: Arriving<'_>,
@@ -381,7 +388,7 @@ impl Store {
         let prior = self.prior(packed, now);
         let held = packed.record();
         if held.stamp() > record.stamp() && !is_merged {
-            self.cover(key, record, (slab, digests), slot);
+            self.cover(key, record, slab, digests, slot);
             return Err(Applied::Superseded { by: prior });
         }
         let too_old = promises.keeps_out(key.hash, record, Some(held.version));
@@ -392,7 +399,7 @@ impl Store {
         let share = if packed.is_plain() && record.is_plain() {
             // By far the most common overwrite.
             self.overwrite(digests, key, held.version, record.version);
-            slot.set_place(put(slab, place, (record, ready)));
+            slot.set_place(put(slab, place, record, ready));
             None
         } else {
             let share_before = self.share(key.hash, held);
@@ -400,7 +407,7 @@ impl Store {
                 covers: covers(record, held),
                 ..record
             };
-            slot.set_place(put(slab, place, (record, ready)));
+            slot.set_place(put(slab, place, record, ready));
             let share = self.share(key.hash, record);
             digests.change(place_in_group(key.partition), Some(share_before), share);
             Some(share)
@@ -445,7 +452,8 @@ impl Store {
         &self,
         key: HashedKey<'_>,
         older: RecordRef<'_>,
-        (slab, digests): (&mut Slab, &mut Digests),
+        slab: &mut Slab,
+        digests: &mut Digests,
         slot: &mut Slot,
     ) {
         let held = slab.get(slot.place()).record();
@@ -595,22 +603,21 @@ struct Changed {
     share: Option<Share>,
 }
 
-fn insert(
-    slab: &mut Slab,
-    key: &[u8],
-    (record, ready): (RecordRef<'_>, Option<ReadyRecord>),
-) -> Place {
+/// The parts of a group that replacing a record needs, while its table is borrowed.
+struct GroupParts<'a> {
+    slab: &'a mut Slab,
+    digests: &'a mut Digests,
+    promises: &'a Promises,
+}
+
+fn insert(slab: &mut Slab, key: &[u8], record: RecordRef<'_>, ready: Option<ReadyRecord>) -> Place {
     match ready {
         Some(ready) => slab.insert_long(ready.into_long(record.covers)),
         None => slab.insert(key, record),
     }
 }
 
-fn put(
-    slab: &mut Slab,
-    place: Place,
-    (record, ready): (RecordRef<'_>, Option<ReadyRecord>),
-) -> Place {
+fn put(slab: &mut Slab, place: Place, record: RecordRef<'_>, ready: Option<ReadyRecord>) -> Place {
     match ready {
         Some(ready) => slab.replace_by_long(place, ready.into_long(record.covers)),
         None => slab.replace(place, record),

@@ -495,7 +495,7 @@ proptest! {
             }
             let at = key(&ready, b"k");
             let packed = ReadyRecord::new(b"k", (&record).into());
-            let applied = ready.apply_ready(at, ((&record).into(), packed), NOW);
+            let applied = ready.apply_ready(at, (&record).into(), packed, NOW);
             prop_assert_eq!(put(&copied, b"k", &record), applied);
             prop_assert_eq!(held(&copied, b"k", 0), held(&ready, b"k", 0));
             prop_assert_eq!(copied.keys(), ready.keys());
@@ -513,7 +513,7 @@ fn a_change_of_expiry_of_an_older_value_leaves_a_newer_one_alone() {
         version: version(7),
         at: Some(Millis(9_000)),
     };
-    let change = |of| store.change_expiry_of(k, (expiry, Some(of)), NOW);
+    let change = |of| store.change_expiry_of(k, expiry, Some(of), NOW);
     let ends = |change| match change {
         ExpiryChange::Done { now_held, .. } => now_held.unwrap().expires_at,
         other @ ExpiryChange::Superseded { .. } => panic!("{other:?}"),

@@ -163,7 +163,7 @@ impl PeerServer {
         let receivers = self.channels.get().map_or(0, |channels| {
             let channel = Bytes::copy_from_slice(channel);
             let now = self.service.clock.monotonic();
-            channels.publish((kind, &channel), &message, now)
+            channels.publish(kind, &channel, &message, now)
         });
         Answer::Delivered(u32::try_from(receivers).unwrap_or(u32::MAX))
     }
@@ -177,7 +177,7 @@ impl PeerServer {
     ) {
         let (mut names, mut next) = (Vec::new(), None);
         if let (Some(channels), Ok(pattern)) = (self.channels.get(), Pattern::new(pattern)) {
-            next = channels.names((kind, &pattern), after, &mut names);
+            next = channels.names(kind, &pattern, after, &mut names);
         }
         let names: Vec<&ByteSlice> = names.iter().map(|name| ByteSlice::new(name)).collect();
         let mut encoded = Vec::new();

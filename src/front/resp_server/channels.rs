@@ -59,7 +59,7 @@ pub(super) async fn publish(
     }
     let channel = Bytes::copy_from_slice(channel);
     let now = shared.env.clock.monotonic();
-    let own = shared.channels.publish((kind, &channel), &message, now);
+    let own = shared.channels.publish(kind, &channel, &message, now);
     let others = shared.coordinator.publish((kind, &channel), &message);
     Ok(number(own as u64 + others.await))
 }
@@ -76,7 +76,7 @@ async fn names(
         let mut own = ChannelNames::default();
         own.next = shared
             .channels
-            .names((kind, &compiled), after.as_deref(), &mut own.names);
+            .names(kind, &compiled, after.as_deref(), &mut own.names);
         let others = shared
             .coordinator
             .channel_names((kind, pattern), after.as_ref());

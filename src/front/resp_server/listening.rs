@@ -6,7 +6,7 @@ use super::output::Output;
 use crate::command::{Command, Keys, SessionCommand};
 use crate::model::ChannelKind;
 use crate::node::pubsub::{
-    Channels, Delivery, MAILBOX_BYTES_MAX, Mail, Mailbox, SubscribeError, Subscriptions,
+    Channel, Channels, Delivery, MAILBOX_BYTES_MAX, Mail, Mailbox, SubscribeError, Subscriptions,
 };
 use crate::resp::{Args, Encoder, Protocol};
 
@@ -112,7 +112,7 @@ impl Listening {
         };
         for name in names.iter() {
             let mut reply = output.encoder(protocol);
-            let count = match channels.listen(client, (kind, name), &mailbox) {
+            let count = match channels.listen(client, Channel { kind, name }, &mailbox) {
                 Ok(count) => count,
                 Err(error) => return reply.error(&error.to_string()),
             };
@@ -156,7 +156,7 @@ impl Listening {
             answer(word, None, count, &mut output.encoder(protocol));
         }
         for name in all.iter().map(|name| &name[..]).chain(names.iter()) {
-            let count = channels.leave(client, (kind, name));
+            let count = channels.leave(client, Channel { kind, name });
             self.count = channels.subscriptions(client);
             answer(word, Some(name), count, &mut output.encoder(protocol));
             output.relieve().await;

@@ -202,7 +202,7 @@ impl Collection {
     #[must_use]
     pub fn difference(&self, before: &Self) -> Option<Bytes> {
         let (offset, old, new) = self.runs().changed_since(before.runs());
-        difference_from(offset, (&old, &new), self.bytes() / 2)
+        difference_from(offset, &old, &new, self.bytes() / 2)
     }
 
     /// A copy that shares no memory with the value that it was decoded from.

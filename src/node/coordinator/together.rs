@@ -145,8 +145,9 @@ impl Coordinator {
         let messages = std::mem::take(&mut lock(noted).messages);
         let now = self.0.env.clock.monotonic();
         for message in &messages {
-            let to = (message.kind, &message.channel);
-            self.0.channels.publish(to, &message.text, now);
+            self.0
+                .channels
+                .publish(message.kind, &message.channel, &message.text, now);
             // With very many patterns, each message takes about a millisecond.
             tokio::task::yield_now().await;
         }

@@ -177,14 +177,14 @@ impl KeyEvents {
             if !events.is_empty() {
                 let messages = events
                     .iter()
-                    .flat_map(|(event, key)| self.messages((*event, key)));
+                    .flat_map(|(event, key)| self.messages(*event, key));
                 return messages.collect();
             }
             self.arrived.notified().await;
         }
     }
 
-    fn messages(&self, (event, key): (KeyEvent, &Bytes)) -> impl Iterator<Item = Published> {
+    fn messages(&self, event: KeyEvent, key: &Bytes) -> impl Iterator<Item = Published> {
         let wanted = EventClasses(self.wanted.load(Ordering::Relaxed));
         let (database, name) = Database::split(key);
         let (number, event) = (database.number(), event.name().0.as_bytes());

@@ -37,6 +37,15 @@ pub struct Channels {
     key_events: KeyEvents,
 }
 
+/// What a client subscribes to.
+#[derive(Debug, Clone, Copy)]
+pub struct Channel<'a> {
+    /// A channel, a sharded channel or a pattern.
+    pub kind: ChannelKind,
+    /// Its name, or the pattern.
+    pub name: &'a [u8],
+}
+
 #[derive(Debug, Default)]
 struct Listeners {
     channels: Names,
@@ -167,12 +176,7 @@ impl Channels {
 
     /// Delivers a message to the subscribers on this node. Returns how many there are. The channel may be a sharded
     /// one, but not a pattern.
-    pub fn publish(
-        &self,
-        (kind, channel): (ChannelKind, &Bytes),
-        text: &Bytes,
-        now: Instant,
-    ) -> usize {
+    pub fn publish(&self, kind: ChannelKind, channel: &Bytes, text: &Bytes, now: Instant) -> usize {
         if channel.len() > CHANNEL_BYTES_MAX {
             // Nobody can subscribe to it, and matching it against all patterns would take long.
             return 0;
@@ -234,7 +238,7 @@ impl Channels {
     pub fn listen(
         &self,
         client: u64,
-        (kind, name): (ChannelKind, &[u8]),
+        Channel { kind, name }: Channel<'_>,
         mailbox: &Mailbox,
     ) -> Result<usize, SubscribeError> {
         let is_pattern = kind == ChannelKind::Pattern;
@@ -288,7 +292,7 @@ impl Channels {
 
     /// Unsubscribes a client from a channel or pattern. Returns the number of its remaining subscriptions: see
     /// [`Self::subscriptions`].
-    pub fn leave(&self, client: u64, (kind, name): (ChannelKind, &[u8])) -> usize {
+    pub fn leave(&self, client: u64, Channel { kind, name }: Channel<'_>) -> usize {
         let mut listeners = self.listeners_mut();
         let listeners = &mut *listeners;
         let Some(subscribed) = listeners.clients.get_mut(&client) else {
@@ -355,7 +359,8 @@ impl Channels {
     /// continue if there are more.
     pub fn names(
         &self,
-        (kind, pattern): (ChannelKind, &Pattern),
+        kind: ChannelKind,
+        pattern: &Pattern,
         behind: Option<&[u8]>,
         names: &mut Vec<Bytes>,
     ) -> Option<Bytes> {

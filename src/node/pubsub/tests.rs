@@ -21,30 +21,35 @@ fn patterns(channels: &Channels) -> usize {
     channels.listeners().patterns.len()
 }
 
+const fn named(kind: ChannelKind, name: &[u8]) -> Channel<'_> {
+    Channel { kind, name }
+}
+
 #[test]
 fn messages_reach_subscribers() {
     let channels = Channels::default();
     let (mailbox, mut mail, _closed) = mailbox();
     assert_eq!(
-        channels.listen(1, (ChannelKind::Channel, b"news"), &mailbox),
+        channels.listen(1, named(ChannelKind::Channel, b"news"), &mailbox),
         Ok(1)
     );
     assert_eq!(
-        channels.listen(1, (ChannelKind::Pattern, b"n*"), &mailbox),
+        channels.listen(1, named(ChannelKind::Pattern, b"n*"), &mailbox),
         Ok(2)
     );
     assert_eq!(
-        channels.listen(1, (ChannelKind::Pattern, b"n*"), &mailbox),
+        channels.listen(1, named(ChannelKind::Pattern, b"n*"), &mailbox),
         Ok(2)
     );
     let (news, text) = (Bytes::from_static(b"news"), Bytes::from_static(b"m"));
     assert_eq!(
-        channels.publish((ChannelKind::Channel, &news), &text, start()),
+        channels.publish(ChannelKind::Channel, &news, &text, start()),
         2
     );
     assert_eq!(
         channels.publish(
-            (ChannelKind::Channel, &Bytes::from_static(b"old")),
+            ChannelKind::Channel,
+            &Bytes::from_static(b"old"),
             &text,
             start()
         ),
@@ -57,7 +62,7 @@ fn messages_reach_subscribers() {
     let mut names = Vec::new();
     let all = Pattern::new(b"*").unwrap();
     assert_eq!(
-        channels.names((ChannelKind::Channel, &all), None, &mut names),
+        channels.names(ChannelKind::Channel, &all, None, &mut names),
         None
     );
     assert_eq!(names, vec![news]);
@@ -68,8 +73,8 @@ fn messages_reach_subscribers() {
         ),
         (1, 1)
     );
-    assert_eq!(channels.leave(1, (ChannelKind::Pattern, b"n*")), 1);
-    assert_eq!(channels.leave(1, (ChannelKind::Pattern, b"n*")), 1);
+    assert_eq!(channels.leave(1, named(ChannelKind::Pattern, b"n*")), 1);
+    assert_eq!(channels.leave(1, named(ChannelKind::Pattern, b"n*")), 1);
 }
 
 #[test]
@@ -82,14 +87,14 @@ fn sharded_channels_have_names_of_their_own() {
         (ChannelKind::Shard, 1),
         (ChannelKind::Pattern, 2),
     ] {
-        assert_eq!(channels.listen(1, (kind, &news), &mailbox), Ok(count));
+        assert_eq!(channels.listen(1, named(kind, &news), &mailbox), Ok(count));
     }
-    let sent = channels.publish((ChannelKind::Shard, &news), &news, start());
+    let sent = channels.publish(ChannelKind::Shard, &news, &news, start());
     assert_eq!(sent, 1);
     assert!(matches!(mail.take(), Some(Delivery::Sharded(_))) && mail.take().is_none());
-    let sent = channels.publish((ChannelKind::Channel, &news), &news, start());
+    let sent = channels.publish(ChannelKind::Channel, &news, &news, start());
     assert_eq!(sent, 2);
-    assert_eq!(channels.leave(1, (ChannelKind::Shard, &news)), 0);
+    assert_eq!(channels.leave(1, named(ChannelKind::Shard, &news)), 0);
     assert_eq!(channels.count(ChannelKind::Shard, &news), 0);
     assert_eq!(channels.count(ChannelKind::Channel, &news), 1);
 }
@@ -103,12 +108,12 @@ fn nothing_is_left_of_a_client_that_has_disconnected() {
         (ChannelKind::Pattern, b"new*"),
         (ChannelKind::Shard, b"news"),
     ] {
-        channels.listen(1, (kind, name), &mailbox).unwrap();
+        channels.listen(1, named(kind, name), &mailbox).unwrap();
     }
     channels.forget(1);
     let news = Bytes::from_static(b"news");
     assert_eq!(
-        channels.publish((ChannelKind::Channel, &news), &news, start()),
+        channels.publish(ChannelKind::Channel, &news, &news, start()),
         0
     );
     assert!(channels.of_client(1, ChannelKind::Channel).is_empty());
@@ -122,17 +127,17 @@ fn a_client_that_does_not_read_is_disconnected_by_the_first_message_that_does_no
     let channels = Channels::default();
     let (mailbox, mut mail, closed) = mailbox();
     channels
-        .listen(1, (ChannelKind::Channel, b"news"), &mailbox)
+        .listen(1, named(ChannelKind::Channel, b"news"), &mailbox)
         .unwrap();
     let (news, text) = (Bytes::from_static(b"news"), Bytes::from(vec![7; 1 << 20]));
-    let fit = (0..100)
-        .take_while(|_| channels.publish((ChannelKind::Channel, &news), &text, start()) == 1);
+    let fit =
+        (0..100).take_while(|_| channels.publish(ChannelKind::Channel, &news, &text, start()) == 1);
     assert_eq!(fit.count(), 31);
     assert!(*closed.borrow() && mail.is_behind());
     // No message is missing in between, because no later one is delivered.
     assert!(mail.take().is_some());
     assert_eq!(
-        channels.publish((ChannelKind::Channel, &news), &text, start()),
+        channels.publish(ChannelKind::Channel, &news, &text, start()),
         0
     );
     assert_eq!(channels.waiting.bytes() >> 20, 30);
@@ -146,13 +151,14 @@ fn a_client_above_the_soft_limit_is_disconnected_after_a_minute() {
     let channels = Channels::default();
     let (mailbox, mut mail, closed) = mailbox();
     channels
-        .listen(1, (ChannelKind::Channel, b"news"), &mailbox)
+        .listen(1, named(ChannelKind::Channel, b"news"), &mailbox)
         .unwrap();
     let (news, text) = (Bytes::from_static(b"news"), Bytes::from(vec![7; 1 << 20]));
     let began = start();
     let publish = |seconds| {
         channels.publish(
-            (ChannelKind::Channel, &news),
+            ChannelKind::Channel,
+            &news,
             &text,
             began + Duration::from_secs(seconds),
         )
@@ -184,14 +190,15 @@ fn waiting_bytes_are_bounded_in_total_and_fast_clients_get_their_messages() {
         let name = format!("c{client}").into_bytes();
         let (mailbox, mail, closed) = mailbox();
         channels
-            .listen(client, (ChannelKind::Channel, &name), &mailbox)
+            .listen(client, named(ChannelKind::Channel, &name), &mailbox)
             .unwrap();
         channels.publish(
-            (ChannelKind::Channel, &Bytes::from(name.clone())),
+            ChannelKind::Channel,
+            &Bytes::from(name.clone()),
             &text,
             start(),
         );
-        channels.publish((ChannelKind::Channel, &Bytes::from(name)), &text, start());
+        channels.publish(ChannelKind::Channel, &Bytes::from(name), &text, start());
         slow.push((mail, closed));
     }
     let waiting = channels.waiting.bytes();
@@ -210,12 +217,13 @@ fn waiting_bytes_are_bounded_in_total_and_fast_clients_get_their_messages() {
     slow.drain(..50);
     let (mailbox, mut mail, closed) = mailbox();
     channels
-        .listen(100, (ChannelKind::Channel, b"fast"), &mailbox)
+        .listen(100, named(ChannelKind::Channel, b"fast"), &mailbox)
         .unwrap();
     for _ in 0..10 {
         assert_eq!(
             channels.publish(
-                (ChannelKind::Channel, &Bytes::from_static(b"fast")),
+                ChannelKind::Channel,
+                &Bytes::from_static(b"fast"),
                 &text,
                 start()
             ),
@@ -236,23 +244,23 @@ fn subscriptions_of_a_client_are_bounded_in_number_and_bytes() {
             0 => ChannelKind::Pattern,
             _ => ChannelKind::Channel,
         };
-        let listened = channels.listen(1, (kind, name.as_bytes()), &mailbox);
+        let listened = channels.listen(1, named(kind, name.as_bytes()), &mailbox);
         assert_eq!(listened, Ok(number));
     }
-    let one_more = channels.listen(1, (ChannelKind::Channel, b"one more"), &mailbox);
+    let one_more = channels.listen(1, named(ChannelKind::Channel, b"one more"), &mailbox);
     assert_eq!(one_more, Err(SubscribeError::TooMany));
     // An existing subscription does not count again.
     assert_eq!(
-        channels.listen(1, (ChannelKind::Channel, b"1"), &mailbox),
+        channels.listen(1, named(ChannelKind::Channel, b"1"), &mailbox),
         Ok(SUBSCRIPTIONS_MAX)
     );
     let long = vec![b'*'; PATTERN_BYTES_MAX + 1];
-    let listened = channels.listen(2, (ChannelKind::Pattern, &long), &mailbox);
+    let listened = channels.listen(2, named(ChannelKind::Pattern, &long), &mailbox);
     assert_eq!(listened, Err(SubscribeError::TooLong));
     let long = |n: usize| [n.to_string().into_bytes(), vec![b'c'; 1_000]].concat();
     let taken = (0..).take_while(|n| {
         channels
-            .listen(2, (ChannelKind::Channel, &long(*n)), &mailbox)
+            .listen(2, named(ChannelKind::Channel, &long(*n)), &mailbox)
             .is_ok()
     });
     let count = taken.count();
@@ -270,7 +278,11 @@ fn the_steps_to_match_a_message_against_all_patterns_are_bounded() {
         for number in 0..1_000 {
             let pattern = format!("*{}{client}.{number}b*", "a?".repeat(100));
             if channels
-                .listen(client, (ChannelKind::Pattern, pattern.as_bytes()), &mailbox)
+                .listen(
+                    client,
+                    named(ChannelKind::Pattern, pattern.as_bytes()),
+                    &mailbox,
+                )
                 .is_err()
             {
                 break;
@@ -294,16 +306,17 @@ fn the_steps_to_match_a_message_against_all_patterns_are_bounded() {
     assert_eq!((channels.listeners().steps, patterns(&channels)), (0, 0));
     // Nobody can subscribe to a longer name, and it is not matched against patterns.
     channels
-        .listen(1, (ChannelKind::Pattern, b"*"), &mailbox)
+        .listen(1, named(ChannelKind::Pattern, b"*"), &mailbox)
         .unwrap();
     let long = Bytes::from(vec![b'a'; CHANNEL_BYTES_MAX + 1]);
     assert_eq!(
-        channels.publish((ChannelKind::Channel, &long), &Bytes::new(), start()),
+        channels.publish(ChannelKind::Channel, &long, &Bytes::new(), start()),
         0
     );
     assert_eq!(
         channels.publish(
-            (ChannelKind::Channel, &long.slice(1..)),
+            ChannelKind::Channel,
+            &long.slice(1..),
             &Bytes::new(),
             start()
         ),
@@ -319,7 +332,11 @@ fn the_names_of_many_channels_are_listed_in_parts() {
         for number in 0..SUBSCRIPTIONS_MAX {
             let name = format!("{client}:{number}");
             channels
-                .listen(client, (ChannelKind::Channel, name.as_bytes()), &mailbox)
+                .listen(
+                    client,
+                    named(ChannelKind::Channel, name.as_bytes()),
+                    &mailbox,
+                )
                 .unwrap();
         }
     }
@@ -335,7 +352,8 @@ fn the_names_of_many_channels_are_listed_in_parts() {
         loop {
             parts += 1;
             behind = channels.names(
-                (ChannelKind::Channel, &pattern),
+                ChannelKind::Channel,
+                &pattern,
                 behind.as_deref(),
                 &mut names,
             );
@@ -374,19 +392,19 @@ fn the_client_with_the_longest_queue_is_disconnected_when_there_is_no_more_room(
     let text = Bytes::from(vec![7; 7 << 20]);
     let subscribe = |client: u64, name: &str| {
         let (mailbox, mail, closed) = mailbox();
-        let channel = (ChannelKind::Channel, name.as_bytes());
+        let channel = named(ChannelKind::Channel, name.as_bytes());
         channels.listen(client, channel, &mailbox).unwrap();
         (mail, closed)
     };
     let busy = subscribe(100, "small");
     let publish = |name: &'static str, text: &Bytes| {
         let channel = Bytes::from_static(name.as_bytes());
-        channels.publish((ChannelKind::Channel, &channel), text, start())
+        channels.publish(ChannelKind::Channel, &channel, text, start())
     };
     let silent = (0..20).map(|client| {
         let name = format!("own:{client}");
         let subscribed = subscribe(client, &name);
-        channels.publish((ChannelKind::Channel, &name.into()), &text, start());
+        channels.publish(ChannelKind::Channel, &name.into(), &text, start());
         subscribed
     });
     let silent: Vec<_> = silent.collect();

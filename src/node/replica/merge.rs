@@ -110,7 +110,7 @@ impl Replica {
             [] => 0,
             [..] => self.mergeable_bytes(key) + record.value_bytes(),
         };
-        self.check_room(key, (record, bytes), wall)?;
+        self.check_room(key, record, bytes, wall)?;
         let merge = Merge {
             state,
             bytes_max: self.value_bytes_max,

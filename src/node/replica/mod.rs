@@ -329,7 +329,7 @@ impl Replica {
             return self.merge(key, record, None, wall);
         }
         self.admit(record, wall)?;
-        self.check_room(key, (record, 0), wall)?;
+        self.check_room(key, record, 0, wall)?;
         let now = self.now(wall).millis();
         Ok(written(self.store.apply(key, record, now)))
     }
@@ -349,13 +349,13 @@ impl Replica {
             return (!is_moved()).then_some(written).ok_or(Refusal::OtherRing);
         }
         self.admit(record, wall)?;
-        self.check_room(key, (record, 0), wall)?;
+        self.check_room(key, record, 0, wall)?;
         let ready = ReadyRecord::in_parts(key.bytes, record, give_way);
         if is_moved() {
             return Err(Refusal::OtherRing);
         }
         let now = self.now(wall).millis();
-        Ok(written(self.store.apply_ready(key, (record, ready), now)))
+        Ok(written(self.store.apply_ready(key, record, ready, now)))
     }
 
     /// Applies a record only if the current one has the stamp `held` (compare and swap). Returns whether it did.
@@ -369,7 +369,7 @@ impl Replica {
         let (record, ready) = ReadyRecord::if_large(key.bytes, record);
         self.admit(record, wall)?;
         let bytes = ready.as_ref().map_or(0, ReadyRecord::value_bytes);
-        self.check_room(key, (record, bytes), wall)?;
+        self.check_room(key, record, bytes, wall)?;
         let now = self.now(wall).millis();
         Ok(self.store.replace(key, held, (record, ready), now))
     }
@@ -386,7 +386,7 @@ impl Replica {
             return self.merge(key, record, Some(floor), wall);
         }
         self.admit(record, wall)?;
-        self.check_room(key, (record, 0), wall)?;
+        self.check_room(key, record, 0, wall)?;
         let now = self.now(wall).millis();
         Ok(written(self.store.restore(key, record, floor, now)))
     }
@@ -459,15 +459,13 @@ impl Replica {
         } = voting.now;
         self.admit(proposal.record, wall)?;
         let bytes = ready.as_ref().map_or(0, ReadyRecord::value_bytes);
-        self.check_room(key, (proposal.record, bytes), wall)?;
+        self.check_room(key, proposal.record, bytes, wall)?;
         if !self.votes(key.partition, voting) {
             // This node may have promised another ballot before it restarted without its data, so
             // it must not vote. It stores the record all the same, and need not sync it later.
             let millis = self.now(wall).millis();
             match ready {
-                Some(ready) => self
-                    .store
-                    .apply_ready(key, (proposal.record, ready), millis),
+                Some(ready) => self.store.apply_ready(key, proposal.record, ready, millis),
                 None => self.store.apply(key, proposal.record, millis),
             };
             return Err(Refusal::NoVote);
@@ -533,7 +531,7 @@ impl Replica {
     ) -> Result<ExpiryChange, Refusal> {
         self.observe(Stamp::fresh(expiry.version), wall)?;
         let now = self.now(wall).millis();
-        Ok(self.store.change_expiry_of(key, (expiry, of), now))
+        Ok(self.store.change_expiry_of(key, expiry, of, now))
     }
 
     /// How far this node's clock is ahead of most peers, if they refuse its writes. It must not

@@ -512,7 +512,8 @@ impl Replica {
     pub(super) fn check_room(
         &self,
         key: HashedKey<'_>,
-        (record, packed_bytes): (RecordRef<'_>, usize),
+        record: RecordRef<'_>,
+        packed_bytes: usize,
         wall: Millis,
     ) -> Result<(), Refusal> {
         let value_bytes = record.value_bytes().max(packed_bytes);

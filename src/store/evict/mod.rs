@@ -226,7 +226,8 @@ impl Evictions {
     pub(super) fn admit(
         &mut self,
         key: HashedKey<'_>,
-        (arriving, floor_of): (&Arriving<'_>, impl Fn(Version) -> Version),
+        arriving: &Arriving<'_>,
+        floor_of: impl Fn(Version) -> Version,
         now: Millis,
         stats: &EvictionStats,
     ) -> Result<Arrival, Version> {
@@ -322,7 +323,7 @@ impl Store {
             examined: victims.examined,
             rest,
             names,
-            ..self.remove(group, (buckets, small), Epoch::of(now))
+            ..self.remove(group, buckets, small, Epoch::of(now))
         };
         let count = evicted.keys.len() as u64;
         let stats = &self.evictions;
@@ -385,7 +386,7 @@ impl Store {
             Some(check) => self.all_but(group, eviction, check)?,
             None => self.listed(group, eviction, spares),
         };
-        let evicted = self.remove(group, (buckets, 0), eviction.epoch);
+        let evicted = self.remove(group, buckets, 0, eviction.epoch);
         let count = evicted.keys.len() as u64;
         self.evictions.followed.fetch_add(count, Ordering::Relaxed);
         Some(count)
@@ -514,7 +515,7 @@ impl Store {
             })
         };
         let buckets: Vec<usize> = group.table.iter_buckets().filter(is_dropped).collect();
-        let dropped = self.remove(group, (buckets, 0), epoch).keys.len() as u64;
+        let dropped = self.remove(group, buckets, 0, epoch).keys.len() as u64;
         let evictions = group.evictions.get_or_insert_default();
         evictions.raise_floor(place_in_group(partition), floor);
         dropped
@@ -524,7 +525,8 @@ impl Store {
     fn remove(
         &self,
         group: &mut Group,
-        (buckets, small): (impl IntoIterator<Item = usize>, usize),
+        buckets: impl IntoIterator<Item = usize>,
+        small: usize,
         epoch: Epoch,
     ) -> EvictedRecords {
         let mut evicted = EvictedRecords::default();

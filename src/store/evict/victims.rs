@@ -55,7 +55,7 @@ pub(super) fn choose(
         let first = number * WINDOW;
         let buckets = first..(first + WINDOW).min(buckets);
         victims.all = (windows == 1).then(Vec::new);
-        window = look(group, buckets, (now, &mut victims), turn_of);
+        window = look(group, buckets, now, &mut victims, turn_of);
         if window.bytes + victims.bytes > 0 {
             break;
         }
@@ -84,7 +84,7 @@ pub(super) fn choose(
             victims.bytes += oldest.bytes;
         }
     }
-    turn_hand(group, (number, first), &window.main, wanted, &mut victims);
+    turn_hand(group, number, first, &window.main, wanted, &mut victims);
     if victims.bytes == 0 {
         // Only young records are left.
         if let Some(young) = small.pop() {
@@ -99,7 +99,8 @@ pub(super) fn choose(
 fn look(
     group: &Group,
     buckets: Range<usize>,
-    (now, victims): (Millis, &mut Victims),
+    now: Millis,
+    victims: &mut Victims,
     turn_of: &impl Fn(&[u8], bool) -> EvictionTurn,
 ) -> Window {
     let mut window = Window::default();
@@ -148,7 +149,8 @@ fn look(
 /// loses a request, so there are at most four rounds.
 fn turn_hand(
     group: &mut Group,
-    (number, first): (usize, usize),
+    number: usize,
+    first: usize,
     main: &[Candidate],
     wanted: u64,
     victims: &mut Victims,
