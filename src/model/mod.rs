@@ -38,7 +38,7 @@ pub use hlc::{ClockDrift, Epoch, Hlc, HlcTime, Millis};
 pub use key::{KEY_BYTES_MAX, KeyError, check_key};
 pub use keyspaces::{Conflicts, Keyspaces};
 pub use level::{Level, LevelError, Levels, Need};
-pub use lock::lock;
+pub use lock::{lock, read_lock, write_lock};
 pub use memory::{EvictionPolicy, EvictionTurn, MEMORY_MIN, MemoryLimit, MemoryPart, MemoryShare};
 pub use mergeable::{Dot, DotRange, Dots, ENTRY_BYTES, Mark, Mergeable};
 pub(crate) use metric::counters;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, OnceLock, RwLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -32,7 +32,7 @@ use super::transport::{
 use super::trust::{Credentials, Identity, TlsError};
 use super::{ADMIN_ALPN, PEER_ALPN, SERVER_NAME};
 use crate::env::Env;
-use crate::model::{MemoryLimit, Metric, NodeId, NodeTag, lock};
+use crate::model::{MemoryLimit, Metric, NodeId, NodeTag, lock, write_lock};
 use crate::wire::{Answer, Operation, frame_bytes_max};
 
 /// Settings of the endpoint.
@@ -163,7 +163,7 @@ impl Endpoint {
     pub fn renew(&self, credentials: &Credentials) -> Result<(), NetError> {
         let configs = quic_configs(credentials)?;
         {
-            let mut trust = self.0.trust.write().unwrap_or_else(PoisonError::into_inner);
+            let mut trust = write_lock(&self.0.trust);
             let is_new = !credentials.has_certificate_of(&trust.credentials);
             self.0.quic.set_server_config(Some(configs.first));
             self.0.background.set_server_config(Some(configs.second));

@@ -2,7 +2,7 @@
 //! certificates.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, OnceLock, RwLock, RwLockReadGuard};
 
 use tokio::sync::{Semaphore, mpsc};
 
@@ -15,7 +15,7 @@ use super::tls::peer_chain;
 use super::transport::{AdminService, PeerService};
 use super::trust::Credentials;
 use crate::env::Env;
-use crate::model::{NodeId, counters};
+use crate::model::{NodeId, counters, read_lock};
 
 counters! {
     /// The counters of the endpoint.
@@ -98,7 +98,7 @@ impl Hub {
 
     pub(super) fn trust(&self) -> RwLockReadGuard<'_, Trust> {
         // std RwLock: never held across an await.
-        self.trust.read().unwrap_or_else(PoisonError::into_inner)
+        read_lock(&self.trust)
     }
 
     /// Checks whether the peer of an open connection would still be accepted.

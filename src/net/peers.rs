@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use super::lane::{Frames, LaneQueue};
 use super::tls::peer_chain;
 use super::transport::Lane;
 use super::trust::CertificateFacts;
-use crate::model::{Millis, NodeId, NodeTag, lock};
+use crate::model::{Millis, NodeId, NodeTag, lock, read_lock, write_lock};
 
 /// Statistics of the connection to a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -245,15 +245,11 @@ impl Peers {
 
     pub(super) fn link(&self, to: NodeTag) -> Option<Arc<Link>> {
         // std RwLock: never held across an await.
-        self.links
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&to)
-            .cloned()
+        read_lock(&self.links).get(&to).cloned()
     }
 
     pub(super) fn link_at(&self, addr: SocketAddr) -> Option<Arc<Link>> {
-        let links = self.links.read().unwrap_or_else(PoisonError::into_inner);
+        let links = read_lock(&self.links);
         links
             .values()
             .find(|link| link.connection.remote_address() == addr)
@@ -261,12 +257,7 @@ impl Peers {
     }
 
     pub(super) fn all(&self) -> Vec<Arc<Link>> {
-        self.links
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
-            .values()
-            .cloned()
-            .collect()
+        read_lock(&self.links).values().cloned().collect()
     }
 
     /// An open connection to a node of the same name at another address. There may be two such nodes, or one that has
@@ -293,7 +284,7 @@ impl Peers {
     /// other.
     pub(super) fn adopt(&self, link: &Arc<Link>) -> Result<Option<Arc<Link>>, NodeId> {
         let tag = link.id.tag();
-        let mut links = self.links.write().unwrap_or_else(PoisonError::into_inner);
+        let mut links = write_lock(&self.links);
         if let Some(old) = links.get(&tag) {
             let is_race = link.since.duration_since(old.since) < RACE_WINDOW;
             let is_open = old.is_open();
@@ -313,7 +304,7 @@ impl Peers {
     /// Removes a connection that has ended, if it is still the one in use.
     pub(super) fn forget(&self, link: &Arc<Link>) {
         let tag = link.id.tag();
-        let mut links = self.links.write().unwrap_or_else(PoisonError::into_inner);
+        let mut links = write_lock(&self.links);
         if links
             .get(&tag)
             .is_some_and(|present| Arc::ptr_eq(present, link))
@@ -325,7 +316,7 @@ impl Peers {
     }
 
     fn publish(&self) {
-        let links = self.links.read().unwrap_or_else(PoisonError::into_inner);
+        let links = read_lock(&self.links);
         let connected = links
             .values()
             .map(|link| (link.id.clone(), link.connection.remote_address()))

@@ -5,7 +5,7 @@
 //! repair or a replica that was down, it is older than the flush and is refused.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
 
@@ -13,6 +13,7 @@ use super::packed::Packed;
 use super::{Group, Held, Store};
 use crate::model::{
     Database, DatabaseSet, Flushes, HashedKey, Millis, PartitionId, Prior, Stamp, Version,
+    read_lock, write_lock,
 };
 
 /// The last flush of each database.
@@ -68,15 +69,15 @@ impl HeldFlushes {
 
     /// While this is held, no flush gets its version.
     pub(super) fn hold_off(&self) -> RwLockReadGuard<'_, ()> {
-        self.order.read().unwrap_or_else(PoisonError::into_inner)
+        read_lock(&self.order)
     }
 
     fn state(&self) -> RwLockReadGuard<'_, State> {
-        self.state.read().unwrap_or_else(PoisonError::into_inner)
+        read_lock(&self.state)
     }
 
     fn state_mut(&self) -> RwLockWriteGuard<'_, State> {
-        self.state.write().unwrap_or_else(PoisonError::into_inner)
+        write_lock(&self.state)
     }
 }
 
@@ -90,8 +91,7 @@ impl Store {
     /// while no [`Store::replace`] is in progress, so its version exceeds what those have written.
     /// Returns whether this changed anything.
     pub fn flush_all(&self, databases: DatabaseSet, stamp: impl FnOnce() -> Version) -> bool {
-        let order = self.flushes.order.write();
-        let _order = order.unwrap_or_else(PoisonError::into_inner);
+        let _order = write_lock(&self.flushes.order);
         let up_to = stamp();
         let mut state = self.flushes.state_mut();
         let mut is_news = false;

@@ -10,7 +10,7 @@ mod mailbox;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
 use thiserror::Error;
@@ -23,7 +23,7 @@ pub use self::mailbox::{
 };
 use self::mailbox::{Room, SHORT_QUEUE_BYTES, Waiting};
 use crate::command::{CHANNEL_BYTES_MAX, PATTERN_BYTES_MAX, Pattern};
-use crate::model::{ChannelKind, MemoryLimit, MemoryPart, MemoryShare};
+use crate::model::{ChannelKind, MemoryLimit, MemoryPart, MemoryShare, read_lock, write_lock};
 
 /// The subscriptions, and the clients that run `MONITOR`.
 #[derive(Debug)]
@@ -429,15 +429,11 @@ impl Channels {
 
     // std RwLock: never held across an await.
     fn listeners(&self) -> RwLockReadGuard<'_, Listeners> {
-        self.listeners
-            .read()
-            .unwrap_or_else(PoisonError::into_inner)
+        read_lock(&self.listeners)
     }
 
     fn listeners_mut(&self) -> RwLockWriteGuard<'_, Listeners> {
-        self.listeners
-            .write()
-            .unwrap_or_else(PoisonError::into_inner)
+        write_lock(&self.listeners)
     }
 }
 

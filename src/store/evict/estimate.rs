@@ -12,12 +12,12 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
 
 use serde::{Deserialize, Serialize};
 
 use super::super::packed::Packed;
-use crate::model::Millis;
+use crate::model::{Millis, lock};
 
 /// The estimated hit ratio with another memory limit.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -163,7 +163,7 @@ impl Estimate {
     }
 
     fn lock(&self) -> MutexGuard<'_, Simulated> {
-        self.caches.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.caches)
     }
 }
 

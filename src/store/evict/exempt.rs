@@ -1,9 +1,9 @@
 //! Keys that are never evicted.
 
 use std::fmt;
-use std::sync::{PoisonError, RwLock};
+use std::sync::RwLock;
 
-use crate::model::Version;
+use crate::model::{Version, read_lock, write_lock};
 
 /// Up to which version a key may have been evicted, if it is never evicted now; `None`: it is evicted like others.
 pub type Exemption = Box<dyn Fn(&[u8]) -> Option<Version> + Send + Sync>;
@@ -16,7 +16,7 @@ pub(in crate::store) struct Exempt(RwLock<Option<Exemption>>);
 impl Exempt {
     /// Sets them.
     pub(super) fn set(&self, exemption: Exemption) {
-        let mut before = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut before = write_lock(&self.0);
         *before = Some(exemption);
     }
 
@@ -26,14 +26,14 @@ impl Exempt {
             return floor;
         }
         // std RwLock: never held across an await.
-        let exemption = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let exemption = read_lock(&self.0);
         let evicted = exemption.as_ref().and_then(|evicted| evicted(key));
         evicted.map_or(floor, |evicted| evicted.min(floor))
     }
 
     /// Whether this key is never evicted.
     pub(in crate::store) fn has(&self, key: &[u8]) -> bool {
-        let exemption = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let exemption = read_lock(&self.0);
         exemption
             .as_ref()
             .is_some_and(|evicted| evicted(key).is_some())
