@@ -45,6 +45,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
 pub use self::responder::Responder;
+use self::session::SessionError;
 pub use self::status::{PeerRepair, RepairReport};
 use super::flush_exchange::FlushExchange;
 use super::handoff::Owed;
@@ -550,7 +551,7 @@ impl AntiEntropy {
         partitions: usize,
         took: Duration,
         now: Instant,
-        result: Result<(), String>,
+        result: Result<(), SessionError>,
     ) {
         let mut peers = lock(&self.peers);
         let progress = peers.entry(peer).or_default();
@@ -561,11 +562,11 @@ impl AntiEntropy {
                 progress.last_error = None;
             }
             Err(why) => {
-                debug!(why, "a repair session failed");
+                debug!(%why, "a repair session failed");
                 progress.failures = progress.failures.saturating_add(1);
                 let pause = PAUSE_MIN * 2_u32.saturating_pow(progress.failures.min(8));
                 progress.not_before = Some(now + pause.min(PAUSE_MAX));
-                progress.last_error = Some(why);
+                progress.last_error = Some(why.to_string());
                 let failed = partitions as u64;
                 self.stats.failed.fetch_add(failed, Ordering::Relaxed);
             }
@@ -615,11 +616,12 @@ impl AntiEntropy {
 
 impl Wanted {
     /// The comparisons in progress have ended.
-    fn on_end(&mut self, peer: NodeTag, result: &Result<(), String>) {
+    fn on_end(&mut self, peer: NodeTag, result: &Result<(), SessionError>) {
         let ended = std::mem::take(&mut self.running);
         if let Err(why) = result {
             self.failed += ended;
-            self.first_error.get_or_insert_with(|| (peer, why.clone()));
+            self.first_error
+                .get_or_insert_with(|| (peer, why.to_string()));
         }
     }
 }

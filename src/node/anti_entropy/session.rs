@@ -6,18 +6,32 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde_bytes::Bytes as ByteSlice;
+use thiserror::Error;
 use tokio::time::sleep_until;
 use tracing::{debug, warn};
 
 use super::{AntiEntropy, lock};
 use crate::digest::{CodedSymbol, Item, SessionKey};
 use crate::model::{Epoch, HashedKey, NodeTag, PartitionId, RecordRef, Stamp, check_key};
-use crate::net::{Lane, Operations, Response};
+use crate::net::{CallError, Lane, Operations, Response};
 use crate::node::call::call;
 use crate::node::replica::Written;
 use crate::protocol::{Differences, Exchange, STATE_BYTES, Step};
 use crate::store::{States, Store};
 use crate::wire::{Answer, FrameError, FrameReader, Operation, Refusal, WireRecord};
+
+/// Why a comparison with a peer has failed.
+#[derive(Debug, Error)]
+pub(super) enum SessionError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Malformed(#[from] FrameError),
+    #[error("{0}")]
+    Refused(Refusal),
+    #[error("unexpected answer from the peer")]
+    Unexpected,
+}
 
 /// A comparison in progress.
 struct Session {
@@ -62,7 +76,7 @@ impl AntiEntropy {
         &self,
         peer: NodeTag,
         partitions: &[PartitionId],
-    ) -> Result<(), String> {
+    ) -> Result<(), SessionError> {
         let epoch = self.parts.store.cut();
         let of_late = lock(&self.peers).entry(peer).or_default().symbols_taken;
         let (mut sessions, mut group, mut states) = (Vec::new(), None, BTreeMap::new());
@@ -88,7 +102,7 @@ impl AntiEntropy {
             }
             let answers = self.call(peer, &operations, Kind::Compare).await?;
             if answers.len() != sessions.len() {
-                return Err("unexpected answer from the peer".to_owned());
+                return Err(SessionError::Unexpected);
             }
             let mut going_on = Vec::new();
             for (mut session, answer) in sessions.into_iter().zip(answers) {
@@ -156,7 +170,7 @@ impl AntiEntropy {
     }
 
     /// Transfers records, one frame after another.
-    async fn perform(&self, peer: NodeTag, mut moves: VecDeque<Move>) -> Result<(), String> {
+    async fn perform(&self, peer: NodeTag, mut moves: VecDeque<Move>) -> Result<(), SessionError> {
         while !moves.is_empty() {
             let mut operations = self.operations();
             let (mut asked, mut fetches) = (Vec::new(), 0);
@@ -176,7 +190,7 @@ impl AntiEntropy {
             }
             let answers = self.call(peer, &operations, Kind::Records).await?;
             if answers.len() != asked.len() {
-                return Err("unexpected answer from the peer".to_owned());
+                return Err(SessionError::Unexpected);
             }
             // Keys that one side holds and the other has evicted.
             let (mut fixed, mut evicted) = (0, Vec::new());
@@ -208,7 +222,7 @@ impl AntiEntropy {
                     Got::Refused(Refusal::Busy) => moves.push_back(asked),
                     Got::Refused(refusal) => debug!(%refusal, "a peer refused a record"),
                     Got::Symbols(..) | Got::States(..) => {
-                        return Err("unexpected answer from the peer".to_owned());
+                        return Err(SessionError::Unexpected);
                     }
                 }
             }
@@ -248,15 +262,19 @@ impl AntiEntropy {
     }
 
     /// Stores records of a peer. Returns how many of them were newer. Adds the keys that this node has evicted.
-    fn take(&self, count: u32, records: &[u8], evicted: &mut Vec<Vec<u8>>) -> Result<u64, String> {
-        let malformed = |error: FrameError| error.to_string();
+    fn take(
+        &self,
+        count: u32,
+        records: &[u8],
+        evicted: &mut Vec<Vec<u8>>,
+    ) -> Result<u64, SessionError> {
         let wall = self.parts.env.clock.wall();
         let partitions = self.parts.view.borrow().params().partitions;
         let mut reader = FrameReader::new(records);
         let mut taken = 0;
         for _ in 0..count {
-            let (key, record): (&ByteSlice, WireRecord<'_>) = reader.read().map_err(malformed)?;
-            check_key(key).map_err(|error| malformed(error.into()))?;
+            let (key, record): (&ByteSlice, WireRecord<'_>) = reader.read()?;
+            check_key(key).map_err(FrameError::from)?;
             let hash = self.parts.hasher.hash(key);
             let key = HashedKey {
                 bytes: key,
@@ -290,7 +308,7 @@ impl AntiEntropy {
         peer: NodeTag,
         operations: &Operations,
         kind: Kind,
-    ) -> Result<Vec<Got>, String> {
+    ) -> Result<Vec<Got>, SessionError> {
         let clock = &self.parts.env.clock;
         let begun = clock.monotonic();
         let to = (peer, Lane::Bulk);
@@ -300,7 +318,7 @@ impl AntiEntropy {
             Ok(replied) => replied.await,
             Err(error) => Err(error),
         };
-        let (answers, received) = replied.map_err(|error| error.to_string())?;
+        let (answers, received) = replied?;
         let bytes = (operations.bytes() + received) as u64;
         let counter = match kind {
             Kind::Compare => &self.stats.compare_bytes,
@@ -341,7 +359,7 @@ impl Session {
     }
 
     /// Processes an answer. Returns the differences once they are known.
-    fn on_answer(&mut self, answer: Got) -> Result<Option<Differences>, String> {
+    fn on_answer(&mut self, answer: Got) -> Result<Option<Differences>, SessionError> {
         let step = match (&self.step, answer) {
             (Step::Symbols { .. }, Got::Symbols(states, symbols)) => {
                 self.exchange.on_symbols(states, &symbols)
@@ -349,8 +367,8 @@ impl Session {
             (Step::States { .. }, Got::States(states, has_more)) => {
                 self.exchange.on_states(&states, has_more)
             }
-            (_, Got::Refused(refusal)) => return Err(refusal.to_string()),
-            _ => return Err("unexpected answer from the peer".to_owned()),
+            (_, Got::Refused(refusal)) => return Err(SessionError::Refused(refusal)),
+            _ => return Err(SessionError::Unexpected),
         };
         self.step = step;
         Ok(match &self.step {
