@@ -86,7 +86,7 @@ pub async fn trim_after_growth(tasks: Tasks) {
     let mut least = resident_bytes().unwrap_or(u64::MAX);
     let (mut last, mut quiet_looks) = (least, 0);
     loop {
-        sleep(LOOK_INTERVAL).await;
+        sleep(CHECK_INTERVAL).await;
         let Some(resident) = resident_bytes() else {
             continue;
         };
@@ -151,7 +151,7 @@ pub fn limit_arenas() {
 
 /// Version 1 of control groups shows more than this if there is no limit.
 const UNLIMITED: u64 = 1 << 62;
-const LOOK_INTERVAL: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Smaller amounts are soon used again while requests arrive.
 const GROWTH_BYTES: u64 = 128 * 1024 * 1024;
 /// Less is not worth the time.

@@ -59,13 +59,13 @@ impl SchedulerWatch {
         });
         let metrics = Handle::current().metrics();
         let weak = Arc::downgrade(&watch);
-        let mut looks = Looks::new(&metrics, clock.monotonic());
+        let mut samples = Samples::new(&metrics, clock.monotonic());
         let run = move || {
             while let Some(watch) = weak.upgrade() {
-                looks.look(&metrics, clock.monotonic(), &watch);
+                samples.sample(&metrics, clock.monotonic(), &watch);
                 drop(watch);
                 #[expect(clippy::disallowed_methods, reason = "this thread does nothing else")]
-                std::thread::sleep(LOOK_INTERVAL);
+                std::thread::sleep(SAMPLE_INTERVAL);
             }
         };
         let thread = std::thread::Builder::new().name("scheduler-watch".to_owned());
@@ -141,7 +141,7 @@ impl Delays {
 }
 
 /// The state between two checks.
-struct Looks {
+struct Samples {
     last: Instant,
     workers: Vec<Worker>,
 }
@@ -161,7 +161,7 @@ struct Turns {
     busy: Duration,
 }
 
-impl Looks {
+impl Samples {
     fn new(metrics: &RuntimeMetrics, now: Instant) -> Self {
         let workers = (0..metrics.num_workers()).map(|number| Worker {
             turns: Turns::of(metrics, number),
@@ -173,19 +173,19 @@ impl Looks {
         }
     }
 
-    fn look(&mut self, metrics: &RuntimeMetrics, now: Instant, watch: &SchedulerWatch) {
+    fn sample(&mut self, metrics: &RuntimeMetrics, now: Instant, watch: &SchedulerWatch) {
         let passed = now.saturating_duration_since(self.last);
         self.last = now;
         watch.note(LongDelay {
             is_of_process: true,
             at: now,
-            length: passed.saturating_sub(LOOK_INTERVAL),
+            length: passed.saturating_sub(SAMPLE_INTERVAL),
         });
         // If this thread was delayed as well, the workers are not the cause of the whole delay.
-        let passed = passed.min(2 * LOOK_INTERVAL);
+        let passed = passed.min(2 * SAMPLE_INTERVAL);
         let mut stalled = Duration::ZERO;
         for (number, worker) in self.workers.iter_mut().enumerate() {
-            if let Some(length) = worker.look(Turns::of(metrics, number), passed) {
+            if let Some(length) = worker.sample(Turns::of(metrics, number), passed) {
                 watch.note(LongDelay {
                     is_of_process: false,
                     at: now,
@@ -201,7 +201,7 @@ impl Looks {
 impl Worker {
     /// If the worker has returned to the scheduler since the last check and was not idle: how long it was blocked
     /// before.
-    fn look(&mut self, turns: Turns, passed: Duration) -> Option<Duration> {
+    fn sample(&mut self, turns: Turns, passed: Duration) -> Option<Duration> {
         let is_parked = turns.parks % 2 == 1;
         if turns == self.turns && !is_parked {
             self.without += passed;
@@ -234,7 +234,7 @@ pub const DELAY_BOUNDS_US: [u64; 9] = [
 /// Clients notice such delays, and after several of them peers consider the node down.
 pub const LONG_DELAY: Duration = Duration::from_millis(100);
 const LONG_DELAYS_KEPT: usize = 64;
-const LOOK_INTERVAL: Duration = Duration::from_millis(10);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 
 #[cfg(test)]
 mod tests {
@@ -252,15 +252,15 @@ mod tests {
             turns: turns(0, 0),
             without: Duration::ZERO,
         };
-        assert_eq!(worker.look(turns(0, 5), ms(10)), Some(ms(0)));
-        assert_eq!(worker.look(turns(0, 5), ms(10)), None);
-        assert_eq!(worker.look(turns(0, 5), ms(20)), None);
+        assert_eq!(worker.sample(turns(0, 5), ms(10)), Some(ms(0)));
+        assert_eq!(worker.sample(turns(0, 5), ms(10)), None);
+        assert_eq!(worker.sample(turns(0, 5), ms(20)), None);
         assert_eq!(worker.without, ms(30));
-        assert_eq!(worker.look(turns(1, 40), ms(10)), Some(ms(30)));
+        assert_eq!(worker.sample(turns(1, 40), ms(10)), Some(ms(30)));
         // Parked: the worker is idle.
-        assert_eq!(worker.look(turns(1, 40), ms(10)), None);
+        assert_eq!(worker.sample(turns(1, 40), ms(10)), None);
         assert_eq!(
-            (worker.look(turns(2, 40), ms(10)), worker.without),
+            (worker.sample(turns(2, 40), ms(10)), worker.without),
             (None, ms(0))
         );
     }

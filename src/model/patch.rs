@@ -34,10 +34,10 @@ pub(super) fn difference_from(
             added.put_slice(part);
             continue;
         };
-        let gone = rest[..place].concat();
-        put(&gone, offset, &added, &mut out);
+        let removed = rest[..place].concat();
+        put(&removed, offset, &added, &mut out);
         added.clear();
-        offset += gone.len() + part.len();
+        offset += removed.len() + part.len();
         rest = &rest[place + 1..];
     }
     put(&rest.concat(), offset, &added, &mut out);
@@ -45,25 +45,25 @@ pub(super) fn difference_from(
 }
 
 /// Adds one change, without the bytes that stay the same at its beginning and end.
-fn put(gone: &[u8], offset: usize, added: &[u8], out: &mut BytesMut) {
+fn put(removed: &[u8], offset: usize, added: &[u8], out: &mut BytesMut) {
     let same = |(a, b): &(&u8, &u8)| a == b;
-    let begin = gone.iter().zip(added).take_while(same).count();
-    let (gone, added) = (&gone[begin..], &added[begin..]);
-    let end = gone
+    let begin = removed.iter().zip(added).take_while(same).count();
+    let (removed, added) = (&removed[begin..], &added[begin..]);
+    let end = removed
         .iter()
         .rev()
         .zip(added.iter().rev())
         .take_while(same)
         .count();
-    let (gone, added) = (&gone[..gone.len() - end], &added[..added.len() - end]);
-    if gone.is_empty() && added.is_empty() {
+    let (removed, added) = (&removed[..removed.len() - end], &added[..added.len() - end]);
+    if removed.is_empty() && added.is_empty() {
         return;
     }
     // Values are far below 4 GiB.
     let number = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
     out.reserve(2 * size_of::<u32>() + packed_bytes(added));
     out.put_u32_le(number(offset + begin));
-    out.put_u32_le(number(gone.len()));
+    out.put_u32_le(number(removed.len()));
     put_part(added, out);
 }
 
@@ -77,9 +77,9 @@ pub fn changes(difference: &[u8]) -> Option<Vec<(usize, usize, &[u8])>> {
             rest = behind;
             usize::try_from(u32::from_le_bytes(*number)).ok()
         };
-        let (offset, gone) = (number()?, number()?);
+        let (offset, removed) = (number()?, number()?);
         let (added, behind) = split_part(rest)?;
-        changes.push((offset, gone, added));
+        changes.push((offset, removed, added));
         rest = behind;
     }
     Some(changes)
@@ -90,10 +90,10 @@ pub fn changes(difference: &[u8]) -> Option<Vec<(usize, usize, &[u8])>> {
 pub fn patched(old: &[u8], difference: &[u8]) -> Option<Vec<u8>> {
     let mut new = Vec::with_capacity(old.len() + difference.len());
     let mut at = 0;
-    for (offset, gone, added) in changes(difference)? {
+    for (offset, removed, added) in changes(difference)? {
         new.extend_from_slice(old.get(at..offset)?);
         new.extend_from_slice(added);
-        at = offset.checked_add(gone)?;
+        at = offset.checked_add(removed)?;
     }
     new.extend_from_slice(old.get(at..)?);
     Some(new)

@@ -56,7 +56,7 @@ impl Store {
             return rolled;
         };
         let group = &mut *group;
-        let before = group.digests.cut();
+        let before = group.digests.epoch();
         if epoch < before {
             // The clock was set back.
             self.recount(group, epoch);
@@ -71,7 +71,7 @@ impl Store {
         if !has_to_free && !has_to_leave_out {
             return rolled;
         }
-        let epoch = group.digests.cut();
+        let epoch = group.digests.epoch();
         group.due = Due::default();
         group.table.retain(|slot| {
             let packed = group.slab.get(slot.place());
@@ -127,7 +127,7 @@ impl Store {
     pub fn digest(&self, partition: PartitionId) -> Digest {
         let at = place_in_group(partition);
         let group = self.groups.get(&group_of(partition));
-        group.map_or_else(Digest::default, |group| group.digests.at_cut(at))
+        group.map_or_else(Digest::default, |group| group.digests.at_epoch(at))
     }
 
     /// The digest of everything that a partition holds now.
@@ -140,7 +140,7 @@ impl Store {
 
     /// The newest digest epoch.
     #[must_use]
-    pub fn cut(&self) -> Epoch {
+    pub fn digest_epoch(&self) -> Epoch {
         Epoch(self.epoch.load(Ordering::Relaxed))
     }
 
@@ -238,7 +238,7 @@ impl Store {
             return 0;
         };
         let group = &mut *group;
-        let epoch = group.digests.cut();
+        let epoch = group.digests.epoch();
         let mut purged = 0;
         group.has_aged = false;
         group.table.retain(|slot| {
@@ -296,7 +296,7 @@ impl Store {
         let before: [Digest; GROUP as usize] =
             std::array::from_fn(|place| group.digests.present(place));
         let mut present = [Digest::default(); GROUP as usize];
-        let epoch = group.digests.cut();
+        let epoch = group.digests.epoch();
         group.table.retain(|slot| {
             let packed = group.slab.get(slot.place());
             // The table never points to a dead record: the flag is damaged.

@@ -42,7 +42,7 @@ pub(super) struct Digests {
 #[derive(Debug, Clone, Copy, Default)]
 #[repr(align(32))]
 struct Parts {
-    at_cut: Digest,
+    at_epoch: Digest,
     /// The changes of each epoch after the digest epoch; the last one includes all later epochs.
     since: [Digest; EPOCHS_AHEAD],
 }
@@ -55,18 +55,18 @@ impl Digests {
         }
     }
 
-    pub(super) const fn cut(&self) -> Epoch {
+    pub(super) const fn epoch(&self) -> Epoch {
         self.epoch
     }
 
-    pub(super) const fn at_cut(&self, place: usize) -> Digest {
-        self.partitions[place].at_cut
+    pub(super) const fn at_epoch(&self, place: usize) -> Digest {
+        self.partitions[place].at_epoch
     }
 
     /// The digest of everything that is held now.
     pub(super) fn present(&self, place: usize) -> Digest {
-        let Parts { at_cut, since } = &self.partitions[place];
-        since.iter().fold(*at_cut, |sum, part| sum.plus(*part))
+        let Parts { at_epoch, since } = &self.partitions[place];
+        since.iter().fold(*at_epoch, |sum, part| sum.plus(*part))
     }
 
     /// One record replaces another, in this epoch. Neither has an expiry, so both are always counted.
@@ -97,7 +97,7 @@ impl Digests {
         self.epoch = self.epoch.max(epoch);
         for parts in &mut self.partitions {
             for _ in 0..steps.min(EPOCHS_AHEAD as u64) {
-                parts.at_cut = parts.at_cut.plus(parts.since[0]);
+                parts.at_epoch = parts.at_epoch.plus(parts.since[0]);
                 parts.since.rotate_left(1);
                 parts.since[EPOCHS_AHEAD - 1] = Digest::default();
             }
@@ -131,7 +131,7 @@ impl Digests {
     fn part(&mut self, place: usize, epoch: Epoch) -> &mut Digest {
         let parts = &mut self.partitions[place];
         match epoch.0.checked_sub(self.epoch.0 + 1) {
-            None => &mut parts.at_cut,
+            None => &mut parts.at_epoch,
             Some(ahead) => {
                 let ahead = usize::try_from(ahead).unwrap_or(usize::MAX);
                 &mut parts.since[ahead.min(EPOCHS_AHEAD - 1)]

@@ -100,7 +100,7 @@ impl Store {
             digests.change(place_in_group(key.partition), Some(share_before), share);
             self.count(total, before, Held::of(packed));
             now_held = packed.summary();
-            due.note(share, changed, digests.cut());
+            due.note(share, changed, digests.epoch());
             self.compact(table, slab);
         }
         ExpiryChange::Done {

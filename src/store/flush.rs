@@ -150,7 +150,7 @@ impl Store {
             !is_later
         });
         if !lost.is_empty() {
-            let epoch = group.digests.cut();
+            let epoch = group.digests.epoch();
             self.recount(group, epoch);
             self.tidy(group);
         }
@@ -213,7 +213,7 @@ impl Store {
             !is_over
         });
         if freed > 0 {
-            let epoch = group.digests.cut();
+            let epoch = group.digests.epoch();
             self.recount(group, epoch);
             self.tidy(group);
         }

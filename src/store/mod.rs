@@ -154,13 +154,13 @@ impl Store {
         now: Millis,
         read: impl FnOnce(Option<RecordRef<'_>>, Version) -> T,
     ) -> T {
-        self.look(key, now, |found, floor| match found {
+        self.look_up(key, now, |found, floor| match found {
             Some(packed) => packed.show(|record| read(Some(record), floor)),
             None => read(None, floor),
         })
     }
 
-    fn look<T>(
+    fn look_up<T>(
         &self,
         key: HashedKey<'_>,
         now: Millis,
@@ -204,7 +204,7 @@ impl Store {
             let group = self.groups.get(&group_of(key.partition))?;
             self.find_in(&group, key)?.entries()?;
         }
-        self.look(key, now, |found, _| {
+        self.look_up(key, now, |found, _| {
             let packed = found?;
             let entries = packed.entries()?.clone();
             let record = packed.record().to_record();
@@ -233,7 +233,7 @@ impl Store {
         key: HashedKey<'_>,
         now: Millis,
     ) -> (Option<Summary>, Version) {
-        self.look(key, now, |found, floor| (found.map(Packed::summary), floor))
+        self.look_up(key, now, |found, floor| (found.map(Packed::summary), floor))
     }
 
     /// Applies a record if it is newer than the one that is held, and than any promise for the key.
@@ -327,8 +327,8 @@ impl Store {
             }
         };
         if let Some(share) = changed.share {
-            due.note(share, record, digests.cut());
-            *has_aged |= record.hides_from().is_some() && !share.is_counted(digests.cut());
+            due.note(share, record, digests.epoch());
+            *has_aged |= record.hides_from().is_some() && !share.is_counted(digests.epoch());
         }
         self.changes.note(key.hash);
         promises.on_taken(key.hash, record.stamp());

@@ -35,7 +35,7 @@ impl Store {
         }
         let (mut probes, mut places, mut records) = (Step::new(), Step::new(), Step::new());
         for (group, hash, place) in &groups {
-            black_box(group.digests.at_cut(*place));
+            black_box(group.digests.at_epoch(*place));
             probes.push((&group.slab, group.table.iter_hash(*hash)));
         }
         for (slab, probe) in &mut probes {

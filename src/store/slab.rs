@@ -115,7 +115,7 @@ impl Slot {
         self.0.load(Ordering::Relaxed) & IS_MAIN != 0
     }
 
-    /// The record has proved useful. Its requests are counted anew.
+    /// The record has proved useful. Its requests are counted from zero.
     pub(super) fn set_main(&mut self) {
         *self.0.get_mut() = self.place().0 | IS_MAIN;
     }

@@ -19,7 +19,7 @@ impl Store {
         });
     }
 
-    fn with_slot<T>(&self, bytes: &[u8], look: impl FnOnce(&Slot) -> T) -> Option<T> {
+    fn with_slot<T>(&self, bytes: &[u8], read: impl FnOnce(&Slot) -> T) -> Option<T> {
         let hash = self.hasher.hash(bytes);
         let partition = self.partition_of(hash);
         let group = self.groups.get(&group_of(partition))?;
@@ -29,6 +29,6 @@ impl Store {
                 hash,
                 partition,
             })
-            .map(|(slot, _)| look(slot))
+            .map(|(slot, _)| read(slot))
     }
 }

@@ -180,7 +180,7 @@ impl Collection {
         let mut runs = self.runs().clone();
         // From the end, so that the offsets of the others stay the same.
         let changes = changes(difference)?.into_iter().rev();
-        let replaced = changes.map(|(offset, gone, added)| runs.patch(offset, gone, added));
+        let replaced = changes.map(|(offset, removed, added)| runs.patch(offset, removed, added));
         let replaced: Vec<_> = replaced.collect::<Option<_>>()?;
         Some(match self {
             Self::SortedSet(members) => Self::SortedSet(members.changed(runs, &replaced)),

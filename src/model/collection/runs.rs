@@ -518,9 +518,14 @@ impl Runs {
     }
 
     /// Replaces so many bytes from an offset in the encoded value on. `None`: then these are no entries.
-    pub(super) fn patch(&mut self, offset: usize, gone: usize, added: &[u8]) -> Option<Replaced> {
+    pub(super) fn patch(
+        &mut self,
+        offset: usize,
+        removed: usize,
+        added: &[u8],
+    ) -> Option<Replaced> {
         let (first, begin) = self.run_at(offset);
-        let stop = offset.checked_add(gone)?;
+        let stop = offset.checked_add(removed)?;
         let (mut last, mut end, mut before) = (first, begin, Vec::new());
         for run in self.runs_from(first) {
             if last > first && end >= stop {

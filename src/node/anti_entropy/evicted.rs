@@ -1,4 +1,4 @@
-//! Keys that one home has evicted and another holds: all homes are asked, and a majority decides.
+//! Keys that one home has evicted and another holds: all homes are queried, and a majority decides.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -45,14 +45,14 @@ impl AntiEntropy {
         let view = Arc::clone(&self.parts.view.borrow());
         let mut changed = 0;
         for keys in keys.chunks(KEYS_A_CALL) {
-            let doubtful = self.ask(keys, &view).await;
+            let doubtful = self.query(keys, &view).await;
             changed += self.decide(&doubtful, view.params().n).await;
         }
         changed
     }
 
-    /// Asks all homes what they hold.
-    async fn ask<'a>(&self, keys: &'a [Vec<u8>], view: &'a View) -> Vec<Doubtful<'a>> {
+    /// Requests from all homes what they hold.
+    async fn query<'a>(&self, keys: &'a [Vec<u8>], view: &'a View) -> Vec<Doubtful<'a>> {
         let mut doubtful = Vec::new();
         let mut frames = Frames::default();
         for (number, key) in keys.iter().enumerate() {
@@ -69,8 +69,8 @@ impl AntiEntropy {
             };
             let own_state = |home: &NodeTag| is_own(*home).then(|| self.own_state(key));
             for &home in homes.iter().filter(|&&home| home != self.parts.self_tag) {
-                let ask = Operation::Summary(ByteSlice::new(key.bytes));
-                frames.push(self, home, &ask, number);
+                let request = Operation::Summary(ByteSlice::new(key.bytes));
+                frames.push(self, home, &request, number);
             }
             doubtful.push(Doubtful {
                 key,

@@ -295,7 +295,7 @@ impl AntiEntropy {
         let mut epoch = self.parts.epoch.clone();
         let (mut scrubbed, mut left) = (0, BTreeMap::new());
         loop {
-            let changed = timeout(LOOK_INTERVAL, epoch.changed()).await;
+            let changed = timeout(CHECK_INTERVAL, epoch.changed()).await;
             if matches!(changed, Ok(Err(_))) {
                 return;
             }
@@ -520,7 +520,7 @@ impl AntiEntropy {
         loop {
             let Some((peer, partitions, is_wanted)) = self.next() else {
                 was_idle = true;
-                drop(timeout(LOOK_INTERVAL, self.wake.notified()).await);
+                drop(timeout(CHECK_INTERVAL, self.wake.notified()).await);
                 continue;
             };
             if was_idle && !is_wanted {
@@ -652,7 +652,7 @@ const FORGET_PAUSE: u32 = 4;
 const FORGET_PAUSE_MAX: Duration = Duration::from_millis(20);
 /// To return this much memory takes a few milliseconds.
 const TRIM_BYTES: u64 = 8 * 1024 * 1024;
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const JITTER_MAX: Duration = Duration::from_millis(500);
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(30);

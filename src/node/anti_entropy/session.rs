@@ -77,7 +77,7 @@ impl AntiEntropy {
         peer: NodeTag,
         partitions: &[PartitionId],
     ) -> Result<(), SessionError> {
-        let epoch = self.parts.store.cut();
+        let epoch = self.parts.store.digest_epoch();
         let of_late = lock(&self.peers).entry(peer).or_default().symbols_taken;
         let (mut sessions, mut group, mut states) = (Vec::new(), None, BTreeMap::new());
         for &partition in partitions {
@@ -98,7 +98,7 @@ impl AntiEntropy {
         while !sessions.is_empty() {
             let mut operations = self.operations();
             for session in &sessions {
-                operations.push(&session.question(epoch));
+                operations.push(&session.request(epoch));
             }
             let answers = self.call(peer, &operations, Kind::Compare).await?;
             if answers.len() != sessions.len() {
@@ -173,7 +173,7 @@ impl AntiEntropy {
     async fn perform(&self, peer: NodeTag, mut moves: VecDeque<Move>) -> Result<(), SessionError> {
         while !moves.is_empty() {
             let mut operations = self.operations();
-            let (mut asked, mut fetches) = (Vec::new(), 0);
+            let (mut requested, mut fetches) = (Vec::new(), 0);
             while let Some(next) = moves.front() {
                 let is_full = operations.bytes() >= FRAME_BYTES || fetches >= FETCHES;
                 if is_full {
@@ -181,32 +181,32 @@ impl AntiEntropy {
                 }
                 let count = self.push_move(next, &mut operations);
                 fetches += usize::from(next.way != Way::Push);
-                asked.extend((0..count).map(|_| *next));
+                requested.extend((0..count).map(|_| *next));
                 moves.pop_front();
             }
-            if asked.is_empty() {
+            if requested.is_empty() {
                 // These records do not exist any more.
                 continue;
             }
             let answers = self.call(peer, &operations, Kind::Records).await?;
-            if answers.len() != asked.len() {
+            if answers.len() != requested.len() {
                 return Err(SessionError::Unexpected);
             }
             // Keys that one side holds and the other has evicted.
             let (mut fixed, mut evicted) = (0, Vec::new());
-            for (asked, answer) in asked.into_iter().zip(answers) {
+            for (requested, answer) in requested.into_iter().zip(answers) {
                 match answer {
-                    Got::Records(0, _) if asked.way == Way::Compare => moves.push_back(Move {
+                    Got::Records(0, _) if requested.way == Way::Compare => moves.push_back(Move {
                         way: Way::Push,
-                        ..asked
+                        ..requested
                     }),
                     Got::Records(count, records) => {
                         fixed += self.take(count, &records, &mut evicted)?;
-                        if asked.way == Way::Compare && is_mergeable(&records) {
+                        if requested.way == Way::Compare && is_mergeable(&records) {
                             // Each side may lack something.
                             moves.push_back(Move {
                                 way: Way::Push,
-                                ..asked
+                                ..requested
                             });
                         }
                     }
@@ -214,12 +214,12 @@ impl AntiEntropy {
                     Got::Written(false) => {
                         let Move {
                             partition, hash, ..
-                        } = asked;
+                        } = requested;
                         let store = &self.parts.store;
                         store.find(partition, hash, |key, _| evicted.push(key.to_vec()));
                     }
                     // The response was full.
-                    Got::Refused(Refusal::Busy) => moves.push_back(asked),
+                    Got::Refused(Refusal::Busy) => moves.push_back(requested),
                     Got::Refused(refusal) => debug!(%refusal, "a peer refused a record"),
                     Got::Symbols(..) | Got::States(..) => {
                         return Err(SessionError::Unexpected);
@@ -342,7 +342,7 @@ enum Kind {
 }
 
 impl Session {
-    fn question(&self, epoch: Epoch) -> Operation<'static> {
+    fn request(&self, epoch: Epoch) -> Operation<'static> {
         let key = (self.key.0, self.key.1);
         match self.step {
             Step::Symbols { from: 0, count } => {

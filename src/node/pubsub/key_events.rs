@@ -1,7 +1,7 @@
 //! Keyspace notifications: messages about what happened to keys, for subscribers of `__keyevent@0__:expired` and similar
 //! channels.
 //!
-//! A client switches them on with `CONFIG SET notify-keyspace-events`, on any node. The node tells the others through
+//! A client switches them on with `CONFIG SET notify-keyspace-events`, on any node. The node informs the others through
 //! gossip, and then all nodes send them.
 
 use std::collections::VecDeque;

@@ -19,17 +19,17 @@ pub(super) struct Waiting {
 
 /// The sending end of a client's queue of messages.
 #[derive(Debug, Clone)]
-pub struct Mailbox(Arc<Inbox>);
+pub struct Mailbox(Arc<Queue>);
 
 /// The receiving end of a client's queue of messages.
 #[derive(Debug)]
 pub struct Mail {
-    inbox: Arc<Inbox>,
+    queue: Arc<Queue>,
     messages: mpsc::UnboundedReceiver<Delivery>,
 }
 
 #[derive(Debug)]
-struct Inbox {
+struct Queue {
     /// Bounded by `bytes`.
     sender: mpsc::UnboundedSender<Delivery>,
     /// The bytes that wait in it.
@@ -118,27 +118,27 @@ impl Mailbox {
     /// Creates the queue of a client. `close` disconnects the client when a message does not fit.
     pub fn new(close: watch::Sender<bool>) -> (Self, Mail) {
         let (sender, messages) = mpsc::unbounded_channel();
-        let inbox = Arc::new(Inbox {
+        let queue = Arc::new(Queue {
             sender,
             bytes: AtomicUsize::new(0),
             over_soft: Mutex::default(),
             is_behind: AtomicBool::new(false),
             close,
         });
-        let mailbox = Self(Arc::clone(&inbox));
-        (mailbox, Mail { inbox, messages })
+        let mailbox = Self(Arc::clone(&queue));
+        (mailbox, Mail { queue, messages })
     }
 
     /// Adds a message. Returns whether it was accepted. With `now`, the soft limit applies: the client is
     /// disconnected if it has been above that limit for too long.
     pub(super) fn send(&self, delivery: Delivery, room: Room, now: Option<Instant>) -> bool {
-        let inbox = &*self.0;
-        if inbox.is_behind.load(Ordering::Relaxed) {
+        let queue = &*self.0;
+        if queue.is_behind.load(Ordering::Relaxed) {
             return false;
         }
         let bytes = delivery.bytes();
-        let before = inbox.bytes.fetch_add(bytes, Ordering::Relaxed);
-        let is_late = now.is_some_and(|now| inbox.is_late(before + bytes, now));
+        let before = queue.bytes.fetch_add(bytes, Ordering::Relaxed);
+        let is_late = now.is_some_and(|now| queue.is_late(before + bytes, now));
         let is_seen = matches!(delivery, Delivery::Seen(_));
         let bytes_max = if is_seen {
             MONITOR_BYTES_MAX
@@ -151,9 +151,9 @@ impl Mailbox {
             Room::None => before == 0 && !is_seen && bytes <= SHORT_BYTES_MAX,
         };
         if fits {
-            return inbox.sender.send(delivery).is_ok();
+            return queue.sender.send(delivery).is_ok();
         }
-        inbox.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        queue.bytes.fetch_sub(bytes, Ordering::Relaxed);
         if !is_seen {
             self.disconnect();
         }
@@ -188,20 +188,20 @@ impl Mail {
 
     /// Whether a message did not fit.
     pub fn is_behind(&self) -> bool {
-        self.inbox.is_behind.load(Ordering::Relaxed)
+        self.queue.is_behind.load(Ordering::Relaxed)
     }
 
     fn taken(&self, delivery: Delivery) -> Delivery {
         let bytes = delivery.bytes();
-        let before = self.inbox.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        let before = self.queue.bytes.fetch_sub(bytes, Ordering::Relaxed);
         if before > MAILBOX_SOFT_BYTES && before - bytes <= MAILBOX_SOFT_BYTES {
-            *self.inbox.over_soft() = None;
+            *self.queue.over_soft() = None;
         }
         delivery
     }
 }
 
-impl Inbox {
+impl Queue {
     /// Whether the queue has been above the soft limit for too long.
     fn is_late(&self, bytes: usize, now: Instant) -> bool {
         if bytes <= MAILBOX_SOFT_BYTES {

@@ -55,7 +55,7 @@ pub(super) fn choose(
         let first = number * WINDOW;
         let buckets = first..(first + WINDOW).min(buckets);
         victims.all = (windows == 1).then(Vec::new);
-        window = look(group, buckets, now, &mut victims, turn_of);
+        window = examine(group, buckets, now, &mut victims, turn_of);
         if window.bytes + victims.bytes > 0 {
             break;
         }
@@ -96,7 +96,7 @@ pub(super) fn choose(
 }
 
 /// Collects the records in these buckets. Those that have expired are evicted at once.
-fn look(
+fn examine(
     group: &Group,
     buckets: Range<usize>,
     now: Millis,
