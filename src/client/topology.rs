@@ -146,7 +146,7 @@ impl Nodes {
         } else {
             Lane::Foreground
         };
-        call(&transport, (node, lane), &operations, deadline, read)?.await
+        call(&transport, node, lane, &operations, deadline, read)?.await
     }
 }
 

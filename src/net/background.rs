@@ -163,7 +163,7 @@ impl Hub {
         };
         // Gossip uses the first connection.
         let (link, _no_gossip) =
-            Link::new(id, connection, made, (self.frame_bytes_max, &self.frames));
+            Link::new(id, connection, made, self.frame_bytes_max, &self.frames);
         Arc::new(link)
     }
 

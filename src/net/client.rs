@@ -102,8 +102,14 @@ impl ClientEndpoint {
             since: self.env.clock.monotonic(),
             generation: 0,
         };
-        let frames = (frame_bytes_max(VALUE_BYTES_MAX), &self.frames);
-        let (link, _no_gossip) = Link::new(node.name().clone(), connection, made, frames);
+        let bytes_max = frame_bytes_max(VALUE_BYTES_MAX);
+        let (link, _no_gossip) = Link::new(
+            node.name().clone(),
+            connection,
+            made,
+            bytes_max,
+            &self.frames,
+        );
         let link = Arc::new(link);
         if self
             .nodes

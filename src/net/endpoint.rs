@@ -598,8 +598,7 @@ impl Hub {
             since: self.env.clock.monotonic(),
             generation,
         };
-        let frames = (self.frame_bytes_max, &self.frames);
-        let (link, outbox) = Link::new(id, connection, made, frames);
+        let (link, outbox) = Link::new(id, connection, made, self.frame_bytes_max, &self.frames);
         let link = Arc::new(link);
         let namesake = self.peers.namesake(&link).filter(|_| dialled.is_none());
         let adopting = async {

@@ -247,7 +247,7 @@ impl LaneQueue {
     pub(super) async fn read_from(&self, stream: &mut RecvStream) -> Result<(), FrameError> {
         let mut input = BytesMut::new();
         let mut receiving = Receiving::new(&self.frames);
-        while read_more(stream, &mut input, (self.frame_bytes_max, &mut receiving)).await {
+        while read_more(stream, &mut input, self.frame_bytes_max, &mut receiving).await {
             while let Some(frame) = next_frame(&mut input, self.frame_bytes_max)? {
                 receiving.room = None;
                 self.on_response(&frame)?;
@@ -489,7 +489,8 @@ pub(super) async fn serve_lane(
     recv: &mut RecvStream,
     send: &mut SendStream,
     service: &dyn PeerService,
-    (frame_bytes_max, frames): (usize, &Arc<Frames>),
+    frame_bytes_max: usize,
+    frames: &Arc<Frames>,
 ) -> Result<(), FrameError> {
     let mut input = BytesMut::new();
     let mut receiving = Receiving::new(frames);
@@ -524,7 +525,7 @@ pub(super) async fn serve_lane(
                     };
                 }
             }
-            has_more = read_more(recv, &mut input, (frame_bytes_max, &mut receiving)), if has_room => if !has_more {
+            has_more = read_more(recv, &mut input, frame_bytes_max, &mut receiving), if has_room => if !has_more {
                 return Ok(());
             },
             else => return Ok(()),
@@ -557,7 +558,8 @@ pub(super) async fn serve_lane(
 async fn read_more(
     stream: &mut RecvStream,
     input: &mut BytesMut,
-    (frame_bytes_max, receiving): (usize, &mut Receiving),
+    frame_bytes_max: usize,
+    receiving: &mut Receiving,
 ) -> bool {
     receiving.make_room(announced(input, frame_bytes_max)).await;
     // Everything that has arrived is copied once into one buffer, so that each frame is contiguous,

@@ -23,7 +23,8 @@ use crate::wire::FrameError;
 pub(super) async fn run_link(hub: &Arc<Hub>, link: &Arc<Link>, outbox: mpsc::Receiver<Bytes>) {
     let tasks = hub.env.tasks.child();
     spawn_calls(
-        (hub, link),
+        hub,
+        link,
         &[Lane::Foreground, Lane::Large, Lane::Bulk],
         &tasks,
     );
@@ -54,13 +55,13 @@ pub(super) async fn run_link(hub: &Arc<Hub>, link: &Arc<Link>, outbox: mpsc::Rec
 /// Sends this node's calls on a second connection, until it ends.
 pub(super) async fn run_calls(hub: &Arc<Hub>, link: &Arc<Link>) {
     let tasks = hub.env.tasks.child();
-    spawn_calls((hub, link), &[Lane::Large, Lane::Bulk], &tasks);
+    spawn_calls(hub, link, &[Lane::Large, Lane::Bulk], &tasks);
     let reason = link.connection.closed().await;
     debug!(peer = %link.id, %reason, "second connection ended");
     tasks.stop();
 }
 
-fn spawn_calls((hub, link): (&Arc<Hub>, &Arc<Link>), lanes: &[Lane], tasks: &Tasks) {
+fn spawn_calls(hub: &Arc<Hub>, link: &Arc<Link>, lanes: &[Lane], tasks: &Tasks) {
     for &lane in lanes {
         let (hub, link) = (Arc::clone(hub), Arc::clone(link));
         tasks.spawn(async move {
@@ -100,14 +101,15 @@ pub(super) async fn serve_lanes(
         return link.close(CloseCode::Shutdown);
     };
     let tasks = hub.env.tasks.child();
-    while let Ok(stream) = link.connection.accept_bi().await {
+    while let Ok((send, recv)) = link.connection.accept_bi().await {
         let (hub, link) = (Arc::clone(&hub), Arc::clone(&link));
         tasks.spawn(serve_one(
             hub,
             link,
             Arc::clone(&service),
             Arc::clone(&frames),
-            stream,
+            send,
+            recv,
         ));
     }
     tasks.stop();
@@ -118,17 +120,23 @@ async fn serve_one(
     link: Arc<Link>,
     service: Arc<dyn PeerService>,
     frames: Arc<Frames>,
-    stream: (SendStream, RecvStream),
+    mut send: SendStream,
+    mut recv: RecvStream,
 ) {
-    let (mut send, mut recv) = stream;
     let Some(priority) = accept(&mut recv).await else {
         return on_malformed(&hub, &link, &"a stream of an unknown kind");
     };
     if send.set_priority(priority).is_err() {
         return;
     }
-    let frames = (hub.frame_bytes_max, &frames);
-    let served = serve_lane(&mut recv, &mut send, &*service, frames).await;
+    let served = serve_lane(
+        &mut recv,
+        &mut send,
+        &*service,
+        hub.frame_bytes_max,
+        &frames,
+    )
+    .await;
     if let Err(error) = served {
         on_malformed(&hub, &link, &error);
     }

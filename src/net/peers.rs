@@ -87,7 +87,8 @@ impl Link {
         id: NodeId,
         connection: Connection,
         made: Made,
-        (frame_bytes_max, frames): (usize, &Arc<Frames>),
+        frame_bytes_max: usize,
+        frames: &Arc<Frames>,
     ) -> (Self, mpsc::Receiver<Bytes>) {
         let (gossip, outbox) = mpsc::channel(GOSSIP_QUEUE_MAX);
         let lane = || LaneQueue::new(frame_bytes_max, Arc::clone(frames));

@@ -17,7 +17,8 @@ use crate::wire::FrameError;
 /// closes the connection.
 pub(crate) fn call<T, F>(
     transport: &Arc<dyn Transport>,
-    (to, lane): (NodeTag, Lane),
+    to: NodeTag,
+    lane: Lane,
     operations: &Operations,
     deadline: Instant,
     read: F,

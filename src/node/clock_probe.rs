@@ -258,8 +258,15 @@ impl ClockProbe {
                 _ => None,
             })
         };
-        let to = (peer, Lane::Foreground);
-        call(&self.transport, to, &operations, asked + ANSWER_MAX, read).ok()
+        call(
+            &self.transport,
+            peer,
+            Lane::Foreground,
+            &operations,
+            asked + ANSWER_MAX,
+            read,
+        )
+        .ok()
     }
 
     fn readings(&self) -> MutexGuard<'_, BTreeMap<NodeTag, Reading>> {

@@ -221,7 +221,8 @@ impl RingChanges {
             operations.push(&Operation::Ring(news));
             let called = call(
                 transport,
-                (tag, Lane::Bulk),
+                tag,
+                Lane::Bulk,
                 &operations,
                 deadline,
                 |response| {

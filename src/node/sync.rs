@@ -388,8 +388,14 @@ impl SyncTask {
             operations.push(&Operation::Scan(*partition, after, progress.ring));
         }
         let deadline = self.env.clock.monotonic() + CALL_MAX;
-        let to = (home, Lane::Bulk);
-        call(&self.transport, to, &operations, deadline, read_pages)
+        call(
+            &self.transport,
+            home,
+            Lane::Bulk,
+            &operations,
+            deadline,
+            read_pages,
+        )
     }
 
     /// Stores one page from one source. Returns whether that made progress.

@@ -108,7 +108,8 @@ impl Store {
         &self,
         key: HashedKey<'_>,
         held: Option<Stamp>,
-        (record, ready): (RecordRef<'_>, Option<ReadyRecord>),
+        record: RecordRef<'_>,
+        ready: Option<ReadyRecord>,
         now: Millis,
     ) -> bool {
         // If a flush covers the old record meanwhile, the new one must be older than that flush too.
@@ -164,14 +165,15 @@ impl Store {
     /// Accepts a record under the ballot that is its version, if nothing newer was promised. Accepting
     /// the same one twice is harmless.
     pub fn accept(&self, key: HashedKey<'_>, proposal: Proposal<'_>, now: HlcTime) -> Accepted {
-        self.accept_ready(key, (proposal, None), now)
+        self.accept_ready(key, proposal, None, now)
     }
 
     /// The same for a large record, if it is packed already: it is not copied.
     pub fn accept_ready(
         &self,
         key: HashedKey<'_>,
-        (proposal, ready): (Proposal<'_>, Option<ReadyRecord>),
+        proposal: Proposal<'_>,
+        ready: Option<ReadyRecord>,
         now: HlcTime,
     ) -> Accepted {
         let Proposal {
@@ -193,7 +195,7 @@ impl Store {
         }
         if let Some(held) = held.filter(|stamp| stamp.value == ballot) {
             return Accepted::Accepted {
-                is_next_promised: group.take_again(key.hash, held, (lineage, next), now.millis()),
+                is_next_promised: group.take_again(key.hash, held, lineage, next, now.millis()),
             };
         }
         if base.is_some() && base != held {
@@ -232,7 +234,8 @@ impl Group {
         &mut self,
         key_hash: u64,
         held: Stamp,
-        (lineage, next): (&[u8], Option<Version>),
+        lineage: &[u8],
+        next: Option<Version>,
         now: Millis,
     ) -> bool {
         let promises = &mut self.promises;
@@ -561,8 +564,8 @@ mod tests {
         let store = store();
         let (first, second) = (record(1, "a"), record(2, "b"));
         let now = now().millis();
-        assert!(store.replace(KEY, None, ((&first).into(), None), now));
-        assert!(!store.replace(KEY, None, ((&second).into(), None), now));
-        assert!(store.replace(KEY, Some(first.stamp()), ((&second).into(), None), now));
+        assert!(store.replace(KEY, None, (&first).into(), None, now));
+        assert!(!store.replace(KEY, None, (&second).into(), None, now));
+        assert!(store.replace(KEY, Some(first.stamp()), (&second).into(), None, now));
     }
 }

@@ -695,7 +695,8 @@ pub const fn to_wire(version: Version) -> WireVersion {
 
 /// Decodes a version.
 #[must_use]
-pub const fn from_wire((hlc, node): WireVersion) -> Version {
+pub const fn from_wire(version: WireVersion) -> Version {
+    let (hlc, node) = version;
     Version {
         hlc: HlcTime(hlc),
         node: NodeTag(node),

@@ -27,8 +27,11 @@ impl PeerServer {
     /// [`keep_flushes`](crate::node::handoff::Handoff::keep_flushes).
     pub(super) fn flush(
         &self,
-        (databases, up_to, number): (DatabaseSet, Version, HoldWords),
-        (mut header, wall): (ResponseHeader<'static>, Millis),
+        databases: DatabaseSet,
+        up_to: Version,
+        number: HoldWords,
+        mut header: ResponseHeader<'static>,
+        wall: Millis,
     ) -> LateResponse {
         let monotonic = self.service.clock.monotonic();
         let now = Now { wall, monotonic };

@@ -9,7 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::{Late, PeerServer, finish};
 use crate::model::{MemoryLimit, MemoryPart, MemoryShare, Millis};
 use crate::net::{LARGE_BYTES, LateResponse};
-use crate::node::replica::large::LargeOperation;
+use crate::node::replica::large::{Caller, LargeOperation};
 use crate::node::replica::serve::CallerRing;
 use crate::wire::{Answer, Operation, Refusal, ResponseFrame, ResponseHeader, encode};
 
@@ -38,9 +38,11 @@ impl PeerServer {
     /// Runs the only operation of a frame, or refuses it if too many bytes are in transfer already.
     pub(super) fn move_large(
         &self,
-        (frame, operation): (&Bytes, &Operation<'_>),
+        frame: &Bytes,
+        operation: &Operation<'_>,
         ring: &CallerRing,
-        (header, wall): (ResponseHeader<'static>, Millis),
+        header: ResponseHeader<'static>,
+        wall: Millis,
     ) -> Late {
         let keep = |part: &[u8]| frame.slice_ref(part);
         let operation = match self.service.large(operation, ring, keep) {
@@ -49,7 +51,7 @@ impl PeerServer {
         };
         let bytes = self.service.bytes_moved(&operation);
         match self.turns.take(bytes) {
-            Some(turn) => Late::Response(self.aside(operation, (turn, bytes), (header, wall))),
+            Some(turn) => Late::Response(self.aside(operation, turn, bytes, header, wall)),
             None => Late::Refused(Refusal::Busy),
         }
     }
@@ -58,25 +60,27 @@ impl PeerServer {
     fn aside(
         &self,
         operation: LargeOperation,
-        (turn, bytes): (OwnedSemaphorePermit, usize),
-        (header, wall): (ResponseHeader<'static>, Millis),
+        turn: OwnedSemaphorePermit,
+        bytes: usize,
+        header: ResponseHeader<'static>,
+        wall: Millis,
     ) -> LateResponse {
         let service = Arc::clone(&self.service);
-        let is_given = matches!(
+        let is_read = matches!(
             operation,
             LargeOperation::Read(_) | LargeOperation::HintedRead(_)
         );
         let answer = move || {
             let _turn = turn;
             // Allocated once, for the value and the rest of the frame.
-            let room = match is_given && bytes >= LARGE_BYTES {
+            let room = match is_read && bytes >= LARGE_BYTES {
                 true => bytes.saturating_add(LARGE_BYTES / 2),
                 false => 0,
             };
             let mut out = Vec::with_capacity(room);
             let frame = ResponseFrame::start(&header, &mut out);
             let is_complete =
-                service.serve_large(&operation, (wall, false), |answer, is_complete| {
+                service.serve_large(&operation, Caller::peer(wall), |answer, is_complete| {
                     encode(&answer, &mut out);
                     is_complete
                 });

@@ -207,7 +207,8 @@ impl PeerServer {
         frame: &Bytes,
         operation: &Operation<'_>,
         ring: &CallerRing,
-        (header, wall): (ResponseHeader<'static>, Millis),
+        header: ResponseHeader<'static>,
+        wall: Millis,
     ) -> Result<Late, FrameError> {
         let is_alone = header.count == 1;
         Ok(match *operation {
@@ -218,8 +219,8 @@ impl PeerServer {
             Operation::Scan(..) => Late::Response(self.pages(frame, header)?),
             Operation::Update(..) => Late::Response(self.update(frame, header)?),
             Operation::Flush(databases, up_to, number) if is_alone => {
-                let flush = (DatabaseSet::from_bits(databases), from_wire(up_to), number);
-                Late::Response(self.flush(flush, (header, wall)))
+                let (databases, up_to) = (DatabaseSet::from_bits(databases), from_wire(up_to));
+                Late::Response(self.flush(databases, up_to, number, header, wall))
             }
             Operation::Count(database) if is_alone => Late::Response(self.count(database, header)),
             Operation::Ring(_) | Operation::RingPromise(..) | Operation::RingAccept(..)
@@ -238,17 +239,17 @@ impl PeerServer {
             | Operation::AcceptChange(..)
                 if is_alone =>
             {
-                self.move_large((frame, operation), ring, (header, wall))
+                self.move_large(frame, operation, ring, header, wall)
             }
             Operation::Write(..) | Operation::Accept(..)
                 if is_alone && frame.len() >= LARGE_BYTES =>
             {
-                self.move_large((frame, operation), ring, (header, wall))
+                self.move_large(frame, operation, ring, header, wall)
             }
             Operation::State(..) | Operation::Write(..)
                 if is_alone && self.service.merges_large(operation) =>
             {
-                self.move_large((frame, operation), ring, (header, wall))
+                self.move_large(frame, operation, ring, header, wall)
             }
             _ => Late::No,
         })
@@ -637,7 +638,7 @@ impl PeerServer {
                 return Err(FrameError::Forbidden);
             }
             if number == 0 {
-                let late = self.serve_late(frame, &operation, &ring, (header, wall));
+                let late = self.serve_late(frame, &operation, &ring, header, wall);
                 match late? {
                     Late::Response(late) => {
                         started.cancel(out);

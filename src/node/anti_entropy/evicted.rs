@@ -203,9 +203,15 @@ impl AntiEntropy {
         let deadline = begun + CALL_MAX;
         let (mut calls, mut bytes) = (Vec::new(), 0);
         for (home, (operations, numbers)) in frames.0 {
-            let to = (home, Lane::Bulk);
             bytes += operations.bytes();
-            if let Ok(reply) = call(&self.parts.transport, to, &operations, deadline, read_all) {
+            if let Ok(reply) = call(
+                &self.parts.transport,
+                home,
+                Lane::Bulk,
+                &operations,
+                deadline,
+                read_all,
+            ) {
                 calls.push((home, numbers, reply));
             }
         }

@@ -311,9 +311,15 @@ impl AntiEntropy {
     ) -> Result<Vec<Got>, SessionError> {
         let clock = &self.parts.env.clock;
         let begun = clock.monotonic();
-        let to = (peer, Lane::Bulk);
         let deadline = begun + CALL_MAX;
-        let replied = call(&self.parts.transport, to, operations, deadline, read_all);
+        let replied = call(
+            &self.parts.transport,
+            peer,
+            Lane::Bulk,
+            operations,
+            deadline,
+            read_all,
+        );
         let replied = match replied {
             Ok(replied) => replied.await,
             Err(error) => Err(error),

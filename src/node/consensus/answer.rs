@@ -57,7 +57,8 @@ impl HomeReply {
 
 /// Converts an answer for the proposer. `keep` makes a record owned.
 pub(super) fn home_reply(
-    (home, ballot): (usize, Version),
+    home: usize,
+    ballot: Version,
     answer: Answer<'_>,
     keep: impl FnOnce(RecordRef<'_>) -> Record,
 ) -> HomeReply {

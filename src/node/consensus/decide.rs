@@ -170,7 +170,7 @@ impl Proposing {
         let keeper = Arc::clone(&self.keeper);
         let vote = move || match crate::wire::FrameReader::new(&encoded).read() {
             Ok(ask) => keeper.vote(&ask, |answer| {
-                home_reply((own, ballot), answer, |record| record.to_record())
+                home_reply(own, ballot, answer, |record| record.to_record())
             }),
             Err(_) => failed(own, ballot, None),
         };

@@ -14,6 +14,7 @@ use super::reply_queue::{ReplyQueue, Waiting};
 use crate::model::{Body, Database, HashedKey, NodeTag, RecordRef, Stamp, Version};
 use crate::net::LARGE_BYTES;
 use crate::node::joint::voters;
+use crate::node::replica::large::Caller;
 use crate::node::replica::serve::{CallerRing, Context, accept_answer};
 use crate::protocol::{JointVoters, Proposed};
 use crate::ring::View;
@@ -32,7 +33,8 @@ pub(super) struct Homes<'a> {
 
 impl<'a> Homes<'a> {
     pub(super) fn new(
-        (parts, outbox): (&'a Arc<Parts>, &'a Outbox),
+        parts: &'a Arc<Parts>,
+        outbox: &'a Outbox,
         view: &View,
         key: HashedKey<'a>,
     ) -> Self {
@@ -72,13 +74,13 @@ impl<'a> Homes<'a> {
     ) -> Option<HomeReply> {
         let key = ByteSlice::new(self.key.bytes);
         let ask = Operation::Promise(key, to_wire(ballot), self.ring);
-        self.send((&ask, &NO_VALUE), ballot, deadline, queue);
+        self.send(&ask, &NO_VALUE, ballot, deadline, queue);
         let home = self.own()?;
-        Some(self.serve(&ask, (home, ballot)))
+        Some(self.serve(&ask, home, ballot))
     }
 
     /// Runs an operation on this node's own copy, as one of the homes.
-    fn serve(&self, operation: &Operation<'_>, (home, ballot): (usize, Version)) -> HomeReply {
+    fn serve(&self, operation: &Operation<'_>, home: usize, ballot: Version) -> HomeReply {
         let context = Context {
             wall: self.parts.env.clock.wall(),
             // These operations carry their own ring version.
@@ -88,7 +90,7 @@ impl<'a> Homes<'a> {
         };
         let service = &self.parts.service;
         service.serve(operation, &context, |answer, _| {
-            home_reply((home, ballot), answer, |record| record.to_record())
+            home_reply(home, ballot, answer, |record| record.to_record())
         })
     }
 
@@ -120,14 +122,16 @@ impl<'a> Homes<'a> {
             });
         }
         let read = Operation::ReadLarge(ByteSlice::new(self.key.bytes));
-        self.serve_large((&read, &NO_VALUE), (home, ballot), queue);
+        self.serve_large(&read, &NO_VALUE, home, ballot, queue);
     }
 
     /// Like `serve`, for an operation that transfers a large value. Its reply comes later, through `queue`.
     fn serve_large(
         &self,
-        (operation, value): (&Operation<'_>, &Bytes),
-        (home, ballot): (usize, Version),
+        operation: &Operation<'_>,
+        value: &Bytes,
+        home: usize,
+        ballot: Version,
         queue: &ReplyQueue,
     ) {
         let service = Arc::clone(&self.parts.service);
@@ -144,8 +148,8 @@ impl<'a> Homes<'a> {
             let work = move || {
                 let keep = |value: &[u8]| freeing.free_aside(value.to_vec());
                 let keep = |record: RecordRef<'_>| record.to_record_with(keep);
-                service.serve_large(&operation, (wall, true), |answer, _| {
-                    home_reply((home, ballot), answer, keep)
+                service.serve_large(&operation, Caller::own(wall), |answer, _| {
+                    home_reply(home, ballot, answer, keep)
                 })
             };
             let served = tasks.offload(work).await;
@@ -166,14 +170,14 @@ impl<'a> Homes<'a> {
             let give = Operation::AcceptChange(key, proposal, base, self.ring);
             for (home, &tag) in self.homes.iter().enumerate() {
                 if tag != self.parts.self_tag {
-                    let waiting = self.waiting((home, proposed.record.version), queue);
+                    let waiting = self.waiting(home, proposed.record.version, queue);
                     Outbox::send_alone(self.parts, tag, &give, deadline, waiting);
                 }
             }
             return;
         }
         let (give, value) = self.accept(proposed, &lineage);
-        self.send((&give, value), proposed.record.version, deadline, queue);
+        self.send(&give, value, proposed.record.version, deadline, queue);
     }
 
     /// What the other homes get instead of the whole value, and of which state they must hold that.
@@ -185,19 +189,20 @@ impl<'a> Homes<'a> {
     /// Sends the whole result to a home that does not hold the state that was changed.
     pub(super) fn give_whole(
         &self,
-        (home, proposed): (usize, &Proposed),
+        home: usize,
+        proposed: &Proposed,
         deadline: Instant,
         queue: &ReplyQueue,
     ) {
         let lineage = proposed.lineage.encode();
         let (give, _) = self.accept(proposed, &lineage);
         if let Some(&tag) = self.homes.get(home) {
-            let waiting = self.waiting((home, proposed.record.version), queue);
+            let waiting = self.waiting(home, proposed.record.version, queue);
             Outbox::send_alone(self.parts, tag, &give, deadline, waiting);
         }
     }
 
-    fn waiting(&self, (home, ballot): (usize, Version), queue: &ReplyQueue) -> Waiting {
+    fn waiting(&self, home: usize, ballot: Version, queue: &ReplyQueue) -> Waiting {
         Waiting {
             home,
             ballot,
@@ -207,23 +212,25 @@ impl<'a> Homes<'a> {
 
     /// The same for this node's own copy. Returns its reply, unless that comes later.
     pub(super) fn give_here(&self, proposed: &Proposed, queue: &ReplyQueue) -> Option<HomeReply> {
-        let number = (self.own()?, proposed.record.version);
-        let lineage = proposed.lineage.encode();
+        let (home, ballot) = (self.own()?, proposed.record.version);
         if let Body::Large(large) = &proposed.record.body {
             let service = &self.parts.service;
             let wall = self.parts.env.clock.wall();
-            let accepted =
-                service.accept_collection(self.key, (proposed, &lineage), large, (self.ring, wall));
-            return Some(home_reply(number, accept_answer(accepted), |record| {
-                record.to_record()
-            }));
+            let accepted = service.accept_collection(self.key, proposed, large, self.ring, wall);
+            return Some(home_reply(
+                home,
+                ballot,
+                accept_answer(accepted),
+                |record| record.to_record(),
+            ));
         }
+        let lineage = proposed.lineage.encode();
         let (give, value) = self.accept(proposed, &lineage);
         if is_large(proposed) {
-            self.serve_large((&give, value), number, queue);
+            self.serve_large(&give, value, home, ballot, queue);
             return None;
         }
-        Some(self.serve(&give, number))
+        Some(self.serve(&give, home, ballot))
     }
 
     /// The operation that sends a result, and the value in it.
@@ -276,7 +283,8 @@ impl<'a> Homes<'a> {
 
     fn send(
         &self,
-        operation: (&Operation<'_>, &Bytes),
+        operation: &Operation<'_>,
+        value: &Bytes,
         ballot: Version,
         deadline: Instant,
         queue: &ReplyQueue,
@@ -288,7 +296,7 @@ impl<'a> Homes<'a> {
                     ballot,
                     queue: queue.clone(),
                 };
-                self.outbox.send(tag, operation, deadline, waiting);
+                self.outbox.send(tag, operation, value, deadline, waiting);
             }
         }
     }

@@ -469,7 +469,7 @@ impl Updater {
             let end = if is_patient {
                 deadline
             } else {
-                self.patience(home, (now, &attempt)).min(deadline)
+                self.patience(home, now, &attempt).min(deadline)
             };
             let asked = match is_own {
                 true => self.ask_here(key, &attempt).await,
@@ -528,7 +528,7 @@ impl Updater {
     }
 
     /// Until when to wait for a home before the next one is tried. Large values get more time.
-    fn patience(&self, home: NodeTag, (now, attempt): (Instant, &Attempt)) -> Instant {
+    fn patience(&self, home: NodeTag, now: Instant, attempt: &Attempt) -> Instant {
         let slow = self.0.parts.hedging.slow_after([home].into_iter());
         // A home that is silent is given up earlier. One that is only busy would compete with the next one.
         let least = PATIENCE_MIN.min(self.0.parts.timeout / 5);
@@ -563,7 +563,7 @@ impl Updater {
             read_updated(response)
         };
         let sent = parts.env.clock.monotonic();
-        let called = call(&parts.transport, (home, lane), &operations, end, read);
+        let called = call(&parts.transport, home, lane, &operations, end, read);
         let Ok(replied) = called else {
             return Asked::Unreached;
         };

@@ -35,11 +35,12 @@ impl Outbox {
     pub(super) fn send(
         &self,
         to: NodeTag,
-        operation: (&Operation<'_>, &Bytes),
+        operation: &Operation<'_>,
+        value: &Bytes,
         deadline: Instant,
         waiting: Waiting,
     ) {
-        self.add(to, operation, deadline, waiting);
+        self.add(to, operation, value, deadline, waiting);
         self.wake.notify_one();
     }
 
@@ -65,8 +66,7 @@ impl Outbox {
     /// these alone when there are many.
     pub(super) fn send_along(&self, to: NodeTag, operation: &Operation<'_>, parts: &Parts) {
         let deadline = parts.env.clock.monotonic() + parts.timeout;
-        let operation = (operation, &Bytes::new());
-        if self.add(to, operation, deadline, Waiting::default()) >= ALONG_MAX {
+        if self.add(to, operation, &Bytes::new(), deadline, Waiting::default()) >= ALONG_MAX {
             self.wake.notify_one();
         }
     }
@@ -75,7 +75,8 @@ impl Outbox {
     fn add(
         &self,
         to: NodeTag,
-        (operation, value): (&Operation<'_>, &Bytes),
+        operation: &Operation<'_>,
+        value: &Bytes,
         deadline: Instant,
         waiting: Waiting,
     ) -> usize {

@@ -93,6 +93,6 @@ impl Waiting {
     fn answer(&self, response: &mut Response<'_>) -> Result<HomeReply, FrameError> {
         let answer = response.answers.read()?;
         let keep = |record: RecordRef<'_>| response.keep(record);
-        Ok(home_reply((self.home, self.ballot), answer, keep))
+        Ok(home_reply(self.home, self.ballot, answer, keep))
     }
 }

@@ -59,14 +59,14 @@ impl Updater {
             true => Step::Abort(number, key.clone()),
             false => Step::Look(number, key.clone()),
         };
-        let write = match self.step((lock.id.decision_key(), ask), until).await {
+        let write = match self.step(lock.id.decision_key(), ask, until).await {
             Ok(Reply::Step(StepReply::Committed(write))) => write,
             Ok(Reply::Step(StepReply::Aborted | StepReply::Finished)) => Write::Nothing,
             _ => return,
         };
         // If this fails, the next update that finds the lock tries again.
         let _unlocked = self
-            .step((key.clone(), Step::Unlock(lock.id, write)), until)
+            .step(key.clone(), Step::Unlock(lock.id, write), until)
             .await;
     }
 
@@ -99,7 +99,9 @@ impl Updater {
         Box::pin(self.0.proposer.try_together(batch, report)).await;
         let left = steps.into_iter().zip(&results);
         let left = left.filter_map(|(step, result)| result.is_none().then_some(step));
-        let mut left: Vec<_> = left.map(|step| self.step_aside(step, until)).collect();
+        let mut left: Vec<_> = left
+            .map(|(key, step)| self.step_aside(key, step, until))
+            .collect();
         left.reverse();
         for result in &mut results {
             if result.is_none()
@@ -116,21 +118,17 @@ impl Updater {
     }
 
     /// Carries out a step in a task of its own.
-    fn step_aside(&self, step: (Bytes, Step), until: Instant) -> oneshot::Receiver<Stepped> {
+    fn step_aside(&self, key: Bytes, step: Step, until: Instant) -> oneshot::Receiver<Stepped> {
         let (reply_to, reply) = oneshot::channel();
         let this = self.clone();
         self.0.parts.env.tasks.spawn(Box::pin(async move {
-            let _gone = reply_to.send(this.step(step, until).await);
+            let _gone = reply_to.send(this.step(key, step, until).await);
         }));
         reply
     }
 
     /// Carries out a step. While its result is unknown, it is repeated, which does no harm.
-    pub(in crate::node) async fn step(
-        &self,
-        (key, step): (Bytes, Step),
-        until: Instant,
-    ) -> Stepped {
+    pub(in crate::node) async fn step(&self, key: Bytes, step: Step, until: Instant) -> Stepped {
         let env = &self.0.parts.env;
         let mut pause = PAUSE_MIN;
         loop {

@@ -249,7 +249,7 @@ impl World {
         })
     }
 
-    fn deliver(&mut self, (proposer, home, message): (usize, usize, Message)) {
+    fn deliver(&mut self, proposer: usize, home: usize, message: Message) {
         let now = HlcTime(self.clock);
         let store = &self.stores[home];
         let answer = match &message {

@@ -72,7 +72,7 @@ impl Proposer {
             if place % PREFETCH_KEYS == 0 {
                 self.parts().0.replica.prefetch(keys[place..].iter());
             }
-            match self.begin_together((place, key), updates, &replies) {
+            match self.begin_together(place, key, updates, &replies) {
                 Ok((item, Step::Waits)) => {
                     left += 1;
                     ballots.push(item.op.ballot());
@@ -133,7 +133,8 @@ impl Proposer {
     /// Requests the promises of a key's homes. `Err`: this cannot be done now.
     fn begin_together<'a>(
         &'a self,
-        (place, key): (usize, &'a Bytes),
+        place: usize,
+        key: &'a Bytes,
         updates: Updates,
         replies: &ReplyQueue,
     ) -> Result<(Box<Item<'a>>, Step), Updates> {
@@ -150,7 +151,7 @@ impl Proposer {
         }) else {
             return Err(updates);
         };
-        let homes = Homes::new((parts, outbox), &view, hashed);
+        let homes = Homes::new(parts, outbox, &view, hashed);
         let begun = parts.env.clock.monotonic();
         let mut op = UpdateOp::new(self.plan(&homes, reach.need), vec![updates]);
         let mut round = Round {

@@ -23,6 +23,14 @@ use crate::wire::{Answer, FrameError, FrameReader, HoldWords, Operation, Refusal
 #[derive(Debug, Default)]
 pub(super) struct Counted(Mutex<BTreeMap<Database, (Instant, u64)>>);
 
+/// A flush whose version is decided.
+struct Flush {
+    databases: DatabaseSet,
+    up_to: Version,
+    /// Under which the homes hold the databases for it.
+    number: HoldWords,
+}
+
 impl Coordinator {
     /// Flushes everything in these databases that was acknowledged before now, whichever node's
     /// clock its version is from.
@@ -121,7 +129,7 @@ impl Inner {
         let mut held = Held::new();
         let complete = self.replica.complete_bits();
         if let Ok(newest) = self.replica.hold(databases, number, clock.now()) {
-            self.pass(newest, (self.self_tag, complete), &mut held);
+            self.pass(newest, self.self_tag, complete, &mut held);
         }
         let mut replies = self.ask_all(&view, &operations, |response| {
             Ok(match response.answers.read()? {
@@ -135,14 +143,14 @@ impl Inner {
             && let Ok(Some((node, answer))) = timeout_at(round_end, replies.recv()).await
         {
             if let Some((newest, complete)) = answer {
-                self.pass(newest, (node, complete), &mut held);
+                self.pass(newest, node, complete, &mut held);
                 lacking = self.lacking(&view, &held);
             }
         }
-        if let Some(lacking) = lacking {
+        if let Some((need, got)) = lacking {
             let is_late = round_end < deadline && !replies.is_closed();
             self.release(&view, number, clock.now());
-            return Err(NotFlushed::new(lacking, is_late));
+            return Err(NotFlushed::new(need, got, is_late));
         }
         let up_to = self.stamp(clock.wall());
         if !self.replica.may_keep(up_to, clock.monotonic()) {
@@ -150,15 +158,23 @@ impl Inner {
             self.release(&view, number, clock.now());
             return Err(NotFlushed::refused(Refusal::ClockDrift));
         }
-        self.flush_up_to(&view, (databases, up_to, number), &held, deadline)
-            .await
+        let flush = Flush {
+            databases,
+            up_to,
+            number,
+        };
+        self.flush_up_to(&view, flush, &held, deadline).await
     }
 
     /// Flushes databases that these nodes hold for it.
     async fn flush_up_to(
         &self,
         view: &View,
-        (databases, up_to, number): (DatabaseSet, Version, HoldWords),
+        Flush {
+            databases,
+            up_to,
+            number,
+        }: Flush,
         held: &Held,
         deadline: Instant,
     ) -> Result<(), NotFlushed> {
@@ -198,7 +214,7 @@ impl Inner {
                 round_end = (clock.monotonic() + STRAGGLERS).min(deadline);
             }
         }
-        lacking.map_or(Ok(()), |lacking| Err(NotFlushed::new(lacking, true)))
+        lacking.map_or(Ok(()), |(need, got)| Err(NotFlushed::new(need, got, true)))
     }
 
     /// Cancels the flush with this number, so that updates can continue.
@@ -218,7 +234,7 @@ impl Inner {
 
     /// Notes that a node holds databases for a flush, and moves this node's clock past its own. A
     /// node whose clock is too far ahead is ignored.
-    fn pass(&self, newest: HlcTime, (node, complete): (NodeTag, Vec<u8>), held: &mut Held) {
+    fn pass(&self, newest: HlcTime, node: NodeTag, complete: Vec<u8>, held: &mut Held) {
         if self.clock.observe(newest, self.env.clock.wall()).is_ok() {
             held.insert(node, complete);
         }
@@ -352,7 +368,7 @@ struct NotFlushed {
 }
 
 impl NotFlushed {
-    fn new((need, got): (usize, usize), is_late: bool) -> Self {
+    fn new(need: usize, got: usize, is_late: bool) -> Self {
         let why = QuorumNotMet {
             need: u8::try_from(need).unwrap_or(u8::MAX),
             got: u8::try_from(got).unwrap_or(u8::MAX),

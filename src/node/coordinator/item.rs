@@ -146,7 +146,7 @@ impl Item {
             owed: owed_homes(owed, view.homes(partition)),
             ..Homes::of(shared, view, partition)
         };
-        let read = |need, want| homes.read(level, (need, want), now);
+        let read = |need, want| homes.read(level, need, want, now);
         let quorum = shared.config.quorum;
         let reads = level.read(quorum, homes.in_zone()).count;
         let writes = level.write(quorum, homes.in_zone()).count;
@@ -492,7 +492,7 @@ impl<'a> Homes<'a> {
         }
     }
 
-    fn read(&self, level: Level, (need, want): (u8, Want), now: Millis) -> ReadOp {
+    fn read(&self, level: Level, need: u8, want: Want, now: Millis) -> ReadOp {
         let others = match (level, &self.others) {
             (Level::One | Level::LocalQuorum, _) | (_, None) => OtherHomes::NONE,
             (Level::Quorum | Level::All | Level::Linearizable, Some(others)) => others.of_reads,

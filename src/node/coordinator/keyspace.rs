@@ -56,7 +56,7 @@ impl Coordinator {
             let view = Arc::clone(&inner.view.borrow());
             let partitions = from(&view, page.next, width);
             let taken = inner
-                .take_keys(&view, &partitions, limit, (&mut page, &mut received_bytes))
+                .take_keys(&view, &partitions, limit, &mut page, &mut received_bytes)
                 .await;
             match taken {
                 Ok(next) => page.next = next,
@@ -108,7 +108,8 @@ impl Inner {
         view: &View,
         partitions: &[PartitionId],
         limit: usize,
-        (page, received_bytes): (&mut KeyPage, &mut usize),
+        page: &mut KeyPage,
+        received_bytes: &mut usize,
     ) -> Result<u64, RequestError> {
         let replies = self.ask_keys(view, partitions, page.next, limit).await;
         *received_bytes += replies.bytes();

@@ -137,7 +137,7 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
         }
         let later = self.next.split_off(together);
         let requests = std::mem::replace(&mut self.next, later);
-        self.begun = self.run(requests, (self.room, None)).await.into();
+        self.begun = self.run(requests, self.room, None).await.into();
         true
     }
 
@@ -167,7 +167,7 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
         }
         // At least one value must be read.
         let room = self.room.max(LARGE_BYTES);
-        let done = self.run(again, (room, large)).await;
+        let done = self.run(again, room, large).await;
         for (place, done) in places.into_iter().zip(done) {
             self.begun[place] = done;
         }
@@ -177,7 +177,8 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
     async fn run(
         &mut self,
         requests: Vec<Request>,
-        (room, large): (usize, Option<usize>),
+        room: usize,
+        large: Option<usize>,
     ) -> Vec<Begun> {
         let count = requests.len();
         let mut ran = Ran::new(count);

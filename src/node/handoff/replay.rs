@@ -237,8 +237,15 @@ impl Replay {
                 _ => None,
             })
         };
-        let to = (home, Lane::Bulk);
-        let replied = call(&self.transport, to, &operations, deadline, read).ok()?;
+        let replied = call(
+            &self.transport,
+            home,
+            Lane::Bulk,
+            &operations,
+            deadline,
+            read,
+        )
+        .ok()?;
         replied.await.ok()?
     }
 
@@ -279,8 +286,14 @@ impl Replay {
         let bytes = operations.bytes() as u64;
         let deadline = self.env.clock.monotonic() + CALL_MAX;
         let read = move |response: &mut Response<'_>| read_acks(response, &counts);
-        let to = (home, Lane::Bulk);
-        let replied = call(&self.transport, to, &operations, deadline, read);
+        let replied = call(
+            &self.transport,
+            home,
+            Lane::Bulk,
+            &operations,
+            deadline,
+            read,
+        );
         let replied = match replied {
             Ok(replied) => replied.await,
             Err(error) => Err(error),

@@ -51,6 +51,30 @@ impl Accepting {
     }
 }
 
+/// Who has requested an operation, and when.
+#[derive(Debug, Clone, Copy)]
+pub struct Caller {
+    /// When the request arrived.
+    pub wall: Millis,
+    /// See [`Context::is_own`](super::serve::Context::is_own).
+    pub is_own: bool,
+}
+
+impl Caller {
+    /// This node itself.
+    #[must_use]
+    pub const fn own(wall: Millis) -> Self {
+        Self { wall, is_own: true }
+    }
+
+    /// Another node, or a native client.
+    #[must_use]
+    pub const fn peer(wall: Millis) -> Self {
+        let is_own = false;
+        Self { wall, is_own }
+    }
+}
+
 impl ReplicaService {
     /// Copies an operation out of its frame. `keep` makes a part of the frame owned.
     ///
@@ -126,7 +150,7 @@ impl ReplicaService {
     pub fn serve_large<T>(
         &self,
         operation: &LargeOperation,
-        (wall, is_own): (Millis, bool),
+        caller: Caller,
         reply: impl FnOnce(Answer<'_>, bool) -> T,
     ) -> T {
         match operation {
@@ -153,18 +177,18 @@ impl ReplicaService {
                     let view = self.view.borrow();
                     ring.is_some_and(|ring| !view.accepts_writes_of(ring, key.partition))
                 };
-                let written = self.check(record.version, is_own).and_then(|()| {
+                let written = self.check(record.version, caller.is_own).and_then(|()| {
                     self.replica
-                        .write_large(key, record.into(), wall, has_moved)
+                        .write_large(key, record.into(), caller.wall, has_moved)
                 });
                 reply(write_answer(written), true)
             }
             LargeOperation::Accept(key, accepting) => reply(
-                accept_answer(self.accept_large(key, accepting, (wall, is_own))),
+                accept_answer(self.accept_large(key, accepting, caller)),
                 true,
             ),
             LargeOperation::AcceptChange(key, accepting, base) => {
-                let accepted = self.accept_change(key, (accepting, *base), (wall, is_own));
+                let accepted = self.accept_change(key, accepting, *base, caller);
                 reply(accept_answer(accepted), true)
             }
         }
@@ -173,12 +197,13 @@ impl ReplicaService {
     fn accept_change(
         &self,
         key: &OwnedKey,
-        (accepting, base): (&Accepting, Stamp),
-        by: (Millis, bool),
+        accepting: &Accepting,
+        base: Stamp,
+        caller: Caller,
     ) -> Result<Accepted, Refusal> {
         let proposal = accepting.proposal();
         if self.replica.collection_kind(key.hashed()) == Some(proposal.record.kind) {
-            return self.change_entries(key.hashed(), (proposal, base), (accepting.ring, by));
+            return self.change_entries(key.hashed(), proposal, base, accepting.ring, caller);
         }
         let change = proposal.record.value;
         let value = self.replica.read(key.hashed(), |held| {
@@ -196,15 +221,17 @@ impl ReplicaService {
             base: Some(base),
             ..*accepting
         };
-        self.accept_large(key, &accepting, by)
+        self.accept_large(key, &accepting, caller)
     }
 
     /// Accepts a change of a large collection, which takes no longer than that of a small one.
     pub(super) fn change_entries(
         &self,
         key: HashedKey<'_>,
-        (proposal, base): (Proposal<'_>, Stamp),
-        (ring, by): (u64, (Millis, bool)),
+        proposal: Proposal<'_>,
+        base: Stamp,
+        ring: u64,
+        caller: Caller,
     ) -> Result<Accepted, Refusal> {
         let record = proposal.record;
         let held = self.replica.collection(key);
@@ -228,7 +255,7 @@ impl ReplicaService {
             ..proposal
         };
         let changed = changed.ok_or(Refusal::OtherBase)?;
-        self.accept_entries(key, (proposal, changed), (ring, by))
+        self.accept_entries(key, proposal, changed, ring, caller)
     }
 
     /// Accepts the result of an update whose value is a large collection, in this node's own copy.
@@ -238,25 +265,28 @@ impl ReplicaService {
     pub fn accept_collection(
         &self,
         key: HashedKey<'_>,
-        (proposed, lineage): (&Proposed, &[u8]),
+        proposed: &Proposed,
         large: &LargeCollection,
-        (ring, wall): (u64, Millis),
+        ring: u64,
+        wall: Millis,
     ) -> Result<Accepted, Refusal> {
         let proposal = Proposal {
             record: proposed.record.header(),
-            lineage,
+            lineage: &proposed.lineage.encode(),
             base: proposed.base,
             next: proposed.next,
         };
         let entries = large.entries().clone();
-        self.accept_entries(key, (proposal, entries), (ring, (wall, true)))
+        self.accept_entries(key, proposal, entries, ring, Caller::own(wall))
     }
 
     fn accept_entries(
         &self,
         key: HashedKey<'_>,
-        (proposal, entries): (Proposal<'_>, Collection),
-        (ring, (wall, is_own)): (u64, (Millis, bool)),
+        proposal: Proposal<'_>,
+        entries: Collection,
+        ring: u64,
+        Caller { wall, is_own }: Caller,
     ) -> Result<Accepted, Refusal> {
         let voting = self.voting(key, ring, wall)?;
         self.check(proposal.record.version, is_own)?;
@@ -265,14 +295,14 @@ impl ReplicaService {
         }
         let ready = ReadyRecord::of_collection(key.bytes, proposal.record, entries);
         self.replica
-            .accept_ready(key, (proposal, Some(ready)), voting)
+            .accept_ready(key, proposal, Some(ready), voting)
     }
 
     fn accept_large(
         &self,
         key: &OwnedKey,
         accepting: &Accepting,
-        (wall, is_own): (Millis, bool),
+        Caller { wall, is_own }: Caller,
     ) -> Result<Accepted, Refusal> {
         let (key, proposal) = (key.hashed(), accepting.proposal());
         let ready = ReadyRecord::in_parts(key.bytes, proposal.record, give_way);
@@ -280,6 +310,6 @@ impl ReplicaService {
         let voting = self.voting(key, accepting.ring, wall)?;
         self.check(accepting.record.version, is_own)?;
         self.replica
-            .accept_ready(key, (proposal, Some(ready)), voting)
+            .accept_ready(key, proposal, Some(ready), voting)
     }
 }

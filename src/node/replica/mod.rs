@@ -371,7 +371,7 @@ impl Replica {
         let bytes = ready.as_ref().map_or(0, ReadyRecord::value_bytes);
         self.check_room(key, record, bytes, wall)?;
         let now = self.now(wall).millis();
-        Ok(self.store.replace(key, held, (record, ready), now))
+        Ok(self.store.replace(key, held, record, ready, now))
     }
 
     /// Applies a record that a majority of the homes holds; see [`Store::restore`].
@@ -444,13 +444,14 @@ impl Replica {
         proposal: Proposal<'_>,
         voting: Voting,
     ) -> Result<Accepted, Refusal> {
-        self.accept_ready(key, (proposal, None), voting)
+        self.accept_ready(key, proposal, None, voting)
     }
 
     pub(super) fn accept_ready(
         &self,
         key: HashedKey<'_>,
-        (proposal, ready): (Proposal<'_>, Option<ReadyRecord>),
+        proposal: Proposal<'_>,
+        ready: Option<ReadyRecord>,
         voting: Voting,
     ) -> Result<Accepted, Refusal> {
         let Now {
@@ -478,7 +479,7 @@ impl Replica {
         let proposal = Proposal { next, ..proposal };
         Ok(self
             .store
-            .accept_ready(key, (proposal, ready), self.now(wall)))
+            .accept_ready(key, proposal, ready, self.now(wall)))
     }
 
     /// Whether no ballots are promised for a key because a flush of its database is in progress. A

@@ -6,6 +6,7 @@ use std::time::Duration;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::sync::watch;
 
+use super::large::Caller;
 use super::merge::{Merging, reply_with_state};
 use super::{Followed, Replica, Voting, Written};
 use crate::env::{Clock, Now};
@@ -147,15 +148,16 @@ impl ReplicaService {
                 reply(self.change_expiry(key, change, context), is_complete)
             }
             Operation::Promise(_, ballot, ring) => {
-                self.promise(key, (from_wire(ballot), ring), context, reply)
+                self.promise(key, from_wire(ballot), ring, context, reply)
             }
             Operation::Accept(_, proposal, ring) => {
-                let accepted = self.accept(key, (proposal, ring), context);
+                let accepted = self.accept(key, proposal, ring, context);
                 reply(accept_answer(accepted), true)
             }
             Operation::AcceptChange(_, proposal, base, ring) => {
-                let by = (wall, context.is_own);
-                let accepted = self.change_entries(key, (proposed(&proposal), base), (ring, by));
+                let is_own = context.is_own;
+                let caller = Caller { wall, is_own };
+                let accepted = self.change_entries(key, proposed(&proposal), base, ring, caller);
                 reply(accept_answer(accepted), true)
             }
             Operation::State(_, wanted) if context.room > 0 => self.read_state(key, wanted, reply),
@@ -443,7 +445,8 @@ impl ReplicaService {
     fn promise<T>(
         &self,
         key: HashedKey<'_>,
-        (ballot, ring): (Version, u64),
+        ballot: Version,
+        ring: u64,
         context: &Context<'_>,
         mut reply: impl FnMut(Answer<'_>, bool) -> T,
     ) -> T {
@@ -487,7 +490,8 @@ impl ReplicaService {
     fn accept(
         &self,
         key: HashedKey<'_>,
-        (proposal, ring): (WireProposal<'_>, u64),
+        proposal: WireProposal<'_>,
+        ring: u64,
         context: &Context<'_>,
     ) -> Result<Accepted, Refusal> {
         let voting = self.voting(key, ring, context.wall)?;

@@ -379,10 +379,7 @@ impl Transactions {
                  written"
             )));
         }
-        match self
-            .commit(&work.keys, (lock.id, writes), slot, until)
-            .await
-        {
+        match self.commit(&work.keys, lock.id, writes, slot, until).await {
             Ok(true) => Attempted::Done(reply),
             Ok(false) => Attempted::Contended,
             Err(error) => Attempted::Failed(error),
@@ -449,8 +446,7 @@ impl Transactions {
         for key in keys {
             let mut waited = LockWait::default();
             let seen = loop {
-                let step = (key.clone(), Step::Lock(lock));
-                match updater.step(step, until).await {
+                match updater.step(key.clone(), Step::Lock(lock), until).await {
                     Ok(Reply::Step(StepReply::Locked(other))) => {
                         let is_over = self.0.parts.env.clock.monotonic() >= until;
                         if is_over || !updater.wait_for_unlock(key, other, &mut waited).await {
@@ -479,7 +475,8 @@ impl Transactions {
     async fn commit(
         &self,
         keys: &BTreeSet<Bytes>,
-        (id, writes): (TransactionId, Vec<(Bytes, Write)>),
+        id: TransactionId,
+        writes: Vec<(Bytes, Write)>,
         slot: Slot,
         until: Instant,
     ) -> Result<bool, UpdateError> {
@@ -497,13 +494,13 @@ impl Transactions {
         }
         let decision = id.decision_key();
         let step = Step::Commit(id.number, writes.clone());
-        let mut decided = updater.step((decision.clone(), step), until).await;
+        let mut decided = updater.step(decision.clone(), step, until).await;
         let error = decided.as_ref().err().copied();
         if error.is_some() {
             // It may be committed. Nothing can be said before that is known.
             let abort = Step::Abort(id.number, Bytes::new());
             let later = env.clock.monotonic() + *timeout;
-            decided = updater.step((decision, abort), later).await;
+            decided = updater.step(decision, abort, later).await;
         }
         match (decided, error) {
             (Ok(Reply::Step(StepReply::Committed(_))), _) => {}
@@ -523,7 +520,7 @@ impl Transactions {
         if bytes > KEPT_BYTES || matches!(unlocked, Unlocked::Unknown) {
             let (this, keys) = (self.clone(), keys.clone());
             env.tasks.spawn(Box::pin(async move {
-                this.finish((keys, writes), id, (slot, unlocked)).await;
+                this.finish(keys, writes, id, slot, unlocked).await;
             }));
         }
         Ok(true)
@@ -532,9 +529,11 @@ impl Transactions {
     /// Unlocks keys of a committed transaction that could not be unlocked, and frees the memory of the decision record.
     async fn finish(
         &self,
-        (keys, writes): (BTreeSet<Bytes>, Vec<(Bytes, Write)>),
+        keys: BTreeSet<Bytes>,
+        writes: Vec<(Bytes, Write)>,
         id: TransactionId,
-        (slot, mut unlocked): (Slot, Unlocked),
+        slot: Slot,
+        mut unlocked: Unlocked,
     ) {
         let Parts {
             updater,
@@ -555,7 +554,7 @@ impl Transactions {
         }
         let until = env.clock.monotonic() + *timeout;
         let finish = Step::Finish(id.number);
-        let _kept_until_the_next = updater.step((id.decision_key(), finish), until).await;
+        let _kept_until_the_next = updater.step(id.decision_key(), finish, until).await;
     }
 
     /// Unlocks keys, with what was written to them.
@@ -648,7 +647,8 @@ impl Seen {
 }
 
 /// About the size of a write in the decision record.
-const fn bytes_of((key, write): &(Bytes, Write)) -> usize {
+const fn bytes_of(written: &(Bytes, Write)) -> usize {
+    let (key, write) = written;
     key.len() + write.bytes() + WRITE_BYTES
 }
 

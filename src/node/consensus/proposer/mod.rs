@@ -194,7 +194,7 @@ impl Proposer {
     fn release(&self, key: &Bytes, standing: &HeldPromise) {
         let parts = &self.0.parts;
         let view = Arc::clone(&parts.view.borrow());
-        let homes = Homes::new((parts, &self.0.outbox), &view, self.hashed(key, &view));
+        let homes = Homes::new(parts, &self.0.outbox, &view, self.hashed(key, &view));
         homes.release(standing.ballot());
     }
 
@@ -262,7 +262,7 @@ impl Proposer {
             }
             return standing;
         }
-        let homes = Homes::new((parts, &self.0.outbox), &view, hashed);
+        let homes = Homes::new(parts, &self.0.outbox, &view, hashed);
         let begun = parts.env.clock.monotonic();
         let plan = self.plan(&homes, reach.need);
         let (updates, senders): (Vec<_>, Vec<_>) = timely
@@ -316,7 +316,7 @@ impl Proposer {
         if view.version() != round.homes.ring() {
             let key = self.hashed(round.key, &view);
             round.need = reach(&view, key.hash, parts.self_tag).need;
-            round.homes = Homes::new((parts, &self.0.outbox), &view, key);
+            round.homes = Homes::new(parts, &self.0.outbox, &view, key);
             op.on_other_homes(self.plan(&round.homes, round.need));
         }
     }
@@ -352,7 +352,7 @@ impl Proposer {
                     let leaves = self.leaves_to_others(op, round);
                     if !is_first && !leaves {
                         self.0.stats.rounds_again.fetch_add(1, Ordering::Relaxed);
-                        past = self.back_off(op, round, (past, pause)).await;
+                        past = self.back_off(op, round, past, pause).await;
                     }
                     if leaves || clock.monotonic() >= round.budget.deadline() {
                         op.on_deadline();
@@ -520,13 +520,13 @@ impl Proposer {
                 }
             }
             HomeReply::PromisedLarge { ballot, promise } => {
-                self.on_promised_large(op, (ballot, promise), round)
+                self.on_promised_large(op, ballot, promise, round)
             }
             HomeReply::Fetched {
                 home,
                 ballot,
                 record,
-            } => self.on_fetched(op, (home, ballot, record), round),
+            } => self.on_fetched(op, home, ballot, record, round),
             HomeReply::Accepted {
                 home,
                 ballot,
@@ -551,7 +551,7 @@ impl Proposer {
                 refusal: Some(Refusal::OtherBase),
             } => {
                 if let Some(proposed) = op.proposal().filter(|_| ballot == op.ballot()) {
-                    self.give_whole((home, proposed), round);
+                    self.give_whole(home, proposed, round);
                 }
                 None
             }
@@ -582,10 +582,12 @@ impl Proposer {
     }
 
     /// Sends a home the whole record, because it does not have the one whose difference it was sent.
-    fn give_whole(&self, give: (usize, &Proposed), round: &mut Round<'_>) {
-        let bytes = give.1.record.value_bytes();
+    fn give_whole(&self, home: usize, proposed: &Proposed, round: &mut Round<'_>) {
+        let bytes = proposed.record.value_bytes();
         round.extend(self.0.parts.env.clock.monotonic(), bytes);
-        round.homes.give_whole(give, round.end, &round.replies);
+        round
+            .homes
+            .give_whole(home, proposed, round.end, &round.replies);
     }
 
     /// If a home has refused, the others may all be needed. One that is down must not hold up the next round.
@@ -605,7 +607,8 @@ impl Proposer {
     fn on_promised_large(
         &self,
         op: &mut UpdateOp,
-        (ballot, promise): (Version, LargePromise),
+        ballot: Version,
+        promise: LargePromise,
         round: &mut Round<'_>,
     ) -> Option<UpdateAction> {
         let home = promise.home;
@@ -644,7 +647,7 @@ impl Proposer {
         }
         let bytes = promise.bytes;
         if let Some(home) = round.large.add(promise) {
-            self.fetch(op.ballot(), (home, bytes), round);
+            self.fetch(op.ballot(), home, bytes, round);
         }
         None
     }
@@ -653,7 +656,9 @@ impl Proposer {
     fn on_fetched(
         &self,
         op: &mut UpdateOp,
-        (home, ballot, record): (usize, Version, Option<Record>),
+        home: usize,
+        ballot: Version,
+        record: Option<Record>,
         round: &mut Round<'_>,
     ) -> Option<UpdateAction> {
         if ballot != op.ballot() {
@@ -693,7 +698,7 @@ impl Proposer {
         }
     }
 
-    fn fetch(&self, ballot: Version, (home, bytes): (usize, usize), round: &mut Round<'_>) {
+    fn fetch(&self, ballot: Version, home: usize, bytes: usize, round: &mut Round<'_>) {
         if !round.homes.is_own(home) {
             round.extend(self.0.parts.env.clock.monotonic(), bytes);
         }
@@ -702,8 +707,8 @@ impl Proposer {
 
     /// Fetches the value that this home has promised with from another home.
     fn fetch_elsewhere(&self, op: &UpdateOp, home: usize, round: &mut Round<'_>) {
-        if let Some(other) = round.large.on_failed(home) {
-            self.fetch(op.ballot(), other, round);
+        if let Some((other, bytes)) = round.large.on_failed(home) {
+            self.fetch(op.ballot(), other, bytes, round);
         }
     }
 

@@ -39,7 +39,8 @@ impl Proposer {
         &self,
         op: &UpdateOp,
         round: &Round<'_>,
-        (past, pause): (Version, Duration),
+        past: Version,
+        pause: Duration,
     ) -> Version {
         let parts = &self.0.parts;
         let is_reserved = op.is_preempted() && past.hlc.millis() > parts.env.clock.wall();

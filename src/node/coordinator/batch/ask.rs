@@ -11,6 +11,7 @@ use super::{Batch, Expected, Op, Reply, State, What, count};
 use crate::model::{Expiry, Millis, RecordRef, Version};
 use crate::net::LARGE_BYTES;
 use crate::node::coordinator::outbox::{Outbox, Own, ReplicaRequest};
+use crate::node::replica::large::Caller;
 use crate::node::replica::serve::{CallerRing, Context, hint_answer, new_hint};
 use crate::protocol::{ReadOp, ReadReply, WriteOp};
 use crate::store::PREFETCH_KEYS;
@@ -84,7 +85,8 @@ impl Batch {
     fn send_to(
         &self,
         request: &ReplicaRequest<'_>,
-        (outbox, room): (&mut Outbox, &mut super::Room),
+        outbox: &mut Outbox,
+        room: &mut super::Room,
         wall: Millis,
     ) -> Option<Reply> {
         if request.to != self.shared.self_tag {
@@ -148,7 +150,7 @@ impl Batch {
             let work = move || {
                 let keep = |value: &[u8]| freeing.free_aside(value.to_vec());
                 let keep = |record: RecordRef<'_>| Some(record.to_record_with(keep));
-                service.serve_large(&operation, (wall, true), |answer, is_complete| {
+                service.serve_large(&operation, Caller::own(wall), |answer, is_complete| {
                     Reply::of(answer, is_complete, keep)
                 })
             };
@@ -172,7 +174,7 @@ impl Batch {
 
     fn on_own_reply(self: &Arc<Self>, expected: Expected, reply: Reply, deadline: Instant) {
         let now = self.shared.env.clock.now();
-        self.with_state((now, deadline), |batch, state| {
+        self.with_state(now, deadline, |batch, state| {
             batch.on_reply(state, expected, reply);
         });
     }
@@ -205,7 +207,7 @@ impl Batch {
             expected,
         };
         let wall = state.now.wall;
-        let reply = self.send_to(&request, (&mut state.outbox, &mut state.room), wall);
+        let reply = self.send_to(&request, &mut state.outbox, &mut state.room, wall);
         if let Some(reply) = reply {
             self.on_reply(state, expected, reply);
         }
@@ -247,7 +249,7 @@ impl Batch {
             expected,
         };
         let wall = state.now.wall;
-        let reply = self.send_to(&request, (&mut state.outbox, &mut state.room), wall);
+        let reply = self.send_to(&request, &mut state.outbox, &mut state.room, wall);
         if let Some(reply) = reply {
             self.on_reply(state, expected, reply);
         }
@@ -285,7 +287,7 @@ impl Batch {
             expected,
         };
         let wall = state.now.wall;
-        let reply = self.send_to(&request, (&mut state.outbox, &mut state.room), wall);
+        let reply = self.send_to(&request, &mut state.outbox, &mut state.room, wall);
         if let Some(reply) = reply {
             self.on_reply(state, expected, reply);
         }
@@ -311,7 +313,7 @@ impl Batch {
             expected,
         };
         let wall = state.now.wall;
-        let reply = self.send_to(&request, (&mut state.outbox, &mut state.room), wall);
+        let reply = self.send_to(&request, &mut state.outbox, &mut state.room, wall);
         if let Some(reply) = reply {
             self.on_reply(state, expected, reply);
         }

@@ -118,7 +118,7 @@ impl Batch {
         let Ok(_small) = small.await else {
             return refuse(requests.len(), ran);
         };
-        Self::run_in_turn(shared, requests, (turn, room), ran).await;
+        Self::run_in_turn(shared, requests, turn, room, ran).await;
     }
 
     /// The same for one read of a large value, of this length.
@@ -132,13 +132,14 @@ impl Batch {
             bytes,
             takes_large: true,
         };
-        Self::run_in_turn(shared, requests, (turn, usize::MAX), ran).await;
+        Self::run_in_turn(shared, requests, turn, usize::MAX, ran).await;
     }
 
     async fn run_in_turn(
         shared: &Arc<Inner>,
         requests: Vec<Request>,
-        (turn, mut room): (Turn, usize),
+        turn: Turn,
+        mut room: usize,
         ran: &mut Ran,
     ) {
         let Turn { bytes, takes_large } = turn;
@@ -248,7 +249,7 @@ impl Batch {
             state: Mutex::new(state),
             answered: Notify::new(),
         });
-        batch.with_state((now, deadline), Self::start_all);
+        batch.with_state(now, deadline, Self::start_all);
         batch.wait(deadline).await;
         let state = batch.lock();
         // Later than the clock of any replica when it replied.
@@ -302,7 +303,7 @@ impl Batch {
         if self.answered_by((begun + slow_after).min(deadline)).await {
             return;
         }
-        self.with_state((self.shared.env.clock.now(), deadline), |batch, state| {
+        self.with_state(self.shared.env.clock.now(), deadline, |batch, state| {
             (0..state.items.len()).for_each(|item| batch.on_slow(state, item));
         });
         let mut late = begun + late_after.max(slow_after);
@@ -310,13 +311,13 @@ impl Batch {
             if self.answered_by(late).await {
                 return;
             }
-            self.with_state((self.shared.env.clock.now(), deadline), |batch, state| {
+            self.with_state(self.shared.env.clock.now(), deadline, |batch, state| {
                 (0..state.items.len()).for_each(|item| batch.on_late(state, item));
             });
             late += late_after;
         }
         if !self.answered_by(deadline).await {
-            self.with_state((self.shared.env.clock.now(), deadline), |batch, state| {
+            self.with_state(self.shared.env.clock.now(), deadline, |batch, state| {
                 (0..state.items.len()).for_each(|item| batch.on_deadline(state, item));
             });
         }
@@ -350,7 +351,8 @@ impl Batch {
     /// Changes the state, sends the resulting operations, and wakes the client once every item has an outcome.
     fn with_state(
         self: &Arc<Self>,
-        (now, deadline): (Now, Instant),
+        now: Now,
+        deadline: Instant,
         change: impl FnOnce(&Self, &mut State),
     ) {
         let mut state = self.lock();
@@ -607,7 +609,7 @@ impl ReplySink for CallSink {
         let mut malformed = Ok(());
         let is_to_retry =
             matches!(reply, Err(CallError::ConnectionLost)) && batch.is_missed_for_a_moment(to);
-        batch.with_state((now, deadline), |batch, state| {
+        batch.with_state(now, deadline, |batch, state| {
             for expected in &expected {
                 state.items[expected.item].is_to_retry |= is_to_retry;
             }

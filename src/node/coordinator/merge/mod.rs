@@ -225,8 +225,15 @@ impl Merger<'_> {
         };
         let slow = inner.hedging.slow_after([home].into_iter());
         let deadline = now.monotonic + ISSUE_PATIENCE * late_after(slow);
-        let to = (home, Lane::Foreground);
-        let reply = call(&inner.transport, to, &operations, deadline, read).ok()?;
+        let reply = call(
+            &inner.transport,
+            home,
+            Lane::Foreground,
+            &operations,
+            deadline,
+            read,
+        )
+        .ok()?;
         let range = timeout_at(deadline, reply).await.ok()?.ok()??;
         self.observe(range.last.time).ok().map(|()| range)
     }

@@ -17,6 +17,7 @@ use crate::node::call::call;
 use crate::node::coordinator::RequestError;
 use crate::node::coordinator::retries::Retries;
 use crate::node::hedging::late_after;
+use crate::node::replica::large::Caller;
 use crate::node::replica::serve::{CallerRing, Context};
 use crate::protocol::{MergeRead, MergeReply, QuorumNotMet, Source};
 use crate::ring::View;
@@ -243,7 +244,7 @@ impl<'a> Reading<'a> {
             .large(operation, &ring, Bytes::copy_from_slice);
         let service = Arc::clone(&inner.service);
         let serve = move || match large {
-            Ok(large) => service.serve_large(&large, (wall, true), keep),
+            Ok(large) => service.serve_large(&large, Caller::own(wall), keep),
             Err(refusal) => Received::Failed(Some(refusal)),
         };
         Box::pin(async move {
@@ -269,13 +270,7 @@ impl<'a> Reading<'a> {
             Ok(Received::of(answer, response.is_complete, keep))
         };
         let lane = self.merger.large.map_or(Lane::Foreground, |_| Lane::Large);
-        let called = call(
-            &inner.transport,
-            (to, lane),
-            &operations,
-            self.deadline,
-            read,
-        );
+        let called = call(&inner.transport, to, lane, &operations, self.deadline, read);
         Box::pin(async move {
             match async { called?.await }.await {
                 Ok(received) => received,
