@@ -1,5 +1,7 @@
 //! The acceptor of `CASPaxos` updates: promises a ballot, and accepts a state under one.
 
+use std::time::Duration;
+
 use super::{Applied, Arriving, Group, ReadyRecord, Store};
 use crate::model::{HashedKey, HlcTime, Millis, RecordRef, Stamp, Summary, Version};
 
@@ -24,6 +26,15 @@ pub enum PromisedRecord<'a> {
     Whole(RecordRef<'a>),
     /// Its value is a large collection.
     Large(Summary),
+}
+
+/// Up to which versions a home that promises a ballot knows nothing of a key.
+#[derive(Debug, Clone, Copy)]
+pub struct Floors {
+    /// See [`Store::floor`].
+    pub forgotten: Version,
+    /// See [`Store::eviction_floor`].
+    pub evicted: Version,
 }
 
 /// The result of a request to accept a state under a ballot.
@@ -56,44 +67,40 @@ pub struct Proposal<'a> {
 
 impl Store {
     /// Promises to accept nothing older than `ballot` for a key. Passes the record that is held, its
-    /// lineage and the eviction floor to `show`, which runs under the partition's lock and must be short.
+    /// lineage and the floors to `show`, which runs under the partition's lock and must be short.
     pub fn promise<T>(
         &self,
         key: HashedKey<'_>,
         ballot: Version,
         now: HlcTime,
-        show: impl FnOnce(Option<PromisedRecord<'_>>, Option<&[u8]>, Version) -> T,
+        show: impl FnOnce(Option<PromisedRecord<'_>>, Option<&[u8]>, Floors) -> T,
     ) -> Promised<T> {
         let mut group = self.group_mut(key.partition);
         let group = &mut *group;
-        let floor = self.floor_in(group, key).max(oldest(now.millis()));
+        let held = self.stamp_in(group, key);
+        let forgotten = self.floor_in(group, key, held);
+        let floor = forgotten.max(oldest(now.millis()));
         if ballot <= floor {
             return Promised::Refused { by: floor };
         }
         if let Some(by) = group.promises.of(key.hash).filter(|by| *by > ballot) {
             return Promised::Refused { by };
         }
-        let held = self
-            .find_in(group, key)
-            .map(|packed| packed.stamp().newest());
-        if let Some(by) = held.filter(|by| *by >= ballot) {
+        if let Some(by) = held.map(|stamp| stamp.newest()).filter(|by| *by >= ballot) {
             return Promised::Refused { by };
         }
         if !group.promises.promise(key.hash, ballot, now.millis()) {
             return Promised::Full;
         }
         let found = self.use_in(group, key);
-        let lineage = found.and_then(|packed| {
-            let version = packed.stamp().value;
-            group.promises.lineage(key.hash, version)
-        });
+        let lineage = held.and_then(|held| group.promises.lineages.get(key.hash, held.value));
         let evicted = group.eviction_floor(key.partition);
         let evicted = self.exempt.floor(key.bytes, evicted);
         let record = found.map(|packed| match packed.entries() {
             Some(_) => PromisedRecord::Large(packed.summary()),
             None => PromisedRecord::Whole(packed.record()),
         });
-        Promised::Promised(show(record, lineage, evicted))
+        Promised::Promised(show(record, lineage, Floors { forgotten, evicted }))
     }
 
     /// A promised ballot was not used, and will not be.
@@ -116,7 +123,7 @@ impl Store {
         let _no_flush = self.flushes.hold_off();
         let mut group = self.group_mut(key.partition);
         let group = &mut *group;
-        let is_same = self.find_in(group, key).map(|packed| packed.stamp()) == held;
+        let is_same = self.stamp_in(group, key) == held;
         is_same
             && matches!(
                 self.apply_in(
@@ -136,14 +143,19 @@ impl Store {
     /// forgotten.
     #[must_use]
     pub fn floor(&self, key: HashedKey<'_>) -> Version {
-        self.floor_in(&self.group_mut(key.partition), key)
+        let group = self.group_mut(key.partition);
+        self.floor_in(&group, key, self.stamp_in(&group, key))
     }
 
-    fn floor_in(&self, group: &Group, key: HashedKey<'_>) -> Version {
+    fn stamp_in(&self, group: &Group, key: HashedKey<'_>) -> Option<Stamp> {
+        self.find_in(group, key).map(|packed| packed.stamp())
+    }
+
+    fn floor_in(&self, group: &Group, key: HashedKey<'_>, held: Option<Stamp>) -> Version {
         let flushed = self.flushes.of(key.bytes).unwrap_or_default();
         let floor = group.promises.floor().max(flushed);
         // A record that is held keeps out older ballots. An evicted one must still do so.
-        match self.find_in(group, key) {
+        match held {
             Some(_) => floor,
             None => floor.max(group.eviction_floor(key.partition)),
         }
@@ -183,19 +195,32 @@ impl Store {
             next,
         } = proposal;
         let ballot = record.version;
+        let is_long = ready.is_some() || record.value_bytes() >= LONG_VALUE_BYTES;
+        let until = now.millis().saturating_add(if is_long {
+            LONG_LINEAGE_TIME
+        } else {
+            LINEAGE_TIME
+        });
         let mut group = self.group_mut(key.partition);
         let group = &mut *group;
-        let floor = self.floor_in(group, key).max(oldest(now.millis()));
+        let held = self.stamp_in(group, key);
+        let floor = self.floor_in(group, key, held).max(oldest(now.millis()));
         if ballot <= floor {
             return Accepted::Refused { by: floor };
         }
-        let held = self.find_in(group, key).map(|packed| packed.stamp());
         if let Some(by) = held.map(|stamp| stamp.newest()).filter(|by| *by > ballot) {
             return Accepted::Refused { by };
         }
         if let Some(held) = held.filter(|stamp| stamp.value == ballot) {
+            // It may have come by a plain repair, without its lineage. Then a retry of one of its updates could not find
+            // out that it was applied.
+            let lineages = &mut group.promises.lineages;
+            if lineages.get(key.hash, ballot).is_none() {
+                lineages.insert(key.hash, ballot, lineage, now.millis(), until);
+            }
+            let promise = |next| group.promise_again(key.hash, held, next, now.millis());
             return Accepted::Accepted {
-                is_next_promised: group.take_again(key.hash, held, lineage, next, now.millis()),
+                is_next_promised: next.is_some_and(promise),
             };
         }
         if base.is_some() && base != held {
@@ -217,7 +242,10 @@ impl Store {
             Applied::Promised { ballot: by } => return Accepted::Refused { by },
         }
         let now = now.millis();
-        group.promises.note(key.hash, ballot, lineage, now);
+        group
+            .promises
+            .lineages
+            .insert(key.hash, ballot, lineage, now, until);
         let mut promise = |next| group.promises.promise(key.hash, next, now);
         Accepted::Accepted {
             is_next_promised: next.is_some_and(&mut promise),
@@ -226,23 +254,9 @@ impl Store {
 }
 
 impl Group {
-    /// Stores the lineage of a state that is held already; returns whether the next ballot is promised.
-    ///
-    /// The state may have come by a plain repair, which does not include the lineage. Without the
-    /// lineage, a retry of one of its updates could not find out that it was applied.
-    fn take_again(
-        &mut self,
-        key_hash: u64,
-        held: Stamp,
-        lineage: &[u8],
-        next: Option<Version>,
-        now: Millis,
-    ) -> bool {
+    /// Whether the next ballot is promised with a state that was held already.
+    fn promise_again(&mut self, key_hash: u64, held: Stamp, next: Version, now: Millis) -> bool {
         let promises = &mut self.promises;
-        if promises.lineage(key_hash, held.value).is_none() {
-            promises.note(key_hash, held.value, lineage, now);
-        }
-        let Some(next) = next else { return false };
         match promises.of(key_hash) {
             Some(promise) if promise >= next => promise == next,
             _ => held.newest() < next && promises.promise(key_hash, next, now),
@@ -262,11 +276,15 @@ pub(super) fn oldest(now: Millis) -> Version {
 /// The maximum age of a ballot, by the clock of the acceptor. It is longer than updates of the largest
 /// values take, which are fetched and sent back under one ballot.
 const BALLOT_AGE_MS_MAX: u64 = 15_000;
+/// Several times as long as updates are retried with the default timeout. It is checked once in a digest epoch, so
+/// nothing is left of an update after ten seconds.
+const LINEAGE_TIME: Duration = Duration::from_secs(5);
+/// Updates of long values have more time.
+const LONG_LINEAGE_TIME: Duration = Duration::from_secs(20);
+const LONG_VALUE_BYTES: usize = 64 * 1024;
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use bytes::Bytes;
 
     use super::super::{ExpiryChange, Limits};
@@ -557,6 +575,19 @@ mod tests {
         };
         let stored = (0..1_000).filter(stored).count();
         assert!((10..=70).contains(&stored), "{stored}");
+    }
+
+    #[test]
+    fn nothing_is_left_of_an_update_after_some_seconds() {
+        let store = store();
+        promise(&store, 5);
+        accept(&store, 5, None);
+        let bytes_at = |at| {
+            store.roll(0, crate::model::Epoch::of(Millis(at)), Millis(at));
+            store.group_mut(KEY.partition).promises.bytes()
+        };
+        assert!(bytes_at(14_000) > 0);
+        assert_eq!(bytes_at(15_000), 0);
     }
 
     #[test]

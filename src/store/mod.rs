@@ -16,6 +16,7 @@ mod evict;
 mod expiry;
 mod flush;
 mod held;
+mod lineages;
 mod merge;
 mod packed;
 mod prefetch;
@@ -42,7 +43,7 @@ use crate::model::{
     RecordRef, Summary, Version,
 };
 
-pub use acceptor::{Accepted, Promised, PromisedRecord, Proposal};
+pub use acceptor::{Accepted, Floors, Promised, PromisedRecord, Proposal};
 pub use compare::{Rolled, Scrubbed, States};
 use digests::{Digests, GROUP, Share};
 use due::Due;

@@ -1,11 +1,11 @@
-//! The promises of this replica for `CASPaxos` updates, and the lineages of records.
+//! The promises of this replica for `CASPaxos` updates.
 //!
 //! `CASPaxos` (Rystsov, 2018): to update a key, a proposer first lets a majority promise to accept
 //! nothing older than a ballot, then lets a majority accept the new state under it. A promise is stored
 //! beside the record until a newer record is applied. From then on, the version of that record keeps
 //! out older ones.
 //!
-//! The number of entries and their bytes are limited. If promises are dropped or records are freed,
+//! The number of promises is limited. If promises are dropped or records are freed,
 //! their newest ballot becomes the *floor*: about ballots up to the floor nothing is known any more, so
 //! they are neither promised nor accepted. A promise is dropped only if its ballot is so old that it
 //! would be refused anyway. A floor that followed the clock would stop updates that are in progress.
@@ -20,44 +20,40 @@ use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 
 use super::acceptor::oldest;
+use super::lineages::Lineages;
 use super::spread::Spread;
 use crate::model::{Millis, RecordRef, Stamp, Version};
 
 /// The promises of a group of partitions.
 #[derive(Debug, Default)]
 pub(super) struct Promises {
-    of_keys: HashMap<u64, Box<Kept>, BuildHasherDefault<Spread>>,
+    /// Only of updates in progress, so it is mostly empty: every write looks into it.
+    of_keys: HashMap<u64, Promise, BuildHasherDefault<Spread>>,
     floor: Version,
-    /// Bytes of all lineages.
-    lineage_bytes: usize,
+    /// Of the results that were accepted lately.
+    pub(super) lineages: Lineages,
 }
 
-/// What is stored for a key in addition to its record.
-#[derive(Debug, Default)]
-struct Kept {
-    /// Nothing older than this ballot is accepted.
-    promise: Option<Version>,
-    under: Under,
-    /// The version of the record that `lineage` belongs to.
-    version: Version,
-    lineage: Option<Box<[u8]>>,
-    /// When it last changed, by the hybrid clock.
-    changed: Millis,
+/// What is promised for a key.
+#[derive(Debug)]
+struct Promise {
+    /// Nothing older than this is accepted.
+    ballot: Version,
+    earlier: Earlier,
 }
 
 /// Earlier promises, which may still be used.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-enum Under {
-    #[default]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Earlier {
     Nothing,
     One(Version),
     Several,
 }
 
 impl Promises {
-    /// About how many bytes they take.
+    /// About how many bytes they take, with the lineages.
     pub(super) fn bytes(&self) -> usize {
-        self.of_keys.allocation_size() + self.of_keys.len() * size_of::<Kept>() + self.lineage_bytes
+        self.of_keys.allocation_size() + self.lineages.bytes()
     }
 
     /// The version that a record of this key must exceed. Most groups have no promises, which is
@@ -67,7 +63,7 @@ impl Promises {
         if self.of_keys.is_empty() {
             return None;
         }
-        self.of_keys.get(&key_hash).and_then(|kept| kept.promise)
+        self.of_keys.get(&key_hash).map(|promise| promise.ballot)
     }
 
     /// The promise that keeps a record out, if this version is held. A newer expiry of the value that
@@ -96,20 +92,24 @@ impl Promises {
 
     /// Promises to accept nothing older than `ballot`; `false` if the table is full.
     pub(super) fn promise(&mut self, key_hash: u64, ballot: Version, now: Millis) -> bool {
-        if self.of_keys.len() >= KEPT_MAX && !self.of_keys.contains_key(&key_hash) {
-            self.make_room(now);
-            if self.of_keys.len() >= KEPT_MAX {
+        if self.of_keys.len() >= PROMISES_MAX && !self.of_keys.contains_key(&key_hash) {
+            self.drop_old(now);
+            if self.of_keys.len() >= PROMISES_MAX {
                 return false;
             }
         }
-        let kept = self.of_keys.entry(key_hash).or_default();
-        kept.under = match (kept.promise, kept.under) {
-            (None, _) => Under::Nothing,
-            (Some(promise), under) if promise == ballot => under,
-            (Some(promise), Under::Nothing) => Under::One(promise),
-            (Some(_), Under::One(_) | Under::Several) => Under::Several,
-        };
-        (kept.promise, kept.changed) = (Some(ballot), now);
+        let earlier = Earlier::Nothing;
+        let promise = self
+            .of_keys
+            .entry(key_hash)
+            .or_insert(Promise { ballot, earlier });
+        if promise.ballot != ballot {
+            promise.earlier = match promise.earlier {
+                Earlier::Nothing => Earlier::One(promise.ballot),
+                Earlier::One(_) | Earlier::Several => Earlier::Several,
+            };
+            promise.ballot = ballot;
+        }
         true
     }
 
@@ -119,162 +119,68 @@ impl Promises {
         let Entry::Occupied(mut occupied) = self.of_keys.entry(key_hash) else {
             return;
         };
-        let kept = occupied.get_mut();
-        match (kept.promise, kept.under) {
-            (Some(promise), Under::Nothing) if promise == ballot => kept.promise = None,
-            (Some(promise), Under::One(under)) if promise == ballot => {
-                (kept.promise, kept.under) = (Some(under), Under::Nothing);
+        let promise = occupied.get_mut();
+        match promise.earlier {
+            Earlier::Nothing if promise.ballot == ballot => _ = occupied.remove(),
+            Earlier::One(earlier) if promise.ballot == ballot => {
+                (promise.ballot, promise.earlier) = (earlier, Earlier::Nothing);
             }
-            (Some(_), Under::One(under)) if under == ballot => kept.under = Under::Nothing,
-            _ => {}
-        }
-        if kept.promise.is_none() && kept.lineage.is_none() {
-            occupied.remove();
+            Earlier::One(earlier) if earlier == ballot => promise.earlier = Earlier::Nothing,
+            Earlier::Nothing | Earlier::One(_) | Earlier::Several => {}
         }
     }
 
-    /// A record with this stamp was applied. It keeps out the same older records as a promise did, and
-    /// the lineage of an older record is no longer needed.
+    /// A record with this stamp was applied. It keeps out the same older records as a promise did.
     #[inline]
     pub(super) fn on_taken(&mut self, key_hash: u64, stamp: Stamp) {
-        if self.of_keys.is_empty() {
-            return;
+        if self
+            .of(key_hash)
+            .is_some_and(|ballot| ballot <= stamp.newest())
+        {
+            self.of_keys.remove(&key_hash);
         }
-        if let Entry::Occupied(mut occupied) = self.of_keys.entry(key_hash) {
-            let kept = occupied.get_mut();
-            kept.promise = kept.promise.filter(|promise| *promise > stamp.newest());
-            if kept.version < stamp.value
-                && let Some(lineage) = kept.lineage.take()
-            {
-                self.lineage_bytes -= lineage.len();
-            }
-            if kept.promise.is_none() && kept.lineage.is_none() {
-                occupied.remove();
-            }
-        }
-    }
-
-    /// Stores the lineage of the record with this version.
-    pub(super) fn note(&mut self, key_hash: u64, version: Version, lineage: &[u8], now: Millis) {
-        if lineage.len() > LINEAGE_BYTES_MAX {
-            // A proposer that needs it learns that it is not known.
-            return;
-        }
-        if self.lineage_bytes + lineage.len() > LINEAGES_BYTES_MAX {
-            self.drop_lineages();
-        }
-        if self.of_keys.len() >= KEPT_MAX && !self.of_keys.contains_key(&key_hash) {
-            self.make_room(now);
-            if self.of_keys.len() >= KEPT_MAX {
-                // A proposer that needs it learns that it is not known.
-                return;
-            }
-        }
-        let kept = self.of_keys.entry(key_hash).or_default();
-        (kept.version, kept.changed) = (version, now);
-        let before = kept.lineage.replace(lineage.into());
-        self.lineage_bytes += lineage.len();
-        self.lineage_bytes -= before.map_or(0, |before| before.len());
-    }
-
-    /// The lineage of the record with this version, if it is known.
-    pub(super) fn lineage(&self, key_hash: u64, version: Version) -> Option<&[u8]> {
-        let kept = self.of_keys.get(&key_hash)?;
-        kept.lineage.as_deref().filter(|_| kept.version == version)
     }
 
     /// Drops everything with a later version than this, which no other node has promised or accepted.
     /// Earlier promises are valid again.
     pub(super) fn forget_after(&mut self, last: Version) {
         self.floor = self.floor.min(last);
-        let bytes = &mut self.lineage_bytes;
-        self.of_keys.retain(|_, kept| {
-            if kept.promise.is_some_and(|promise| promise > last) {
-                kept.promise = match kept.under {
-                    Under::Nothing => None,
-                    Under::One(under) => Some(under).filter(|under| *under <= last),
+        self.lineages.forget_after(last);
+        self.of_keys.retain(|_, promise| {
+            if promise.ballot > last {
+                promise.ballot = match std::mem::replace(&mut promise.earlier, Earlier::Nothing) {
+                    Earlier::Nothing => return false,
+                    Earlier::One(earlier) => earlier,
                     // It is not known which ones, but none of them is later than this.
-                    Under::Several => Some(last),
+                    Earlier::Several => last,
                 };
-                kept.under = Under::Nothing;
             }
-            if kept.version > last
-                && let Some(lineage) = kept.lineage.take()
-            {
-                *bytes -= lineage.len();
-            }
-            kept.promise.is_some() || kept.lineage.is_some()
+            promise.ballot <= last
         });
     }
 
     /// Drops what is no longer needed. A lineage is needed while an update may be retried, and a
     /// promise while its update is in progress.
     pub(super) fn expire(&mut self, now: Millis) {
-        if !self.of_keys.is_empty() {
-            self.drop_old(now);
-        }
-        self.of_keys.shrink_to(2 * self.of_keys.len());
-    }
-
-    fn make_room(&mut self, now: Millis) {
         self.drop_old(now);
-        if self.of_keys.len() > KEPT_MAX / 2 {
-            self.drop_lineages();
-        }
+        self.of_keys.shrink_to(2 * self.of_keys.len());
+        self.lineages.expire(now);
     }
 
     fn drop_old(&mut self, now: Millis) {
-        let (floor, bytes, oldest) = (&mut self.floor, &mut self.lineage_bytes, oldest(now));
-        self.of_keys.retain(|_, kept| {
-            if let Some(promise) = kept.promise.filter(|promise| *promise <= oldest) {
+        let (floor, oldest) = (&mut self.floor, oldest(now));
+        self.of_keys.retain(|_, promise| {
+            if promise.ballot <= oldest {
                 // Ballots of this age are refused anyway: a higher floor does not affect other updates.
-                *floor = (*floor).max(promise);
-                (kept.promise, kept.under) = (None, Under::Nothing);
+                *floor = (*floor).max(promise.ballot);
             }
-            let age_ms = now.0.saturating_sub(kept.changed.0);
-            if let Some(lineage) = &kept.lineage
-                && age_ms > LINEAGE_MS
-            {
-                *bytes -= lineage.len();
-                kept.lineage = None;
-            }
-
-            kept.promise.is_some() || kept.lineage.is_some()
-        });
-    }
-
-    /// Drops the older half of the lineages. A proposer that needs one learns that it is not known.
-    fn drop_lineages(&mut self) {
-        let noted = self.of_keys.values().filter(|kept| kept.lineage.is_some());
-        let mut changed: Vec<Millis> = noted.map(|kept| kept.changed).collect();
-        let half = changed.len() / 2;
-        if half >= changed.len() {
-            return;
-        }
-        let (_, &mut median, _) = changed.select_nth_unstable(half);
-        let mut left = half + 1;
-        let bytes = &mut self.lineage_bytes;
-        self.of_keys.retain(|_, kept| {
-            if left > 0
-                && kept.changed <= median
-                && let Some(lineage) = kept.lineage.take()
-            {
-                left -= 1;
-                *bytes -= lineage.len();
-            }
-            kept.promise.is_some() || kept.lineage.is_some()
+            promise.ballot > oldest
         });
     }
 }
 
 /// Two hundred thousand in all groups together.
-const KEPT_MAX: usize = 1_024;
-/// For one key: its sender limits a lineage to less than this.
-const LINEAGE_BYTES_MAX: usize = 4 * 1_024;
-/// For all keys of a group: 32 MiB in all groups together.
-const LINEAGES_BYTES_MAX: usize = 128 * 1_024;
-/// Longer than any update is retried.
-const LINEAGE_MS: u64 = 20_000;
+const PROMISES_MAX: usize = 1_024;
 
 #[cfg(test)]
 mod tests {
@@ -302,14 +208,18 @@ mod tests {
                 assert!(promises.promise(key, version(*ballot), now));
             }
         }
-        promises.note(4, version(4), b"kept", now);
-        promises.note(5, version(500), b"dropped", now);
-        promises.note(1, version(400), b"dropped as well", now);
+        promises.lineages.insert(4, version(4), b"kept", now, now);
+        promises
+            .lineages
+            .insert(5, version(500), b"dropped", now, now);
+        promises
+            .lineages
+            .insert(1, version(400), b"dropped as well", now, now);
         promises.forget_after(version(9));
         let promised = [1, 2, 3, 4].map(|key| promises.of(key));
         let expected = [Some(5), None, Some(9), Some(5)];
         assert_eq!(promised, expected.map(|ballot| ballot.map(version)));
-        assert_eq!(promises.lineage_bytes, b"kept".len());
-        assert_eq!(promises.lineage(4, version(4)), Some(&b"kept"[..]));
+        assert_eq!(promises.lineages.get(5, version(500)), None);
+        assert_eq!(promises.lineages.get(4, version(4)), Some(&b"kept"[..]));
     }
 }

@@ -27,8 +27,8 @@ use crate::model::{
 };
 use crate::protocol::MissedExpiry;
 use crate::store::{
-    Accepted, Applied, ExpiryChange, Promised, PromisedRecord, Proposal, ReadyRecord, ScanSlice,
-    Store,
+    Accepted, Applied, ExpiryChange, Floors, Promised, PromisedRecord, Proposal, ReadyRecord,
+    ScanSlice, Store,
 };
 use crate::wire::{Refusal, WIRE_VERSION};
 
@@ -403,13 +403,13 @@ impl Replica {
     }
 
     /// Promises to accept nothing older than `ballot` for a key, and passes the current record, its
-    /// lineage and the eviction floor to `show`.
+    /// lineage and the floors to `show`.
     pub fn promise<T>(
         &self,
         key: HashedKey<'_>,
         ballot: Version,
         voting: Voting,
-        show: impl FnOnce(Option<PromisedRecord<'_>>, Option<&[u8]>, Version) -> T,
+        show: impl FnOnce(Option<PromisedRecord<'_>>, Option<&[u8]>, Floors) -> T,
     ) -> Result<Promised<T>, Refusal> {
         let Now {
             wall,
@@ -424,12 +424,6 @@ impl Replica {
             return Ok(Promised::Refused { by: ballot });
         }
         Ok(self.store.promise(key, ballot, self.now(wall), show))
-    }
-
-    /// The newest version that may have been forgotten; see [`Store::floor`].
-    #[must_use]
-    pub fn floor(&self, key: HashedKey<'_>) -> Version {
-        self.store.floor(key)
     }
 
     /// Releases a promised ballot that will not be used; see [`Store::release`].

@@ -457,10 +457,11 @@ impl ReplicaService {
         if context.room == 0 {
             return reply(Answer::Refused(Refusal::Busy), true);
         }
-        let floor = to_wire(self.replica.floor(key));
+
         let promised = self
             .replica
-            .promise(key, ballot, voting, |record, lineage, evicted| {
+            .promise(key, ballot, voting, |record, lineage, floors| {
+                let (floor, evicted) = (to_wire(floors.forgotten), floors.evicted);
                 let lineage = lineage.map(ByteSlice::new);
                 let answer = match record {
                     None if evicted > Version::default() => {
