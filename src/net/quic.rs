@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::congestion::CubicConfig;
-use quinn::{EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt};
+use quinn::{
+    AckFrequencyConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt,
+};
 use tracing::debug;
 
 use super::driving::QuicRuntime;
@@ -41,8 +43,11 @@ pub(super) fn transport_config() -> TransportConfig {
     // As much as one lane may have in flight. A slow start is not needed in a data centre, and a window of two large
     // packets would delay pipelines until each is acknowledged.
     congestion.initial_window(u64::from(STREAM_WINDOW_BYTES));
+    let mut acknowledgements = AckFrequencyConfig::default();
+    acknowledgements.ack_eliciting_threshold(VarInt::from_u32(UNACKNOWLEDGED_MAX));
     let mut config = TransportConfig::default();
     config
+        .ack_frequency_config(Some(acknowledgements))
         .congestion_controller_factory(Arc::new(congestion))
         .mtu_discovery_config(Some(packets))
         .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(IDLE_MAX_MS))))
@@ -85,6 +90,9 @@ pub(super) fn socket_buffers(socket: &UdpSocket) -> (usize, usize) {
 /// packets, which loopback and most clouds support, halve the processor time for large values. Ten packets are given
 /// to the kernel at once, which accepts 65,507 bytes.
 const PACKET_BYTES_MAX: u16 = 6_500;
+/// So many packets may wait for their acknowledgement, which then travels with the next request or response. By default
+/// every second packet gets one of its own, and wakes up its sender. These are a fraction of a lane's window.
+const UNACKNOWLEDGED_MAX: u32 = 10;
 pub(super) const SOCKET_BUFFER_BYTES: usize = 4 * 1024 * 1024;
 /// Five keep-alives: without any packet for that long, a connection is considered lost.
 const IDLE_MAX_MS: u32 = 2_000;
