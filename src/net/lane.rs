@@ -27,6 +27,7 @@ use super::transport::{
 };
 use crate::env::give_way;
 use crate::model::{MemoryLimit, MemoryPart, MemoryShare, lock};
+use crate::store::PREFETCH_KEYS;
 use crate::wire::{
     self, FrameError, FrameReader, LENGTH_BYTES, RequestHeader, ResponseHeader, finish_frame,
     split_frame, start_frame,
@@ -494,7 +495,7 @@ pub(super) async fn serve_lane(
 ) -> Result<(), FrameError> {
     let mut input = BytesMut::new();
     let mut receiving = Receiving::new(frames);
-    let mut late = JoinSet::new();
+    let (mut late, mut ahead) = (JoinSet::new(), VecDeque::new());
     let (mut bulk, mut bulk_begun) = (VecDeque::new(), 0);
     loop {
         while bulk_begun < frames.answers_of_lane
@@ -530,7 +531,7 @@ pub(super) async fn serve_lane(
             },
             else => return Ok(()),
         }
-        while let Some(frame) = next_frame(&mut input, frame_bytes_max)? {
+        while let Some(frame) = next_request(&mut input, frame_bytes_max, &mut ahead, service)? {
             receiving.room = None;
             if let Some(response) = service.serve(&frame, &mut out)? {
                 if service.is_bulk(&frame) {
@@ -585,6 +586,26 @@ async fn read_more(
         .for_each(|chunk| input.extend_from_slice(chunk));
     give_way();
     true
+}
+
+/// The next frame to serve. Several are taken at a time, so that the service can prefetch for all of them.
+fn next_request(
+    input: &mut BytesMut,
+    frame_bytes_max: usize,
+    ahead: &mut VecDeque<Bytes>,
+    service: &dyn PeerService,
+) -> Result<Option<Bytes>, FrameError> {
+    if ahead.is_empty() {
+        while ahead.len() < PREFETCH_KEYS
+            && let Some(frame) = next_frame(input, frame_bytes_max)?
+        {
+            ahead.push_back(frame);
+        }
+        if ahead.len() > 1 {
+            service.prefetch(ahead.make_contiguous());
+        }
+    }
+    Ok(ahead.pop_front())
 }
 
 /// Takes the next complete frame. Bytes behind a large frame are copied to a new buffer: otherwise they would keep

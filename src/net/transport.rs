@@ -295,6 +295,9 @@ pub trait PeerService: Debug + Send + Sync + 'static {
     /// If the frame is malformed. The connection is then closed, and the peer gets the reason.
     fn serve(&self, frame: &Bytes, out: &mut Vec<u8>) -> Result<Option<LateResponse>, FrameError>;
 
+    /// These frames are served next. A service can load what they need together.
+    fn prefetch(&self, _frames: &[Bytes]) {}
+
     /// Whether the response to a frame is much larger than the frame. Few of these are made at the same time: a peer that
     /// does not read them could fill the memory otherwise.
     fn is_bulk(&self, _frame: &Bytes) -> bool {

@@ -599,7 +599,7 @@ impl PeerServer {
         for _ in 0..count {
             ahead.push_back(operations.read()?);
         }
-        self.service.replica.prefetch_for(ahead.make_contiguous());
+        self.service.replica.prefetch_for(ahead.iter().copied());
         Ok(())
     }
 
@@ -684,15 +684,17 @@ impl PeerService for PeerServer {
         self.serve_only(frame, out, |_| true)
     }
 
+    /// Clients without a pipeline cause a frame for each request.
+    fn prefetch(&self, frames: &[Bytes]) {
+        let first = frames.iter().filter_map(first_operation);
+        self.service.replica.prefetch_for(first);
+    }
+
     fn is_bulk(&self, frame: &Bytes) -> bool {
-        let mut operations = FrameReader::new(frame);
-        let has_header = operations.read_request().is_ok();
-        let first = operations.read::<Operation<'_>>();
-        has_header
-            && matches!(
-                first,
-                Ok(Operation::Scan(..) | Operation::Keys(..) | Operation::Count(_))
-            )
+        matches!(
+            first_operation(frame),
+            Some(Operation::Scan(..) | Operation::Keys(..) | Operation::Count(_))
+        )
     }
 }
 
@@ -724,6 +726,13 @@ pub(super) fn check_frame(operations: &[Operation<'_>]) -> Result<(), FrameError
         }
     }
     Ok(())
+}
+
+/// `None`: the frame is empty or malformed.
+fn first_operation(frame: &Bytes) -> Option<Operation<'_>> {
+    let mut operations = FrameReader::new(frame);
+    operations.read_request().ok()?;
+    operations.read().ok()
 }
 
 /// A part of a frame. A long one is most of it, and is not copied.

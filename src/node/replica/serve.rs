@@ -77,8 +77,8 @@ impl Replica {
     }
 
     /// The same for the keys of operations.
-    pub fn prefetch_for(&self, operations: &[Operation<'_>]) {
-        let keys = operations.iter().filter_map(key_of);
+    pub fn prefetch_for<'a, I: Iterator<Item = Operation<'a>>>(&self, operations: I) {
+        let keys = operations.filter_map(|operation| key_of(&operation));
         self.prefetch(keys.filter(|key| check_key(key).is_ok()));
     }
 
