@@ -1,4 +1,6 @@
-//! Reads of a key that other clients write continuously.
+//! Keys that are written or updated continuously.
+
+use quorate::command::{Change, Reply};
 
 use super::*;
 
@@ -52,5 +54,40 @@ async fn a_key_that_is_written_continuously_can_be_read() {
             () = storm(&ring, 2, 1) => Vec::new(),
         };
         assert!(failed.is_empty(), "{} failed: {failed:?}", failed.len());
+    }
+}
+
+/// Increments the key from one value to another through this node, one increment after the other.
+async fn count(ring: &Ring, node: usize, values: std::ops::Range<i64>) {
+    for before in values {
+        let outcome = ring.run(node, Action::Update(Change::of("INCR key"))).await;
+        assert_eq!(outcome, Outcome::Updated(Reply::Integer(before + 1)));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_proposer_that_is_not_interrupted_needs_one_round_trip() {
+    for node in 0..3 {
+        let ring = Ring::new(3, 2, 2);
+        count(&ring, node, 0..200).await;
+        let stats = ring.nodes[node].coordinator.updater().proposer().stats();
+        assert_eq!(stats.accepts.load(Ordering::Relaxed), 200);
+        let prepares = stats.prepares.load(Ordering::Relaxed);
+        assert!(prepares <= 20, "{prepares} through node {node}");
+        assert_eq!(stats.fast_accepts.load(Ordering::Relaxed), 200 - prepares);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_promise_in_advance_hides_no_write_and_no_update_of_another_node() {
+    for (node, other) in [(0, 1), (1, 2), (2, 0), (1, 1)] {
+        let ring = Ring::new(3, 2, 2);
+        count(&ring, node, 0..20).await;
+        assert_eq!(ring.set(other, "100").await, Outcome::Written);
+        // Less than a promise lasts.
+        tokio::time::sleep(Duration::from_millis(3)).await;
+        count(&ring, node, 100..120).await;
+        count(&ring, other, 120..122).await;
+        count(&ring, node, 122..140).await;
     }
 }

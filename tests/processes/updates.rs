@@ -229,7 +229,7 @@ fn a_lock_has_one_holder_while_nodes_are_killed() {
     for node in [0, 2] {
         // The sum over all nodes, because any home may apply the updates.
         let applied = |cluster: &Cluster| -> u64 {
-            let of = |node| cluster.metric(node, "quorate_updates_made_total");
+            let of = |node| cluster.metric(node, "quorate_updates_applied_total");
             (0..3).filter_map(of).sum()
         };
         let before = applied(&cluster);

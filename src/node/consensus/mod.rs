@@ -3,16 +3,17 @@
 //! The client's node queues the updates of each key. All queued updates of a key are decided together, under one number;
 //! updates that arrive meanwhile are decided next.
 //!
-//! At first the client's node proposes them itself, together with those of other keys: see `together.rs`. If another node
-//! updates the same key, that would take several rounds. Then it sends them to the first reachable home, which proposes
-//! for all nodes: see `proposer.rs`. If that home does not answer, the same updates go to the next one. The state of the
+//! At first the client's node proposes them itself, together with those of other keys: see `together.rs`. A key that it
+//! updates all the time gets a proposer of its own, which needs one round trip instead of two: see `proposer`. If another node
+//! updates the same key, the two would preempt each other. Then both send their updates to the first reachable home, which proposes
+//! for all nodes: see `routes.rs`. If that home does not answer, the same updates go to the next one. The state of the
 //! key shows whether they were applied before (see [`crate::protocol::Lineage`]).
 
 mod answer;
 mod attempt;
 mod begun;
 mod budget;
-mod contended;
+
 #[cfg(feature = "server")]
 mod decide;
 mod homes;
@@ -24,6 +25,7 @@ mod reach;
 mod reply_queue;
 mod request;
 mod round;
+mod routes;
 mod steps;
 mod together;
 
@@ -42,7 +44,7 @@ use tokio::time::{Instant, timeout_at};
 
 use self::attempt::{Attempt, Judged, Results, lost, made};
 use self::begun::Begun;
-use self::contended::Contended;
+
 #[cfg(feature = "server")]
 pub(in crate::node) use self::decide::Proposing;
 pub use self::large::UPDATED_BYTES_MAX;
@@ -50,6 +52,7 @@ pub(in crate::node) use self::parts::Parts;
 pub use self::proposer::{Proposer, ProposerStats};
 use self::reach::{LastChange, reach};
 use self::request::{Asked, Replied, read_updated};
+use self::routes::Route;
 pub(in crate::node) use self::steps::LockWait;
 use self::together::{KEYS_TOGETHER_MAX, Tried};
 use crate::command::{Change, Reply, StepReply};
@@ -103,7 +106,7 @@ struct Inner {
     keys: Mutex<HashMap<Bytes, VecDeque<Pending>>>,
     /// Keys whose updates are to be decided together.
     fresh: Mutex<Vec<Bytes>>,
-    contended: Contended,
+
     sequence: AtomicU64,
     begun: Mutex<Begun>,
     /// Homes that failed to answer recently, and until when other homes are preferred.
@@ -131,7 +134,7 @@ impl Updater {
             parts,
             keys: Mutex::default(),
             fresh: Mutex::default(),
-            contended: Contended::default(),
+
             sequence: AtomicU64::new(0),
             begun: Mutex::default(),
             avoided: Mutex::default(),
@@ -184,8 +187,7 @@ impl Updater {
     fn start(&self, key: Bytes) {
         let (this, tasks) = (self.clone(), &self.0.parts.env.tasks);
         let now = self.0.parts.env.clock.monotonic();
-        let key_hash = self.0.parts.hasher.hash(&key);
-        if self.0.contended.on_update(key_hash, now) || self.0.proposer.is_active(&key) {
+        if self.0.proposer.route(&key, now) != Route::Together || self.0.proposer.is_active(&key) {
             tasks.spawn(Box::pin(async move { this.work(key, None).await }));
             return;
         }
@@ -256,8 +258,7 @@ impl Updater {
                     is_preempted,
                 } => {
                     if is_preempted {
-                        let now = self.0.parts.env.clock.monotonic();
-                        self.0.contended.note(self.0.parts.hasher.hash(&key), now);
+                        self.0.proposer.on_preempted(&key);
                     }
                     let attempt = Attempt {
                         // Only this node's copy may know of a result that it has proposed. If homes did not vote, another
@@ -319,9 +320,8 @@ impl Updater {
                 lock = self.deliver(&key, changes, reply_to, results);
                 continue;
             }
-            let attempt = self.attempt(&key, changes);
-            let key_hash = self.0.parts.hasher.hash(&key);
-            self.0.contended.on_update(key_hash, attempt.started);
+            let mut attempt = self.attempt(&key, changes);
+            attempt.is_own_first = self.0.proposer.route(&key, attempt.started) == Route::Own;
             lock = self.carry_out_and_deliver(&key, attempt, reply_to).await;
         }
     }

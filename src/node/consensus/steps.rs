@@ -7,6 +7,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
 use super::attempt::{Attempt, made};
+use super::routes::Route;
 use super::together::Tried;
 use super::{UpdateError, Updater};
 use crate::command::{Change, Reply, Step, StepReply, Write};
@@ -81,11 +82,7 @@ impl Updater {
         let (mut batch, mut places) = (Vec::new(), Vec::new());
         for (place, (key, step)) in steps.iter().enumerate() {
             let attempt = self.step_attempt(key, step.clone());
-            let is_contended = || {
-                let key_hash = self.0.parts.hasher.hash(key);
-                self.0.contended.on_update(key_hash, now)
-            };
-            if !attempt.is_alone() && !is_contended() {
+            if !attempt.is_alone() && self.0.proposer.route(key, now) != Route::FirstHome {
                 batch.push((key.clone(), attempt.updates));
                 places.push(place);
             }

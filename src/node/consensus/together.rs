@@ -170,7 +170,7 @@ impl Proposer {
         };
         op.begin(ballot, self.now());
         round.begin_question(begun, 0);
-        self.stats().promises_asked.fetch_add(1, Ordering::Relaxed);
+        self.stats().prepares.fetch_add(1, Ordering::Relaxed);
         let own = round.homes.ask_promise(ballot, round.end, replies);
         let mut item = Box::new(Item { place, op, round });
         let step = own.map_or(Step::Waits, |own| self.on_reply_together(&mut item, own));
@@ -192,13 +192,10 @@ impl Proposer {
         loop {
             let next = match action {
                 UpdateAction::Evaluate => self.evaluate_at_once(op, round),
-                UpdateAction::Accept => {
-                    self.stats().results_given.fetch_add(1, Ordering::Relaxed);
-                    match self.give(op, round) {
-                        Some(own) => self.on_reply(op, own, round),
-                        None => None,
-                    }
-                }
+                UpdateAction::Accept => match self.give(op, round) {
+                    Some(own) => self.on_reply(op, own, round),
+                    None => None,
+                },
                 UpdateAction::Finished | UpdateAction::Retry { .. } | UpdateAction::Promise => {
                     return Step::Ended;
                 }
@@ -223,7 +220,7 @@ impl Proposer {
         };
         match updated {
             Updated::Made(_) | Updated::Lost(_) => {
-                self.count(&updates, &updated);
+                self.stats().count(&updates, &updated);
                 Tried::Made(updates, updated)
             }
             Updated::Unknown | Updated::NotMade(_) | Updated::TooOld => {

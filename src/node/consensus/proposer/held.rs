@@ -1,10 +1,9 @@
 //! Ballots that homes promise in advance, for the updates that will probably follow.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use super::Proposer;
-use crate::model::{HlcTime, NodeTag, Version};
+use crate::model::{HlcTime, NodeTag, Version, lock};
 use crate::node::consensus::round::Round;
 use crate::node::replica::writer_after;
 use crate::protocol::HeldPromise;
@@ -33,8 +32,7 @@ impl Proposer {
         }
         let parts = &self.0.parts;
         // std Mutex: never held across an await.
-        let reserved = self.0.reserved.lock();
-        let mut reserved = reserved.unwrap_or_else(PoisonError::into_inner);
+        let mut reserved = lock(&self.0.reserved);
         let clock_drops = parts.replica.clock_drops();
         if reserved.clock_drops != clock_drops {
             // Ballots reserved from now on have another writer ID.

@@ -5,10 +5,11 @@
 
 mod held;
 mod rivals;
+mod stats;
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -17,6 +18,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{timeout, timeout_at};
 
 use self::held::Reserved;
+pub use self::stats::ProposerStats;
 use super::answer::HomeReply;
 use super::budget::Budget;
 use super::homes::{Homes, held_bytes, is_large};
@@ -26,9 +28,10 @@ use super::parts::Parts;
 use super::reach::reach;
 use super::reply_queue::ReplyQueue;
 use super::round::Round;
+use super::routes::Routes;
 use crate::command::Limit;
 use crate::env::ComputeError;
-use crate::model::{HashedKey, HlcTime, Record, Version, counters, lock};
+use crate::model::{HashedKey, HlcTime, Record, Version, lock};
 use crate::node::hedging::late_after;
 
 use crate::protocol::{
@@ -47,22 +50,9 @@ struct Inner {
     outbox: Arc<Outbox>,
     keys: Mutex<HashMap<Bytes, Queue>>,
     reserved: Mutex<Reserved>,
+    routes: Mutex<Routes>,
     large: LargeTurns,
     stats: ProposerStats,
-}
-
-counters! {
-    /// What a proposer counts.
-    pub struct ProposerStats {
-        made = "updates_made", "Atomic updates that this node has applied, or that changed nothing";
-        not_made = "updates_not_made", "Atomic updates that this node could not apply";
-        promises_asked = "update_promises_asked", "Times that home nodes were asked to promise a ballot";
-        results_given = "update_results_given", "Times that home nodes were sent a result to accept";
-        rounds_again = "update_rounds_again", "Rounds of updates that were retried";
-    } and {
-        /// Updates of which it is not known whether they were applied.
-        pub uncertain: AtomicU64,
-    }
 }
 
 /// Updates of one key that wait for their turn.
@@ -91,6 +81,7 @@ impl Proposer {
             outbox,
             keys: Mutex::default(),
             reserved: Mutex::default(),
+            routes: Mutex::default(),
             large,
             stats: ProposerStats::default(),
         }))
@@ -292,7 +283,7 @@ impl Proposer {
         }
         let (outcomes, standing) = op.outcomes();
         for (reply_to, (updates, updated)) in senders.into_iter().zip(outcomes) {
-            self.count(&updates, &updated);
+            self.stats().count(&updates, &updated);
             let _gone = reply_to.send(updated);
         }
         standing
@@ -349,9 +340,12 @@ impl Proposer {
             let own = match action {
                 UpdateAction::Finished => return,
                 UpdateAction::Retry { mut past, pause } => {
+                    if round.is_own && op.is_preempted() {
+                        self.on_preempted(round.key);
+                    }
                     let leaves = self.leaves_to_others(op, round);
                     if !is_first && !leaves {
-                        self.0.stats.rounds_again.fetch_add(1, Ordering::Relaxed);
+                        self.0.stats.retries.fetch_add(1, Ordering::Relaxed);
                         past = self.back_off(op, round, past, pause).await;
                     }
                     if leaves || clock.monotonic() >= round.budget.deadline() {
@@ -375,7 +369,7 @@ impl Proposer {
                     continue;
                 }
                 UpdateAction::Promise => {
-                    self.0.stats.promises_asked.fetch_add(1, Ordering::Relaxed);
+                    self.0.stats.prepares.fetch_add(1, Ordering::Relaxed);
                     round.begin_question(clock.monotonic(), 0);
                     let Round {
                         homes,
@@ -385,10 +379,7 @@ impl Proposer {
                     } = &*round;
                     homes.ask_promise(op.ballot(), *end, replies)
                 }
-                UpdateAction::Accept => {
-                    self.0.stats.results_given.fetch_add(1, Ordering::Relaxed);
-                    self.give(op, round)
-                }
+                UpdateAction::Accept => self.give(op, round),
             };
             is_first = false;
             // This node's own copy replies at once.
@@ -406,6 +397,11 @@ impl Proposer {
     /// acknowledgements count together only if they come within a short time.
     pub(super) fn give(&self, op: &UpdateOp, round: &mut Round<'_>) -> Option<HomeReply> {
         let proposed = op.proposal()?;
+        let stats = &self.0.stats;
+        stats.accepts.fetch_add(1, Ordering::Relaxed);
+        if proposed.base.is_some() {
+            stats.fast_accepts.fetch_add(1, Ordering::Relaxed);
+        }
         let change = round.homes.change(proposed);
         let whole = proposed.record.value_bytes();
         let bytes = change.map_or(whole, |(_, change)| change.len());
@@ -710,17 +706,6 @@ impl Proposer {
         if let Some((other, bytes)) = round.large.on_failed(home) {
             self.fetch(op.ballot(), other, bytes, round);
         }
-    }
-
-    pub(super) fn count(&self, updates: &Updates, updated: &Updated) {
-        let stats = &self.0.stats;
-        let counter = match updated {
-            Updated::Made(_) | Updated::Lost(_) => &stats.made,
-            Updated::NotMade(_) => &stats.not_made,
-            Updated::Unknown => &stats.uncertain,
-            Updated::TooOld => return,
-        };
-        counter.fetch_add(updates.changes.len() as u64, Ordering::Relaxed);
     }
 
     pub(super) fn now(&self) -> crate::model::Millis {

@@ -1,16 +1,38 @@
 //! What a proposer does when another one works on the same key. Safety depends on none of this.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::Proposer;
 use super::held::RESERVED_AHEAD;
-use crate::model::{HlcTime, Version};
+use crate::model::{HlcTime, Version, lock};
 use crate::node::consensus::reach::is_preferred_elsewhere;
 use crate::node::consensus::round::Round;
+use crate::node::consensus::routes::Route;
 use crate::node::ring_wait::wait_for_ring;
 use crate::protocol::UpdateOp;
 
 impl Proposer {
+    /// Which node is to propose the updates of a key that begin now.
+    pub(in crate::node::consensus) fn route(&self, key: &[u8], now: Instant) -> Route {
+        let key_hash = self.0.parts.hasher.hash(key);
+        // std Mutex: never held across an await.
+        lock(&self.0.routes).on_update(key_hash, now)
+    }
+
+    /// Another proposer has preempted updates of this node's clients.
+    pub(in crate::node::consensus) fn on_preempted(&self, key: &[u8]) {
+        let (parts, stats) = (&self.0.parts, &self.0.stats);
+        let (key_hash, now) = (parts.hasher.hash(key), parts.env.clock.monotonic());
+        let is_handed_over = lock(&self.0.routes).on_preempted(key_hash, now);
+        stats.preemptions.fetch_add(1, Ordering::Relaxed);
+        stats
+            .handovers
+            .fetch_add(is_handed_over.into(), Ordering::Relaxed);
+    }
+
     /// Whether another home should apply these updates: it keeps preempting this node, and could do so until the deadline.
     pub(super) fn leaves_to_others(&self, op: &UpdateOp, round: &Round<'_>) -> bool {
         let parts = &self.0.parts;
