@@ -15,6 +15,8 @@ pub mod handoff;
 mod hedging;
 mod holds;
 mod joint;
+#[cfg(feature = "server")]
+mod key_owners;
 pub mod key_pages;
 #[cfg(feature = "server")]
 pub mod membership;

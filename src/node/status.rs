@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -15,6 +14,7 @@ use super::anti_entropy::{AntiEntropy, RepairReport};
 use super::clock_probe::ClockProbe;
 use super::coordinator::Coordinator;
 use super::handoff::{Handoff, HintsReport};
+pub use super::key_owners::KeyOwners;
 use super::membership::{Absence, Directory, HINTS_FOR_MAX, IncompatiblePeer, Load, Shared};
 use super::replica::{Replica, Voting};
 use super::ring_progress::{ChangeTimer, RingChange, RingPlan, Stored, SyncProgress};
@@ -236,50 +236,6 @@ pub struct RefusedRow {
     pub theirs: String,
     /// The parameters of the reporting node.
     pub ours: String,
-}
-
-/// The home nodes of a key. This is the JSON of `quorate ring owners`: its names must stay stable.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct KeyOwners {
-    /// The key, as text.
-    pub key: String,
-    /// Its partition.
-    pub partition: u16,
-    /// Its home nodes, in order of preference.
-    pub homes: Vec<String>,
-    /// The nodes that stand in for them, in order of preference.
-    pub stand_ins: Vec<String>,
-    /// The addresses that a native client sends its writes to.
-    #[serde(default)]
-    pub contacts: Vec<SocketAddr>,
-}
-
-impl KeyOwners {
-    /// The owners of a key in this ring.
-    #[must_use]
-    pub fn of(key: &str, view: &View) -> Self {
-        let params = view.params();
-        let partition = params
-            .partitions
-            .of(KeyHasher::new(&params.cluster).hash(key.as_bytes()));
-        let name = |tag| view.member(tag).map(|member| member.id.to_string());
-        let writers = view
-            .writers(partition)
-            .iter()
-            .filter_map(|tag| view.member(*tag));
-        Self {
-            key: key.to_owned(),
-            partition: partition.0,
-            homes: view
-                .homes(partition)
-                .iter()
-                .copied()
-                .filter_map(name)
-                .collect(),
-            stand_ins: view.stand_ins(partition).filter_map(name).collect(),
-            contacts: writers.map(|member| member.quic).collect(),
-        }
-    }
 }
 
 impl NodeStatus {

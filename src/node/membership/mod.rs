@@ -42,6 +42,7 @@ mod socket;
 #[cfg(test)]
 mod tests;
 mod validation;
+mod views;
 
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
@@ -74,15 +75,16 @@ use self::roster::{Gossiped, Refused, Roster, Todo};
 use self::socket::{GossipTransport, Inbox};
 #[doc(hidden)]
 pub use self::validation::is_trusted;
+use self::views::{gained, log_changes};
 use super::anti_entropy::DigestGossip;
 use super::ring_keeper::{RingKeeper, RingKeeperError};
 use crate::digest::DigestSet;
 use crate::env::{DiskError, Env};
-use crate::model::{NodeId, NodeTag, PartitionId, lock};
+use crate::model::{NodeId, NodeTag, lock};
 use crate::net::GossipNet;
 use crate::ring::{
-    Member, MemberEntry, MemberState, MemberTable, Phase, RingParams, RingRecord, Role, Share,
-    TableError, View,
+    Member, MemberEntry, MemberState, MemberTable, RingParams, RingRecord, Role, Share, TableError,
+    View,
 };
 
 /// Settings of membership: the properties of this node, and its seeds.
@@ -707,56 +709,6 @@ fn chitchat_config(config: &Config, id: GossipId, table: &MemberTable) -> Chitch
         marked_for_deletion_grace_period: KEEP_DELETED,
         catchup_callback: None,
         extra_liveness_predicate: None,
-    }
-}
-
-/// The partitions of which a node becomes a home, or was none for some time since the ring that it knew before.
-fn gained<'a>(
-    before: &'a View,
-    after: &'a View,
-    record: &RingRecord,
-    own: NodeTag,
-) -> impl Iterator<Item = PartitionId> + 'a {
-    let known = before.epoch().unwrap_or(0);
-    let missed = record.past.iter().filter(|(epoch, _)| *epoch > known);
-    let between: Vec<View> = missed
-        .map(|(epoch, members)| {
-            let members = members.iter().map(|member| Member {
-                zone: member.zone.clone(),
-                weight: member.weight,
-                role: member.role,
-                place: member.place,
-                ..Member::new(member.id.clone())
-            });
-            before.turn(*epoch, Phase::Stable, members.collect())
-        })
-        .collect();
-    let oldest = record.past.last().map_or(0, |(epoch, _)| *epoch);
-    // Earlier epochs are forgotten. A partition that moves away and back takes four.
-    let is_unknown = known > 0 && known + 3 < oldest;
-    let is_home = move |view: &View, partition| view.writers(partition).contains(&own);
-    after.params().partitions.all().filter(move |&partition| {
-        let was_always = !is_unknown
-            && is_home(before, partition)
-            && between.iter().all(|view| is_home(view, partition));
-        is_home(after, partition) && !was_always
-    })
-}
-
-fn log_changes(before: &View, after: &View) {
-    for member in after.members() {
-        match before.member(member.tag) {
-            None => info!(node = %member.id, zone = member.zone, "joined the ring"),
-            Some(old) if old.reachable != member.reachable => {
-                info!(node = %member.id, reachable = member.reachable, "reachability changed");
-            }
-            Some(_) => {}
-        }
-    }
-    for member in before.members() {
-        if after.member(member.tag).is_none() {
-            info!(node = %member.id, "left the ring");
-        }
     }
 }
 
