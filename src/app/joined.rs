@@ -4,15 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::timeout_at;
 
 use super::parts;
 use super::{Doors, Memory, Node, Work, assemble};
 use crate::config::Settings;
-use crate::env::{Env, bind_when_free};
-use crate::model::{MemoryLimit, Millis};
+use crate::env::{Clock, Env, bind_when_free};
+use crate::model::{MemoryLimit, Millis, NodeTag, Quorum};
 use crate::net::{self, Credentials, Endpoint, NetError, PeerService};
 use crate::node::membership::Membership;
+use crate::ring::View;
 
 /// A node with its connections to the others.
 #[derive(Debug)]
@@ -57,9 +58,12 @@ impl Joined {
         endpoint.serve_clients(Arc::clone(&node.client_server) as Arc<dyn PeerService>);
         endpoint.serve(Arc::clone(&node.peer_server) as Arc<dyn PeerService>);
         node.start(&Work::ALL);
-        // A client that came before the other nodes are connected would not get what they hold.
-        let mut view = node.status.membership.view();
-        let _some_are_down = timeout(CONNECT_MAX, view.wait_for(|view| view.is_whole())).await;
+        wait_for_peers(
+            node.status.membership.view(),
+            settings.quorum(),
+            &*env.clock,
+        )
+        .await;
         Ok(Self {
             node,
             membership,
@@ -69,5 +73,78 @@ impl Joined {
     }
 }
 
+/// Waits for the connections to the nodes that are up: a client that came earlier would not get what they hold. Nothing
+/// shows yet which nodes are down. So once every key has a quorum, the rest get as much time again.
+async fn wait_for_peers(mut view: watch::Receiver<Arc<View>>, quorum: Quorum, clock: &dyn Clock) {
+    let begun = clock.monotonic();
+    let deadline = begun + CONNECT_MAX;
+    drop(timeout_at(deadline, view.wait_for(|view| has_quorums(view, quorum))).await);
+    let now = clock.monotonic();
+    let grace = now.saturating_duration_since(begun).max(GRACE_MIN);
+    let is_whole = view.wait_for(|view| view.is_whole());
+    drop(timeout_at(deadline.min(now + grace), is_whole).await);
+}
+
+/// Whether enough homes of every partition can be reached. It is at least a majority, because this node holds nothing yet.
+fn has_quorums(view: &View, quorum: Quorum) -> bool {
+    let need = usize::from(quorum.r().max(quorum.w()).max(quorum.n() / 2 + 1));
+    let is_up = |home: &&NodeTag| view.member(**home).is_some_and(|member| member.reachable);
+    let has_quorum =
+        |homes: &[NodeTag]| homes.iter().filter(is_up).count() >= need.min(homes.len());
+    view.params().partitions.all().all(|partition| {
+        has_quorum(view.homes(partition)) && view.others(partition).is_none_or(has_quorum)
+    })
+}
+
 /// Connections to nodes that are up take a few milliseconds.
 const CONNECT_MAX: Duration = Duration::from_millis(500);
+/// All nodes are dialled at the same time, so their connections are ready at about the same time.
+const GRACE_MIN: Duration = Duration::from_millis(25);
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::sleep_until;
+
+    use super::*;
+    use crate::env::SystemClock;
+    use crate::ring::{Member, Partitions, RingParams};
+
+    /// For how many milliseconds of virtual time `a` waits if the other nodes are connected at these times.
+    async fn waited_ms(connected: &[(&str, u64)]) -> u128 {
+        let params = RingParams {
+            cluster: "blue".to_owned(),
+            partitions: Partitions::new(16).unwrap(),
+            n: 3,
+        };
+        let members = ["a", "b", "c"].map(|name| Member::new(name.parse().unwrap()));
+        let ring = View::new(params, members.to_vec());
+        let mut reachable = vec!["a"];
+        let with =
+            |names: &[&str]| Arc::new(ring.with_reachability(|id| names.contains(&id.as_str())));
+        let (view, begun) = (
+            watch::Sender::new(with(&reachable)),
+            SystemClock.monotonic(),
+        );
+        let connect = async {
+            for &(name, at_ms) in connected {
+                sleep_until(begun + Duration::from_millis(at_ms)).await;
+                reachable.push(name);
+                view.send_replace(with(&reachable));
+            }
+        };
+        let quorum = Quorum::majority(3).unwrap();
+        tokio::join!(
+            connect,
+            wait_for_peers(view.subscribe(), quorum, &SystemClock)
+        );
+        begun.elapsed().as_millis()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_start_waits_for_quorums_but_hardly_for_a_node_that_is_down() {
+        assert_eq!(waited_ms(&[("b", 5), ("c", 9)]).await, 9);
+        assert_eq!(waited_ms(&[("b", 5)]).await, 30);
+        assert_eq!(waited_ms(&[("b", 100)]).await, 200, "on a busy machine");
+        assert_eq!(waited_ms(&[]).await, 500);
+    }
+}
