@@ -1,9 +1,12 @@
 //! Files in a directory of the real file system.
 
 use std::fs::{self, File, OpenOptions};
+use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+use tracing::warn;
 
 use super::disk::{Disk, DiskError};
 use super::journal::{Found, Journal, LsmJournal};
@@ -15,16 +18,24 @@ pub struct RealDisk {
 }
 
 impl RealDisk {
-    /// Opens a directory, creates it if needed, and checks that it can be written.
+    /// Opens a directory, creates it if needed, and checks that it can be written. A full disk is no error: the files that
+    /// exist can still be read, and mostly be replaced.
     pub fn open(dir: &Path) -> Result<Self, DiskError> {
         fs::create_dir_all(dir).map_err(failed("create the directory", dir))?;
         let disk = Self {
             dir: dir.to_owned(),
         };
         // Otherwise the error would appear only at the first membership change.
-        disk.write(PROBE, PROBE.as_bytes())?;
+        let written = disk.write(PROBE, PROBE.as_bytes());
         for probe in [disk.dir.join(PROBE), disk.spare(PROBE)] {
-            fs::remove_file(&probe).map_err(failed("remove", &probe))?;
+            // It may not have been created.
+            let _removed = fs::remove_file(probe);
+        }
+        match written {
+            Err(error) if matches!(error.cause.kind(), StorageFull | QuotaExceeded) => {
+                warn!(%error, "the disk is full");
+            }
+            written => written?,
         }
         Ok(disk)
     }
@@ -119,6 +130,14 @@ mod tests {
             disk.write("members", b"1").unwrap();
             assert_eq!(disk.read("members").unwrap().as_deref(), Some(&b"1"[..]));
         }
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_full_disk_can_be_opened() {
+        let dir = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("/dev/full", dir.path().join("write-probe.new")).unwrap();
+        RealDisk::open(dir.path()).unwrap();
     }
 
     #[test]

@@ -106,6 +106,14 @@ impl RingKeeper {
         Ok(Arc::new(keeper))
     }
 
+    /// Checks that [`Self::open`] could read the file, if there is one.
+    pub(super) fn check_file(disk: &dyn Disk) -> Result<(), RingKeeperError> {
+        match disk.read(FILE)? {
+            Some(bytes) if read(&bytes).is_none() => Err(RingKeeperError::Damaged),
+            Some(_) | None => Ok(()),
+        }
+    }
+
     /// The newest epoch, as it changes; `None`: this node has never been in a decided ring.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Option<Arc<RingRecord>>> {

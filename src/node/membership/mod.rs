@@ -39,6 +39,7 @@ mod refusals;
 mod roster;
 mod seeds;
 mod socket;
+mod table_file;
 #[cfg(test)]
 mod tests;
 mod validation;
@@ -56,7 +57,7 @@ use chitchat::{
     Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat,
 };
 use thiserror::Error;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tracing::{error, info, warn};
 
 pub use self::directory::{Directory, Published};
@@ -73,13 +74,14 @@ use self::refusals::Refusals;
 pub use self::roster::{Absence, Candidate, IncompatiblePeer, Wanted};
 use self::roster::{Gossiped, Refused, Roster, Todo};
 use self::socket::{GossipTransport, Inbox};
+use self::table_file::{TABLE_FILE, TableFile};
 #[doc(hidden)]
 pub use self::validation::is_trusted;
 use self::views::{gained, log_changes};
 use super::anti_entropy::DigestGossip;
 use super::ring_keeper::{RingKeeper, RingKeeperError};
 use crate::digest::DigestSet;
-use crate::env::{DiskError, Env};
+use crate::env::{Disk, DiskError, Env};
 use crate::model::{NodeId, NodeTag, lock};
 use crate::net::GossipNet;
 use crate::ring::{
@@ -149,6 +151,8 @@ struct Inner {
     refusals: Arc<Refusals>,
     is_first_start: bool,
     keeper: Arc<RingKeeper>,
+    table_file: TableFile,
+    table_changed: Notify,
 }
 
 /// One run of chitchat, which publishes for one incarnation of this node.
@@ -166,14 +170,9 @@ impl Membership {
         net: Arc<dyn GossipNet>,
     ) -> Result<Self, MembershipError> {
         let params = &config.params;
-        let remembered = env.disk.read(TABLE_FILE)?;
+        let remembered = read_table(&*env.disk, params)?;
         let is_first_start = remembered.is_none();
-        let mut table = match remembered {
-            Some(bytes) => {
-                MemberTable::from_bytes(&bytes, &params.cluster, params.partitions.count())?
-            }
-            None => MemberTable::default(),
-        };
+        let mut table = remembered.unwrap_or_default();
         let own = own_entry(&config, next_incarnation(env, &config.id, &table));
         table.merge_entry(own.clone());
         let mut roster = Roster::new(config.id.clone(), params, table);
@@ -187,7 +186,12 @@ impl Membership {
                 none.turn(record.epoch, record.phase, members)
             }
         };
-        save(env, params, roster.table())?;
+        let table_file = TableFile::new(Arc::clone(&env.disk), params.clone());
+        // Otherwise it is saved in the background: clients may be waiting, and the disk may be full. Even without it, the
+        // next incarnation is greater, because it follows the wall clock.
+        if is_first_start || own.incarnation > env.clock.wall().0 {
+            table_file.save(|| roster.table().clone())?;
+        }
 
         let inbox = Inbox::of(net.as_ref())
             .ok_or_else(|| MembershipError::Gossip("the network is already in use".to_owned()))?;
@@ -209,11 +213,20 @@ impl Membership {
             refusals,
             is_first_start,
             keeper,
+            table_file,
+            table_changed: Notify::new(),
         });
+        env.tasks.spawn(Arc::clone(&inner).save_changes());
         env.tasks.spawn(Arc::clone(&inner).run());
         env.tasks.spawn(Arc::clone(&inner).supervise());
         env.tasks.spawn(Arc::clone(&inner).follow_seeds());
         Ok(Self(inner))
+    }
+
+    /// Checks that the files in a data directory can be used with these parameters. Another process may be using them.
+    pub fn check_files(disk: &dyn Disk, params: &RingParams) -> Result<(), MembershipError> {
+        read_table(disk, params)?;
+        Ok(RingKeeper::check_file(disk)?)
     }
 
     /// Stops gossiping. The node stays in the ring.
@@ -447,15 +460,14 @@ impl Inner {
         let mut connected = self.net.peers();
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        // It was saved at the start. Clients may be waiting for the first view, so that must not wait for the disk.
-        let mut table_saved = self.roster().digest().to_owned();
+        let mut table_digest = self.roster().digest().to_owned();
         let mut record = self.keeper.watch();
         loop {
             tokio::select! {
                 biased;
                 _ = record.changed() => {
                     // Nodes that act by the new epoch refuse this one until it does the same.
-                    self.publish_view(&mut table_saved).await;
+                    self.publish_view().await;
                     continue;
                 }
                 changed = connected.changed() => if changed.is_err() { return },
@@ -469,16 +481,41 @@ impl Inner {
                 let mut roster = self.roster();
                 let now = self.env.clock.monotonic();
                 roster.on_connected(now, &peers);
-                roster.conclude(now)
+                let todo = roster.conclude(now);
+                if table_digest != roster.digest() {
+                    roster.digest().clone_into(&mut table_digest);
+                    self.table_changed.notify_one();
+                }
+                todo
             };
             self.perform(todo);
-            self.publish_view(&mut table_saved).await;
+            self.publish_view().await;
             let publish = |chitchat: &mut Chitchat| {
-                self.publish_state(chitchat, &table_saved);
+                self.publish_state(chitchat, &table_digest);
                 self.publish_digests(chitchat, gossip.incarnation);
             };
             gossip.publish(publish).await;
         }
+    }
+
+    /// Saves the table now and whenever it has changed. It is a task of its own, so that no view waits for the disk.
+    async fn save_changes(self: Arc<Self>) {
+        loop {
+            let inner = Arc::clone(&self);
+            match self.env.tasks.offload(move || inner.save_table()).await {
+                Ok(true) => self.table_changed.notified().await,
+                Ok(false) => tokio::time::sleep(SAVE_PAUSE).await,
+                Err(_stopping) => return,
+            }
+        }
+    }
+
+    /// Returns whether the table is on disk now. It blocks for the disk.
+    fn save_table(&self) -> bool {
+        let saved = self.table_file.save(|| self.roster().table().clone());
+        saved
+            .inspect_err(|error| warn!(%error, "cannot save the member table"))
+            .is_ok()
     }
 
     /// Passes the received state of all nodes to the roster.
@@ -558,18 +595,12 @@ impl Inner {
         }
     }
 
-    /// Publishes a new view if the members have changed, and saves the table if it has changed.
-    async fn publish_view(self: &Arc<Self>, table_saved: &mut String) {
+    /// Publishes a new view if the members have changed.
+    async fn publish_view(self: &Arc<Self>) {
         let record = self.keeper.record();
-        let (members, unsaved) = {
-            let mut roster = self.roster();
-            let members = match &record {
-                None => roster.members(),
-                Some(record) => roster.members_in(record),
-            };
-            let is_saved = *table_saved == roster.digest();
-            let unsaved = (!is_saved).then(|| (roster.digest().to_owned(), roster.table().clone()));
-            (members, unsaved)
+        let members = match &record {
+            None => self.roster().members(),
+            Some(record) => self.roster().members_in(record),
         };
         let before = Arc::clone(&self.view.borrow());
         let epoch = record.as_ref().map(|record| record.epoch);
@@ -584,16 +615,6 @@ impl Inner {
             self.view.send_replace(Arc::new(view));
             let names = self.roster().ring_names();
             self.gossip().known_ids.set_members(names);
-        }
-        if let Some((digest, table)) = unsaved {
-            let inner = Arc::clone(self);
-            let save = move || save(&inner.env, &inner.config.params, &table);
-            match self.env.tasks.offload(save).await {
-                Ok(Ok(())) => *table_saved = digest,
-                Ok(Err(error)) => warn!(%error, "cannot save the member table"),
-                // The node is stopping.
-                Err(_) => {}
-            }
         }
     }
 
@@ -611,7 +632,7 @@ impl Inner {
     }
 
     /// Publishes this node's state. chitchat ignores values that have not changed.
-    fn publish_state(&self, chitchat: &mut Chitchat, table_saved: &str) {
+    fn publish_state(&self, chitchat: &mut Chitchat, table_digest: &str) {
         let load = lock(&self.load);
         let load = load_text(&load);
         let own = self.roster().own().map(entry_text);
@@ -619,7 +640,7 @@ impl Inner {
         if let Some(own) = own {
             state.set(RING_KEY, own);
         }
-        state.set(TABLE_KEY, table_saved);
+        state.set(TABLE_KEY, table_digest);
         state.set(LOAD_KEY, load);
         if let Some(port) = self.net.background_port() {
             state.set(BACKGROUND_KEY, port);
@@ -682,11 +703,15 @@ fn own_entry(config: &Config, incarnation: u64) -> MemberEntry {
     }
 }
 
-fn save(env: &Env, params: &RingParams, table: &MemberTable) -> Result<(), DiskError> {
-    env.disk.write(
-        TABLE_FILE,
-        &table.to_bytes(&params.cluster, params.partitions.count()),
-    )
+/// The stored member table; `None` if there is none.
+fn read_table(
+    disk: &dyn Disk,
+    params: &RingParams,
+) -> Result<Option<MemberTable>, MembershipError> {
+    let decode = |bytes: Vec<u8>| {
+        MemberTable::from_bytes(&bytes, &params.cluster, params.partitions.count())
+    };
+    Ok(disk.read(TABLE_FILE)?.map(decode).transpose()?)
 }
 
 fn chitchat_config(config: &Config, id: GossipId, table: &MemberTable) -> ChitchatConfig {
@@ -716,8 +741,8 @@ fn chitchat_config(config: &Config, id: GossipId, table: &MemberTable) -> Chitch
 const GOODBYE_ROUNDS: u32 = 2;
 /// If gossip rounds are long, the other nodes notice the closed connections instead.
 const GOODBYE_MAX: Duration = Duration::from_secs(3);
-/// The member table's file in the data directory.
-const TABLE_FILE: &str = "members";
+/// The pause after the member table could not be written.
+const SAVE_PAUSE: Duration = Duration::from_secs(1);
 /// A third of a gossip round, so that news is processed before the next round.
 const TICK: Duration = Duration::from_millis(100);
 /// The pause between two runs of chitchat.

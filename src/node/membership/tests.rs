@@ -9,7 +9,7 @@ use chitchat::{ChitchatId, Serializable};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::*;
-use crate::env::{Clock, Disk, MemoryDisk, SeededRng, SystemClock, Tasks};
+use crate::env::{Clock, Disk, Found, Journal, MemoryDisk, SeededRng, SystemClock, Tasks};
 use crate::model::Epoch;
 use crate::model::{Digest, Millis, PartitionId};
 use crate::net::{MemoryGossip, MemoryGossipEnd};
@@ -96,6 +96,28 @@ pub(super) fn new_disk() -> Arc<dyn Disk> {
     Arc::new(MemoryDisk::default())
 }
 
+/// A disk that can only be read.
+#[derive(Debug)]
+struct FullDisk(Arc<dyn Disk>);
+
+impl Disk for FullDisk {
+    fn read(&self, name: &str) -> Result<Option<Vec<u8>>, DiskError> {
+        self.0.read(name)
+    }
+
+    fn write(&self, name: &str, _content: &[u8]) -> Result<(), DiskError> {
+        Err(DiskError {
+            action: "write",
+            path: name.into(),
+            cause: std::io::ErrorKind::StorageFull.into(),
+        })
+    }
+
+    fn journal(&self, name: &str) -> Result<(Arc<dyn Journal>, Found), DiskError> {
+        self.0.journal(name)
+    }
+}
+
 /// Both clocks on virtual time.
 #[derive(Debug)]
 struct VirtualClock(Instant);
@@ -170,6 +192,20 @@ async fn a_killed_node_is_unreachable_within_3_s_and_back_after_a_restart() {
     for node in [&first, &second, &third] {
         node.until_sees("n0 n1 n2", Duration::from_secs(5)).await;
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_restarts_with_a_full_disk() {
+    let network = MemoryGossip::default();
+    let disk = new_disk();
+    // The clock of a node in these tests begins at the same time with each start.
+    let mut table = MemberTable::default();
+    table.merge_entry(own_entry(&config(0), 1));
+    disk.write(TABLE_FILE, &table.to_bytes("blue", 64)).unwrap();
+    RingKeeper::open(name(0), Arc::clone(&disk), &SeededRng::from_seed(1)).unwrap();
+    let first = Node::start(&network, 0, Arc::new(FullDisk(disk))).await;
+    let _second = Node::start(&network, 1, new_disk()).await;
+    first.until_sees("n0 n1", Duration::from_secs(10)).await;
 }
 
 #[tokio::test(start_paused = true)]
