@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 pub use self::parts::{Unusable, admin_socket, check_files, check_files_of_service, tombstone_age};
-pub use self::service::Service;
+pub use self::service::{Service, Stopped};
 use crate::config::Settings;
 use crate::env::{Clock, DiskError, Env};
 use crate::front::client_server::{self, ClientServer};

@@ -16,7 +16,8 @@ use super::parts;
 use super::trust::TrustFiles;
 use crate::config::{MemorySize, OnShutdown, Settings};
 use crate::env::{
-    Env, Listeners, SchedulerWatch, available_bytes, resident_bytes, trim_after_growth, trim_memory,
+    Disk, Env, Listeners, SchedulerWatch, available_bytes, resident_bytes, trim_after_growth,
+    trim_memory,
 };
 use crate::front::admin::{self, AdminDesk};
 use crate::front::certificates::CertificateWatch;
@@ -33,7 +34,7 @@ use crate::node::ring_requests::RingRequest;
 use crate::node::status::NodeStatus;
 use crate::protocol::ClientSettings;
 use crate::ring::Share;
-use crate::store::{EvictionReport, HitEstimate};
+use crate::store::{EvictionReport, HitEstimate, Store};
 
 /// A running node with its servers: QUIC, RESP, HTTP and the admin socket.
 #[derive(Debug)]
@@ -53,7 +54,28 @@ pub struct Service {
     takeover: Arc<Takeover>,
 }
 
+/// A node that has stopped. Its records are freed when this is dropped, which takes long if there are many.
+#[derive(Debug)]
+pub struct Stopped {
+    _records: Arc<Store>,
+    has_successor: bool,
+}
+
+impl Stopped {
+    /// Whether another process waits to take over.
+    #[must_use]
+    pub const fn has_successor(&self) -> bool {
+        self.has_successor
+    }
+}
+
 impl Service {
+    /// Checks that a node could start with the files in its data directory. Another process may be using them.
+    pub fn check_data_dir(settings: &Settings, disk: &dyn Disk) -> anyhow::Result<()> {
+        let params = parts::membership_config(settings)?.params;
+        Ok(Membership::check_files(disk, &params)?)
+    }
+
     /// Starts a node with the network and the files of this machine.
     pub async fn start(
         settings: &Settings,
@@ -230,14 +252,38 @@ impl Service {
 
     /// Stops the node: informs the other nodes, accepts no more clients, finishes running requests
     /// and syncs its hints. Waits `wait_max` at most for each of these steps.
-    pub async fn stop(self, wait_max: Duration) {
+    pub async fn stop(self, wait_max: Duration) -> Stopped {
         if self.settings.on_shutdown == OnShutdown::Leave && !self.takeover.is_requested() {
             leave(&self.status, self.settings.leave_timeout).await;
         }
-        let status = self.status;
+        let status = &self.status;
         // First the other nodes stop sending requests to this one. Meanwhile its own clients are
         // still served.
         drop(timeout(wait_max, status.drain(true)).await);
+        let has_successor = self.takeover.is_requested();
+        if has_successor {
+            // Now, while no client waits. Later hints are synced when the journal is closed.
+            drop(timeout(wait_max, status.handoff.flush()).await);
+        }
+        self.disconnect_clients(wait_max).await;
+        if !has_successor {
+            drop(timeout(wait_max, status.handoff.flush()).await);
+        }
+        self.membership.stop();
+        if !status.env.tasks.shutdown(wait_max).await {
+            warn!("stopped before all background tasks had ended (shutdown_timeout)");
+        }
+        debug!("all tasks have ended");
+        // Closed last, so that no task opens new connections.
+        self.endpoint.close().await;
+        Stopped {
+            _records: Arc::clone(&status.store),
+            has_successor,
+        }
+    }
+
+    /// Finishes running requests, and closes the connections of clients or hands them to the next process.
+    async fn disconnect_clients(&self, wait_max: Duration) {
         debug!("disconnecting the clients");
         self.takeover.close_listeners();
         let is_drained = match self.takeover.is_requested() {
@@ -245,7 +291,7 @@ impl Service {
                 let (is_drained, moved) = self.resp.move_clients(wait_max).await;
                 let send = move || Takeover::send_connections(moved);
                 // If there is no thread for it, the connections are closed.
-                let _ended = status.env.tasks.offload(send).await;
+                let _ended = self.status.env.tasks.offload(send).await;
                 is_drained
             }
             false => self.resp.drain(wait_max).await,
@@ -254,14 +300,6 @@ impl Service {
             warn!("stopped before all requests were finished (shutdown_timeout)");
         }
         debug!("all clients are disconnected");
-        drop(timeout(wait_max, status.handoff.flush()).await);
-        self.membership.stop();
-        if !status.env.tasks.shutdown(wait_max).await {
-            warn!("stopped before all background tasks had ended (shutdown_timeout)");
-        }
-        debug!("all tasks have ended");
-        // Closed last, so that no task opens new connections.
-        self.endpoint.close().await;
     }
 }
 

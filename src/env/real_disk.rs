@@ -4,17 +4,19 @@ use std::fs::{self, File, OpenOptions};
 use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use tracing::warn;
 
 use super::disk::{Disk, DiskError};
-use super::journal::{Found, Journal, LsmJournal};
+use super::journal::{Found, Journal, JournalThread, LsmJournal};
+use crate::model::lock;
 
 /// A directory of the real file system.
 #[derive(Debug)]
 pub struct RealDisk {
     dir: PathBuf,
+    journals: Mutex<Vec<JournalThread>>,
 }
 
 impl RealDisk {
@@ -24,6 +26,7 @@ impl RealDisk {
         fs::create_dir_all(dir).map_err(failed("create the directory", dir))?;
         let disk = Self {
             dir: dir.to_owned(),
+            journals: Mutex::default(),
         };
         // Otherwise the error would appear only at the first membership change.
         let written = disk.write(PROBE, PROBE.as_bytes());
@@ -38,6 +41,12 @@ impl RealDisk {
             written => written?,
         }
         Ok(disk)
+    }
+
+    /// Whether another process could open the journals. Each is closed a moment after it was dropped.
+    #[must_use]
+    pub fn are_journals_closed(&self) -> bool {
+        lock(&self.journals).iter().all(JournalThread::has_ended)
     }
 
     /// The file that a new content is written to, before it gets the name of the old one.
@@ -85,6 +94,7 @@ impl Disk for RealDisk {
 
     fn journal(&self, name: &str) -> Result<(Arc<dyn Journal>, Found), DiskError> {
         let (journal, found) = LsmJournal::open(self.dir.join(name))?;
+        lock(&self.journals).push(journal.thread());
         Ok((Arc::new(journal), found))
     }
 }

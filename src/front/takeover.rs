@@ -2,11 +2,12 @@
 //! is refused in between.
 //!
 //! It asks on the admin socket. The old process sends the sockets, then stops as usual. At last it sends the connections of
-//! its clients too, as far as they can move. The connection stays open until it has ended: then its ports, its data
-//! directory and its place in the ring are free.
+//! its clients too, as far as they can move. The connection stays open until its ports, its data directory and
+//! its place in the ring are free, at the latest until it has ended.
 
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;
+use std::net::Shutdown;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -31,7 +32,7 @@ pub struct Takeover {
     has_successor: AtomicBool,
 }
 
-/// The connection to the new process, which waits until it is closed. Nothing closes it but the end of this process.
+/// The connection to the new process, which waits until it is closed. See [`Takeover::release`].
 static SUCCESSOR: OnceLock<UnixStream> = OnceLock::new();
 
 impl Takeover {
@@ -102,6 +103,14 @@ impl Takeover {
         }
     }
 
+    /// Lets the new process begin before this one has ended. Its ports and files must be free.
+    pub fn release() {
+        if let Some(stream) = SUCCESSOR.get() {
+            // Otherwise the end of this process does the same.
+            let _closed = stream.shutdown(Shutdown::Both);
+        }
+    }
+
     async fn send_sockets(&self, stream: &tokio::net::UnixStream) -> io::Result<()> {
         let sockets = self.listeners.open();
         let sockets: Vec<BorrowedFd<'_>> = sockets.iter().map(AsFd::as_fd).collect();
@@ -165,7 +174,7 @@ fn send_connection(mut stream: &UnixStream, connection: &MovedConnection) -> io:
     stream.write_all(&connection.state)
 }
 
-/// Receives the connections of clients, until the old process has ended.
+/// Receives the connections of clients, until the old process has stopped.
 ///
 /// # Errors
 /// Those of the socket. The connections that are complete are kept.

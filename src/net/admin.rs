@@ -64,7 +64,7 @@ pub(super) async fn serve_admin(hub: &Hub, connection: &quinn::Connection, ident
             );
             break;
         }
-        let service = Arc::clone(service);
+        let service = Arc::clone(&service);
         tasks.spawn(async move {
             if let Err(error) = answer_one(service, send, recv).await {
                 debug!(%error, "an admin disconnected before the reply");

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, OnceLock, RwLock};
+use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -117,7 +117,6 @@ impl Endpoint {
             dials: Mutex::new(DialBook::new(env.rng.clone())),
             services: Mutex::default(),
             clients: Semaphore::new(CLIENTS_MAX),
-            admin: OnceLock::new(),
             gossip_in,
             gossip_out: Mutex::new(Some(gossip_out)),
             stats: NetStats::default(),
@@ -149,10 +148,9 @@ impl Endpoint {
         lock(&self.0.services).clients = Some(service);
     }
 
-    /// Serves admins from now on. Only the first call has an effect.
+    /// Serves admins from now on.
     pub fn serve_admins(&self, service: Arc<dyn AdminService>) {
-        // A second service is ignored.
-        drop(self.0.admin.set(service));
+        lock(&self.0.services).admins = Some(service);
     }
 
     /// Uses other credentials from now on, for itself and to check peers. No request is lost: if

@@ -2,7 +2,7 @@
 //! certificates.
 
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, OnceLock, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
 
 use tokio::sync::{Semaphore, mpsc};
 
@@ -15,7 +15,7 @@ use super::tls::peer_chain;
 use super::transport::{AdminService, PeerService};
 use super::trust::Credentials;
 use crate::env::Env;
-use crate::model::{NodeId, counters, read_lock};
+use crate::model::{NodeId, counters, lock, read_lock};
 
 counters! {
     /// The counters of the endpoint.
@@ -51,7 +51,6 @@ pub(super) struct Hub {
     pub(super) services: Mutex<Services>,
     /// The free places for native clients.
     pub(super) clients: Semaphore,
-    pub(super) admin: OnceLock<Arc<dyn AdminService>>,
     pub(super) gossip_in: mpsc::Sender<GossipMessage>,
     pub(super) gossip_out: Mutex<Option<mpsc::Receiver<GossipMessage>>>,
     pub(super) stats: NetStats,
@@ -67,6 +66,7 @@ pub(super) struct Hub {
 pub(super) struct Services {
     pub(super) peers: Option<Arc<dyn PeerService>>,
     pub(super) clients: Option<Arc<dyn PeerService>>,
+    pub(super) admins: Option<Arc<dyn AdminService>>,
 }
 
 /// This node's certificate and the trusted ones: always replaced together.
@@ -88,8 +88,8 @@ impl Hub {
         }
     }
 
-    pub(super) fn admin(&self) -> Option<&Arc<dyn AdminService>> {
-        self.admin.get()
+    pub(super) fn admin(&self) -> Option<Arc<dyn AdminService>> {
+        lock(&self.services).admins.clone()
     }
 
     pub(super) fn credentials(&self) -> Credentials {

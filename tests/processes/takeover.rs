@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
-use crate::common::{Cluster, PATIENCE, QUORATE, eventually, signal};
+use crate::common::{Cluster, PATIENCE, QUORATE, eventually, quorate, signal};
 
 /// A client that notices before a command that its connection has ended, as the pools of client libraries do. It never
 /// repeats a command.
@@ -165,11 +165,26 @@ fn a_process_is_replaced_without_a_failed_command() {
     let mut cluster = Cluster::start(3, &[]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
     let clients = Counting::start(&cluster.nodes[0].resp, 8);
+    // A process that cannot start leaves the old one running.
+    let config = cluster.nodes[0].config.to_str().unwrap();
+    let failed = quorate(&[
+        "run",
+        "--take-over",
+        "--config",
+        config,
+        "--set",
+        "partitions=128",
+    ]);
+    let text = String::from_utf8_lossy(&failed.stderr);
+    assert!(text.contains("the number cannot change"), "{text}");
+    assert!(!cluster.log(0).contains("another process takes over"));
     for _round in 0..3 {
         clients.go_on(200);
         take_over(&mut cluster, 0);
         clients.go_on(200);
     }
+    let log = cluster.log(0);
+    assert!(log.contains("the new process can begin"), "{log}");
     assert_eq!(clients.finish(), Vec::<String>::new());
 }
 

@@ -12,13 +12,13 @@ use anyhow::Context;
 use clap::Args;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
-use tokio::runtime::{Handle, Runtime};
+use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{Level, debug, error, info, warn};
 
 use self::log::Log;
-use self::takeover::take_over;
-use crate::app::{Service, admin_socket, check_files};
+use self::takeover::{release, take_over};
+use crate::app::{Service, Stopped, admin_socket, check_files};
 use crate::config::{Checked, LogFormat, OnShutdown, Settings, Sources};
 use crate::env::{
     Clock, Env, Listeners, RealDisk, SeededRng, SystemClock, Tasks, become_background, limit_arenas,
@@ -66,18 +66,21 @@ pub fn run(args: &RunArgs) -> anyhow::Result<()> {
     }
     // Another process may pass thousands of connections.
     raise_file_limit();
-    let checked = check_files(&settings, SystemClock.wall()).map_err(anyhow::Error::from);
-    // Only now, so that the old process goes on if this one could not start.
-    let listeners = checked.and_then(|()| listeners(args, &settings));
-    let runtime = runtime(settings.threads)?;
-    let background = background_runtime(settings.threads)?;
-    let served = listeners.and_then(|listeners| {
-        let serving = serve(args, &settings, &log, (listeners, background.handle()));
-        runtime.block_on(serving)
+    let served = prepare(&settings).and_then(|process| {
+        // Only now, so that the old process goes on if this one cannot start.
+        let listeners = listeners(args, &settings)?;
+        let serving = serve(args, &settings, &log, &process, listeners);
+        let stopped = process.runtime.block_on(serving);
+        // Nobody waits for the results of computations that still run.
+        process.runtime.shutdown_timeout(COMPUTING_MAX);
+        process.background.shutdown_timeout(COMPUTING_MAX);
+        drop(process.env);
+        let stopped = stopped?;
+        if stopped.has_successor() {
+            release(&settings, &process.disk);
+        }
+        Ok(())
     });
-    // Nobody waits for the results of computations that still run.
-    runtime.shutdown_timeout(COMPUTING_MAX);
-    background.shutdown_background();
     served.map_err(|error| {
         // The caller prints errors as text to standard error, where the log goes too. A log collector
         // needs this error as JSON.
@@ -86,6 +89,27 @@ pub fn run(args: &RunArgs) -> anyhow::Result<()> {
             return error.context(Logged);
         }
         error
+    })
+}
+
+/// What a node needs from its process.
+struct Process {
+    env: Env,
+    disk: Arc<RealDisk>,
+    runtime: Runtime,
+    background: Runtime,
+}
+
+/// Does everything that may fail and that is possible while another process still runs the node.
+fn prepare(settings: &Settings) -> anyhow::Result<Process> {
+    check_files(settings, SystemClock.wall())?;
+    let disk = Arc::new(RealDisk::open(&settings.data_dir).context("data_dir")?);
+    Service::check_data_dir(settings, &*disk)?;
+    Ok(Process {
+        env: system_env(settings, Arc::clone(&disk))?,
+        disk,
+        runtime: runtime(settings.threads)?,
+        background: background_runtime(settings.threads)?,
     })
 }
 
@@ -118,14 +142,16 @@ async fn serve(
     args: &RunArgs,
     settings: &Settings,
     log: &Log,
-    (listeners, background): (Listeners, &Handle),
-) -> anyhow::Result<()> {
+    process: &Process,
+    listeners: Listeners,
+) -> anyhow::Result<Stopped> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut hangup = signal(SignalKind::hangup())?;
-    let env = system_env(settings)?;
-    env.tasks.set_background(background.clone());
-    let mut node = Service::start(settings, &env, Arc::new(listeners)).await?;
+    let env = &process.env;
+    env.tasks
+        .set_background(process.background.handle().clone());
+    let mut node = Service::start(settings, env, Arc::new(listeners)).await?;
     log.tell_left_out(&env.tasks);
     notify::ready(&node.summary());
     notify::feed_watchdog(node.admin_socket(), &env.tasks);
@@ -157,9 +183,9 @@ async fn serve(
         Duration::ZERO
     };
     notify::stopping(4 * settings.shutdown_timeout + leaving_max);
-    node.stop(settings.shutdown_timeout).await;
+    let stopped = node.stop(settings.shutdown_timeout).await;
     info!("stopped");
-    Ok(())
+    Ok(stopped)
 }
 
 fn reload(args: &RunArgs, node: &mut Service, log: &Log) -> anyhow::Result<()> {
@@ -183,7 +209,7 @@ fn raise_file_limit() {
     }
 }
 
-fn system_env(settings: &Settings) -> anyhow::Result<Env> {
+fn system_env(settings: &Settings, disk: Arc<RealDisk>) -> anyhow::Result<Env> {
     let tasks = Tasks::new();
     tasks.watchdog().set_script_max(settings.script_timeout);
     Ok(Env {
@@ -191,7 +217,7 @@ fn system_env(settings: &Settings) -> anyhow::Result<Env> {
         rng: SeededRng::from_system()
             .context("cannot get random bytes from the operating system")?,
         tasks,
-        disk: Arc::new(RealDisk::open(&settings.data_dir).context("data_dir")?),
+        disk,
     })
 }
 

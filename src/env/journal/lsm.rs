@@ -14,7 +14,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::thread;
 use std::time::Duration;
 
@@ -38,6 +38,16 @@ pub(in crate::env) struct LsmJournal {
     shared: Arc<Shared>,
 }
 
+/// Shows whether the thread of a journal still has the database open.
+#[derive(Debug)]
+pub(in crate::env) struct JournalThread(Weak<Shared>);
+
+impl JournalThread {
+    pub(in crate::env) fn has_ended(&self) -> bool {
+        self.0.strong_count() == 0
+    }
+}
+
 #[derive(Debug, Default)]
 struct Shared {
     health: Mutex<JournalHealth>,
@@ -54,6 +64,7 @@ struct Job {
 /// The state of the journal's thread.
 struct Worker {
     dir: PathBuf,
+    /// Dropped before `shared`: see [`JournalThread`].
     tree: Option<Tree>,
     shared: Arc<Shared>,
     /// Something was written but is not synced yet.
@@ -108,6 +119,10 @@ impl LsmJournal {
                 cause,
             })?;
         Ok((Self { queue, shared }, found))
+    }
+
+    pub(in crate::env) fn thread(&self) -> JournalThread {
+        JournalThread(Arc::downgrade(&self.shared))
     }
 }
 

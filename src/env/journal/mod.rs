@@ -21,7 +21,7 @@ pub use frame::count_entries;
 #[cfg(feature = "server")]
 pub use lsm::JOURNAL_BYTES_MAX;
 #[cfg(feature = "server")]
-pub(super) use lsm::LsmJournal;
+pub(super) use lsm::{JournalThread, LsmJournal};
 pub use memory::MemoryJournal;
 
 /// A map from keys to values on disk.
