@@ -306,7 +306,7 @@ impl Service {
 /// Leaves the ring. Clients are still served meanwhile.
 pub(super) async fn leave(status: &NodeStatus, wait_max: Duration) {
     if let Err(why) = status.change_ring(RingRequest::Leave(None)).await {
-        return warn!(why, "this node stays in the ring (on_shutdown)");
+        return warn!(%why, "this node stays in the ring (on_shutdown)");
     }
     let mut view = status.membership.view();
     let has_left = view.wait_for(|view| view.member(status.self_id.tag()).is_none());

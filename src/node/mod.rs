@@ -30,6 +30,8 @@ pub mod replica;
 #[cfg(feature = "server")]
 pub mod ring_changes;
 #[cfg(feature = "server")]
+pub mod ring_error;
+#[cfg(feature = "server")]
 pub mod ring_keeper;
 #[cfg(feature = "server")]
 pub mod ring_progress;

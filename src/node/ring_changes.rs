@@ -355,7 +355,7 @@ impl RingChanges {
                     warn!(node = %id, "removed a lost node from the ring (auto_remove_after)");
                 }
                 // It is tried again in each round.
-                Err(why) => debug!(node = %id, why, "a lost node stays in the ring"),
+                Err(why) => debug!(node = %id, %why, "a lost node stays in the ring"),
             }
         }
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::ring_error::{RingRequestError, parse_name};
 use super::sync::sources_needed;
 use crate::model::{NodeId, NodeTag, PartitionId, lock};
 use crate::ring::{Member, MemberState, Phase, Role, View};
@@ -245,30 +246,30 @@ impl RingPlan {
         stored: Stored,
         joining: &[String],
         leaving: &[String],
-    ) -> Result<Self, String> {
+    ) -> Result<Self, RingRequestError> {
         if view.phase() != Phase::Stable {
-            return Err("the ring is changing: try again when it has changed".to_owned());
+            return Err(RingRequestError::Changing);
         }
         if joining.len() > PLANNED_MAX {
-            return Err(format!("at most {PLANNED_MAX} nodes can join in one plan"));
+            return Err(RingRequestError::TooManyJoin(PLANNED_MAX));
         }
         let mut members = view.members().to_vec();
         for name in leaving {
             let member = members.iter_mut().find(|member| member.id.as_str() == name);
-            let member = member.ok_or_else(|| format!("there is no node `{name}` in the ring"))?;
+            let member = member.ok_or_else(|| RingRequestError::NoMember(name.clone()))?;
             member.state = MemberState::Leaving;
         }
         for name in joining {
-            let id: NodeId = name.parse().map_err(|error| format!("`{name}`: {error}"))?;
+            let id = parse_name(name)?;
             if members.iter().any(|member| member.id == id) {
-                return Err(format!("`{name}` is in the ring already"));
+                return Err(RingRequestError::IsMember(id));
             }
             members.push(newcomer(id));
         }
         let is_staying = |member: &&Member| member.state != MemberState::Leaving;
         let after: Vec<_> = members.iter().filter(is_staying).cloned().collect();
         if !after.iter().any(|member| member.role == Role::Member) {
-            return Err("no node with data would remain".to_owned());
+            return Err(RingRequestError::NoneRemains);
         }
         let change = view.turn(view.version().wrapping_add(1), Phase::Copying, members);
         let (mut moves, mut copies) = (BTreeMap::<(NodeTag, NodeTag), u64>::new(), 0);
@@ -378,8 +379,18 @@ mod tests {
         assert_eq!(removed.partitions, left.partitions);
         assert_eq!(removed.bytes, left.bytes * 2);
         assert!(removed.moves.iter().all(|moved| moved.from != "a"));
-        assert!(plan(&["a"], &[]).unwrap_err().contains("already"));
-        assert!(plan(&[], &["x"]).unwrap_err().contains("no node `x`"));
+        assert!(
+            plan(&["a"], &[])
+                .unwrap_err()
+                .to_string()
+                .contains("already")
+        );
+        assert!(
+            plan(&[], &["x"])
+                .unwrap_err()
+                .to_string()
+                .contains("no node `x`")
+        );
         assert!(plan(&[], &["a", "b", "c", "d"]).is_err());
     }
 

@@ -1,10 +1,11 @@
-//! What an administrator can ask of the ring: that a node leaves it, or that a change is aborted.
+//! What an administrator can request of the ring: that a node leaves it, or that a change is aborted.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::membership::{Directory, Wanted};
+use super::ring_error::{RingRequestError, parse_name};
 use super::ring_progress::{RingChange, Stored};
 use crate::model::{NodeId, NodeTag, Quorum};
 use crate::ring::{Member, MemberState, Phase, Role, VOTERS_MAX, View};
@@ -38,13 +39,13 @@ pub struct RingDesk<'a> {
 }
 
 impl RingDesk<'_> {
-    /// Starts a change, which is then made in the background. It may block for the disk.
+    /// Starts a change, which then runs in the background. It may block for the disk.
     ///
     /// # Errors
     /// Says why it is not possible, and what to do.
-    pub fn submit(&self, request: &RingRequest) -> Result<(), String> {
+    pub fn submit(&self, request: &RingRequest) -> Result<(), RingRequestError> {
         if self.view.epoch().is_none() {
-            return Err("the ring is still being formed: try again in a few seconds".to_owned());
+            return Err(RingRequestError::Undecided);
         }
         if let RingRequest::RemoveForced(names) = request {
             return self.remove_forced(names);
@@ -58,15 +59,13 @@ impl RingDesk<'_> {
                 let (id, is_up) = self.find(name)?;
                 match is_up {
                     true => self.set_wanted(&id, Wanted::Leaves),
-                    false => Err(format!(
-                        "`{name}` is down: use `quorate ring remove {name}`"
-                    )),
+                    false => Err(RingRequestError::IsDown(id)),
                 }
             }
             RingRequest::Remove(name) => {
                 let (id, is_up) = self.find(name)?;
                 match is_up {
-                    true => Err(format!("`{name}` is up: use `quorate ring leave {name}`")),
+                    true => Err(RingRequestError::IsUp(id)),
                     false => self.set_wanted(&id, Wanted::Leaves),
                 }
             }
@@ -81,7 +80,8 @@ impl RingDesk<'_> {
     #[must_use]
     pub fn why_stuck(&self, has_stalled: bool) -> Option<String> {
         let Some(change) = RingChange::of(self.view, Stored::default(), None) else {
-            return self.why_votes_are_lost().or_else(|| self.why_leaves_wait());
+            let why = self.why_votes_are_lost().or_else(|| self.why_leaves_wait());
+            return why.map(|why| why.to_string());
         };
         let is_lost = |member: &&Member| !member.reachable && member.state != MemberState::Leaving;
         let lost = self.view.members().iter().filter(is_lost);
@@ -99,12 +99,12 @@ impl RingDesk<'_> {
         }
     }
 
-    fn why_no_majority(&self) -> Option<String> {
+    fn why_no_majority(&self) -> Option<RingRequestError> {
         why_undecidable(self.view).or_else(|| self.why_votes_are_lost())
     }
 
     /// Nodes with an empty data directory have forgotten their votes. A majority of the others must admit them again.
-    fn why_votes_are_lost(&self) -> Option<String> {
+    fn why_votes_are_lost(&self) -> Option<RingRequestError> {
         let (voters, emptied) = (voters(self.view), self.new_disks());
         let votes = voters
             .iter()
@@ -112,15 +112,10 @@ impl RingDesk<'_> {
         if emptied.is_empty() || votes.count() > voters.len() / 2 {
             return None;
         }
-        let names = Vec::from_iter(emptied.keys().map(NodeId::as_str)).join(", ");
-        Some(format!(
-            "the ring cannot change: {names} came back with an empty data_dir, and the other nodes \
-             that are up are no majority. Run `quorate ring remove --force`, with the names of \
-             lost nodes if there are any"
-        ))
+        Some(RingRequestError::VotesLost(emptied.into_keys().collect()))
     }
 
-    fn why_leaves_wait(&self) -> Option<String> {
+    fn why_leaves_wait(&self) -> Option<RingRequestError> {
         let mut nodes = self
             .directory
             .candidates()
@@ -148,13 +143,11 @@ impl RingDesk<'_> {
         all.filter_map(|(id, disk)| Some((id, disk?))).collect()
     }
 
-    fn replace(&self, old: &str, new: &str) -> Result<(), String> {
+    fn replace(&self, old: &str, new: &str) -> Result<(), RingRequestError> {
         let (old, _) = self.find(old)?;
-        let new: NodeId = new.parse().map_err(|error| format!("`{new}`: {error}"))?;
+        let new = parse_name(new)?;
         if new == old {
-            return Err(format!(
-                "start `{old}` with an empty data directory: it takes its own place again"
-            ));
+            return Err(RingRequestError::SameNode(old));
         }
         // If the new node has joined already, it keeps its own place.
         let is_member = self.view.member(new.tag()).is_some();
@@ -167,7 +160,7 @@ impl RingDesk<'_> {
         )
     }
 
-    fn abort(&self) -> Result<(), String> {
+    fn abort(&self) -> Result<(), RingRequestError> {
         let waiting = self.directory.candidates().into_iter();
         // Also those whose change has not begun yet. Those that have left already stay out.
         let is_member = |id: &NodeId| {
@@ -183,7 +176,7 @@ impl RingDesk<'_> {
         }
         if self.view.phase() == Phase::Stable {
             return match waiting.is_empty() {
-                true => Err("the ring is not changing".to_owned()),
+                true => Err(RingRequestError::NotChanging),
                 false => Ok(()),
             };
         }
@@ -198,39 +191,31 @@ impl RingDesk<'_> {
         }
         let mut members = self.view.members().iter();
         match members.find(|member| member.next.is_some()) {
-            Some(member) if !is_aborted => Err(format!(
-                "`{}` gets another weight or zone: set them back in its configuration, and reload it",
-                member.id
-            )),
+            Some(member) if !is_aborted => Err(RingRequestError::ShareChanges(member.id.clone())),
             _ => Ok(()),
         }
     }
 
-    fn remove_forced(&self, names: &[String]) -> Result<(), String> {
+    fn remove_forced(&self, names: &[String]) -> Result<(), RingRequestError> {
         if self.why_no_majority().is_none() && why_immovable(self.view, None).is_none() {
-            return Err(
-                "most nodes can be reached, so nothing has to be forced: leave out --force"
-                    .to_owned(),
-            );
+            return Err(RingRequestError::ForceNotNeeded);
         }
         let mut lost = Vec::new();
         for name in names {
             let (id, is_up) = self.find(name)?;
             if is_up {
-                return Err(format!(
-                    "`{name}` is up: only lost nodes can be removed by force"
-                ));
+                return Err(RingRequestError::NotLost(id));
             }
             lost.push(id);
         }
         let keeper = self.directory.keeper();
-        let keeper = keeper.ok_or("this ring never changes")?;
-        let record = keeper.record().ok_or("the ring is still being formed")?;
+        let keeper = keeper.ok_or(RingRequestError::Undecided)?;
+        let record = keeper.record().ok_or(RingRequestError::Undecided)?;
         // If two sides of a split do this at the same time, one of them wins.
         let mut next = record.without(&lost, FORCED_AHEAD + self.own.tag().0 % FORCED_AHEAD);
         let disks = self.new_disks();
         if lost.is_empty() && disks.is_empty() {
-            return Err("name the nodes that are lost".to_owned());
+            return Err(RingRequestError::NoneNamed);
         }
         for member in &mut next.members {
             member.disk = disks.get(&member.id).copied().unwrap_or(member.disk);
@@ -240,16 +225,13 @@ impl RingDesk<'_> {
         let reached = voters.iter().filter(|(tag, _)| is_up(*tag)).count();
         if reached < voters.len() / 2 + 1 {
             let down = voters.iter().filter(|(tag, _)| !is_up(*tag));
-            let down = down.filter_map(|(tag, _)| Some(self.view.member(*tag)?.id.to_string()));
-            return Err(format!(
-                "too few of the other nodes can be reached: start them, or remove them too: {}",
-                down.collect::<Vec<_>>().join(", ")
-            ));
+            let down = down.filter_map(|(tag, _)| Some(self.view.member(*tag)?.id.clone()));
+            return Err(RingRequestError::OthersDown(down.collect()));
         }
         let epoch = next.epoch;
         keeper.receive(next);
         if keeper.record().is_none_or(|record| record.epoch < epoch) {
-            return Err("the new ring cannot be stored: see the log of this node".to_owned());
+            return Err(RingRequestError::NotStored);
         }
         for id in &lost {
             self.directory.set_wanted(id, Wanted::Leaves);
@@ -257,26 +239,26 @@ impl RingDesk<'_> {
         Ok(())
     }
 
-    fn find(&self, name: &str) -> Result<(NodeId, bool), String> {
+    fn find(&self, name: &str) -> Result<(NodeId, bool), RingRequestError> {
         let mut members = self.view.members().iter();
         let member = members.find(|member| member.id.as_str() == name);
-        let member = member.ok_or_else(|| format!("there is no node `{name}` in the ring"))?;
+        let member = member.ok_or_else(|| RingRequestError::NoMember(name.to_owned()))?;
         Ok((member.id.clone(), member.reachable))
     }
 
-    fn set_wanted(&self, id: &NodeId, wanted: Wanted) -> Result<(), String> {
+    fn set_wanted(&self, id: &NodeId, wanted: Wanted) -> Result<(), RingRequestError> {
         if let Some(why) = why_immovable(self.view, Some(id)) {
             return Err(why);
         }
         self.check_rest(id, usize::from(matches!(wanted, Wanted::ReplacedBy(_))))?;
         match self.directory.set_wanted(id, wanted) {
             true => Ok(()),
-            false => Err(format!("`{id}` is not known to this node yet")),
+            false => Err(RingRequestError::Unknown(id.clone())),
         }
     }
 
     /// Checks that enough nodes stay for requests if this one leaves, and so many join.
-    fn check_rest(&self, id: &NodeId, joins: usize) -> Result<(), String> {
+    fn check_rest(&self, id: &NodeId, joins: usize) -> Result<(), RingRequestError> {
         let going = self.directory.candidates().into_iter();
         let going = going.filter(|node| node.entry.state == MemberState::Left);
         let going: Vec<NodeId> = going.map(|node| node.entry.id).collect();
@@ -289,9 +271,11 @@ impl RingDesk<'_> {
             usize::from(self.quorum.r().max(self.quorum.w())),
         );
         if rest < need {
-            return Err(format!(
-                "without `{id}` there would be {rest} nodes with data, and requests need {need}: add a node first"
-            ));
+            return Err(RingRequestError::TooFewRemain {
+                id: id.clone(),
+                rest,
+                need,
+            });
         }
         Ok(())
     }
@@ -310,34 +294,29 @@ fn voters(view: &View) -> Vec<&Member> {
 
 /// Why no change can be decided now; `None`: it can. A request that waited for the other side of a split would be
 /// carried out when it heals, perhaps on a node that is up again by then.
-fn why_undecidable(view: &View) -> Option<String> {
+fn why_undecidable(view: &View) -> Option<RingRequestError> {
     let voters = voters(view);
 
     let reached = voters.iter().filter(|member| member.reachable).count();
     let need = voters.len() / 2 + 1;
-    (reached < need).then(|| {
-        format!(
-            "only {reached} of the {} nodes that decide can be reached from here, and {need} are needed: \
-             ask a node that reaches more, or start those that are down. If they are lost for good: \
-             `quorate ring remove --force`",
-            voters.len()
-        )
+    (reached < need).then_some(RingRequestError::NoMajority {
+        reached,
+        voters: voters.len(),
+        need,
     })
 }
 
 /// Why the partitions of a node, or of any, cannot get other homes now: most homes of one are down. If these are only cut
 /// off, they still serve it.
-fn why_immovable(view: &View, of: Option<&NodeId>) -> Option<String> {
+fn why_immovable(view: &View, of: Option<&NodeId>) -> Option<RingRequestError> {
     let partitions = view.params().partitions.all();
     let all = partitions.map(|partition| view.homes(partition));
     let mut held = all.filter(|homes| of.is_none_or(|id| homes.contains(&id.tag())));
     let is_down = |home: &&NodeTag| view.member(**home).is_some_and(|member| !member.reachable);
     held.find(|homes| homes.iter().filter(is_down).count() > homes.len() / 2)?;
     let down = view.members().iter().filter(|member| !member.reachable);
-    let down = Vec::from_iter(down.map(|member| member.id.as_str())).join(" ");
-    Some(format!(
-        "most copies of some keys are on nodes that are down: start them. If they are lost \
-         for good, give up what only they hold: `quorate ring remove --force {down}`"
+    Some(RingRequestError::HomesDown(
+        down.map(|member| member.id.clone()).collect(),
     ))
 }
 
@@ -383,7 +362,7 @@ mod tests {
                 directory: &directory,
             };
             let left = desk.submit(&RingRequest::Leave(Some(name.to_owned())));
-            left.unwrap_err()
+            left.unwrap_err().to_string()
         };
         let three = view(Phase::Stable, &[Up, Up, Up]);
         // This directory knows no nodes.
@@ -392,7 +371,12 @@ mod tests {
         assert!(remove(&two, "n1").contains("need 2"));
         assert_eq!(why_undecidable(&three), None);
         let split = three.with_reachability(|node| *node == own);
-        assert!(why_undecidable(&split).unwrap().contains("only 1 of the 3"));
+        assert!(
+            why_undecidable(&split)
+                .unwrap()
+                .to_string()
+                .contains("only 1 of the 3")
+        );
         assert!(remove(&split, "n1").contains("--force"));
     }
 }

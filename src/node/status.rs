@@ -17,6 +17,7 @@ use super::handoff::{Handoff, HintsReport};
 pub use super::key_owners::KeyOwners;
 use super::membership::{Absence, Directory, HINTS_FOR_MAX, IncompatiblePeer, Load, Shared};
 use super::replica::{Replica, Voting};
+use super::ring_error::RingRequestError;
 use super::ring_progress::{ChangeTimer, RingChange, RingPlan, Stored, SyncProgress};
 use super::ring_requests::{RingDesk, RingRequest};
 use super::transfers::Transfers;
@@ -455,7 +456,7 @@ impl NodeStatus {
     ///
     /// # Errors
     /// Says why it is not possible, and what to do.
-    pub async fn change_ring(&self, request: RingRequest) -> Result<(), String> {
+    pub async fn change_ring(&self, request: RingRequest) -> Result<(), RingRequestError> {
         let (own, view) = (self.self_id.clone(), self.coordinator.view());
         let quorum = self.coordinator.config().quorum;
         let directory = Arc::clone(&self.membership);
@@ -468,8 +469,7 @@ impl NodeStatus {
             };
             desk.submit(&request)
         };
-        let submitted = self.env.tasks.offload(submit).await;
-        submitted.unwrap_or_else(|_stopping| Err("the node is stopping".to_owned()))
+        self.env.tasks.offload(submit).await?
     }
 
     /// What a change of the ring would move.
@@ -480,13 +480,12 @@ impl NodeStatus {
         &self,
         joining: Vec<String>,
         leaving: Vec<String>,
-    ) -> Result<RingPlan, String> {
+    ) -> Result<RingPlan, RingRequestError> {
         let view = self.coordinator.view();
         let stored = self.stored(&view, &self.membership.loads());
         // It places a large ring several times.
         let plan = move || RingPlan::new(&view, stored, &joining, &leaving);
-        let planned = self.env.tasks.compute(plan).await;
-        let plan = planned.map_err(|error| error.to_string())??;
+        let plan = self.env.tasks.compute(plan).await??;
         Ok(plan.at_pace(self.transfers.expected_pace()))
     }
 

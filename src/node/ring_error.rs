@@ -1,0 +1,129 @@
+//! Why a request to change the ring, or to plan a change, is refused.
+
+use thiserror::Error;
+
+use crate::env::ComputeError;
+use crate::model::NodeId;
+
+/// Why a request about the ring is refused. Each text says what to do.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum RingRequestError {
+    /// The first epoch is not decided yet.
+    #[error("the ring is still being formed: try again in a few seconds")]
+    Undecided,
+    /// A plan needs a stable ring.
+    #[error("the ring is changing: try again when it has changed")]
+    Changing,
+    /// There is nothing to abort.
+    #[error("the ring is not changing")]
+    NotChanging,
+    /// Too few voters can be reached.
+    #[error(
+        "only {reached} of the {voters} nodes that decide can be reached from here, and {need} are needed: \
+         ask a node that reaches more, or start those that are down. If they are lost for good: \
+         `quorate ring remove --force`"
+    )]
+    NoMajority {
+        /// How many can be reached.
+        reached: usize,
+        /// How many there are.
+        voters: usize,
+        /// How many are a majority.
+        need: usize,
+    },
+    /// These voters have lost their votes, and the rest are too few.
+    #[error(
+        "the ring cannot change: {} came back with an empty data_dir, and the other nodes that are up are no \
+         majority. Run `quorate ring remove --force`, with the names of lost nodes if there are any",
+        listed(.0, ", ")
+    )]
+    VotesLost(Vec<NodeId>),
+    /// Most homes of a partition are among these nodes, which are down.
+    #[error(
+        "most copies of some keys are on nodes that are down: start them. If they are lost for good, give up what \
+         only they hold: `quorate ring remove --force {}`",
+        listed(.0, " ")
+    )]
+    HomesDown(Vec<NodeId>),
+    /// Requests would have no quorum afterwards.
+    #[error(
+        "without `{id}` there would be {rest} nodes with data, and requests need {need}: add a node first"
+    )]
+    TooFewRemain {
+        /// The node that would leave.
+        id: NodeId,
+        /// How many nodes with data would remain.
+        rest: usize,
+        /// How many r and w need.
+        need: usize,
+    },
+    /// A plan in which all nodes with data leave.
+    #[error("no node with data would remain")]
+    NoneRemains,
+    /// A plan with more new nodes than this.
+    #[error("at most {0} nodes can join in one plan")]
+    TooManyJoin(usize),
+    /// No node can have this name.
+    #[error("`{name}`: {why}")]
+    InvalidName {
+        /// The name.
+        name: String,
+        /// What is wrong with it.
+        why: String,
+    },
+    /// No member has this name.
+    #[error("there is no node `{0}` in the ring")]
+    NoMember(String),
+    /// A member cannot join.
+    #[error("`{0}` is in the ring already")]
+    IsMember(NodeId),
+    /// The member table lacks this member.
+    #[error("`{0}` is not known to this node yet")]
+    Unknown(NodeId),
+    /// A node that is down cannot leave.
+    #[error("`{0}` is down: use `quorate ring remove {0}`")]
+    IsDown(NodeId),
+    /// A node that is up is not removed.
+    #[error("`{0}` is up: use `quorate ring leave {0}`")]
+    IsUp(NodeId),
+    /// A node cannot replace itself.
+    #[error("start `{0}` with an empty data directory: it takes its own place again")]
+    SameNode(NodeId),
+    /// Only the configuration of this node can abort the change.
+    #[error("`{0}` gets another weight or zone: set them back in its configuration, and reload it")]
+    ShareChanges(NodeId),
+    /// A removal is possible without force.
+    #[error("most nodes can be reached, so nothing has to be forced: leave out --force")]
+    ForceNotNeeded,
+    /// A node that is up is not removed by force.
+    #[error("`{0}` is up: only lost nodes can be removed by force")]
+    NotLost(NodeId),
+    /// A forced removal would change nothing.
+    #[error("name the nodes that are lost")]
+    NoneNamed,
+    /// After a forced removal, these voters would still be down, and the rest too few.
+    #[error(
+        "too few of the other nodes can be reached: start them, or remove them too: {}",
+        listed(.0, ", ")
+    )]
+    OthersDown(Vec<NodeId>),
+    /// The disk has failed.
+    #[error("the new ring cannot be stored: see the log of this node")]
+    NotStored,
+    /// The node is too busy, or is stopping.
+    #[error(transparent)]
+    Compute(#[from] ComputeError),
+}
+
+/// Parses the name of a node in a request.
+pub(super) fn parse_name(name: &str) -> Result<NodeId, RingRequestError> {
+    name.parse::<NodeId>()
+        .map_err(|error| RingRequestError::InvalidName {
+            name: name.to_owned(),
+            why: error.to_string(),
+        })
+}
+
+fn listed(ids: &[NodeId], separator: &str) -> String {
+    Vec::from_iter(ids.iter().map(NodeId::as_str)).join(separator)
+}
