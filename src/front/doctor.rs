@@ -16,6 +16,7 @@ use crate::env::{LONG_DELAY, LongDelay, SchedulerWatch, available_bytes, residen
 use crate::model::{EvictionPolicy, NodeTag, PartitionId};
 use crate::net::Endpoint;
 use crate::node::membership::Load;
+use crate::node::ring_keeper::TWO_RINGS_ADVICE;
 use crate::node::status::NodeStatus;
 use crate::ring::Member;
 
@@ -173,6 +174,14 @@ impl Doctor {
             findings.push(Finding::problem(CHECK, found, advice));
         }
         for peer in self.status.membership.incompatible_peers() {
+            if peer.is_of_other_ring {
+                let found = format!(
+                    "{} belongs to another ring of this cluster, and the two share no data: `{}` there, `{}` here",
+                    peer.id, peer.theirs, peer.ours
+                );
+                findings.push(Finding::problem("ring", found, TWO_RINGS_ADVICE));
+                continue;
+            }
             let found = format!(
                 "{} has different parameters and is kept out of the ring: `{}` there, `{}` here",
                 peer.id, peer.theirs, peer.ours

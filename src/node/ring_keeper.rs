@@ -126,6 +126,12 @@ impl RingKeeper {
         self.record.borrow().clone()
     }
 
+    /// Whether this node belongs to another ring than the one with this ID.
+    #[must_use]
+    pub fn is_of_other_ring(&self, ring_id: u64) -> bool {
+        self.record().is_some_and(|known| known.ring != ring_id)
+    }
+
     /// The number of the data directory.
     #[must_use]
     pub const fn disk_id(&self) -> u64 {
@@ -161,8 +167,7 @@ impl RingKeeper {
                 warn!(
                     our_members = record_names(known),
                     their_members = record_names(&record),
-                    "this cluster has two rings, which do not mix. Keep one: stop the nodes of the other, empty their \
-                     data_dir, set `seeds` to nodes of the ring that stays, and start them"
+                    "this cluster has two rings, which do not mix. {TWO_RINGS_ADVICE}"
                 );
                 false
             }
@@ -310,6 +315,9 @@ impl fmt::Debug for RingKeeper {
     }
 }
 
+/// What to do about two rings of one cluster.
+pub const TWO_RINGS_ADVICE: &str = "Keep one: stop the nodes of the other ring, empty their data_dir, set `seeds` to nodes of \
+                                    the ring that stays, and start them";
 const NAMES_SHOWN: usize = 20;
 /// The length of the file for up to some sixty nodes.
 const LENGTH_MIN: usize = 64 * 1024;

@@ -584,7 +584,7 @@ impl NodeStatus {
             ),
             gauge(
                 "peers_with_other_parameters",
-                "Nodes kept out of the ring for their parameters",
+                "Nodes kept out of the ring for their parameters, or because they belong to another ring",
                 incompatible,
             ),
             count(

@@ -238,6 +238,11 @@ impl Cluster {
 
     /// Starts this number of new nodes, which join at the same time.
     pub(crate) fn join(&mut self, count: u16) {
+        self.join_with(count, &[]);
+    }
+
+    /// The same with additional environment variables.
+    pub(crate) fn join_with(&mut self, count: u16, variables: &[(&str, &str)]) {
         let certs = self.certs();
         let ports = free_ports(count);
         for number in 0..count {
@@ -279,7 +284,7 @@ impl Cluster {
             });
         }
         let last = self.nodes.len();
-        (last - usize::from(count)..last).for_each(|node| self.restart(node));
+        (last - usize::from(count)..last).for_each(|node| self.restart_with(node, variables));
     }
 
     /// Which nodes a node can reach, from `ring status --json`.

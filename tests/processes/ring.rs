@@ -408,6 +408,46 @@ fn most_nodes_come_back_without_their_votes() {
     check(&cluster, &[0, 1, 2, 3]);
 }
 
+/// Regression test: each ring took the nodes of the other one for new members.
+#[test]
+fn two_rings_that_meet_do_not_mix() {
+    let mut cluster = Cluster::start(1, &["n=1", "r=1", "w=1"]);
+    eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
+    // Without seeds, the second node begins a ring of its own.
+    cluster.join_with(1, &[("QUORATE_SEEDS", "[]")]);
+    eventually("it has a ring too", PATIENCE, || is_decided(&cluster));
+    cluster.kill(1);
+    cluster.restart(1);
+    for (node, other) in [(0, 1), (1, 0)] {
+        eventually("doctor names the other ring", PATIENCE, || {
+            let (text, _) = cluster.doctor(node);
+            text.contains(&format!("node-{other} belongs to another ring"))
+                && text.contains("Keep one")
+        });
+        eventually("it is logged", PATIENCE, || {
+            cluster.log(node).contains("a node of another ring")
+        });
+    }
+    eventually("both are ready", PATIENCE, || {
+        (0..2).all(|node| cluster.ring_status(node)["ready"] == true)
+    });
+    let () = cluster.connect(0).set("key", "value").unwrap();
+    for node in 0..2 {
+        assert_eq!(members(&cluster, node), Some(vec![format!("node-{node}")]));
+        assert_eq!(cluster.ring_status(node)["ring_epoch"], 1);
+    }
+    // As the advice says.
+    cluster.kill(1);
+    cluster.empty(1);
+    cluster.restart(1);
+    eventually("it has joined", PATIENCE, || {
+        is_decided(&cluster)
+            && members(&cluster, 1).is_some_and(|names| names == ["node-0", "node-1"])
+    });
+    let value: String = cluster.connect(1).get("key").unwrap();
+    assert_eq!(value, "value");
+}
+
 const KEYS: u64 = 5_000;
 
 /// Regression test: the first node by name waited for news of the ring, which only the first node sends.

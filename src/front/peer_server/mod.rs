@@ -392,7 +392,13 @@ impl PeerServer {
                 };
                 if let Operation::Ring(news) = operation {
                     let news = news.and_then(|news| RingRecord::from_bytes(news));
+                    let ring_id = news.as_ref().map(|news| news.ring);
                     news.into_iter().for_each(|news| keeper.receive(news));
+                    if ring_id.is_some_and(|ring_id| keeper.is_of_other_ring(ring_id)) {
+                        // The caller would take the epoch of this ring for one of its own.
+                        encode(&Answer::Refused(Refusal::OtherRing), &mut answer);
+                        return answer;
+                    }
                     let RingProgress {
                         epoch,
                         disk,

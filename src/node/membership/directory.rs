@@ -40,7 +40,7 @@ pub trait Directory: DigestGossip {
     /// The encoded member table, for a peer that requests it.
     fn table_bytes(&self) -> Bytes;
 
-    /// Nodes that are kept out of the ring because their parameters differ.
+    /// Nodes that are kept out of the ring because their parameters differ, or because they belong to another one.
     fn incompatible_peers(&self) -> Vec<IncompatiblePeer>;
 
     /// Where the epochs of the ring are kept; `None` if the ring never changes.

@@ -66,8 +66,8 @@ use self::known_ids::{KnownIds, Members};
 #[cfg(any(test, feature = "testing"))]
 pub use self::memory::{DigestSets, MemoryBoard, MemoryDirectory};
 use self::published::{
-    BACKGROUND_KEY, DIGESTS_KEY, LOAD_KEY, PARAMS_KEY, Params, RING_KEY, TABLE_KEY, entry_text,
-    load_text, page_key,
+    BACKGROUND_KEY, DIGESTS_KEY, LOAD_KEY, PARAMS_KEY, Params, RING_ID_KEY, RING_KEY, TABLE_KEY,
+    entry_text, load_text, page_key,
 };
 pub use self::published::{HINTS_FOR_MAX, Load, Shared};
 use self::refusals::Refusals;
@@ -79,7 +79,7 @@ use self::table_file::{TABLE_FILE, TableFile};
 pub use self::validation::is_trusted;
 use self::views::{gained, log_changes};
 use super::anti_entropy::DigestGossip;
-use super::ring_keeper::{RingKeeper, RingKeeperError};
+use super::ring_keeper::{RingKeeper, RingKeeperError, TWO_RINGS_ADVICE};
 use crate::digest::DigestSet;
 use crate::env::{Disk, DiskError, Env};
 use crate::model::{NodeId, NodeTag, lock};
@@ -342,11 +342,14 @@ impl First {
             (PARAMS_KEY, Params::of(&config.params).to_string()),
             (TABLE_KEY, roster.digest().to_owned()),
         ];
+        // It comes first, so that no node receives the entry without it.
+        let ring_id = roster.ring_id().map(|id| (RING_ID_KEY, id.to_string()));
+        let keys = ring_id.into_iter().chain(keys);
         Self {
             id,
             members: roster.ring_names(),
             config: chitchat_config(config, id, roster.table()),
-            keys: keys.map(|(key, text)| (key.to_owned(), text)).to_vec(),
+            keys: keys.map(|(key, text)| (key.to_owned(), text)).collect(),
         }
     }
 }
@@ -562,9 +565,17 @@ impl Inner {
         } = todo;
         for refused in refused {
             match refused {
-                Refused::Params(IncompatiblePeer { id, theirs, ours }) => warn!(
+                Refused::Params(IncompatiblePeer {
+                    id, theirs, ours, ..
+                }) => warn!(
                     node = %id, theirs, ours,
                     "a node with different parameters is kept out of the ring: configure the same ones"
+                ),
+                Refused::OtherRing(IncompatiblePeer {
+                    id, theirs, ours, ..
+                }) => warn!(
+                    node = %id, theirs, ours,
+                    "a node of another ring is kept out of this one. {TWO_RINGS_ADVICE}"
                 ),
                 Refused::Entry { addr } => self.refusals.on_foreign_entry(addr),
             }
@@ -639,6 +650,9 @@ impl Inner {
         let state = chitchat.self_node_state();
         if let Some(own) = own {
             state.set(RING_KEY, own);
+        }
+        if let Some(ring_id) = self.roster().ring_id() {
+            state.set(RING_ID_KEY, ring_id);
         }
         state.set(TABLE_KEY, table_digest);
         state.set(LOAD_KEY, load);

@@ -20,6 +20,10 @@ pub(super) struct Peer {
     pub(super) table_digest: Option<String>,
     /// Its parameters, if they are not ours.
     pub(super) differs: Option<String>,
+    /// The ID of its ring, if it has published one.
+    pub(super) ring_id: Option<u64>,
+    /// The ID of another ring, once it was reported that the node belongs to that.
+    pub(super) reported_ring_id: Option<u64>,
     pub(super) live: bool,
     pub(super) connection: Connection,
     pub(super) reachable: bool,
@@ -52,6 +56,13 @@ impl Peer {
         if let Some(digest_set) = DigestSet::unpack(&head, |number| value(&page_key(number))) {
             self.digest_set = Some(Arc::new(digest_set));
         }
+    }
+
+    /// The ID of its ring, if both nodes have a ring and it is not the same. Epochs of different rings have nothing to do
+    /// with each other, so neither node may count the other for anything.
+    pub(super) fn other_ring(&self, own_ring_id: Option<u64>) -> Option<u64> {
+        self.ring_id
+            .filter(|theirs| own_ring_id.is_some_and(|ours| ours != *theirs))
     }
 
     /// Whether it has announced that it is about to stop. Its next start resets this.

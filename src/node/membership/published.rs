@@ -11,6 +11,8 @@ use crate::wire::{WIRE_VERSION, WIRE_VERSION_OLDEST};
 
 /// A node's entry in the member table, as JSON.
 pub(super) const RING_KEY: &str = "ring";
+/// The ID of the node's ring, once it has one. Nodes that were released without this key ignore it, and do not publish it.
+pub(super) const RING_ID_KEY: &str = "ring-id";
 /// The parameters that all members must share.
 pub(super) const PARAMS_KEY: &str = "params";
 /// The digest of the node's member table: peers whose own differs fetch the table.

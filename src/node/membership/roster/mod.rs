@@ -5,6 +5,8 @@
 //! name by its certificate, and it publishes its own entry; or it is in the member table of a ring member; or it
 //! is in the table that this node has stored on disk. Being named in gossip is not enough.
 //!
+//! A node of another ring of the same cluster counts as unreachable, and nothing that it publishes is used.
+//!
 //! Gossip forgets a node within seconds after it has died. What it published last is kept here for longer, and the
 //! table keeps the node itself.
 
@@ -19,7 +21,7 @@ use super::gossip_id::GossipId;
 use super::known_ids::{Members, members_max};
 use super::peer::{Connection, Peer};
 use super::published::{
-    LOAD_KEY, Load, PARAMS_KEY, Params, RING_KEY, TABLE_KEY, parse_entry, parse_load,
+    LOAD_KEY, Load, PARAMS_KEY, Params, RING_ID_KEY, RING_KEY, TABLE_KEY, parse_entry, parse_load,
 };
 use crate::digest::DigestSet;
 use crate::model::{NodeId, NodeTag};
@@ -44,6 +46,8 @@ pub(super) struct Roster {
     refused: Vec<Refused>,
     /// The members of the ring, if it was decided. Those that shall leave are members until they have left.
     ring: BTreeSet<NodeId>,
+    /// The ID of that ring.
+    ring_id: Option<u64>,
     /// When this node began to listen to others.
     began: Option<Instant>,
     /// How long gossip needs from then on to know which nodes are alive.
@@ -70,7 +74,7 @@ pub struct Candidate {
     pub is_reachable: bool,
 }
 
-/// A node that is kept out of the ring because its parameters differ.
+/// A node that is kept out of the ring because its parameters differ, or because it belongs to another ring.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IncompatiblePeer {
     /// Its name.
@@ -79,6 +83,19 @@ pub struct IncompatiblePeer {
     pub theirs: String,
     /// This node's parameters.
     pub ours: String,
+    /// What differs is the ID of the ring.
+    pub is_of_other_ring: bool,
+}
+
+impl IncompatiblePeer {
+    fn of_other_ring(id: &NodeId, peer: &Peer, own_ring_id: Option<u64>) -> Option<Self> {
+        Some(Self {
+            id: id.clone(),
+            theirs: format!("ring={:016x}", peer.other_ring(own_ring_id)?),
+            ours: format!("ring={:016x}", own_ring_id?),
+            is_of_other_ring: true,
+        })
+    }
 }
 
 /// A node that is kept out of the ring, to be reported in the log.
@@ -86,6 +103,8 @@ pub struct IncompatiblePeer {
 pub(super) enum Refused {
     /// Its parameters differ.
     Params(IncompatiblePeer),
+    /// It belongs to another ring of the same cluster.
+    OtherRing(IncompatiblePeer),
     /// It publishes the entry of another node, or an unreadable one.
     Entry {
         /// Its address.
@@ -149,6 +168,7 @@ impl Roster {
             absences: BTreeMap::new(),
             refused: Vec::new(),
             ring: BTreeSet::new(),
+            ring_id: None,
             began: None,
             first_rounds: FIRST_ROUNDS,
         }
@@ -169,9 +189,20 @@ impl Roster {
         self.ring.iter().map(named).collect()
     }
 
+    /// The ID of the ring, if it was decided.
+    pub(super) const fn ring_id(&self) -> Option<u64> {
+        self.ring_id
+    }
+
+    /// The peers that do not belong to another ring.
+    fn own_peers(&self) -> impl Iterator<Item = (&NodeId, &Peer)> {
+        let peers = self.peers.iter();
+        peers.filter(|(_, peer)| peer.other_ring(self.ring_id).is_none())
+    }
+
     pub(super) fn loads(&self) -> BTreeMap<NodeId, Load> {
         let load = |(id, peer): (&NodeId, &Peer)| Some((id.clone(), peer.load.clone()?));
-        self.peers.iter().filter_map(load).collect()
+        self.own_peers().filter_map(load).collect()
     }
 
     pub(super) const fn absences(&self) -> &BTreeMap<NodeId, Absence> {
@@ -180,11 +211,14 @@ impl Roster {
 
     pub(super) fn incompatible_peers(&self) -> Vec<IncompatiblePeer> {
         let incompatible = |(id, peer): (&NodeId, &Peer)| {
-            let theirs = peer.differs.clone()?;
+            let Some(theirs) = peer.differs.clone() else {
+                return IncompatiblePeer::of_other_ring(id, peer, self.ring_id);
+            };
             Some(IncompatiblePeer {
                 id: id.clone(),
                 theirs,
                 ours: self.params.to_string(),
+                is_of_other_ring: false,
             })
         };
         let alive = self.peers.iter().filter(|(_, peer)| peer.live);
@@ -193,7 +227,7 @@ impl Roster {
 
     pub(super) fn digest_sets(&self) -> BTreeMap<NodeTag, Arc<DigestSet>> {
         let digest_set = |(id, peer): (&NodeId, &Peer)| Some((id.tag(), peer.digest_set.clone()?));
-        self.peers.iter().filter_map(digest_set).collect()
+        self.own_peers().filter_map(digest_set).collect()
     }
 
     /// Takes over the gossiped state of a node, once its entry has arrived. Of several incarnations of one node, the
@@ -226,6 +260,7 @@ impl Roster {
         peer.read_digests(*value);
         peer.load = value(LOAD_KEY).and_then(|text| parse_load(&text));
         peer.table_digest = value(TABLE_KEY);
+        peer.ring_id = value(RING_ID_KEY).and_then(|text| text.parse().ok());
         if let Some(theirs) = value(PARAMS_KEY) {
             let works = |theirs: Params| self.params.works_with(&theirs);
             let differs = !theirs.parse().is_ok_and(works);
@@ -235,6 +270,7 @@ impl Roster {
                     id,
                     theirs: theirs.clone(),
                     ours,
+                    is_of_other_ring: false,
                 }));
             }
             peer.differs = differs.then_some(theirs);
@@ -329,17 +365,21 @@ impl Roster {
     /// Updates the table and the reachability of all nodes, and returns what to do. Call it after each round of
     /// events.
     pub(super) fn conclude(&mut self, now: Instant) -> Todo {
+        self.note_other_rings();
         let mut todo = Todo {
             refused: std::mem::take(&mut self.refused),
             ..Todo::default()
         };
         let began = *self.began.get_or_insert(now);
-        // Gossip needs a few rounds to judge. Until then, a node that is connected is taken to be alive: if this one
+        // Gossip needs a few rounds to judge. Until then, a member that is connected is taken to be alive: if this one
         // thought that all homes of a key were down, it would miss what they hold.
         let is_early = now < began + self.first_rounds;
         self.merge_entries();
         for (id, peer) in &mut self.peers {
-            peer.reachable = (peer.live || is_early)
+            let is_of_other_ring = peer.other_ring(self.ring_id).is_some();
+            let is_presumed_live = is_early && (self.ring.is_empty() || self.ring.contains(id));
+            peer.reachable = (peer.live || is_presumed_live)
+                && !is_of_other_ring
                 && !peer.is_stopping()
                 && (peer.is_connected() || peer.was_lost_lately(now));
             let is_member = self.table.get(id).is_some();
@@ -352,6 +392,7 @@ impl Roster {
                 todo.meet.push((id.clone(), entry.quic));
             }
             let has_news = is_member
+                && !is_of_other_ring
                 && peer.is_connected()
                 && peer
                     .table_digest
@@ -383,12 +424,24 @@ impl Roster {
         todo
     }
 
+    /// Reports each node of another ring once.
+    fn note_other_rings(&mut self) {
+        for (id, peer) in &mut self.peers {
+            let other = peer.other_ring(self.ring_id);
+            if std::mem::replace(&mut peer.reported_ring_id, other) != other {
+                let refused = IncompatiblePeer::of_other_ring(id, peer, self.ring_id);
+                self.refused.extend(refused.map(Refused::OtherRing));
+            }
+        }
+    }
+
     /// Adds the entries of connected nodes to the table.
     fn merge_entries(&mut self) {
         let mut has_news = false;
         for peer in self.peers.values() {
             if peer.is_connected()
                 && peer.differs.is_none()
+                && peer.other_ring(self.ring_id).is_none()
                 && let Some(entry) = &peer.entry
                 && self.table.get(&entry.id) != Some(entry)
             {
@@ -499,6 +552,7 @@ impl Roster {
 
     /// The members in an epoch of the ring.
     pub(super) fn members_in(&mut self, record: &RingRecord) -> Vec<Member> {
+        self.ring_id = Some(record.ring);
         self.ring = record
             .members
             .iter()

@@ -1,5 +1,5 @@
 use super::super::peer::LOST_GRACE;
-use super::super::published::entry_text;
+use super::super::published::{entry_text, load_text};
 use super::*;
 use crate::env::{Clock, SystemClock};
 use crate::ring::{Partitions, Role};
@@ -120,6 +120,43 @@ fn other_parameters_are_refused_and_reported_once() {
     );
     assert_eq!(roster.conclude(now).refused.len(), 0);
     assert_eq!(names(&roster), ["self"]);
+}
+
+#[test]
+fn a_node_of_another_ring_counts_for_nothing() {
+    let mut roster = roster();
+    roster.members_in(&RingRecord::first(7, Vec::new()));
+    let (now, entry) = (SystemClock.monotonic(), entry("peer", 2));
+    roster.on_connected(now, &[(id("peer"), entry.quic)].into());
+    let mut version = 0;
+    let mut publish = |roster: &mut Roster, ring_id: Option<&str>| {
+        let value = |key: &str| match key {
+            RING_KEY => Some(entry_text(&entry)),
+            RING_ID_KEY => ring_id.map(str::to_owned),
+            LOAD_KEY => Some(load_text(&Load::default())),
+            _ => None,
+        };
+        version += 1;
+        let gossiped = Gossiped {
+            id: GossipId::new(&entry.id, 1, entry.quic),
+            version,
+            live: true,
+            value: &value,
+        };
+        roster.on_gossip(now, &gossiped);
+        let reported = roster.conclude(now).refused.len();
+        (
+            roster.is_reachable(&entry.id),
+            roster.loads().len(),
+            reported,
+        )
+    };
+    assert_eq!(publish(&mut roster, Some("8")), (false, 0, 1));
+    assert_eq!(publish(&mut roster, Some("8")), (false, 0, 0));
+    assert_eq!(names(&roster), ["self"]);
+    // It has no ring after its data directory was emptied, and then gets this one.
+    assert_eq!(publish(&mut roster, None), (true, 1, 0));
+    assert_eq!(publish(&mut roster, Some("7")), (true, 1, 0));
 }
 
 #[test]
