@@ -23,13 +23,13 @@ use super::consensus::Proposing;
 use super::membership::{Candidate, Directory};
 use super::replica::serve::ReplicaService;
 use super::ring_keeper::RingKeeper;
-use super::ring_requests::{FORCED_AHEAD, RingDesk, RingRequest};
+use super::ring_requests::{RingDesk, RingRequest};
 use crate::env::Env;
 use crate::model::{Hlc, NodeId, NodeTag, Quorum};
 use crate::net::{Lane, Operations, Transport};
 use crate::protocol::{RingProgress, RingProgresses, may_abort, may_advance};
 use crate::ring::{
-    Difference, MemberEntry, MemberState, Phase, RingMember, RingRecord, Share, View,
+    Difference, FORCED_AHEAD, MemberEntry, MemberState, Phase, RingMember, RingRecord, Share, View,
 };
 use crate::wire::{Answer, Operation};
 

@@ -8,7 +8,7 @@ use super::membership::{Directory, Wanted};
 use super::ring_error::{RingRequestError, parse_name};
 use super::ring_progress::{RingChange, Stored};
 use crate::model::{NodeId, NodeTag, Quorum};
-use crate::ring::{Member, MemberState, Phase, Role, VOTERS_MAX, View};
+use crate::ring::{FORCED_AHEAD, Member, MemberState, Phase, Role, VOTERS_MAX, View};
 
 /// A request to change the ring.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -319,9 +319,6 @@ fn why_immovable(view: &View, of: Option<&NodeId>) -> Option<RingRequestError> {
         down.map(|member| member.id.clone()).collect(),
     ))
 }
-
-/// More epochs than lost nodes could decide until someone finds them running after all.
-pub(super) const FORCED_AHEAD: u64 = 1 << 20;
 
 #[cfg(test)]
 mod tests {

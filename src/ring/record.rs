@@ -306,6 +306,9 @@ fn sorted(mut members: Vec<RingMember>) -> Vec<RingMember> {
 
 /// The format of [`RingRecord::to_bytes`].
 const FORMAT: u32 = 1;
+/// How many epochs a forced removal skips at least: more than lost nodes could decide until someone finds them running
+/// after all.
+pub const FORCED_AHEAD: u64 = 1 << 20;
 /// More do not make decisions safer, but slower.
 pub const VOTERS_MAX: usize = 7;
 /// A node that has missed more changes copies all of its partitions again.

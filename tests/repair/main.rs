@@ -11,6 +11,7 @@ use bytes::Bytes;
 use quorate::model::{Body, Millis, PartitionId, Record};
 use quorate::net::{LateResponse, PeerService};
 use quorate::node::anti_entropy::RepairReport;
+use quorate::ring::FORCED_AHEAD;
 use quorate::wire::{FrameError, FrameReader, Operation, RequestHeader};
 
 use self::pair::{Pair, TOMBSTONE_AGE};
@@ -338,5 +339,28 @@ async fn a_node_drops_the_partitions_that_it_is_no_longer_a_home_of() {
     for side in 0..2 {
         assert!(homes(side) < 200);
         assert_eq!(held(side), homes(side), "side {side}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_forced_removal_a_former_home_waits_until_the_new_homes_are_complete() {
+    let pair = Pair::new(1, 1 << 20);
+    pair.put(0, "key", &value(&pair, 0, "value"));
+    pair.turn(FORCED_AHEAD, &["c", "d"]);
+    pair.publish("c", FORCED_AHEAD, false);
+    for (ring, is_syncing, is_held) in [
+        (1, false, true),
+        (FORCED_AHEAD, true, true),
+        (FORCED_AHEAD, false, false),
+    ] {
+        pair.publish("d", ring, is_syncing);
+        for _ in 0..3 {
+            pair.pass().await;
+        }
+        assert_eq!(
+            pair.held(0, "key").is_some(),
+            is_held,
+            "{ring} {is_syncing}"
+        );
     }
 }

@@ -13,8 +13,8 @@ use quorate::model::{
 use quorate::net::{MemoryNetwork, PeerService};
 use quorate::node::anti_entropy::AntiEntropy;
 use quorate::node::handoff::Owed;
-use quorate::node::membership::{MemoryBoard, MemoryDirectory};
-use quorate::ring::{Member, Partitions, RingParams, View};
+use quorate::node::membership::{Directory, Load, MemoryBoard, MemoryDirectory};
+use quorate::ring::{Member, Partitions, Phase, RingParams, View};
 use quorate::store::Store;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -26,6 +26,7 @@ pub(crate) struct Pair {
     clock: Arc<ManualClock>,
     hasher: KeyHasher,
     view: watch::Sender<Arc<View>>,
+    board: MemoryBoard,
 }
 
 pub(crate) struct Side {
@@ -100,6 +101,7 @@ impl Pair {
             clock,
             hasher,
             view,
+            board,
         }
     }
 
@@ -180,6 +182,31 @@ impl Pair {
         });
         let view = self.view.borrow().update(members.collect());
         self.view.send_replace(Arc::new(view));
+    }
+
+    /// Begins a stable epoch of the ring, with members that are all reachable.
+    pub(crate) fn turn(&self, epoch: u64, names: &[&str]) {
+        let members = names.iter().map(|name| member(&name.parse().unwrap()));
+        let view = self
+            .view
+            .borrow()
+            .turn(epoch, Phase::Stable, members.collect());
+        self.view.send_replace(Arc::new(view));
+    }
+
+    /// Publishes for a node which epoch of the ring it acts by, and whether it is syncing.
+    pub(crate) fn publish(&self, name: &str, ring: u64, is_syncing: bool) {
+        let directory = MemoryDirectory::new(
+            name.parse().unwrap(),
+            1,
+            self.view.clone(),
+            self.board.clone(),
+        );
+        directory.publish_load(Load {
+            ring,
+            is_syncing,
+            ..Load::default()
+        });
     }
 
     /// Whether a side is a home of a key.

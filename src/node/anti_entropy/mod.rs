@@ -56,7 +56,7 @@ use crate::env::{Env, trim_memory};
 use crate::model::{Digest, Epoch, KeyHasher, Metric, NodeTag, PartitionId, counters, lock};
 use crate::net::Transport;
 use crate::protocol::Agreement;
-use crate::ring::{Phase, View};
+use crate::ring::{FORCED_AHEAD, Phase, View};
 use crate::store::Store;
 
 /// A partition that this node is not a home of.
@@ -84,6 +84,8 @@ pub trait DigestGossip: Debug + Send + Sync + 'static {
     fn publish(&self, digest_set: Arc<DigestSet>);
     /// The digests last received from each other node.
     fn received(&self) -> BTreeMap<NodeTag, Arc<DigestSet>>;
+    /// The other nodes that have published that they act by this version of the ring, and are not syncing.
+    fn complete_in(&self, version: u64) -> BTreeSet<NodeTag>;
 }
 
 /// The parts that the tasks of one node need.
@@ -408,6 +410,9 @@ impl AntiEntropy {
         let after = (self.parts.config.tombstone_age / 4).min(LEFT_MAX);
         let is_decided = view.epoch().is_some();
         let is_up = |home: &NodeTag| view.member(*home).is_some_and(|member| member.reachable);
+        // A forced removal names new homes before they have copied anything, so this may be the only copy for a while.
+        let was_forced = view.epoch().is_some_and(|epoch| epoch >= FORCED_AHEAD);
+        let complete = was_forced.then(|| self.parts.gossip.complete_in(view.version()));
         let mut due = Vec::new();
         for partition in view.params().partitions.all() {
             let homes = view.writers(partition);
@@ -419,8 +424,16 @@ impl AntiEntropy {
                 since: now,
                 is_deleted: false,
             });
-            // In a decided ring, the present homes had copied it before they became homes.
-            let is_due = is_decided || (now >= left.since + after && homes.iter().all(is_up));
+            let is_due = match &complete {
+                Some(complete) => {
+                    homes
+                        .iter()
+                        .all(|home| is_up(home) && complete.contains(home))
+                        || now >= left.since + self.parts.config.tombstone_age / 2
+                }
+                // In a decided ring, the present homes had copied it before they became homes.
+                None => is_decided || (now >= left.since + after && homes.iter().all(is_up)),
+            };
             // Digests leave out old tombstones, so they only show what has come since.
             let may_hold = || self.parts.store.digest(partition) != Digest::default();
             if is_due && (!left.is_deleted || may_hold()) {

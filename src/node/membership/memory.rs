@@ -1,12 +1,13 @@
 //! An in-memory [`Directory`] for several nodes in one process, for tests and simulations.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use tokio::sync::watch;
 
+use super::published::complete_in;
 use super::{Absence, Directory, IncompatiblePeer, Load, Published};
 use crate::digest::DigestSet;
 use crate::model::{NodeId, NodeTag, lock};
@@ -151,6 +152,10 @@ impl DigestGossip for MemoryDirectory {
         let mut received = (self.filter)(digest_sets.collect());
         received.remove(&self.own.tag());
         received
+    }
+
+    fn complete_in(&self, version: u64) -> BTreeSet<NodeTag> {
+        complete_in(self.loads(), version)
     }
 }
 

@@ -45,7 +45,7 @@ mod tests;
 mod validation;
 mod views;
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -67,7 +67,7 @@ use self::known_ids::{KnownIds, Members};
 pub use self::memory::{DigestSets, MemoryBoard, MemoryDirectory};
 use self::published::{
     BACKGROUND_KEY, DIGESTS_KEY, LOAD_KEY, PARAMS_KEY, Params, RING_ID_KEY, RING_KEY, TABLE_KEY,
-    entry_text, load_text, page_key,
+    complete_in, entry_text, load_text, page_key,
 };
 pub use self::published::{HINTS_FOR_MAX, Load, Shared};
 use self::refusals::Refusals;
@@ -323,6 +323,10 @@ impl DigestGossip for Membership {
 
     fn received(&self) -> BTreeMap<NodeTag, Arc<DigestSet>> {
         self.0.roster().digest_sets()
+    }
+
+    fn complete_in(&self, version: u64) -> BTreeSet<NodeTag> {
+        complete_in(self.loads(), version)
     }
 }
 

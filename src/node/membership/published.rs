@@ -1,11 +1,12 @@
 //! What a node publishes about itself through gossip: a few keys with short text values.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::{Millis, NodeTag};
+use crate::model::{Millis, NodeId, NodeTag};
 use crate::ring::{MemberEntry, RingParams};
 use crate::wire::{WIRE_VERSION, WIRE_VERSION_OLDEST};
 
@@ -81,6 +82,13 @@ pub struct Load {
     /// The number of its data directory, if the ring names another one. Until the ring names this one, it cannot vote.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_disk: Option<u64>,
+}
+
+/// The nodes that act by this version of the ring, and are not syncing.
+pub(super) fn complete_in(loads: BTreeMap<NodeId, Load>, version: u64) -> BTreeSet<NodeTag> {
+    let loads = loads.into_iter();
+    let complete = loads.filter(|(_, load)| load.ring == version && !load.is_syncing);
+    complete.map(|(id, _)| id.tag()).collect()
 }
 
 #[expect(clippy::trivially_copy_pass_by_ref, reason = "serde needs it")]
