@@ -7,8 +7,8 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::membership::Load;
 use super::ring_error::{RingRequestError, parse_name};
-use super::sync::sources_needed;
 use crate::model::{NodeId, NodeTag, PartitionId, lock};
 use crate::ring::{Member, MemberState, Phase, Role, View};
 
@@ -32,19 +32,44 @@ pub struct RingChange {
 /// The data of the ring, as its nodes have published it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Stored {
-    /// The bytes of all copies of all records.
+    /// The bytes of the records in some complete copies of partitions.
     pub bytes: u64,
-    /// Copies of partitions that a change of the ring makes, and that are not made yet.
+    /// How many copies these are.
+    pub copies: u64,
+    /// Copies of partitions that a change of the ring needs, and that are not complete yet.
     pub missing: u64,
 }
 
 impl Stored {
+    /// Sums up what the members have published. Bytes and copies come from the same moment of each, so it does not matter
+    /// whether it has deleted its former partitions yet, or how old its load is.
+    #[must_use]
+    pub fn of<'a>(view: &View, load: impl Fn(&Member) -> Option<&'a Load>) -> Self {
+        let mut stored = Self::default();
+        for member in view.members() {
+            let Some(load) = load(member) else {
+                continue;
+            };
+            // After a restart, new writes fill partitions that are not complete.
+            if !load.is_syncing {
+                let homes = view.homes_held(member.tag) as u64;
+                stored.bytes += load.bytes;
+                stored.copies += load.partitions.map_or(homes, u64::from);
+            }
+            // Until it has published its progress in this ring, it has copied nothing.
+            stored.missing += match load.ring == view.version() || view.phase() == Phase::Switching
+            {
+                true => load.missing,
+                false => view.copies_made_by(member.tag),
+            };
+        }
+        stored
+    }
+
     /// The bytes of one copy of one partition, on average.
     #[expect(clippy::cast_precision_loss, reason = "an estimate")]
-    fn bytes_per_copy(&self, view: &View) -> f64 {
-        let held: usize = view.members().iter().map(|m| view.homes_held(m.tag)).sum();
-        let made = view.copies_made().saturating_sub(self.missing);
-        self.bytes as f64 / (held as f64 + made as f64).max(1.0)
+    fn bytes_per_copy(&self) -> f64 {
+        self.bytes as f64 / self.copies.max(1) as f64
     }
 }
 
@@ -130,7 +155,7 @@ impl RingChange {
             Phase::Copying => "copying",
             Phase::Switching => "switching",
         };
-        let each = stored.bytes_per_copy(view) * copied_from(view);
+        let each = stored.bytes_per_copy() * copied_from(view);
         let copies = view.copies_made();
         Some(Self {
             kind: kind.to_owned(),
@@ -146,8 +171,8 @@ impl RingChange {
     }
 }
 
-/// The nodes from which a new home copies a partition. It is one if the home that it replaces is up. Otherwise it is as many
-/// as know of every write: see [`sync`](super::sync).
+/// The nodes from which a new home copies a partition. It is one if the home that it replaces is up. Otherwise it is all
+/// homes that are up: see [`sync`](super::sync).
 fn sources(view: &View, partition: PartitionId, next: NodeTag) -> Vec<NodeTag> {
     let is_up = |tag: &NodeTag| view.member(*tag).is_some_and(|member| member.reachable);
     if let Some(replaced) = view.replaced_by(partition, next).filter(is_up) {
@@ -155,15 +180,12 @@ fn sources(view: &View, partition: PartitionId, next: NodeTag) -> Vec<NodeTag> {
     }
     let others = view.homes(partition).iter().copied();
     let others = others.filter(|home| is_up(home) && *home != next);
-    others.take(sources_needed(view.params().n)).collect()
+    others.collect()
 }
 
 /// How many nodes a new home copies a partition from, on average.
 #[expect(clippy::cast_precision_loss, reason = "an estimate")]
 fn copied_from(view: &View) -> f64 {
-    if view.members().iter().all(|member| member.reachable) {
-        return 1.0;
-    }
     let partitions = view.params().partitions.all();
     let made = partitions.flat_map(|partition| {
         let next = view.others(partition).unwrap_or_default().iter();
@@ -283,7 +305,7 @@ impl RingPlan {
                 }
             }
         }
-        let each = stored.bytes_per_copy(view);
+        let each = stored.bytes_per_copy();
         let name = |tag| {
             change
                 .member(tag)
@@ -350,6 +372,7 @@ mod tests {
         let ring = ring(&["a", "b", "c", "d"]);
         let stored = Stored {
             bytes: 3 * 256 * 1_000,
+            copies: 3 * 256,
             missing: 0,
         };
         let plan = |joining: &[&str], leaving: &[&str]| {
@@ -392,6 +415,28 @@ mod tests {
                 .contains("no node `x`")
         );
         assert!(plan(&[], &["a", "b", "c", "d"]).is_err());
+    }
+
+    #[test]
+    fn former_partitions_and_nodes_without_data_do_not_distort_a_plan() {
+        let ring = ring(&["a", "b", "c", "d", "e"]);
+        let load = |partitions: u32, bytes, is_syncing| Load {
+            bytes,
+            partitions: Some(partitions),
+            is_syncing,
+            ..Load::default()
+        };
+        // `a` and `b` have not deleted what they held before a join, `d` has restarted, and `e` has long been down.
+        let (former, usual) = (load(256, 256_000, false), load(150, 150_000, false));
+        let restarted = load(0, 7_000, true);
+        let stored = Stored::of(&ring, |member| match member.id.as_str() {
+            "a" | "b" => Some(&former),
+            "c" => Some(&usual),
+            "d" => Some(&restarted),
+            _ => None,
+        });
+        let plan = RingPlan::new(&ring, stored, &["f".to_owned()], &[]).unwrap();
+        assert_eq!(plan.bytes, plan.partitions * 1_000);
     }
 
     #[test]

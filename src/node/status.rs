@@ -26,7 +26,7 @@ use crate::model::{
     ClockDrift, Database, HlcTime, KeyHasher, Metric, Millis, NodeId, NodeTag, PartitionId, Version,
 };
 use crate::net::{days_left, utc_text};
-use crate::ring::{MemberState, Phase, View};
+use crate::ring::{Member, MemberState, Phase, View};
 use crate::store::Store;
 use crate::wire::WIRE_VERSION;
 
@@ -247,6 +247,7 @@ impl NodeStatus {
         Load {
             keys: self.store.keys(),
             bytes: self.store.bytes(),
+            partitions: Some(self.stored_partitions()),
             memory: self.replica.memory().used(self.store.bytes()),
             max_memory: self.replica.memory().bytes(),
             hints_held: self.handoff.count(),
@@ -267,6 +268,15 @@ impl NodeStatus {
             is_syncing: self.syncing_partitions() > 0,
             missing: self.missing_partitions(),
         }
+    }
+
+    /// How many partitions this node holds a complete copy of, as their home or as a former one.
+    fn stored_partitions(&self) -> u32 {
+        let view = self.coordinator.view();
+        let partitions = view.params().partitions.all();
+        let stored =
+            partitions.filter(|partition| self.replica.is_source(*partition, view.version()));
+        u32::try_from(stored.count()).unwrap_or(u32::MAX)
     }
 
     /// The version up to which each database was flushed.
@@ -524,21 +534,12 @@ impl NodeStatus {
 
     /// What all nodes hold.
     fn stored(&self, view: &View, loads: &BTreeMap<NodeId, Load>) -> Stored {
-        let mut stored = Stored {
-            bytes: self.store.bytes(),
-            missing: self.missing_partitions(),
+        let own = self.load();
+        let load = |member: &Member| match member.id == self.self_id {
+            true => Some(&own),
+            false => loads.get(&member.id),
         };
-        let others = view.members().iter().filter(|m| m.id != self.self_id);
-        for (member, load) in others.filter_map(|member| Some((member, loads.get(&member.id)?))) {
-            stored.bytes += load.bytes;
-            // Until it has published its progress in this ring, it has made none.
-            stored.missing += match load.ring == view.version() || view.phase() == Phase::Switching
-            {
-                true => load.missing,
-                false => view.copies_made_by(member.tag),
-            };
-        }
-        stored
+        Stored::of(view, load)
     }
 
     /// The rows of all modules of the node in `/metrics`.

@@ -186,7 +186,7 @@ pub fn head_start(
 }
 
 /// How many complete sources are needed. With a single copy of each key, none.
-pub(super) fn sources_needed(n: u8) -> usize {
+fn sources_needed(n: u8) -> usize {
     let majority = n / 2 + 1;
     usize::from((n - majority + 1).min(n - 1))
 }

@@ -14,7 +14,7 @@
 //! 125 with IPv6 addresses; further ones are admitted some seconds later.
 //!
 //! Of the keys, the entry takes about 200 bytes, the parameters 30, the digest of the table 16 and the load 290,
-//! plus 20 for each home node that the node holds hints for, at most 42 of them. That is 540 kB for 1,000 nodes,
+//! plus 20 for each home node that the node holds hints for, at most 41 of them. That is 540 kB for 1,000 nodes,
 //! sent once; after that only changes are sent. The member table itself is sent over the bulk lane to nodes whose
 //! digest differs: 150 kB for 1,000 nodes.
 //!

@@ -37,6 +37,9 @@ pub struct Load {
     pub keys: u64,
     /// Bytes of records.
     pub bytes: u64,
+    /// How many complete partitions these records belong to, also those that it is about to delete.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partitions: Option<u32>,
     /// Bytes of memory that the process uses.
     #[serde(default)]
     pub memory: u64,
@@ -199,7 +202,7 @@ pub(super) fn parse_load(text: &str) -> Option<Load> {
 
 /// This many tags of up to twenty digits fit into the gossip entry of a node. If more homes than this are down
 /// at once, reads may miss the hints of some.
-pub const HINTS_FOR_MAX: usize = 42;
+pub const HINTS_FOR_MAX: usize = 41;
 /// Enough for a name, a zone and three addresses of reasonable length.
 const ENTRY_BYTES_MAX: usize = 2_048;
 
@@ -216,6 +219,7 @@ mod tests {
             memory: 1 << 40,
             max_memory: Some(1 << 40),
             missing: 32_768,
+            partitions: Some(32_768),
             hints_held: 1 << 24,
             hints_for: vec![NodeTag(number); HINTS_FOR_MAX],
             started_at: Millis(1 << 41),
