@@ -35,6 +35,10 @@ pub enum RingCommand {
         quorate ring staleness --watch --socket ./quorate-dev/node-0/admin.sock"
     )]
     Staleness(StatusArgs),
+    /// Let a node join again that has left the ring, or whose join was aborted.
+    #[command(after_help = "Examples:\n  quorate ring join\n\n\
+        The node that gets the request joins. A node that is started joins by itself.")]
+    Join(ChangeArgs),
     /// Let a node leave the ring: the other nodes take over its data first.
     #[command(after_help = "Examples:\n  quorate ring leave\n  quorate ring leave cache-3")]
     Leave(LeaveArgs),
@@ -144,6 +148,7 @@ pub fn run(command: &RingCommand, out: &mut dyn Write) -> anyhow::Result<()> {
         RingCommand::Status(args) => repeat(args.watch, out, |out| status(args, out)),
         RingCommand::Owners(args) => owners(args, out),
         RingCommand::Staleness(args) => repeat(args.watch, out, |out| staleness(args, out)),
+        RingCommand::Join(args) => change(args, [RingRequest::Join], &[], out),
         RingCommand::Leave(args) => {
             let gone = match &args.node {
                 Some(node) => node.clone(),
@@ -238,14 +243,16 @@ fn ring(args: &ChangeArgs) -> anyhow::Result<RingStatus> {
     }
 }
 
-/// Requests a change of the ring, and waits until it is done and these nodes have left.
+/// Requests a change of the ring, and waits until it is done: these nodes have left, and a node that joins is a member.
 fn change(
     args: &ChangeArgs,
     requests: impl IntoIterator<Item = RingRequest>,
     gone: &[String],
     out: &mut dyn Write,
 ) -> anyhow::Result<()> {
+    let mut joins = false;
     for request in requests {
+        joins |= request == RingRequest::Join;
         let AdminReply::RingRequested = args.admin.ask(&AdminRequest::Ring(request))? else {
             bail!("unexpected reply: the node runs another version of quorate");
         };
@@ -258,20 +265,9 @@ fn change(
     loop {
         let ring = ring(args)?;
         let staying = ring.nodes.iter().find(|node| gone.contains(&node.id));
-        if ring.change.is_none() && staying.is_none() {
-            let (count, end) = (
-                ring.nodes.len(),
-                if ring.nodes.len() == 1 { "" } else { "s" },
-            );
-            match args.admin.json {
-                true => writeln!(
-                    out,
-                    "{}",
-                    serde_json::json!({ "done": true, "nodes": count })
-                )?,
-                false => writeln!(out, "done: the ring has {count} node{end}")?,
-            }
-            return Ok(());
+        let is_member = ring.nodes.iter().any(|node| node.id == ring.self_id);
+        if ring.change.is_none() && staying.is_none() && (is_member || !joins) {
+            return write_done(ring.nodes.len(), args.admin.json, out);
         }
         if let Some(node) =
             staying.filter(|node| ring.change.is_none() && node.leaves == Some(false))
@@ -308,6 +304,19 @@ fn change(
         )]
         std::thread::sleep(CHANGE_INTERVAL);
     }
+}
+
+fn write_done(count: usize, is_json: bool, out: &mut dyn Write) -> anyhow::Result<()> {
+    let end = if count == 1 { "" } else { "s" };
+    match is_json {
+        true => writeln!(
+            out,
+            "{}",
+            serde_json::json!({ "done": true, "nodes": count })
+        )?,
+        false => writeln!(out, "done: the ring has {count} node{end}")?,
+    }
+    Ok(())
 }
 
 /// How far a change is, in one line.

@@ -77,6 +77,9 @@ pub enum RingRequestError {
     /// A member cannot join.
     #[error("`{0}` is in the ring already")]
     IsMember(NodeId),
+    /// A node cannot join while it is leaving.
+    #[error("`{0}` is leaving the ring: wait until it has left, or use `quorate ring abort`")]
+    IsLeaving(NodeId),
     /// The member table lacks this member.
     #[error("`{0}` is not known to this node yet")]
     Unknown(NodeId),

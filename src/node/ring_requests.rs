@@ -1,4 +1,4 @@
-//! What an administrator can request of the ring: that a node leaves it, or that a change is aborted.
+//! What an administrator can request of the ring: that a node joins or leaves it, or that a change is aborted.
 
 use std::collections::BTreeMap;
 
@@ -23,6 +23,8 @@ pub enum RingRequest {
     Replace(String, String),
     /// The present change is aborted.
     Abort,
+    /// The node that gets the request joins again, after it has left or its join was aborted.
+    Join,
 }
 
 /// What a node needs to start a change of the ring.
@@ -71,6 +73,7 @@ impl RingDesk<'_> {
             }
             RingRequest::Replace(old, new) => self.replace(old, new),
             RingRequest::Abort => self.abort(),
+            RingRequest::Join => self.join(),
             // Handled above.
             RingRequest::RemoveForced(_) => Ok(()),
         }
@@ -141,6 +144,17 @@ impl RingDesk<'_> {
             .map(|(id, load)| (id, load.new_disk))
             .chain([(self.own.clone(), own)]);
         all.filter_map(|(id, disk)| Some((id, disk?))).collect()
+    }
+
+    fn join(&self) -> Result<(), RingRequestError> {
+        let mut nodes = self.directory.candidates().into_iter();
+        let shall_leave =
+            nodes.any(|node| node.entry.id == *self.own && node.entry.state == MemberState::Left);
+        if shall_leave && self.view.member(self.own.tag()).is_some() {
+            return Err(RingRequestError::IsLeaving(self.own.clone()));
+        }
+        self.directory.set_wanted(self.own, Wanted::Stays);
+        Ok(())
     }
 
     fn replace(&self, old: &str, new: &str) -> Result<(), RingRequestError> {

@@ -258,6 +258,8 @@ fn impossible_changes_are_refused_with_the_reason() {
     eventually("it sees the ring without itself", PATIENCE, || {
         members(&cluster, 2).is_some_and(|names| names == ["node-0", "node-1"])
     });
+    let (text, is_done) = cluster.ask(2, &["ring", "join"]);
+    assert!(is_done && text.contains("the ring has 3 nodes"), "{text}");
 }
 
 #[test]
