@@ -477,7 +477,8 @@ impl NodeStatus {
                 view: &view,
                 directory: &*directory,
             };
-            desk.submit(&request)
+            // Before the reply: otherwise a crash would lose a request that was acknowledged.
+            desk.submit(&request).inspect(|()| directory.save_wanted())
         };
         self.env.tasks.offload(submit).await?
     }

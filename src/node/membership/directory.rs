@@ -58,6 +58,9 @@ pub trait Directory: DigestGossip {
         false
     }
 
+    /// Writes what [`Self::set_wanted`] has noted to disk now, if that is possible. It blocks for the disk.
+    fn save_wanted(&self) {}
+
     /// Publishes another zone and weight of this node.
     fn set_share(&self, _share: Share) {}
 

@@ -307,6 +307,11 @@ impl Directory for Membership {
         self.0.roster().set_wanted(id, wanted)
     }
 
+    fn save_wanted(&self) {
+        // With a full disk the ring must still be able to change.
+        self.0.save_table();
+    }
+
     fn set_share(&self, share: Share) {
         self.0.roster().set_share(share);
     }

@@ -209,6 +209,17 @@ async fn a_node_restarts_with_a_full_disk() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_saved_request_to_leave_survives_a_crash() {
+    let [first, second, _third] = three(&MemoryGossip::default()).await;
+    assert!(first.membership.set_wanted(&second.id, Wanted::Leaves));
+    first.membership.save_wanted();
+    let stored = read_table(&*first.env.disk, &config(0).params)
+        .unwrap()
+        .unwrap();
+    assert_eq!(stored.get(&second.id).unwrap().state, MemberState::Left);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_restarted_node_counts_twice_for_seconds_only() {
     let network = MemoryGossip::default();
     let [first, second, third] = three(&network).await;
