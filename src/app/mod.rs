@@ -202,6 +202,7 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
     };
     let channels = Arc::clone(&plan.channels);
     let peer_server = peer_server(&status, Arc::clone(&plan.service), Arc::clone(&channels));
+    let sync = plan.sync(Arc::clone(&peer_server));
     let client_settings = watch::Sender::new(parts::client_settings(settings)?);
     Ok(Node {
         client_server: Arc::new(ClientServer::new(client_server::Parts {
@@ -216,7 +217,7 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
         #[cfg(feature = "testing")]
         service: Arc::clone(&plan.service),
         status,
-        sync: Some(plan.sync()),
+        sync: Some(sync),
         replay: Some(plan.replay()),
         evictor: Some(plan.evictor()),
         channels,
@@ -287,7 +288,7 @@ impl Plan<'_> {
         })
     }
 
-    fn sync(&self) -> SyncTask {
+    fn sync(&self, peer_server: Arc<PeerServer>) -> SyncTask {
         let head_start = head_start(
             self.settings.request_timeout,
             self.held.replica.value_bytes_max(),
@@ -302,6 +303,7 @@ impl Plan<'_> {
             hasher: self.hasher,
             transport: Arc::clone(&self.transport),
             transfers: Arc::clone(&self.transfers),
+            frames_served: Box::new(move || peer_server.frames_served()),
             begins_at: self.env.clock.monotonic() + head_start,
         }
     }

@@ -156,6 +156,21 @@ impl Tasks {
         done.map_err(|_panicked| ComputeError::Ended)
     }
 
+    /// The same on a thread for background work, which gives way to requests whenever the work calls
+    /// [`give_way`](super::give_way).
+    pub async fn offload_background<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, ComputeError> {
+        let Some(runtimes) = self.pool.runtimes.get() else {
+            return self.offload(work).await;
+        };
+        let done = self
+            .tracker
+            .track_future(runtimes.background.spawn_blocking(work));
+        done.await.map_err(|_panicked| ComputeError::Ended)
+    }
+
     /// Wraps bytes so that their memory is freed on a background thread: for large ones this takes milliseconds. If the
     /// processors are busy, many may wait for that. Above a limit, they are freed at once.
     #[must_use]

@@ -25,6 +25,8 @@ mod pace;
 mod peer_clocks;
 pub mod pubsub;
 #[cfg(feature = "server")]
+mod received_pages;
+#[cfg(feature = "server")]
 pub mod record_pages;
 pub mod replica;
 #[cfg(feature = "server")]

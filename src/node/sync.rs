@@ -30,29 +30,26 @@
 //! member. Until then a node does not become complete. This matters after the loss of a disk: such a node starts like the
 //! first node of a new cluster, and it must not conclude from finding no other nodes that there are none.
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_bytes::Bytes as ByteSlice;
-use thiserror::Error;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tracing::{debug, info, warn};
 
 use super::call::call;
 use super::flush_exchange::FlushExchange;
-use super::record_pages::{BrokenSeal, RecordPage};
-use super::replica::{Replica, Written};
-use super::transfers::Transfers;
+use super::received_pages::{Copied, PageOutcome, Storing};
+use super::record_pages::RecordPage;
+use super::replica::Replica;
+use super::transfers::{CopyRounds, LONG_BYTES, Transfers};
 use crate::env::Env;
-use crate::model::{
-    HashedKey, HlcTime, KeyHasher, Millis, NodeTag, PartitionId, RecordRef, Stamp, check_key,
-};
+use crate::model::{HlcTime, KeyHasher, NodeTag, PartitionId};
 use crate::net::{CallError, Lane, Operations, Response, Transport, time_budget};
-use crate::ring::{Member, MemberState, Partitions, Phase, Role, View};
-use crate::wire::{FrameError, FrameReader, Operation, Refusal, WireRecord};
+use crate::ring::{Member, MemberState, Phase, Role, View};
+use crate::wire::{FrameError, Operation};
 
 /// The task that keeps the partitions of one node complete.
 pub struct SyncTask {
@@ -72,6 +69,8 @@ pub struct SyncTask {
     pub transport: Arc<dyn Transport>,
     /// How fast it copies.
     pub transfers: Arc<Transfers>,
+    /// Returns how many frames of peers this node has answered. If that grows fast, copying gives way to them.
+    pub frames_served: Box<dyn Fn() -> u64 + Send + Sync>,
     /// When copying begins. Before that, writes that this node acknowledged before its restart may still be
     /// on their way to the other homes; see [`head_start`].
     pub begins_at: Instant,
@@ -121,17 +120,6 @@ struct Copying {
     copied: BTreeSet<NodeTag>,
     /// How far the copy from each node has got.
     at: BTreeMap<NodeTag, Copied>,
-}
-
-/// What was copied from one node so far.
-#[derive(Debug, Default)]
-struct Copied {
-    /// The key hash after which to continue.
-    after: Option<u64>,
-    /// Whether the node was not complete when it sent one of the pages.
-    is_partial: bool,
-    /// The hashes of the keys in all pages.
-    keys: HashSet<u64>,
 }
 
 impl Copying {
@@ -330,44 +318,40 @@ impl SyncTask {
         self.replica.set_copying(!progress.homes.is_empty());
     }
 
-    /// Requests pages of several partitions from every source at once, until all is copied or there is no
-    /// more progress.
+    /// Requests pages of several partitions from every source in rounds, until all is copied or there is no more progress.
     async fn copy(&self, progress: &mut Progress) {
+        let clock = &self.env.clock;
+        let mut rounds = CopyRounds::new((self.frames_served)(), clock.monotonic());
         loop {
-            let mut calls = Vec::new();
             let mut wanted: BTreeMap<NodeTag, Vec<PartitionId>> = BTreeMap::new();
             for (&partition, copying) in &progress.homes {
                 for home in copying.missing(&progress.holders) {
                     let partitions = wanted.entry(home).or_default();
-                    if partitions.len() < PARTITIONS_A_CALL {
+                    if partitions.len() < rounds.partitions_max(home) {
                         partitions.push(partition);
                     }
                 }
             }
-            for (home, partitions) in wanted {
-                if let Ok(reply) = self.ask(home, &partitions, progress) {
-                    calls.push((home, partitions, reply));
-                }
-            }
             let (mut has_moved, mut bytes) = (false, 0);
-            for (home, partitions, reply) in calls {
-                // Resolves at the call's deadline at the latest.
-                if let Ok(pages) = reply.await {
-                    let now = self.env.clock.monotonic();
-                    self.replica.note_peer_clock(home, pages.clock, now);
-                    bytes += pages
-                        .pages
-                        .iter()
-                        .map(|page| page.bytes() as u64)
-                        .sum::<u64>();
-                    let source = (pages.is_complete, pages.clock);
-                    for (partition, page) in partitions.into_iter().zip(pages.pages) {
-                        has_moved |= self.take(progress, home, partition, page, source).await;
+            for sources in Vec::from_iter(wanted).chunks(rounds.sources_max()) {
+                let calls = sources.iter().filter_map(|(home, partitions)| {
+                    let reply = self.ask(*home, partitions, progress).ok()?;
+                    Some((*home, partitions, reply))
+                });
+                for (home, partitions, reply) in Vec::from_iter(calls) {
+                    // Resolves at the call's deadline at the latest.
+                    if let Ok(pages) = reply.await {
+                        self.replica
+                            .note_peer_clock(home, pages.clock, clock.monotonic());
+                        rounds.on_response(home, pages.pages.len(), pages.bytes());
+                        bytes += pages.bytes();
+                        has_moved |= self.take(progress, home, partitions, pages).await;
                     }
                 }
             }
             self.conclude(progress);
-            let now = self.env.clock.monotonic();
+            let now = clock.monotonic();
+            rounds.on_round_end((self.frames_served)(), now);
             sleep_until(self.transfers.on_received(bytes, now)).await;
             if !has_moved || self.waits_for_room() {
                 return;
@@ -398,130 +382,59 @@ impl SyncTask {
         )
     }
 
-    /// Stores one page from one source. Returns whether that made progress.
+    /// Stores the pages of these partitions from one source. Returns whether that made progress.
     async fn take(
         &self,
         progress: &mut Progress,
         home: NodeTag,
-        partition: PartitionId,
-        page: RecordPage,
-        (is_complete, clock): (bool, HlcTime),
+        partitions: &[PartitionId],
+        pages: Pages,
     ) -> bool {
-        let Some(copying) = progress.homes.get_mut(&partition) else {
-            return false;
-        };
-        let wall = self.env.clock.wall();
-        if self
-            .replica
-            .observe(Stamp::fresh(page.floor), wall)
-            .is_err()
-        {
-            // A floor from a wrong clock would keep out all writes.
-            return false;
-        }
-        let copied = copying.at.entry(home).or_default();
-        let RecordPage { next, floor, .. } = page;
+        let is_long = pages.bytes() >= LONG_BYTES;
         let storing = Storing {
             replica: Arc::clone(&self.replica),
             hasher: self.hasher,
             partitions: self.view.borrow().params().partitions,
-            clock,
-            wall,
+            clock: pages.clock,
+            is_complete: pages.is_complete,
+            wall: self.env.clock.wall(),
         };
-        // A page takes a fraction of a millisecond, and there are thousands of them.
-        let stored = self.env.tasks.offload(move || storing.store(page)).await;
-        match stored {
-            Ok(Ok((keys, true))) => copied.keys.extend(keys),
-            // Some records could not be stored: the page is requested again. Or the node is stopping.
-            Ok(Ok((_, false))) | Err(_) => return false,
-            Ok(Err(error)) => {
-                warn!(%error, "received a malformed page of records");
-                return false;
-            }
-        }
-        copied.is_partial |= !is_complete;
-        copied.after = next;
-        if next.is_none() {
-            let was_complete = !copied.is_partial;
-            let keys = std::mem::take(&mut copied.keys);
-            copying.at.remove(&home);
-            copying.copied.insert(home);
-            if was_complete {
-                copying.complete.insert(home);
-                let replica = Arc::clone(&self.replica);
-                let merge = move || {
-                    let is_held = |hash| keys.contains(&hash);
-                    replica.merge_floor(partition, floor, is_held, wall);
-                };
-                // It looks at all records of a group. An error: the node is stopping.
-                let _ended = self.env.tasks.offload(merge).await;
-            }
-        }
-        true
-    }
-}
-
-/// Why a page is requested again.
-#[derive(Debug, Error)]
-enum BadPage {
-    #[error(transparent)]
-    Altered(#[from] BrokenSeal),
-    #[error(transparent)]
-    Malformed(#[from] FrameError),
-}
-
-/// What is needed to store the records of a page.
-struct Storing {
-    replica: Arc<Replica>,
-    hasher: KeyHasher,
-    partitions: Partitions,
-    /// The clock of the sender.
-    clock: HlcTime,
-    wall: Millis,
-}
-
-impl Storing {
-    /// Stores the records of a page. Returns the hashes of their keys, and whether this node now holds each of them, or a
-    /// newer version that the sender would accept as well, judging by its `clock`.
-    fn store(&self, page: RecordPage) -> Result<(Vec<u64>, bool), BadPage> {
-        let RecordPage { count, records, .. } = page.open()?;
-        let (mut keys, mut has_all) = (Vec::new(), true);
-        let mut names = Vec::new();
-        let mut records = FrameReader::new(&records);
-        for _ in 0..count {
-            let (key, record): (&ByteSlice, WireRecord<'_>) = records.read()?;
-            check_key(key).map_err(FrameError::from)?;
-            let hash = self.hasher.hash(key);
-            keys.push(hash);
-            names.push(key);
-            // Computed here, because the peer may send records of another partition.
-            let key = HashedKey {
-                bytes: key,
-                hash,
-                partition: self.partitions.of(hash),
+        let received = partitions
+            .iter()
+            .zip(pages.pages)
+            .filter_map(|(&partition, page)| {
+                let copied = progress.homes.get_mut(&partition)?.at.remove(&home);
+                Some((partition, page, copied.unwrap_or_default()))
+            });
+        let received = Vec::from_iter(received);
+        let store = move || {
+            Vec::from_iter(received.into_iter().map(|(partition, page, mut copied)| {
+                let outcome = storing.take(partition, page, &mut copied);
+                (partition, outcome, copied)
+            }))
+        };
+        let stored = match is_long {
+            true => self.env.tasks.offload_background(store).await,
+            // On a busy machine, to wait for a background thread would take far longer than the work.
+            false => self.env.tasks.offload(store).await,
+        };
+        let mut has_moved = false;
+        // An error: the node is stopping.
+        for (partition, outcome, copied) in stored.unwrap_or_default() {
+            has_moved |= outcome != PageOutcome::Rejected;
+            let Some(copying) = progress.homes.get_mut(&partition) else {
+                continue;
             };
-            // Newer wins, as for every write.
-            match self.replica.copy(key, RecordRef::from(record), self.wall) {
-                Ok(Written::Applied(_)) => {}
-                Ok(Written::Superseded(by)) => {
-                    let held = by.stamp.unwrap_or_default().newest();
-                    has_all &= self.replica.is_acceptable(held, self.clock);
-                }
-                // An update of this key is in progress: the page is requested again.
-                Ok(Written::Promised(_)) => has_all = false,
-                // This node never stores such a value, so it is as complete as it can be.
-                Err(Refusal::TooBig) => {}
-                Err(refusal) => {
-                    debug!(%refusal, "skipped a record");
-                    has_all = false;
-                }
+            if outcome == PageOutcome::Last {
+                copying.copied.insert(home);
+                copying
+                    .complete
+                    .extend((!copied.is_partial).then_some(home));
+            } else {
+                copying.at.insert(home, copied);
             }
         }
-        let uses = records.read::<&ByteSlice>().map_or(&[][..], |uses| uses);
-        for (name, &uses) in names.iter().zip(uses).filter(|(_, uses)| **uses > 0) {
-            self.replica.raise_uses(name, uses);
-        }
-        Ok((keys, has_all))
+        has_moved
     }
 }
 
@@ -530,6 +443,12 @@ struct Pages {
     pages: Vec<RecordPage>,
     is_complete: bool,
     clock: HlcTime,
+}
+
+impl Pages {
+    fn bytes(&self) -> u64 {
+        self.pages.iter().map(|page| page.bytes() as u64).sum()
+    }
 }
 
 fn read_pages(response: &mut Response<'_>) -> Result<Pages, FrameError> {
@@ -550,9 +469,6 @@ fn read_pages(response: &mut Response<'_>) -> Result<Pages, FrameError> {
 
 /// After this time, nothing is expected any more from a node that is being removed.
 const GONE_AFTER: Duration = Duration::from_secs(30);
-/// Small enough to keep a response below a few megabytes, large enough to get through 4,096 empty partitions
-/// quickly.
-const PARTITIONS_A_CALL: usize = 32;
 /// A node that does not reply delays copying from the others by this much.
 const CALL_MAX: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
@@ -562,9 +478,9 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 mod tests {
     use super::*;
     use crate::env::{Clock, MemoryDisk, SeededRng, SystemClock, Tasks};
-    use crate::model::{EvictionTurn, Expiry, Hlc, Kind, Millis, Version};
+    use crate::model::{EvictionTurn, Expiry, HashedKey, Hlc, Kind, Millis, RecordRef, Version};
     use crate::net::MemoryNetwork;
-    use crate::node::replica::{EvictionTurns, SyncState};
+    use crate::node::replica::{EvictionTurns, SyncState, Written};
     use crate::ring::{Member, Partitions, RingParams};
     use crate::store::{Limits, Store};
 
@@ -602,6 +518,7 @@ mod tests {
             hasher,
             transport: Arc::new(network.transport(self_tag)),
             transfers: Arc::new(Transfers::new(u64::MAX)),
+            frames_served: Box::new(|| 0),
             begins_at: SystemClock.monotonic(),
         }
     }

@@ -1,10 +1,12 @@
 //! What this node copies from others when it becomes a home of partitions: how fast, and how much so far.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::time::Instant;
 
 use super::pace::Pace;
+use crate::model::NodeTag;
 
 /// The limit for copied data, and a count of it.
 #[derive(Debug)]
@@ -47,5 +49,92 @@ impl Transfers {
     }
 }
 
+/// How much a node requests at once in each round of a copy.
+///
+/// A source that is busy delays its responses. That protects the receiver only if it waits for one source after the other:
+/// otherwise the long responses of all of them arrive together, and the writes of clients wait behind them.
+#[derive(Debug)]
+pub(super) struct CopyRounds {
+    /// How many frames of peers this node had served when the present round began, and when that was.
+    frames: u64,
+    begun: Instant,
+    has_long_response: bool,
+    is_yielding: bool,
+    /// How many pages fitted into the last response of each source.
+    pages: BTreeMap<NodeTag, usize>,
+}
+
+impl CopyRounds {
+    pub(super) const fn new(frames: u64, now: Instant) -> Self {
+        Self {
+            frames,
+            begun: now,
+            has_long_response: false,
+            is_yielding: false,
+            pages: BTreeMap::new(),
+        }
+    }
+
+    /// A source has sent so many pages, with so many bytes together.
+    pub(super) fn on_response(&mut self, source: NodeTag, pages: usize, bytes: u64) {
+        if bytes >= LONG_BYTES {
+            self.has_long_response = true;
+            self.pages.insert(source, pages);
+        } else {
+            self.pages.remove(&source);
+        }
+    }
+
+    /// A round has ended, and this node has served so many frames since its start.
+    pub(super) fn on_round_end(&mut self, frames: u64, now: Instant) {
+        let served = u128::from(frames.saturating_sub(self.frames));
+        let took_ms = now.saturating_duration_since(self.begun).as_millis().max(1);
+        let is_busy = served * 1_000 >= took_ms * BUSY_FRAMES_PER_S;
+        self.is_yielding = std::mem::take(&mut self.has_long_response) && is_busy;
+        (self.frames, self.begun) = (frames, now);
+    }
+
+    /// How many sources may work for this node at the same time.
+    pub(super) const fn sources_max(&self) -> usize {
+        if self.is_yielding { 1 } else { usize::MAX }
+    }
+
+    /// How many partitions to request from a source. It sorts the records of all of them, also of those that do not fit
+    /// into its response.
+    pub(super) fn partitions_max(&self, source: NodeTag) -> usize {
+        let fitted = self.pages.get(&source);
+        fitted.map_or(PARTITIONS_MAX, |pages| (2 * pages).clamp(1, PARTITIONS_MAX))
+    }
+}
+
+/// A response with so many bytes delays the requests behind it noticeably.
+pub(super) const LONG_BYTES: u64 = 64 * 1024;
+/// Gossip, digests and clock probes are far fewer frames.
+const BUSY_FRAMES_PER_S: u128 = 300;
+/// Enough to get through 4,096 empty partitions quickly.
+const PARTITIONS_MAX: usize = 32;
 /// Measured with records of 1 KiB, and five nodes on two cores.
 const UNLIMITED_BYTES_PER_S: u64 = 50_000_000;
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::env::{Clock, SystemClock};
+
+    #[test]
+    fn a_busy_node_copies_long_pages_from_one_source_at_a_time() {
+        let (source, mut now) = (NodeTag(1), SystemClock.monotonic());
+        let mut rounds = CopyRounds::new(0, now);
+        let mut round = |frames, bytes| {
+            now += Duration::from_millis(10);
+            rounds.on_response(source, 2, bytes);
+            rounds.on_round_end(frames, now);
+            (rounds.sources_max(), rounds.partitions_max(source))
+        };
+        assert_eq!(round(1, LONG_BYTES), (usize::MAX, 4), "it is idle");
+        assert_eq!(round(50, LONG_BYTES), (1, 4));
+        assert_eq!(round(100, 1_000), (usize::MAX, PARTITIONS_MAX));
+    }
+}

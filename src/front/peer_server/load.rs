@@ -22,10 +22,15 @@ impl Load {
         self.frames.fetch_add(1, Ordering::Relaxed);
     }
 
+    /// How many frames were answered.
+    pub(super) fn frames(&self) -> u64 {
+        self.frames.load(Ordering::Relaxed)
+    }
+
     /// How long to wait after work for a copy that began at `begun` and has ended now. Not at all if there were hardly any
     /// requests since the last call.
     pub(super) fn pause(&self, begun: Instant, now: Instant) -> Duration {
-        let frames = self.frames.load(Ordering::Relaxed);
+        let frames = self.frames();
         let before = lock(&self.seen).replace((frames, now));
         let Some((before, at)) = before else {
             return Duration::ZERO;

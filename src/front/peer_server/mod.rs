@@ -435,6 +435,12 @@ impl PeerServer {
         let _set = self.keeper.set(keeper);
     }
 
+    /// How many frames were answered at once since the start.
+    #[must_use]
+    pub fn frames_served(&self) -> u64 {
+        self.load.frames()
+    }
+
     /// Sets the proposer that applies updates. Until then, updates are refused.
     pub fn set_proposer(&self, proposer: Proposer) {
         // Later calls have no effect.
