@@ -4,6 +4,7 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::parent_id;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -13,6 +14,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use quorate::env::{Clock, SystemClock};
+use quorate::front::admin::{self, AdminReply, AdminRequest};
 use redis::Commands;
 use tempfile::TempDir;
 
@@ -302,6 +304,14 @@ impl Cluster {
         let socket = self.nodes[seen_by].socket.to_str().unwrap();
         let output = quorate(&["ring", "status", "--json", "--socket", socket]);
         serde_json::from_slice(&output.stdout).unwrap_or_default()
+    }
+
+    /// Sends a request to the admin socket of a node. Unlike a command, this starts no process, so it does not disturb
+    /// measurements. `None`: the node does not reply.
+    pub(crate) fn request(&self, node: usize, request: &AdminRequest) -> Option<AdminReply> {
+        let stream = UnixStream::connect(&self.nodes[node].socket).ok()?;
+        stream.set_read_timeout(Some(PATIENCE)).ok()?;
+        admin::ask(&stream, request).ok()
     }
 
     /// A metric without labels. `None`: the node does not reply, or has no such metric.

@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 
+use quorate::front::admin::{AdminReply, AdminRequest};
+
 use crate::common::{Cluster, PATIENCE, QUORATE, eventually, quorate, signal};
 
 /// A client that notices before a command that its connection has ended, as the pools of client libraries do. It never
@@ -156,7 +158,8 @@ pub(crate) fn take_over(cluster: &mut Cluster, node: usize) {
     let before = replaced(cluster);
     cluster.take_over(node);
     eventually("the old process has stopped", PATIENCE, || {
-        replaced(cluster) > before && cluster.ask(node, &["health", "--ready"]).1
+        replaced(cluster) > before
+            && cluster.request(node, &AdminRequest::Ready) == Some(AdminReply::Ready(None))
     });
 }
 

@@ -6,6 +6,9 @@ mod clients;
 use std::time::Duration;
 
 use quorate::env::{Clock, SeededRng, SystemClock};
+use quorate::front::admin::{AdminReply, AdminRequest};
+use quorate::front::doctor::Severity;
+use quorate::node::status::{NodeRow, NodeState, RingStatus};
 
 use self::clients::{Phase, Work};
 use crate::checker::check_linearizable;
@@ -128,9 +131,8 @@ impl Ring {
             Change::Remove => {
                 self.cluster.kill(leaving);
                 let is_down = |seen_by: usize| {
-                    let ring = self.cluster.ring_status(seen_by);
-                    let mut nodes = ring["nodes"].as_array().into_iter().flatten();
-                    nodes.any(|node| node["id"] == *name && node["reachable"] == false)
+                    let mut nodes = self.status(seen_by).into_iter().flat_map(|ring| ring.nodes);
+                    nodes.any(|node| node.id == name && !node.reachable)
                 };
                 eventually("it is seen as down", PATIENCE, || {
                     (0..WITH_CLIENTS).all(is_down)
@@ -223,21 +225,20 @@ impl Ring {
     fn settle(&self) {
         let mut names: Vec<String> = self.members.iter().map(|n| format!("node-{n}")).collect();
         names.sort_unstable();
-        let has_members = |seen_by: usize| {
-            let ring = self.cluster.ring_status(seen_by);
-            let nodes = ring["nodes"].as_array().into_iter().flatten();
-            let up = nodes.map(|node| (node["reachable"] == true).then(|| node["id"].as_str()));
-            let mut up: Vec<&str> = up.map(|name| name.flatten().unwrap_or("down")).collect();
-            up.sort_unstable();
-            ring["change"].is_null() && up == names
+        let is_settled = |ring: RingStatus| {
+            let is_complete =
+                |node: &NodeRow| node.id != ring.self_id || node.state == NodeState::Up;
+            let are_up = ring
+                .nodes
+                .iter()
+                .all(|node| node.reachable && is_complete(node));
+            ring.change.is_none() && are_up && ring.nodes.iter().map(|node| &node.id).eq(&names)
         };
         let begun = SystemClock.monotonic();
-        let is_complete =
-            |member: usize| self.cluster.metric(member, "quorate_partitions_unsure") == Some(0);
         let mut waiting = self.members.clone();
         // One at a time: to ask all of them all the time would slow down the requests that are measured.
         while let Some(&member) = waiting.last() {
-            if is_complete(member) && has_members(member) {
+            if self.status(member).is_some_and(is_settled) {
                 waiting.pop();
                 continue;
             }
@@ -248,6 +249,44 @@ impl Ring {
             }
             std::thread::park_timeout(POLL);
         }
+    }
+
+    fn status(&self, seen_by: usize) -> Option<RingStatus> {
+        let AdminReply::RingStatus(ring) =
+            self.cluster.request(seen_by, &AdminRequest::RingStatus)?
+        else {
+            return None;
+        };
+        Some(ring)
+    }
+
+    /// Waits until all members report the same whole ring, with all copies of each partition, and `doctor` finds nothing
+    /// wrong with it.
+    fn check_reports(&self) {
+        eventually("all report the same whole ring", SETTLED_MAX, || {
+            let epoch = self.status(0).map(|ring| ring.ring_epoch);
+            let is_whole = |ring: RingStatus| {
+                let copies: usize = ring.nodes.iter().map(|node| node.partitions).sum();
+                let is_idle = |node: &NodeRow| node.state == NodeState::Up && node.moving == 0;
+                Some(ring.ring_epoch) == epoch
+                    && ring.change.is_none()
+                    && ring.nodes.iter().all(is_idle)
+                    && copies == ring.partitions as usize * usize::from(ring.n)
+            };
+            self.members
+                .iter()
+                .all(|member| self.status(*member).is_some_and(is_whole))
+        });
+        eventually("doctor finds the ring in order", SETTLED_MAX, || {
+            let Some(AdminReply::Doctor(report)) = self.cluster.request(0, &AdminRequest::Doctor)
+            else {
+                return false;
+            };
+            let mut findings = report.findings.iter();
+            findings.all(|of| {
+                of.severity == Severity::Ok || !["nodes", "quorums", "ring"].contains(&&*of.check)
+            })
+        });
     }
 
     /// Waits until all copies of everything are equal.
@@ -313,6 +352,9 @@ fn a_ring_that_changes_all_the_time_fails_no_request_and_loses_nothing() {
             let from = work.elapsed();
             ring.make(change, is_disturbed);
             phases.push(Phase::new(name, from, work.elapsed()));
+            if is_disturbed {
+                ring.check_reports();
+            }
         }
         drop(stop);
         clients
