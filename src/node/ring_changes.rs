@@ -377,7 +377,7 @@ impl RingChanges {
         };
         let need = u8::try_from(need).unwrap_or(u8::MAX);
         let value = Bytes::from(next.to_bytes());
-        let decided = self.proposing.decide(epoch, (&voters, need), value).await;
+        let decided = self.proposing.decide(epoch, &voters, need, value).await;
         let decided = decided.and_then(|bytes| RingRecord::from_bytes(&bytes));
         let Some(decided) = decided else {
             info!(

@@ -10,14 +10,14 @@ use super::answer::{HomeReply, failed, home_reply};
 use super::reply_queue::{ReplyQueue, Waiting};
 use crate::command::{Change, Copied, Limit, Reply};
 use crate::env::Env;
-use crate::model::{Database, Flushes, Hlc, Kind, NodeTag, RecordRef, Version};
+use crate::model::{Database, Flushes, Hlc, Kind, NodeTag, Record, RecordRef, Version};
 use crate::net::{CallError, Lane, Operations, Response, Transport};
 use crate::node::replica::Replica;
 use crate::node::ring_keeper::RingKeeper;
 use crate::protocol::{
     JointVoters, UpdateAction, UpdateId, UpdateOp, UpdatePlan, Updated, Updates,
 };
-use crate::wire::{Operation, WireProposal, encode, to_wire};
+use crate::wire::{Operation, WireProposal, to_wire};
 
 /// What a proposer of an epoch needs from its node.
 #[derive(Debug, Clone)]
@@ -32,13 +32,34 @@ pub(in crate::node) struct Proposing {
     pub(in crate::node) keeper: Arc<RingKeeper>,
 }
 
+/// What voters are requested to do in one round.
+struct VoteRequest {
+    epoch: u64,
+    ballot: Version,
+    /// The record to accept, and its lineage; `None`: a promise.
+    proposal: Option<(Record, Vec<u8>)>,
+}
+
+impl VoteRequest {
+    fn operation(&self) -> Operation<'_> {
+        match &self.proposal {
+            None => Operation::RingPromise(self.epoch, to_wire(self.ballot)),
+            Some((record, lineage)) => {
+                let proposal = WireProposal::new(RecordRef::from(record), lineage, None);
+                Operation::RingAccept(self.epoch, proposal)
+            }
+        }
+    }
+}
+
 impl Proposing {
     /// Proposes a value for an epoch. Returns the one that is decided, which may be that of another proposer; `None` if it is
     /// not known within a few seconds.
     pub(in crate::node) async fn decide(
         &self,
         epoch: u64,
-        (voters, need): (&[NodeTag], u8),
+        voters: &[NodeTag],
+        need: u8,
         value: Bytes,
     ) -> Option<Bytes> {
         let clock = &self.env.clock;
@@ -72,16 +93,23 @@ impl Proposing {
                     op.on_evaluated(evaluation.run(&Limit::at_once()), || None)?
                 }
                 UpdateAction::Promise => {
-                    let ask = Operation::RingPromise(epoch, to_wire(op.ballot()));
-                    self.ask(&ask, op.ballot(), voters, &replies).await;
+                    let request = VoteRequest {
+                        epoch,
+                        ballot: op.ballot(),
+                        proposal: None,
+                    };
+                    self.request_votes(request, voters, &replies).await;
                     self.wait(&mut op, &replies).await
                 }
                 UpdateAction::Accept => {
                     let proposed = op.proposal()?;
-                    let (record, lineage) = (&proposed.record, proposed.lineage.encode());
-                    let proposal = WireProposal::new(RecordRef::from(record), &lineage, None);
-                    let ask = Operation::RingAccept(epoch, proposal);
-                    self.ask(&ask, op.ballot(), voters, &replies).await;
+                    let proposal = Some((proposed.record.clone(), proposed.lineage.encode()));
+                    let request = VoteRequest {
+                        epoch,
+                        ballot: op.ballot(),
+                        proposal,
+                    };
+                    self.request_votes(request, voters, &replies).await;
                     self.wait(&mut op, &replies).await
                 }
             };
@@ -123,14 +151,8 @@ impl Proposing {
         }
     }
 
-    async fn ask(
-        &self,
-        ask: &Operation<'_>,
-        ballot: Version,
-        voters: &[NodeTag],
-        replies: &ReplyQueue,
-    ) {
-        let wall = self.env.clock.wall();
+    async fn request_votes(&self, request: VoteRequest, voters: &[NodeTag], replies: &ReplyQueue) {
+        let (ballot, wall) = (request.ballot, self.env.clock.wall());
         let deadline = self.env.clock.monotonic() + ROUND_MAX;
         for (home, &to) in voters
             .iter()
@@ -138,13 +160,13 @@ impl Proposing {
             .filter(|(_, to)| **to != self.self_tag)
         {
             let mut operations = Operations::new(self.replica.frame_context(wall));
-            operations.push(ask);
+            operations.push(&request.operation());
             let waiting = Waiting {
                 home,
                 ballot,
                 queue: replies.clone(),
             };
-            let kept = waiting.clone();
+            let unsent = waiting.clone();
             let on_response = move |response: Result<Response<'_>, CallError>| match response {
                 Ok(mut response) => waiting.read(&mut response),
                 Err(_) => {
@@ -158,21 +180,18 @@ impl Proposing {
                 .call(to, Lane::Bulk, &operations, deadline, sink)
                 .is_err()
             {
-                kept.fail();
+                unsent.fail();
             }
         }
         let Some(own) = voters.iter().position(|&to| to == self.self_tag) else {
             return;
         };
         // The vote waits for the disk.
-        let mut encoded = Vec::new();
-        encode(ask, &mut encoded);
         let keeper = Arc::clone(&self.keeper);
-        let vote = move || match crate::wire::FrameReader::new(&encoded).read() {
-            Ok(ask) => keeper.vote(&ask, |answer| {
+        let vote = move || {
+            keeper.vote(&request.operation(), |answer| {
                 home_reply(own, ballot, answer, |record| record.to_record())
-            }),
-            Err(_) => failed(own, ballot, None),
+            })
         };
         let voted = self.env.tasks.offload(vote).await;
         replies.push(voted.unwrap_or_else(|_ended| failed(own, ballot, None)));
