@@ -230,3 +230,280 @@ impl Proposing {
 /// A vote waits for a disk.
 const ROUND_MAX: Duration = Duration::from_secs(1);
 const DECIDE_MAX: Duration = Duration::from_secs(5);
+
+/// Whole decisions by real keepers, on virtual time. A seed determines delays, lost messages, restarts and emptied disks.
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::sync::Mutex;
+
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::env::{Clock, Disk, MemoryDisk, SeededRng, SystemClock, Tasks};
+    use crate::model::{HlcTime, KeyHasher, Millis, NodeId, lock};
+    use crate::net::{LateResponse, MemoryNetwork, PeerService};
+    use crate::node::replica::SyncState;
+    use crate::ring::{MemberState, Partitions, RingMember, RingRecord, Role};
+    use crate::store::{Limits, Store};
+    use crate::wire::{FrameError, FrameReader, ResponseHeader, encode, finish_frame, start_frame};
+
+    #[tokio::test(start_paused = true)]
+    async fn each_epoch_has_one_value() {
+        let mut epochs = 0;
+        for seed in 0..SEEDS {
+            let decided = run(seed, false).await;
+            assert_eq!(conflict(&decided), None, "seed {seed}");
+            epochs += decided.len() as u64;
+        }
+        assert!(epochs >= SEEDS * EPOCHS / 2, "only {epochs} epochs");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_keeper_that_forgets_its_promise_is_noticed() {
+        let mut is_noticed = false;
+        for seed in 0..SEEDS {
+            is_noticed = is_noticed || conflict(&run(seed, true).await).is_some();
+        }
+        assert!(is_noticed);
+    }
+
+    /// What proposers have taken for decided, by epoch.
+    type Decided = BTreeMap<u64, Vec<RingRecord>>;
+
+    /// The first epoch with two values.
+    fn conflict(decided: &Decided) -> Option<u64> {
+        let mut epochs = decided.iter();
+        let found = epochs.find(|(_, values)| values.iter().any(|value| *value != values[0]));
+        found.map(|(epoch, _)| *epoch)
+    }
+
+    #[derive(Debug)]
+    struct Cluster {
+        rng: SeededRng,
+        network: MemoryNetwork,
+        tasks: Tasks,
+        begun: Instant,
+        forgets_promises: bool,
+        nodes: Mutex<BTreeMap<NodeId, Proposing>>,
+        decided: Mutex<Decided>,
+    }
+
+    async fn run(seed: u64, forgets_promises: bool) -> Decided {
+        let tasks = Tasks::inline();
+        let cluster = Arc::new(Cluster {
+            rng: SeededRng::from_seed(seed),
+            network: MemoryNetwork::new(tasks.clone(), Duration::ZERO),
+            tasks: tasks.clone(),
+            begun: SystemClock.monotonic(),
+            forgets_promises,
+            nodes: Mutex::default(),
+            decided: Mutex::default(),
+        });
+        let ids = (0..3 + seed % 3).map(|number| format!("n{number}").parse().unwrap());
+        let ids: Vec<NodeId> = ids.collect();
+        for id in &ids {
+            cluster.start(id, Arc::new(MemoryDisk::default()));
+        }
+        let first = RingRecord::first(7, cluster.members());
+        cluster.node(&ids[0]).keeper.receive(first);
+        let faults = async {
+            while (lock(&cluster.decided).len() as u64) < EPOCHS {
+                cluster.pause(400).await;
+                let id = cluster.any_node();
+                let mut disk = cluster.node(&id).env.disk;
+                // One at a time: without a majority that has its votes, no epoch can follow.
+                let newest = lock(&cluster.decided)
+                    .values()
+                    .flatten()
+                    .next_back()
+                    .cloned();
+                let disks =
+                    |members: &[RingMember]| Vec::from_iter(members.iter().map(|of| of.disk));
+                let is_whole =
+                    newest.is_some_and(|of| disks(&of.members) == disks(&cluster.members()));
+                if is_whole && cluster.rng.fraction() < 0.3 {
+                    disk = Arc::new(MemoryDisk::default());
+                }
+                cluster.start(&id, disk);
+            }
+        };
+        drop(timeout(Duration::from_secs(60), faults).await);
+        tasks.stop();
+        lock(&cluster.decided).clone()
+    }
+
+    impl Cluster {
+        /// Starts a node, and ends its previous start wherever that is.
+        fn start(self: &Arc<Self>, id: &NodeId, disk: Arc<dyn Disk>) {
+            let clock = Arc::new(Hlc::new(Duration::from_secs(10)));
+            let limits = Limits {
+                partitions: 1,
+                tombstone_age: Duration::from_secs(600),
+            };
+            let store = Arc::new(Store::new(KeyHasher::new("test"), limits));
+            let state = SyncState::complete(Partitions::new(1).unwrap());
+            let node = Proposing {
+                self_tag: id.tag(),
+                writer: id.writer_tag(self.rng.next_u64()),
+                replica: Arc::new(Replica::new(
+                    store,
+                    Arc::clone(&clock),
+                    1 << 20,
+                    Arc::default(),
+                    state,
+                )),
+                clock,
+                transport: Arc::new(self.network.transport(id.tag())),
+                keeper: RingKeeper::open(id.clone(), Arc::clone(&disk), &self.rng).unwrap(),
+                env: Env {
+                    clock: Arc::new(VirtualClock(self.begun)),
+                    rng: self.rng.clone(),
+                    tasks: self.tasks.child(),
+                    disk,
+                },
+            };
+            if let Some(previous) = lock(&self.nodes).insert(id.clone(), node.clone()) {
+                previous.env.tasks.stop();
+            }
+            let voter = Voter(Arc::clone(self), id.clone());
+            self.network.connect(id.tag(), Arc::new(voter));
+            node.env.tasks.spawn(Arc::clone(self).propose(node.clone()));
+        }
+
+        /// Proposes one epoch after the other, each with a value that no other proposer has.
+        async fn propose(self: Arc<Self>, node: Proposing) {
+            loop {
+                self.pause(100).await;
+                if let Some(news) = self.node(&self.any_node()).keeper.record() {
+                    node.keeper.receive((*news).clone());
+                }
+                let Some(known) = node.keeper.record() else {
+                    continue;
+                };
+                let mut next = RingRecord::first(known.ring, self.members());
+                next.epoch = known.epoch + 1;
+                next.members[0].zone = self.rng.next_u64().to_string();
+                // The voters change too.
+                if next.members.len() > 3 && self.rng.fraction() < 0.5 {
+                    let proxy = self.any_node();
+                    let members = next.members.iter_mut().filter(|of| of.id == proxy);
+                    members.for_each(|member| member.role = Role::Proxy);
+                }
+                let voters = Vec::from_iter(known.voters().into_iter().map(|(tag, _)| tag));
+                let need = u8::try_from(voters.len() / 2 + 1).unwrap();
+                let value = node
+                    .decide(next.epoch, &voters, need, next.to_bytes().into())
+                    .await;
+                if let Some(record) = value.and_then(|value| RingRecord::from_bytes(&value)) {
+                    lock(&self.decided)
+                        .entry(next.epoch)
+                        .or_default()
+                        .push(record.clone());
+                    // Until it is stored, the node can crash, and it goes on voting on this epoch.
+                    self.pause(200).await;
+                    node.keeper.receive(record);
+                }
+            }
+        }
+
+        fn vote(&self, id: &NodeId, frame: &Bytes) -> Vec<u8> {
+            let mut operations = FrameReader::new(frame);
+            let request = operations.read_request().unwrap();
+            let operation: Operation<'_> = operations.read().unwrap();
+            let mut keeper = self.node(id).keeper;
+            if self.forgets_promises && matches!(operation, Operation::RingPromise(..)) {
+                // A copy of the keeper makes the promise.
+                let (copy, file) = (MemoryDisk::default(), self.node(id).env.disk.read("ring"));
+                copy.write("ring", &file.unwrap().unwrap()).unwrap();
+                keeper = RingKeeper::open(id.clone(), Arc::new(copy), &self.rng).unwrap();
+            }
+            let header = ResponseHeader {
+                id: request.id,
+                count: 1,
+                clock: HlcTime::default(),
+                flushes: None,
+                is_complete: false,
+            };
+            let mut out = Vec::new();
+            let start = start_frame(&header, &mut out);
+            keeper.vote(&operation, |answer| encode(&answer, &mut out));
+            finish_frame(start, &mut out);
+            out
+        }
+
+        /// All nodes, with their present disks.
+        fn members(&self) -> Vec<RingMember> {
+            let member = |(id, node): (&NodeId, &Proposing)| RingMember {
+                id: id.clone(),
+                disk: node.keeper.disk_id(),
+                role: Role::Member,
+                zone: String::new(),
+                weight: 1,
+                state: MemberState::Up,
+                place: None,
+                next: None,
+            };
+            lock(&self.nodes).iter().map(member).collect()
+        }
+
+        fn node(&self, id: &NodeId) -> Proposing {
+            lock(&self.nodes)[id].clone()
+        }
+
+        fn any_node(&self) -> NodeId {
+            let nodes = lock(&self.nodes);
+            let number = usize::try_from(self.rng.next_u64() % nodes.len() as u64).unwrap();
+            nodes.keys().nth(number).unwrap().clone()
+        }
+
+        async fn pause(&self, max_ms: u64) {
+            sleep(Duration::from_millis(1 + self.rng.next_u64() % max_ms)).await;
+        }
+
+        /// Delays a message, and loses one in ten.
+        async fn carry(&self) {
+            if self.rng.fraction() < 0.1 {
+                std::future::pending::<()>().await;
+            }
+            self.pause(40).await;
+        }
+    }
+
+    /// The server of one node.
+    #[derive(Debug)]
+    struct Voter(Arc<Cluster>, NodeId);
+
+    impl PeerService for Voter {
+        fn serve(
+            &self,
+            frame: &Bytes,
+            _out: &mut Vec<u8>,
+        ) -> Result<Option<LateResponse>, FrameError> {
+            let (cluster, id, frame) = (Arc::clone(&self.0), self.1.clone(), frame.clone());
+            Ok(Some(Box::pin(async move {
+                cluster.carry().await;
+                let response = cluster.vote(&id, &frame);
+                cluster.carry().await;
+                response
+            })))
+        }
+    }
+
+    #[derive(Debug)]
+    struct VirtualClock(Instant);
+
+    impl Clock for VirtualClock {
+        fn wall(&self) -> Millis {
+            Millis(1_000_000).saturating_add(self.0.elapsed())
+        }
+
+        fn monotonic(&self) -> Instant {
+            SystemClock.monotonic()
+        }
+    }
+
+    const SEEDS: u64 = 18;
+    /// A run ends after so many.
+    const EPOCHS: u64 = 6;
+}
