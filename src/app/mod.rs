@@ -346,6 +346,7 @@ impl Plan<'_> {
             env: self.env.clone(),
             view: self.directory.view(),
             handoff: Arc::clone(&self.held.handoff),
+            service: Arc::clone(&self.service),
             hasher: self.hasher,
             transport: Arc::clone(&self.transport),
         }

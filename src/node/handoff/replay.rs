@@ -21,7 +21,7 @@ use crate::env::Env;
 use crate::model::{KeyHasher, Millis, NodeTag, PartitionId, RecordRef, Stamp};
 use crate::net::{Lane, Operations, Response, Transport};
 use crate::node::call::call;
-use crate::node::replica::Written;
+use crate::node::replica::serve::{CallerRing, Context, ReplicaService};
 use crate::protocol::Missed;
 use crate::ring::{Member, MemberState, Phase, View};
 use crate::wire::{Answer, FrameError, Operation, Refusal, to_wire};
@@ -37,6 +37,8 @@ pub struct Replay {
     pub view: watch::Receiver<Arc<View>>,
     /// The hints.
     pub handoff: Arc<Handoff>,
+    /// This node's own replica, for hints whose home it is now.
+    pub service: Arc<ReplicaService>,
     /// The hash function of the cluster.
     pub hasher: KeyHasher,
     /// Calls to peers.
@@ -180,7 +182,7 @@ impl Replay {
             let begun = self.env.clock.monotonic();
             if is_gone {
                 match self.readdress(home, &hints).await {
-                    0 => break Err("the keys of the hints are being updated".to_owned()),
+                    0 => break Err("this node cannot apply the hints at the moment".to_owned()),
                     count => readdressed += count,
                 }
                 let took = self.env.clock.monotonic().saturating_duration_since(begun);
@@ -271,16 +273,8 @@ impl Replay {
         let mut operations = Operations::new(self.handoff.replica.frame_context(wall));
         let mut counts = Vec::with_capacity(hints.len());
         for (key, missed) in &hints {
-            let key = ByteSlice::new(key);
             let before = operations.count();
-            // The order matters: see `Missed::ExpiryThenWrite`.
-            if let Some(missed) = missed.expiry() {
-                let of = missed.of.map(to_wire);
-                operations.push(&Operation::Expire(key, missed.expiry.into(), of));
-            }
-            if let Some(record) = missed.write() {
-                operations.push(&Operation::Write(key, RecordRef::from(record).into()));
-            }
+            operations_of(key, missed).for_each(|operation| operations.push(&operation));
             counts.push(operations.count() - before);
         }
         let bytes = operations.bytes() as u64;
@@ -383,43 +377,43 @@ impl Replay {
         hints: &'a [(bytes::Bytes, Missed)],
         is_wanted: impl Fn(PartitionId, NodeTag) -> bool,
     ) -> (Vec<Addressed<'a>>, Vec<(&'a [u8], Stamp)>) {
-        let wall = self.env.clock.wall();
         let (mut moved, mut done) = (Vec::new(), Vec::new());
         for hint in hints {
             let (key, missed) = hint;
             let (mut is_done, mut homes) = (true, Vec::new());
-            let hash = self.hasher.hash(key);
-            let partition = view.params().partitions.of(hash);
+            let partition = view.params().partitions.of(self.hasher.hash(key));
             let writers = view.writers(partition).iter().copied();
             for home in writers.filter(|home| is_wanted(partition, *home)) {
                 if home == self.self_tag {
-                    let key = crate::model::HashedKey {
-                        bytes: key,
-                        hash,
-                        partition,
-                    };
-                    let replica = &self.handoff.replica;
-                    let expiry = missed.expiry();
-                    let changed = expiry
-                        .map(|missed| replica.change_expiry_of(key, missed, wall).map(|_| ()));
-                    let write = missed.write();
-                    let written = write.map(|record| replica.write(key, record.into(), wall));
-                    // An update of the key is in progress on this node: try again later.
-                    is_done &= !matches!(written, Some(Ok(Written::Promised(_))));
-                    let written = written.map(|written| written.map(|_| ()));
-                    for refusal in changed.into_iter().chain(written).filter_map(Result::err) {
-                        debug!(%refusal, "skipped a hint for a removed node");
-                    }
+                    is_done &= self.apply(key, missed) != Ack::Later;
                 } else {
                     homes.push((home, key, missed));
                 }
             }
             if is_done {
                 done.push(key_and_stamp(hint));
-                moved.extend(homes);
             }
+            // The other homes need it even if this node cannot take it now.
+            moved.extend(homes);
         }
         (moved, done)
+    }
+
+    /// Delivers a hint to this node's own replica.
+    fn apply(&self, key: &[u8], missed: &Missed) -> Ack {
+        let context = Context {
+            wall: self.env.clock.wall(),
+            ring: &CallerRing::default(),
+            room: 0,
+            is_own: false,
+        };
+        let serve = |operation| {
+            self.service
+                .serve(&operation, &context, |answer, _| Ack::of(&answer))
+        };
+        operations_of(key, missed)
+            .map(serve)
+            .fold(Ack::Taken, Ack::max)
     }
 
     fn note(&self, home: NodeTag, count: u64, bytes: u64, now: Instant) {
@@ -476,18 +470,37 @@ enum Ack {
     Later,
 }
 
+impl Ack {
+    const fn of(answer: &Answer<'_>) -> Self {
+        match answer {
+            Answer::Applied(_) | Answer::Superseded(_) => Self::Taken,
+            // `Evicted`: it has no record whose expiry could change.
+            Answer::Expiry(..) | Answer::ExpirySuperseded(_) | Answer::Evicted(_) => Self::Taken,
+            Answer::Refused(Refusal::TooBig) => Self::Never,
+            _ => Self::Later,
+        }
+    }
+}
+
+/// The operations that deliver a hint. Their order matters: see `Missed::ExpiryThenWrite`.
+fn operations_of<'a>(key: &'a [u8], missed: &'a Missed) -> impl Iterator<Item = Operation<'a>> {
+    let key = ByteSlice::new(key);
+    let expire = missed
+        .expiry()
+        .map(|missed| Operation::Expire(key, missed.expiry.into(), missed.of.map(to_wire)));
+    let write = missed
+        .write()
+        .map(|record| Operation::Write(key, RecordRef::from(record).into()));
+    expire.into_iter().chain(write)
+}
+
 fn read_acks(response: &mut Response<'_>, operations: &[u32]) -> Result<Vec<Ack>, FrameError> {
     let mut acks = Vec::with_capacity(operations.len());
     for &count in operations {
         // A hint with two operations is acknowledged when both are.
         let mut ack = Ack::Taken;
         for _ in 0..count {
-            ack = ack.max(match response.answers.read()? {
-                Answer::Applied(_) | Answer::Superseded(_) => Ack::Taken,
-                Answer::Expiry(..) | Answer::ExpirySuperseded(_) => Ack::Taken,
-                Answer::Refused(Refusal::TooBig) => Ack::Never,
-                _ => Ack::Later,
-            });
+            ack = ack.max(Ack::of(&response.answers.read()?));
         }
         acks.push(ack);
     }
@@ -510,3 +523,14 @@ const EXPIRE_INTERVAL: Duration = Duration::from_secs(10);
 const ABSENT_MIN: Duration = Duration::from_secs(10);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression test: such a hint was replayed until it was too old, and changes of the ring waited for it.
+    #[test]
+    fn a_change_of_expiry_is_delivered_to_a_home_that_has_evicted_the_key() {
+        assert_eq!(Ack::of(&Answer::Evicted((1, 1))), Ack::Taken);
+    }
+}

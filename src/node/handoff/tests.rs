@@ -7,9 +7,10 @@ use tokio::sync::watch;
 
 use super::*;
 use crate::env::{Committed, Env, Found, JournalBusy, MemoryDisk, SeededRng, SystemClock, Tasks};
-use crate::model::{Expiry, Hlc, HlcTime, KeyHasher, Version};
+use crate::model::{Conflicts, Expiry, Hlc, HlcTime, KeyHasher, Version};
 use crate::net::MemoryNetwork;
-use crate::node::replica::SyncState;
+use crate::node::replica::serve::ReplicaService;
+use crate::node::replica::{Merging, SyncState};
 use crate::ring::{Member, Partitions, RingParams};
 use crate::store::{Limits, Store};
 
@@ -281,7 +282,21 @@ async fn the_hints_for_a_removed_node_are_readdressed_in_small_batches() {
     let homes = members.each_ref().map(|member| member.tag);
     let tasks = Tasks::new();
     let network = MemoryNetwork::new(tasks.clone(), Duration::ZERO);
+    let partitions = params.partitions;
+    let view = watch::Sender::new(Arc::new(View::new(params, members.to_vec()))).subscribe();
+    let service = ReplicaService {
+        self_tag: NodeTag(1),
+        replica: Arc::clone(&handoff.replica),
+        handoff: Arc::clone(&handoff),
+        clock: Arc::new(SystemClock),
+        hasher: KeyHasher::new("test"),
+        partitions,
+        view: view.clone(),
+        ring_since: Mutex::default(),
+        merging: Merging::new(Conflicts::default(), NodeTag(1), partitions, Box::new(|| 0)),
+    };
     let replay = replay::Replay {
+        service: Arc::new(service),
         self_tag: NodeTag(1),
         env: Env {
             clock: Arc::new(SystemClock),
@@ -289,7 +304,7 @@ async fn the_hints_for_a_removed_node_are_readdressed_in_small_batches() {
             tasks: tasks.clone(),
             disk: Arc::new(MemoryDisk::default()),
         },
-        view: watch::Sender::new(Arc::new(View::new(params, members.to_vec()))).subscribe(),
+        view,
         handoff: Arc::clone(&handoff),
         hasher: KeyHasher::new("test"),
         transport: Arc::new(network.transport(NodeTag(1))),
