@@ -96,8 +96,15 @@ impl Service {
         env.tasks.spawn(measure_memory(node.status.clone()));
         let certificates = Arc::new(CertificateWatch::default());
         let takeover = Arc::new(Takeover::new(Arc::clone(&listeners)));
-        let servers = (&endpoint, &certificates, &takeover);
-        let resp = start_servers(settings, &node, servers, &listeners).await?;
+        let resp = start_servers(
+            settings,
+            &node,
+            &endpoint,
+            &certificates,
+            &takeover,
+            &listeners,
+        )
+        .await?;
         listeners.close_unused();
         info!(node = %settings.node, cluster = settings.cluster, "started");
         Ok(Self {
@@ -320,7 +327,9 @@ pub(super) async fn leave(status: &NodeStatus, wait_max: Duration) {
 async fn start_servers(
     settings: &Settings,
     node: &Node,
-    (endpoint, certificates, takeover): (&Endpoint, &Arc<CertificateWatch>, &Arc<Takeover>),
+    endpoint: &Endpoint,
+    certificates: &Arc<CertificateWatch>,
+    takeover: &Arc<Takeover>,
     listeners: &Listeners,
 ) -> anyhow::Result<RespServer> {
     let status = &node.status;
@@ -373,7 +382,7 @@ async fn start_servers(
             scheduler,
         };
         let status = status.clone();
-        http::serve((listen, listeners), http::Shown { status, metrics }, env).await?;
+        http::serve(listen, listeners, http::Shown { status, metrics }, env).await?;
     }
     Ok(resp)
 }

@@ -49,7 +49,8 @@ pub struct Shown {
 
 /// Starts the server; it runs until the tasks of the environment end.
 pub async fn serve(
-    (listen, listeners): (SocketAddr, &Listeners),
+    listen: SocketAddr,
+    listeners: &Listeners,
     shown: Shown,
     env: &Env,
 ) -> Result<(), HttpError> {

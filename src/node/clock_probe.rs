@@ -168,7 +168,7 @@ impl ClockProbe {
         let machine = self.env.clock.machine_wall();
         let verdict = |own_ahead| {
             let offsets = self.known_by(machine).into_values();
-            Verdict::of(offsets, (own_ahead, drift_max), members)
+            Verdict::of(offsets, own_ahead, drift_max, members)
         };
         if let Some(correction_ms) = verdict(0).correction_ms {
             self.agreed
@@ -253,7 +253,7 @@ impl ClockProbe {
             let now = clock.monotonic();
             Ok(match response.answers.read()? {
                 Answer::Clock(machine, agreed) => {
-                    Some(Reading::new((machine, agreed, response.clock), asked, now))
+                    Some(Reading::new(machine, agreed, response.clock, asked, now))
                 }
                 _ => None,
             })
@@ -286,7 +286,9 @@ impl fmt::Debug for ClockProbe {
 impl Reading {
     /// The reading of a peer, with the times of the request and of the response.
     fn new(
-        (machine, agreed, hybrid): (Millis, Millis, HlcTime),
+        machine: Millis,
+        agreed: Millis,
+        hybrid: HlcTime,
         asked: Instant,
         replied: Instant,
     ) -> Self {

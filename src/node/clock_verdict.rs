@@ -32,7 +32,8 @@ impl Verdict {
     /// any new correction.
     pub(super) fn of(
         offsets: impl Iterator<Item = ClockOffset>,
-        (own_ahead_ms, drift_max_ms): (i64, i64),
+        own_ahead_ms: i64,
+        drift_max_ms: i64,
         members: usize,
     ) -> Self {
         let offsets: Vec<ClockOffset> = offsets.collect();
@@ -100,7 +101,7 @@ mod tests {
 
     fn verdict(ahead: &[i64], own: i64, members: usize) -> Verdict {
         let offsets = ahead.iter().map(|&ahead_ms| offset(ahead_ms, ahead_ms));
-        Verdict::of(offsets, (own, 10_000), members)
+        Verdict::of(offsets, own, 10_000, members)
     }
 
     fn offset(agreed_ahead_ms: i64, hybrid_ahead_ms: i64) -> ClockOffset {
@@ -123,7 +124,7 @@ mod tests {
             ahead_ms: -60_000,
             ..offset(0, 0)
         };
-        let of_two = Verdict::of([machine_is_behind].into_iter(), (0, 10_000), 2);
+        let of_two = Verdict::of([machine_is_behind].into_iter(), 0, 10_000, 2);
         assert_eq!((of_two.refusing, of_two.is_refused()), (0, false));
     }
 
@@ -131,7 +132,7 @@ mod tests {
     fn peers_that_were_wrong_as_well_refuse_nothing() {
         let verdict = |hybrid| {
             let peers = [offset(0, hybrid), offset(3, hybrid)];
-            Verdict::of(peers.into_iter(), (60_000, 10_000), 3)
+            Verdict::of(peers.into_iter(), 60_000, 10_000, 3)
         };
         assert!(verdict(0).is_refused());
         assert!(verdict(9_000).is_refused());
