@@ -580,7 +580,7 @@ impl NodeStatus {
             ),
             gauge("partitions_held", "Partitions this node is a home of", held),
             gauge(
-                "partitions_unsure",
+                "partitions_syncing",
                 "Partitions that are not complete yet after a start",
                 syncing,
             ),

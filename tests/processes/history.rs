@@ -150,7 +150,7 @@ pub(crate) fn until_complete(cluster: &Cluster, node: usize) {
     let http = cluster.nodes[node].http.clone();
     eventually("the node is complete", PATIENCE, || {
         crate::common::http_get(&http, "/metrics")
-            .is_some_and(|text| text.contains("quorate_partitions_unsure 0"))
+            .is_some_and(|text| text.contains("quorate_partitions_syncing 0"))
     });
 }
 

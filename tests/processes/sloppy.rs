@@ -124,7 +124,7 @@ fn no_write_fails_when_a_home_dies_and_it_gets_all_it_missed() {
             all_hints(&cluster, &left) == Some(0)
         });
         eventually("it is complete", PATIENCE, || {
-            cluster.metric(2, "quorate_partitions_unsure") == Some(0)
+            cluster.metric(2, "quorate_partitions_syncing") == Some(0)
         });
         read_at_one(&cluster, 2, 0..keys);
     }
@@ -158,7 +158,7 @@ fn no_write_is_lost_when_two_of_five_are_unreachable_and_a_stand_in_is_killed() 
     });
     for node in [2, 3] {
         eventually("it is complete", PATIENCE, || {
-            cluster.metric(node, "quorate_partitions_unsure") == Some(0)
+            cluster.metric(node, "quorate_partitions_syncing") == Some(0)
         });
         read_at_one(&cluster, node, first..keys);
     }

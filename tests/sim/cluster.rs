@@ -638,7 +638,7 @@ impl Cluster {
         running.fold((0, 0), |(kept, replayed), running| {
             let stats = running.node.status.handoff.stats();
             (
-                kept + stats.kept.load(Ordering::Relaxed),
+                kept + stats.stored.load(Ordering::Relaxed),
                 replayed + stats.replayed.load(Ordering::Relaxed),
             )
         })

@@ -74,7 +74,7 @@ pub struct Handoff {
 counters! {
     /// The counters of hinted handoff.
     pub struct HandoffStats {
-        kept = "hints_kept", "Hints stored";
+        stored = "hints_stored", "Hints stored";
         refused_full = "hints_refused" { reason: "full" }, "Hints refused";
         refused_failed = "hints_refused" { reason: "disk" }, "Hints refused";
         replayed = "hints_replayed", "Hints that their home nodes acknowledged";
@@ -240,7 +240,7 @@ impl Handoff {
             let count = numbers.len() as u64;
             let done = Box::new(move |result: Result<(), JournalFailed>| {
                 let counter = if result.is_ok() {
-                    &this.stats.kept
+                    &this.stats.stored
                 } else {
                     this.forget(&undo);
                     &this.stats.refused_failed
