@@ -96,7 +96,7 @@ pub enum Work {
     Clock,
     /// Publishes information about this node, and applies what others publish.
     Publish,
-    /// Tells subscribers what happens to keys.
+    /// Notifies subscribers of what happens to keys.
     Notify,
 }
 
@@ -476,7 +476,7 @@ async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>, channels: A
             held.extend(load.hints_for.iter().map(|&home| (id.tag(), home)));
             status.follow_flushes(&load.flushes);
         }
-        // A member that is away for long counts as well: it returns with the program that it had.
+        // A member that is down for long counts as well: it returns with the program that it had.
         let view = Arc::clone(&status.membership.view().borrow());
         versions.retain(|tag, _| view.member(*tag).is_some());
         let oldest = versions.values().copied().fold(oldest, u32::min);
@@ -548,7 +548,7 @@ impl Held {
         let store = Arc::new(Store::new(KeyHasher::new(&settings.cluster), limits));
         let clock = Arc::new(Hlc::new(settings.max_clock_drift));
         limit.set_policy(settings.eviction);
-        let standing = match memory {
+        let sync_state = match memory {
             Memory::Lost => {
                 let votes_from = env.clock.monotonic() + voting_delay(settings.request_timeout);
                 SyncState::syncing(partitions).voting_from(votes_from)
@@ -560,7 +560,7 @@ impl Held {
             Arc::clone(&clock),
             usize::try_from(settings.max_value_bytes.0)?,
             limit,
-            standing,
+            sync_state,
         ));
         replica.set_eviction_turns(parts::eviction_turns(settings), env.clock.wall());
         let handoff = Handoff::open(

@@ -202,7 +202,7 @@ impl Service {
 
     /// Loads the certificate files again if they have changed, and warns about certificates that
     /// expire soon. Call it every few seconds.
-    pub fn look_after_certificates(&mut self) {
+    pub fn check_certificates(&mut self) {
         if self.trust.have_changed() {
             info!("certificate files have changed");
             // Independently of each other: an invalid password file must not prevent a revocation

@@ -150,12 +150,12 @@ pub fn run(command: &RingCommand, out: &mut dyn Write) -> anyhow::Result<()> {
         RingCommand::Staleness(args) => repeat(args.watch, out, |out| staleness(args, out)),
         RingCommand::Join(args) => change(args, [RingRequest::Join], &[], out),
         RingCommand::Leave(args) => {
-            let gone = match &args.node {
+            let leaving = match &args.node {
                 Some(node) => node.clone(),
                 None => ring(&args.change)?.self_id,
             };
             let request = RingRequest::Leave(args.node.clone());
-            change(&args.change, [request], &[gone], out)
+            change(&args.change, [request], &[leaving], out)
         }
         RingCommand::Remove(args) => match args.force {
             true => {
@@ -247,7 +247,7 @@ fn ring(args: &ChangeArgs) -> anyhow::Result<RingStatus> {
 fn change(
     args: &ChangeArgs,
     requests: impl IntoIterator<Item = RingRequest>,
-    gone: &[String],
+    leaving: &[String],
     out: &mut dyn Write,
 ) -> anyhow::Result<()> {
     let mut joins = false;
@@ -264,7 +264,7 @@ fn change(
 
     loop {
         let ring = ring(args)?;
-        let staying = ring.nodes.iter().find(|node| gone.contains(&node.id));
+        let staying = ring.nodes.iter().find(|node| leaving.contains(&node.id));
         let is_member = ring.nodes.iter().any(|node| node.id == ring.self_id);
         if ring.change.is_none() && staying.is_none() && (is_member || !joins) {
             return write_done(ring.nodes.len(), args.admin.json, out);

@@ -57,7 +57,7 @@ pub enum AdminRequest {
     Doctor,
     /// Whether requests can be served now.
     Ready,
-    /// Tell the other nodes that this one is about to stop, or that it is not.
+    /// Announce to the other nodes that this one is about to stop, or that it is not.
     Drain {
         /// Whether it is about to stop.
         is_stopping: bool,
@@ -167,7 +167,7 @@ pub enum AdminReply {
     Repairs(RepairReport),
     /// To `RepairRun`: how many comparisons will run; to `RepairStop`: how many were cancelled.
     RepairCount(usize),
-    /// To `Ring`: the change is made in the background.
+    /// To `Ring`: the change runs in the background.
     RingRequested,
     /// To `TakeOver`: the sockets follow, then the connection stays open until the process has ended.
     TakenOver,

@@ -118,7 +118,7 @@ impl Finding {
 impl Doctor {
     /// Runs all checks now.
     pub async fn examine(&self) -> DoctorReport {
-        self.status.clocks.ask_all().await;
+        self.status.clocks.probe_all().await;
         let mut findings = self.members();
         findings.extend(self.refusals());
         findings.extend(self.quorums());

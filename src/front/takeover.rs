@@ -1,9 +1,9 @@
 //! A new process of a node takes over from the old one: it gets the sockets on which clients connect, so that no client
 //! is refused in between.
 //!
-//! It asks on the admin socket. The old process sends the sockets, then stops as usual. At last it sends the connections of
-//! its clients too, as far as they can move. The connection stays open until its ports, its data directory and
-//! its place in the ring are free, at the latest until it has ended.
+//! It sends its request to the admin socket. The old process sends the sockets, then stops as usual. At last it sends the
+//! connections of its clients too, as far as they can move. The connection stays open until its ports, its data directory
+//! and its place in the ring are free, at the latest until it has ended.
 
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;

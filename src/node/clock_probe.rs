@@ -108,11 +108,11 @@ impl ClockProbe {
     /// changes or the machine's clock is stepped.
     pub async fn run(self: Arc<Self>) {
         let mut view = self.view.clone();
-        let mut asked = self.env.clock.monotonic();
-        self.ask_all().await;
+        let mut requested = self.env.clock.monotonic();
+        self.probe_all().await;
         let mut difference = self.correction_ms();
         loop {
-            let changed = timeout(LOOK_INTERVAL, view.changed()).await;
+            let changed = timeout(POLL_INTERVAL, view.changed()).await;
             if matches!(changed, Ok(Err(_))) {
                 return;
             }
@@ -123,9 +123,9 @@ impl ClockProbe {
                 INTERVAL
             };
             let is_stepped = self.correction_ms().abs_diff(difference) > STEP_MS;
-            if changed.is_ok() || is_stepped || asked.elapsed() >= interval {
-                asked = self.env.clock.monotonic();
-                self.ask_all().await;
+            if changed.is_ok() || is_stepped || requested.elapsed() >= interval {
+                requested = self.env.clock.monotonic();
+                self.probe_all().await;
                 difference = self.correction_ms();
             }
         }
@@ -138,17 +138,17 @@ impl ClockProbe {
     }
 
     /// Probes all reachable peers, forgets the readings of the others, and acts on the result.
-    pub async fn ask_all(&self) {
+    pub async fn probe_all(&self) {
         let view = Arc::clone(&self.view.borrow());
         let members = view.members().iter();
         let peers = members.filter(|member| member.reachable && member.tag != self.self_tag);
         let peers: Vec<NodeTag> = peers.map(|member| member.tag).collect();
         self.readings().retain(|peer, _| peers.contains(peer));
-        let asked: Vec<_> = peers
+        let calls: Vec<_> = peers
             .into_iter()
-            .filter_map(|peer| Some((peer, self.ask(peer)?)))
+            .filter_map(|peer| Some((peer, self.request_clock(peer)?)))
             .collect();
-        for (peer, reply) in asked {
+        for (peer, reply) in calls {
             // Resolves at the call's deadline at the latest.
             let reading = reply.await.ok().flatten();
             let mut readings = self.readings();
@@ -239,22 +239,26 @@ impl ClockProbe {
             .collect()
     }
 
-    fn ask(
+    fn request_clock(
         &self,
         peer: NodeTag,
     ) -> Option<impl Future<Output = Result<Option<Reading>, CallError>> + use<>> {
         let clock = &self.env.clock;
         let mut operations = Operations::new(self.replica.frame_context(clock.wall()));
         operations.push(&Operation::Clock);
-        let asked = clock.monotonic();
+        let requested = clock.monotonic();
         let (clock, replica) = (Arc::clone(clock), Arc::clone(&self.replica));
         let read = move |response: &mut Response<'_>| {
             replica.note_clock(response.clock, clock.wall());
             let now = clock.monotonic();
             Ok(match response.answers.read()? {
-                Answer::Clock(machine, agreed) => {
-                    Some(Reading::new(machine, agreed, response.clock, asked, now))
-                }
+                Answer::Clock(machine, agreed) => Some(Reading::new(
+                    machine,
+                    agreed,
+                    response.clock,
+                    requested,
+                    now,
+                )),
                 _ => None,
             })
         };
@@ -263,7 +267,7 @@ impl ClockProbe {
             peer,
             Lane::Foreground,
             &operations,
-            asked + ANSWER_MAX,
+            requested + ANSWER_MAX,
             read,
         )
         .ok()
@@ -289,15 +293,15 @@ impl Reading {
         machine: Millis,
         agreed: Millis,
         hybrid: HlcTime,
-        asked: Instant,
+        requested: Instant,
         replied: Instant,
     ) -> Self {
-        let half = replied.saturating_duration_since(asked) / 2;
+        let half = replied.saturating_duration_since(requested) / 2;
         Self {
             machine,
             agreed,
             hybrid: hybrid.millis(),
-            at: asked + half,
+            at: requested + half,
             error_ms: i64::try_from(half.as_millis()).map_or(i64::MAX, |half| half + 1),
         }
     }
@@ -308,6 +312,6 @@ const INTERVAL: Duration = Duration::from_secs(10);
 const INTERVAL_OF_FEW: Duration = Duration::from_secs(2);
 const FEW: usize = 32;
 /// How often to check whether the machine's clock was stepped.
-const LOOK_INTERVAL: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const STEP_MS: u64 = 500;
 const ANSWER_MAX: Duration = Duration::from_secs(1);

@@ -22,7 +22,7 @@ pub struct Verdict {
     /// How many peers would refuse what this node writes.
     pub refusing: usize,
     /// How many peers have reported their clocks.
-    pub asked: usize,
+    pub replied: usize,
     /// How many members the ring has, this node included.
     pub members: usize,
 }
@@ -39,7 +39,7 @@ impl Verdict {
         let offsets: Vec<ClockOffset> = offsets.collect();
         let refuses = |offset: &&ClockOffset| offset.refuses(own_ahead_ms, drift_max_ms);
         let refusing = offsets.iter().filter(refuses).count();
-        let asked = offsets.len();
+        let replied = offsets.len();
         let mut all: Vec<i64> = offsets.iter().map(|offset| offset.ahead_ms).collect();
         all.push(0);
         all.sort_unstable();
@@ -50,7 +50,7 @@ impl Verdict {
         let median = if low.abs() <= high.abs() { low } else { high };
         // If there are only two clocks and they differ, either may be wrong. If they agree, they are taken as
         // right: that covers a ring of three with one node down.
-        let correction_ms = (is_most && (all.len() >= 3 || (asked == 1 && is_agreed))).then_some(
+        let correction_ms = (is_most && (all.len() >= 3 || (replied == 1 && is_agreed))).then_some(
             match median.abs() {
                 0..=TOLERATED_MS => 0,
                 _ => median,
@@ -59,7 +59,7 @@ impl Verdict {
         Self {
             correction_ms,
             refusing,
-            asked,
+            replied,
             members,
         }
     }

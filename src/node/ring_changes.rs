@@ -58,7 +58,7 @@ pub struct Parts {
     pub clock: Arc<Hlc>,
     /// Calls to peers.
     pub transport: Arc<dyn Transport>,
-    /// Where epochs and votes are kept.
+    /// Where epochs and votes are stored.
     pub keeper: Arc<RingKeeper>,
 }
 
@@ -83,7 +83,7 @@ struct Seen {
     nodes: Vec<NodeId>,
     calm_since: Option<Instant>,
     /// Since when members have been unreachable.
-    away: BTreeMap<NodeId, Instant>,
+    unreachable_since: BTreeMap<NodeId, Instant>,
 }
 
 /// The nodes that act by another epoch than this one, and from when they cannot lead.
@@ -137,7 +137,7 @@ impl RingChanges {
         }
     }
 
-    /// Looks once whether there is something to do. Returns when to look again.
+    /// Checks once whether there is something to do. Returns when to check again.
     async fn round(&self, seen: &mut Seen, lagging: &mut Lagging) -> Duration {
         let keeper = &self.proposing.keeper;
         let record = keeper.record();
@@ -148,7 +148,7 @@ impl RingChanges {
             return PAUSE;
         }
         seen.note(&nodes, self.proposing.env.clock.monotonic());
-        self.ask_all(&nodes, record.as_deref(), seen).await;
+        self.request_progress(&nodes, record.as_deref(), seen).await;
         let next = match &record {
             None => self.first(&nodes, seen),
             Some(record) => self.next(record, &nodes, seen),
@@ -197,8 +197,13 @@ impl RingChanges {
         is_member(&self.self_id) && members.all(|id| *id >= self.self_id)
     }
 
-    /// Asks all nodes for their progress. Those that do not know the present epoch get it with the request.
-    async fn ask_all(&self, nodes: &[Candidate], record: Option<&RingRecord>, seen: &mut Seen) {
+    /// Requests the progress of all nodes. Those that do not know the present epoch get it with the request.
+    async fn request_progress(
+        &self,
+        nodes: &[Candidate],
+        record: Option<&RingRecord>,
+        seen: &mut Seen,
+    ) {
         let Proposing {
             env,
             replica,
@@ -208,8 +213,8 @@ impl RingChanges {
         } = &self.proposing;
         let encoded = record.map(RingRecord::to_bytes);
         let epoch = record.map_or(0, |record| record.epoch);
-        let deadline = env.clock.monotonic() + ASK_MAX;
-        let mut asked = Vec::new();
+        let deadline = env.clock.monotonic() + PROGRESS_MAX;
+        let mut calls = Vec::new();
         for node in nodes.iter().filter(|node| node.is_reachable) {
             let tag = node.entry.id.tag();
             if tag == self.proposing.self_tag {
@@ -238,12 +243,12 @@ impl RingChanges {
                 },
             );
             if let Ok(reply) = called {
-                asked.push((tag, reply));
+                calls.push((tag, reply));
             }
         }
         let own = self.service.ring_progress(keeper.disk_id());
         seen.progress = BTreeMap::from([(self.proposing.self_tag, own)]);
-        for (tag, reply) in asked {
+        for (tag, reply) in calls {
             // Each ends at the deadline at the latest.
             if let Ok(Some(progress)) = reply.await {
                 seen.progress.insert(tag, progress);
@@ -287,7 +292,8 @@ impl RingChanges {
         if record.phase != Phase::Stable {
             let is_over = |member: &RingMember| match member.state {
                 MemberState::Joining => {
-                    has_left(&member.id) || seen.is_away(&member.id, self.now(), ABANDON_AFTER)
+                    has_left(&member.id)
+                        || seen.is_unreachable(&member.id, self.now(), ABANDON_AFTER)
                 }
                 MemberState::Leaving => !has_left(&member.id),
                 // Its weight and zone were set back.
@@ -302,7 +308,7 @@ impl RingChanges {
             let now = self.now();
             let is_lost = |tag| {
                 view.member(tag)
-                    .is_some_and(|of| seen.is_away(&of.id, now, ABANDON_AFTER))
+                    .is_some_and(|of| seen.is_unreachable(&of.id, now, ABANDON_AFTER))
             };
             if record.members.iter().any(is_over) {
                 if !may_abort(&view, &seen.progress, self.quorum, is_lost) {
@@ -343,7 +349,7 @@ impl RingChanges {
             return;
         };
         let members = record.members.iter().map(|member| &member.id);
-        for id in members.filter(|id| seen.is_away(id, self.now(), remove_after)) {
+        for id in members.filter(|id| seen.is_unreachable(id, self.now(), remove_after)) {
             let desk = RingDesk {
                 own: &self.self_id,
                 quorum: self.quorum,
@@ -399,7 +405,10 @@ impl RingChanges {
             .offload(move || keeper.receive(own));
         // All nodes receive it at the same time: requests between nodes that act by different epochs have to wait.
         // An error: the node is stopping.
-        let (_stopping, ()) = tokio::join!(received, self.ask_all(&nodes, Some(&decided), seen));
+        let (_stopping, ()) = tokio::join!(
+            received,
+            self.request_progress(&nodes, Some(&decided), seen)
+        );
     }
 
     fn now(&self) -> Instant {
@@ -414,19 +423,24 @@ impl Seen {
         if self.calm_since.is_none() || ids != self.nodes {
             (self.nodes, self.calm_since) = (ids, Some(now));
         }
-        self.away.retain(|id, _| !self.nodes.contains(id));
+        self.unreachable_since
+            .retain(|id, _| !self.nodes.contains(id));
         for node in nodes.iter().filter(|node| !node.is_reachable) {
-            self.away.entry(node.entry.id.clone()).or_insert(now);
+            self.unreachable_since
+                .entry(node.entry.id.clone())
+                .or_insert(now);
         }
     }
 
-    /// Whether no node has come or gone for so long.
+    /// Whether no node has become reachable or unreachable for so long.
     fn is_calm(&self, now: Instant, min: Duration) -> bool {
         self.calm_since.is_some_and(|since| now >= since + min)
     }
 
-    fn is_away(&self, id: &NodeId, now: Instant, min: Duration) -> bool {
-        self.away.get(id).is_some_and(|since| now >= *since + min)
+    fn is_unreachable(&self, id: &NodeId, now: Instant, min: Duration) -> bool {
+        self.unreachable_since
+            .get(id)
+            .is_some_and(|since| now >= *since + min)
     }
 
     /// What the members should be, other than they are.
@@ -510,7 +524,7 @@ const LAG_MAX: Duration = Duration::from_secs(5);
 const PAUSE: Duration = Duration::from_millis(300);
 const PAUSE_IN_CHANGE: Duration = Duration::from_millis(50);
 /// A node that does not reply delays a round by this much.
-const ASK_MAX: Duration = Duration::from_secs(1);
+const PROGRESS_MAX: Duration = Duration::from_secs(1);
 /// Nodes that are started together see each other within this time.
 const CALM_AT_FIRST: Duration = Duration::from_secs(2);
 /// A node without seeds may be a member that has lost its data. The others take two seconds to notice that their
@@ -518,7 +532,7 @@ const CALM_AT_FIRST: Duration = Duration::from_secs(2);
 const CALM_ALONE: Duration = Duration::from_secs(8);
 /// Nodes that come and go within this time do so in one change.
 const CALM: Duration = Duration::from_secs(1);
-/// A node that joins and is away for so long may never come back.
+/// A node that joins and is unreachable for so long may never come back.
 const ABANDON_AFTER: Duration = Duration::from_secs(30);
 /// How many nodes begin a ring together. Further ones join it afterwards.
 const FIRST_MAX: usize = 30;

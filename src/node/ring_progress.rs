@@ -60,7 +60,7 @@ impl Stored {
             stored.missing += match load.ring == view.version() || view.phase() == Phase::Switching
             {
                 true => load.missing,
-                false => view.copies_made_by(member.tag),
+                false => view.new_copies_by(member.tag),
             };
         }
         stored
@@ -100,10 +100,10 @@ impl ChangeTimer {
         if begun.last.0 != missing {
             begun.last = (missing, now);
         }
-        let made = begun.missing - missing;
+        let done = begun.missing - missing;
         let took = now.saturating_duration_since(begun.at).as_millis();
-        let left = took * u128::from(missing) / u128::from(made).max(1) / 1_000;
-        (made > 0 || missing == 0).then(|| u64::try_from(left).unwrap_or(u64::MAX))
+        let left = took * u128::from(missing) / u128::from(done).max(1) / 1_000;
+        (done > 0 || missing == 0).then(|| u64::try_from(left).unwrap_or(u64::MAX))
     }
 
     /// Whether this version of the ring has lasted for a minute in which no partition was copied.
@@ -156,7 +156,7 @@ impl RingChange {
             Phase::Switching => "switching",
         };
         let each = stored.bytes_per_copy() * copied_from(view);
-        let copies = view.copies_made();
+        let copies = view.new_copies();
         Some(Self {
             kind: kind.to_owned(),
             nodes: in_state(MemberState::Joining)
@@ -187,12 +187,12 @@ fn sources(view: &View, partition: PartitionId, next: NodeTag) -> Vec<NodeTag> {
 #[expect(clippy::cast_precision_loss, reason = "an estimate")]
 fn copied_from(view: &View) -> f64 {
     let partitions = view.params().partitions.all();
-    let made = partitions.flat_map(|partition| {
+    let counts = partitions.flat_map(|partition| {
         let next = view.others(partition).unwrap_or_default().iter();
         let new = next.filter(move |next| !view.homes(partition).contains(next));
         new.map(move |new| sources(view, partition, *new).len())
     });
-    let (copies, sources) = made.fold((0, 0), |(copies, all), of| (copies + 1, all + of));
+    let (copies, sources) = counts.fold((0, 0), |(copies, all), of| (copies + 1, all + of));
     sources.max(1) as f64 / f64::from(copies.max(1))
 }
 

@@ -87,7 +87,7 @@ pub struct RingStatus {
     pub w: u8,
     /// Equal on all nodes that agree on the placement of keys.
     pub ring_version: String,
-    /// How many epochs the ring has had; 0 while it is being formed.
+    /// How many epochs the ring has had; 0 until the first one is decided.
     #[serde(default)]
     pub ring_epoch: u64,
     /// The change of the ring in progress; `null` if there is none.
@@ -158,7 +158,7 @@ pub struct NodeRow {
     /// The node that will take its place; `null` if there is none, or it has done so.
     #[serde(default)]
     pub replaced_by: Option<String>,
-    /// Whether it was asked to leave, also if that has not begun yet; `null` from earlier versions.
+    /// Whether it was requested to leave, also if that has not begun yet; `null` from earlier versions.
     #[serde(default)]
     pub leaves: Option<bool>,
 }
@@ -462,7 +462,7 @@ impl NodeStatus {
         }
     }
 
-    /// Requests a change of the ring, which is then made in the background.
+    /// Requests a change of the ring, which then runs in the background.
     ///
     /// # Errors
     /// Says why it is not possible, and what to do.
@@ -613,7 +613,7 @@ impl NodeStatus {
         [
             Metric::gauge(
                 "ring_epoch",
-                "How many epochs the ring has had; 0 while it is being formed",
+                "How many epochs the ring has had; 0 until the first one is decided",
                 view.epoch().unwrap_or(0),
             ),
             Metric::gauge(

@@ -18,7 +18,7 @@
 //! acknowledged writes that it never received, and after a while it deletes its copy.
 //!
 //! If a source has evicted records, what it lacks may be something that this node acknowledged before its restart
-//! and that is gone since. So this node takes over the eviction floor of each source, and drops the older records that
+//! and that was evicted since. So this node takes over the eviction floor of each source, and drops the older records that
 //! the source does not hold ([`Store::merge_floor`](crate::store::Store::merge_floor)).
 //!
 //! When a change of the ring makes this node a new home, it replaces one of the present homes. If it copies from that one
@@ -102,10 +102,10 @@ struct Progress {
 /// The progress of one partition.
 #[derive(Debug, Default)]
 struct Copying {
-    /// The other homes, except for those that are gone.
+    /// The other homes, except for those that are lost.
     others: BTreeSet<NodeTag>,
     /// How many of them are being removed and cannot be reached. There is nothing to copy from them any more.
-    gone: usize,
+    lost: usize,
     /// While the ring changes: the home that this node replaces. To copy from it is enough.
     replaced: Option<NodeTag>,
     /// The ring changes, and this node is not yet a home that reads ask. Then the others are known to be all of them.
@@ -130,7 +130,7 @@ impl Copying {
         let has_all = self.has_all_homes() && holders.is_subset(&self.copied);
         // Even with a single copy of each key, a new home has a source.
         let needed = sources_needed(n).max(usize::from(self.is_next));
-        let is_known = self.is_agreed || self.others.len() + self.gone >= needed;
+        let is_known = self.is_agreed || self.others.len() + self.lost >= needed;
         let has_replaced = self
             .replaced
             .is_some_and(|home| self.complete.contains(&home));
@@ -256,13 +256,13 @@ impl SyncTask {
             let since = before.get(&member.tag).copied().unwrap_or(now);
             (member.tag, since)
         }));
-        let gone = progress
+        let lost = progress
             .leaving
             .iter()
-            .filter(|(_, since)| now >= **since + GONE_AFTER);
+            .filter(|(_, since)| now >= **since + LOST_AFTER);
         // A node that sees nobody is cut off itself.
-        let gone = gone.filter(|_| !progress.holders.is_empty());
-        let gone_for_good: BTreeSet<NodeTag> = gone.map(|(tag, _)| *tag).collect();
+        let lost = lost.filter(|_| !progress.holders.is_empty());
+        let lost_nodes: BTreeSet<NodeTag> = lost.map(|(tag, _)| *tag).collect();
         for partition in view.params().partitions.all() {
             let homes = view.writers(partition);
             if !homes.contains(&self.self_tag) {
@@ -279,8 +279,8 @@ impl SyncTask {
             // While the homes change, those that reads ask hold everything.
             let others = view.homes(partition).iter().copied();
             let others = others.filter(|&home| home != self.self_tag);
-            let is_gone = |home: &NodeTag| gone_for_good.contains(home);
-            let (gone, others): (BTreeSet<_>, BTreeSet<_>) = others.partition(is_gone);
+            let is_lost = |home: &NodeTag| lost_nodes.contains(home);
+            let (lost, others): (BTreeSet<_>, BTreeSet<_>) = others.partition(is_lost);
             let copying = progress.homes.entry(partition).or_default();
             let begun = self.replica.begun(partition);
             if copying.others != others || copying.begun != begun {
@@ -290,7 +290,7 @@ impl SyncTask {
                     ..Copying::default()
                 };
             }
-            copying.gone = gone.len();
+            copying.lost = lost.len();
             copying.is_agreed = is_agreed;
             let replaced = view.replaced_by(partition, self.self_tag);
             copying.replaced = replaced.filter(|home| progress.holders.contains(home));
@@ -335,7 +335,7 @@ impl SyncTask {
             let (mut has_moved, mut bytes) = (false, 0);
             for sources in Vec::from_iter(wanted).chunks(rounds.sources_max()) {
                 let calls = sources.iter().filter_map(|(home, partitions)| {
-                    let reply = self.ask(*home, partitions, progress).ok()?;
+                    let reply = self.request_pages(*home, partitions, progress).ok()?;
                     Some((*home, partitions, reply))
                 });
                 for (home, partitions, reply) in Vec::from_iter(calls) {
@@ -359,7 +359,7 @@ impl SyncTask {
         }
     }
 
-    fn ask(
+    fn request_pages(
         &self,
         home: NodeTag,
         partitions: &[PartitionId],
@@ -468,7 +468,7 @@ fn read_pages(response: &mut Response<'_>) -> Result<Pages, FrameError> {
 }
 
 /// After this time, nothing is expected any more from a node that is being removed.
-const GONE_AFTER: Duration = Duration::from_secs(30);
+const LOST_AFTER: Duration = Duration::from_secs(30);
 /// A node that does not reply delays copying from the others by this much.
 const CALL_MAX: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(100);

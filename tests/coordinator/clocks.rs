@@ -63,7 +63,7 @@ async fn no_acknowledged_write_is_lost_when_several_clocks_were_wrong() {
         (0..wrong).for_each(|node| set_clock(&ring, node, 0));
         for _ in 0..3 {
             for probe in &probes {
-                probe.ask_all().await;
+                probe.probe_all().await;
             }
         }
         for node in 0..wrong {
@@ -89,14 +89,14 @@ async fn a_clock_that_is_stepped_during_a_probe_is_corrected() {
     let machine = &ring.nodes[0].clock;
     let agreed = AgreedClock::new(Arc::clone(machine) as Arc<dyn Clock>);
     let probe = probe_by(&ring, 0, &agreed);
-    probe.ask_all().await;
+    probe.probe_all().await;
     // The probe waits for its reply.
     ring.isolate(2);
     let step = async {
         tokio::time::sleep(Duration::from_millis(100)).await;
         set_clock(&ring, 0, AHEAD_MS);
     };
-    tokio::join!(probe.ask_all(), step);
+    tokio::join!(probe.probe_all(), step);
     let others = ring.nodes[1].clock.wall();
     assert!(agreed.wall().0.abs_diff(others.0) < 1_000);
     assert_eq!(machine.wall().0.abs_diff(agreed.wall().0), 60_000);
@@ -111,7 +111,7 @@ async fn updates_go_on_after_the_clock_of_their_node_was_dropped() {
     set_clock(&ring, 0, AHEAD_MS);
     assert!(matches!(incr(&ring, 0).await, Outcome::Failed(_)));
     set_clock(&ring, 0, 0);
-    probe.ask_all().await;
+    probe.probe_all().await;
     let node = &ring.nodes[0];
     assert!(node.replica.clock_ahead(node.clock.wall()).is_none());
     let outcome = incr(&ring, 0).await;

@@ -70,7 +70,7 @@ impl Log {
     }
 
     /// Periodically logs how many events were suppressed or lost.
-    pub(super) fn tell_left_out(&self, tasks: &Tasks) {
+    pub(super) fn report_suppressed(&self, tasks: &Tasks) {
         let (flood, lost) = (Arc::clone(&self.flood), self.lost.clone());
         tasks.spawn(async move {
             let mut lost_before = 0;

@@ -152,10 +152,10 @@ async fn serve(
     env.tasks
         .set_background(process.background.handle().clone());
     let mut node = Service::start(settings, env, Arc::new(listeners)).await?;
-    log.tell_left_out(&env.tasks);
+    log.report_suppressed(&env.tasks);
     notify::ready(&node.summary());
     notify::feed_watchdog(node.admin_socket(), &env.tasks);
-    let mut ticks = tokio::time::interval(LOOK_INTERVAL);
+    let mut ticks = tokio::time::interval(CHECK_INTERVAL);
     loop {
         tokio::select! {
             biased;
@@ -171,7 +171,7 @@ async fn serve(
                 notify::ready(&node.summary());
             }
             _ = ticks.tick() => {
-                node.look_after_certificates();
+                node.check_certificates();
                 notify::status(&node.summary());
             }
         }
@@ -262,4 +262,4 @@ fn thread_count(setting: u32) -> anyhow::Result<usize> {
 /// How long running computations may take to finish after the node has stopped.
 const COMPUTING_MAX: Duration = Duration::from_secs(1);
 /// How often certificate files are checked for changes, and the status is sent to systemd.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);

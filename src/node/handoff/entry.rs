@@ -14,19 +14,21 @@ pub(super) fn journal_key(home: NodeTag, key: &[u8]) -> Vec<u8> {
 /// The value of the entry.
 pub(super) fn journal_value(hint: &Hint) -> Vec<u8> {
     let mut value = Vec::new();
-    let kept = match &hint.missed {
-        Missed::Write(record) => KeptHint::Write(WireRecord::from(RecordRef::from(record))),
+    let stored = match &hint.missed {
+        Missed::Write(record) => StoredHint::Write(WireRecord::from(RecordRef::from(record))),
         Missed::Expiry(MissedExpiry { expiry, of: None }) => {
-            KeptHint::Expiry(WireExpiry::from(*expiry))
+            StoredHint::Expiry(WireExpiry::from(*expiry))
         }
-        Missed::Expiry(missed) => KeptHint::ExpiryOf(missed.expiry.into(), missed.of.map(to_wire)),
-        Missed::ExpiryThenWrite(missed, record) => KeptHint::ExpiryThenWrite(
+        Missed::Expiry(missed) => {
+            StoredHint::ExpiryOf(missed.expiry.into(), missed.of.map(to_wire))
+        }
+        Missed::ExpiryThenWrite(missed, record) => StoredHint::ExpiryThenWrite(
             missed.expiry.into(),
             missed.of.map(to_wire),
             WireRecord::from(RecordRef::from(record)),
         ),
     };
-    encode(&(FORMAT, hint.since, kept), &mut value);
+    encode(&(FORMAT, hint.since, stored), &mut value);
     value
 }
 
@@ -34,15 +36,16 @@ pub(super) fn journal_value(hint: &Hint) -> Vec<u8> {
 pub(super) fn read<'a>(key: &'a [u8], value: &[u8]) -> Option<(NodeTag, &'a [u8], Hint)> {
     let (home, key) = key.split_first_chunk()?;
     let home = NodeTag(u64::from_be_bytes(*home));
-    let (format, since, kept): (u8, Millis, KeptHint<'_>) = FrameReader::new(value).read().ok()?;
+    let (format, since, stored): (u8, Millis, StoredHint<'_>) =
+        FrameReader::new(value).read().ok()?;
     if format != FORMAT || key.is_empty() {
         return None;
     }
-    let missed = match kept {
-        KeptHint::Write(record) => Missed::Write(RecordRef::from(record).to_record()),
-        KeptHint::Expiry(expiry) => Missed::Expiry(missed_expiry(expiry, None)),
-        KeptHint::ExpiryOf(expiry, of) => Missed::Expiry(missed_expiry(expiry, of)),
-        KeptHint::ExpiryThenWrite(expiry, of, record) => Missed::ExpiryThenWrite(
+    let missed = match stored {
+        StoredHint::Write(record) => Missed::Write(RecordRef::from(record).to_record()),
+        StoredHint::Expiry(expiry) => Missed::Expiry(missed_expiry(expiry, None)),
+        StoredHint::ExpiryOf(expiry, of) => Missed::Expiry(missed_expiry(expiry, of)),
+        StoredHint::ExpiryThenWrite(expiry, of, record) => Missed::ExpiryThenWrite(
             Box::new(missed_expiry(expiry, of)),
             RecordRef::from(record).to_record(),
         ),
@@ -66,7 +69,7 @@ pub fn is_hint_entry(key: &[u8], value: &[u8]) -> bool {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-enum KeptHint<'a> {
+enum StoredHint<'a> {
     #[serde(rename = "w", borrow)]
     Write(WireRecord<'a>),
     /// The version of the value is unknown. Earlier releases wrote only this form.

@@ -42,11 +42,11 @@ impl Handoff {
         let mut queues = self.queues();
         let is_flushed =
             |key: &[u8], hint: &Hint| hint.missed.is_flushed(known.of(Database::split(key).0));
-        let gone = queues.remove_where(is_flushed);
-        let is_last = !gone.is_empty() && queues.count() == 0;
+        let flushed_hints = queues.remove_where(is_flushed);
+        let is_last = !flushed_hints.is_empty() && queues.count() == 0;
         drop(queues);
         let mut changes = self.flushes_entry();
-        let keys = gone.iter();
+        let keys = flushed_hints.iter();
         let keys = keys.map(|(home, key)| entry::journal_key(*home, key));
         changes.removes.extend(keys);
         let done = Box::new(|_result| {});
@@ -57,7 +57,7 @@ impl Handoff {
         }
         drop(dropped);
         drop(order);
-        let count = gone.len() as u64;
+        let count = flushed_hints.len() as u64;
         self.stats.expired.fetch_add(count, Ordering::Relaxed);
         if is_last {
             self.notify();

@@ -213,17 +213,17 @@ impl Handoff {
         for (number, hint) in hints.iter().enumerate() {
             let reply = self.keep_one(&mut queues, hint, wall);
             if !matches!(reply, HintReply::Refused(_))
-                && let Some(kept) = queues.get(hint.home, hint.key)
+                && let Some(stored) = queues.get(hint.home, hint.key)
             {
                 let key = entry::journal_key(hint.home, hint.key);
-                changes.puts.push((key, entry::journal_value(kept)));
+                changes.puts.push((key, entry::journal_value(stored)));
                 numbers.push(number);
                 // Undo only new hints. One that replaced an acknowledged hint stays.
                 if matches!(
                     reply,
                     HintReply::Written(Written::Applied(Prior { stamp: None, .. }))
                 ) {
-                    undo.push((hint.home, hint.key.to_vec(), kept.missed.stamp()));
+                    undo.push((hint.home, hint.key.to_vec(), stored.missed.stamp()));
                 }
             }
             replies.push(reply);
@@ -448,8 +448,8 @@ impl Handoff {
     pub fn drop_all(&self, home: NodeTag) -> u64 {
         let order = lock(&self.order);
         let keys = self.queues().remove_all(home);
-        let gone: Vec<_> = keys.iter().map(|key| (home, &key[..])).collect();
-        self.erase(&gone);
+        let erased: Vec<_> = keys.iter().map(|key| (home, &key[..])).collect();
+        self.erase(&erased);
         drop(order);
         self.notify();
         self.stats
@@ -462,8 +462,8 @@ impl Handoff {
     fn expire(&self, now: Millis) {
         let order = lock(&self.order);
         let Ended { hints, too_old } = self.queues().expire(now);
-        let gone: Vec<_> = hints.iter().map(|(home, key)| (*home, &key[..])).collect();
-        self.erase(&gone);
+        let erased: Vec<_> = hints.iter().map(|(home, key)| (*home, &key[..])).collect();
+        self.erase(&erased);
         drop(order);
         if too_old > 0 {
             warn!(too_old, "dropped hints that are older than hint_window");
@@ -477,12 +477,12 @@ impl Handoff {
     fn remove(&self, home: NodeTag, hints: &[(&[u8], Stamp)]) {
         let order = lock(&self.order);
         let mut queues = self.queues();
-        let is_gone = |(key, stamp): &(&[u8], Stamp)| queues.remove(home, key, *stamp);
-        let gone: Vec<_> = hints.iter().copied().filter(is_gone).collect();
+        let is_removed = |(key, stamp): &(&[u8], Stamp)| queues.remove(home, key, *stamp);
+        let erased: Vec<_> = hints.iter().copied().filter(is_removed).collect();
         let is_last = queues.count() == 0;
         drop(queues);
-        let gone: Vec<_> = gone.iter().map(|(key, _)| (home, *key)).collect();
-        self.erase(&gone);
+        let erased: Vec<_> = erased.iter().map(|(key, _)| (home, *key)).collect();
+        self.erase(&erased);
         drop(order);
         if is_last {
             self.notify();
@@ -507,11 +507,11 @@ impl Handoff {
         }
     }
 
-    /// Readdresses hints: those for `gone` become hints for the homes in `moved`. Only the hints in `done` are
+    /// Readdresses hints: those for `from` become hints for the homes in `moved`. Only the hints in `done` are
     /// removed, because new ones may have arrived since. The result arrives when they are on disk.
     fn readdress(
         &self,
-        gone: NodeTag,
+        from: NodeTag,
         moved: &[(NodeTag, &bytes::Bytes, &Missed)],
         done: &[(&[u8], Stamp)],
     ) -> oneshot::Receiver<()> {
@@ -519,7 +519,7 @@ impl Handoff {
         let mut queues = self.queues();
         let mut changes = Changes::default();
         for (home, key, missed) in moved {
-            let since = queues.get(gone, key).map_or(Millis(0), |hint| hint.since);
+            let since = queues.get(from, key).map_or(Millis(0), |hint| hint.since);
             let missed = (*missed).clone();
             queues.restore(*home, key, Hint { missed, since });
             if let Some(hint) = queues.get(*home, key) {
@@ -527,10 +527,10 @@ impl Handoff {
                 changes.puts.push((key, entry::journal_value(hint)));
             }
         }
-        let is_removed = |(key, stamp): &&(&[u8], Stamp)| queues.remove(gone, key, *stamp);
+        let is_removed = |(key, stamp): &&(&[u8], Stamp)| queues.remove(from, key, *stamp);
         let removed = done.iter().filter(is_removed);
         changes.removes = removed
-            .map(|(key, _)| entry::journal_key(gone, key))
+            .map(|(key, _)| entry::journal_key(from, key))
             .collect();
         drop(queues);
         let count = changes.removes.len() as u64;

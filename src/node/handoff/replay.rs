@@ -122,7 +122,7 @@ impl Replay {
                 drop(timeout(EXPIRE_INTERVAL, self.handoff.wake.notified()).await);
             } else {
                 // Poll: members and the times of the next attempts change, and a check is cheap.
-                sleep(LOOK_INTERVAL).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
     }
@@ -136,15 +136,15 @@ impl Replay {
         for home in homes {
             let progress = progress.entry(home).or_default();
             let member = view.member(home);
-            let is_gone = is_gone(member);
-            if !is_gone {
+            let is_removed = is_removed(member);
+            if !is_removed {
                 progress.absent = None;
             }
             let is_due = progress.next.is_none_or(|next| next <= now) && !progress.is_running;
             if !is_due {
                 continue;
             }
-            if is_gone {
+            if is_removed {
                 // Wait a while: a node that has just started learns of the other members one by one.
                 let absent = *progress.absent.get_or_insert(now);
                 if now >= absent + ABSENT_MIN || member.is_some() {
@@ -173,14 +173,14 @@ impl Replay {
                 // soon, and then they are dropped.
                 break Err("the home node's clock is far ahead of this one".to_owned());
             }
-            let is_gone = is_gone(self.view.borrow().member(home));
-            let batch = if is_gone { MOVED_BYTES } else { BATCH_BYTES };
+            let is_removed = is_removed(self.view.borrow().member(home));
+            let batch = if is_removed { MOVED_BYTES } else { BATCH_BYTES };
             let hints = self.handoff.queues().oldest(home, batch);
             if hints.is_empty() {
                 break Ok(());
             }
             let begun = self.env.clock.monotonic();
-            if is_gone {
+            if is_removed {
                 match self.readdress(home, &hints).await {
                     0 => break Err("this node cannot apply the hints at the moment".to_owned()),
                     count => readdressed += count,
@@ -205,7 +205,7 @@ impl Replay {
         if readdressed > 0 {
             info!(
                 hints = readdressed,
-                gone = format_args!("{:016x}", home.0),
+                removed = format_args!("{:016x}", home.0),
                 "readdressed hints for a removed node to the present home nodes"
             );
         }
@@ -261,8 +261,8 @@ impl Replay {
         let now = self.handoff.replica.now(wall);
         let is_over = |(_, missed): &&(bytes::Bytes, Missed)| missed.is_over(now.millis());
         let (over, hints): (Vec<_>, Vec<_>) = hints.iter().partition(is_over);
-        let gone: Vec<_> = over.iter().map(|hint| key_and_stamp(hint)).collect();
-        self.handoff.remove(home, &gone);
+        let ended: Vec<_> = over.iter().map(|hint| key_and_stamp(hint)).collect();
+        self.handoff.remove(home, &ended);
         self.handoff
             .stats
             .expired
@@ -350,19 +350,19 @@ impl Replay {
 
     /// Readdresses hints for a node that is no longer in the ring to the present homes of their keys. Returns how many it
     /// could; the others are tried again last.
-    async fn readdress(&self, gone: NodeTag, hints: &[(bytes::Bytes, Missed)]) -> usize {
+    async fn readdress(&self, removed: NodeTag, hints: &[(bytes::Bytes, Missed)]) -> usize {
         let view = Arc::clone(&self.view.borrow());
         // Otherwise hints would go back and forth between two homes that are removed together.
-        let stays = |_, home| home != gone && !is_gone(view.member(home));
+        let stays = |_, home| home != removed && !is_removed(view.member(home));
         let (moved, done) = self.addressed(&view, hints, stays);
         if done.len() < hints.len() {
             let mut queues = self.handoff.queues();
             let is_left = |hint: &&(bytes::Bytes, Missed)| !done.contains(&key_and_stamp(hint));
             let left = hints.iter().filter(is_left);
-            left.for_each(|(key, _)| queues.postpone(gone, key));
+            left.for_each(|(key, _)| queues.postpone(removed, key));
         }
         if !done.is_empty() {
-            let stored = self.handoff.readdress(gone, &moved, &done);
+            let stored = self.handoff.readdress(removed, &moved, &done);
             // Waits for the disk, so that its queue does not fill up. An error is in the journal's health.
             let _stored = stored.await;
         }
@@ -441,7 +441,7 @@ impl Replay {
 type Addressed<'a> = (NodeTag, &'a bytes::Bytes, &'a Missed);
 
 /// Whether a home will not come back, as far as the ring shows.
-fn is_gone(member: Option<&Member>) -> bool {
+fn is_removed(member: Option<&Member>) -> bool {
     member.is_none_or(|member| match member.state {
         MemberState::Left => true,
         MemberState::Leaving => !member.reachable,
@@ -518,7 +518,7 @@ const AHEAD_MAX: Duration = Duration::from_secs(60);
 /// Measured with 206,000 hints and all cores busy, compared with no replay: with a factor of 3 the p99 of
 /// requests was 1.3 to 1.5 times as high, with 6 it was the same.
 const PAUSE_FACTOR: u32 = 6;
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const EXPIRE_INTERVAL: Duration = Duration::from_secs(10);
 const ABSENT_MIN: Duration = Duration::from_secs(10);
 const PAUSE_MIN: Duration = Duration::from_millis(100);

@@ -73,7 +73,7 @@ pub use self::published::{HINTS_FOR_MAX, Load, Shared};
 use self::refusals::Refusals;
 pub use self::roster::{Absence, Candidate, IncompatiblePeer, Wanted};
 use self::roster::{Gossiped, Refused, Roster, Todo};
-use self::socket::{GossipTransport, Inbox};
+use self::socket::{GossipQueue, GossipTransport};
 use self::table_file::{TABLE_FILE, TableFile};
 #[doc(hidden)]
 pub use self::validation::is_trusted;
@@ -139,7 +139,7 @@ struct Inner {
     config: Config,
     env: Env,
     net: Arc<dyn GossipNet>,
-    inbox: Inbox,
+    queue: GossipQueue,
     gossip: Mutex<Arc<Gossip>>,
     roster: Mutex<Roster>,
     view: watch::Sender<Arc<View>>,
@@ -193,17 +193,17 @@ impl Membership {
             table_file.save(|| roster.table().clone())?;
         }
 
-        let inbox = Inbox::of(net.as_ref())
+        let queue = GossipQueue::of(net.as_ref())
             .ok_or_else(|| MembershipError::Gossip("the network is already in use".to_owned()))?;
         let refusals = Arc::new(Refusals::new(Arc::clone(&env.clock)));
         let first = First::new(&config, &own, &roster);
         // Boxed, so that the future of the whole node stays small.
-        let gossip = Box::pin(Gossip::start(first, &net, &inbox, &refusals)).await?;
+        let gossip = Box::pin(Gossip::start(first, &net, &queue, &refusals)).await?;
         let inner = Arc::new(Inner {
             config,
             env: env.clone(),
             net,
-            inbox,
+            queue,
             gossip: Mutex::new(Arc::new(gossip)),
             roster: Mutex::new(roster),
             view: watch::Sender::new(Arc::new(view)),
@@ -367,7 +367,7 @@ impl Gossip {
     async fn start(
         first: First,
         net: &Arc<dyn GossipNet>,
-        inbox: &Inbox,
+        queue: &GossipQueue,
         refusals: &Arc<Refusals>,
     ) -> Result<Self, MembershipError> {
         let known_ids = Arc::new(KnownIds::new(first.id, first.members));
@@ -375,7 +375,7 @@ impl Gossip {
         let transport = GossipTransport {
             own: first.id.addr,
             net: Arc::clone(net),
-            inbox: inbox.clone(),
+            queue: queue.clone(),
             known: Arc::clone(&known_ids),
             refusals: Arc::clone(refusals),
         };
@@ -442,7 +442,7 @@ impl Inner {
             }
             gossip.chitchat.abort();
             drop(gossip);
-            // The ended run needs a moment to return the inbox. Also, a malicious node or a permanent fault must
+            // The ended run needs a moment to return the queue. Also, a malicious node or a permanent fault must
             // not keep all nodes busy with new incarnations.
             tokio::time::sleep(RESTART_PAUSE).await;
             if let Err(error) = self.start_again().await {
@@ -458,7 +458,7 @@ impl Inner {
             let own = roster.on_restart(own_entry(&self.config, incarnation));
             First::new(&self.config, &own, &roster)
         };
-        let gossip = Gossip::start(first, &self.net, &self.inbox, &self.refusals).await?;
+        let gossip = Gossip::start(first, &self.net, &self.queue, &self.refusals).await?;
         *lock(&self.gossip) = Arc::new(gossip);
         Ok(())
     }

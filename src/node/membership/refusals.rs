@@ -29,7 +29,7 @@ pub(super) enum Refusal {
     )]
     SameHash { member: NodeId },
     #[error(
-        "it cannot join, because gossip has room for {members_max} members only: remove members that are gone with \
+        "it cannot join, because gossip has room for {members_max} members only: remove lost members with \
          `quorate ring remove`, or use fewer and larger nodes"
     )]
     RingIsFull { members_max: usize },
@@ -92,7 +92,7 @@ impl Refusals {
         };
         let advice = match reason {
             [RING_IS_FULL] => {
-                "the ring has as many members as gossip has room for: remove members that are gone with `quorate ring \
+                "the ring has as many members as gossip has room for: remove lost members with `quorate ring \
                  remove`, or use fewer and larger nodes"
             }
             [SAME_HASH] => "the hash of its name is that of a member: give this node another name",

@@ -18,9 +18,9 @@ use crate::net::{GossipMessage, GossipNet};
 
 /// The receiving end of the network. Only one socket at a time has it.
 #[derive(Debug, Clone)]
-pub(super) struct Inbox(Arc<Mutex<Option<mpsc::Receiver<GossipMessage>>>>);
+pub(super) struct GossipQueue(Arc<Mutex<Option<mpsc::Receiver<GossipMessage>>>>);
 
-impl Inbox {
+impl GossipQueue {
     /// `None` if the receiving end is already taken.
     pub(super) fn of(net: &dyn GossipNet) -> Option<Self> {
         Some(Self(Arc::new(Mutex::new(Some(net.take_gossip()?)))))
@@ -40,7 +40,7 @@ pub(super) struct GossipTransport {
     /// This node's address. Gossip may still contain an earlier incarnation of this node with the same address.
     pub(super) own: SocketAddr,
     pub(super) net: Arc<dyn GossipNet>,
-    pub(super) inbox: Inbox,
+    pub(super) queue: GossipQueue,
     pub(super) known: Arc<KnownIds>,
     pub(super) refusals: Arc<Refusals>,
 }
@@ -55,13 +55,13 @@ impl fmt::Debug for GossipTransport {
 impl Transport for GossipTransport {
     async fn open(&self, _listen_addr: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         let receiver = self
-            .inbox
+            .queue
             .take()
             .ok_or_else(|| anyhow::Error::msg("the gossip socket is already open"))?;
         Ok(Box::new(GossipSocket {
             own: self.own,
             net: Arc::clone(&self.net),
-            inbox: self.inbox.clone(),
+            queue: self.queue.clone(),
             receiver: Some(receiver),
             known: Arc::clone(&self.known),
             refusals: Arc::clone(&self.refusals),
@@ -72,7 +72,7 @@ impl Transport for GossipTransport {
 struct GossipSocket {
     own: SocketAddr,
     net: Arc<dyn GossipNet>,
-    inbox: Inbox,
+    queue: GossipQueue,
     /// `Some` until the socket is dropped.
     receiver: Option<mpsc::Receiver<GossipMessage>>,
     known: Arc<KnownIds>,
@@ -82,7 +82,7 @@ struct GossipSocket {
 impl Drop for GossipSocket {
     fn drop(&mut self) {
         if let Some(receiver) = self.receiver.take() {
-            self.inbox.put_back(receiver);
+            self.queue.put_back(receiver);
         }
     }
 }

@@ -179,7 +179,7 @@ struct Others {
     /// The homes of each partition on both sides: those that reads ask come first. Empty where the sides do not differ.
     both: Vec<Vec<NodeTag>>,
     /// How many copies of partitions each node makes.
-    copies_made: BTreeMap<NodeTag, u64>,
+    new_copies: BTreeMap<NodeTag, u64>,
 }
 
 impl Others {
@@ -189,7 +189,7 @@ impl Others {
         placement: &Placement,
         others: Arc<Placement>,
     ) -> Self {
-        let mut copies_made = BTreeMap::new();
+        let mut new_copies = BTreeMap::new();
         let of_both = |partition| {
             let (homes, others) = (placement.homes(partition), others.homes(partition));
             if is_same(homes, others) {
@@ -200,7 +200,7 @@ impl Others {
                 Phase::Stable | Phase::Copying => (homes, others),
             };
             for new in after.iter().filter(|home| !before.contains(home)) {
-                *copies_made.entry(*new).or_default() += 1;
+                *new_copies.entry(*new).or_default() += 1;
             }
             let more = others.iter().filter(|other| !homes.contains(other));
             homes.iter().chain(more).copied().collect()
@@ -209,7 +209,7 @@ impl Others {
         Self {
             placement: others,
             both,
-            copies_made,
+            new_copies,
         }
     }
 
@@ -427,17 +427,17 @@ impl View {
 
     /// While the ring changes: how many partitions nodes become homes of, over all nodes.
     #[must_use]
-    pub fn copies_made(&self) -> u64 {
+    pub fn new_copies(&self) -> u64 {
         let others = self.homes.others.as_ref();
-        others.map_or(0, |others| others.copies_made.values().sum())
+        others.map_or(0, |others| others.new_copies.values().sum())
     }
 
     /// How many of them this node makes.
     #[must_use]
-    pub fn copies_made_by(&self, tag: NodeTag) -> u64 {
+    pub fn new_copies_by(&self, tag: NodeTag) -> u64 {
         let others = self.homes.others.as_ref();
-        let made = others.and_then(|others| others.copies_made.get(&tag));
-        made.copied().unwrap_or(0)
+        let copies = others.and_then(|others| others.new_copies.get(&tag));
+        copies.copied().unwrap_or(0)
     }
 
     /// Whether this node, as a home, may accept the write of a node that sees the ring of this version. If that node does

@@ -120,7 +120,7 @@ fn a_weight_counts_after_the_change() {
     assert_eq!(change.homes_held(tag), before.homes_held(tag));
     let switching = before.turn(3, Phase::Switching, members.clone());
     assert!(switching.homes_held(tag) > before.homes_held(tag) * 5 / 4);
-    assert_eq!(change.copies_made(), switching.copies_made());
+    assert_eq!(change.new_copies(), switching.new_copies());
 }
 
 #[test]

@@ -403,7 +403,7 @@ impl Roster {
                 peer.fetch_after = Some(now + FETCH_INTERVAL);
                 todo.fetch = Some(id.clone());
             }
-            // Otherwise the sides of a long split, whose common seeds are gone, would never gossip again.
+            // Otherwise the sides of a long split, whose common seeds were removed, would never gossip again.
             if todo.greet.is_none()
                 && peer.is_connected()
                 && peer.gossiped_at.is_none_or(|at| at + GREET_INTERVAL <= now)
@@ -415,8 +415,8 @@ impl Roster {
             }
         }
         for entry in self.table.entries() {
-            let is_gone = self.is_gone(entry);
-            if !is_gone && !self.peers.get(&entry.id).is_some_and(Peer::is_connected) {
+            let is_unneeded = self.needs_no_connection(entry);
+            if !is_unneeded && !self.peers.get(&entry.id).is_some_and(Peer::is_connected) {
                 todo.meet.push((entry.id.clone(), entry.quic));
             }
         }
@@ -454,7 +454,7 @@ impl Roster {
     }
 
     /// Whether no connection to a node is needed.
-    fn is_gone(&self, entry: &MemberEntry) -> bool {
+    fn needs_no_connection(&self, entry: &MemberEntry) -> bool {
         let has_left = entry.state == MemberState::Left && !self.ring.contains(&entry.id);
         has_left || entry.id == self.self_id
     }
@@ -462,8 +462,8 @@ impl Roster {
     fn note_absences(&mut self, now: Instant) {
         for entry in self.table.entries() {
             let peer = self.peers.get(&entry.id);
-            let is_gone = self.is_gone(entry);
-            if is_gone || peer.is_some_and(|peer| peer.reachable) {
+            let is_unneeded = self.needs_no_connection(entry);
+            if is_unneeded || peer.is_some_and(|peer| peer.reachable) {
                 self.absences.remove(&entry.id);
                 continue;
             }
