@@ -29,7 +29,7 @@ use crate::env::{RunsOn, WhenWoken};
 use crate::front::places::{Place, Source};
 use crate::net::LARGE_BYTES;
 use crate::node::pubsub::Delivery;
-use crate::resp::{LookAhead, Parsed, Parser};
+use crate::resp::{LookAhead, Parsed, Parser, Received};
 use crate::store::PREFETCH_KEYS;
 
 /// A connection's state between two reads.
@@ -314,7 +314,7 @@ impl<'a> Connection<'a> {
             match parser.parse(&input[at..]) {
                 Ok(Parsed::Request { consumed }) => {
                     let (large, kept);
-                    let (request, args) = if consumed >= LARGE_BYTES {
+                    let args = if consumed >= LARGE_BYTES {
                         large = take_whole(input, at..at + consumed, executor);
                         (at, has_taken_large) = (0, true);
                         // Boxed because the future is large and rarely needed.
@@ -323,11 +323,10 @@ impl<'a> Connection<'a> {
                             executor.plan.lend(Bytes::new());
                             continue;
                         };
-                        (&large[..], kept.args())
+                        kept.args()
                     } else {
                         at += consumed;
-                        let request = &input[at - consumed..at];
-                        (request, parser.args(request))
+                        parser.args(&input[at - consumed..at])
                     };
                     executor.output.spend(consumed / BYTES_PER_COMMAND);
                     if !args.is_empty() {
@@ -345,6 +344,10 @@ impl<'a> Connection<'a> {
                                 executor.carry_out().await;
                             }
                         } else {
+                            let request = Received {
+                                args,
+                                bytes: consumed,
+                            };
                             next = executor.take(command, request).await;
                         }
                     }

@@ -16,7 +16,6 @@ use super::listening::{self, Listening};
 use super::local::run_local;
 use super::output::{BYTES_PER_COMMAND, Closed, Output, Signals};
 use super::plan::Plan;
-use super::reading::whole_request;
 use super::replies;
 
 use super::scripts::NO_SCRIPT;
@@ -36,7 +35,7 @@ use crate::env::Now;
 use crate::model::Millis;
 use crate::node::coordinator::Local;
 use crate::node::pubsub::{Delivery, KeyEvent};
-use crate::resp::{Encoder, KeptRequest, ProtocolError};
+use crate::resp::{Args, Encoder, KeptRequest, ProtocolError, Received};
 
 /// Runs the commands of a connection and collects their replies.
 pub(super) struct Executor<'a> {
@@ -186,7 +185,7 @@ impl Executor<'_> {
     pub(super) async fn take(
         &mut self,
         command: Result<Command<'_>, CommandError>,
-        request: &[u8],
+        request: Received<'_>,
     ) -> Next {
         if self.session.replies() == Replies::On {
             return self.take_answered(command, request).await;
@@ -227,7 +226,7 @@ impl Executor<'_> {
     async fn take_answered(
         &mut self,
         command: Result<Command<'_>, CommandError>,
-        request: &[u8],
+        request: Received<'_>,
     ) -> Next {
         if let Err(error) = &command {
             self.shared.stats.refused.fetch_add(1, Ordering::Relaxed);
@@ -241,7 +240,7 @@ impl Executor<'_> {
                 return Next::Go;
             }
             if self.shared.channels.is_monitored() && self.session.is_logged_in() {
-                self.show(command, request);
+                self.show(command, request.args);
             }
         }
         if let Ok(command) = &command
@@ -251,11 +250,8 @@ impl Executor<'_> {
             self.session.note_queued_write();
         }
         let kind = command.as_ref().ok().map(Command::kind);
-        let whole = self.named_in_queue(&command);
-        let request = whole.as_deref().unwrap_or(request);
-        let limit = self.config.limits().request_bytes_max;
-        match self.session.take(command, request, limit) {
-            Step::Run(command) => self.run(command, request.len()).await,
+        match self.next_step(command, request) {
+            Step::Run(command) => self.run(command, request.bytes).await,
             Step::Simple(text) => {
                 self.flush().await;
                 if let Some(kind) = kind {
@@ -269,7 +265,7 @@ impl Executor<'_> {
                 Next::Go
             }
             // Boxed because the future is large and rarely needed.
-            Step::Transaction(queue) => Box::pin(self.run_transaction(&queue)).await,
+            Step::Transaction(queue) => Box::pin(self.run_transaction(&queue.requests)).await,
         }
     }
 
@@ -494,26 +490,32 @@ impl Executor<'_> {
         Some(Script { source, ..script })
     }
 
-    /// If a script is queued by its name, the same request with its source: this node may no longer know the script
-    /// when `EXEC` runs it.
-    fn named_in_queue(&self, command: &Result<Command<'_>, CommandError>) -> Option<Vec<u8>> {
-        let Ok(Command::Data(_, DataCommand::NamedScript { script, .. })) = command else {
-            return None;
-        };
-        if !self.session.is_queueing() {
-            return None;
+    /// Decides what to do with a command. A script that is called by its name is queued with its source: this node may
+    /// no longer know it when `EXEC` runs it.
+    fn next_step<'c>(
+        &mut self,
+        command: Result<Command<'c>, CommandError>,
+        request: Received<'_>,
+    ) -> Step<'c> {
+        let limit = self.config.limits().request_bytes_max;
+        if self.session.is_queueing()
+            && let Ok(Command::Data(_, DataCommand::NamedScript { script, .. })) = &command
+            && let Some(source) = self.shared.scripts.get(&script.source)
+        {
+            let kind = match script.is_read_only {
+                true => CommandKind::EvalRo,
+                false => CommandKind::Eval,
+            };
+            let mut words = vec![kind.name().as_bytes(), &source];
+            words.extend(request.args.from(2).iter());
+            let with_source = KeptRequest::of_words(&words);
+            let request = Received {
+                args: with_source.args(),
+                bytes: request.bytes - script.source.len() + source.len(),
+            };
+            return self.session.take(command, request, limit);
         }
-        let source = self.shared.scripts.get(&script.source)?;
-        let (name, keys): (&[u8], &[u8]) = match (script.is_read_only, &script.key) {
-            (true, Some(_)) => (b"EVAL_RO", b"1"),
-            (true, None) => (b"EVAL_RO", b"0"),
-            (false, Some(_)) => (b"EVAL", b"1"),
-            (false, None) => (b"EVAL", b"0"),
-        };
-        let mut words = vec![name, &source, keys];
-        words.extend(script.key.as_deref());
-        words.extend(&script.args);
-        Some(whole_request(&words))
+        self.session.take(command, request, limit)
     }
 
     /// Sends a message, together with those that have arrived meanwhile.
@@ -533,13 +535,13 @@ impl Executor<'_> {
     }
 
     /// Shows a command to the clients that use `MONITOR`.
-    fn show(&self, command: &Command<'_>, request: &[u8]) {
+    fn show(&self, command: &Command<'_>, words: Args<'_>) {
         if matches!(command.kind(), CommandKind::Auth | CommandKind::Hello) {
             return;
         }
         let now = self.shared.env.clock.wall();
-        let from = (self.session.database(), self.session.client().address());
-        let line = showing::line(request, from, now);
+        let client = self.session.client().address();
+        let line = showing::line(words, self.session.database(), client, now);
         self.shared.channels.show(line);
     }
 

@@ -25,8 +25,8 @@
 //! - **Long replies**: 256 MiB for all clients together, or a fixed part of `max_memory` if that is less. Without
 //!   room, a client that requests a long value waits, and clients that occupy room without reading are disconnected
 //!   (`unread`).
-//! - **A transaction** is queued as bytes: `request_bytes_max` in total. A script that is called by its SHA-1 name
-//!   is queued with its source.
+//! - **A transaction** is queued as the arguments of its commands: `request_bytes_max` in total. A script that is
+//!   called by its SHA-1 name is queued with its source.
 //! - **A turn** of one connection ends after 256 KiB sent, so that other connections can run. A command with more
 //!   than 256 keys on a single node also runs in parts.
 //! - **Closing** a connection is done by a background thread (`closing`).

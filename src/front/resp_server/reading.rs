@@ -104,17 +104,6 @@ fn is_to_fit(input: &Vec<u8>, missing: usize) -> bool {
     is_likely && missing >= has_come && input.capacity() - has_come < READ_BYTES_MIN
 }
 
-/// Encodes a request of these words, as a client would send it.
-pub(super) fn whole_request(words: &[&[u8]]) -> Vec<u8> {
-    let mut request = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        request.extend(format!("${}\r\n", word.len()).into_bytes());
-        request.extend_from_slice(word);
-        request.extend(b"\r\n");
-    }
-    request
-}
-
 /// Enough for a pipeline of small commands, and for an idle connection.
 const READ_BYTES_MIN: usize = 2 * 1024;
 /// The largest part of a value to read at once: it takes some hundredths of a millisecond.

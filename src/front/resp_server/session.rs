@@ -11,7 +11,7 @@ use super::levels::{ConnectionLevels, Door};
 use super::login::Login;
 use crate::command::{Command, CommandError, CommandKind, DataCommand, Replies, SessionCommand};
 use crate::model::{Database, Level, Levels, Millis, Version};
-use crate::resp::Protocol;
+use crate::resp::{Protocol, Received, RequestQueue};
 
 /// A watched key, and its version at the time of `WATCH`.
 #[derive(Debug)]
@@ -44,24 +44,24 @@ pub(super) enum Step<'a> {
     Transaction(Queue),
 }
 
-/// The commands between `MULTI` and `EXEC`, as they were received.
+/// The commands between `MULTI` and `EXEC`.
 #[derive(Debug, Default)]
 pub(super) struct Queue {
-    pub(super) requests: Vec<u8>,
-    pub(super) commands: usize,
+    pub(super) requests: RequestQueue,
     has_writes: bool,
     spoilt: bool,
 }
 
 impl Queue {
-    /// A limit for short commands as well, because each is parsed again, run and answered.
+    /// A limit for short commands as well, because each is run and gets a reply.
     fn commands_max(bytes_max: usize) -> usize {
         (bytes_max / QUEUED_BYTES).max(QUEUED_MIN)
     }
 
-    fn has_room(&self, request: usize, bytes_max: usize) -> bool {
-        self.commands < Self::commands_max(bytes_max)
-            && self.requests.len().saturating_add(request) <= bytes_max
+    /// Adds a command. Returns whether there was room for it.
+    fn push(&mut self, request: Received<'_>, bytes_max: usize) -> bool {
+        self.requests.len() < Self::commands_max(bytes_max)
+            && self.requests.push(request, bytes_max)
     }
 }
 
@@ -176,11 +176,11 @@ impl Session {
         }
     }
 
-    /// Decides what to do with a command. `request`: the bytes that it was parsed from.
+    /// Decides what to do with a command. `request`: what it was parsed from.
     pub(super) fn take<'a>(
         &mut self,
         command: Result<Command<'a>, CommandError>,
-        request: &[u8],
+        request: Received<'_>,
         queue_bytes_max: usize,
     ) -> Step<'a> {
         use SessionCommand as C;
@@ -229,18 +229,16 @@ impl Session {
                 queue.spoilt = true;
                 Step::Refuse(error.to_string())
             }
-            (_, Some(queue)) if !queue.has_room(request.len(), queue_bytes_max) => {
+            // If the command is not valid, `EXEC` replies with its error.
+            (_, Some(queue)) => {
+                if queue.push(request, queue_bytes_max) {
+                    return Step::Simple("QUEUED");
+                }
                 queue.spoilt = true;
                 Step::Refuse(format!(
                     "TOOBIG a transaction has at most {queue_bytes_max} bytes, and {} commands",
                     Queue::commands_max(queue_bytes_max)
                 ))
-            }
-            // If the command is not valid, `EXEC` replies with its error.
-            (_, Some(queue)) => {
-                queue.requests.extend_from_slice(request);
-                queue.commands += 1;
-                Step::Simple("QUEUED")
             }
         }
     }
@@ -294,7 +292,7 @@ impl Session {
 
     /// Records the last command of the client.
     pub(super) fn note(&self, kind: CommandKind, now: Millis) {
-        let queued = self.queue.as_ref().map(|queue| queue.commands);
+        let queued = self.queue.as_ref().map(|queue| queue.requests.len());
         self.client.note(kind.name(), queued, now);
     }
 
@@ -358,7 +356,7 @@ impl Session {
             + self
                 .queue
                 .as_ref()
-                .map_or(0, |queue| queue.requests.capacity())
+                .map_or(0, |queue| queue.requests.allocated_bytes())
     }
 
     /// Applies the result of a login. An error is the text of the reply.
@@ -404,21 +402,20 @@ const QUEUED_MIN: usize = 16 * 1024;
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::resp::KeptRequest;
 
     #[test]
     fn a_transaction_is_bounded_in_commands_however_short_they_are() {
-        let mut queue = Queue {
-            commands: (64 << 20) / QUEUED_BYTES - 1,
-            ..Queue::default()
+        let request = KeptRequest::of_words(&["PING"]);
+        let args = request.args();
+        let queued = |bytes: usize, bytes_max: usize| {
+            let mut queue = Queue::default();
+            while queue.push(Received { args, bytes }, bytes_max) {}
+            queue.requests.len()
         };
-        assert!(queue.has_room(6, 64 << 20));
-        queue.commands += 1;
-        assert!(!queue.has_room(6, 64 << 20));
+        assert_eq!(queued(14, 2 << 20), (2 << 20) / QUEUED_BYTES);
         // A small limit for values does not mean few commands.
-        let queue = Queue {
-            commands: QUEUED_MIN - 1,
-            ..Queue::default()
-        };
-        assert!(queue.has_room(6, 4_096) && !queue.has_room(4_097, 4_096));
+        assert_eq!(queued(14, 14 * QUEUED_MIN + 100), QUEUED_MIN);
+        assert_eq!((queued(4_096, 4_096), queued(4_097, 4_096)), (1, 0));
     }
 }

@@ -1,7 +1,6 @@
 //! Commands on several keys together, and transactions: the commands between `MULTI` and `EXEC`.
 
 use std::collections::{HashSet, VecDeque};
-use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -10,7 +9,7 @@ use super::output::BYTES_PER_COMMAND;
 use super::replies::{self};
 use super::ring_wide::ask;
 use super::scripts::NO_SCRIPT;
-use super::session::{Next, Queue, WATCHED_MAX, Watched};
+use super::session::{Next, WATCHED_MAX, Watched};
 use crate::command::{
     Change, Command, CommandKind, Commands, Joint, Keys, LIVE_TRANSACTIONS_SINCE, Reply,
     RingCommand, SessionCommand,
@@ -18,17 +17,23 @@ use crate::command::{
 use crate::model::{Database, Level};
 use crate::net::LARGE_BYTES;
 use crate::node::coordinator::{Action, Outcome, Request, Together, error_text};
-use crate::resp::{Parsed, Parser};
+use crate::resp::{QueueReader, Received, RequestQueue};
 use crate::wire::TRANSACTIONS_SINCE;
 
 /// Commands of a transaction that are executed together, before anything else.
 struct Part {
     commands: Commands,
-    /// The requests that this part is about. It ends where a command is about the whole ring.
-    requests: Range<usize>,
-    /// For each command on keys among them, why it is not executed, if so.
-    refused: VecDeque<Option<String>>,
     watched: Vec<Watched>,
+}
+
+/// What the queued requests of a [`Part`] get as replies.
+struct Results {
+    /// The number of requests. A part ends with a command that is about the whole ring.
+    requests: usize,
+    /// For each command on keys among them, why it was not executed, if so.
+    refused: VecDeque<Option<String>>,
+    /// The replies of those that were executed.
+    replies: VecDeque<Reply>,
 }
 
 impl Executor<'_> {
@@ -44,8 +49,6 @@ impl Executor<'_> {
         self.flush().await;
         let part = Part {
             commands: vec![(self.session.database(), joint)],
-            requests: 0..0,
-            refused: VecDeque::new(),
             watched: Vec::new(),
         };
         let reply = match self.transact(part).await {
@@ -112,8 +115,9 @@ impl Executor<'_> {
     /// Runs the commands of a `MULTI`.
     ///
     /// Those on keys are executed together. A command that is about the whole ring, such as `FLUSHDB`, runs between those
-    /// before it and those behind it. Commands are parsed again for their replies, because millions of them may be queued.
-    pub(super) async fn run_transaction(&mut self, queue: &Queue) -> Next {
+    /// before it and those behind it. The queue holds arguments and not commands, which take far more memory:
+    /// millions may be queued.
+    pub(super) async fn run_transaction(&mut self, queue: &RequestQueue) -> Next {
         self.flush().await;
         let watched = self.session.take_watched();
         let is_atomic = self.is_atomic(queue, &watched).await;
@@ -121,28 +125,29 @@ impl Executor<'_> {
             self.reply_error(TOO_MANY_KEYS);
             return Next::Go;
         }
-        let (mut watched, mut next, mut at) = (Some(watched), Next::Go, 0);
+        let (mut watched, mut next, mut reader) = (Some(watched), Next::Go, queue.reader());
         self.is_ordered = true;
-        while at < queue.requests.len() || watched.is_some() {
+        while reader.remaining() > 0 || watched.is_some() {
             let is_first = watched.is_some();
             let mut part = Part {
                 commands: Vec::new(),
-                requests: at..queue.requests.len(),
-                refused: VecDeque::new(),
                 watched: watched.take().unwrap_or_default(),
             };
+            let mut results = Results {
+                requests: reader.remaining(),
+                refused: VecDeque::new(),
+                replies: VecDeque::new(),
+            };
             if is_atomic {
-                self.gather(queue, &mut part).await;
+                self.gather(reader.clone(), &mut part, &mut results).await;
             }
-            at = part.requests.end;
-            let (requests, count) = (part.requests.clone(), part.commands.len());
-            let refused = std::mem::take(&mut part.refused);
-            let results = match part.commands.is_empty() && part.watched.is_empty() {
+            let count = part.commands.len();
+            let replied = match part.commands.is_empty() && part.watched.is_empty() {
                 true => Ok(Reply::Array(Vec::new())),
                 false => self.transact(part).await,
             };
-            let results: VecDeque<Reply> = match results {
-                Ok(Reply::Array(results)) => results.into(),
+            results.replies = match replied {
+                Ok(Reply::Array(replies)) => replies.into(),
                 Ok(_) if is_first => {
                     self.reply().null_array();
                     break;
@@ -156,10 +161,9 @@ impl Executor<'_> {
                 Err(text) => std::iter::repeat_n(Reply::Error(text), count).collect(),
             };
             if is_first {
-                self.reply().array(queue.commands);
+                self.reply().array(queue.len());
             }
-            let results = (refused, results);
-            next = next.max(self.answer((queue, requests), results, is_atomic).await);
+            next = next.max(self.reply_to_part(&mut reader, results, is_atomic).await);
             if self.output.closed().is_some() {
                 // The rest does not run: nobody would receive the replies.
                 break;
@@ -173,24 +177,22 @@ impl Executor<'_> {
 
     /// Whether the commands of a transaction are executed together. Not if that makes no difference, or if they have too
     /// many keys for that.
-    async fn is_atomic(&mut self, queue: &Queue, watched: &[Watched]) -> bool {
+    async fn is_atomic(&mut self, queue: &RequestQueue, watched: &[Watched]) -> bool {
         let (mut keys, mut commands, mut is_read) = (watched.len(), 0, true);
         let mut mergeable = 0;
-        let mut parser = Parser::new(self.config.limits());
-        let mut at = 0;
-        while let Ok(Parsed::Request { consumed }) = parser.parse(&queue.requests[at..]) {
-            let request = &queue.requests[at..at + consumed];
-            at += consumed;
-            if let Ok(Command::Data(_, command)) = Command::parse(parser.args(request)) {
+        let (mut reader, mut all_bytes) = (queue.reader(), 0);
+        while let Some(Received { args, bytes }) = reader.read() {
+            all_bytes += bytes;
+            if let Ok(Command::Data(_, command)) = Command::parse(args) {
                 commands += 1;
                 keys += command.keys().count();
                 mergeable += command.keys().filter(|key| self.is_mergeable(key)).count();
                 is_read &= command.is_read();
             }
-            if keys > KEYS_MAX || at > BYTES_MAX {
+            if keys > KEYS_MAX || all_bytes > BYTES_MAX {
                 return false;
             }
-            self.output.spend(consumed / BYTES_PER_COMMAND);
+            self.output.spend(bytes / BYTES_PER_COMMAND);
             self.output.relieve().await;
         }
         let is_snapshot = self.session.levels().shown().read == Level::Linearizable;
@@ -202,20 +204,17 @@ impl Executor<'_> {
     }
 
     /// Adds the commands on keys to a part, up to one that is about the whole ring.
-    async fn gather(&self, queue: &Queue, part: &mut Part) {
-        let mut parser = Parser::new(self.config.limits());
-        let (mut at, mut database) = (part.requests.start, self.session.database());
-        // Each command was parsed when it was queued, so this cannot fail.
-        while let Ok(Parsed::Request { consumed }) = parser.parse(&queue.requests[at..]) {
-            let request = &queue.requests[at..at + consumed];
-            at += consumed;
-            match Command::parse(parser.args(request)) {
+    async fn gather(&self, mut reader: QueueReader<'_>, part: &mut Part, results: &mut Results) {
+        let (mut requests, mut database) = (0, self.session.database());
+        while let Some(Received { args, .. }) = reader.read() {
+            requests += 1;
+            match Command::parse(args) {
                 Ok(Command::Data(_, command)) => {
                     let joint = match command.joint() {
                         Some(joint) => self.with_script(joint).await,
                         None => Err(NO_SCRIPT.to_owned()),
                     };
-                    part.refused.push_back(joint.as_ref().err().cloned());
+                    results.refused.push_back(joint.as_ref().err().cloned());
                     part.commands.extend(joint.map(|joint| (database, joint)));
                 }
                 Ok(Command::Session(_, SessionCommand::Select(number))) => {
@@ -223,7 +222,7 @@ impl Executor<'_> {
                     database = Database::try_from(number).unwrap_or(database);
                 }
                 Ok(Command::Ring(_, command)) if is_about_keys(&command) => {
-                    part.requests.end = at;
+                    results.requests = requests;
                     return;
                 }
                 Ok(_) | Err(_) => {}
@@ -232,34 +231,32 @@ impl Executor<'_> {
     }
 
     /// Replies to the commands of a part. Those on keys have these results, and all others run now.
-    async fn answer(
+    async fn reply_to_part(
         &mut self,
-        (queue, requests): (&Queue, Range<usize>),
-        (mut refused, mut results): (VecDeque<Option<String>>, VecDeque<Reply>),
+        reader: &mut QueueReader<'_>,
+        mut results: Results,
         is_atomic: bool,
     ) -> Next {
-        let mut parser = Parser::new(self.config.limits());
-        let (mut at, mut next) = (requests.start, Next::Go);
-        while at < requests.end
-            && let Ok(Parsed::Request { consumed }) = parser.parse(&queue.requests[at..])
-        {
-            let request = &queue.requests[at..at + consumed];
-            at += consumed;
-            match Command::parse(parser.args(request)) {
+        let mut next = Next::Go;
+        for _ in 0..results.requests {
+            let Some(Received { args, bytes }) = reader.read() else {
+                break;
+            };
+            match Command::parse(args) {
                 Err(error) => self.refuse(error.to_string()).await,
                 Ok(Command::Data(kind, _)) if is_atomic => {
                     self.flush().await;
-                    let reply = match refused.pop_front().flatten() {
-                        None => results.pop_front().unwrap_or(Reply::Nil),
+                    let reply = match results.refused.pop_front().flatten() {
+                        None => results.replies.pop_front().unwrap_or(Reply::Nil),
                         Some(text) => Reply::Error(text),
                     };
                     let is_ok = !matches!(reply, Reply::Error(_));
                     self.shared.stats.count(kind, is_ok);
                     replies::send(&reply, &mut self.output, self.session.protocol()).await;
                 }
-                Ok(command) => next = next.max(self.run(command, consumed).await),
+                Ok(command) => next = next.max(self.run(command, bytes).await),
             }
-            self.output.spend(consumed / BYTES_PER_COMMAND);
+            self.output.spend(bytes / BYTES_PER_COMMAND);
             self.output.relieve().await;
             if self.output.closed().is_some() {
                 break;
@@ -283,9 +280,7 @@ impl Executor<'_> {
             }
             Err(part) => part,
         };
-        let Part {
-            commands, watched, ..
-        } = part;
+        let Part { commands, watched } = part;
         let ring_keys = commands
             .iter()
             .flat_map(|(database, joint)| joint.ring_keys(*database));
