@@ -74,7 +74,8 @@ impl BitsUpdate {
             Self::ReadFields(operations) | Self::Fields(operations) => {
                 operations.len() * size_of::<FieldOperation>()
             }
-            _ => 0,
+            Self::Get(_) | Self::Set(..) | Self::Count(_) | Self::CountWrong(_) => 0,
+            Self::Position(..) | Self::PositionWrong(..) => 0,
         }
     }
 

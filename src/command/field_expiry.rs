@@ -187,12 +187,12 @@ fn each(
     mut number: impl FnMut(&[u8], &mut State, Option<Millis>) -> i64,
 ) -> Result<Reply, Reply> {
     let found = values(names, state)?;
-    let numbers = names.iter().zip(found).map(|(name, found)| match found {
-        Reply::Nil => Reply::Integer(-2),
-        _ => {
-            let before = state.field_expiry(name);
-            Reply::Integer(number(name, state, before))
+    let numbers = names.iter().zip(found).map(|(name, found)| {
+        if matches!(found, Reply::Nil) {
+            return Reply::Integer(-2);
         }
+        let before = state.field_expiry(name);
+        Reply::Integer(number(name, state, before))
     });
     Ok(Reply::Array(numbers.collect()))
 }

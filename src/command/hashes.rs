@@ -89,7 +89,10 @@ impl HashUpdate {
         match self {
             Self::All | Self::Fields | Self::Values | Self::Scan(_) => false,
             Self::Pick(picked, _) => picked.are_few(),
-            _ => true,
+            Self::Get(_) | Self::GetMany(_) | Self::Exists(_) => true,
+            Self::Length | Self::ValueLength(_) => true,
+            Self::Set(..) | Self::SetAbsent(..) | Self::Delete(_) => true,
+            Self::Add(..) | Self::AddDecimal(..) => true,
         }
     }
 
@@ -356,7 +359,7 @@ mod tests {
         };
         let names = found.parts(false).map(|name| match name {
             Part::Bytes(name) => Bytes::copy_from_slice(name),
-            other => panic!("{other:?}"),
+            other @ (Part::Pair | Part::Score(_) | Part::Text(_)) => panic!("{other:?}"),
         });
         (String::from_utf8(next.to_vec()).unwrap(), names.collect())
     }

@@ -79,7 +79,7 @@ impl StepReply {
     pub(super) const fn bytes(&self) -> usize {
         match self {
             Self::Committed(write) => write.bytes(),
-            _ => 0,
+            Self::Locked(_) | Self::Unlocked(_) | Self::Open | Self::Aborted | Self::Finished => 0,
         }
     }
 }

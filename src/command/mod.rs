@@ -8,6 +8,11 @@
 //! This module does not deal with replicas, connections or clocks: the state, the time and the limits are passed in.
 //! `COMMANDS.md`, in this directory, documents the commands for users, and the differences from Redis.
 
+#![warn(
+    clippy::wildcard_enum_match_arm,
+    reason = "a new command must not compile until each dispatcher knows it"
+)]
+
 mod bits;
 mod collections;
 mod connection;
@@ -364,7 +369,9 @@ impl<'a> DataCommand<'a> {
     pub fn keys(&self) -> impl Iterator<Item = &[u8]> {
         let joint = match self {
             Self::Joint(joint) => joint.keys.as_slice(),
-            _ => &[],
+            Self::Get { .. } | Self::Set { .. } | Self::Update { .. } => &[],
+            Self::MGet { .. } | Self::MSet { .. } | Self::Del { .. } | Self::Exists { .. } => &[],
+            Self::Script { .. } | Self::NamedScript { .. } => &[],
         };
         self.words().chain(joint.iter().map(|key| &key[..]))
     }

@@ -278,7 +278,7 @@ mod tests {
         ] {
             match add(held.as_bytes(), by.as_bytes()) {
                 Sum::Is(is) => assert_eq!(is, sum, "{held} + {by}"),
-                _ => panic!("{held} + {by} is no sum"),
+                Sum::NoNumber | Sum::Infinite => panic!("{held} + {by} is no sum"),
             }
         }
     }

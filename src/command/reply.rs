@@ -120,7 +120,11 @@ impl Reply {
         let varied = match self {
             Self::Array(replies) => replies.iter().map(Self::memory).sum(),
             Self::Map(pairs) => pairs.iter().map(pair).sum(),
-            _ => self.bytes(),
+            Self::Nil | Self::Ok | Self::Integer(_) | Self::Decimal(_) | Self::NoArray => {
+                self.bytes()
+            }
+            Self::Bulk(_) | Self::Status(_) | Self::Error(_) | Self::Named(_) => self.bytes(),
+            Self::Entries(_) | Self::Seen(..) | Self::Typed(_) | Self::Step(_) => self.bytes(),
         };
         varied + size_of::<Self>()
     }

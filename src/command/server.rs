@@ -53,6 +53,10 @@ pub enum CommandFilter<'a> {
 pub fn keys_in(args: Args<'_>) -> Result<Vec<&[u8]>, CommandError> {
     let kind = CommandKind::of(args.word(0)).ok_or(CommandError::GetKeys(NO_COMMAND))?;
     let facts = kind.facts();
+    #[expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "the table has the keys of all other commands"
+    )]
     let numkeys = match kind {
         CommandKind::Eval | CommandKind::EvalRo => Some(2),
         CommandKind::EvalSha | CommandKind::EvalShaRo => Some(2),

@@ -56,7 +56,8 @@ impl SetUpdate {
             Self::Members | Self::Scan(_) => false,
             Self::Take(count) => are_few(*count),
             Self::Pick(picked) => picked.are_few(),
-            _ => true,
+            Self::Add(_) | Self::Remove(_) => true,
+            Self::Contains(_) | Self::ContainsMany(_) | Self::Length => true,
         }
     }
 

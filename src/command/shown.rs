@@ -146,7 +146,9 @@ impl Shown {
                 let text = Score::decode(value).map_or_else(String::new, score_text);
                 match self.show {
                     Show::Flat => Part::Text(text),
-                    _ => Part::Score(text),
+                    Show::Names | Show::Values | Show::Set | Show::Map | Show::Pairs => {
+                        Part::Score(text)
+                    }
                 }
             }
         }

@@ -124,7 +124,7 @@ impl State {
                 {
                     own_expiry(value)
                 }
-                _ => record.expiry.at,
+                Body::Value(_) | Body::Large(_) | Body::Tombstone => record.expiry.at,
             },
         });
         let mut state = Self {

@@ -432,7 +432,9 @@ impl Change {
         let must_wait = |lock: &KeyLock| match self {
             Self::Step(_) => false,
             Self::ReadAfter(seen) => lock.id == *seen,
-            _ => true,
+            Self::Read | Self::Set(..) | Self::Delete | Self::Put(_) | Self::Expire(_) => true,
+            Self::Update(_) | Self::Together(_) => true,
+            Self::Transaction(..) | Self::LiveTransaction(..) => true,
         };
         if let Some(lock) = state.lock().filter(must_wait) {
             return Reply::Step(StepReply::Locked(lock));
@@ -513,7 +515,8 @@ impl Change {
         let own = match self {
             Self::LiveTransaction(..) => LIVE_TRANSACTIONS_SINCE,
             Self::Step(_) | Self::Together(_) | Self::ReadAfter(_) => TRANSACTIONS_SINCE,
-            _ => 9,
+            Self::Read | Self::Set(..) | Self::Delete | Self::Put(_) | Self::Expire(_) => 9,
+            Self::Update(_) | Self::Transaction(..) => 9,
         };
         let versions = self.updates().iter().map(Update::wire_version);
         versions.fold(own, u32::max)
@@ -561,9 +564,9 @@ impl Change {
     /// The change to make when the key is unlocked. `is_first`: none but reads wait before it.
     #[must_use]
     pub fn after(self, lock: KeyLock, is_first: bool) -> Self {
-        match self {
-            Self::Read | Self::ReadAfter(_) if is_first => Self::ReadAfter(lock.id),
-            change => change,
+        match is_first && matches!(self, Self::Read | Self::ReadAfter(_)) {
+            true => Self::ReadAfter(lock.id),
+            false => self,
         }
     }
 

@@ -84,7 +84,20 @@ impl Joint {
     pub fn ring_keys(&self, database: Database) -> Vec<Bytes> {
         let into = match self.operation {
             JointOperation::Copy(Some(into), _) => Database::try_from(into).unwrap_or(database),
-            _ => database,
+            JointOperation::One(_)
+            | JointOperation::Get
+            | JointOperation::Set(_)
+            | JointOperation::Delete
+            | JointOperation::Exists
+            | JointOperation::SetAbsent(_)
+            | JointOperation::Rename(_)
+            | JointOperation::Copy(None, _)
+            | JointOperation::MoveElement(..)
+            | JointOperation::Sets(_)
+            | JointOperation::Ranked(_)
+            | JointOperation::Bits(_)
+            | JointOperation::Subsequence(_)
+            | JointOperation::Script(_) => database,
         };
         let keys = self.keys.iter().enumerate();
         let keys = keys.map(|(place, key)| match place {
@@ -100,7 +113,18 @@ impl Joint {
         let is_one = match &self.operation {
             JointOperation::One(_) => true,
             JointOperation::Script(script) => !script.is_named,
-            _ => false,
+            JointOperation::Get
+            | JointOperation::Set(_)
+            | JointOperation::Delete
+            | JointOperation::Exists
+            | JointOperation::SetAbsent(_)
+            | JointOperation::Rename(_)
+            | JointOperation::Copy(..)
+            | JointOperation::MoveElement(..)
+            | JointOperation::Sets(_)
+            | JointOperation::Ranked(_)
+            | JointOperation::Bits(_)
+            | JointOperation::Subsequence(_) => false,
         };
         is_one && self.keys.len() == 1
     }
@@ -111,7 +135,19 @@ impl Joint {
         let update = match self.operation {
             JointOperation::One(update) => update,
             JointOperation::Script(script) if !script.is_named => Update::Script(script),
-            _ => return None,
+            JointOperation::Get
+            | JointOperation::Set(_)
+            | JointOperation::Delete
+            | JointOperation::Exists
+            | JointOperation::SetAbsent(_)
+            | JointOperation::Rename(_)
+            | JointOperation::Copy(..)
+            | JointOperation::MoveElement(..)
+            | JointOperation::Sets(_)
+            | JointOperation::Ranked(_)
+            | JointOperation::Bits(_)
+            | JointOperation::Subsequence(_)
+            | JointOperation::Script(_) => return None,
         };
         let mut keys = self.keys.into_iter();
         keys.next()
@@ -124,7 +160,19 @@ impl Joint {
     pub const fn script(&self) -> Option<&Script> {
         match &self.operation {
             JointOperation::Script(script) => Some(script),
-            _ => None,
+            JointOperation::One(_)
+            | JointOperation::Get
+            | JointOperation::Set(_)
+            | JointOperation::Delete
+            | JointOperation::Exists
+            | JointOperation::SetAbsent(_)
+            | JointOperation::Rename(_)
+            | JointOperation::Copy(..)
+            | JointOperation::MoveElement(..)
+            | JointOperation::Sets(_)
+            | JointOperation::Ranked(_)
+            | JointOperation::Bits(_)
+            | JointOperation::Subsequence(_) => None,
         }
     }
 
@@ -179,7 +227,16 @@ impl Joint {
                 values.iter().map(Bytes::len).sum()
             }
             JointOperation::Script(script) => script.bytes(),
-            _ => 0,
+            JointOperation::Get
+            | JointOperation::Delete
+            | JointOperation::Exists
+            | JointOperation::Rename(_)
+            | JointOperation::Copy(..)
+            | JointOperation::MoveElement(..)
+            | JointOperation::Sets(_)
+            | JointOperation::Ranked(_)
+            | JointOperation::Bits(_)
+            | JointOperation::Subsequence(_) => 0,
         }
     }
 

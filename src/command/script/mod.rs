@@ -1,6 +1,14 @@
 //! Scripts in Lua 5.1. They run on the state of one key, with limits on steps, time, memory and the
 //! size of the reply.
 
+#![cfg_attr(
+    feature = "scripts",
+    expect(
+        clippy::wildcard_enum_match_arm,
+        reason = "most types of Lua's values and errors are treated alike"
+    )
+)]
+
 #[cfg(feature = "scripts")]
 mod bit;
 #[cfg(feature = "scripts")]

@@ -86,7 +86,9 @@ impl SortedSetUpdate {
             Self::Pick(picked, _) => picked.are_few(),
             Self::Pop(_, count) => are_few(*count),
             Self::Scan(_) => false,
-            _ => true,
+            Self::Add(..) | Self::Increment(..) | Self::Remove(_) => true,
+            Self::Score(_) | Self::Scores(_) | Self::Length => true,
+            Self::Count(_) | Self::Rank { .. } => true,
         }
     }
 

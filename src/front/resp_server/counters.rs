@@ -42,21 +42,15 @@ impl Counters<'_> {
         (verb, key): (&Verb, &[u8]),
         outcome: &Outcome,
     ) {
-        let event = match (verb, outcome) {
-            (Verb::Set { .. }, Outcome::Written) => KeyEvent::Set,
-            (Verb::Delete, Outcome::Deleted(true)) => KeyEvent::Deleted,
-            (Verb::Update, Outcome::Updated(reply)) => match (kind, reply) {
-                (_, Reply::Error(_)) => return,
-                (CommandKind::Set, Reply::Ok) | (CommandKind::SetNx, Reply::Integer(1)) => {
-                    KeyEvent::Set
-                }
-                (CommandKind::GetSet, _) => KeyEvent::Set,
-                (CommandKind::GetDel, Reply::Bulk(_)) => KeyEvent::Deleted,
-                _ => return,
-            },
-            _ => return,
+        let event = match verb {
+            Verb::Set { .. } => matches!(outcome, Outcome::Written).then_some(KeyEvent::Set),
+            Verb::Delete => matches!(outcome, Outcome::Deleted(true)).then_some(KeyEvent::Deleted),
+            Verb::Update => event_of_update(kind, outcome),
+            Verb::Get | Verb::Look | Verb::Ask | Verb::Expire { .. } => None,
         };
-        self.key_events.note(event, key);
+        if let Some(event) = event {
+            self.key_events.note(event, key);
+        }
     }
 
     pub(super) fn note_failure(&self, coordinator: &Coordinator, failed: &Failed<'_>, now: Millis) {
@@ -89,4 +83,24 @@ impl Counters<'_> {
             ..SlowEntry::default()
         });
     }
+}
+
+/// The event of an update. Only these commands have one, as `COMMANDS.md` documents.
+fn event_of_update(kind: CommandKind, outcome: &Outcome) -> Option<KeyEvent> {
+    let Outcome::Updated(reply) = outcome else {
+        return None;
+    };
+    if matches!(reply, Reply::Error(_)) {
+        return None;
+    }
+    if matches!((kind, reply), (CommandKind::GetDel, Reply::Bulk(_))) {
+        return Some(KeyEvent::Deleted);
+    }
+    let is_set = matches!(
+        (kind, reply),
+        (CommandKind::Set, Reply::Ok)
+            | (CommandKind::SetNx, Reply::Integer(1))
+            | (CommandKind::GetSet, _)
+    );
+    is_set.then_some(KeyEvent::Set)
 }

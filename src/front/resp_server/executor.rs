@@ -565,11 +565,10 @@ impl Executor<'_> {
 
     /// Whether a command may write now. One that is only queued does not.
     fn is_write(&self, command: &Command<'_>) -> bool {
-        match command {
-            Command::Session(_, SessionCommand::Exec) => self.session.has_queued_writes(),
-            _ if self.session.is_queueing() => false,
-            command => command.may_write(),
+        if matches!(command, Command::Session(_, SessionCommand::Exec)) {
+            return self.session.has_queued_writes();
         }
+        !self.session.is_queueing() && command.may_write()
     }
 
     /// Refuses a command that is too long, if the client wants replies.

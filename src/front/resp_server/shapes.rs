@@ -87,7 +87,10 @@ pub(super) const fn work_of(command: &SessionCommand<'_>) -> usize {
     match command {
         C::Ping(_) | C::Echo(_) | C::Select(_) => 3,
         // Some of them look at all clients or channels.
-        _ => WORK_OF_OTHERS,
+        C::Hello { .. } | C::Auth { .. } | C::Quit | C::Reset | C::Client(_) => WORK_OF_OTHERS,
+        C::Multi | C::Exec | C::Discard | C::Watch(_) | C::Unwatch => WORK_OF_OTHERS,
+        C::Subscribe(..) | C::Unsubscribe(..) | C::Monitor => WORK_OF_OTHERS,
+        C::Level { .. } | C::Last => WORK_OF_OTHERS,
     }
 }
 
