@@ -130,7 +130,7 @@ impl Reply {
     }
 
     /// An error with this text.
-    pub(super) fn error(text: &str) -> Self {
+    pub(crate) fn error(text: &str) -> Self {
         Self::Error(text.to_owned())
     }
 

@@ -1,6 +1,19 @@
 //! Checks of single values, beyond their type and limits.
 
+use thiserror::Error;
+
 use crate::model::NodeId;
+
+/// What is wrong with a value.
+#[derive(Debug, Error)]
+pub(super) enum BrokenRule {
+    #[error("it must be 1 to 63 of a-z A-Z 0-9 . _ -")]
+    Name,
+    #[error("it must be a power of two")]
+    PowerOfTwo,
+    #[error("`{0}` must be a level ({levels}) or TARGET=LEVEL", levels = LEVELS.join(", "))]
+    LogFilter(String),
+}
 
 /// The largest command, as a multiple of `max_value_bytes`: a command with several values (such as MSET) is buffered
 /// until it is complete.
@@ -11,15 +24,15 @@ pub(super) const COMMAND_VALUES: u64 = 4;
     clippy::ptr_arg,
     reason = "the table passes a reference to the type of the key"
 )]
-pub(super) fn name(name: &String) -> Result<(), String> {
+pub(super) fn name(name: &String) -> Result<(), BrokenRule> {
     match name.parse::<NodeId>() {
         Ok(_) => Ok(()),
-        Err(_) => Err("it must be 1 to 63 of a-z A-Z 0-9 . _ -".to_owned()),
+        Err(_) => Err(BrokenRule::Name),
     }
 }
 
 /// A name, or empty.
-pub(super) fn name_or_empty(text: &String) -> Result<(), String> {
+pub(super) fn name_or_empty(text: &String) -> Result<(), BrokenRule> {
     if text.is_empty() {
         return Ok(());
     }
@@ -27,11 +40,11 @@ pub(super) fn name_or_empty(text: &String) -> Result<(), String> {
 }
 
 /// The partition of a key is the top bits of its hash.
-pub(super) fn power_of_two(number: &u32) -> Result<(), String> {
+pub(super) fn power_of_two(number: &u32) -> Result<(), BrokenRule> {
     if number.is_power_of_two() {
         return Ok(());
     }
-    Err("it must be a power of two".to_owned())
+    Err(BrokenRule::PowerOfTwo)
 }
 
 /// Log levels, each alone or as `TARGET=LEVEL`, separated by commas. This is stricter than the
@@ -41,7 +54,7 @@ pub(super) fn power_of_two(number: &u32) -> Result<(), String> {
     clippy::ptr_arg,
     reason = "the table passes a reference to the type of the key"
 )]
-pub(super) fn log_filter(filter: &String) -> Result<(), String> {
+pub(super) fn log_filter(filter: &String) -> Result<(), BrokenRule> {
     for part in filter.split(',') {
         let (target, level) = part.split_once('=').unwrap_or(("quorate", part));
         let is_target = !target.is_empty()
@@ -49,10 +62,7 @@ pub(super) fn log_filter(filter: &String) -> Result<(), String> {
                 .chars()
                 .all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | ':'));
         if !is_target || !LEVELS.contains(&level) {
-            return Err(format!(
-                "`{part}` must be a level ({}) or TARGET=LEVEL",
-                LEVELS.join(", ")
-            ));
+            return Err(BrokenRule::LogFilter(part.to_owned()));
         }
     }
     Ok(())

@@ -2,12 +2,12 @@
 
 use super::key::Key;
 use super::problem::{Fault, Problem};
+use super::rules::BrokenRule;
 use super::source::Given;
 use super::value::{Raw, Refusal, Value};
 
-/// An additional check of a value that has the right type and is within its limits. Returns what is
-/// wrong.
-pub(super) type Check<T> = fn(&T) -> Result<(), String>;
+/// An additional check of a value that has the right type and is within its limits.
+pub(super) type Check<T> = fn(&T) -> Result<(), BrokenRule>;
 
 /// Generates from one table the `Settings`, the `SECTIONS` that describe them, and the `Draft` that
 /// reads them. A row is
@@ -138,7 +138,7 @@ fn parse<T: Value>(key: &Key, checks: &[Check<T>], raw: &Raw) -> Result<T, Refus
         }
     }
     for check in checks {
-        check(&value).map_err(Refusal::Bad)?;
+        check(&value).map_err(|rule| Refusal::Bad(rule.to_string()))?;
     }
     Ok(value)
 }

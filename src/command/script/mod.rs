@@ -13,6 +13,7 @@
 mod bit;
 #[cfg(feature = "scripts")]
 mod convert;
+mod error;
 #[cfg(feature = "scripts")]
 mod fault;
 #[cfg(test)]
@@ -46,6 +47,7 @@ mod tests;
 /// How the text of [`Ended::OtherKey`] begins, as an error reply.
 const OTHER_KEY: &str = "ERR the script uses keys that are not in KEYS";
 
+pub use self::error::ScriptError;
 pub use self::limit::{
     Ended, Limit, MEMORY_MAX as SCRIPT_MEMORY_MAX, REPLY_BYTES_MAX as SCRIPT_REPLY_BYTES_MAX, Watch,
 };
@@ -54,9 +56,9 @@ pub(super) use self::run::{run, run_on_one};
 #[cfg(feature = "scripts")]
 pub use self::shebang::check as check_script;
 
-/// Checks whether a script can be run. An error is the reply to the client.
+/// Checks whether a script can be run.
 #[cfg(not(feature = "scripts"))]
-pub fn check_script(_: &[u8]) -> Result<(), String> {
+pub fn check_script(_: &[u8]) -> Result<(), ScriptError> {
     Ok(())
 }
 

@@ -14,9 +14,12 @@ use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, MultiValue, StdLib, Value, VmState};
 
 use super::convert::{DEPTH_MAX, from_reply, sequence, shown, to_reply};
-use super::fault::{ERROR_BYTES_MAX, Raised, error_text, lua_line, placed, root, without_prelude};
+use super::error::ScriptError;
+use super::fault::{
+    ERROR_BYTES_MAX, Raised, error_text, first_line, lua_line, placed, root, without_prelude,
+};
 use super::limit::{Ended, MEMORY_MAX, Meter};
-use super::shebang::{Program, compile, not_compiled, program};
+use super::shebang::{Program, compile, program};
 use super::{bit, json, library, msgpack, redis, script_name, structs};
 use crate::command::number::general;
 use crate::command::{
@@ -54,7 +57,7 @@ pub(in crate::command) fn run(
             return Reply::Error(NOT_READ_ONLY.to_owned());
         }
         Ok(program) => program,
-        Err(text) => return Reply::Error(text),
+        Err(error) => return Reply::Error(error.to_string()),
     };
     let is_read_only = script.is_read_only || program.is_read_only;
     let meter = match context.limit.begin() {
@@ -247,7 +250,10 @@ fn run_in(
     let function = match compile(lua, program) {
         Ok(function) => function,
         Err(error) if matches!(root(&error), Error::MemoryError(_)) => return Err(error),
-        Err(error) => return Ok(Reply::Error(not_compiled(&error))),
+        Err(error) => {
+            let error = ScriptError::Syntax(first_line(&error));
+            return Ok(Reply::Error(error.to_string()));
+        }
     };
     count_steps(lua, meter, STEPS_A_LOOK)?;
     meter.lap();

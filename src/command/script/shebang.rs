@@ -4,9 +4,10 @@
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, Lua, LuaOptions, StdLib};
 
+use super::error::ScriptError;
 use super::fault::{first_line, root};
 use super::limit::{Ended, MEMORY_MAX};
-use crate::command::{CommandError, SCRIPT_SOURCE_BYTES_MAX};
+use crate::command::SCRIPT_SOURCE_BYTES_MAX;
 
 /// A script without its shebang line.
 #[derive(Debug, Clone, Copy)]
@@ -19,10 +20,10 @@ pub(super) struct Program<'a> {
     pub(super) may_write: bool,
 }
 
-/// Parses the first line of a script. An error is the reply to the client.
-pub(super) fn program(source: &[u8]) -> Result<Program<'_>, String> {
+/// Parses the first line of a script.
+pub(super) fn program(source: &[u8]) -> Result<Program<'_>, ScriptError> {
     if source.len() > SCRIPT_SOURCE_BYTES_MAX {
-        return Err(CommandError::ScriptTooLong.to_string());
+        return Err(ScriptError::TooLong);
     }
     if !source.starts_with(b"#!") {
         return Ok(Program {
@@ -32,24 +33,24 @@ pub(super) fn program(source: &[u8]) -> Result<Program<'_>, String> {
         });
     }
     let end = source.iter().position(|byte| *byte == b'\n');
-    let (line, source) = source.split_at(end.ok_or("ERR Invalid script shebang")?);
+    let (line, source) = source.split_at(end.ok_or(ScriptError::Shebang)?);
     let line = String::from_utf8_lossy(line);
     if line.contains(['"', '\'']) {
-        return Err("ERR Invalid engine in script shebang".to_owned());
+        return Err(ScriptError::QuotedEngine);
     }
     let mut words = line.split_ascii_whitespace();
     let engine = words.next().unwrap_or_default();
     if engine != "#!lua" {
-        return Err(format!("ERR Unexpected engine in script shebang: {engine}"));
+        return Err(ScriptError::Engine(engine.to_owned()));
     }
     let mut is_read_only = false;
     for option in words {
         let Some(flags) = option.strip_prefix("flags=") else {
-            return Err(format!("ERR Unknown lua shebang option: {option}"));
+            return Err(ScriptError::Option(option.to_owned()));
         };
         for flag in flags.split(',').filter(|_| !flags.is_empty()) {
             if !FLAGS.contains(&flag) {
-                return Err(format!("ERR Unexpected flag in script shebang: {flag}"));
+                return Err(ScriptError::Flag(flag.to_owned()));
             }
             is_read_only |= flag == FLAGS[0];
         }
@@ -61,17 +62,17 @@ pub(super) fn program(source: &[u8]) -> Result<Program<'_>, String> {
     })
 }
 
-/// Checks whether a script can be compiled. An error is the reply to the client. The time depends on the length of
-/// the script: a few milliseconds for the longest.
-pub fn check(source: &[u8]) -> Result<(), String> {
+/// Checks whether a script can be compiled. The time depends on the length of the script: a few milliseconds for the
+/// longest.
+pub fn check(source: &[u8]) -> Result<(), ScriptError> {
     let program = program(source)?;
     let compiled = Lua::new_with(StdLib::NONE, LuaOptions::default()).and_then(|lua| {
         lua.set_memory_limit(MEMORY_MAX)?;
         compile(&lua, program).map(drop)
     });
     compiled.map_err(|error| match root(&error) {
-        Error::MemoryError(_) => format!("ERR {}", Ended::Memory),
-        error => not_compiled(error),
+        Error::MemoryError(_) => ScriptError::Limit(Ended::Memory),
+        error => ScriptError::Syntax(first_line(error)),
     })
 }
 
@@ -80,14 +81,6 @@ pub fn check(source: &[u8]) -> Result<(), String> {
 pub(super) fn compile(lua: &Lua, program: Program<'_>) -> mlua::Result<Function> {
     let chunk = lua.load(program.source).set_name("=user_script");
     chunk.set_mode(ChunkMode::Text).into_function()
-}
-
-/// The reply to a script that cannot be compiled.
-pub(super) fn not_compiled(error: &Error) -> String {
-    format!(
-        "ERR Error compiling script (new function): {}",
-        first_line(error)
-    )
 }
 
 /// The flags of Redis. Only the first one has an effect here.
@@ -132,6 +125,7 @@ mod tests {
         ] {
             let read = program(source.as_bytes());
             let read = read.map(|program| (program.is_read_only, program.may_write));
+            let read = read.map_err(|error| error.to_string());
             assert_eq!(read, expected.map_err(str::to_owned), "{source}");
         }
     }
@@ -140,7 +134,7 @@ mod tests {
     fn what_cannot_be_compiled_is_no_script() {
         assert_eq!(check(b"#!lua\nreturn nosuch"), Ok(()));
         assert_eq!(
-            check(b"\nreturn )"),
+            check(b"\nreturn )").map_err(|error| error.to_string()),
             Err("ERR Error compiling script (new function): user_script:2: unexpected symbol near ')'".to_owned())
         );
         assert!(check(&vec![b' '; SCRIPT_SOURCE_BYTES_MAX + 1]).is_err());

@@ -3,13 +3,25 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use thiserror::Error;
 
 use super::Shared;
 use super::executor::Executor;
 use super::ring_wide::number;
-use crate::command::{ChannelQuery, Pattern, Reply};
+use crate::command::{ChannelQuery, Pattern, PatternTooLong, Reply};
 use crate::model::ChannelKind;
 use crate::node::coordinator::ChannelNames;
+
+/// Why channels cannot be listed. The text is the error reply.
+#[derive(Debug, Error)]
+enum ChannelsError {
+    #[error("ERR {0}")]
+    Pattern(#[from] PatternTooLong),
+    #[error("ERR too many channels match: use a pattern that matches fewer")]
+    TooMany,
+    #[error("ERR the connection was closed")]
+    Closed,
+}
 
 impl Executor<'_> {
     /// Answers a query about channels. Returns whether it succeeded.
@@ -39,12 +51,12 @@ impl Executor<'_> {
                 }
             }
         };
-        let mut answered = Err(String::new());
+        let mut answered = Err(ChannelsError::Closed);
         self.output
             .unless_over(async { answered = answer.await })
             .await;
-        self.send_reply(&answered.unwrap_or_else(Reply::Error))
-            .await
+        let reply = answered.unwrap_or_else(|error| Reply::Error(error.to_string()));
+        self.send_reply(&reply).await
     }
 }
 
@@ -53,15 +65,15 @@ pub(super) async fn publish(
     (kind, channel): (ChannelKind, &[u8]),
     message: Bytes,
     shared: &Shared,
-) -> Result<Reply, String> {
+) -> Reply {
     if kind == ChannelKind::Shard && !shared.coordinator.knows_channels() {
-        return Err(EARLIER.to_owned());
+        return Reply::error(EARLIER);
     }
     let channel = Bytes::copy_from_slice(channel);
     let now = shared.env.clock.monotonic();
     let own = shared.channels.publish(kind, &channel, &message, now);
     let others = shared.coordinator.publish((kind, &channel), &message);
-    Ok(number(own as u64 + others.await))
+    number(own as u64 + others.await)
 }
 
 /// The channels or patterns that clients of any node are subscribed to, each once. Yields to other tasks in between:
@@ -69,8 +81,8 @@ pub(super) async fn publish(
 async fn names(
     (kind, pattern): (ChannelKind, &[u8]),
     shared: &Shared,
-) -> Result<BTreeSet<Bytes>, String> {
-    let compiled = Pattern::new(pattern).map_err(|error| format!("ERR {error}"))?;
+) -> Result<BTreeSet<Bytes>, ChannelsError> {
+    let compiled = Pattern::new(pattern)?;
     let (mut all, mut bytes, mut after) = (BTreeSet::new(), 0, None::<Bytes>);
     loop {
         let mut own = ChannelNames::default();
@@ -94,7 +106,7 @@ async fn names(
             }
         }
         if bytes > NAMES_BYTES_MAX {
-            return Err(TOO_MANY.to_owned());
+            return Err(ChannelsError::TooMany);
         }
         after = next;
         if after.is_none() {
@@ -106,7 +118,6 @@ async fn names(
 
 const EARLIER: &str =
     "ERR sharded channels exist when all nodes are upgraded; nobody received the message";
-const TOO_MANY: &str = "ERR too many channels match: use a pattern that matches fewer";
 /// Names in one reply.
 const NAMES_BYTES_MAX: usize = 32 * 1024 * 1024;
 const NAME_OVERHEAD_BYTES: usize = 64;

@@ -18,7 +18,7 @@ use super::output::{BYTES_PER_COMMAND, Closed, Output, Signals};
 use super::plan::Plan;
 use super::replies;
 
-use super::scripts::NO_SCRIPT;
+use super::scripts::NotRun;
 use super::session::{Next, Session, Step};
 use super::shapes::{WORK_OF_OTHERS, Wide, is_never_paused, work_of};
 use super::showing;
@@ -283,7 +283,7 @@ impl Executor<'_> {
                     Some(script) => self.run_script(kind, (key, script), bytes).await,
                     None => {
                         self.shared.stats.count(kind, false);
-                        self.refuse(NO_SCRIPT.to_owned()).await;
+                        self.refuse(NotRun::Unknown.to_string()).await;
                     }
                 }
             }
@@ -441,7 +441,7 @@ impl Executor<'_> {
         bytes: usize,
     ) {
         let reply = match self.keep_script(&script.source).await {
-            Err(text) => Reply::Error(text),
+            Err(error) => error.into(),
             Ok(_) if key.is_some() => {
                 let command = DataCommand::Script { key, script };
                 return self.run_data(kind, command, bytes).await;
@@ -466,19 +466,18 @@ impl Executor<'_> {
         let work = move |limit: &Limit| Update::Script(script).run(now, limit);
         match self.shared.env.compute_update(work).await {
             Ok(reply) => reply,
-            Err(error) => Reply::Error(format!("BUSY {error}; the script was not run")),
+            Err(error) => NotRun::Busy(error).into(),
         }
     }
 
-    /// Checks a script, stores it and returns its name. An error is the text of the reply.
-    pub(super) async fn keep_script(&self, source: &[u8]) -> Result<String, String> {
+    /// Checks a script, stores it and returns its name.
+    pub(super) async fn keep_script(&self, source: &[u8]) -> Result<String, NotRun> {
         let name = script_name(source);
         if self.shared.scripts.get(name.as_bytes()).is_none() {
             let source = Bytes::copy_from_slice(source);
             let compiled = source.clone();
             let tasks = &self.shared.env.tasks;
-            let checked = tasks.compute(move || check_script(&compiled)).await;
-            checked.map_err(|error| format!("BUSY {error}; the script was not run"))??;
+            tasks.compute(move || check_script(&compiled)).await??;
             self.shared.scripts.keep(&name, &source);
         }
         Ok(name)

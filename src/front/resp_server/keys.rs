@@ -1,13 +1,14 @@
 //! `SCAN`, `KEYS` and `RANDOMKEY`: the keys of the whole ring.
 
 use bytes::Bytes;
+use thiserror::Error;
 use tokio::sync::Semaphore;
 
 use super::output::Output;
-use crate::command::{KeysQuery, Pattern};
+use crate::command::{KeysQuery, Pattern, PatternTooLong};
 use crate::env::Env;
 use crate::model::{Database, Kind, MemoryPart, MemoryShare};
-use crate::node::coordinator::{Coordinator, PAGE_TOLD_BYTES_MAX};
+use crate::node::coordinator::{Coordinator, PAGE_TOLD_BYTES_MAX, RequestError};
 use crate::protocol::FoundKey;
 use crate::resp::Protocol;
 
@@ -18,6 +19,21 @@ pub(super) enum Found {
     Page(u64, Vec<Bytes>),
     All(Vec<Bytes>),
     One(Option<Bytes>),
+}
+
+/// Why nothing was found. The text is the error reply.
+#[derive(Debug, Error)]
+pub(super) enum KeysError {
+    #[error("ERR {0}")]
+    Pattern(#[from] PatternTooLong),
+    #[error("NOQUORUM {0}")]
+    Request(#[from] RequestError),
+    #[error(
+        "TOOBIG more than {KEYS_MAX} keys match, or they take more than {bytes_max} bytes: use SCAN"
+    )]
+    TooMany { bytes_max: usize },
+    #[error("ERR the connection was closed")]
+    Closed,
 }
 
 /// Limits concurrent queries: a page takes far more memory than its request.
@@ -37,13 +53,14 @@ impl Default for Listings {
     }
 }
 
-/// Runs a query. An error is the text of the reply.
+/// Runs a query.
 pub(super) async fn answer(
     query: &KeysQuery<'_>,
     database: Database,
-    (coordinator, listings): (&Coordinator, &Listings),
+    coordinator: &Coordinator,
+    listings: &Listings,
     env: &Env,
-) -> Result<Found, String> {
+) -> Result<Found, KeysError> {
     let of = Of {
         coordinator,
         listings,
@@ -57,8 +74,7 @@ pub(super) async fn answer(
             kind,
         } => {
             let (keys, next) = page(of, cursor, count).await?;
-            let pattern = pattern.map(Pattern::new).transpose();
-            let pattern = pattern.map_err(|error| format!("ERR {error}"))?;
+            let pattern = pattern.map(Pattern::new).transpose()?;
             let is_of_kind = |own: Kind| {
                 kind.is_none_or(|kind| kind.eq_ignore_ascii_case(own.name().as_bytes()))
             };
@@ -72,10 +88,7 @@ pub(super) async fn answer(
             }
             Ok(Found::Page(next, wanted))
         }
-        KeysQuery::All { pattern } => {
-            let pattern = Pattern::new(pattern).map_err(|error| format!("ERR {error}"))?;
-            all(&pattern, of).await
-        }
+        KeysQuery::All { pattern } => all(&Pattern::new(pattern)?, of).await,
         KeysQuery::Random => random(of, env).await,
     }
 }
@@ -88,11 +101,10 @@ struct Of<'a> {
     database: Database,
 }
 
-async fn page(of: Of<'_>, cursor: u64, count: usize) -> Result<(Vec<FoundKey>, u64), String> {
+async fn page(of: Of<'_>, cursor: u64, count: usize) -> Result<(Vec<FoundKey>, u64), KeysError> {
     // The semaphore is never closed.
     let _turn = of.listings.pages.acquire().await;
-    let page = of.coordinator.keys(cursor, count).await;
-    let page = page.map_err(|error| format!("NOQUORUM {error}"))?;
+    let page = of.coordinator.keys(cursor, count).await?;
     let keys = page.keys.into_iter().filter_map(|found| {
         let (database, rest) = Database::split(&found.key);
         let key = (database == of.database).then(|| found.key.slice_ref(rest))?;
@@ -101,7 +113,7 @@ async fn page(of: Of<'_>, cursor: u64, count: usize) -> Result<(Vec<FoundKey>, u
     Ok((keys.collect(), page.next))
 }
 
-async fn all(pattern: &Pattern, of: Of<'_>) -> Result<Found, String> {
+async fn all(pattern: &Pattern, of: Of<'_>) -> Result<Found, KeysError> {
     let _turn = of.listings.all.acquire().await;
     let bytes_max = MemoryPart::new(
         of.coordinator.memory(),
@@ -121,9 +133,7 @@ async fn all(pattern: &Pattern, of: Of<'_>) -> Result<Found, String> {
             give_way(&mut steps).await;
         }
         if bytes > bytes_max || found.len() > KEYS_MAX {
-            return Err(format!(
-                "TOOBIG more than {KEYS_MAX} keys match, or they take more than {bytes_max} bytes: use SCAN"
-            ));
+            return Err(KeysError::TooMany { bytes_max });
         }
         if next == 0 {
             // The first pages may be from before a flush that was acknowledged since.
@@ -146,7 +156,7 @@ async fn give_way(steps: &mut usize) {
 }
 
 /// One of the keys that follow a random position. Keys after wide gaps are more likely.
-async fn random(of: Of<'_>, env: &Env) -> Result<Found, String> {
+async fn random(of: Of<'_>, env: &Env) -> Result<Found, KeysError> {
     let start = env.rng.next_u64();
     let (mut cursor, mut has_turned) = (start, false);
     loop {
@@ -168,10 +178,10 @@ async fn random(of: Of<'_>, env: &Env) -> Result<Found, String> {
 }
 
 /// Sends what was found, in parts.
-pub(super) async fn send(found: Result<Found, String>, output: &mut Output, protocol: Protocol) {
+pub(super) async fn send(found: Result<Found, KeysError>, output: &mut Output, protocol: Protocol) {
     let mut reply = output.encoder(protocol);
     let keys = match found {
-        Err(text) => return reply.error(&text),
+        Err(error) => return reply.error(&error.to_string()),
         Ok(Found::One(Some(key))) => return reply.bulk(&key),
         Ok(Found::One(None)) => return reply.null(),
         Ok(Found::Page(next, keys)) => {

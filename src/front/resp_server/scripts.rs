@@ -2,9 +2,30 @@
 
 use std::sync::{Mutex, MutexGuard};
 
-use crate::model::lock;
 use bytes::Bytes;
 use hashlink::LruCache;
+use thiserror::Error;
+
+use crate::command::{Reply, ScriptError};
+use crate::env::ComputeError;
+use crate::model::lock;
+
+/// Why a script is not run. The text is the error reply.
+#[derive(Debug, Error)]
+pub(super) enum NotRun {
+    #[error("NOSCRIPT No matching script. Please use EVAL.")]
+    Unknown,
+    #[error(transparent)]
+    Invalid(#[from] ScriptError),
+    #[error("BUSY {0}; the script was not run")]
+    Busy(#[from] ComputeError),
+}
+
+impl From<NotRun> for Reply {
+    fn from(error: NotRun) -> Self {
+        Self::Error(error.to_string())
+    }
+}
 
 /// Scripts by their names. The least recently used ones are removed first.
 #[derive(Debug)]
@@ -70,7 +91,6 @@ impl Known {
     }
 }
 
-pub(super) const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 const SCRIPTS_MAX: usize = 4_096;
 /// Memory limit for the sources of all scripts.
 pub const BYTES_MAX: usize = 16 * 1024 * 1024;

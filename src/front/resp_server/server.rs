@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use thiserror::Error;
 use tracing::warn;
 
 use super::executor::Executor;
@@ -39,7 +40,7 @@ impl Executor<'_> {
             }
             C::ConfigSet { pairs } => match config_set(pairs, shared) {
                 Ok(()) => self.reply().simple("OK"),
-                Err(text) => return self.reply_error(&text),
+                Err(error) => return self.reply_error(&error.to_string()),
             },
             C::ConfigResetStat => {
                 shared.stats.reset();
@@ -87,7 +88,7 @@ impl Executor<'_> {
             ScriptQuery::Load(source) => {
                 let reply = match self.keep_script(source).await {
                     Ok(name) => Reply::Bulk(Bytes::from(name)),
-                    Err(text) => Reply::Error(text),
+                    Err(error) => error.into(),
                 };
                 self.send_reply(&reply).await
             }
@@ -143,8 +144,17 @@ impl Executor<'_> {
     }
 }
 
+/// Why `CONFIG SET` changes nothing. The text is the error reply, as in Redis.
+#[derive(Debug, Error)]
+enum ConfigSetError {
+    #[error("ERR Unknown option or number of arguments for CONFIG SET - '{0}'")]
+    Unknown(String),
+    #[error("ERR CONFIG SET failed (possibly related to argument '{setting}') - {why}")]
+    Refused { setting: String, why: String },
+}
+
 /// Accepts values that are set already, and settings that can change while a node runs. One error rejects all.
-fn config_set(pairs: Args<'_>, shared: &Shared) -> Result<(), String> {
+fn config_set(pairs: Args<'_>, shared: &Shared) -> Result<(), ConfigSetError> {
     let (mut threshold, mut memory, mut policy, mut events) = (None, None, None, None);
     // Each at most once, which also limits their number.
     let (mut settings, mut seen) = (info::settings(shared), Vec::new());
@@ -159,9 +169,7 @@ fn config_set(pairs: Args<'_>, shared: &Shared) -> Result<(), String> {
             .iter_mut()
             .find(|(known, _)| known.as_bytes() == name);
         let Some(is) = known.map(|(_, is)| std::mem::take(is)) else {
-            return Err(format!(
-                "ERR Unknown option or number of arguments for CONFIG SET - '{shown}'"
-            ));
+            return Err(ConfigSetError::Unknown(shown.into_owned()));
         };
         if name == b"slowlog-log-slower-than" {
             let micros = integer(value).and_then(|micros| u64::try_from(micros).ok());
@@ -238,12 +246,15 @@ fn set_slow_threshold(threshold: Duration, shared: &Shared) {
 }
 
 /// The error of a setting that was not changed.
-fn not_set(setting: &str, why: &str) -> String {
-    format!("ERR CONFIG SET failed (possibly related to argument '{setting}') - {why}")
+fn not_set(setting: &str, why: &str) -> ConfigSetError {
+    ConfigSetError::Refused {
+        setting: setting.to_owned(),
+        why: why.to_owned(),
+    }
 }
 
 /// Which records may be evicted under a policy of Redis. The order is always that of S3-FIFO.
-fn redis_policy(name: &[u8], setting: &str) -> Result<EvictionPolicy, String> {
+fn redis_policy(name: &[u8], setting: &str) -> Result<EvictionPolicy, ConfigSetError> {
     match name.to_ascii_lowercase().as_slice() {
         b"noeviction" => Ok(EvictionPolicy::None),
         b"allkeys-lru" | b"allkeys-lfu" | b"allkeys-random" => Ok(EvictionPolicy::All),

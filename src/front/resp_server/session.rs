@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use thiserror::Error;
 
 use super::Config;
 use super::clients::Client;
@@ -23,6 +24,22 @@ pub(super) struct Watched {
     pub(super) is_live: bool,
     /// This client has sent a command since that may have created it.
     pub(super) may_be_created: bool,
+}
+
+/// Why a client is not logged in. The text is the error reply.
+#[derive(Debug, Clone, Copy, Error)]
+pub(super) enum LoginError {
+    #[error("WRONGPASS invalid username-password pair or user is disabled.")]
+    Wrong,
+    #[error(
+        "ERR a wrong password came from this address: passwords are not looked at for some seconds, try again"
+    )]
+    TooManyWrong,
+    #[error(
+        "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
+         configuration is correct?"
+    )]
+    NoPassword,
 }
 
 /// What the connection does after a command.
@@ -359,17 +376,17 @@ impl Session {
                 .map_or(0, |queue| queue.requests.allocated_bytes())
     }
 
-    /// Applies the result of a login. An error is the text of the reply.
-    pub(super) const fn log_in(&mut self, login: Login) -> Result<(), &'static str> {
+    /// Applies the result of a login.
+    pub(super) const fn log_in(&mut self, login: Login) -> Result<(), LoginError> {
         match login {
             Login::Right => {
                 self.is_logged_in = true;
                 Ok(())
             }
-            Login::Wrong => Err(WRONG_PASSWORD),
-            Login::Refused => Err(TOO_MANY_WRONG),
+            Login::Wrong => Err(LoginError::Wrong),
+            Login::Refused => Err(LoginError::TooManyWrong),
             Login::NotAsked { is_default: true } => Ok(()),
-            Login::NotAsked { is_default: false } => Err(NO_PASSWORD_SET),
+            Login::NotAsked { is_default: false } => Err(LoginError::NoPassword),
         }
     }
 }
@@ -387,11 +404,6 @@ fn is_open_to_all(command: &Command<'_>) -> bool {
     )
 }
 
-const WRONG_PASSWORD: &str = "WRONGPASS invalid username-password pair or user is disabled.";
-const TOO_MANY_WRONG: &str = "ERR a wrong password came from this address: passwords are not looked at \
-    for some seconds, try again";
-const NO_PASSWORD_SET: &str = "ERR AUTH <password> called without any password configured for the \
-    default user. Are you sure your configuration is correct?";
 /// How many keys a connection can watch.
 pub(super) const WATCHED_MAX: usize = 256;
 /// The least that a queued command counts: about the cost of a command besides its bytes.

@@ -47,7 +47,7 @@ impl Executor<'_> {
                 let is_ok = !matches!(login, Login::Wrong | Login::Refused);
                 match self.session.log_in(login) {
                     Ok(()) => self.reply().simple("OK"),
-                    Err(text) => self.reply().error(text),
+                    Err(error) => self.reply().error(&error.to_string()),
                 }
                 is_ok
             }
@@ -164,9 +164,9 @@ impl Executor<'_> {
             return self.reply_error(BAD_NAME);
         }
         if let Some(login) = login
-            && let Err(text) = self.session.log_in(login)
+            && let Err(error) = self.session.log_in(login)
         {
-            return self.reply_error(text);
+            return self.reply_error(&error.to_string());
         }
         if !self.session.is_logged_in() {
             return self.reply_error(HELLO_WITHOUT_AUTH);

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use super::executor::Executor;
 use super::output::BYTES_PER_COMMAND;
 use super::replies::{self};
-use super::ring_wide::ask;
-use super::scripts::NO_SCRIPT;
+use super::ring_wide::{failure, run_update};
+use super::scripts::NotRun;
 use super::session::{Next, WATCHED_MAX, Watched};
 use crate::command::{
     Change, Command, CommandKind, Commands, Joint, Keys, LIVE_TRANSACTIONS_SINCE, Reply,
@@ -41,9 +41,9 @@ impl Executor<'_> {
     pub(super) async fn run_joint(&mut self, kind: CommandKind, joint: Joint) {
         let joint = match self.with_script(joint).await {
             Ok(joint) => joint,
-            Err(text) => {
+            Err(error) => {
                 self.shared.stats.count(kind, false);
-                return self.refuse(text).await;
+                return self.refuse(error.to_string()).await;
             }
         };
         self.flush().await;
@@ -52,23 +52,22 @@ impl Executor<'_> {
             watched: Vec::new(),
         };
         let reply = match self.transact(part).await {
-            Ok(Reply::Array(replies)) => replies.into_iter().next().unwrap_or(Reply::Nil),
-            Ok(reply) => reply,
-            Err(text) => Reply::Error(text),
+            Reply::Array(replies) => replies.into_iter().next().unwrap_or(Reply::Nil),
+            reply => reply,
         };
         self.count(kind, !matches!(reply, Reply::Error(_)));
         replies::send(&reply, &mut self.output, self.session.protocol()).await;
         self.output.release();
     }
 
-    /// Checks the script of a command, and replaces its name with its source. An error is the text of the reply.
-    async fn with_script(&self, joint: Joint) -> Result<Joint, String> {
+    /// Checks the script of a command, and replaces its name with its source.
+    async fn with_script(&self, joint: Joint) -> Result<Joint, NotRun> {
         let Some(script) = joint.script() else {
             return Ok(joint);
         };
         if script.is_named {
             let source = self.shared.scripts.get(&script.source);
-            let source = source.ok_or_else(|| NO_SCRIPT.to_owned())?;
+            let source = source.ok_or(NotRun::Unknown)?;
             return Ok(joint.with_source(source));
         }
         self.keep_script(&script.source).await?;
@@ -143,22 +142,21 @@ impl Executor<'_> {
             }
             let count = part.commands.len();
             let replied = match part.commands.is_empty() && part.watched.is_empty() {
-                true => Ok(Reply::Array(Vec::new())),
+                true => Reply::Array(Vec::new()),
                 false => self.transact(part).await,
             };
             results.replies = match replied {
-                Ok(Reply::Array(replies)) => replies.into(),
-                Ok(_) if is_first => {
-                    self.reply().null_array();
-                    break;
-                }
-                Err(text) if is_first => {
+                Reply::Array(replies) => replies.into(),
+                Reply::Error(text) if is_first => {
                     self.reply_error(&text);
                     break;
                 }
+                _ if is_first => {
+                    self.reply().null_array();
+                    break;
+                }
                 // The commands before these have run.
-                Ok(reply) => std::iter::repeat_n(reply, count).collect(),
-                Err(text) => std::iter::repeat_n(Reply::Error(text), count).collect(),
+                reply => std::iter::repeat_n(reply, count).collect(),
             };
             if is_first {
                 self.reply().array(queue.len());
@@ -212,9 +210,11 @@ impl Executor<'_> {
                 Ok(Command::Data(_, command)) => {
                     let joint = match command.joint() {
                         Some(joint) => self.with_script(joint).await,
-                        None => Err(NO_SCRIPT.to_owned()),
+                        None => Err(NotRun::Unknown),
                     };
-                    results.refused.push_back(joint.as_ref().err().cloned());
+                    results
+                        .refused
+                        .push_back(joint.as_ref().err().map(NotRun::to_string));
                     part.commands.extend(joint.map(|joint| (database, joint)));
                 }
                 Ok(Command::Session(_, SessionCommand::Select(number))) => {
@@ -266,9 +266,8 @@ impl Executor<'_> {
         next
     }
 
-    /// Executes commands together. Replies with an array, or with something else if a watched key has changed. An error is
-    /// the text of the reply.
-    async fn transact(&mut self, part: Part) -> Result<Reply, String> {
+    /// Executes commands together. Replies with an array, an error, or something else if a watched key has changed.
+    async fn transact(&mut self, part: Part) -> Reply {
         let coordinator = &self.shared.coordinator;
         let part = match of_one_key(part, coordinator.oldest_peer()) {
             Ok((key, change)) => {
@@ -276,7 +275,7 @@ impl Executor<'_> {
                 if bytes >= LARGE_BYTES {
                     self.output.reserve(bytes).await;
                 }
-                return ask(key, Action::Update(change), self.shared).await;
+                return run_update(key, change, self.shared).await;
             }
             Err(part) => part,
         };
@@ -306,10 +305,7 @@ impl Executor<'_> {
             }),
         };
         let replied = coordinator.run_commands(together).await;
-        match replied.map_err(error_text)? {
-            Reply::Error(text) => Err(text),
-            reply => Ok(reply),
-        }
+        replied.unwrap_or_else(failure)
     }
 }
 

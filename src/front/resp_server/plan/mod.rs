@@ -228,7 +228,7 @@ impl Plan {
             // The names of known scripts were replaced with their sources before.
             // Commands on several keys together do not run in a plan.
             DataCommand::NamedScript { .. } | DataCommand::Joint(_) => {
-                return self.push_error(super::scripts::NO_SCRIPT.to_owned());
+                return self.push_error(super::scripts::NotRun::Unknown.to_string());
             }
         };
         let steps = match shape {
