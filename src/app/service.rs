@@ -347,7 +347,8 @@ async fn start_servers(
         resp_config,
         env,
         status.coordinator.clone(),
-        (facts, Arc::clone(&node.channels)),
+        facts,
+        Arc::clone(&node.channels),
         listeners,
     )
     .await?;

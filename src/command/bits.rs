@@ -94,7 +94,7 @@ impl BitsUpdate {
         match self {
             Self::Get(offset) => Ok(bit(&value.unwrap_or_default(), *offset).into()),
             Self::Set(offset, bit) => {
-                set_bit(state, value.unwrap_or_default(), (*offset, *bit), context)
+                set_bit(state, value.unwrap_or_default(), *offset, *bit, context)
             }
             Self::Count(range) => Ok(Reply::integer(count_ones(
                 &value.unwrap_or_default(),
@@ -122,7 +122,8 @@ impl BitsUpdate {
 fn set_bit(
     state: &mut State,
     held: Bytes,
-    (offset, is_set): (u64, bool),
+    offset: u64,
+    is_set: bool,
     context: Context<'_>,
 ) -> Result<Reply, Reply> {
     let at = usize::try_from(offset / 8).ok();
@@ -185,7 +186,7 @@ fn position(value: &[u8], bit: bool, range: PositionRange) -> i64 {
         return -1;
     }
     let (first, last) = (start * per_byte, end * per_byte + per_byte - 1);
-    match (find_bit(value, bit, (first, last)), range.end) {
+    match (find_bit(value, bit, first, last), range.end) {
         (Some(found), _) => found,
         // Zeros follow the string.
         (None, None) if !bit => length * per_byte,
@@ -199,7 +200,7 @@ const fn position_in_none(bit: bool) -> i64 {
 }
 
 /// The first bit with this value between two positions, both included.
-fn find_bit(value: &[u8], bit: bool, (first, last): (i64, i64)) -> Option<i64> {
+fn find_bit(value: &[u8], bit: bool, first: i64, last: i64) -> Option<i64> {
     // Bytes without the bit are skipped as a whole.
     let without = if bit { 0 } else { 0xff };
     let (from, to) = (usize::try_from(first).ok()?, usize::try_from(last).ok()?);

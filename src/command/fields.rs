@@ -239,7 +239,7 @@ pub(super) const BITS_MAX: u64 = 512 * 1024 * 1024 * 8;
 mod tests {
     use super::*;
 
-    fn field(offset: u64, (is_signed, bits): (bool, u8)) -> FieldOperation {
+    fn field(offset: u64, is_signed: bool, bits: u8) -> FieldOperation {
         FieldOperation {
             action: FieldAction::Get,
             offset,
@@ -253,13 +253,13 @@ mod tests {
         for bits in 1..=64 {
             for offset in [0, 1, 7, 8, 13] {
                 for number in [0, 1, -1, i64::MIN, i64::MAX, 0x5a5a_5a5a_5a5a_5a5a] {
-                    let at = field(offset, (true, bits));
+                    let at = field(offset, true, bits);
                     let mut value = [0xa5; 16];
                     put(&mut value, &at, i128::from(number));
                     let kept = number << (64 - bits) >> (64 - bits);
                     assert_eq!(get(&value, &at), kept, "i{bits} {offset} {number}");
                     // Its neighbours have not changed.
-                    let after = field(offset + u64::from(bits), (false, 8));
+                    let after = field(offset + u64::from(bits), false, 8);
                     assert_eq!(get(&value, &after), get(&[0xa5; 16], &after));
                 }
             }
@@ -276,7 +276,7 @@ mod tests {
             limit: &crate::command::Limit::at_once(),
         };
         for (offset, bits) in [(0, 0), (0, 65), (0, 255), (u64::MAX, 8)] {
-            let operations = [field(offset, (true, bits))];
+            let operations = [field(offset, true, bits)];
             let reply = apply(&operations, &mut State::default(), Bytes::new(), context);
             assert!(matches!(reply, Err(Reply::Error(_))), "{offset} {bits}");
         }
@@ -297,7 +297,8 @@ mod tests {
                 false,
             ),
         ] {
-            let at = field(0, kind);
+            let (is_signed, bits) = kind;
+            let at = field(0, is_signed, bits);
             assert_eq!(at.fitted(number, Overflow::Saturate), Some(saturated));
             assert_eq!(at.fitted(number, Overflow::Fail).is_some(), is_fit);
         }

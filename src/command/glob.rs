@@ -183,7 +183,7 @@ impl Pattern {
             Part::Mixed {
                 elements,
                 first_bit: Some(first),
-            } => self.find_by_bits((*first, elements.len()), text, steps),
+            } => self.find_by_bits(*first, elements.len(), text, steps),
         }
     }
 
@@ -191,7 +191,8 @@ impl Pattern {
     /// match the text up to the current position.
     fn find_by_bits(
         &self,
-        (first, count): (usize, usize),
+        first: usize,
+        count: usize,
         text: &[u8],
         steps: &mut usize,
     ) -> Option<usize> {

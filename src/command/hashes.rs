@@ -175,7 +175,7 @@ impl HashUpdate {
                     Ok(Reply::Integer(sum))
                 })
             }
-            Self::AddDecimal(field, by) => add_decimals((field, by), state, context),
+            Self::AddDecimal(field, by) => add_decimals(field, by, state, context),
         }
     }
 
@@ -207,7 +207,8 @@ impl HashUpdate {
 }
 
 fn add_decimals(
-    (field, by): (&[u8], &[u8]),
+    field: &[u8],
+    by: &[u8],
     state: &mut State,
     context: Context<'_>,
 ) -> Result<Reply, Reply> {

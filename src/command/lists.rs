@@ -344,7 +344,8 @@ fn place(number: i64, total: usize) -> Option<usize> {
 /// `LPUSH key element...`, `RPUSH`, `LPUSHX`, `RPUSHX`
 pub(super) fn push(
     call: Call<'_>,
-    (end, if_present): (End, bool),
+    end: End,
+    if_present: bool,
 ) -> Result<DataCommand<'_>, CommandError> {
     call.update(ListUpdate::Push(end, call.args.pack(2), if_present))
 }
@@ -360,12 +361,12 @@ pub(super) fn pop_from(call: Call<'_>, end: End) -> Result<DataCommand<'_>, Comm
 /// `LMOVE key key LEFT | RIGHT LEFT | RIGHT`
 pub(super) fn move_between(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     let (from, to) = (End::parse(call.word(3))?, End::parse(call.word(4))?);
-    move_element(call, (from, to))
+    move_element(call, from, to)
 }
 
 /// `RPOPLPUSH key key`
 pub(super) fn rotate(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
-    move_element(call, (End::Right, End::Left))
+    move_element(call, End::Right, End::Left)
 }
 
 /// `LLEN key`

@@ -62,7 +62,7 @@ impl Script {
 pub(super) fn eval<'a>(call: Call<'a>, access: Access) -> Result<DataCommand<'a>, CommandError> {
     Ok(match script_of(call, access)? {
         (Ok(key), script) => DataCommand::Script { key, script },
-        (Err(keys), script) => (keys, JointOperation::Script(script)).into(),
+        (Err(keys), script) => JointOperation::Script(script).on(keys),
     })
 }
 
@@ -78,7 +78,7 @@ pub(super) fn eval_named<'a>(
                 is_named: true,
                 ..script
             };
-            (keys, JointOperation::Script(script)).into()
+            JointOperation::Script(script).on(keys)
         }
     })
 }

@@ -66,7 +66,7 @@ macro_rules! commands {
     ($($kind:ident $name:literal $arity:literal $length:ident ($first:literal $last:literal $step:literal)
         [$($flag:ident)*] [$($category:ident)*]
         $group:ident $since:literal $complexity:literal $summary:literal
-        => $about:ident $module:ident::$parse:ident($($with:expr)?);)*) => {
+        => $about:ident $module:ident::$parse:ident($($with:expr),*);)*) => {
         /// A command. Its number can be used as an index for counters.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         #[repr(u8)]
@@ -101,7 +101,7 @@ macro_rules! commands {
 
         pub(super) fn parse(call: Call<'_>) -> Result<Command<'_>, CommandError> {
             match call.kind {
-                $(CommandKind::$kind => $module::$parse(call $(, $with)?)
+                $(CommandKind::$kind => $module::$parse(call $(, $with)*)
                     .map(|command| Command::$about(call.kind, command)),)*
             }
         }
@@ -319,10 +319,10 @@ commands! {
         => Data lists::find();
     LPush "lpush" -3 list (1 1 1) [write denyoom fast] [write list fast]
         list "1.0.0" "O(N) where N is the length of the list" "Adds elements to the beginning of a list."
-        => Data lists::push((End::Left, false));
+        => Data lists::push(End::Left, false);
     LPushX "lpushx" -3 list (1 1 1) [write denyoom fast] [write list fast]
         list "2.2.0" "O(N) where N is the length of the list" "Adds elements to the beginning of a list if it exists."
-        => Data lists::push((End::Left, true));
+        => Data lists::push(End::Left, true);
     LRange "lrange" 4 few (1 1 1) [readonly] [read list slow]
         list "1.0.0" "O(N) where N is the length of the list" "Returns a part of a list."
         => Data lists::range();
@@ -343,10 +343,10 @@ commands! {
         => Data lists::rotate();
     RPush "rpush" -3 list (1 1 1) [write denyoom fast] [write list fast]
         list "1.0.0" "O(N) where N is the length of the list" "Adds elements to the end of a list."
-        => Data lists::push((End::Right, false));
+        => Data lists::push(End::Right, false);
     RPushX "rpushx" -3 list (1 1 1) [write denyoom fast] [write list fast]
         list "2.2.0" "O(N) where N is the length of the list" "Adds elements to the end of a list if it exists."
-        => Data lists::push((End::Right, true));
+        => Data lists::push(End::Right, true);
 
     // Sets
     SAdd "sadd" -3 list (1 1 1) [write denyoom fast] [write set fast]
@@ -357,19 +357,19 @@ commands! {
         => Data sets::length();
     SDiff "sdiff" -2 few (1 -1 1) [readonly] [read set slow]
         set "1.0.0" "O(N) where N is the size of all sets" "Returns the members of a set that others do not have."
-        => Data joint::combine_sets((Combined::Difference, false));
+        => Data joint::combine_sets(Combined::Difference, false);
     SDiffStore "sdiffstore" -3 few (1 -1 1) [write denyoom] [write set slow]
         set "1.0.0" "O(N) where N is the size of all sets" "Stores the members of a set that others do not have."
-        => Data joint::combine_sets((Combined::Difference, true));
+        => Data joint::combine_sets(Combined::Difference, true);
     SInter "sinter" -2 few (1 -1 1) [readonly] [read set slow]
         set "1.0.0" "O(N*M) where N is the size of the smallest of M sets" "Returns the members that all sets have."
-        => Data joint::combine_sets((Combined::Intersection, false));
+        => Data joint::combine_sets(Combined::Intersection, false);
     SInterCard "sintercard" -3 few (0 0 0) [readonly movablekeys] [read set slow]
         set "7.0.0" "O(N*M) where N is the size of the smallest of M sets" "Counts the members that all sets have."
         => Data joint::count_sets();
     SInterStore "sinterstore" -3 few (1 -1 1) [write denyoom] [write set slow]
         set "1.0.0" "O(N*M) where N is the size of the smallest of M sets" "Stores the members that all sets have."
-        => Data joint::combine_sets((Combined::Intersection, true));
+        => Data joint::combine_sets(Combined::Intersection, true);
     SIsMember "sismember" 3 few (1 1 1) [readonly fast] [read set fast]
         set "1.0.0" "O(N) where N is the size of the set" "Checks whether a set has a member."
         => Data sets::contains();
@@ -396,10 +396,10 @@ commands! {
         => Data sets::scan();
     SUnion "sunion" -2 few (1 -1 1) [readonly] [read set slow]
         set "1.0.0" "O(N) where N is the size of all sets" "Returns the members of all sets."
-        => Data joint::combine_sets((Combined::Union, false));
+        => Data joint::combine_sets(Combined::Union, false);
     SUnionStore "sunionstore" -3 few (1 -1 1) [write denyoom] [write set slow]
         set "1.0.0" "O(N) where N is the size of all sets" "Stores the members of all sets."
-        => Data joint::combine_sets((Combined::Union, true));
+        => Data joint::combine_sets(Combined::Union, true);
 
     // Sorted sets
     ZAdd "zadd" -4 list (1 1 1) [write denyoom fast] [write sortedset fast]
@@ -413,22 +413,22 @@ commands! {
         => Data sorted_sets::count(By::Score);
     ZDiff "zdiff" -3 few (0 0 0) [readonly movablekeys] [read sortedset slow]
         sorted_set "6.2.0" "O(N) where N is the size of all sets" "Returns the members of a sorted set that others do not have."
-        => Data joint::combine_ranked((Combined::Difference, false));
+        => Data joint::combine_ranked(Combined::Difference, false);
     ZDiffStore "zdiffstore" -4 few (1 1 1) [write denyoom movablekeys] [write sortedset slow]
         sorted_set "6.2.0" "O(N) where N is the size of all sets" "Stores the members of a sorted set that others do not have."
-        => Data joint::combine_ranked((Combined::Difference, true));
+        => Data joint::combine_ranked(Combined::Difference, true);
     ZIncrBy "zincrby" 4 few (1 1 1) [write denyoom fast] [write sortedset fast]
         sorted_set "1.2.0" "O(N) where N is the size of the set" "Adds to the score of a member."
         => Data sorted_sets::increment();
     ZInter "zinter" -3 few (0 0 0) [readonly movablekeys] [read sortedset slow]
         sorted_set "6.2.0" "O(N) where N is the size of all sets" "Returns the members that all sorted sets have."
-        => Data joint::combine_ranked((Combined::Intersection, false));
+        => Data joint::combine_ranked(Combined::Intersection, false);
     ZInterCard "zintercard" -3 few (0 0 0) [readonly movablekeys] [read sortedset slow]
         sorted_set "7.0.0" "O(N) where N is the size of all sets" "Counts the members that all sorted sets have."
         => Data joint::count_ranked();
     ZInterStore "zinterstore" -4 few (1 1 1) [write denyoom movablekeys] [write sortedset slow]
         sorted_set "2.0.0" "O(N) where N is the size of all sets" "Stores the members that all sorted sets have."
-        => Data joint::combine_ranked((Combined::Intersection, true));
+        => Data joint::combine_ranked(Combined::Intersection, true);
     ZLexCount "zlexcount" 4 few (1 1 1) [readonly fast] [read sortedset fast]
         sorted_set "2.8.9" "O(N) where N is the size of the set" "Counts the members with names in a range."
         => Data sorted_sets::count(By::Name);
@@ -449,10 +449,10 @@ commands! {
         => Data sorted_sets::range();
     ZRangeByLex "zrangebylex" -4 few (1 1 1) [readonly] [read sortedset slow]
         sorted_set "2.8.9" "O(N) where N is the size of the set" "Returns the members with names in a range."
-        => Data sorted_sets::range_by((By::Name, false));
+        => Data sorted_sets::range_by(By::Name, false);
     ZRangeByScore "zrangebyscore" -4 few (1 1 1) [readonly] [read sortedset slow]
         sorted_set "1.0.5" "O(N) where N is the size of the set" "Returns the members with scores in a range."
-        => Data sorted_sets::range_by((By::Score, false));
+        => Data sorted_sets::range_by(By::Score, false);
     ZRangeStore "zrangestore" -5 few (1 2 1) [write denyoom] [write sortedset slow]
         sorted_set "6.2.0" "O(N) where N is the size of the set" "Stores the members in a range of ranks, scores or names."
         => Data joint::store_range();
@@ -473,13 +473,13 @@ commands! {
         => Data sorted_sets::remove_range(By::Score);
     ZRevRange "zrevrange" -4 few (1 1 1) [readonly] [read sortedset slow]
         sorted_set "1.2.0" "O(N) where N is the size of the set" "Returns the members in a range of ranks, the greatest score first."
-        => Data sorted_sets::range_by((By::Rank, true));
+        => Data sorted_sets::range_by(By::Rank, true);
     ZRevRangeByLex "zrevrangebylex" -4 few (1 1 1) [readonly] [read sortedset slow]
         sorted_set "2.8.9" "O(N) where N is the size of the set" "Returns the members with names in a range, the last one first."
-        => Data sorted_sets::range_by((By::Name, true));
+        => Data sorted_sets::range_by(By::Name, true);
     ZRevRangeByScore "zrevrangebyscore" -4 few (1 1 1) [readonly] [read sortedset slow]
         sorted_set "2.2.0" "O(N) where N is the size of the set" "Returns the members with scores in a range, the greatest first."
-        => Data sorted_sets::range_by((By::Score, true));
+        => Data sorted_sets::range_by(By::Score, true);
     ZRevRank "zrevrank" -3 few (1 1 1) [readonly fast] [read sortedset fast]
         sorted_set "2.0.0" "O(N) where N is the size of the set" "Returns the rank of a member, from the greatest score on."
         => Data sorted_sets::rank(true);
@@ -491,10 +491,10 @@ commands! {
         => Data sorted_sets::score();
     ZUnion "zunion" -3 few (0 0 0) [readonly movablekeys] [read sortedset slow]
         sorted_set "6.2.0" "O(N) where N is the size of all sets" "Returns the members of all sorted sets."
-        => Data joint::combine_ranked((Combined::Union, false));
+        => Data joint::combine_ranked(Combined::Union, false);
     ZUnionStore "zunionstore" -4 few (1 1 1) [write denyoom movablekeys] [write sortedset slow]
         sorted_set "2.0.0" "O(N) where N is the size of all sets" "Stores the members of all sorted sets."
-        => Data joint::combine_ranked((Combined::Union, true));
+        => Data joint::combine_ranked(Combined::Union, true);
 
     // Keys
     Copy "copy" -3 few (1 2 1) [write denyoom] [keyspace write slow]

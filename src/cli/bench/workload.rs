@@ -143,24 +143,24 @@ const BATCH_BYTES: usize = 1024 * 1024;
 mod tests {
     use super::*;
 
-    fn draw(ratio: (u32, u32), seed: u64, connection: u64) -> Vec<(Kind, u64)> {
-        let (gets, sets) = ratio;
+    fn draw(ratio: Ratio, seed: u64, connection: u64) -> Vec<(Kind, u64)> {
         let keys = Keys::new(1000, Distribution::Uniform);
-        let mut mix = Mix::new(Ratio { gets, sets }, keys, seed, connection);
+        let mut mix = Mix::new(ratio, keys, seed, connection);
         (0..2000).map(|_| mix.next()).collect()
     }
 
     #[test]
     fn the_seed_decides_and_connections_differ() {
-        assert_eq!(draw((1, 1), 1, 0), draw((1, 1), 1, 0));
-        assert_ne!(draw((1, 1), 1, 0), draw((1, 1), 2, 0));
-        assert_ne!(draw((1, 1), 1, 0), draw((1, 1), 1, 1));
+        let even = Ratio { gets: 1, sets: 1 };
+        assert_eq!(draw(even, 1, 0), draw(even, 1, 0));
+        assert_ne!(draw(even, 1, 0), draw(even, 2, 0));
+        assert_ne!(draw(even, 1, 0), draw(even, 1, 1));
     }
 
     #[test]
     fn the_ratio_is_kept() {
-        let gets = |ratio| {
-            let requests = draw(ratio, 1, 0);
+        let gets = |(gets, sets)| {
+            let requests = draw(Ratio { gets, sets }, 1, 0);
             requests
                 .iter()
                 .filter(|(kind, _)| *kind == Kind::Get)

@@ -88,5 +88,5 @@ pub(in crate::command) fn combine(call: Call<'_>) -> Result<DataCommand<'_>, Com
         _ => return Err(CommandError::Syntax),
     };
     let keys = keys_from(call, 2, call.len() - 2)?;
-    Ok((keys, JointOperation::Bits(joint)).into())
+    Ok(JointOperation::Bits(joint).on(keys))
 }

@@ -21,7 +21,8 @@ pub(super) fn get(keys: &[Bytes], states: &mut States) -> Replied {
 }
 
 pub(super) fn set(
-    (keys, values): (&[Bytes], &[Bytes]),
+    keys: &[Bytes],
+    values: &[Bytes],
     states: &mut States,
     context: Context<'_>,
 ) -> Replied {
@@ -50,22 +51,19 @@ pub(super) fn exists(keys: &[Bytes], states: &mut States) -> Replied {
 }
 
 pub(super) fn set_absent(
-    (keys, values): (&[Bytes], &[Bytes]),
+    keys: &[Bytes],
+    values: &[Bytes],
     states: &mut States,
     context: Context<'_>,
 ) -> Replied {
     if exists(keys, states)? != Reply::Integer(0) {
         return Ok(Reply::Integer(0));
     }
-    set((keys, values), states, context)?;
+    set(keys, values, states, context)?;
     Ok(Reply::Integer(1))
 }
 
-pub(super) fn rename_in(
-    (from, to): (&[u8], &[u8]),
-    if_absent: bool,
-    states: &mut States,
-) -> Replied {
+pub(super) fn rename_in(from: &[u8], to: &[u8], if_absent: bool, states: &mut States) -> Replied {
     let Some(held) = states.get(from)?.whole() else {
         return Err(Reply::error("ERR no such key"));
     };
@@ -81,8 +79,10 @@ pub(super) fn rename_in(
 }
 
 pub(super) fn copy_in(
-    (from, to): (&[u8], &[u8]),
-    (database, replaces): (Option<i64>, bool),
+    from: &[u8],
+    to: &[u8],
+    database: Option<i64>,
+    replaces: bool,
     states: &mut States,
 ) -> Replied {
     let own = states.database();
@@ -109,7 +109,7 @@ pub(in crate::command) fn rename<'a>(
     call: Call<'a>,
     if_absent: bool,
 ) -> Result<DataCommand<'a>, CommandError> {
-    Ok((keys_from(call, 1, 2)?, JointOperation::Rename(if_absent)).into())
+    Ok(JointOperation::Rename(if_absent).on(keys_from(call, 1, 2)?))
 }
 
 /// `COPY key key [DB number] [REPLACE]`
@@ -131,7 +131,7 @@ pub(in crate::command) fn copy(call: Call<'_>) -> Result<DataCommand<'_>, Comman
         }
     }
     let keys = keys_from(call, 1, 2)?;
-    Ok((keys, JointOperation::Copy(database, replaces)).into())
+    Ok(JointOperation::Copy(database, replaces).on(keys))
 }
 
 /// `MSETNX key value [key value]...`
@@ -149,5 +149,5 @@ pub(in crate::command) fn set_all_absent(call: Call<'_>) -> Result<DataCommand<'
     });
     let keys = keys.collect::<Result<Vec<_>, CommandError>>()?;
     let values = places.map(|place| call.bytes(place + 1)).collect();
-    Ok((keys, JointOperation::SetAbsent(values)).into())
+    Ok(JointOperation::SetAbsent(values).on(keys))
 }

@@ -248,28 +248,24 @@ impl Joint {
                 Err(missing) => Err(missing),
             },
             JointOperation::Get => keys::get(&self.keys, states),
-            JointOperation::Set(values) => keys::set((&self.keys, values), states, context),
+            JointOperation::Set(values) => keys::set(&self.keys, values, states, context),
             JointOperation::Delete => keys::delete(&self.keys, states),
             JointOperation::Exists => keys::exists(&self.keys, states),
             JointOperation::SetAbsent(values) => {
-                keys::set_absent((&self.keys, values), states, context)
+                keys::set_absent(&self.keys, values, states, context)
             }
             JointOperation::Rename(if_absent) => {
-                keys::rename_in((self.key(0), self.key(1)), *if_absent, states)
+                keys::rename_in(self.key(0), self.key(1), *if_absent, states)
             }
             JointOperation::Copy(database, replaces) => {
-                keys::copy_in((self.key(0), self.key(1)), (*database, *replaces), states)
+                keys::copy_in(self.key(0), self.key(1), *database, *replaces, states)
             }
-            JointOperation::MoveElement(from, to) => {
-                self.move_element((*from, *to), states, context)
-            }
+            JointOperation::MoveElement(from, to) => self.move_element(*from, *to, states, context),
             JointOperation::Sets(joint) => joint.apply(&self.keys, states, context),
             JointOperation::Ranked(joint) => joint.apply(&self.keys, states, context),
             JointOperation::Bits(joint) => joint.apply(&self.keys, states, context),
             JointOperation::Subsequence(joint) => joint.apply(&self.keys, states, context),
-            JointOperation::Script(script) => {
-                Ok(script::run((script, &self.keys), states, context))
-            }
+            JointOperation::Script(script) => Ok(script::run(script, &self.keys, states, context)),
         };
         replied.unwrap_or_else(|error| error)
     }
@@ -281,7 +277,8 @@ impl Joint {
 
     fn move_element(
         &self,
-        (from, to): (End, End),
+        from: End,
+        to: End,
         states: &mut States,
         context: Context<'_>,
     ) -> Result<Reply, Reply> {
@@ -306,9 +303,13 @@ impl Joint {
     }
 }
 
-impl From<(Vec<Bytes>, JointOperation)> for DataCommand<'_> {
-    fn from((keys, operation): (Vec<Bytes>, JointOperation)) -> Self {
-        DataCommand::Joint(Joint { keys, operation })
+impl JointOperation {
+    /// The command that does this with these keys.
+    pub(super) const fn on<'a>(self, keys: Vec<Bytes>) -> DataCommand<'a> {
+        DataCommand::Joint(Joint {
+            keys,
+            operation: self,
+        })
     }
 }
 
@@ -337,15 +338,12 @@ pub(super) fn keys_from(
 /// `LMOVE key key`, `RPOPLPUSH`: the same key or two.
 pub(super) fn move_element<'a>(
     call: Call<'a>,
-    (from, to): (End, End),
+    from: End,
+    to: End,
 ) -> Result<DataCommand<'a>, CommandError> {
     match call.word(1) == call.word(2) {
         true => call.update(ListUpdate::Move(from, to)),
-        false => Ok((
-            keys_from(call, 1, 2)?,
-            JointOperation::MoveElement(from, to),
-        )
-            .into()),
+        false => Ok(JointOperation::MoveElement(from, to).on(keys_from(call, 1, 2)?)),
     }
 }
 

@@ -119,17 +119,18 @@ fn sets(keys: &[Bytes], states: &mut States) -> Result<Vec<Members>, Reply> {
 /// `SUNION key...`, `SINTER`, `SDIFF`, and with a first key for the result `SUNIONSTORE`, `SINTERSTORE`, `SDIFFSTORE`
 pub(in crate::command) fn combine<'a>(
     call: Call<'a>,
-    (how, is_stored): (Combined, bool),
+    how: Combined,
+    is_stored: bool,
 ) -> Result<DataCommand<'a>, CommandError> {
     let keys = keys_from(call, 1, call.len() - 1)?;
     let joint = SetsJoint::Combine(how, is_stored);
-    Ok((keys, JointOperation::Sets(joint)).into())
+    Ok(JointOperation::Sets(joint).on(keys))
 }
 
 /// `SINTERCARD numkeys key... [LIMIT count]`
 pub(in crate::command) fn count(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     let (keys, most) = counted(call)?;
-    Ok((keys, JointOperation::Sets(SetsJoint::Count(most))).into())
+    Ok(JointOperation::Sets(SetsJoint::Count(most)).on(keys))
 }
 
 /// The keys and the limit of `SINTERCARD` and `ZINTERCARD`.
@@ -155,7 +156,7 @@ pub(super) fn counted(call: Call<'_>) -> Result<(Vec<Bytes>, usize), CommandErro
 /// `SMOVE key key member`
 pub(in crate::command) fn move_member(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     let joint = SetsJoint::Move(call.bytes(3));
-    Ok((keys_from(call, 1, 2)?, JointOperation::Sets(joint)).into())
+    Ok(JointOperation::Sets(joint).on(keys_from(call, 1, 2)?))
 }
 
 static NO_KEY: Bytes = Bytes::new();

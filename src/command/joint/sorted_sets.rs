@@ -109,7 +109,7 @@ impl RankedJoint {
                 with_scores,
             } => {
                 let sources = sources(keys, weights, states)?;
-                let combined = combined((*how, *aggregate), sources, context)?;
+                let combined = combined(*how, *aggregate, sources, context)?;
                 let show = if *with_scores {
                     Show::Pairs
                 } else {
@@ -124,12 +124,13 @@ impl RankedJoint {
                 ..
             } => {
                 let sources = sources(keys.get(1..).unwrap_or_default(), weights, states)?;
-                let combined = combined((*how, *aggregate), sources, context)?;
+                let combined = combined(*how, *aggregate, sources, context)?;
                 store(keys, combined, states, context)
             }
             Self::Count(most) => {
-                let how = (Combined::Intersection, Aggregate::Sum);
-                let count = combined(how, sources(keys, &[], states)?, context)?.len();
+                let sources = sources(keys, &[], states)?;
+                let count =
+                    combined(Combined::Intersection, Aggregate::Sum, sources, context)?.len();
                 Ok(Reply::integer(match *most {
                     0 => count,
                     most => count.min(most),
@@ -138,7 +139,7 @@ impl RankedJoint {
             Self::StoreRange(selection, page) => {
                 let source = keys.get(1).map_or(&[][..], |key| key);
                 let set = states.collection::<Ranking>(source)?;
-                let shown = page.show(selection.of(&set), &set);
+                let shown = page.show(selection, &set);
                 let found = shown.entries();
                 let found = found.filter_map(|(name, score)| Some((name, Score::decode(score)?)));
                 store(keys, Ranking::of_members(found), states, context)
@@ -184,7 +185,8 @@ fn source(key: &Bytes, states: &mut States) -> Result<Source, Reply> {
 }
 
 fn combined(
-    (how, aggregate): (Combined, Aggregate),
+    how: Combined,
+    aggregate: Aggregate,
     Sources { of, mut uses }: Sources<'_>,
     context: Context<'_>,
 ) -> Result<Ranking, Reply> {
@@ -225,7 +227,8 @@ fn combined(
 /// first key for the result `ZUNIONSTORE`, `ZINTERSTORE`, `ZDIFFSTORE`
 pub(in crate::command) fn combine<'a>(
     call: Call<'a>,
-    (how, is_stored): (Combined, bool),
+    how: Combined,
+    is_stored: bool,
 ) -> Result<DataCommand<'a>, CommandError> {
     let first = usize::from(is_stored) + 2;
     let count = count_of(call, first)?;
@@ -266,7 +269,7 @@ pub(in crate::command) fn combine<'a>(
         is_stored,
         with_scores,
     };
-    Ok((keys, JointOperation::Ranked(joint)).into())
+    Ok(JointOperation::Ranked(joint).on(keys))
 }
 
 /// The number of source keys, which begin at this argument.
@@ -285,7 +288,7 @@ fn count_of(call: Call<'_>, first: usize) -> Result<usize, CommandError> {
 pub(in crate::command) fn count(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     count_of(call, 2)?;
     let (keys, most) = counted(call)?;
-    Ok((keys, JointOperation::Ranked(RankedJoint::Count(most))).into())
+    Ok(JointOperation::Ranked(RankedJoint::Count(most)).on(keys))
 }
 
 /// `ZRANGESTORE key key start end [BYSCORE | BYLEX] [REV] [LIMIT offset count]`
@@ -294,11 +297,11 @@ pub(in crate::command) fn store_range(call: Call<'_>) -> Result<DataCommand<'_>,
         args: call.args.from(1),
         ..call
     };
-    let (selection, mut page) = selected(of_range, (None, None))?;
+    let (selection, mut page) = selected(of_range, None, None)?;
     if page.with_scores {
         return Err(CommandError::Syntax);
     }
     page.with_scores = true;
     let joint = RankedJoint::StoreRange(selection, page);
-    Ok((keys_from(call, 1, 2)?, JointOperation::Ranked(joint)).into())
+    Ok(JointOperation::Ranked(joint).on(keys_from(call, 1, 2)?))
 }

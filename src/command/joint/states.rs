@@ -219,7 +219,8 @@ impl States {
     /// Publishes a message when the script has taken effect. How many clients receive it is not known before.
     pub(in crate::command) fn publish(
         &mut self,
-        (kind, channel): (crate::model::ChannelKind, &[u8]),
+        kind: crate::model::ChannelKind,
+        channel: &[u8],
         text: &[u8],
     ) -> Reply {
         let Some(messages) = &mut self.messages else {

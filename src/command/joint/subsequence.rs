@@ -138,7 +138,7 @@ pub(in crate::command) fn longest(call: Call<'_>) -> Result<DataCommand<'_>, Com
     if joint.is_length && joint.are_places {
         return Err(CommandError::LengthAndPlaces);
     }
-    Ok((keys_from(call, 1, 2)?, JointOperation::Subsequence(joint)).into())
+    Ok(JointOperation::Subsequence(joint).on(keys_from(call, 1, 2)?))
 }
 
 const NO_STRINGS: &str = "ERR The specified keys must contain string values";

@@ -143,7 +143,8 @@ fn entries(lua: &Lua, shown: &Shown, meter: &Meter) -> mlua::Result<Value> {
 pub(super) fn to_reply(
     value: &Value,
     depth: usize,
-    (context, meter): (Context<'_>, &Meter),
+    context: Context<'_>,
+    meter: &Meter,
 ) -> mlua::Result<Reply> {
     let Some(depth) = depth.checked_sub(1) else {
         return Err(Error::runtime("the reply is nested too deeply"));
@@ -160,7 +161,7 @@ pub(super) fn to_reply(
         spend(text.len() * 3)?;
         Ok::<_, Error>(shown(&text))
     };
-    let inner = |value: &Value| to_reply(value, depth, (context, meter));
+    let inner = |value: &Value| to_reply(value, depth, context, meter);
     spend(0)?;
     let Value::Table(table) = value else {
         return Ok(match value {

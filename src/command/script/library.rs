@@ -18,8 +18,7 @@ pub(super) fn install(lua: &Lua, meter: &Rc<Meter>) -> Result<()> {
         let meter = Rc::clone(meter);
         let find = move |lua: &Lua, args: MultiValue| {
             let args = Args::new(lua, &args, name);
-            let texts = (args.text(0)?, args.text(1)?);
-            find(lua, (texts, args.optional(2)?, args.is(3)), is_find, &meter)
+            find(lua, &args, is_find, &meter)
         };
         string.raw_set(name, lua.create_function(find)?)?;
     }
@@ -31,7 +30,7 @@ pub(super) fn install(lua: &Lua, meter: &Rc<Meter>) -> Result<()> {
         let by = args
             .text(2)
             .map_err(|_other| args.wrong(2, "string/function/table expected".to_owned()))?;
-        gsub(lua, (text, pattern, by, times), &own)
+        gsub(lua, text, pattern, by, times, &own)
     };
     string.raw_set("gsub", lua.create_function(gsub)?)?;
     let own = Rc::clone(meter);
@@ -209,12 +208,9 @@ fn broken(error: PatternError) -> Error {
     }
 }
 
-fn find(
-    lua: &Lua,
-    ((text, pattern), at, is_text): ((LuaString, LuaString), Option<f64>, bool),
-    is_find: bool,
-    meter: &Meter,
-) -> Result<MultiValue> {
+fn find(lua: &Lua, args: &Args<'_>, is_find: bool, meter: &Meter) -> Result<MultiValue> {
+    let (text, pattern) = (args.text(0)?, args.text(1)?);
+    let (at, is_text) = (args.optional(2)?, args.is(3));
     let (text, pattern) = (text.as_bytes(), pattern.as_bytes());
     meter.spend_bytes(pattern.len()).map_err(Error::external)?;
     let from = start(at, text.len());
@@ -317,7 +313,10 @@ fn gsub_step(
 /// `string.gsub` with a string as replacement.
 fn gsub(
     lua: &Lua,
-    (text, pattern, by, times): (LuaString, LuaString, LuaString, Option<f64>),
+    text: LuaString,
+    pattern: LuaString,
+    by: LuaString,
+    times: Option<f64>,
     meter: &Meter,
 ) -> Result<(LuaString, f64)> {
     let by = by.as_bytes();
@@ -331,7 +330,7 @@ fn gsub(
         let before = out.len();
         if let Some(end) = end {
             count += 1.0;
-            replace_by(&mut out, (&text, &matcher, (at, end)), &by)?;
+            replace_by(&mut out, &text, &matcher, (at, end), &by)?;
         }
         match end {
             Some(end) if end > at => at = end,
@@ -364,7 +363,9 @@ fn fits(out: &[u8], meter: &Meter) -> Result<()> {
 
 fn replace_by(
     out: &mut Vec<u8>,
-    (text, matcher, all): (&[u8], &Matcher<'_>, (usize, usize)),
+    text: &[u8],
+    matcher: &Matcher<'_>,
+    all: (usize, usize),
     by: &[u8],
 ) -> Result<()> {
     let mut bytes = by.iter();

@@ -74,7 +74,8 @@ pub(super) fn run_on_one(
 /// The same for a script on several keys.
 #[cfg(not(feature = "scripts"))]
 pub(super) fn run(
-    _: (&super::Script, &[bytes::Bytes]),
+    _: &super::Script,
+    _: &[bytes::Bytes],
     _: &mut super::States,
     _: super::Context<'_>,
 ) -> super::Reply {

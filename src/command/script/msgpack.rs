@@ -59,7 +59,8 @@ fn write(value: &Value, depth: usize, out: &mut Vec<u8>, meter: &Meter) -> Resul
             meter.spend_bytes(text.len()).map_err(Error::external)?;
             write_length(
                 text.len(),
-                (0xa0, 32),
+                0xa0,
+                32,
                 [Some(0xd9), Some(0xda), Some(0xdb)],
                 out,
             );
@@ -91,13 +92,13 @@ fn write_table(table: &Table, depth: usize, out: &mut Vec<u8>, meter: &Meter) ->
     }
     #[expect(clippy::cast_precision_loss, reason = "a table has less entries")]
     if is_array && (length - count as f64).abs() < 0.5 {
-        write_length(count, (0x90, 16), [None, Some(0xdc), Some(0xdd)], out);
+        write_length(count, 0x90, 16, [None, Some(0xdc), Some(0xdd)], out);
         for place in 1..=count {
             write(&table.raw_get(place)?, depth, out, meter)?;
         }
         return Ok(());
     }
-    write_length(count, (0x80, 16), [None, Some(0xde), Some(0xdf)], out);
+    write_length(count, 0x80, 16, [None, Some(0xde), Some(0xdf)], out);
     for pair in table.pairs::<Value, Value>() {
         let (key, value) = pair?;
         write(&key, depth, out, meter)?;
@@ -109,7 +110,8 @@ fn write_table(table: &Table, depth: usize, out: &mut Vec<u8>, meter: &Meter) ->
 /// Writes a length: together with its type if it is short, otherwise behind the type for 8, 16 or 32 bits.
 fn write_length(
     length: usize,
-    (short, short_max): (u8, u8),
+    short: u8,
+    short_max: u8,
     types: [Option<u8>; 3],
     out: &mut Vec<u8>,
 ) {

@@ -104,15 +104,15 @@ impl<'a> Matcher<'a> {
     }
 
     /// A capture of the last match. If the pattern has no captures, the first one is the whole
-    /// match.
+    /// match, whose start and end are `all`.
     pub(super) fn capture(
         &self,
         index: usize,
-        (start, end): (usize, usize),
+        all: (usize, usize),
     ) -> Result<Capture, PatternError> {
         if index >= self.level {
             return match index {
-                0 => Ok(Capture::Part(start, end)),
+                0 => Ok(Capture::Part(all.0, all.1)),
                 _ => Err(PatternError::Malformed("invalid capture index")),
             };
         }

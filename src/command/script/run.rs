@@ -26,7 +26,7 @@ use crate::command::{
     Command, CommandKind, Context, DataCommand, KeysQuery, Reply, RingCommand, Script,
     ServerCommand, SessionCommand, State, States,
 };
-use crate::model::Millis;
+use crate::model::{Millis, Packed};
 use crate::resp::KeptRequest;
 
 /// Runs a script that uses at most one key.
@@ -38,7 +38,7 @@ pub(in crate::command) fn run_on_one(
     let keys: &[Bytes] = script.key.as_slice();
     let key = script.key.as_deref();
     let mut states = States::one(context.database, key, std::mem::take(state));
-    let reply = run((script, keys), &mut states, context);
+    let reply = run(script, keys, &mut states, context);
     *state = states.into_one();
     reply
 }
@@ -48,7 +48,8 @@ pub(in crate::command) fn run_on_one(
 /// Changes that a script made before an error are kept, as in Redis. If it exceeded a limit, all
 /// its changes are discarded.
 pub(in crate::command) fn run(
-    (script, keys): (&Script, &[Bytes]),
+    script: &Script,
+    keys: &[Bytes],
     states: &mut States,
     context: Context<'_>,
 ) -> Reply {
@@ -70,12 +71,12 @@ pub(in crate::command) fn run(
         Err(error) => return Reply::Error(error_text(&error, &script_name(&script.source))),
     };
     let meter = Rc::clone(&machine.meter);
-    let outcome = run_in(
-        &machine,
-        ((script, keys), is_read_only, program),
-        states,
-        context,
-    );
+    let invocation = Invocation {
+        keys,
+        args: &script.args,
+        is_read_only,
+    };
+    let outcome = run_in(&machine, program, invocation, states, context);
     context.limit.end(&meter);
     let outcome = match outcome {
         Err(error) if matches!(root(&error), Error::MemoryError(_)) => {
@@ -93,6 +94,14 @@ pub(in crate::command) fn run(
             Reply::Error(format!("ERR {ended}; nothing that it did is applied"))
         }
     }
+}
+
+/// What a script is called with.
+#[derive(Clone, Copy)]
+struct Invocation<'a> {
+    keys: &'a [Bytes],
+    args: &'a Packed,
+    is_read_only: bool,
 }
 
 /// A sandboxed virtual machine.
@@ -237,16 +246,12 @@ fn prelude(lua: &Lua) -> mlua::Result<Function> {
 /// Runs a script in a virtual machine.
 fn run_in(
     machine: &Machine,
-    (script, is_read_only, program): ((&Script, &[Bytes]), bool, Program<'_>),
+    program: Program<'_>,
+    invocation: Invocation<'_>,
     states: &mut States,
     context: Context<'_>,
 ) -> mlua::Result<Reply> {
-    let Machine {
-        lua,
-        meter,
-        seal,
-        main,
-    } = machine;
+    let Machine { lua, meter, .. } = machine;
     let function = match compile(lua, program) {
         Ok(function) => function,
         Err(error) if matches!(root(&error), Error::MemoryError(_)) => return Err(error),
@@ -257,27 +262,32 @@ fn run_in(
     };
     count_steps(lua, meter, STEPS_A_LOOK)?;
     meter.lap();
-    call(
-        lua,
-        (&function, seal, main),
-        (script, is_read_only),
-        states,
-        (context, meter),
-    )
+    call(machine, &function, invocation, states, context)
 }
 
 fn call(
-    lua: &Lua,
-    (function, seal, main): (&Function, &Function, &Function),
-    ((script, keys), is_read_only): ((&Script, &[Bytes]), bool),
+    machine: &Machine,
+    function: &Function,
+    invocation: Invocation<'_>,
     states: &mut States,
-    (context, meter): (Context<'_>, &Rc<Meter>),
+    context: Context<'_>,
 ) -> mlua::Result<Reply> {
+    let Machine {
+        lua,
+        meter,
+        seal,
+        main,
+    } = machine;
+    let Invocation {
+        keys,
+        args,
+        is_read_only,
+    } = invocation;
     let states = RefCell::new(states);
     let carry_out = |words: MultiValue| {
         let states = &mut states.borrow_mut();
         let bytes = states.held_bytes();
-        let reply = command(words, is_read_only, states, (context, meter))?;
+        let reply = command(words, is_read_only, states, context, meter)?;
         if states.is_incomplete() {
             return Err(Error::external(meter.end(Ended::OtherKey)));
         }
@@ -297,13 +307,13 @@ fn call(
             .create_function(|lua, words: MultiValue| from_reply(lua, &carry_out(words)?, meter))?;
         let (environment, calls) = (lua.create_table()?, lua.create_table()?);
         calls.raw_set("KEYS", sequence(lua, keys.iter(), meter)?)?;
-        calls.raw_set("ARGV", sequence(lua, script.args.iter(), meter)?)?;
+        calls.raw_set("ARGV", sequence(lua, args.iter(), meter)?)?;
         calls.raw_set("call", call)?;
         calls.raw_set("pcall", pcall)?;
         seal.call::<()>((&environment, calls))?;
         function.set_environment(environment)?;
         let value: Value = main.call(function)?;
-        to_reply(&value, DEPTH_MAX, (context, meter))
+        to_reply(&value, DEPTH_MAX, context, meter)
     })
 }
 
@@ -338,7 +348,8 @@ fn command(
     words: MultiValue,
     is_read_only: bool,
     states: &mut States,
-    (context, meter): (Context<'_>, &Meter),
+    context: Context<'_>,
+    meter: &Meter,
 ) -> mlua::Result<Reply> {
     if words.is_empty() {
         return Ok(Reply::error(
@@ -363,7 +374,7 @@ fn command(
         Ok(Command::Ring(_, RingCommand::Publish { .. })) if is_read_only => {
             Reply::error(READ_ONLY)
         }
-        Ok(Command::Ring(_, command)) => ring_command(&command, states, (context, meter))?,
+        Ok(Command::Ring(_, command)) => ring_command(&command, states, context, meter)?,
         Ok(Command::Data(_, command)) => data_command(command, states, context),
         Ok(Command::Server(_, ServerCommand::Time)) => time(context.now),
         Ok(Command::Session(_, SessionCommand::Ping(None))) => Reply::Status("PONG".to_owned()),
@@ -386,7 +397,8 @@ fn command(
 fn ring_command(
     command: &RingCommand<'_>,
     states: &mut States,
-    (context, meter): (Context<'_>, &Meter),
+    context: Context<'_>,
+    meter: &Meter,
 ) -> mlua::Result<Reply> {
     Ok(match *command {
         RingCommand::Keys(KeysQuery::All { pattern }) => {
@@ -416,7 +428,7 @@ fn ring_command(
             kind,
             channel,
             message,
-        } => states.publish((kind, channel), message),
+        } => states.publish(kind, channel, message),
         RingCommand::Keys(_) | RingCommand::Flush { .. } | RingCommand::Channels(_) => {
             Reply::error(NOT_ALLOWED)
         }

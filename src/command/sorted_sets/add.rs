@@ -100,7 +100,8 @@ impl AddOptions {
 
     pub(super) fn increment(
         self,
-        (by, member): (&[u8], &[u8]),
+        by: &[u8],
+        member: &[u8],
         state: &mut State,
         context: Context<'_>,
     ) -> Result<Reply, Reply> {

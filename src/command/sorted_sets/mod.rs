@@ -111,7 +111,7 @@ impl SortedSetUpdate {
     pub(super) fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
         match self {
             Self::Add(options, pairs) => options.add(pairs, state, context),
-            Self::Increment(options, by, member) => options.increment((by, member), state, context),
+            Self::Increment(options, by, member) => options.increment(by, member, state, context),
             Self::Remove(members) => change(state, 0, context, |set: &mut Ranking| {
                 match members.iter().filter(|member| set.remove(member)).count() {
                     0 => Err(Reply::Integer(0)),
@@ -171,7 +171,7 @@ impl SortedSetUpdate {
                     }
                 }
             },
-            Self::Range(selection, page) => Reply::Entries(page.show(selection.of(set), set)),
+            Self::Range(selection, page) => Reply::Entries(page.show(selection, set)),
             Self::Add(..) | Self::Increment(..) | Self::Remove(_) => Reply::Nil,
             Self::RemoveRange(_) | Self::Pop(..) | Self::Pick(..) | Self::Scan(_) => Reply::Nil,
         }

@@ -94,7 +94,7 @@ pub(in crate::command) fn length(call: Call<'_>) -> Parsed<'_> {
 
 /// `ZCOUNT key min max`, `ZLEXCOUNT`
 pub(in crate::command) fn count(call: Call<'_>, by: By) -> Parsed<'_> {
-    call.update(SortedSetUpdate::Count(selection(call, by, (2, 3))?))
+    call.update(SortedSetUpdate::Count(selection(call, by, 2, 3)?))
 }
 
 /// `ZRANK key member [WITHSCORE]`, `ZREVRANK`
@@ -113,23 +113,25 @@ pub(in crate::command) fn rank(call: Call<'_>, is_reversed: bool) -> Parsed<'_> 
 
 /// `ZRANGE key start end [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`
 pub(in crate::command) fn range(call: Call<'_>) -> Parsed<'_> {
-    range_of(call, (None, None))
+    range_of(call, None, None)
 }
 
 /// `ZREVRANGE key start end [WITHSCORES]`, and similar commands for scores and names.
-pub(in crate::command) fn range_by(call: Call<'_>, (by, is_reversed): (By, bool)) -> Parsed<'_> {
-    range_of(call, (Some(by), Some(is_reversed)))
+pub(in crate::command) fn range_by(call: Call<'_>, by: By, is_reversed: bool) -> Parsed<'_> {
+    range_of(call, Some(by), Some(is_reversed))
 }
 
-fn range_of(call: Call<'_>, form: (Option<By>, Option<bool>)) -> Parsed<'_> {
-    let (selection, page) = selected(call, form)?;
+fn range_of(call: Call<'_>, by: Option<By>, is_reversed: Option<bool>) -> Parsed<'_> {
+    let (selection, page) = selected(call, by, is_reversed)?;
     call.update(SortedSetUpdate::Range(selection, page))
 }
 
-/// The members in a range, and which of them are shown. The arguments are those of `ZRANGE`, if `form` has nothing.
+/// The members in a range, and which of them are shown. The arguments are those of `ZRANGE`, if `by` and
+/// `is_reversed` are `None`.
 pub(in crate::command) fn selected(
     call: Call<'_>,
-    (by, is_reversed): (Option<By>, Option<bool>),
+    by: Option<By>,
+    is_reversed: Option<bool>,
 ) -> Result<(Selection, Page), CommandError> {
     let (mut chosen, mut page, mut place) = (by, Page::default(), 4);
     page.is_reversed = is_reversed.unwrap_or(false);
@@ -161,22 +163,18 @@ pub(in crate::command) fn selected(
     let selection = match (by, page.is_reversed) {
         (By::Rank, true) => Selection::RanksFromEnd(call.integer(2)?, call.integer(3)?),
         // The greater end comes first.
-        (_, true) => selection(call, by, (3, 2))?,
-        (_, false) => selection(call, by, (2, 3))?,
+        (_, true) => selection(call, by, 3, 2)?,
+        (_, false) => selection(call, by, 2, 3)?,
     };
     Ok((selection, page))
 }
 
 /// `ZREMRANGEBYRANK key start end`, `ZREMRANGEBYSCORE`, `ZREMRANGEBYLEX`
 pub(in crate::command) fn remove_range(call: Call<'_>, by: By) -> Parsed<'_> {
-    call.update(SortedSetUpdate::RemoveRange(selection(call, by, (2, 3))?))
+    call.update(SortedSetUpdate::RemoveRange(selection(call, by, 2, 3)?))
 }
 
-fn selection(
-    call: Call<'_>,
-    by: By,
-    (begin, end): (usize, usize),
-) -> Result<Selection, CommandError> {
+fn selection(call: Call<'_>, by: By, begin: usize, end: usize) -> Result<Selection, CommandError> {
     let (begin, end) = (call.word(begin), call.word(end));
     Ok(match by {
         By::Rank => Selection::Ranks(call.integer(2)?, call.integer(3)?),

@@ -169,11 +169,8 @@ impl Page {
         matches!(self.limit, Some((_, count)) if count >= 0 && is_short(0, count))
     }
 
-    pub(in crate::command) fn show(
-        self,
-        (mut from, mut count): (usize, usize),
-        set: &Ranking,
-    ) -> Shown {
+    pub(in crate::command) fn show(self, selection: &Selection, set: &Ranking) -> Shown {
+        let (mut from, mut count) = selection.of(set);
         if let Some((skipped, most)) = self.limit {
             // As in Redis, nothing is shown if it is below zero.
             let skipped = usize::try_from(skipped).unwrap_or(count).min(count);

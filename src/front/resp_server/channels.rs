@@ -30,11 +30,11 @@ impl Executor<'_> {
         let answer = async {
             match query {
                 ChannelQuery::Channels(kind, pattern) => {
-                    let names = names((kind, pattern.unwrap_or(b"*")), shared).await?;
+                    let names = names(kind, pattern.unwrap_or(b"*"), shared).await?;
                     Ok(Reply::Array(names.into_iter().map(Reply::Bulk).collect()))
                 }
                 ChannelQuery::Patterns => {
-                    let patterns = names((ChannelKind::Pattern, b"*"), shared).await?;
+                    let patterns = names(ChannelKind::Pattern, b"*", shared).await?;
                     Ok(number(patterns.len() as u64))
                 }
                 ChannelQuery::Subscribers(kind, names) => {
@@ -62,7 +62,8 @@ impl Executor<'_> {
 
 /// Delivers a message to the subscribers of all nodes.
 pub(super) async fn publish(
-    (kind, channel): (ChannelKind, &[u8]),
+    kind: ChannelKind,
+    channel: &[u8],
     message: Bytes,
     shared: &Shared,
 ) -> Reply {
@@ -79,7 +80,8 @@ pub(super) async fn publish(
 /// The channels or patterns that clients of any node are subscribed to, each once. Yields to other tasks in between:
 /// there may be many.
 async fn names(
-    (kind, pattern): (ChannelKind, &[u8]),
+    kind: ChannelKind,
+    pattern: &[u8],
     shared: &Shared,
 ) -> Result<BTreeSet<Bytes>, ChannelsError> {
     let compiled = Pattern::new(pattern)?;

@@ -288,7 +288,7 @@ impl Client {
         self.details().database = database;
     }
 
-    pub(super) fn set_listening(&self, (subscriptions, is_monitor): (Subscriptions, bool)) {
+    pub(super) fn set_listening(&self, subscriptions: Subscriptions, is_monitor: bool) {
         let mut details = self.details();
         (details.subscriptions, details.is_monitor) = (subscriptions, is_monitor);
     }

@@ -9,7 +9,7 @@ use crate::command::{
 use crate::resp::{Args, Encoder, Protocol};
 
 /// Replies to one of these commands.
-pub(super) async fn answer(query: CommandQuery<'_>, (output, protocol): (&mut Output, Protocol)) {
+pub(super) async fn answer(query: CommandQuery<'_>, output: &mut Output, protocol: Protocol) {
     let mut reply = output.encoder(protocol);
     match query {
         CommandQuery::Count => reply.integer(i64::try_from(commands().len()).unwrap_or(i64::MAX)),
@@ -36,10 +36,10 @@ pub(super) async fn answer(query: CommandQuery<'_>, (output, protocol): (&mut Ou
             Err(error) => reply.error(&error.to_string()),
         },
         CommandQuery::Info(names) if !names.is_empty() => {
-            send(names, (output, protocol)).await;
+            send(names, output, protocol).await;
         }
         CommandQuery::Docs(names) if !names.is_empty() => {
-            send_docs(names, (output, protocol)).await;
+            send_docs(names, output, protocol).await;
         }
         CommandQuery::All | CommandQuery::Info(_) => {
             static ALL: OfProtocol = OfProtocol::new();
@@ -81,7 +81,7 @@ fn facts_of(name: &[u8]) -> Option<&'static CommandFacts> {
 }
 
 /// Replies to `COMMAND INFO name...`, in parts: there may be any number of names.
-async fn send(names: Args<'_>, (output, protocol): (&mut Output, Protocol)) {
+async fn send(names: Args<'_>, output: &mut Output, protocol: Protocol) {
     output.encoder(protocol).array(names.len());
     for name in names.iter() {
         let mut reply = output.encoder(protocol);
@@ -97,7 +97,7 @@ async fn send(names: Args<'_>, (output, protocol): (&mut Output, Protocol)) {
 }
 
 /// Replies to `COMMAND DOCS name...`, for the commands that exist.
-async fn send_docs(names: Args<'_>, (output, protocol): (&mut Output, Protocol)) {
+async fn send_docs(names: Args<'_>, output: &mut Output, protocol: Protocol) {
     let mut known = 0;
     for name in names.iter() {
         known += usize::from(facts_of(name).is_some());

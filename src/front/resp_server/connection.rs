@@ -52,11 +52,12 @@ impl<'a> Connection<'a> {
     pub(super) fn new(
         shared: &'a Shared,
         client: Arc<Client>,
-        door: (Door, Option<IpAddr>),
+        door: Door,
+        peer_ip: Option<IpAddr>,
         stream: Box<dyn Socket>,
     ) -> Self {
         let held = HeldInput::new(&shared.inputs, &shared.clients, Arc::clone(&client));
-        let executor = Executor::new(shared, client, door, stream);
+        let executor = Executor::new(shared, client, door, peer_ip, stream);
         let mut connection = Self {
             shared,
             parser: Parser::new(executor.config.limits()),

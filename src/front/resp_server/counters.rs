@@ -39,7 +39,8 @@ impl Counters<'_> {
     pub(super) fn note_change(
         &self,
         kind: CommandKind,
-        (verb, key): (&Verb, &[u8]),
+        verb: &Verb,
+        key: &[u8],
         outcome: &Outcome,
     ) {
         let event = match verb {

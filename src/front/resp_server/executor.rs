@@ -15,7 +15,7 @@ use super::levels::{Door, level_of};
 use super::listening::{self, Listening};
 use super::local::run_local;
 use super::output::{BYTES_PER_COMMAND, Closed, Output, Signals};
-use super::plan::Plan;
+use super::plan::{Plan, RunContext};
 use super::replies;
 
 use super::scripts::NotRun;
@@ -64,7 +64,8 @@ impl<'a> Executor<'a> {
     pub(super) fn new(
         shared: &'a Shared,
         client: Arc<Client>,
-        (door, peer_ip): (Door, Option<IpAddr>),
+        door: Door,
+        peer_ip: Option<IpAddr>,
         stream: Box<dyn Socket>,
     ) -> Self {
         let config = shared.config();
@@ -78,7 +79,8 @@ impl<'a> Executor<'a> {
             Arc::clone(&client),
             signals,
             shared.memory.clone(),
-            (Arc::clone(&shared.env.clock), config.write_max),
+            Arc::clone(&shared.env.clock),
+            config.write_max,
         );
         let listening = Listening::new(client.close_switch());
         let session = Session::new(client, config.password.is_none(), levels);
@@ -276,11 +278,11 @@ impl Executor<'_> {
         }
         match command {
             Command::Data(kind, DataCommand::Script { key, script }) => {
-                self.run_script(kind, (key, script), bytes).await;
+                self.run_script(kind, key, script, bytes).await;
             }
             Command::Data(kind, DataCommand::NamedScript { key, script }) => {
                 match self.with_source(script) {
-                    Some(script) => self.run_script(kind, (key, script), bytes).await,
+                    Some(script) => self.run_script(kind, key, script, bytes).await,
                     None => {
                         self.shared.stats.count(kind, false);
                         self.refuse(NotRun::Unknown.to_string()).await;
@@ -365,7 +367,7 @@ impl Executor<'_> {
     async fn plan_wide(&mut self, kind: CommandKind, wide: Wide<'_>) {
         let first = self.plan.begin_wide();
         for (key, value) in wide.parts() {
-            self.plan.add(&wide, (key, value));
+            self.plan.add(&wide, key, value);
             self.output.spend(value.len() / BYTES_PER_COMMAND);
             self.output.relieve().await;
             if self.output.closed().is_some() {
@@ -423,7 +425,7 @@ impl Executor<'_> {
         };
         let stats = &self.shared.stats;
         let mut reply = self.output.encoder(self.session.protocol());
-        let ran = run_local(local, (command, bytes), self.now, stats, &mut reply);
+        let ran = run_local(local, command, bytes, self.now, stats, &mut reply);
         let Some(is_ok) = ran else {
             return false;
         };
@@ -437,7 +439,8 @@ impl Executor<'_> {
     async fn run_script(
         &mut self,
         kind: CommandKind,
-        (key, script): (Option<&[u8]>, Script),
+        key: Option<&[u8]>,
+        script: Script,
         bytes: usize,
     ) {
         let reply = match self.keep_script(&script.source).await {
@@ -632,12 +635,13 @@ impl Executor<'_> {
             started: now.monotonic,
         };
         let ran = {
-            let mut running = pin!(self.plan.run(
-                (&self.shared.coordinator, &levels),
-                now.wall,
+            let context = RunContext {
+                coordinator: &self.shared.coordinator,
+                levels: &levels,
+                now: now.wall,
                 counters,
-                (&mut self.output, protocol),
-            ));
+            };
+            let mut running = pin!(self.plan.run(context, &mut self.output, protocol));
             match is_large {
                 false => Some(running.await),
                 true => {

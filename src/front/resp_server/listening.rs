@@ -20,6 +20,13 @@ pub(super) struct Listening {
     monitors: bool,
 }
 
+/// A client, and the channels of its node.
+#[derive(Clone, Copy)]
+pub(super) struct Subscriber<'a> {
+    pub(super) client: u64,
+    pub(super) channels: &'a Channels,
+}
+
 impl Listening {
     /// Without subscriptions. `close` is set when the client does not read its messages fast enough.
     pub(super) const fn new(close: watch::Sender<bool>) -> Self {
@@ -99,10 +106,11 @@ impl Listening {
 
     pub(super) async fn subscribe(
         &mut self,
-        client: u64,
-        (names, kind): (Keys<'_>, ChannelKind),
-        channels: &Channels,
-        (output, protocol): (&mut Output, Protocol),
+        Subscriber { client, channels }: Subscriber<'_>,
+        names: Keys<'_>,
+        kind: ChannelKind,
+        output: &mut Output,
+        protocol: Protocol,
     ) {
         let mailbox = self.mailbox();
         let word: &[u8] = match kind {
@@ -127,10 +135,11 @@ impl Listening {
 
     pub(super) async fn unsubscribe(
         &mut self,
-        client: u64,
-        (names, kind): (Args<'_>, ChannelKind),
-        channels: &Channels,
-        (output, protocol): (&mut Output, Protocol),
+        Subscriber { client, channels }: Subscriber<'_>,
+        names: Args<'_>,
+        kind: ChannelKind,
+        output: &mut Output,
+        protocol: Protocol,
     ) {
         let word: &[u8] = match kind {
             ChannelKind::Channel => b"unsubscribe",

@@ -17,7 +17,8 @@ use crate::wire::Refusal;
 /// that, and nothing was done.
 pub(super) fn run_local(
     local: &Local<'_>,
-    (command, bytes): (&DataCommand<'_>, usize),
+    command: &DataCommand<'_>,
+    bytes: usize,
     now: Millis,
     stats: &RespStats,
     reply: &mut Encoder<'_>,
@@ -27,7 +28,7 @@ pub(super) fn run_local(
     }
     let (outcomes, shape): (Outcomes, _) = match *command {
         // Values go straight from the store into the output.
-        DataCommand::Get { key } => return get(local, (key, true), stats, reply).then_some(true),
+        DataCommand::Get { key } => return get(local, key, true, stats, reply).then_some(true),
         DataCommand::MGet { keys } => {
             let held = || keys.iter().filter_map(|key| local.look(key));
             let lengths = || held().filter_map(|held| held.value_bytes);
@@ -39,7 +40,7 @@ pub(super) fn run_local(
             }
             reply.array(keys.len());
             let keys = keys.iter();
-            keys.for_each(|key| _ = get(local, (key, false), stats, reply));
+            keys.for_each(|key| _ = get(local, key, false, stats, reply));
             return Some(true);
         }
         DataCommand::Set { key, value, expiry } if value.len() < LARGE_BYTES => {
@@ -61,7 +62,7 @@ pub(super) fn run_local(
         }
         DataCommand::Update { key, ref update } => match update.needs() {
             Needs::Summary(question) => (one(look(local, key)?), Shape::Known(question)),
-            Needs::Value => return answer(local, (key, update), now, stats, reply),
+            Needs::Value => return answer(local, key, update, now, stats, reply),
             Needs::Expiry(expiry) => match expiry.map(|expiry| expiry.moment(now)) {
                 // An expiry in the past deletes the key, as in Redis.
                 Some(at) if at <= now => (one(delete(local, key)), Shape::Count),
@@ -88,7 +89,8 @@ pub(super) fn run_local(
 /// Answers a read of a value, from a copy unless a short part is enough. `None`: the value or the reply is too long.
 fn answer(
     local: &Local<'_>,
-    (key, update): (&[u8], &Update),
+    key: &[u8],
+    update: &Update,
     now: Millis,
     stats: &RespStats,
     reply: &mut Encoder<'_>,
@@ -153,7 +155,8 @@ fn look(local: &Local<'_>, key: &[u8]) -> Option<Outcome> {
 /// value is long, so that it must be sent in parts, or locked.
 fn get(
     local: &Local<'_>,
-    (key, is_strict): (&[u8], bool),
+    key: &[u8],
+    is_strict: bool,
     stats: &RespStats,
     reply: &mut Encoder<'_>,
 ) -> bool {

@@ -255,7 +255,8 @@ impl RespServer {
         config: Config,
         env: &Env,
         coordinator: Coordinator,
-        (facts, channels): (Arc<dyn NodeFacts>, Arc<Channels>),
+        facts: Arc<dyn NodeFacts>,
+        channels: Arc<Channels>,
         listeners: &Listeners,
     ) -> Result<Self, RespServerError> {
         let tcp = match config.listen {
@@ -551,9 +552,8 @@ impl Shared {
                 shared: Arc::clone(&shared),
                 client: Arc::clone(&client),
             };
-            let door = (ends.door, ends.peer_ip);
             let stream = Box::new(ReadAhead::new(stream));
-            let mut connection = Connection::new(&shared, client, door, stream);
+            let mut connection = Connection::new(&shared, client, ends.door, ends.peer_ip, stream);
             connection.set_threads(runs_on);
             if let Some(session) = session {
                 connection.restore(&session);

@@ -97,7 +97,8 @@ impl Output {
         client: Arc<Client>,
         Signals { killed, draining }: Signals,
         memory: Memory,
-        (clock, write_max): (Arc<dyn Clock>, Duration),
+        clock: Arc<dyn Clock>,
+        write_max: Duration,
     ) -> Self {
         // [`Self::is_killed`] only sees later changes.
         let closed = (*killed.borrow()).then_some(Closed::Killed);
@@ -636,7 +637,8 @@ mod tests {
             Arc::clone(&client),
             signals,
             Memory::new(&Arc::default()),
-            (clock, Duration::from_secs(60)),
+            clock,
+            Duration::from_secs(60),
         );
         Opened {
             output,

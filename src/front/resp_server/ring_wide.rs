@@ -27,7 +27,7 @@ impl Executor<'_> {
                 message,
             } => {
                 let message = self.plan.shared(message);
-                channels::publish((kind, channel), message, shared).await
+                channels::publish(kind, channel, message, shared).await
             }
         };
         self.output.release();

@@ -22,8 +22,7 @@ impl Executor<'_> {
         let shared = self.shared;
         match command {
             C::Command(query) => {
-                let output = (&mut self.output, self.session.protocol());
-                command_info::answer(query, output).await;
+                command_info::answer(query, &mut self.output, self.session.protocol()).await;
             }
             C::Info { sections } => {
                 let wanted: Vec<&[u8]> = sections.iter().collect();

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tracing::warn;
 
 use super::executor::Executor;
+use super::listening::Subscriber;
 use super::login::{Attempt, Login};
 use super::session::Next;
 use crate::command::{ClientCommand, REDIS_VERSION, Replies, SessionCommand};
@@ -79,19 +80,17 @@ impl Executor<'_> {
                 self.reply_simple("OK")
             }
             C::Subscribe(names, kind) => {
-                let output = (&mut self.output, protocol);
-                let listening = &mut self.listening;
-                listening
-                    .subscribe(client, (names, kind), channels, output)
+                let subscriber = Subscriber { client, channels };
+                self.listening
+                    .subscribe(subscriber, names, kind, &mut self.output, protocol)
                     .await;
                 self.note_listening();
                 true
             }
             C::Unsubscribe(names, kind) => {
-                let output = (&mut self.output, protocol);
-                let listening = &mut self.listening;
-                listening
-                    .unsubscribe(client, (names, kind), channels, output)
+                let subscriber = Subscriber { client, channels };
+                self.listening
+                    .unsubscribe(subscriber, names, kind, &mut self.output, protocol)
                     .await;
                 self.note_listening();
                 true
@@ -118,7 +117,10 @@ impl Executor<'_> {
 
     /// Updates what `CLIENT LIST` shows of the subscriptions.
     fn note_listening(&self) {
-        self.session.client().set_listening(self.listening.shown());
+        let (subscriptions, is_monitor) = self.listening.shown();
+        self.session
+            .client()
+            .set_listening(subscriptions, is_monitor);
     }
 
     /// Sends a simple reply; returns true, for success.

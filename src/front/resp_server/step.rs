@@ -41,7 +41,8 @@ impl Step {
     /// The request for the coordinator.
     pub(super) fn request(
         &self,
-        (buffer, shared): (&Bytes, &[Bytes]),
+        buffer: &Bytes,
+        shared: &[Bytes],
         levels: LevelsOf<'_>,
         updates: &mut impl Iterator<Item = Update>,
     ) -> Request {

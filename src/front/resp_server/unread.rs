@@ -97,7 +97,7 @@ impl Unread {
         let missed = {
             let mut rooms = self.rooms();
             if bytes <= self.short_bytes_max && rooms.other_bytes + bytes <= self.limit.bytes() {
-                return self.take(&mut rooms, (client, bytes), false);
+                return self.take(&mut rooms, client, bytes, false);
             }
             let client = Arc::clone(client);
             rooms.waiting.push_back(Waiting {
@@ -120,13 +120,14 @@ impl Unread {
 
     /// Counts a reply that exists already.
     pub(super) fn hold(self: &Arc<Self>, client: &Arc<Client>, bytes: usize) -> Reserved {
-        self.take(&mut self.rooms(), (client, bytes), false)
+        self.take(&mut self.rooms(), client, bytes, false)
     }
 
     fn take(
         self: &Arc<Self>,
         rooms: &mut Rooms,
-        (client, bytes): (&Arc<Client>, usize),
+        client: &Arc<Client>,
+        bytes: usize,
         is_reserved: bool,
     ) -> Reserved {
         rooms.last += 1;
@@ -162,7 +163,7 @@ impl Unread {
             if first.grant.is_closed() {
                 continue;
             }
-            let reserved = self.take(rooms, (&first.client, first.bytes), true);
+            let reserved = self.take(rooms, &first.client, first.bytes, true);
             missed.extend(first.grant.send(reserved).err());
         }
         missed
@@ -182,7 +183,7 @@ impl Unread {
         if let Some(first) = rooms.waiting.front() {
             let limit = self.limit.bytes();
             let allowed = limit - first.bytes.min(limit);
-            rooms.close((true, allowed), |held| held.is_contended(now));
+            rooms.close(true, allowed, |held| held.is_contended(now));
         }
         drop(rooms);
         drop(missed);
@@ -212,7 +213,8 @@ impl Rooms {
     /// in which order.
     fn close(
         &mut self,
-        (is_reserved, allowed): (bool, usize),
+        is_reserved: bool,
+        allowed: usize,
         may_go: impl Fn(&Held) -> Option<Urgency>,
     ) {
         let of_kind = |held: &&mut Held| held.is_reserved == is_reserved && !held.is_closed;
@@ -281,7 +283,7 @@ impl Reserved {
         }
         let is_alone = held.bytes == rooms.other_bytes;
         if rooms.other_bytes > allowed && !is_alone {
-            rooms.close((false, allowed), |held| {
+            rooms.close(false, allowed, |held| {
                 held.read_last.map(|since| Urgency {
                     reads: now.saturating_duration_since(since) < IDLE_MIN,
                     since,

@@ -26,6 +26,14 @@ use super::shapes::{ValuesMax, Wide};
 use super::span::Span;
 use super::step::{LevelsOf, Step, Verb};
 
+/// What a plan runs with.
+pub(super) struct RunContext<'a> {
+    pub(super) coordinator: &'a Coordinator,
+    pub(super) levels: LevelsOf<'a>,
+    pub(super) now: Millis,
+    pub(super) counters: Counters<'a>,
+}
+
 /// Commands that will run together.
 #[derive(Debug)]
 pub(super) struct Plan {
@@ -301,7 +309,7 @@ impl Plan {
     }
 
     /// Adds a step of a command with many keys, for [`Self::end_wide`].
-    pub(super) fn add(&mut self, wide: &Wide<'_>, (key, value): (&[u8], &[u8])) {
+    pub(super) fn add(&mut self, wide: &Wide<'_>, key: &[u8], value: &[u8]) {
         match wide {
             Wide::Get(_) => self.step(key, Verb::Get, Shape::Values),
             Wide::Set(_) => self.set(key, value, None),
@@ -325,11 +333,16 @@ impl Plan {
     /// Runs and empties the plan. Returns how many writes counted acknowledgements of stand-ins.
     pub(super) async fn run(
         &mut self,
-        (coordinator, levels): (&Coordinator, LevelsOf<'_>),
-        now: Millis,
-        counters: Counters<'_>,
-        out: (&mut Output, Protocol),
+        context: RunContext<'_>,
+        output: &mut Output,
+        protocol: Protocol,
     ) -> u64 {
+        let RunContext {
+            coordinator,
+            levels,
+            now,
+            counters,
+        } = context;
         // One copy of what the client sent, shared by all its requests.
         self.last_bytes = self.buffer.len();
         let buffer = Bytes::from(std::mem::take(&mut self.buffer));
@@ -350,7 +363,7 @@ impl Plan {
             let held: usize = keys.map(|key| proposer.held_bytes(&key)).sum();
             if held >= LARGE_BYTES {
                 // Boxed because the future is large and rarely needed.
-                Box::pin(out.0.reserve(held)).await;
+                Box::pin(output.reserve(held)).await;
             }
         }
         // Released when the whole plan has run.
@@ -358,14 +371,14 @@ impl Plan {
         let mut updating = updates.drain(..);
         let requests = steps
             .iter()
-            .map(|step| step.request((&buffer, &shared), levels, &mut updating));
+            .map(|step| step.request(&buffer, &shared, levels, &mut updating));
         let mut run = Run {
             coordinator,
             levels,
             now,
             counters,
-            output: out.0,
-            protocol: out.1,
+            output,
+            protocol,
             buffer: &buffer,
             questions: &questions,
             steps: &steps,

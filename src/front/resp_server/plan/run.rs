@@ -308,8 +308,8 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
     /// Tells subscribers what a step has changed.
     fn note(&self, kind: CommandKind, step: usize, outcome: &Outcome) {
         let Step { key, verb } = &self.steps[step];
-        let changed = (verb, &self.buffer[key.clone()]);
-        self.counters.note_change(kind, changed, outcome);
+        let key = &self.buffer[key.clone()];
+        self.counters.note_change(kind, verb, key, outcome);
     }
 
     pub(super) fn reply(&mut self) -> Encoder<'_> {
