@@ -53,8 +53,8 @@ impl AdminArgs {
     /// Sends a request to the node. A refusal is returned as an error.
     pub(super) fn ask(&self, request: &AdminRequest) -> anyhow::Result<AdminReply> {
         match &self.connect {
-            None => ask_socket(&self.socket()?, request),
-            Some(address) => checked(self.ask_elsewhere(address, request)?),
+            None => send_to_socket(&self.socket()?, request),
+            Some(address) => checked(self.send_to_address(address, request)?),
         }
     }
 
@@ -83,7 +83,7 @@ impl AdminArgs {
         })
     }
 
-    fn ask_elsewhere(&self, address: &str, request: &AdminRequest) -> anyhow::Result<AdminReply> {
+    fn send_to_address(&self, address: &str, request: &AdminRequest) -> anyhow::Result<AdminReply> {
         let files = CredentialFiles::in_dir(&self.certs, &self.name);
         let credentials = Credentials::load(&files, SystemClock.wall()).context(
             "--connect needs an admin certificate: create it with `quorate certs issue --admin \
@@ -95,7 +95,7 @@ impl AdminArgs {
             .enable_all()
             .build()?;
         if credentials.identity().role() == Role::Client {
-            return runtime.block_on(ask_homes(credentials, address, request));
+            return runtime.block_on(send_to_homes(credentials, address, request));
         }
         let request = admin::encode_request(request)?;
         let answer = runtime.block_on(ask_node(&credentials, addr, &request))?;
@@ -105,7 +105,7 @@ impl AdminArgs {
 }
 
 /// Carries out a request as a native client.
-async fn ask_homes(
+async fn send_to_homes(
     credentials: Credentials,
     seed: &str,
     request: &AdminRequest,
@@ -133,7 +133,7 @@ async fn ask_homes(
 }
 
 /// Sends a request to a node through its admin socket.
-fn ask_socket(socket: &Path, request: &AdminRequest) -> anyhow::Result<AdminReply> {
+fn send_to_socket(socket: &Path, request: &AdminRequest) -> anyhow::Result<AdminReply> {
     let path = socket.display();
     let stream = UnixStream::connect(socket).map_err(|error| {
         let advice = match error.kind() {

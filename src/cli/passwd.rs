@@ -22,8 +22,8 @@ pub struct PasswdArgs {}
 pub fn run(_args: &PasswdArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     let stdin = std::io::stdin();
     let password = if stdin.is_terminal() {
-        let first = ask_hidden("Password: ")?;
-        let second = ask_hidden("Again: ")?;
+        let first = prompt_hidden("Password: ")?;
+        let second = prompt_hidden("Again: ")?;
         ensure!(
             first == second,
             "the passwords are not the same: nothing was written"
@@ -45,7 +45,7 @@ fn line(input: &mut dyn BufRead) -> anyhow::Result<String> {
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }
 
-fn ask_hidden(prompt: &str) -> anyhow::Result<String> {
+fn prompt_hidden(prompt: &str) -> anyhow::Result<String> {
     let stdin = std::io::stdin();
     let mut err = std::io::stderr();
     write!(err, "{prompt}")?;

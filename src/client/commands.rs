@@ -187,7 +187,7 @@ impl Client {
             (Outcome::Deleted(existed), _) => existed.into(),
             (Outcome::Updated(reply), _) => reply,
             (Outcome::Value(value), Some(Update::String(StringUpdate::Get))) => value.into(),
-            (Outcome::Summary(summary), Some(Update::Ask(question))) => {
+            (Outcome::Summary(summary), Some(Update::Metadata(question))) => {
                 question.reply(summary.map(Known::from), env.clock.wall())
             }
             (read, Some(question)) => question.answer(

@@ -6,7 +6,7 @@ use std::ops::Range;
 use serde::{Deserialize, Serialize};
 
 use super::error::lossy;
-use super::{Call, CommandError, Context, DataCommand, Question, Reply, State, TtlForm};
+use super::{Call, CommandError, Context, DataCommand, MetadataQuery, Reply, State, TtlFormat};
 use crate::model::Millis;
 use crate::resp::integer;
 
@@ -250,8 +250,8 @@ pub(super) fn persist(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
 }
 
 /// `TTL key` and similar commands
-pub(super) fn ttl(call: Call<'_>, form: TtlForm) -> Result<DataCommand<'_>, CommandError> {
-    call.update(Question::Ttl(form))
+pub(super) fn ttl(call: Call<'_>, format: TtlFormat) -> Result<DataCommand<'_>, CommandError> {
+    call.update(MetadataQuery::Ttl(format))
 }
 
 /// The year 5138, later than any realistic clock.

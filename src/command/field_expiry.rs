@@ -8,7 +8,7 @@ use super::collections::change;
 use super::expiry::{ExpiryOption, Unit, condition};
 use super::{
     Call, CommandError, Context, DataCommand, ExpireCondition, ExpiryArg, NewExpiry, Reply, State,
-    TtlForm,
+    TtlFormat,
 };
 use crate::model::{Fields, Millis, Packed};
 
@@ -20,7 +20,7 @@ pub enum FieldsUpdate {
     Expire(ExpiryArg, ExpireCondition, Packed),
     /// `HTTL` and similar commands
     #[serde(rename = "t")]
-    Ttl(TtlForm, Packed),
+    Ttl(TtlFormat, Packed),
     /// `HPERSIST`
     #[serde(rename = "p")]
     Persist(Packed),
@@ -91,7 +91,9 @@ impl FieldsUpdate {
                 state.expire_field(field, Some(at));
                 if at > now { 1 } else { 2 }
             }),
-            Self::Ttl(form, fields) => each(fields, state, |_, _, before| form.show(before, now)),
+            Self::Ttl(format, fields) => {
+                each(fields, state, |_, _, before| format.show(before, now))
+            }
             Self::Persist(fields) => each(fields, state, |field, state, before| {
                 if before.is_none() {
                     return -1;
@@ -225,8 +227,8 @@ pub(super) fn expire<'a>(call: Call<'a>, unit: Unit) -> Result<DataCommand<'a>, 
 }
 
 /// `HTTL key FIELDS count field...` and similar commands
-pub(super) fn ttl(call: Call<'_>, form: TtlForm) -> Result<DataCommand<'_>, CommandError> {
-    call.update(FieldsUpdate::Ttl(form, fields(call, 2, 1)?))
+pub(super) fn ttl(call: Call<'_>, format: TtlFormat) -> Result<DataCommand<'_>, CommandError> {
+    call.update(FieldsUpdate::Ttl(format, fields(call, 2, 1)?))
 }
 
 /// `HPERSIST key FIELDS count field...`

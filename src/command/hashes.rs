@@ -113,10 +113,10 @@ impl HashUpdate {
     pub(super) fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
         match self {
             Self::Get(_) | Self::GetMany(_) | Self::All | Self::Fields | Self::Values => {
-                read(state, |fields: &mut Fields| self.look(fields))
+                read(state, |fields: &mut Fields| self.query(fields))
             }
             Self::Exists(_) | Self::Length | Self::ValueLength(_) => {
-                read(state, |fields: &mut Fields| self.look(fields))
+                read(state, |fields: &mut Fields| self.query(fields))
             }
             Self::Scan(page) => scan_entries::<Fields>(page, state),
             Self::Pick(picked, with_values) => {
@@ -179,7 +179,7 @@ impl HashUpdate {
         }
     }
 
-    fn look(&self, fields: &Fields) -> Reply {
+    fn query(&self, fields: &Fields) -> Reply {
         match self {
             Self::Get(field) => fields.get(field).into(),
             Self::GetMany(names) => {

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 use super::glob::Pattern;
 use super::{
-    Call, CommandError, DataCommand, Held, KeyOrNode, Question, Reply, RingCommand, ServerCommand,
-    State,
+    Call, CommandError, DataCommand, Held, KeyOrNode, MetadataQuery, Reply, RingCommand,
+    ServerCommand, State,
 };
 use crate::model::{Entries, Form, Kind};
 use crate::resp::integer;
@@ -220,7 +220,7 @@ pub(super) fn exists(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
 
 /// `TYPE key`
 pub(super) fn kind(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
-    call.update(Question::Type)
+    call.update(MetadataQuery::Type)
 }
 
 /// `DELIFEQ key value`
@@ -274,7 +274,7 @@ pub(super) fn memory(call: Call<'_>) -> Result<KeyOrNode<'_>, CommandError> {
         _ => return Err(CommandError::Syntax),
     }
     let key = call.key(2)?;
-    let update = Question::Usage(key.len());
+    let update = MetadataQuery::Usage(key.len());
     Ok(KeyOrNode::Key(DataCommand::Update {
         key,
         update: update.into(),

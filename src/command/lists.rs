@@ -77,7 +77,7 @@ pub struct Wanted {
     /// How many; 0: all. `None`: one, not in an array.
     count: Option<u64>,
     /// How many elements are compared; 0: all.
-    looks: u64,
+    compared_max: u64,
 }
 
 impl ListUpdate {
@@ -170,12 +170,12 @@ impl ListUpdate {
             Self::Remove(count, element) => remove(*count, element, state, context),
             Self::Trim(start, end) => trim(*start, *end, state, context),
             Self::Length | Self::Range(..) | Self::Element(_) | Self::Find(..) => {
-                read(state, |list: &mut Elements| self.look(list))
+                read(state, |list: &mut Elements| self.query(list))
             }
         }
     }
 
-    fn look(&self, list: &Elements) -> Reply {
+    fn query(&self, list: &Elements) -> Reply {
         match self {
             Self::Length => Reply::integer(list.len()),
             Self::Range(start, end) => {
@@ -215,9 +215,9 @@ impl End {
 impl Wanted {
     fn find(self, element: &[u8], list: &Elements) -> Reply {
         let (total, skipped) = (list.len(), self.rank.unsigned_abs().saturating_sub(1));
-        let looks = match self.looks {
+        let compared_max = match self.compared_max {
             0 => total,
-            looks => usize::try_from(looks).unwrap_or(total).min(total),
+            compared_max => usize::try_from(compared_max).unwrap_or(total).min(total),
         };
         let most = match self.count {
             None => 1,
@@ -229,10 +229,14 @@ impl Wanted {
         let is_it = |(_, (other, _)): &(usize, (&[u8], &[u8]))| *other == element;
         let numbered = list.entries().enumerate();
         let found: Vec<usize> = if self.rank > 0 {
-            let matching = numbered.take(looks).filter(is_it).skip(skipped).take(most);
+            let matching = numbered
+                .take(compared_max)
+                .filter(is_it)
+                .skip(skipped)
+                .take(most);
             matching.map(|(number, _)| number).collect()
         } else {
-            let matching = numbered.skip(total - looks).filter(is_it);
+            let matching = numbered.skip(total - compared_max).filter(is_it);
             let total = matching.clone().count();
             // The wanted ones, in the order of the list.
             let end = total.saturating_sub(skipped);
@@ -307,11 +311,11 @@ fn remove(
         if removed == 0 {
             return Err(Reply::Integer(0));
         }
-        let (gone, mut number) = (skipped..skipped + removed, 0);
+        let (removed_matches, mut number) = (skipped..skipped + removed, 0);
         list.retain(move |other| {
             let is_it = other == element;
             number += usize::from(is_it);
-            !is_it || !gone.contains(&(number - 1))
+            !is_it || !removed_matches.contains(&(number - 1))
         });
         Ok(Reply::integer(removed))
     })
@@ -414,7 +418,7 @@ pub(super) fn find(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     let mut wanted = Wanted {
         rank: 1,
         count: None,
-        looks: 0,
+        compared_max: 0,
     };
     for place in (3..call.len()).step_by(2) {
         if place + 1 == call.len() {
@@ -434,7 +438,7 @@ pub(super) fn find(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
                 }
             }
             b"COUNT" => wanted.count = Some(not_negative("COUNT")?),
-            b"MAXLEN" => wanted.looks = not_negative("MAXLEN")?,
+            b"MAXLEN" => wanted.compared_max = not_negative("MAXLEN")?,
             _ => return Err(CommandError::Syntax),
         }
     }

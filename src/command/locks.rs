@@ -23,7 +23,7 @@ pub enum Step {
     /// On its decision record: commit the transaction with this number and these writes, unless it was aborted.
     #[serde(rename = "c")]
     Commit(u64, Vec<(Bytes, Write)>),
-    /// On its decision record: abort it, unless it was committed. Replies like `Look`.
+    /// On its decision record: abort it, unless it was committed. Replies like `Inspect`.
     #[serde(rename = "a")]
     Abort(u64, Bytes),
     /// On its decision record: forget what it has written, because all keys are unlocked.
@@ -31,7 +31,7 @@ pub enum Step {
     Finish(u64),
     /// On its decision record: return what is decided, and what it has written to this key.
     #[serde(rename = "d")]
-    Look(u64, Bytes),
+    Inspect(u64, Bytes),
 }
 
 /// The value of a decision record.
@@ -85,7 +85,7 @@ impl Step {
                 }
                 StepReply::Finished
             }
-            Self::Look(number, key) => match decision(state) {
+            Self::Inspect(number, key) => match decision(state) {
                 Some(decision) if decision.number >= *number => decision.about(*number, Some(key)),
                 _ => StepReply::Open,
             },
@@ -101,7 +101,7 @@ impl Step {
                 let bytes = writes.iter().map(|(key, write)| key.len() + write.bytes());
                 bytes.sum()
             }
-            Self::Abort(_, key) | Self::Look(_, key) => key.len(),
+            Self::Abort(_, key) | Self::Inspect(_, key) => key.len(),
         }
     }
 }

@@ -30,9 +30,9 @@ mod keys;
 mod kind;
 mod lists;
 mod locks;
+mod metadata;
 mod number;
 mod pubsub;
-mod question;
 mod refused;
 mod reply;
 mod script;
@@ -69,8 +69,8 @@ pub use self::keys::{Condition, KeyUpdate, KeysQuery, ObjectQuery, ScanPage};
 pub use self::kind::commands;
 pub use self::lists::{Beside, End, ListUpdate, Wanted};
 pub use self::locks::Step;
+pub use self::metadata::{Known, MetadataQuery, TtlFormat};
 pub use self::pubsub::ChannelQuery;
-pub use self::question::{Known, Question, TtlForm};
 pub use self::reply::{Reply, Typed, WRONG_TYPE};
 pub use self::script::{
     Ended, Limit, SCRIPT_MEMORY_MAX, SCRIPT_REPLY_BYTES_MAX, ScriptError, Watch, check_script,
@@ -436,7 +436,7 @@ impl<'a> DataCommand<'a> {
             Self::MGet { keys } => Update::String(StringUpdate::GetTimes(keys.len())),
             Self::MSet { pairs } => set(pairs.iter().last()?.1, None),
             Self::Del { .. } => Update::Key(KeyUpdate::Delete(Condition::Always)),
-            Self::Exists { keys } => Update::Ask(Question::Exists(keys.len())),
+            Self::Exists { keys } => Update::Metadata(MetadataQuery::Exists(keys.len())),
             Self::Update { update, .. } => update,
             Self::Script { script, .. } => Update::Script(script),
             Self::NamedScript { .. } | Self::Joint(_) => return None,

@@ -21,7 +21,7 @@ const REFUSED: &[(&[&str], &str)] = &[
     (&["CLUSTER"], "a client sees one server; `quorate ring status` shows the nodes"),
     (
         &["BLPOP", "BRPOP", "BLMOVE", "BRPOPLPUSH", "BLMPOP", "BZPOPMIN", "BZPOPMAX", "BZMPOP"],
-        "no command waits for an element; subscribe to a channel, or ask again after a pause",
+        "no command waits for an element; subscribe to a channel, or retry after a pause",
     ),
     (
         &[

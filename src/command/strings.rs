@@ -7,7 +7,7 @@ use super::expiry::{ExpiryOption, Unit};
 use super::keys::Condition;
 use super::number::{Sum, add as add_numbers};
 use super::{
-    Call, CommandError, Context, DataCommand, ExpiryArg, Held, Pairs, Question, Reply, State,
+    Call, CommandError, Context, DataCommand, ExpiryArg, Held, MetadataQuery, Pairs, Reply, State,
 };
 use crate::model::{Millis, check_key};
 use crate::resp::integer;
@@ -421,7 +421,7 @@ pub(super) fn get_expire(call: Call<'_>) -> Result<DataCommand<'_>, CommandError
 
 /// `STRLEN key`
 pub(super) fn length(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
-    call.update(Question::Length)
+    call.update(MetadataQuery::Length)
 }
 
 /// `GETRANGE key start end`

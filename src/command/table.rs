@@ -10,7 +10,7 @@ use super::lists::End;
 use super::scripting::Access;
 use super::sorted_sets::By;
 use super::{
-    Call, Command, CommandError, TtlForm, bits, connection, expiry, field_expiry, hashes, joint,
+    Call, Command, CommandError, TtlFormat, bits, connection, expiry, field_expiry, hashes, joint,
     keys, lists, pubsub, scripting, server, sets, sorted_sets, strings, transactions,
 };
 use crate::model::ChannelKind;
@@ -275,16 +275,16 @@ commands! {
         => Data field_expiry::expire(Unit::MILLIS.since_1970());
     HTtl "httl" -5 list (1 1 1) [readonly fast] [read hash fast]
         hash "7.4.0" "O(N) where N is the number of fields" "Returns in how many seconds fields expire."
-        => Data field_expiry::ttl(TtlForm::Seconds);
+        => Data field_expiry::ttl(TtlFormat::Seconds);
     HPTtl "hpttl" -5 list (1 1 1) [readonly fast] [read hash fast]
         hash "7.4.0" "O(N) where N is the number of fields" "Returns in how many milliseconds fields expire."
-        => Data field_expiry::ttl(TtlForm::Millis);
+        => Data field_expiry::ttl(TtlFormat::Millis);
     HExpireTime "hexpiretime" -5 list (1 1 1) [readonly fast] [read hash fast]
         hash "7.4.0" "O(N) where N is the number of fields" "Returns at which second since 1970 fields expire."
-        => Data field_expiry::ttl(TtlForm::AtSeconds);
+        => Data field_expiry::ttl(TtlFormat::AtSeconds);
     HPExpireTime "hpexpiretime" -5 list (1 1 1) [readonly fast] [read hash fast]
         hash "7.4.0" "O(N) where N is the number of fields" "Returns at which millisecond since 1970 fields expire."
-        => Data field_expiry::ttl(TtlForm::AtMillis);
+        => Data field_expiry::ttl(TtlFormat::AtMillis);
     HPersist "hpersist" -5 list (1 1 1) [write fast] [write hash fast]
         hash "7.4.0" "O(N) where N is the number of fields" "Removes the expiry of fields."
         => Data field_expiry::persist();
@@ -552,7 +552,7 @@ commands! {
         => Data expiry::expire(Unit::SECONDS.since_1970());
     ExpireTime "expiretime" 2 few (1 1 1) [readonly fast] [keyspace read fast]
         generic "7.0.0" "O(1)" "Returns when a key expires, in seconds since 1970."
-        => Data expiry::ttl(TtlForm::AtSeconds);
+        => Data expiry::ttl(TtlFormat::AtSeconds);
     Persist "persist" 2 few (1 1 1) [write fast] [keyspace write fast]
         generic "2.2.0" "O(1)" "Removes the expiry of a key."
         => Data expiry::persist();
@@ -564,13 +564,13 @@ commands! {
         => Data expiry::expire(Unit::MILLIS.since_1970());
     PExpireTime "pexpiretime" 2 few (1 1 1) [readonly fast] [keyspace read fast]
         generic "7.0.0" "O(1)" "Returns when a key expires, in milliseconds since 1970."
-        => Data expiry::ttl(TtlForm::AtMillis);
+        => Data expiry::ttl(TtlFormat::AtMillis);
     PTtl "pttl" 2 few (1 1 1) [readonly fast] [keyspace read fast]
         generic "2.6.0" "O(1)" "Returns the milliseconds a key has left."
-        => Data expiry::ttl(TtlForm::Millis);
+        => Data expiry::ttl(TtlFormat::Millis);
     Ttl "ttl" 2 few (1 1 1) [readonly fast] [keyspace read fast]
         generic "1.0.0" "O(1)" "Returns the seconds a key has left."
-        => Data expiry::ttl(TtlForm::Seconds);
+        => Data expiry::ttl(TtlFormat::Seconds);
 
     // Transactions
     Discard "discard" 1 few (0 0 0) [noscript loading stale fast allow_busy] [fast transaction]
@@ -687,7 +687,7 @@ commands! {
         server "1.0.0" "O(1)" "Returns facts and counters of this node."
         => Server server::info();
     Latency "latency" -2 few (0 0 0) [] [slow]
-        server "2.8.13" "O(1)" "Refers to the metrics: no latencies are kept in this form."
+        server "2.8.13" "O(1)" "Refers to the metrics: latency events are not recorded."
         => Server server::latency();
     Monitor "monitor" 1 few (0 0 0) [admin noscript loading stale] [admin slow dangerous]
         server "1.0.0" "O(1)" "Shows the commands that clients of this node send."

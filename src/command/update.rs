@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::siblings::{NO_SIBLINGS, SiblingsUpdate};
 use super::{
     BitsUpdate, Context, ExpiryArg, ExpiryUpdate, FieldsUpdate, HashUpdate, Held, KeyUpdate, Limit,
-    ListUpdate, Question, Reply, Script, SetUpdate, SortedSetUpdate, State, Step, StepReply,
+    ListUpdate, MetadataQuery, Reply, Script, SetUpdate, SortedSetUpdate, State, Step, StepReply,
     StringUpdate, script,
 };
 use crate::model::{Collection, Database, Flushes, KeyLock, Kind, Millis, TransactionId, Version};
@@ -17,7 +17,7 @@ use crate::wire::{MERGING_SINCE, TRANSACTIONS_SINCE};
 pub enum Update {
     /// A query that needs only the metadata of the value.
     #[serde(rename = "q")]
-    Ask(Question),
+    Metadata(MetadataQuery),
     /// An operation on a key with any type of value.
     #[serde(rename = "k")]
     Key(KeyUpdate),
@@ -57,7 +57,7 @@ pub enum Update {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Needs {
     /// Only the metadata of the value, to answer this query.
-    Summary(Question),
+    Summary(MetadataQuery),
     /// The value, for a read.
     Value,
     /// An unconditional change of the expiry; `None` removes it.
@@ -78,7 +78,7 @@ macro_rules! from_groups {
 }
 
 from_groups!(
-    Ask(Question),
+    Metadata(MetadataQuery),
     Key(KeyUpdate),
     Expiry(ExpiryUpdate),
     String(StringUpdate),
@@ -94,7 +94,7 @@ impl Update {
     /// Executes it.
     pub fn apply(&self, state: &mut State, context: Context<'_>) -> Reply {
         let replied = match self {
-            Self::Ask(question) => Ok(question.reply(state.known(), context.now)),
+            Self::Metadata(query) => Ok(query.reply(state.known(), context.now)),
             Self::Key(update) => update.apply(state),
             Self::Expiry(update) => Ok(update.apply(state, context)),
             Self::String(update) => update.apply(state, context),
@@ -152,7 +152,7 @@ impl Update {
                 _,
             )
             | (Self::Fields(_) | Self::Siblings(_), _)
-            | (Self::Expiry(_) | Self::Ask(_) | Self::Script(_), _)
+            | (Self::Expiry(_) | Self::Metadata(_) | Self::Script(_), _)
             | (
                 Self::String(_) | Self::Bits(_),
                 Kind::Hash
@@ -172,7 +172,7 @@ impl Update {
     #[must_use]
     pub fn needs(&self) -> Needs {
         match self {
-            Self::Ask(question) => Needs::Summary(*question),
+            Self::Metadata(query) => Needs::Summary(*query),
             Self::Expiry(ExpiryUpdate::Persist) => Needs::Expiry(None),
             Self::Expiry(ExpiryUpdate::Expire(at, condition)) if condition.is_none() => {
                 Needs::Expiry(Some(*at))
@@ -197,7 +197,7 @@ impl Update {
     #[must_use]
     pub const fn is_read(&self) -> bool {
         match self {
-            Self::Ask(_) => true,
+            Self::Metadata(_) => true,
             Self::Siblings(update) => matches!(update, SiblingsUpdate::Get),
             Self::Key(update) => update.is_read(),
             Self::Expiry(_) | Self::Script(_) => false,
@@ -221,7 +221,7 @@ impl Update {
             Self::Hash(HashUpdate::Pick(..)) => 10,
             Self::Bits(BitsUpdate::Position(..) | BitsUpdate::PositionWrong(..)) => 10,
             Self::Bits(BitsUpdate::ReadFields(_) | BitsUpdate::Fields(_)) => 10,
-            Self::Ask(_) | Self::Key(_) | Self::Expiry(_) | Self::String(_) => 9,
+            Self::Metadata(_) | Self::Key(_) | Self::Expiry(_) | Self::String(_) => 9,
             Self::Bits(_) | Self::Hash(_) | Self::Script(_) => 9,
         }
     }
@@ -241,7 +241,7 @@ impl Update {
     #[must_use]
     pub const fn replies_value(&self) -> bool {
         match self {
-            Self::Ask(_) | Self::Key(_) | Self::Expiry(_) | Self::Bits(_) => false,
+            Self::Metadata(_) | Self::Key(_) | Self::Expiry(_) | Self::Bits(_) => false,
             Self::String(update) => update.replies_value(),
             Self::Hash(update) => update.is_read(),
             Self::Fields(_) | Self::Siblings(_) => true,
@@ -254,7 +254,7 @@ impl Update {
     #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
-            Self::Ask(_) | Self::Expiry(_) => 0,
+            Self::Metadata(_) | Self::Expiry(_) => 0,
             Self::Bits(update) => update.bytes(),
             Self::Key(update) => update.bytes(),
             Self::String(update) => update.bytes(),
@@ -277,7 +277,7 @@ impl Update {
             Self::Set(update) => update.is_local(),
             Self::SortedSet(update) => update.is_local(),
             Self::List(update) => update.is_local(),
-            Self::Ask(_) => true,
+            Self::Metadata(_) => true,
             Self::Key(_) | Self::Expiry(_) | Self::Script(_) => false,
             // They do not fit the type of the value.
             Self::String(_) | Self::Bits(_) => true,
@@ -303,7 +303,7 @@ impl Update {
             Self::List(update) => {
                 matches!(update, ListUpdate::Range(..) | ListUpdate::Pop(_, Some(_)))
             }
-            Self::Ask(_) | Self::Key(_) | Self::Expiry(_) | Self::String(_) => false,
+            Self::Metadata(_) | Self::Key(_) | Self::Expiry(_) | Self::String(_) => false,
             Self::Bits(_) | Self::Fields(_) | Self::Script(_) | Self::Siblings(_) => false,
         }
     }
@@ -322,9 +322,11 @@ impl Update {
                     > SLOW_ENTRIES_BYTES
             }
             Self::Key(KeyUpdate::Object(_)) => bytes > SLOW_ENTRIES_BYTES,
-            Self::Ask(_) | Self::Key(_) | Self::Expiry(_) | Self::String(_) | Self::Bits(_) => {
-                bytes > SLOW_BYTES
-            }
+            Self::Metadata(_)
+            | Self::Key(_)
+            | Self::Expiry(_)
+            | Self::String(_)
+            | Self::Bits(_) => bytes > SLOW_BYTES,
         }
     }
 }

@@ -96,7 +96,7 @@ impl Socket {
         let opened = async {
             let mut socket = Self::connect(target).await?;
             if let Some(Password(password)) = password {
-                let reply = socket.ask(&[b"AUTH", password.as_bytes()]).await?;
+                let reply = socket.call(&[b"AUTH", password.as_bytes()]).await?;
                 if let Some(problem) = reply.strip_prefix('-') {
                     return Err(Loss::PasswordRefused(problem.to_owned()));
                 }
@@ -112,7 +112,7 @@ impl Socket {
         else {
             return Ok(());
         };
-        let reply = in_time(socket.ask(&[b"PING"])).await?;
+        let reply = in_time(socket.call(&[b"PING"])).await?;
         if reply.starts_with("-NOAUTH") {
             return Err(Loss::PasswordNeeded);
         }
@@ -130,7 +130,7 @@ impl Socket {
         password: Option<&Password>,
     ) -> Result<Option<u64>, Loss> {
         let mut socket = Self::open(target, password).await?;
-        let reply = in_time(socket.ask(&[b"DBSIZE"])).await?;
+        let reply = in_time(socket.call(&[b"DBSIZE"])).await?;
         Ok(reply.strip_prefix(':').and_then(|held| held.parse().ok()))
     }
 
@@ -169,7 +169,7 @@ impl Socket {
     }
 
     /// Sends one command and reads its reply, which must be one line.
-    async fn ask(&mut self, words: &[&[u8]]) -> Result<String, Loss> {
+    async fn call(&mut self, words: &[&[u8]]) -> Result<String, Loss> {
         let mut request = format!("*{}\r\n", words.len()).into_bytes();
         for word in words {
             request.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
@@ -177,8 +177,8 @@ impl Socket {
             request.extend_from_slice(b"\r\n");
         }
         match self {
-            Self::Tcp(stream) => ask(stream, &request).await,
-            Self::Unix(stream) => ask(stream, &request).await,
+            Self::Tcp(stream) => call(stream, &request).await,
+            Self::Unix(stream) => call(stream, &request).await,
         }
     }
 }
@@ -188,7 +188,7 @@ async fn in_time<T>(answer: impl Future<Output = Result<T, Loss>>) -> Result<T, 
     timeout(OPEN_MAX, answer).await.unwrap_or_else(late)
 }
 
-async fn ask(
+async fn call(
     stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
     request: &[u8],
 ) -> Result<String, Loss> {

@@ -67,8 +67,8 @@ struct Decode<'a> {
 }
 
 impl Decode<'_> {
-    fn note<T, E: serde::de::Error>(self, made: Result<T>) -> std::result::Result<T, E> {
-        made.map_err(|error| {
+    fn note<T, E: serde::de::Error>(self, result: Result<T>) -> std::result::Result<T, E> {
+        result.map_err(|error| {
             let failure = E::custom("not kept");
             *self.failed.borrow_mut() = Some(error);
             failure

@@ -23,15 +23,15 @@ pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
         lua.create_string(&out)
     })?;
     library.raw_set("pack", pack)?;
-    for (name, form) in [
-        ("unpack", Form::All),
-        ("unpack_one", Form::One),
-        ("unpack_limit", Form::Some),
+    for (name, how_many) in [
+        ("unpack", Count::All),
+        ("unpack_one", Count::One),
+        ("unpack_limit", Count::Some),
     ] {
         let own = Rc::clone(meter);
         let unpack = lua.create_function(move |lua, args: MultiValue| {
             let args = Args::new(lua, &args, name);
-            unpack(lua, &args, form, &own)
+            unpack(lua, &args, how_many, &own)
         })?;
         library.raw_set(name, unpack)?;
     }
@@ -40,7 +40,7 @@ pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
 
 /// How many values a function returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Form {
+enum Count {
     All,
     /// One, behind an offset.
     One,
@@ -167,17 +167,17 @@ fn write_number(number: f64, out: &mut Vec<u8>) {
     }
 }
 
-fn unpack(lua: &Lua, args: &Args<'_>, form: Form, meter: &Meter) -> Result<MultiValue> {
+fn unpack(lua: &Lua, args: &Args<'_>, how_many: Count, meter: &Meter) -> Result<MultiValue> {
     let text = args.text(0)?;
     let text = text.as_bytes();
     let whole = |place: usize| {
         args.optional(place)
             .map(|number| number.unwrap_or(0.0).trunc())
     };
-    let (limit, offset): (f64, f64) = match form {
-        Form::All => (f64::INFINITY, 0.0),
-        Form::One => (1.0, whole(1)?),
-        Form::Some => (args.number(1)?.trunc(), whole(2)?),
+    let (limit, offset): (f64, f64) = match how_many {
+        Count::All => (f64::INFINITY, 0.0),
+        Count::One => (1.0, whole(1)?),
+        Count::Some => (args.number(1)?.trunc(), whole(2)?),
     };
     if limit < 0.0 || offset < 0.0 {
         return Err(Error::runtime(format!(
@@ -205,7 +205,7 @@ fn unpack(lua: &Lua, args: &Args<'_>, form: Form, meter: &Meter) -> Result<Multi
         values.push_back(reader.value(0)?);
         count += 1.0;
     }
-    if form != Form::All {
+    if how_many != Count::All {
         #[expect(clippy::cast_precision_loss, reason = "limited by memory")]
         let next = match reader.rest.len() {
             0 => -1.0,

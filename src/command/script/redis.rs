@@ -135,8 +135,8 @@ mod tests {
             (" x", " x"),
             ("a\0b c", "ERR a"),
         ] {
-            let made = error(text.as_bytes());
-            assert_eq!(String::from_utf8_lossy(&made), expected, "{text:?}");
+            let result = error(text.as_bytes());
+            assert_eq!(String::from_utf8_lossy(&result), expected, "{text:?}");
         }
     }
 }

@@ -85,7 +85,7 @@ pub(in crate::command) fn run(
         outcome => meter.ended().map_or(Ok(outcome), Err),
     };
     meter.finish();
-    machine.give_back();
+    machine.recycle();
     match outcome {
         Ok(Ok(reply)) => reply,
         Ok(Err(error)) => Reply::Error(error_text(&error, &script_name(&script.source))),
@@ -141,7 +141,7 @@ impl Machine {
     }
 
     /// Keeps it for the next script, unless this one was stopped or has used much memory.
-    fn give_back(self) {
+    fn recycle(self) {
         self.lua.remove_global_hook();
         if self.meter.ended().is_none() && self.lua.used_memory() <= KEPT_BYTES_MAX {
             KEPT.set(Some(self));
@@ -210,7 +210,7 @@ fn count_steps(lua: &Lua, meter: &Rc<Meter>, every: u32) -> mlua::Result<()> {
             spent.map_err(Error::external)?;
             let slowly = own.lap();
             let large = u32::try_from(lua.used_memory() / MEMORY_SMALL).unwrap_or(u32::MAX);
-            let most = (STEPS_A_LOOK / large.max(1)).max(1);
+            let most = (STEPS_PER_HOOK / large.max(1)).max(1);
             let next = if slowly > LAP_MAX {
                 every / 8
             } else {
@@ -260,7 +260,7 @@ fn run_in(
             return Ok(Reply::Error(error.to_string()));
         }
     };
-    count_steps(lua, meter, STEPS_A_LOOK)?;
+    count_steps(lua, meter, STEPS_PER_HOOK)?;
     meter.lap();
     call(machine, &function, invocation, states, context)
 }
@@ -463,7 +463,7 @@ const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scrip
 const PRELUDE: &str = include_str!("prelude.lua");
 /// Small enough to stop a script in time even if it does only slow steps, such as joining long
 /// strings.
-const STEPS_A_LOOK: u32 = 32;
+const STEPS_PER_HOOK: u32 = 32;
 /// If more time passes between two calls of the hook, it is called more often.
 const LAP_MAX: Duration = Duration::from_micros(500);
 /// With this much memory no step takes long.

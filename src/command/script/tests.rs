@@ -36,9 +36,9 @@ fn fails(source: &str, part: &str) {
 
 /// A clock that advances by a millisecond each time it is read.
 #[derive(Debug, Default)]
-struct Looks(AtomicU64, bool);
+struct TickingClock(AtomicU64, bool);
 
-impl Watch for Looks {
+impl Watch for TickingClock {
     fn elapsed(&self) -> Duration {
         Duration::from_millis(self.0.fetch_add(1, Ordering::Relaxed))
     }
@@ -172,8 +172,8 @@ fn the_resources_of_a_script_are_limited() {
 #[test]
 fn a_script_that_takes_too_long_changes_nothing() {
     for (is_killed, part) in [(false, "script_timeout"), (true, "SCRIPT KILL")] {
-        let looks = Arc::new(Looks(AtomicU64::new(0), is_killed));
-        let limit = Limit::watched(looks, Duration::from_millis(20));
+        let clock = Arc::new(TickingClock(AtomicU64::new(0), is_killed));
+        let limit = Limit::watched(clock, Duration::from_millis(20));
         let mut state = State::default();
         let source = b"redis.call('set', KEYS[1], 'v') while true do pcall(function() while true do end end) end";
         let words: [&[u8]; 4] = [b"EVAL", source, b"1", b"k"];

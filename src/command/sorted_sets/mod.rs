@@ -138,13 +138,13 @@ impl SortedSetUpdate {
             }
             Self::Scan(page) => scan_entries::<Ranking>(page, state),
             Self::Score(_) | Self::Scores(_) | Self::Length | Self::Count(_) => {
-                read(state, |set: &mut Ranking| self.look(set))
+                read(state, |set: &mut Ranking| self.query(set))
             }
-            Self::Rank { .. } | Self::Range(..) => read(state, |set: &mut Ranking| self.look(set)),
+            Self::Rank { .. } | Self::Range(..) => read(state, |set: &mut Ranking| self.query(set)),
         }
     }
 
-    fn look(&self, set: &mut Ranking) -> Reply {
+    fn query(&self, set: &mut Ranking) -> Reply {
         match self {
             Self::Score(member) => scored(set.score(member)),
             Self::Scores(members) => {

@@ -170,8 +170,8 @@ impl<'a> Connection<'a> {
                 stats.unread_closed.fetch_add(1, Ordering::Relaxed);
                 debug!(client, "closed a connection that does not read its replies");
             }
-            Closed::CutShort => {
-                stats.replies_cut.fetch_add(1, Ordering::Relaxed);
+            Closed::Truncated => {
+                stats.replies_truncated.fetch_add(1, Ordering::Relaxed);
                 warn!(
                     client,
                     "closed a connection in the middle of a reply: the rest could not be read"
@@ -266,7 +266,7 @@ impl<'a> Connection<'a> {
         }
         self.executor.output.send().await;
         // Messages must not wait until the client sends no more commands.
-        self.executor.tell_waiting().await;
+        self.executor.deliver_waiting().await;
         if std::mem::take(&mut self.executor.output.is_shed) && !ends {
             Box::pin(self.shared.coordinator.back_off()).await;
         }
@@ -276,7 +276,7 @@ impl<'a> Connection<'a> {
         }
     }
 
-    /// Whether the client will send another command at once, without a look at whether the connection has ended: after a
+    /// Whether the client will send another command at once, without checking whether the connection has ended: after a
     /// login, within a transaction, or within a long pipeline.
     fn expects_more(&self) -> bool {
         self.is_setting_up

@@ -35,7 +35,7 @@ pub(super) struct Failed<'a> {
 }
 
 impl Counters<'_> {
-    /// Tells subscribers if a command has set or deleted a key.
+    /// Notifies subscribers if a command has set or deleted a key.
     pub(super) fn note_change(
         &self,
         kind: CommandKind,
@@ -47,7 +47,7 @@ impl Counters<'_> {
             Verb::Set { .. } => matches!(outcome, Outcome::Written).then_some(KeyEvent::Set),
             Verb::Delete => matches!(outcome, Outcome::Deleted(true)).then_some(KeyEvent::Deleted),
             Verb::Update => event_of_update(kind, outcome),
-            Verb::Get | Verb::Look | Verb::Ask | Verb::Expire { .. } => None,
+            Verb::Get | Verb::Summary | Verb::MergedRead | Verb::Expire { .. } => None,
         };
         if let Some(event) = event {
             self.key_events.note(event, key);

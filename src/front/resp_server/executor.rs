@@ -418,7 +418,7 @@ impl Executor<'_> {
     fn run_here(&mut self, kind: CommandKind, command: &DataCommand<'_>, bytes: usize) -> bool {
         let is_first = self.plan.is_empty();
         let events = self.shared.channels.key_events();
-        // The plan tells subscribers what it changes.
+        // The plan notifies subscribers of what it changes.
         let has_readers = events.wants(KeyEvent::Set) || events.wants(KeyEvent::Deleted);
         let Some(local) = self.local.as_ref().filter(|_| is_first && !has_readers) else {
             return false;
@@ -523,11 +523,11 @@ impl Executor<'_> {
     /// Sends a message, together with those that have arrived meanwhile.
     pub(super) async fn deliver(&mut self, delivery: &Delivery) {
         listening::send(delivery, &mut self.output, self.session.protocol()).await;
-        self.tell_waiting().await;
+        self.deliver_waiting().await;
     }
 
     /// Sends the waiting messages, as many as fit in the buffer.
-    pub(super) async fn tell_waiting(&mut self) {
+    pub(super) async fn deliver_waiting(&mut self) {
         while self.output.len() < self.output.gathers()
             && let Some(delivery) = self.listening.take()
         {
@@ -590,7 +590,7 @@ impl Executor<'_> {
             Replies::Skip => self.session.set_replies(Replies::On),
             Replies::Off => {}
         }
-        self.session.spoil_queue();
+        self.session.abort_queue();
     }
 
     /// Adds an error to the replies, in the order of the commands.

@@ -13,15 +13,15 @@ use crate::resp::Args;
 /// The requested sections: the default ones for none or `default`, all for `all` or `everything`.
 pub(super) fn text(shared: &Shared, wanted: &[&[u8]]) -> String {
     let is_wanted = |(name, by_default, _): &&Section| {
-        let asked = |word: &str| {
+        let is_requested = |word: &str| {
             wanted
                 .iter()
                 .any(|w| w.eq_ignore_ascii_case(word.as_bytes()))
         };
-        asked(name)
-            || asked("all")
-            || asked("everything")
-            || (*by_default && (wanted.is_empty() || asked("default")))
+        is_requested(name)
+            || is_requested("all")
+            || is_requested("everything")
+            || (*by_default && (wanted.is_empty() || is_requested("default")))
     };
     let sections = SECTIONS.iter().filter(is_wanted).map(|(name, _, fields)| {
         let mut title = (*name).to_owned();

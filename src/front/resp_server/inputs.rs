@@ -192,7 +192,7 @@ mod tests {
             assert!(second.set(0, 100));
         };
         let come_later = async {
-            // Between two looks of the client that waits.
+            // Between two checks of the client that waits.
             sleep(ROOM_WAIT / 2).await;
             assert!(first.set(0, 100));
             third.wait_for_room(30, 100).await;

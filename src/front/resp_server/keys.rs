@@ -8,7 +8,7 @@ use super::output::Output;
 use crate::command::{KeysQuery, Pattern, PatternTooLong};
 use crate::env::Env;
 use crate::model::{Database, Kind, MemoryPart, MemoryShare};
-use crate::node::coordinator::{Coordinator, PAGE_TOLD_BYTES_MAX, RequestError};
+use crate::node::coordinator::{Coordinator, PAGE_RECEIVED_BYTES_MAX, RequestError};
 use crate::protocol::FoundKey;
 use crate::resp::Protocol;
 
@@ -216,4 +216,4 @@ const KEY_BYTES: usize = 48;
 pub const KEYS_BYTES_MAX: usize = MATCHES_BYTES_MAX + KEYS_MAX * KEY_BYTES;
 const PAGES_AT_ONCE: usize = 8;
 /// Memory limit of the pages being read. Short keys take about five times as much memory here as on the wire.
-pub const PAGES_BYTES_MAX: usize = PAGES_AT_ONCE * 5 * PAGE_TOLD_BYTES_MAX;
+pub const PAGES_BYTES_MAX: usize = PAGES_AT_ONCE * 5 * PAGE_RECEIVED_BYTES_MAX;

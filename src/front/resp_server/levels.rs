@@ -69,7 +69,7 @@ impl ConnectionLevels {
     }
 
     /// Sets the requested levels; `None`: unchanged.
-    pub(super) fn ask(&mut self, read: Option<Level>, write: Option<Level>) {
+    pub(super) fn request(&mut self, read: Option<Level>, write: Option<Level>) {
         self.read = read.or(self.read);
         self.write = write.or(self.write);
     }
@@ -129,7 +129,7 @@ mod tests {
         assert_eq!(connection.of(b"x", &rules), levels("all"));
         assert_eq!(connection.of(b"a:c", &rules), levels("one"));
         assert_eq!(connection.of(b"a:b:c", &rules), levels("linearizable"));
-        connection.ask(Some(Level::Quorum), None);
+        connection.request(Some(Level::Quorum), None);
         assert_eq!(connection.of(b"a:c", &rules), levels("quorum/one"));
         assert_eq!(connection.shown(), levels("quorum/all"));
         connection.reset();

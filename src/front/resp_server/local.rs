@@ -57,11 +57,11 @@ pub(super) fn run_local(
             (deleted.collect(), Shape::Count)
         }
         DataCommand::Exists { keys } if keys.len() <= KEYS_MAX => {
-            let looked: Option<Outcomes> = keys.iter().map(|key| look(local, key)).collect();
-            (looked?, Shape::Count)
+            let summaries: Option<Outcomes> = keys.iter().map(|key| summary(local, key)).collect();
+            (summaries?, Shape::Count)
         }
         DataCommand::Update { key, ref update } => match update.needs() {
-            Needs::Summary(question) => (one(look(local, key)?), Shape::Known(question)),
+            Needs::Summary(query) => (one(summary(local, key)?), Shape::Known(query)),
             Needs::Value => return answer(local, key, update, now, stats, reply),
             Needs::Expiry(expiry) => match expiry.map(|expiry| expiry.moment(now)) {
                 // An expiry in the past deletes the key, as in Redis.
@@ -144,8 +144,8 @@ fn answer(
     Some(true)
 }
 
-/// Everything but the value; `None`: only an update can tell.
-fn look(local: &Local<'_>, key: &[u8]) -> Option<Outcome> {
+/// Everything but the value; `None`: an update is needed.
+fn summary(local: &Local<'_>, key: &[u8]) -> Option<Outcome> {
     let held = local.look(key);
     let is_clear = held.is_none_or(|held| held.kind.is_clear(false));
     is_clear.then_some(Outcome::Summary(held))

@@ -215,7 +215,7 @@ pub(super) enum Login {
     /// The password was not checked: another one from the same address was wrong a moment ago.
     Refused,
     /// No password is set: the default user logs in with any, as in Redis.
-    NotAsked {
+    NotRequired {
         is_default: bool,
     },
 }
@@ -542,7 +542,7 @@ mod tests {
                 Login::Wrong => wrong += 1,
                 // At once, because the first of them was wrong.
                 Login::Refused => refused += 1,
-                Login::NotAsked { .. } => unreachable!("there is a password"),
+                Login::NotRequired { .. } => unreachable!("there is a password"),
             }
             assert_eq!(checked == Login::Right, from == client);
             let in_time = checked == Login::Wrong || at - begun < DELAY_MIN;

@@ -652,7 +652,8 @@ fn bound_received(stream: &TcpStream) {
     }
 }
 
-/// Notices clients that are gone without a word, such as after a power failure. They would keep their places for ever.
+/// Notices clients that vanish without closing their connection, as after a power failure.
+/// They would keep their places for ever.
 fn keep_alive(stream: &TcpStream) {
     let socket = socket2::SockRef::from(stream);
     let probes = socket2::TcpKeepalive::new().with_time(SILENCE_MAX);

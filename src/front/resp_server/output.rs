@@ -73,7 +73,7 @@ struct Turn {
 /// Why nothing more is sent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Closed {
-    /// The client is gone.
+    /// The connection was lost.
     Lost,
     /// By `CLIENT KILL`, or because too much waited for it.
     Killed,
@@ -82,7 +82,7 @@ pub(super) enum Closed {
     /// It has read nothing for too long.
     Unread,
     /// The rest of a reply that had begun could not be read from the ring.
-    CutShort,
+    Truncated,
 }
 
 /// Signals that end a connection.
@@ -254,7 +254,7 @@ impl Output {
     #[inline]
     pub(super) const fn is_relief_due(&mut self) -> bool {
         self.turn.work += 1;
-        self.turn.work >= WORK_PER_LOOK || self.buffer.len() >= self.gathers()
+        self.turn.work >= WORK_PER_CHECK || self.buffer.len() >= self.gathers()
     }
 
     /// See [`Self::relieve`].
@@ -262,13 +262,13 @@ impl Output {
         if self.buffer.len() >= self.gathers_for(self.buffer.len()) {
             self.send().await;
         }
-        if self.turn.work >= WORK_PER_LOOK {
-            self.look().await;
+        if self.turn.work >= WORK_PER_CHECK {
+            self.check_turn().await;
         }
     }
 
     /// Checks whether the connection must end, and how long it has worked without a pause.
-    async fn look(&mut self) {
+    async fn check_turn(&mut self) {
         self.turn.work = 0;
         if self.is_killed() {
             return self.close(Closed::Killed);
@@ -531,7 +531,7 @@ const TURN_BYTES: usize = 256 * 1024;
 /// To copy or parse so much takes about as long as a short command.
 pub(super) const BYTES_PER_COMMAND: usize = 16 * 1024;
 /// Work between two checks: at most a millisecond, and mostly some hundredths of one.
-const WORK_PER_LOOK: usize = 32;
+const WORK_PER_CHECK: usize = 32;
 /// After so long, other connections can run.
 const TURN_MAX: Duration = Duration::from_micros(500);
 /// During a shutdown, commands that have arrived before may still run for so long.
@@ -603,8 +603,8 @@ mod tests {
         }
 
         fn monotonic(&self) -> Instant {
-            let looks = self.2.fetch_add(1, Ordering::Relaxed);
-            self.0 + self.1 * u32::try_from(looks).unwrap()
+            let readings = self.2.fetch_add(1, Ordering::Relaxed);
+            self.0 + self.1 * u32::try_from(readings).unwrap()
         }
     }
 
@@ -620,18 +620,18 @@ mod tests {
         clients.register(String::new(), String::new(), crate::model::Millis(0))
     }
 
-    fn opened(per_look: Duration) -> Opened {
-        opened_for(client(), per_look)
+    fn opened(per_reading: Duration) -> Opened {
+        opened_for(client(), per_reading)
     }
 
-    fn opened_for(client: Arc<Client>, per_look: Duration) -> Opened {
+    fn opened_for(client: Arc<Client>, per_reading: Duration) -> Opened {
         let (draining, sent) = (watch::Sender::new(false), Arc::<AtomicU64>::default());
         let signals = Signals {
             killed: client.killed(),
             draining: draining.subscribe(),
         };
         let start = crate::env::SystemClock.monotonic();
-        let clock = Arc::new(Steps(start, per_look, AtomicU64::new(0)));
+        let clock = Arc::new(Steps(start, per_reading, AtomicU64::new(0)));
         let output = Output::new(
             Box::new(Sink(Arc::clone(&sent))),
             Arc::clone(&client),
@@ -677,7 +677,7 @@ mod tests {
         // Heavy work leads to a check each time.
         let work = async {
             for _ in 0..100 {
-                output.spend(WORK_PER_LOOK);
+                output.spend(WORK_PER_CHECK);
                 output.relieve().await;
             }
         };
@@ -692,7 +692,7 @@ mod tests {
         let work = async {
             for _ in 0..100 {
                 raised.fetch_add(1, Ordering::Relaxed);
-                output.spend(WORK_PER_LOOK);
+                output.spend(WORK_PER_CHECK);
                 output.relieve().await;
             }
         };
@@ -704,7 +704,7 @@ mod tests {
         let mut opened = opened(Duration::ZERO);
         opened.output.mute();
         opened.client.kill();
-        for _ in 0..WORK_PER_LOOK {
+        for _ in 0..WORK_PER_CHECK {
             assert_eq!(opened.output.closed(), None);
             opened.output.relieve().await;
         }
@@ -715,17 +715,17 @@ mod tests {
     async fn a_shutdown_does_not_wait_for_long_work() {
         let mut opened = opened(Duration::from_millis(400));
         opened.draining.send_replace(true);
-        let mut looks = 0;
+        let mut checks = 0;
         while opened.output.closed().is_none() {
             opened.output.encoder(Protocol::Resp2).simple("OK");
-            opened.output.spend(WORK_PER_LOOK);
+            opened.output.spend(WORK_PER_CHECK);
             opened.output.relieve().await;
-            looks += 1;
-            assert!(looks < 10);
+            checks += 1;
+            assert!(checks < 10);
         }
         assert_eq!(opened.output.closed(), Some(Closed::Draining));
         // Commands that have run have their replies.
-        assert_eq!(opened.sent.load(Ordering::Relaxed), 5 * looks);
+        assert_eq!(opened.sent.load(Ordering::Relaxed), 5 * checks);
     }
 
     #[tokio::test]

@@ -4,7 +4,7 @@ use smallvec::{SmallVec, smallvec};
 
 use super::output::Output;
 use super::stats::RespStats;
-use crate::command::{Known, Part, Question, Reply, Show, Shown, Typed, WRONG_TYPE};
+use crate::command::{Known, MetadataQuery, Part, Reply, Show, Shown, Typed, WRONG_TYPE};
 use crate::model::{Millis, Summary};
 use crate::node::coordinator::{Outcome, RequestError, error_text};
 use crate::resp::{Encoder, Protocol};
@@ -18,8 +18,8 @@ pub(super) enum Shape {
     Count,
     Persisted,
     /// Answered from the summary of the value.
-    Known(Question),
-    /// The plan's question with this index, answered from the value.
+    Known(MetadataQuery),
+    /// The plan's query with this index, answered from the value.
     Answer(usize),
     /// The same, answered from the value that was read for the previous command.
     AnswerAgain(usize),
@@ -68,9 +68,9 @@ pub(super) fn encode(
             );
             reply.integer(i64::from(is_persisted));
         }
-        Shape::Known(question) => {
+        Shape::Known(query) => {
             let known = looked(outcomes).map(Known::from);
-            encode_reply(&question.reply(known, now), reply);
+            encode_reply(&query.reply(known, now), reply);
         }
         // Sent in parts, see [`send`].
         Shape::Answer(_) | Shape::AnswerAgain(_) => reply.null(),

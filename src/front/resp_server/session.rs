@@ -66,7 +66,7 @@ pub(super) enum Step<'a> {
 pub(super) struct Queue {
     pub(super) requests: RequestQueue,
     has_writes: bool,
-    spoilt: bool,
+    is_aborted: bool,
 }
 
 impl Queue {
@@ -220,7 +220,7 @@ impl Session {
             }
             (Ok(Command::Session(_, C::Exec)), queue) => match queue.take() {
                 None => Step::Refuse("ERR EXEC without MULTI".to_owned()),
-                Some(queue) if queue.spoilt => {
+                Some(queue) if queue.is_aborted => {
                     self.watched.clear();
                     let text = "EXECABORT Transaction discarded because of previous errors.";
                     Step::Refuse(text.to_owned())
@@ -243,7 +243,7 @@ impl Session {
             }
             (Err(error), None) => Step::Refuse(error.to_string()),
             (Err(error), Some(queue)) if error.discards_transaction() => {
-                queue.spoilt = true;
+                queue.is_aborted = true;
                 Step::Refuse(error.to_string())
             }
             // If the command is not valid, `EXEC` replies with its error.
@@ -251,7 +251,7 @@ impl Session {
                 if queue.push(request, queue_bytes_max) {
                     return Step::Simple("QUEUED");
                 }
-                queue.spoilt = true;
+                queue.is_aborted = true;
                 Step::Refuse(format!(
                     "TOOBIG a transaction has at most {queue_bytes_max} bytes, and {} commands",
                     Queue::commands_max(queue_bytes_max)
@@ -301,9 +301,9 @@ impl Session {
     }
 
     /// A command that could not be queued makes `EXEC` refuse the rest.
-    pub(super) fn spoil_queue(&mut self) {
+    pub(super) fn abort_queue(&mut self) {
         if let Some(queue) = &mut self.queue {
-            queue.spoilt = true;
+            queue.is_aborted = true;
         }
     }
 
@@ -315,7 +315,7 @@ impl Session {
 
     /// Sets the levels of the following requests; `None`: unchanged.
     pub(super) fn set_levels(&mut self, read: Option<Level>, write: Option<Level>) {
-        self.levels.ask(read, write);
+        self.levels.request(read, write);
     }
 
     /// Selects a database.
@@ -385,8 +385,8 @@ impl Session {
             }
             Login::Wrong => Err(LoginError::Wrong),
             Login::Refused => Err(LoginError::TooManyWrong),
-            Login::NotAsked { is_default: true } => Ok(()),
-            Login::NotAsked { is_default: false } => Err(LoginError::NoPassword),
+            Login::NotRequired { is_default: true } => Ok(()),
+            Login::NotRequired { is_default: false } => Err(LoginError::NoPassword),
         }
     }
 }

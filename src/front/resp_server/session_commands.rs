@@ -211,7 +211,7 @@ impl Executor<'_> {
         let Some(expected) = &self.config.password else {
             return match (user, is_default) {
                 (Some(_), false) => Login::Wrong,
-                (user, _) => Login::NotAsked {
+                (user, _) => Login::NotRequired {
                     is_default: user.is_some(),
                 },
             };

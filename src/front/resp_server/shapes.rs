@@ -32,7 +32,7 @@ pub(super) enum Wide<'a> {
     Get(Keys<'a>),
     Set(Pairs<'a>),
     Delete(Keys<'a>),
-    Look(Keys<'a>),
+    Exists(Keys<'a>),
 }
 
 impl<'a> Wide<'a> {
@@ -42,7 +42,7 @@ impl<'a> Wide<'a> {
         let (wide, is_wide) = match *command {
             D::MGet { keys } => (Self::Get(keys), keys.len() > KEYS_MAX),
             D::Del { keys } => (Self::Delete(keys), keys.len() > KEYS_MAX),
-            D::Exists { keys } => (Self::Look(keys), keys.len() > KEYS_MAX),
+            D::Exists { keys } => (Self::Exists(keys), keys.len() > KEYS_MAX),
             D::MSet { pairs } => (Self::Set(pairs), pairs.len() > PAIRS_MAX),
             D::Get { .. } | D::Set { .. } | D::Update { .. } => return None,
             D::Script { .. } | D::NamedScript { .. } | D::Joint(_) => return None,
@@ -53,7 +53,7 @@ impl<'a> Wide<'a> {
     /// Its keys, with their values if it has some.
     pub(super) fn parts(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> + Send + use<'a> {
         let (keys, pairs) = match *self {
-            Self::Get(keys) | Self::Delete(keys) | Self::Look(keys) => (Some(keys), None),
+            Self::Get(keys) | Self::Delete(keys) | Self::Exists(keys) => (Some(keys), None),
             Self::Set(pairs) => (None, Some(pairs)),
         };
         let keys = keys.into_iter().flat_map(|keys| keys.iter());

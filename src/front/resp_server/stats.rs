@@ -29,7 +29,7 @@ pub struct RespStats {
     /// Connections closed because the client did not read its replies.
     pub unread_closed: AtomicU64,
     /// Connections closed in the middle of a reply because the rest could not be read.
-    pub replies_cut: AtomicU64,
+    pub replies_truncated: AtomicU64,
     /// Reads that found a value.
     pub hits: AtomicU64,
     /// Reads that found no value.
@@ -96,7 +96,7 @@ impl Default for RespStats {
             connections_refused: AtomicU64::new(0),
             connections_open: AtomicU64::new(0),
             unread_closed: AtomicU64::new(0),
-            replies_cut: AtomicU64::new(0),
+            replies_truncated: AtomicU64::new(0),
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
             unknown: Mutex::default(),
@@ -122,7 +122,7 @@ impl RespStats {
         let counter = match login {
             Login::Wrong => &self.failed_logins,
             Login::Refused => &self.refused_logins,
-            Login::Right | Login::NotAsked { .. } => return,
+            Login::Right | Login::NotRequired { .. } => return,
         };
         counter.fetch_add(1, Ordering::Relaxed);
     }
@@ -222,9 +222,9 @@ impl RespStats {
                 &self.unread_closed,
             ),
             of(
-                "replies_cut",
+                "replies_truncated",
                 "Clients closed in the middle of a reply",
-                &self.replies_cut,
+                &self.replies_truncated,
             ),
         ];
         let commands = |name, help, counted, command: &str| {

@@ -22,7 +22,7 @@ pub(super) struct Step {
 #[derive(Debug)]
 pub(super) enum Verb {
     Get,
-    Look,
+    Summary,
     Set {
         value: Span,
         expires_at: Option<Millis>,
@@ -34,7 +34,7 @@ pub(super) enum Verb {
     /// The next of the plan's updates.
     Update,
     /// The same, if that only reads a mergeable value.
-    Ask,
+    MergedRead,
 }
 
 impl Step {
@@ -48,7 +48,7 @@ impl Step {
     ) -> Request {
         let action = match &self.verb {
             Verb::Get => Action::Get,
-            Verb::Look => Action::Summary,
+            Verb::Summary => Action::Summary,
             Verb::Set { value, expires_at } => Action::Set {
                 value: value.bytes(buffer, shared),
                 expires_at: *expires_at,
@@ -56,7 +56,7 @@ impl Step {
             Verb::Delete => Action::Delete,
             Verb::Expire { at } => Action::Expire { at: *at },
             // There is one update for each of these steps.
-            Verb::Update | Verb::Ask => {
+            Verb::Update | Verb::MergedRead => {
                 Action::Update(updates.next().map_or(Change::Read, Change::Update))
             }
         };
@@ -78,7 +78,7 @@ impl Step {
     pub(super) fn level(&self, buffer: &[u8], levels: LevelsOf<'_>) -> (Level, bool) {
         let (levels, is_sloppy) = levels(Database::split(&buffer[self.key.clone()]).1);
         let level = match self.verb {
-            Verb::Get | Verb::Look | Verb::Ask => levels.read,
+            Verb::Get | Verb::Summary | Verb::MergedRead => levels.read,
             Verb::Set { .. } | Verb::Delete | Verb::Expire { .. } | Verb::Update => levels.write,
         };
         (level, is_sloppy)

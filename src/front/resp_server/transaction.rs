@@ -323,9 +323,10 @@ fn of_one_key(mut part: Part, oldest_peer: u32) -> Result<(Bytes, Change), Part>
     let is_one = keys.all(|other| other == key);
     drop(keys);
     // A script may use other keys than the one that it names.
-    let is_sure = |joint: &Joint| joint.script().is_none() || oldest_peer < TRANSACTIONS_SINCE;
+    let names_all_keys =
+        |joint: &Joint| joint.script().is_none() || oldest_peer < TRANSACTIONS_SINCE;
     let mut joints = part.commands.iter().map(|(_, joint)| joint);
-    let all_have_one = joints.all(|joint| joint.has_one_key() && is_sure(joint));
+    let all_have_one = joints.all(|joint| joint.has_one_key() && names_all_keys(joint));
     // Only a transaction sees that a key still does not exist, although it was deleted since.
     let is_missing = part.watched.iter().any(|watched| !watched.is_live);
     let is_watched = part.watched.len() > 1 || (is_missing && oldest_peer >= TRANSACTIONS_SINCE);

@@ -58,7 +58,7 @@ impl Updater {
         let number = lock.id.number;
         let ask = match age > parts.timeout / 2 {
             true => Step::Abort(number, key.clone()),
-            false => Step::Look(number, key.clone()),
+            false => Step::Inspect(number, key.clone()),
         };
         let write = match self.step(lock.id.decision_key(), ask, until).await {
             Ok(Reply::Step(StepReply::Committed(write))) => write,

@@ -34,7 +34,7 @@ impl Coordinator {
     /// Lists keys from a cursor on; 0 is the beginning. For every partition r home nodes must
     /// reply, and of each key the newest version counts.
     ///
-    /// A page ends with `count` keys, or once the homes have sent `PAGE_TOLD_BYTES_MAX` bytes of
+    /// A page ends with `count` keys, or once the homes have sent `PAGE_RECEIVED_BYTES_MAX` bytes of
     /// keys and tombstones. So it may be empty without being the last.
     ///
     /// # Errors
@@ -64,7 +64,7 @@ impl Coordinator {
                 Err(_) if retries.wait().await => continue,
                 Err(error) => return Err(error),
             }
-            let is_full = page.keys.len() >= count || received_bytes >= PAGE_TOLD_BYTES_MAX;
+            let is_full = page.keys.len() >= count || received_bytes >= PAGE_RECEIVED_BYTES_MAX;
             if page.next == 0 || is_full {
                 // The first homes may have replied before a flush that the last ones know of.
                 page.keys.retain(|found| {
@@ -240,7 +240,7 @@ fn read_pages(response: &mut Response<'_>) -> Result<HomeKeys, FrameError> {
 const WIDTH_MIN: usize = 4;
 const WIDTH_MAX: usize = 512;
 /// How many bytes the homes may send for one page before it ends: some ten thousand short keys.
-pub const PAGE_TOLD_BYTES_MAX: usize = 2 * 1024 * 1024;
+pub const PAGE_RECEIVED_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Keys of a partition in one reply.
 const LIMIT_MIN: usize = 10;
 const LIMIT_MAX: usize = 1_000;

@@ -34,7 +34,7 @@ use self::batch::Batch;
 pub use self::channels::ChannelNames;
 pub use self::errors::error_text;
 use self::item::Deferred;
-pub use self::keyspace::{KeyPage, PAGE_TOLD_BYTES_MAX};
+pub use self::keyspace::{KeyPage, PAGE_RECEIVED_BYTES_MAX};
 pub use self::local::Local;
 use self::retries::Retries;
 pub use self::stream::{Stream, WINDOW_MAX};

@@ -14,9 +14,9 @@ use crate::model::{Database, Millis};
 
 /// A clock that advances by 100 us each time it is read, so that endless scripts are stopped soon.
 #[derive(Debug, Default)]
-struct Looks(AtomicU64);
+struct TickingClock(AtomicU64);
 
-impl Watch for Looks {
+impl Watch for TickingClock {
     fn elapsed(&self) -> Duration {
         Duration::from_micros(100 * self.0.fetch_add(1, Ordering::Relaxed))
     }
@@ -27,7 +27,10 @@ impl Watch for Looks {
 }
 
 fn eval(source: &str, max_ms: u64) -> Reply {
-    let limit = Limit::watched(Arc::new(Looks::default()), Duration::from_millis(max_ms));
+    let limit = Limit::watched(
+        Arc::new(TickingClock::default()),
+        Duration::from_millis(max_ms),
+    );
     let context = Context {
         now: Millis(1_000),
         database: Database::default(),

@@ -47,13 +47,13 @@ pub(super) struct Plan {
     /// The current request, if it is large: its parts are shared.
     lent: Bytes,
     shared: Vec<Bytes>,
-    /// Bytes of shared parts, updates and questions.
+    /// Bytes of shared parts, updates and queries.
     apart_bytes: usize,
     steps: Vec<Step>,
     /// In the order of their steps.
     updates: Vec<Update>,
     /// Commands that are answered from a value.
-    questions: Vec<Update>,
+    queries: Vec<Update>,
     replies: Vec<Planned>,
     /// Whether it has a command that writes.
     has_writes: bool,
@@ -90,7 +90,7 @@ impl Plan {
             apart_bytes: 0,
             steps: Vec::new(),
             updates: Vec::new(),
-            questions: Vec::new(),
+            queries: Vec::new(),
             replies: Vec::new(),
             has_writes: false,
             values: 0,
@@ -225,7 +225,7 @@ impl Plan {
             }
             DataCommand::Exists { keys } => {
                 keys.iter()
-                    .for_each(|key| _ = self.step(key, Verb::Look, Shape::Count));
+                    .for_each(|key| _ = self.step(key, Verb::Summary, Shape::Count));
                 Shape::Count
             }
             DataCommand::Update { key, update } => self.push_update(key, update, now),
@@ -248,12 +248,12 @@ impl Plan {
 
     fn push_update(&mut self, key: &[u8], update: Update, now: Millis) -> Shape {
         match update.needs() {
-            Needs::Summary(question) => self.step(key, Verb::Look, Shape::Known(question)),
+            Needs::Summary(query) => self.step(key, Verb::Summary, Shape::Known(query)),
             Needs::Value => {
-                let number = self.questions.len();
+                let number = self.queries.len();
                 self.apart_bytes += update.bytes();
-                self.questions.push(update);
-                match self.asks_last(key) {
+                self.queries.push(update);
+                match self.was_read_last(key) {
                     true => Shape::AnswerAgain(number),
                     false => self.step(key, Verb::Get, Shape::Answer(number)),
                 }
@@ -281,7 +281,7 @@ impl Plan {
         self.values += usize::from(update.replies_value());
         self.apart_bytes += update.bytes();
         let verb = if update.is_read() {
-            Verb::Ask
+            Verb::MergedRead
         } else {
             Verb::Update
         };
@@ -291,15 +291,15 @@ impl Plan {
 
     /// Whether the last command is answered from the value of this key. Then the next one can use the same value: both
     /// were sent before it was read.
-    fn asks_last(&self, key: &[u8]) -> bool {
-        let asks = matches!(
+    fn was_read_last(&self, key: &[u8]) -> bool {
+        let is_query = matches!(
             self.replies.last(),
             Some(Planned::Command {
                 shape: Shape::Answer(_) | Shape::AnswerAgain(_),
                 ..
             })
         );
-        let last = self.steps.last().filter(|_| asks);
+        let last = self.steps.last().filter(|_| is_query);
         last.is_some_and(|step| self.buffer[step.key.clone()] == *self.database.key(key))
     }
 
@@ -314,7 +314,7 @@ impl Plan {
             Wide::Get(_) => self.step(key, Verb::Get, Shape::Values),
             Wide::Set(_) => self.set(key, value, None),
             Wide::Delete(_) => self.step(key, Verb::Delete, Shape::Count),
-            Wide::Look(_) => self.step(key, Verb::Look, Shape::Count),
+            Wide::Exists(_) => self.step(key, Verb::Summary, Shape::Count),
         };
     }
 
@@ -324,7 +324,7 @@ impl Plan {
         let shape = match wide {
             Wide::Get(_) => Shape::Values,
             Wide::Set(_) => Shape::Ok,
-            Wide::Delete(_) | Wide::Look(_) => Shape::Count,
+            Wide::Delete(_) | Wide::Exists(_) => Shape::Count,
         };
         let steps = first..self.steps.len();
         self.replies.push(Planned::Command { kind, shape, steps });
@@ -350,7 +350,7 @@ impl Plan {
         self.apart_bytes = 0;
         let steps = std::mem::take(&mut self.steps);
         let mut updates = std::mem::take(&mut self.updates);
-        let mut questions = std::mem::take(&mut self.questions);
+        let mut queries = std::mem::take(&mut self.queries);
         let mut replies = std::mem::take(&mut self.replies);
         self.has_writes = false;
         if std::mem::take(&mut self.values) > 0 {
@@ -380,11 +380,11 @@ impl Plan {
             output,
             protocol,
             buffer: &buffer,
-            questions: &questions,
+            queries: &queries,
             steps: &steps,
             replied_bytes: 0,
             read_bytes: 0,
-            asked: None,
+            last_read: None,
             window,
             stream: coordinator.stream(requests, room).with_window(window),
         };
@@ -408,8 +408,8 @@ impl Plan {
         drop(run);
         drop(updating);
         self.values_max = self.values_max.after(replied_bytes > VALUES_BYTES_MAX);
-        questions.clear();
-        (self.updates, self.questions) = (updates, questions);
+        queries.clear();
+        (self.updates, self.queries) = (updates, queries);
         (self.steps, self.replies) = (steps, replies);
         self.steps.clear();
         if self.steps.capacity() > 2 * STEPS_MAX {
@@ -459,14 +459,14 @@ struct Run<'r, 'a, I> {
     output: &'r mut Output,
     protocol: Protocol,
     buffer: &'r Bytes,
-    questions: &'r [Update],
+    queries: &'r [Update],
     steps: &'r [Step],
     /// Bytes of the replies to updates.
     replied_bytes: usize,
     /// About how many bytes of values were read.
     read_bytes: usize,
-    /// The value that was read for the last question.
-    asked: Option<Outcome>,
+    /// The value that was read for the last query.
+    last_read: Option<Outcome>,
     /// How many requests may be in progress at once.
     window: usize,
     stream: Stream<'r, I>,

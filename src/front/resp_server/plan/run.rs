@@ -36,11 +36,11 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
                 let folded = self.fold(kind, steps.clone()).await;
                 self.reply_folded(folded, |_, reply| reply.simple("OK"))
             }
-            Shape::Answer(question) => {
-                self.asked = self.next().await;
-                self.answer(question).await
+            Shape::Answer(query) => {
+                self.last_read = self.next().await;
+                self.answer(query).await
             }
-            Shape::AnswerAgain(question) => self.answer(question).await,
+            Shape::AnswerAgain(query) => self.answer(query).await,
             Shape::Update => self.update(kind, steps.start).await,
             shape => {
                 let mut outcomes = Outcomes::new();
@@ -76,7 +76,7 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
     /// The outcome of the next request. A long value is only read when there is room for it, after the previous one was
     /// sent.
     async fn next(&mut self) -> Option<Outcome> {
-        self.asked = None;
+        self.last_read = None;
         if let Some(bytes) = self.stream.next_beyond_room().await {
             // Boxed because the future is large and rarely needed.
             Box::pin(self.output.reserve(bytes)).await;
@@ -89,34 +89,34 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
         outcome
     }
 
-    /// Answers a question from the value that was read, on a background thread if that takes long.
-    async fn answer(&mut self, question: usize) -> Option<(usize, RequestError)> {
-        let (question, now) = (&self.questions[question], self.now);
-        if let Some(Outcome::Failed(error)) = self.asked {
+    /// Answers a query from the value that was read, on a background thread if that takes long.
+    async fn answer(&mut self, query: usize) -> Option<(usize, RequestError)> {
+        let (query, now) = (&self.queries[query], self.now);
+        if let Some(Outcome::Failed(error)) = self.last_read {
             self.reply().error(&error_text(error));
             return Some((0, error));
         }
-        let found = self.asked.clone().and_then(Outcome::found);
+        let found = self.last_read.clone().and_then(Outcome::found);
         count_read(self.counters.stats, found.is_some());
         let held_bytes = found.as_ref().map_or(0, State::held_bytes);
         let is_short =
-            matches!(&self.asked, Some(Outcome::Large(of)) if question.is_quick_on(of.entries()));
+            matches!(&self.last_read, Some(Outcome::Large(of)) if query.is_quick_on(of.entries()));
         self.output.spend(held_bytes / BYTES_PER_COMMAND);
-        let seed = match question.is_random() {
+        let seed = match query.is_random() {
             true => self.coordinator.random(),
             false => 0,
         };
-        let is_slow = |found: &State| !is_short && question.is_slow(found.work_bytes());
+        let is_slow = |found: &State| !is_short && query.is_slow(found.work_bytes());
         let reply = if found.as_ref().is_some_and(is_slow) {
-            let (tasks, question) = (self.coordinator.tasks(), question.clone());
+            let (tasks, query) = (self.coordinator.tasks(), query.clone());
             let answered = tasks
-                .compute(move || question.answer(found.unwrap_or_default(), now, seed))
+                .compute(move || query.answer(found.unwrap_or_default(), now, seed))
                 .await;
             answered.unwrap_or_else(|error| {
                 Reply::Error(format!("BUSY {error}; the command was not run"))
             })
         } else {
-            question.answer(found.unwrap_or_default(), now, seed)
+            query.answer(found.unwrap_or_default(), now, seed)
         };
         self.output.hold(reply.memory());
         replies::send(&reply, self.output, self.protocol).await;
@@ -201,7 +201,7 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
             return None;
         }
         let rest = steps.start + read.len()..steps.end;
-        if let Some((place, error)) = self.look(rest.clone()).await {
+        if let Some((place, error)) = self.read_summaries(rest.clone()).await {
             self.stream.skip(rest.len());
             self.reply().error(&error_text(error));
             return Some((read.len() + place, error));
@@ -227,25 +227,25 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
                 Some(Outcome::Failed(error)) => {
                     // The client must not take this for a missing value: it must see that the reply is
                     // incomplete.
-                    self.output.close(Closed::CutShort);
+                    self.output.close(Closed::Truncated);
                     return Some((place - steps.start, error));
                 }
                 Some(outcome) => self.send_value(outcome).await,
-                None => self.output.close(Closed::CutShort),
+                None => self.output.close(Closed::Truncated),
             }
         }
         None
     }
 
     /// Checks that keys can be read, before a reply begins that is sent in parts. Returns the first that cannot.
-    async fn look(&mut self, steps: Range<usize>) -> Option<(usize, RequestError)> {
+    async fn read_summaries(&mut self, steps: Range<usize>) -> Option<(usize, RequestError)> {
         let (buffer, levels) = (self.buffer, self.levels);
-        let looks = self.steps[steps].iter();
-        let looks = looks.map(|step| step.with(Action::Summary, buffer, levels));
-        let looks = self.coordinator.stream(looks, VALUES_BYTES_MAX);
-        let mut looks = looks.with_window(self.window);
+        let summaries = self.steps[steps].iter();
+        let summaries = summaries.map(|step| step.with(Action::Summary, buffer, levels));
+        let summaries = self.coordinator.stream(summaries, VALUES_BYTES_MAX);
+        let mut summaries = summaries.with_window(self.window);
         let mut place = 0;
-        while let Some(outcome) = looks.next().await {
+        while let Some(outcome) = summaries.next().await {
             if let Outcome::Failed(error) = outcome {
                 return Some((place, error));
             }
@@ -305,7 +305,7 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
         folded.failed
     }
 
-    /// Tells subscribers what a step has changed.
+    /// Notifies subscribers of what a step has changed.
     fn note(&self, kind: CommandKind, step: usize, outcome: &Outcome) {
         let Step { key, verb } = &self.steps[step];
         let key = &self.buffer[key.clone()];

@@ -7,10 +7,10 @@ use crate::model::{Kind, Millis, Summary};
 
 /// A query that needs only the metadata of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Question {
+pub enum MetadataQuery {
     /// When it expires.
     #[serde(rename = "t")]
-    Ttl(TtlForm),
+    Ttl(TtlFormat),
     /// The type of the value.
     #[serde(rename = "k")]
     Type,
@@ -28,7 +28,7 @@ pub enum Question {
 
 /// How an expiry is returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum TtlForm {
+pub enum TtlFormat {
     /// Seconds left.
     #[serde(rename = "s")]
     Seconds,
@@ -64,7 +64,7 @@ impl From<Summary> for Known {
     }
 }
 
-impl TtlForm {
+impl TtlFormat {
     /// Converts an expiry to the reply; -1 means that there is none.
     pub(super) fn show(self, expires_at: Option<Millis>, now: Millis) -> i64 {
         let Some(at) = expires_at else {
@@ -82,13 +82,13 @@ impl TtlForm {
     }
 }
 
-impl Question {
+impl MetadataQuery {
     /// The reply. `value` is `None` if there is no value.
     #[must_use]
     pub fn reply(self, value: Option<Known>, now: Millis) -> Reply {
         match (self, value) {
             (Self::Ttl(_), None) => Reply::Integer(-2),
-            (Self::Ttl(form), Some(value)) => Reply::Integer(form.show(value.expires_at, now)),
+            (Self::Ttl(format), Some(value)) => Reply::Integer(format.show(value.expires_at, now)),
             (Self::Type, value) => {
                 let name = value.map_or("none", |value| value.kind.name());
                 Reply::Status(name.to_owned())
