@@ -65,7 +65,6 @@ mod shapes;
 mod showing;
 mod slowlog;
 mod socket;
-mod span;
 mod stats;
 mod step;
 mod transaction;

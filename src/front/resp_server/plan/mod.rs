@@ -23,8 +23,7 @@ use super::counters::Counters;
 use super::output::Output;
 use super::replies::Shape;
 use super::shapes::{ValuesMax, Wide};
-use super::span::Span;
-use super::step::{LevelsOf, Step, Verb};
+use super::step::{LevelsOf, Span, Step, Verb};
 
 /// What a plan runs with.
 pub(super) struct RunContext<'a> {
