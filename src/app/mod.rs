@@ -160,6 +160,7 @@ pub struct Node {
 /// If the stored hints cannot be read, or the settings cannot be used on this machine.
 pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError> {
     let machine = doors.env;
+    machine.tasks.watchdog().follow_memory(&doors.memory_limit);
     let agreed = AgreedClock::new(Arc::clone(&machine.clock));
     let env = Env {
         clock: Arc::clone(&agreed) as Arc<dyn Clock>,

@@ -6,7 +6,7 @@
 
 use std::fmt;
 
-use crate::command::{SCRIPT_MEMORY_MAX, SCRIPT_REPLY_BYTES_MAX};
+use crate::command::script_bytes_max;
 use crate::config::{ByteSize, Settings};
 use crate::env::{JOURNAL_BYTES_MAX, pool_threads};
 use crate::front::admin::messages_bytes_max;
@@ -43,7 +43,7 @@ impl Bounds {
         let of = |share: MemoryShare, most: usize| bytes(share.of(limit, most));
         let mut bounds = of_clients(settings, of);
         bounds.extend(of_peers(settings, of));
-        bounds.extend(of_work(settings, of));
+        bounds.extend(of_work(settings, limit, of));
         Self(bounds)
     }
 
@@ -138,13 +138,14 @@ fn of_peers(settings: &Settings, of: impl Fn(MemoryShare, usize) -> u64) -> Vec<
 }
 
 /// Limits of computations, and of everything else.
-fn of_work(settings: &Settings, of: impl Fn(MemoryShare, usize) -> u64) -> Vec<Bound> {
+fn of_work(settings: &Settings, limit: u64, of: impl Fn(MemoryShare, usize) -> u64) -> Vec<Bound> {
     let value = usize::try_from(settings.max_value_bytes.0).unwrap_or(usize::MAX);
+    // Its memory, and its reply.
+    let script = 2 * script_bytes_max(Some(limit));
     vec![
         bound(
             "running scripts with their replies, or large collections (one per processor, at least two)",
-            bytes(pool_threads())
-                .saturating_mul(SCRIPT_BYTES_MAX.max(bytes(changed_bytes_max(value)))),
+            bytes(pool_threads()).saturating_mul(bytes(script.max(changed_bytes_max(value)))),
         ),
         // The old and the new value.
         bound(
@@ -204,8 +205,6 @@ impl fmt::Display for Bounds {
 
 /// The task of a connection, the state of its client, and the positions of its arguments.
 const CONNECTION_BYTES: usize = 16 * 1024;
-/// The memory of one script, and its reply.
-const SCRIPT_BYTES_MAX: u64 = SCRIPT_MEMORY_MAX as u64 + SCRIPT_REPLY_BYTES_MAX;
 
 #[cfg(test)]
 mod tests {

@@ -73,8 +73,7 @@ pub use self::metadata::{Known, MetadataQuery, TtlFormat};
 pub use self::pubsub::ChannelQuery;
 pub use self::reply::{Reply, Typed, WRONG_TYPE};
 pub use self::script::{
-    Ended, Limit, SCRIPT_MEMORY_MAX, SCRIPT_REPLY_BYTES_MAX, ScriptError, Watch, check_script,
-    script_name, uses_other_keys,
+    Ended, Limit, ScriptError, Watch, check_script, script_bytes_max, script_name, uses_other_keys,
 };
 pub use self::scripting::{Access, Script, ScriptQuery};
 pub use self::server::{CommandFilter, CommandQuery, SlowLogQuery, keys_in};

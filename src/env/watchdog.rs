@@ -1,4 +1,4 @@
-//! Limits the time of scripts, and ends them on `SCRIPT KILL`.
+//! Limits the time and memory of scripts, and ends them on `SCRIPT KILL`.
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::Clock;
 use crate::command::{Limit, Watch};
-use crate::model::{Database, lock};
+use crate::model::{Database, MemoryLimit, lock};
 use crate::resp::Args;
 
 /// Shows the commands that scripts call.
@@ -32,12 +32,18 @@ struct Inner {
     /// The number of `SCRIPT KILL` that had an effect.
     kills: AtomicU64,
     observer: OnceLock<Box<dyn CallObserver>>,
+    memory: OnceLock<Arc<MemoryLimit>>,
 }
 
 impl Watchdog {
     /// Sets what shows the commands that scripts call. Only the first observer is used.
     pub fn observe_calls(&self, observer: Box<dyn CallObserver>) {
         let _another_was_first = self.0.observer.set(observer);
+    }
+
+    /// Lets the memory of scripts follow the memory limit of the node. Only the first limit is used.
+    pub fn follow_memory(&self, memory: &Arc<MemoryLimit>) {
+        self.0.memory.get_or_init(|| Arc::clone(memory));
     }
 
     /// Sets how long one script may run.
@@ -57,7 +63,8 @@ impl Watchdog {
             calls: Mutex::default(),
         };
         let script_max = Duration::from_micros(self.0.script_max_us.load(Ordering::Relaxed));
-        Limit::watched(Arc::new(running), script_max)
+        let max_memory = self.0.memory.get().and_then(|memory| memory.bytes());
+        Limit::watched(Arc::new(running), script_max).within(max_memory)
     }
 
     /// Stops all running scripts and returns whether there were any. Their changes are not applied.
@@ -78,6 +85,7 @@ impl Default for Inner {
             running: AtomicUsize::new(0),
             kills: AtomicU64::new(0),
             observer: OnceLock::new(),
+            memory: OnceLock::new(),
         }
     }
 }

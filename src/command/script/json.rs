@@ -9,7 +9,7 @@ use mlua::{Error, Lua, MultiValue, Result, Table, Value};
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 
 use super::library::{Args, type_name};
-use super::limit::{Ended, MEMORY_MAX, Meter};
+use super::limit::Meter;
 use crate::command::number::general;
 
 /// The table `cjson`.
@@ -175,8 +175,8 @@ fn write(value: &Value, depth: usize, out: &mut Vec<u8>, meter: &Meter) -> Resul
             )));
         }
     }
-    if out.len() > MEMORY_MAX / 2 {
-        return Err(Error::external(meter.end(Ended::Memory)));
+    if out.len() > meter.memory_max() / 2 {
+        return Err(Error::external(meter.out_of_memory()));
     }
     Ok(())
 }
@@ -236,8 +236,8 @@ fn array_length(table: &Table, meter: &Meter) -> Result<Option<i64>> {
 
 fn write_text(text: &[u8], out: &mut Vec<u8>, meter: &Meter) -> Result<()> {
     meter.spend_bytes(text.len()).map_err(Error::external)?;
-    if text.len() > MEMORY_MAX / 2 {
-        return Err(Error::external(meter.end(Ended::Memory)));
+    if text.len() > meter.memory_max() / 2 {
+        return Err(Error::external(meter.out_of_memory()));
     }
     out.push(b'"');
     for &byte in text {

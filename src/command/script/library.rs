@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use mlua::{Error, Lua, LuaString, MultiValue, Result, Value};
 
-use super::limit::{Ended, MEMORY_MAX, Meter};
+use super::limit::Meter;
 use super::pattern::{Capture, Matcher, PatternError, is_plain};
 
 /// Installs the functions.
@@ -330,7 +330,7 @@ fn gsub(
         let before = out.len();
         if let Some(end) = end {
             count += 1.0;
-            replace_by(&mut out, &text, &matcher, (at, end), &by)?;
+            replace_by(&mut out, &text, &matcher, (at, end), &by, meter)?;
         }
         match end {
             Some(end) if end > at => at = end,
@@ -355,8 +355,8 @@ fn gsub(
 
 /// Limits data that is outside of Lua's memory.
 fn fits(out: &[u8], meter: &Meter) -> Result<()> {
-    if out.len() > MEMORY_MAX {
-        return Err(Error::external(meter.end(Ended::Memory)));
+    if out.len() > meter.memory_max() {
+        return Err(Error::external(meter.out_of_memory()));
     }
     Ok(())
 }
@@ -367,6 +367,7 @@ fn replace_by(
     matcher: &Matcher<'_>,
     all: (usize, usize),
     by: &[u8],
+    meter: &Meter,
 ) -> Result<()> {
     let mut bytes = by.iter();
     while let Some(&byte) = bytes.next() {
@@ -387,7 +388,7 @@ fn replace_by(
             }
             other => out.push(other),
         }
-        if out.len() > MEMORY_MAX {
+        if out.len() > meter.memory_max() {
             return Err(Error::runtime("not enough memory"));
         }
     }
@@ -398,8 +399,8 @@ fn rep(lua: &Lua, text: &LuaString, times: f64, meter: &Meter) -> Result<LuaStri
     let text = text.as_bytes();
     let times = if text.is_empty() { 0 } else { index(times) };
     let bytes = text.len().saturating_mul(times);
-    if bytes > MEMORY_MAX {
-        return Err(Error::external(meter.end(Ended::Memory)));
+    if bytes > meter.memory_max() {
+        return Err(Error::external(meter.out_of_memory()));
     }
     meter.spend_bytes(bytes).map_err(Error::external)?;
     lua.create_string(text.repeat(times))

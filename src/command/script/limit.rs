@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::fmt::Debug;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::model::Database;
@@ -35,12 +35,14 @@ pub trait Watch: Debug + Send + Sync {
 pub struct Limit {
     watch: Option<Arc<dyn Watch>>,
     script_max: Duration,
+    /// The memory of each script, and the size of all replies together.
+    bytes_max: usize,
     /// The remaining steps of the batch.
     steps: AtomicU64,
     /// Whether a change was not applied because the batch had used up its time or steps.
     is_undone: AtomicBool,
     /// The remaining bytes for replies of the batch.
-    reply_bytes: AtomicU64,
+    reply_bytes: AtomicUsize,
 }
 
 /// Why a script was stopped or not run.
@@ -58,12 +60,12 @@ pub enum Ended {
     /// There is no watch that could stop it.
     #[error("scripts run where their time is bounded; it did not run")]
     Unwatched,
-    /// It used too much memory.
-    #[error("the script took more than {} MiB of memory", MEMORY_MAX / 1024 / 1024)]
-    Memory,
-    /// Its reply or the replies of its batch are too large.
-    #[error("the reply of the script is larger than {} MiB", REPLY_BYTES_MAX / 1024 / 1024)]
-    Reply,
+    /// It used more than so many bytes of memory.
+    #[error("the script took more than {} MiB of memory{}", .0 / MIB, setting(*.0))]
+    Memory(usize),
+    /// Its reply or the replies of its batch have more than so many bytes.
+    #[error("the reply of the script is larger than {} MiB{}", .0 / MIB, setting(*.0))]
+    Reply(usize),
     /// It used a key whose value was not given. It runs again with it, if that is possible.
     #[error("the script uses keys that are not in KEYS")]
     OtherKey,
@@ -81,7 +83,8 @@ impl Limit {
             script_max: Duration::MAX,
             steps: AtomicU64::new(BATCH_STEPS_MAX),
             is_undone: AtomicBool::new(false),
-            reply_bytes: AtomicU64::new(REPLY_BYTES_MAX),
+            bytes_max: MEMORY_MAX,
+            reply_bytes: AtomicUsize::new(MEMORY_MAX),
         }
     }
 
@@ -92,6 +95,17 @@ impl Limit {
             watch: Some(watch),
             script_max,
             ..Self::at_once()
+        }
+    }
+
+    /// The same on a node with this memory limit: see [`script_bytes_max`].
+    #[must_use]
+    pub fn within(self, max_memory: Option<u64>) -> Self {
+        let bytes_max = script_bytes_max(max_memory);
+        Self {
+            bytes_max,
+            reply_bytes: AtomicUsize::new(bytes_max),
+            ..self
         }
     }
 
@@ -123,6 +137,7 @@ impl Limit {
             begun: Cell::new(self.elapsed()),
             time_max: Cell::new(self.script_max),
             steps_max: Cell::new(self.steps.load(Ordering::Relaxed).min(STEPS_MAX)),
+            memory_max: Cell::new(self.bytes_max),
             steps: Cell::new(0),
             next_check: Cell::new(STEPS_A_CHECK),
             ended: Cell::new(None),
@@ -158,9 +173,9 @@ impl Limit {
     /// Subtracts the bytes of a reply from those of the batch.
     pub(super) fn spend_reply(&self, bytes: usize) -> Result<(), Ended> {
         let left = self.reply_bytes.load(Ordering::Relaxed);
-        let left = left.checked_sub(bytes.try_into().unwrap_or(u64::MAX));
+        let left = left.checked_sub(bytes);
         self.reply_bytes
-            .store(left.ok_or(Ended::Reply)?, Ordering::Relaxed);
+            .store(left.ok_or(Ended::Reply(self.bytes_max))?, Ordering::Relaxed);
         Ok(())
     }
 
@@ -198,6 +213,7 @@ pub(super) struct Meter {
     begun: Cell<Duration>,
     time_max: Cell<Duration>,
     steps_max: Cell<u64>,
+    memory_max: Cell<usize>,
     steps: Cell<u64>,
     next_check: Cell<u64>,
     ended: Cell<Option<Ended>>,
@@ -213,6 +229,7 @@ impl Meter {
         self.begun.swap(&next.begun);
         self.time_max.swap(&next.time_max);
         self.steps_max.swap(&next.steps_max);
+        self.memory_max.swap(&next.memory_max);
         self.steps.swap(&next.steps);
         self.next_check.swap(&next.next_check);
         self.ended.swap(&next.ended);
@@ -293,6 +310,16 @@ impl Meter {
         why
     }
 
+    /// The bytes of memory that the script may use.
+    pub(super) const fn memory_max(&self) -> usize {
+        self.memory_max.get()
+    }
+
+    /// Stops the script because it needs more memory.
+    pub(super) fn out_of_memory(&self) -> Ended {
+        self.end(Ended::Memory(self.memory_max()))
+    }
+
     /// Why it was stopped, if it was.
     pub(super) const fn ended(&self) -> Option<Ended> {
         self.ended.get()
@@ -325,8 +352,31 @@ impl Watch for StandsStill {
     }
 }
 
-/// The memory limit of a script.
-pub const MEMORY_MAX: usize = 32 * 1024 * 1024;
+/// The memory that a script may use on a node with this memory limit, in bytes. The replies of a batch may take as
+/// much again.
+#[must_use]
+pub fn script_bytes_max(max_memory: Option<u64>) -> usize {
+    let part = max_memory.and_then(|bytes| usize::try_from(bytes / MEMORY_ONE_IN).ok());
+    part.map_or(MEMORY_MAX, |part| {
+        part.clamp(MEMORY_MIN, MEMORY_MAX) / MIB * MIB
+    })
+}
+
+/// For an error text: names the setting if a greater value of it would help.
+const fn setting(bytes_max: usize) -> &'static str {
+    match bytes_max < MEMORY_MAX {
+        true => " (the limit follows max_memory)",
+        false => "",
+    }
+}
+
+const MIB: usize = 1024 * 1024;
+/// The memory limit of a script on a node with much memory.
+pub(super) const MEMORY_MAX: usize = 32 * MIB;
+/// The same on the smallest node. A batch ends after 4 MiB of replies, so as much is left for the last script's reply.
+const MEMORY_MIN: usize = 8 * MIB;
+/// In between, a script may use the part of the memory that eviction keeps free.
+const MEMORY_ONE_IN: u64 = 16;
 /// The step limit of a script, which is reached after some hundredths of a second.
 pub(super) const STEPS_MAX: u64 = 5_000_000;
 /// The number of steps between two checks of the clock: a few microseconds.
@@ -337,5 +387,3 @@ const BYTES_A_STEP: u64 = 32;
 /// and enough for dozens of scripts that take a few milliseconds.
 const BATCH_SCRIPTS: u32 = 4;
 const BATCH_STEPS_MAX: u64 = STEPS_MAX * BATCH_SCRIPTS as u64;
-/// The size limit for all replies of a batch.
-pub const REPLY_BYTES_MAX: u64 = 32 * 1024 * 1024;

@@ -48,9 +48,7 @@ mod tests;
 const OTHER_KEY: &str = "ERR the script uses keys that are not in KEYS";
 
 pub use self::error::ScriptError;
-pub use self::limit::{
-    Ended, Limit, MEMORY_MAX as SCRIPT_MEMORY_MAX, REPLY_BYTES_MAX as SCRIPT_REPLY_BYTES_MAX, Watch,
-};
+pub use self::limit::{Ended, Limit, Watch, script_bytes_max};
 #[cfg(feature = "scripts")]
 pub(super) use self::run::{run, run_on_one};
 #[cfg(feature = "scripts")]

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use mlua::{Error, Lua, MultiValue, Result, Table, Value};
 
 use super::library::Args;
-use super::limit::{Ended, MEMORY_MAX, Meter};
+use super::limit::Meter;
 
 pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     let library = lua.create_table()?;
@@ -64,8 +64,8 @@ fn write(value: &Value, depth: usize, out: &mut Vec<u8>, meter: &Meter) -> Resul
                 [Some(0xd9), Some(0xda), Some(0xdb)],
                 out,
             );
-            if out.len() + text.len() > MEMORY_MAX / 2 {
-                return Err(Error::external(meter.end(Ended::Memory)));
+            if out.len() + text.len() > meter.memory_max() / 2 {
+                return Err(Error::external(meter.out_of_memory()));
             }
             out.extend_from_slice(&text);
         }

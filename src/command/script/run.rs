@@ -18,7 +18,7 @@ use super::error::ScriptError;
 use super::fault::{
     ERROR_BYTES_MAX, Raised, error_text, first_line, lua_line, placed, root, without_prelude,
 };
-use super::limit::{Ended, MEMORY_MAX, Meter};
+use super::limit::{Ended, Meter};
 use super::shebang::{Program, compile, program};
 use super::{bit, json, library, msgpack, redis, script_name, structs};
 use crate::command::number::general;
@@ -79,9 +79,7 @@ pub(in crate::command) fn run(
     let outcome = run_in(&machine, program, invocation, states, context);
     context.limit.end(&meter);
     let outcome = match outcome {
-        Err(error) if matches!(root(&error), Error::MemoryError(_)) => {
-            Err(meter.end(Ended::Memory))
-        }
+        Err(error) if matches!(root(&error), Error::MemoryError(_)) => Err(meter.out_of_memory()),
         outcome => meter.ended().map_or(Ok(outcome), Err),
     };
     meter.finish();
@@ -126,6 +124,8 @@ impl Machine {
     fn take(meter: &Meter) -> mlua::Result<Self> {
         if let Some(kept) = KEPT.take() {
             kept.meter.renew(meter);
+            // The limit may have changed, or be that of another node in this process.
+            kept.lua.set_memory_limit(kept.meter.memory_max())?;
             return Ok(kept);
         }
         let own = Rc::new(Meter::default());
@@ -153,7 +153,7 @@ impl Machine {
 fn new_machine(meter: &Rc<Meter>) -> mlua::Result<Lua> {
     let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
     let lua = Lua::new_with(libraries, LuaOptions::default())?;
-    lua.set_memory_limit(MEMORY_MAX)?;
+    lua.set_memory_limit(meter.memory_max())?;
     let globals = lua.globals();
     globals.raw_set("redis", redis::library(&lua, meter)?)?;
     globals.raw_set("cjson", json::library(&lua, meter)?)?;
@@ -327,8 +327,8 @@ fn words_of(words: MultiValue, meter: &Meter) -> mlua::Result<Option<Vec<Bytes>>
                 let text = text.as_bytes();
                 // A string that occurs several times is copied each time, outside of Lua's memory.
                 bytes += text.len();
-                if bytes > MEMORY_MAX {
-                    return Err(Error::external(meter.end(Ended::Memory)));
+                if bytes > meter.memory_max() {
+                    return Err(Error::external(meter.out_of_memory()));
                 }
                 meter.spend_bytes(text.len()).map_err(Error::external)?;
                 Bytes::copy_from_slice(&text)

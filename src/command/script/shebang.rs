@@ -71,7 +71,7 @@ pub fn check(source: &[u8]) -> Result<(), ScriptError> {
         compile(&lua, program).map(drop)
     });
     compiled.map_err(|error| match root(&error) {
-        Error::MemoryError(_) => ScriptError::Limit(Ended::Memory),
+        Error::MemoryError(_) => ScriptError::Limit(Ended::Memory(MEMORY_MAX)),
         error => ScriptError::Syntax(first_line(error)),
     })
 }

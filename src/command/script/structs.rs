@@ -5,7 +5,7 @@ use std::rc::Rc;
 use mlua::{Error, Lua, MultiValue, Result, Table, Value};
 
 use super::library::Args;
-use super::limit::{Ended, MEMORY_MAX, Meter};
+use super::limit::{MEMORY_MAX, Meter};
 
 pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
     let library = lua.create_table()?;
@@ -183,8 +183,8 @@ fn pack(args: &Args<'_>, meter: &Meter) -> Result<Vec<u8>> {
                 let part =
                     part.ok_or_else(|| args.wrong(place + 1, "string too short".to_owned()))?;
                 meter.spend_bytes(size).map_err(Error::external)?;
-                if begin + size > MEMORY_MAX / 2 {
-                    return Err(Error::external(meter.end(Ended::Memory)));
+                if begin + size > meter.memory_max() / 2 {
+                    return Err(Error::external(meter.out_of_memory()));
                 }
                 out.extend_from_slice(part);
                 if item.letter == b's' {

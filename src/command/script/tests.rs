@@ -49,6 +49,31 @@ impl Watch for TickingClock {
 }
 
 #[test]
+fn memory_and_reply_follow_the_memory_limit_of_the_node() {
+    let eval = |source: &str, max_memory: Option<u64>| {
+        let limit = Limit::of_steps().within(max_memory);
+        let words: [&[u8]; 4] = [b"EVAL", source.as_bytes(), b"1", b"k"];
+        match eval_with(&mut State::default(), &limit, &words) {
+            Reply::Error(text) => text,
+            _ => String::new(),
+        }
+    };
+    let memory = "local t = {} for i = 1, 120 do t[i] = ('x'):rep(1e5) .. i end";
+    let reply = "local s, t = ('x'):rep(1e5), {} for i = 1, 120 do t[i] = s end return t";
+    for (source, error) in [
+        (memory, "8 MiB of memory (the limit follows max_memory)"),
+        (reply, "larger than 8 MiB (the limit follows max_memory)"),
+    ] {
+        // Each time in a virtual machine that was created with the other limit.
+        assert_eq!(eval("return 1", None), "");
+        let text = eval(source, Some(128 << 20));
+        assert!(text.contains(error), "{text}");
+        assert_eq!(eval("return 1", Some(128 << 20)), "");
+        assert_eq!(eval(source, Some(512 << 20)), "");
+    }
+}
+
+#[test]
 fn precompiled_code_is_refused() {
     // Bytecode as Lua dumps it. It is recognised by its beginning.
     let lua = Lua::new();
