@@ -1,6 +1,7 @@
 //! Subcommands of `quorate`.
 
 pub mod admin;
+#[cfg(feature = "bench")]
 pub mod bench;
 pub mod bounds;
 pub mod certs;
@@ -19,7 +20,7 @@ pub mod run;
 pub mod slowlog;
 mod table;
 
-use std::io::{self, IsTerminal, Write};
+use std::io::{self, Write};
 use std::process::ExitCode;
 
 use clap::error::{ContextKind, ContextValue};
@@ -73,6 +74,7 @@ enum Command {
     /// Hash a password for Redis clients.
     Passwd(passwd::PasswdArgs),
     /// Measure the throughput and latency of a RESP server.
+    #[cfg(feature = "bench")]
     Bench(Box<bench::BenchArgs>),
     /// Print the value of a key.
     Get(kv::GetArgs),
@@ -138,9 +140,10 @@ pub fn main() -> ExitCode {
         Command::Man(args) => generate::man(&args, out),
         Command::Certs(args) => certs::run(&args, SystemClock.wall(), out),
         Command::Config(command) => config::run(&command, out),
+        #[cfg(feature = "bench")]
         Command::Bench(args) => {
             let progress = &mut io::stderr();
-            let is_watched = progress.is_terminal();
+            let is_watched = io::IsTerminal::is_terminal(progress);
             let shown = is_watched.then_some(progress as &mut dyn Write);
             bench::run(&args, out, &mut io::stderr(), shown)
         }

@@ -183,6 +183,9 @@ fn the_command_line_uses_it_with_the_certificate_of_a_client() {
             "native",
         ),
     ] {
+        if command.starts_with("bench") && !cfg!(feature = "bench") {
+            continue;
+        }
         let mut args: Vec<&str> = command.split(' ').collect();
         args.extend([quic, "--as", "client", "--certs", certs.to_str().unwrap()]);
         let output = quorate(&args);
