@@ -6,6 +6,34 @@
 //!   built.
 //! - A `Node` runs inside their process (feature `server`).
 //!
+//! [`guide::commands`] lists the Redis commands and how they differ from Redis. [`guide::consistency`] says what reads
+//! and writes promise.
+//!
+//! # Glossary
+//!
+//! | word | meaning |
+//! | --- | --- |
+//! | node | one running `quorate` process; it has a name that is unique in the cluster |
+//! | partition | one of the equal slices of the hash space of keys; their number is fixed when a cluster is created |
+//! | preference list | the members of the ring in the order of one partition |
+//! | home node | one of the first n nodes of a preference list: it stores the keys of the partition |
+//! | stand-in | a later node of the list, which takes writes for a home node that is unreachable |
+//! | replica | a home node's copy of a partition or a record |
+//! | coordinator | the node or native client that drives one request; any node can, for any key |
+//! | n, r, w | copies of a key, replies that a read needs, acknowledgements that a write needs |
+//! | level | the consistency of a request: see [`Level`] |
+//! | version | the time of a hybrid logical clock and the node that wrote: a total order on the writes of a key |
+//! | update | an atomic read-modify-write of one key, decided by consensus among its home nodes (`CASPaxos`) |
+//! | proposer, acceptor | the node that drives an update, and each home node that votes on it |
+//! | sibling | one of several concurrent values of a key, in a keyspace that keeps them all |
+//! | hint | a write that is stored for a home node that could not take it, and replayed later |
+//! | read repair | bringing a stale replica up to date because a read saw it |
+//! | digest | a fixed-size summary of what a replica holds of one partition |
+//! | anti-entropy | the background process that compares digests and repairs the partitions that differ |
+//! | tombstone, ghost | the mark that a key was deleted, or evicted, at a version |
+//! | ring epoch | the number of one agreed table of members; a change of the ring makes the next one |
+//! | syncing, complete | a replica that may lack something that it acknowledged; one that has caught up |
+//!
 //! # Internals
 //!
 //! All other modules may change with any version. `cargo doc --features testing` shows them.
@@ -36,6 +64,25 @@
 //! that do I/O are thin, and carry the actions out. `tests/tidy.rs` checks this map.
 
 pub mod client;
+
+/// The guides for users. Those for operators are `deploy/README.md` and `certs/README.md` in the source.
+// The guides link to each other as files. Of two definitions of a link the first counts, so here they lead to modules.
+#[cfg(doc)]
+pub mod guide {
+    /// [levels]: crate::guide::consistency#levels
+    /// [siblings]: crate::guide::consistency#mergeable-values
+    /// [errors]: crate::guide
+    ///
+    #[doc = include_str!("command/COMMANDS.md")]
+    pub mod commands {}
+
+    /// [COMMANDS.md]: crate::guide::commands
+    /// [atomic update]: crate::guide::commands#atomic-updates
+    /// [commands on several keys]: crate::guide::commands#differences-from-redis
+    ///
+    #[doc = include_str!("protocol/CONSISTENCY.md")]
+    pub mod consistency {}
+}
 
 #[cfg(feature = "server")]
 #[cfg_attr(not(feature = "testing"), doc(hidden))]
