@@ -9,6 +9,7 @@ use anyhow::{Context, anyhow, bail};
 use clap::{Args, Subcommand, value_parser};
 use serde::Serialize;
 
+use super::table::{Table, TableStyle, WideArgs};
 use crate::model::{Millis, NodeId};
 use crate::net::{
     AuthorityError, CertificateAuthority, CertificateFacts, DAYS_MAX, Existing, Holder, Identity,
@@ -122,6 +123,8 @@ struct ShowArgs {
     /// Print one JSON document, with complete fingerprints
     #[arg(long)]
     json: bool,
+    #[command(flatten)]
+    wide: WideArgs,
 }
 
 /// Runs the subcommand.
@@ -265,7 +268,7 @@ fn show(args: &ShowArgs, now: Millis, out: &mut dyn Write) -> anyhow::Result<()>
         serde_json::to_writer_pretty(&mut *out, &shown)?;
         writeln!(out)?;
     } else if !shown.certificates.is_empty() {
-        write_table(&shown.certificates, out)?;
+        write_table(&shown.certificates, args.wide.style(), out)?;
     }
     // After the certificates that were read: one bad file must not hide the others.
     if unreadable.is_empty() {
@@ -395,14 +398,14 @@ impl Line {
             self.file.clone(),
             self.role.to_owned(),
             or_dash(&self.name),
-            or_dash(&self.cluster),
-            self.not_after.clone(),
             match self.validity {
                 _ if self.revoked == Some(true) => "revoked".to_owned(),
                 Validity::Later => "not yet valid".to_owned(),
                 Validity::Now => self.days_left.to_string(),
                 Validity::Over => "expired".to_owned(),
             },
+            self.not_after.clone(),
+            or_dash(&self.cluster),
             self.issuer.clone(),
             // Enough to distinguish two by eye; the JSON has all of it.
             self.fingerprint.chars().take(FINGERPRINT_CHARS).collect(),
@@ -410,23 +413,13 @@ impl Line {
     }
 }
 
-fn write_table(lines: &[Line], out: &mut dyn Write) -> std::io::Result<()> {
-    let mut rows = vec![HEADER.map(str::to_owned)];
-    rows.extend(lines.iter().map(Line::cells));
-    let mut widths = [0; COLUMNS];
-    for row in &rows {
-        for (width, cell) in widths.iter_mut().zip(row) {
-            *width = cell.chars().count().max(*width);
-        }
+fn write_table(lines: &[Line], style: TableStyle, out: &mut dyn Write) -> std::io::Result<()> {
+    let mut table = Table::new(&HEADER).with_text("FILE");
+    for line in lines {
+        let is_valid = matches!(line.validity, Validity::Now) && line.revoked != Some(true);
+        table.push(line.cells().into(), !is_valid);
     }
-    for row in &rows {
-        let padded = row
-            .iter()
-            .zip(widths)
-            .map(|(cell, width)| format!("{cell:width$}"));
-        writeln!(out, "{}", padded.collect::<Vec<_>>().join("  ").trim_end())?;
-    }
-    Ok(())
+    table.print(style, out)
 }
 
 const DIR: &str = "certs";
@@ -436,9 +429,9 @@ const HEADER: [&str; COLUMNS] = [
     "FILE",
     "ROLE",
     "NAME",
-    "CLUSTER",
-    "VALID UNTIL",
     "DAYS LEFT",
+    "VALID UNTIL",
+    "CLUSTER",
     "ISSUER",
     "FINGERPRINT",
 ];
@@ -595,15 +588,16 @@ mod tests {
         assert_eq!(lines[0], HEADER);
         assert_eq!(lines.len(), 4);
         // Sorted by file: ca, node-0, ops.
-        assert_eq!(lines[1][1..4], ["ca", "-", "blue"]);
+        assert_eq!(lines[1][1..3], ["ca", "-"]);
+        assert_eq!(lines[1][5], "blue");
         assert_eq!(
             lines[2][1..6],
-            ["node", "node-0", "blue", "2027-11-20T22:26:05Z", "355"]
+            ["node", "node-0", "355", "2027-11-20T22:26:05Z", "blue"]
         );
         assert_eq!(lines[2][6], "O=Quorate CA, CN=blue");
         assert_eq!(lines[2][7].len(), FINGERPRINT_CHARS);
         assert_eq!(lines[3][1..3], ["admin", "ops"]);
-        assert_eq!(lines[3][5], "expired");
+        assert_eq!(lines[3][3], "expired");
     }
 
     #[test]
@@ -627,6 +621,7 @@ mod tests {
             dir: dir.path().to_owned(),
             files: Vec::new(),
             json: false,
+            wide: WideArgs::default(),
         };
         let mut out = Vec::new();
         assert!(show(&args, Millis(0), &mut out).is_err());

@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal, Write};
 use clap::Args;
 
 /// The option for the width of tables.
-#[derive(Debug, Clone, Copy, Args)]
+#[derive(Debug, Clone, Copy, Default, Args)]
 pub(super) struct WideArgs {
     /// Show all columns of a table, not only those that fit the terminal
     #[arg(long)]

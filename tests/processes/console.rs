@@ -2,12 +2,12 @@
 
 use std::fs::{self, File};
 use std::path::Path;
-use std::process::{Child, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use redis::Commands;
 use serde_json::{Value, json};
 
-use crate::common::{Cluster, PATIENCE, eventually, program, quorate, signal};
+use crate::common::{Cluster, PATIENCE, QUORATE, eventually, program, quorate, signal, skipped};
 
 /// The third node in the first node's `ring status`.
 fn third(cluster: &Cluster) -> Value {
@@ -73,6 +73,52 @@ fn watching_the_status_continues_when_the_node_dies() {
     // A node that has never replied is an error at once.
     let missing = quorate(&["ring", "status", "--watch", "--socket", "/nonexistent"]);
     assert_eq!(missing.status.code(), Some(1));
+}
+
+/// What a command prints on a terminal of 80 columns, without colours. `None`: there is no `script` to provide one.
+fn on_terminal(command: &str) -> Option<String> {
+    let line = format!("stty cols 80 && env -i '{QUORATE}' {command}");
+    let output = Command::new("script")
+        .args(["--quiet", "--return", "--command", &line, "/dev/null"])
+        .output()
+        .ok()?;
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.success(), "{command}: {text}");
+    let colours = ["\x1b[0m", "\x1b[1m", "\x1b[31m"];
+    Some(
+        colours
+            .iter()
+            .fold(text, |text, colour| text.replace(colour, "")),
+    )
+}
+
+#[test]
+fn tables_fit_the_terminal_unless_they_are_wide() {
+    let cluster = Cluster::start(2, &[]);
+    eventually("all is settled", PATIENCE, || cluster.settled());
+    let socket = format!("--socket '{}'", cluster.nodes[0].socket.display());
+    let certs = format!("--dir '{}'", cluster.certs().display());
+    for (command, column) in [
+        (format!("ring status {socket}"), "STATE"),
+        (format!("repair status {socket}"), "REACHABLE"),
+        (format!("certs show {certs}"), "DAYS LEFT"),
+    ] {
+        // The header and the first row.
+        let table = |option: &str| -> Option<Vec<String>> {
+            let text = on_terminal(&format!("{command} {option}"))?;
+            let rows = text.lines().skip_while(|line| !line.contains(column));
+            Some(rows.take(2).map(str::to_owned).collect())
+        };
+        let (Some(narrow), Some(wide)) = (table(""), table("--wide")) else {
+            return skipped(
+                "tables on a terminal",
+                "script (util-linux) is not installed",
+            );
+        };
+        let fits = |row: &String| row.chars().count() <= 80;
+        assert!(narrow.len() == 2 && narrow.iter().all(fits), "{narrow:#?}");
+        assert!(!wide.iter().all(fits), "{wide:#?}");
+    }
 }
 
 #[test]
