@@ -4,7 +4,6 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::collections::{are_few, change, is_short, read, span};
-use super::joint::move_element;
 use super::shown::{Show, Shown};
 use super::{Call, CommandError, Context, DataCommand, Reply, State};
 use crate::model::{Collected, Elements, Packed};
@@ -203,7 +202,7 @@ impl End {
         }
     }
 
-    fn parse(word: &[u8]) -> Result<Self, CommandError> {
+    pub(super) fn parse(word: &[u8]) -> Result<Self, CommandError> {
         match word.to_ascii_uppercase().as_slice() {
             b"LEFT" => Ok(Self::Left),
             b"RIGHT" => Ok(Self::Right),
@@ -360,17 +359,6 @@ pub(super) fn pop_from(call: Call<'_>, end: End) -> Result<DataCommand<'_>, Comm
         ..=3 => call.update(ListUpdate::Pop(end, call.count(2)?)),
         _ => Err(call.unpaired()),
     }
-}
-
-/// `LMOVE key key LEFT | RIGHT LEFT | RIGHT`
-pub(super) fn move_between(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
-    let (from, to) = (End::parse(call.word(3))?, End::parse(call.word(4))?);
-    move_element(call, from, to)
-}
-
-/// `RPOPLPUSH key key`
-pub(super) fn rotate(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
-    move_element(call, End::Right, End::Left)
 }
 
 /// `LLEN key`

@@ -73,9 +73,10 @@ pub use self::metadata::{Known, MetadataQuery, TtlFormat};
 pub use self::pubsub::ChannelQuery;
 pub use self::reply::{Reply, Typed, WRONG_TYPE};
 pub use self::script::{
-    Ended, Limit, ScriptError, Watch, check_script, script_bytes_max, script_name, uses_other_keys,
+    Ended, Limit, Script, ScriptError, Watch, check_script, script_bytes_max, script_name,
+    uses_other_keys,
 };
-pub use self::scripting::{Access, Script, ScriptQuery};
+pub use self::scripting::{Access, ScriptQuery};
 pub use self::server::{CommandFilter, CommandQuery, SlowLogQuery, keys_in};
 pub use self::sets::SetUpdate;
 pub use self::shown::{Part, Show, Shown};

@@ -310,7 +310,7 @@ commands! {
         => Data lists::length();
     LMove "lmove" 5 few (1 2 1) [write denyoom] [write list slow]
         list "6.2.0" "O(N) where N is the length of the list" "Moves an element from one end of a list to an end of the same or another one."
-        => Data lists::move_between();
+        => Data joint::move_between();
     LPop "lpop" -2 few (1 1 1) [write fast] [write list fast]
         list "1.0.0" "O(N) where N is the length of the list" "Removes elements from the beginning of a list."
         => Data lists::pop_from(End::Left);
@@ -340,7 +340,7 @@ commands! {
         => Data lists::pop_from(End::Right);
     RPopLPush "rpoplpush" 3 few (1 2 1) [write denyoom] [write list slow]
         list "1.2.0" "O(N) where N is the length of the list" "Moves the last element of a list to the beginning of the same or another one."
-        => Data lists::rotate();
+        => Data joint::rotate();
     RPush "rpush" -3 list (1 1 1) [write denyoom fast] [write list fast]
         list "1.0.0" "O(N) where N is the length of the list" "Adds elements to the end of a list."
         => Data lists::push(End::Right, false);

@@ -335,12 +335,19 @@ pub(super) fn keys_from(
     keys.collect()
 }
 
-/// `LMOVE key key`, `RPOPLPUSH`: the same key or two.
-pub(super) fn move_element<'a>(
-    call: Call<'a>,
-    from: End,
-    to: End,
-) -> Result<DataCommand<'a>, CommandError> {
+/// `LMOVE key key LEFT | RIGHT LEFT | RIGHT`
+pub(super) fn move_between(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+    let (from, to) = (End::parse(call.word(3))?, End::parse(call.word(4))?);
+    move_element(call, from, to)
+}
+
+/// `RPOPLPUSH key key`
+pub(super) fn rotate(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+    move_element(call, End::Right, End::Left)
+}
+
+/// The same key or two.
+fn move_element<'a>(call: Call<'a>, from: End, to: End) -> Result<DataCommand<'a>, CommandError> {
     match call.word(1) == call.word(2) {
         true => call.update(ListUpdate::Move(from, to)),
         false => Ok(JointOperation::MoveElement(from, to).on(keys_from(call, 1, 2)?)),

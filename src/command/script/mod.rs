@@ -38,6 +38,7 @@ mod redis;
 mod run;
 #[cfg(feature = "scripts")]
 mod shebang;
+mod source;
 #[cfg(feature = "scripts")]
 mod structs;
 #[cfg(test)]
@@ -53,6 +54,7 @@ pub use self::limit::{Ended, Limit, Watch, script_bytes_max};
 pub(super) use self::run::{run, run_on_one};
 #[cfg(feature = "scripts")]
 pub use self::shebang::check as check_script;
+pub use self::source::Script;
 
 /// Checks whether a script can be run.
 #[cfg(not(feature = "scripts"))]
