@@ -346,20 +346,14 @@ impl Plan {
         self.last_bytes = self.buffer.len();
         let buffer = Bytes::from(std::mem::take(&mut self.buffer));
         let shared = std::mem::take(&mut self.shared);
-        self.apart_bytes = 0;
+        (self.apart_bytes, self.has_writes) = (0, false);
         let steps = std::mem::take(&mut self.steps);
         let mut updates = std::mem::take(&mut self.updates);
         let mut queries = std::mem::take(&mut self.queries);
         let mut replies = std::mem::take(&mut self.replies);
-        self.has_writes = false;
         if std::mem::take(&mut self.values) > 0 {
             // Their replies may contain the current values.
-            let updates = steps
-                .iter()
-                .filter(|step| matches!(step.verb, Verb::Update));
-            let keys = updates.map(|step| buffer.slice(step.key.clone()));
-            let proposer = coordinator.updater().proposer();
-            let held: usize = keys.map(|key| proposer.held_bytes(&key)).sum();
+            let held = held_by_updates(&steps, &buffer, coordinator);
             if held >= LARGE_BYTES {
                 // Boxed because the future is large and rarely needed.
                 Box::pin(output.reserve(held)).await;
@@ -447,6 +441,16 @@ impl Plan {
         self.buffer.extend_from_slice(bytes);
         start..self.buffer.len()
     }
+}
+
+/// The size of the values that this node holds for the keys that these steps update.
+fn held_by_updates(steps: &[Step], buffer: &Bytes, coordinator: &Coordinator) -> usize {
+    let updates = steps
+        .iter()
+        .filter(|step| matches!(step.verb, Verb::Update));
+    let keys = updates.map(|step| buffer.slice(step.key.clone()));
+    let proposer = coordinator.updater().proposer();
+    keys.map(|key| proposer.held_bytes(&key)).sum()
 }
 
 /// A running plan.
