@@ -388,9 +388,7 @@ fn replace_by(
             }
             other => out.push(other),
         }
-        if out.len() > meter.memory_max() {
-            return Err(Error::runtime("not enough memory"));
-        }
+        fits(out, meter)?;
     }
     Ok(())
 }

@@ -286,6 +286,8 @@ end, function(script)
   local value
   local is_ok, why = pcall(function() value = script() end)
   if is_ok then return value end
+  -- A limit, and not an error of the script: `caught` ends it.
+  if why == "not enough memory" then caught(why) end
   local text = type(why) == "table" and rawget(why, "err")
   if type(text) == "string" or type(text) == "number" then raise(text) end
   if type(why) == "table" then why = "table" end

@@ -178,6 +178,14 @@ fn caught(lua: &Lua, why: Value, meter: &Meter) -> mlua::Result<Value> {
     if let Some(ended) = meter.ended() {
         return Err(Error::external(ended));
     }
+    let is_memory = match &why {
+        Value::Error(error) => matches!(root(error), Error::MemoryError(_)),
+        Value::String(text) => *text == NO_MEMORY,
+        _ => false,
+    };
+    if is_memory {
+        return Err(Error::external(meter.out_of_memory()));
+    }
     match why {
         Value::Error(error) => match root(&error).downcast_ref::<Raised>() {
             // As in Redis 7.
@@ -460,6 +468,8 @@ fn time(now: Millis) -> Reply {
 const NOT_READ_ONLY: &str = "ERR Can not execute a script with write flag using *_ro command.";
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
+/// The error that Lua catches when an allocation is refused. The prelude knows it too.
+const NO_MEMORY: &str = "not enough memory";
 const PRELUDE: &str = include_str!("prelude.lua");
 /// Small enough to stop a script in time even if it does only slow steps, such as joining long
 /// strings.

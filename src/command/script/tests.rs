@@ -73,6 +73,20 @@ fn memory_and_reply_follow_the_memory_limit_of_the_node() {
     }
 }
 
+/// Regression test: Lua's own error for a refused allocation counted as an error of the script.
+#[test]
+fn nothing_is_applied_of_a_script_that_runs_out_of_memory() {
+    let grow = "local s, t = ('x'):rep(1e6), {} for i = 1, 99 do t[i] = s .. i end";
+    for rest in [grow.to_owned(), format!("pcall(function() {grow} end)")] {
+        let source = format!("redis.call('set', KEYS[1], 'v') {rest}");
+        let words: [&[u8]; 4] = [b"EVAL", source.as_bytes(), b"1", b"k"];
+        let (mut state, limit) = (State::default(), Limit::of_steps().within(Some(0)));
+        let reply = eval_with(&mut state, &limit, &words);
+        let is_limit = matches!(&reply, Reply::Error(text) if text.contains("MiB of memory"));
+        assert!(is_limit && state.held().is_none(), "{source}: {reply:?}");
+    }
+}
+
 #[test]
 fn precompiled_code_is_refused() {
     // Bytecode as Lua dumps it. It is recognised by its beginning.
