@@ -275,6 +275,37 @@ fn names_defined_thrice(files: &BTreeMap<Module, String>) -> Vec<String> {
         .collect()
 }
 
+/// The lines on which a parameter of a function is a tuple pattern, which stands for several arguments.
+fn tuple_parameters(source: &str) -> Vec<usize> {
+    let code: String = source.lines().map(|line| bare(line) + "\n").collect();
+    let mut lines = Vec::new();
+    for (start, _) in code.match_indices("fn ") {
+        // The depth in brackets of any kind, whether the outermost hold the parameters, and the last character that is
+        // not white space.
+        let (mut depth, mut is_in_parameters, mut last) = (0, false, ' ');
+        for (at, letter) in code[start..].char_indices() {
+            let begins_parameter = is_in_parameters && depth == 1 && matches!(last, '(' | ',');
+            match letter {
+                '(' | '[' | '<' | '{' => {
+                    if letter == '(' && begins_parameter {
+                        lines.push(code[..start + at].matches('\n').count() + 1);
+                    }
+                    is_in_parameters |= letter == '(' && depth == 0;
+                    depth += 1;
+                }
+                '>' if last == '-' => {}
+                ')' | ']' | '>' | '}' => depth -= 1,
+                _ => {}
+            }
+            if is_in_parameters && depth <= 0 {
+                break;
+            }
+            last = if letter.is_whitespace() { last } else { letter };
+        }
+    }
+    lines
+}
+
 fn sources(dir: &Path) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).unwrap() {
@@ -324,6 +355,30 @@ fn the_source_follows_the_rules() {
         all.push(format!("a circle of imports: {}", circle.join(" -> ")));
     }
     assert!(all.is_empty(), "{}", all.join("\n"));
+}
+
+#[test]
+fn no_parameter_is_a_tuple_pattern() {
+    let wrong =
+        "fn f<T: Fn((u8, u8)) -> u8>(\n    (a, b): (T, u8),\n    c: u8, (d, e): (u8, u8),\n) {}";
+    assert_eq!(tuple_parameters(wrong), [2, 3]);
+    let right = "fn f(a: (u8, u8), b: Map<u8, (u8, u8)>) -> (u8, u8) { g(|(a, b)| a, (1, 2)) }";
+    assert!(tuple_parameters(right).is_empty());
+
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut found = Vec::new();
+    for path in sources(&root.join("src")) {
+        let lines = tuple_parameters(&fs::read_to_string(&path).unwrap());
+        let path = path.strip_prefix(root).unwrap().display();
+        found.extend(lines.iter().map(|line| format!("{path}:{line}")));
+    }
+    found.sort();
+    assert!(
+        found.is_empty(),
+        "{} parameters are tuple patterns; use plain arguments or a named struct:\n{}",
+        found.len(),
+        found.join("\n")
+    );
 }
 
 /// With that flag in a configuration of cargo, `cargo install` would build another program than the tests do.
