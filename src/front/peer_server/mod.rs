@@ -109,7 +109,7 @@ impl PeerServer {
             }
             Operation::Evict(eviction) => encode(&self.service.evict(&eviction), out),
             Operation::Channels(kind, pattern, after) => {
-                self.list_channels((kind, pattern), after.map(|after| &after[..]), out);
+                self.list_channels(kind, pattern, after.map(|after| &after[..]), out);
             }
             Operation::Subscribers(kind, names) => self.count_subscribers(kind, names, out),
             Operation::Hold(databases, number) => self.hold(databases, number, context.wall, out),
@@ -159,7 +159,7 @@ impl PeerServer {
     }
 
     /// Delivers a message to the subscribers on this node.
-    fn deliver(&self, (kind, channel): (ChannelKind, &[u8]), message: Bytes) -> Answer<'static> {
+    fn deliver(&self, kind: ChannelKind, channel: &[u8], message: Bytes) -> Answer<'static> {
         let receivers = self.channels.get().map_or(0, |channels| {
             let channel = Bytes::copy_from_slice(channel);
             let now = self.service.clock.monotonic();
@@ -171,7 +171,8 @@ impl PeerServer {
     /// Lists the channels that clients of this node are subscribed to.
     fn list_channels(
         &self,
-        (kind, pattern): (ChannelKind, &[u8]),
+        kind: ChannelKind,
+        pattern: &[u8],
         after: Option<&[u8]>,
         out: &mut Vec<u8>,
     ) {
@@ -671,13 +672,17 @@ impl PeerServer {
             };
             is_complete &= match operation {
                 Operation::Publish(channel, message) => {
-                    let channel = (ChannelKind::Channel, &channel[..]);
-                    encode(&self.deliver(channel, share(frame, message)), out);
+                    encode(
+                        &self.deliver(ChannelKind::Channel, channel, share(frame, message)),
+                        out,
+                    );
                     true
                 }
                 Operation::PublishSharded(channel, message) => {
-                    let channel = (ChannelKind::Shard, &channel[..]);
-                    encode(&self.deliver(channel, share(frame, message)), out);
+                    encode(
+                        &self.deliver(ChannelKind::Shard, channel, share(frame, message)),
+                        out,
+                    );
                     true
                 }
                 // Each may take a millisecond.

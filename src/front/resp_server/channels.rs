@@ -73,7 +73,7 @@ pub(super) async fn publish(
     let channel = Bytes::copy_from_slice(channel);
     let now = shared.env.clock.monotonic();
     let own = shared.channels.publish(kind, &channel, &message, now);
-    let others = shared.coordinator.publish((kind, &channel), &message);
+    let others = shared.coordinator.publish(kind, &channel, &message);
     number(own as u64 + others.await)
 }
 
@@ -93,7 +93,7 @@ async fn names(
             .names(kind, &compiled, after.as_deref(), &mut own.names);
         let others = shared
             .coordinator
-            .channel_names((kind, pattern), after.as_ref());
+            .channel_names(kind, pattern, after.as_ref());
         let mut lists = others.await;
         lists.push(own);
         // All nodes continue after the same name. What some have listed beyond it is listed again.

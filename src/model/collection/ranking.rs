@@ -267,7 +267,8 @@ fn put_name(names: &mut Runs, member: &[u8], score: Option<&[u8]>) {
 }
 
 /// The scores were checked when the value was decoded.
-fn score_of((_, score): Parts<'_>) -> Score {
+fn score_of(entry: Parts<'_>) -> Score {
+    let (_member, score) = entry;
     Score::decode(score).unwrap_or(Score(0.0))
 }
 

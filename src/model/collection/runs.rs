@@ -47,7 +47,8 @@ impl Form {
 
     /// The encoded size of an entry.
     #[must_use]
-    pub const fn bytes(self, (name, value): Parts<'_>) -> usize {
+    pub const fn bytes(self, entry: Parts<'_>) -> usize {
+        let (name, value) = entry;
         match self {
             Self::Fields => packed_bytes(name) + packed_bytes(value),
             Self::Pairs => short_bytes(name) + short_bytes(value),
@@ -55,7 +56,8 @@ impl Form {
         }
     }
 
-    fn put(self, (name, value): Parts<'_>, out: &mut BytesMut) {
+    fn put(self, entry: Parts<'_>, out: &mut BytesMut) {
+        let (name, value) = entry;
         match self {
             Self::Fields => {
                 put_part(name, out);
@@ -666,8 +668,8 @@ mod tests {
 
     use super::*;
 
-    fn entry((name, value): &(Vec<u8>, Vec<u8>)) -> Parts<'_> {
-        (name, value)
+    fn entry(owned: &(Vec<u8>, Vec<u8>)) -> Parts<'_> {
+        (&owned.0, &owned.1)
     }
 
     proptest! {

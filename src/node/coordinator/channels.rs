@@ -22,9 +22,9 @@ pub struct ChannelNames {
 
 impl Coordinator {
     /// Sends a message to the other reachable members. Returns how many of their clients received it.
-    pub async fn publish(&self, (kind, channel): (ChannelKind, &Bytes), message: &Bytes) -> u64 {
+    pub async fn publish(&self, kind: ChannelKind, channel: &Bytes, message: &Bytes) -> u64 {
         let mut operations = self.operations();
-        operations.push_sharing(&delivery((kind, channel), message), message);
+        operations.push_sharing(&delivery(kind, channel, message), message);
         let received = self.ask_members(&operations, |response| {
             Ok(match response.answers.read()? {
                 Answer::Delivered(clients) => u64::from(clients),
@@ -55,8 +55,7 @@ impl Coordinator {
         let sent = messages.chunks(MESSAGES_A_FRAME).map(|some| {
             let mut operations = self.operations();
             for message in some.iter().filter(has_readers) {
-                let to = (message.kind, &message.channel);
-                operations.push(&delivery(to, &message.text));
+                operations.push(&delivery(message.kind, &message.channel, &message.text));
             }
             inner.ask_all(&view, &operations, |_: &mut Response<'_>| Ok(()))
         });
@@ -66,7 +65,8 @@ impl Coordinator {
     /// The names of channels that match a pattern, from each of the other reachable members, after this name.
     pub async fn channel_names(
         &self,
-        (kind, pattern): (ChannelKind, &[u8]),
+        kind: ChannelKind,
+        pattern: &[u8],
         after: Option<&Bytes>,
     ) -> Vec<ChannelNames> {
         if !self.knows_channels() {
@@ -149,7 +149,7 @@ impl Coordinator {
 }
 
 /// The operation that delivers a message.
-fn delivery<'a>((kind, channel): (ChannelKind, &'a Bytes), text: &'a Bytes) -> Operation<'a> {
+fn delivery<'a>(kind: ChannelKind, channel: &'a Bytes, text: &'a Bytes) -> Operation<'a> {
     let (to, text) = (ByteSlice::new(channel), ByteSlice::new(text));
     match kind {
         ChannelKind::Shard => Operation::PublishSharded(to, text),

@@ -449,7 +449,8 @@ fn is_removed(member: Option<&Member>) -> bool {
     })
 }
 
-fn key_and_stamp((key, missed): &(bytes::Bytes, Missed)) -> (&[u8], Stamp) {
+fn key_and_stamp(hint: &(bytes::Bytes, Missed)) -> (&[u8], Stamp) {
+    let (key, missed) = hint;
     (key, missed.stamp())
 }
 

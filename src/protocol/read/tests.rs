@@ -453,12 +453,13 @@ proptest! {
     /// least r replies, r replicas hold it by then, and in the end all that replied do.
     #[test]
     fn replies_are_newest_and_held_by_a_quorum(
-        (held, r) in (1usize..6).prop_flat_map(|n| (prop::collection::vec(0u64..4, n), 1..=n)),
+        held_and_r in (1usize..6).prop_flat_map(|n| (prop::collection::vec(0u64..4, n), 1..=n)),
         whole in any::<prop::sample::Index>(),
         order in any::<u64>(),
         wants_record in any::<bool>(),
         frugal in any::<bool>(),
     ) {
+        let (held, r) = held_and_r;
         let n = held.len();
         let mut held = held;
         let want = if wants_record { Want::Record } else { Want::Summary };
