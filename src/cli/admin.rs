@@ -13,7 +13,7 @@ use clap::Args;
 use crate::client::{Certificates, Client};
 use crate::env::{Clock, SystemClock};
 use crate::front::admin::{self, AdminReply, AdminRequest};
-use crate::net::{CredentialFiles, Credentials, Role, ask_node};
+use crate::net::{CredentialFiles, Credentials, Role, call_node};
 use crate::node::coordinator::Action;
 use crate::node::status::KeyOwners;
 
@@ -51,7 +51,7 @@ pub struct AdminArgs {
 
 impl AdminArgs {
     /// Sends a request to the node. A refusal is returned as an error.
-    pub(super) fn ask(&self, request: &AdminRequest) -> anyhow::Result<AdminReply> {
+    pub(super) fn request(&self, request: &AdminRequest) -> anyhow::Result<AdminReply> {
         match &self.connect {
             None => send_to_socket(&self.socket()?, request),
             Some(address) => checked(self.send_to_address(address, request)?),
@@ -98,7 +98,7 @@ impl AdminArgs {
             return runtime.block_on(send_to_homes(credentials, address, request));
         }
         let request = admin::encode_request(request)?;
-        let answer = runtime.block_on(ask_node(&credentials, addr, &request))?;
+        let answer = runtime.block_on(call_node(&credentials, addr, &request))?;
         admin::decode_reply(&answer)
             .context("unexpected reply: the node runs another version of quorate")
     }

@@ -36,7 +36,7 @@ pub struct DoctorArgs {
 
 /// Runs the subcommand.
 pub fn run(args: &DoctorArgs, out: &mut dyn Write) -> anyhow::Result<()> {
-    let report = match args.admin.ask(&AdminRequest::Doctor) {
+    let report = match args.admin.request(&AdminRequest::Doctor) {
         Ok(AdminReply::Doctor(report)) => report,
         Ok(_) => bail!("unexpected reply: the node runs another version of quorate"),
         // The configuration on this machine is not that of a node on another one.

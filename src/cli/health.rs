@@ -40,7 +40,7 @@ pub struct DrainArgs {
 
 /// Prints whether the node is alive and ready.
 pub fn health(args: &HealthArgs, out: &mut dyn Write) -> anyhow::Result<()> {
-    let AdminReply::Ready(not_ready) = args.admin.ask(&AdminRequest::Ready)? else {
+    let AdminReply::Ready(not_ready) = args.admin.request(&AdminRequest::Ready)? else {
         bail!("unexpected reply: the node runs another version of quorate");
     };
     if args.admin.json {
@@ -61,7 +61,7 @@ pub fn drain(args: &DrainArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     let request = AdminRequest::Drain {
         is_stopping: !args.undo,
     };
-    let AdminReply::Drained = args.admin.ask(&request)? else {
+    let AdminReply::Drained = args.admin.request(&request)? else {
         bail!("unexpected reply: the node runs another version of quorate");
     };
     if args.admin.json {

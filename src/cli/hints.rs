@@ -85,7 +85,7 @@ pub fn run(args: &HintsArgs, out: &mut dyn Write) -> anyhow::Result<()> {
 }
 
 fn show(args: &StatusArgs, out: &mut dyn Write) -> anyhow::Result<()> {
-    let AdminReply::Hints(report) = args.admin.ask(&AdminRequest::Hints)? else {
+    let AdminReply::Hints(report) = args.admin.request(&AdminRequest::Hints)? else {
         bail!("unexpected reply: the node runs another version of quorate");
     };
     if args.admin.json {
@@ -216,7 +216,7 @@ fn none_for(node: &str, out: &mut dyn Write) -> anyhow::Result<()> {
 }
 
 fn count(admin: &AdminArgs, request: &AdminRequest) -> anyhow::Result<u64> {
-    match admin.ask(request)? {
+    match admin.request(request)? {
         AdminReply::HintsCount(count) => Ok(count),
         _ => bail!("unexpected reply: the node runs another version of quorate"),
     }

@@ -59,7 +59,7 @@ pub struct DelArgs {
 /// Prints the value of a key; fails when there is none.
 pub fn get(args: &GetArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     let key = args.key.clone().into_bytes();
-    let reply = args.admin.ask(&AdminRequest::Get { key })?;
+    let reply = args.admin.request(&AdminRequest::Get { key })?;
     if args.admin.json {
         writeln!(out, "{}", document(&args.key, reply)?)?;
         return Ok(());
@@ -152,7 +152,7 @@ pub fn set(args: &SetArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         value,
         ttl_ms,
     };
-    let AdminReply::Written = args.admin.ask(&request)? else {
+    let AdminReply::Written = args.admin.request(&request)? else {
         bail!(OTHER_VERSION)
     };
     if args.admin.json {
@@ -174,7 +174,7 @@ pub fn del(args: &DelArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         let request = AdminRequest::Delete {
             key: key.clone().into_bytes(),
         };
-        let AdminReply::Deleted(existed) = args.admin.ask(&request)? else {
+        let AdminReply::Deleted(existed) = args.admin.request(&request)? else {
             bail!(OTHER_VERSION);
         };
         deleted += u64::from(existed);

@@ -34,7 +34,7 @@ pub fn run(args: &MemoryArgs, out: &mut dyn Write) -> anyhow::Result<()> {
 }
 
 fn show(args: &MemoryArgs, out: &mut dyn Write) -> anyhow::Result<()> {
-    let AdminReply::Memory(report) = args.admin.ask(&AdminRequest::Memory)? else {
+    let AdminReply::Memory(report) = args.admin.request(&AdminRequest::Memory)? else {
         bail!("unexpected reply: the node runs another version of quorate");
     };
     if args.admin.json {

@@ -79,7 +79,7 @@ pub fn run(args: &RepairArgs, out: &mut dyn Write) -> anyhow::Result<()> {
 }
 
 fn report(admin: &AdminArgs) -> anyhow::Result<RepairReport> {
-    match admin.ask(&AdminRequest::Repairs)? {
+    match admin.request(&AdminRequest::Repairs)? {
         AdminReply::Repairs(report) => Ok(report),
         _ => bail!("unexpected reply: the node runs another version of quorate"),
     }
@@ -154,7 +154,7 @@ fn compare(args: &RunArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         partition: args.partition,
         peer: args.peer.clone(),
     };
-    let count = counted(args.admin.ask(&request)?)?;
+    let count = counted(args.admin.request(&request)?)?;
     let is_shown = !args.admin.json && std::io::stderr().is_terminal();
     let after = loop {
         let now = report(&args.admin)?;
@@ -165,7 +165,7 @@ fn compare(args: &RunArgs, out: &mut dyn Write) -> anyhow::Result<()> {
             break now;
         }
         if signals.has_come_within(POLL) {
-            let cancelled = counted(args.admin.ask(&AdminRequest::RepairStop)?)?;
+            let cancelled = counted(args.admin.request(&AdminRequest::RepairStop)?)?;
             if is_shown {
                 writeln!(std::io::stderr())?;
             }
@@ -216,7 +216,7 @@ fn compare(args: &RunArgs, out: &mut dyn Write) -> anyhow::Result<()> {
 }
 
 fn stop(admin: &AdminArgs, out: &mut dyn Write) -> anyhow::Result<()> {
-    let cancelled = counted(admin.ask(&AdminRequest::RepairStop)?)?;
+    let cancelled = counted(admin.request(&AdminRequest::RepairStop)?)?;
     if admin.json {
         writeln!(out, "{{\"cancelled\":{cancelled}}}")?;
     } else {

@@ -237,7 +237,7 @@ fn write_watched(text: &[u8], silence: Option<&str>, out: &mut dyn Write) -> std
 }
 
 fn ring(args: &ChangeArgs) -> anyhow::Result<RingStatus> {
-    match args.admin.ask(&AdminRequest::RingStatus)? {
+    match args.admin.request(&AdminRequest::RingStatus)? {
         AdminReply::RingStatus(ring) => Ok(ring),
         _ => bail!("unexpected reply: the node runs another version of quorate"),
     }
@@ -253,7 +253,7 @@ fn change(
     let mut joins = false;
     for request in requests {
         joins |= request == RingRequest::Join;
-        let AdminReply::RingRequested = args.admin.ask(&AdminRequest::Ring(request))? else {
+        let AdminReply::RingRequested = args.admin.request(&AdminRequest::Ring(request))? else {
             bail!("unexpected reply: the node runs another version of quorate");
         };
     }
@@ -367,7 +367,7 @@ fn plan(args: &PlanArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         joining,
         leaving: args.leave.clone(),
     };
-    let AdminReply::RingPlan(plan) = args.admin.ask(&request)? else {
+    let AdminReply::RingPlan(plan) = args.admin.request(&request)? else {
         bail!("unexpected reply: the node runs another version of quorate");
     };
     if args.admin.json {
@@ -401,7 +401,7 @@ fn plan(args: &PlanArgs, out: &mut dyn Write) -> anyhow::Result<()> {
 }
 
 fn status(args: &StatusArgs, out: &mut dyn Write) -> anyhow::Result<()> {
-    let AdminReply::RingStatus(ring) = args.admin.ask(&AdminRequest::RingStatus)? else {
+    let AdminReply::RingStatus(ring) = args.admin.request(&AdminRequest::RingStatus)? else {
         bail!("unexpected reply: the node runs another version of quorate");
     };
     if args.admin.json {
@@ -412,7 +412,8 @@ fn status(args: &StatusArgs, out: &mut dyn Write) -> anyhow::Result<()> {
 }
 
 fn staleness(args: &StatusArgs, out: &mut dyn Write) -> anyhow::Result<()> {
-    let AdminReply::RingStaleness(report) = args.admin.ask(&AdminRequest::RingStaleness)? else {
+    let AdminReply::RingStaleness(report) = args.admin.request(&AdminRequest::RingStaleness)?
+    else {
         bail!("unexpected reply: the node runs another version of quorate");
     };
     if args.admin.json {
@@ -477,7 +478,7 @@ fn owners(args: &OwnersArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     let request = AdminRequest::RingOwners {
         key: args.key.clone(),
     };
-    let AdminReply::RingOwners(owners) = args.admin.ask(&request)? else {
+    let AdminReply::RingOwners(owners) = args.admin.request(&request)? else {
         bail!("unexpected reply: the node runs another version of quorate");
     };
     if args.admin.json {

@@ -39,7 +39,7 @@ pub struct SlowlogArgs {
 /// Runs the subcommand.
 pub fn run(args: &SlowlogArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     if args.clear {
-        let AdminReply::SlowCleared(count) = args.admin.ask(&AdminRequest::SlowClear)? else {
+        let AdminReply::SlowCleared(count) = args.admin.request(&AdminRequest::SlowClear)? else {
             bail!("unexpected reply: the node runs another version of quorate");
         };
         match args.admin.json {
@@ -49,7 +49,7 @@ pub fn run(args: &SlowlogArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         return Ok(());
     }
     let count = if args.failed { usize::MAX } else { args.count };
-    let AdminReply::Slow(mut entries) = args.admin.ask(&AdminRequest::Slow { count })? else {
+    let AdminReply::Slow(mut entries) = args.admin.request(&AdminRequest::Slow { count })? else {
         bail!("unexpected reply: the node runs another version of quorate");
     };
     if args.failed {

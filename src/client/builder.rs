@@ -194,7 +194,10 @@ async fn assemble(
 ) -> Result<Client, ConnectError> {
     let (env, dialler): (_, Arc<dyn Dialler>) = (nodes.env.clone(), Arc::clone(&nodes.dialler));
     let failure = env.tasks.stop_on_drop();
-    let seed = nodes.ask_seeds().await.map_err(ConnectError::Unreachable)?;
+    let seed = nodes
+        .query_seeds()
+        .await
+        .map_err(ConnectError::Unreachable)?;
     let settings = seed.description.settings.clone();
 
     if seed.description.oldest_client > WIRE_VERSION {

@@ -54,7 +54,7 @@ impl Error {
             | RequestError::Update(UpdateError::Uncertain | UpdateError::AnswerLost) => {
                 Self::Uncertain(error.to_string())
             }
-            RequestError::Update(UpdateError::NotMade(why))
+            RequestError::Update(UpdateError::NotApplied(why))
                 if why.refusal.is_some_and(Refusal::is_final) =>
             {
                 Self::Refused(error_text(error))
@@ -62,7 +62,7 @@ impl Error {
             RequestError::Read(_)
             | RequestError::Contended
             | RequestError::ClockRefused(_)
-            | RequestError::Update(UpdateError::NotMade(_) | UpdateError::Locked) => {
+            | RequestError::Update(UpdateError::NotApplied(_) | UpdateError::Locked) => {
                 Self::Unavailable(error.to_string())
             }
             RequestError::Overloaded | RequestError::Update(UpdateError::Busy) => Self::Busy,

@@ -71,7 +71,7 @@ pub(super) struct Ticket {
 #[derive(Debug)]
 pub(super) struct Invalidation {
     /// When it was asked, and for which partitions.
-    pub(super) asked_at: Instant,
+    pub(super) requested_at: Instant,
     pub(super) interest: Vec<u8>,
     /// The hashes of the changed keys. `None`: any key may have changed.
     pub(super) changed: Option<Vec<u64>>,
@@ -191,7 +191,7 @@ impl NearCache {
         for key_hash in reply.changed.into_iter().flatten() {
             state.remove(key_hash);
         }
-        state.leases.insert(node, reply.asked_at);
+        state.leases.insert(node, reply.requested_at);
     }
 
     /// A node has left the ring.
@@ -274,11 +274,11 @@ mod tests {
         ] {
             let (near, view, now) = empty();
             let ticket = near.get(b"key", &view, now).unwrap_err();
-            let (asked_at, flushes) = (now.monotonic, Flushes::default());
+            let (requested_at, flushes) = (now.monotonic, Flushes::default());
             near.on_invalidation(
                 NodeTag(1),
                 Invalidation {
-                    asked_at,
+                    requested_at,
                     interest,
                     changed,
                     flushes,

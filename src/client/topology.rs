@@ -81,9 +81,12 @@ impl Nodes {
     }
 
     /// The description of the first seed that replies, or why none does.
-    pub(super) async fn ask_seeds(&self) -> Result<Described, Vec<String>> {
-        let mut replies: FuturesUnordered<_> =
-            self.seeds.iter().map(|seed| self.ask_seed(seed)).collect();
+    pub(super) async fn query_seeds(&self) -> Result<Described, Vec<String>> {
+        let mut replies: FuturesUnordered<_> = self
+            .seeds
+            .iter()
+            .map(|seed| self.query_seed(seed))
+            .collect();
         let mut reasons = Vec::new();
         while let Some(reply) = replies.next().await {
             match reply {
@@ -94,7 +97,7 @@ impl Nodes {
         Err(reasons)
     }
 
-    async fn ask_seed(&self, seed: &str) -> Result<Described, String> {
+    async fn query_seed(&self, seed: &str) -> Result<Described, String> {
         let dialled = self.dialler.dial(seed, None).await;
         let node = dialled.map_err(|error| format!("{seed}: {error}"))?;
         self.describe(node, 0).await.ok().flatten().ok_or_else(|| {
@@ -184,7 +187,7 @@ impl Topology {
         loop {
             sleep(PAUSE_MAX).await;
             let is_alone = self.reach.borrow().direct.is_empty();
-            if is_alone && let Ok(seed) = self.nodes.ask_seeds().await {
+            if is_alone && let Ok(seed) = self.nodes.query_seeds().await {
                 self.on_reply(seed.node, Some(seed.description));
             }
         }
@@ -221,7 +224,7 @@ impl Topology {
     async fn follow_changes(self: Arc<Self>, node: NodeTag, near: Arc<NearCache>) {
         let mut position = None;
         loop {
-            let (asked_at, interest) = (self.nodes.env.clock.monotonic(), near.interest());
+            let (requested_at, interest) = (self.nodes.env.clock.monotonic(), near.interest());
             let operation = Operation::Changes(position, ByteSlice::new(&interest));
             if let Ok(Some((next, changed, flushes))) =
                 self.nodes.ask(node, &operation, read_changes).await
@@ -230,7 +233,7 @@ impl Topology {
                 near.on_invalidation(
                     node,
                     Invalidation {
-                        asked_at,
+                        requested_at,
                         interest,
                         changed,
                         flushes,

@@ -256,12 +256,12 @@ async fn answer_encoded(request: &[u8], desk: &AdminDesk) -> Vec<u8> {
     encode_body(&reply).unwrap_or_default()
 }
 
-/// Encodes a request for [`crate::net::ask_node`].
+/// Encodes a request for [`crate::net::call_node`].
 pub fn encode_request(request: &AdminRequest) -> io::Result<Vec<u8>> {
     encode_body(request)
 }
 
-/// Decodes the reply that [`crate::net::ask_node`] has returned.
+/// Decodes the reply that [`crate::net::call_node`] has returned.
 pub fn decode_reply(body: &[u8]) -> io::Result<AdminReply> {
     decode(body)
 }

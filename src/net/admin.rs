@@ -89,7 +89,7 @@ async fn answer_one(
 }
 
 /// Sends an administration request to a node from another machine. Returns the encoded reply.
-pub async fn ask_node(
+pub async fn call_node(
     credentials: &Credentials,
     addr: SocketAddr,
     request: &[u8],

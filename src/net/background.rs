@@ -19,7 +19,7 @@ use super::SERVER_NAME;
 use super::hub::Hub;
 use super::lane::Frames;
 use super::link::{run_calls, serve_lanes};
-use super::peers::{CloseCode, Link, Made, Second};
+use super::peers::{CloseCode, Link, Opened, Second};
 use super::transport::PeerService;
 use crate::model::{NodeId, NodeTag, lock};
 
@@ -156,7 +156,7 @@ impl Hub {
         dialler: NodeTag,
         generation: u64,
     ) -> Arc<Link> {
-        let made = Made {
+        let made = Opened {
             dialler,
             since: self.env.clock.monotonic(),
             generation,

@@ -13,7 +13,7 @@ use tracing::warn;
 
 use super::lane::Frames;
 use super::link::call_lane;
-use super::peers::{CloseCode, Link, Made, Peers};
+use super::peers::{CloseCode, Link, Opened, Peers};
 use super::quic;
 use super::tls::{CLIENT_ALPN, SERVER_NAME, peer_identity, quic_client};
 use super::transport::{CallError, Lane, Operations, ReplySink, Transport};
@@ -97,7 +97,7 @@ impl ClientEndpoint {
             .map_err(|error| failed(&error))?;
         let node = peer_identity(&connection).map_err(|error| failed(&error))?;
         *lock(&self.last) = Some(connection.clone());
-        let made = Made {
+        let made = Opened {
             dialler: NodeTag::default(),
             since: self.env.clock.monotonic(),
             generation: 0,

@@ -20,7 +20,7 @@ use super::gossip::{GossipMessage, GossipNet};
 use super::hub::{Hub, NetStats, Services, Trust};
 use super::lane::Frames;
 use super::link::run_link;
-use super::peers::{CloseCode, Link, Made, PeerFacts, Peers, RACE_WINDOW};
+use super::peers::{CloseCode, Link, Opened, PeerFacts, Peers, RACE_WINDOW};
 use super::quic::{self, SOCKET_BUFFER_BYTES, socket_buffers, transport_config};
 use super::refusals::{Refusals, RefusedConnection};
 use super::tls::{
@@ -591,7 +591,7 @@ impl Hub {
         } else {
             id.tag()
         };
-        let made = Made {
+        let made = Opened {
             dialler,
             since: self.env.clock.monotonic(),
             generation,

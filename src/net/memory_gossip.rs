@@ -27,7 +27,7 @@ pub struct MemoryGossipEnd {
     id: NodeId,
     addr: SocketAddr,
     peers: watch::Receiver<Arc<BTreeMap<NodeId, SocketAddr>>>,
-    inbox: Mutex<Option<mpsc::Receiver<GossipMessage>>>,
+    queue: Mutex<Option<mpsc::Receiver<GossipMessage>>>,
 }
 
 #[derive(Debug, Default)]
@@ -42,7 +42,7 @@ struct State {
 struct Node {
     addr: SocketAddr,
     peers: watch::Sender<Arc<BTreeMap<NodeId, SocketAddr>>>,
-    inbox: mpsc::Sender<GossipMessage>,
+    queue: mpsc::Sender<GossipMessage>,
     table: Box<dyn Fn() -> Bytes + Send>,
     is_silent: bool,
 }
@@ -52,12 +52,12 @@ impl MemoryGossip {
     /// with their connections.
     #[must_use]
     pub fn join(&self, id: &NodeId, addr: SocketAddr) -> MemoryGossipEnd {
-        let (sender, inbox) = mpsc::channel(INBOX_MESSAGES_MAX);
+        let (sender, queue) = mpsc::channel(QUEUE_MESSAGES_MAX);
         let (peers, watched) = watch::channel(Arc::default());
         let node = Node {
             addr,
             peers,
-            inbox: sender,
+            queue: sender,
             table: Box::new(Bytes::new),
             is_silent: false,
         };
@@ -75,7 +75,7 @@ impl MemoryGossip {
             id: id.clone(),
             addr,
             peers: watched,
-            inbox: Mutex::new(Some(inbox)),
+            queue: Mutex::new(Some(queue)),
         }
     }
 
@@ -176,10 +176,10 @@ impl GossipNet for MemoryGossipEnd {
         *state.sent.entry(self.id.clone()).or_default() += message.len() as u64;
         let found = state
             .dial(self, to)
-            .and_then(|to| state.nodes.get(&to).map(|node| node.inbox.clone()));
-        if let Some(inbox) = found {
+            .and_then(|to| state.nodes.get(&to).map(|node| node.queue.clone()));
+        if let Some(queue) = found {
             // With a full inbox the message is lost, as with a full queue to a peer.
-            drop(inbox.try_send(GossipMessage {
+            drop(queue.try_send(GossipMessage {
                 from: self.id.clone(),
                 from_addr: self.addr,
                 body: message,
@@ -188,7 +188,7 @@ impl GossipNet for MemoryGossipEnd {
     }
 
     fn take_gossip(&self) -> Option<mpsc::Receiver<GossipMessage>> {
-        lock(&self.inbox).take()
+        lock(&self.queue).take()
     }
 
     fn meet(&self, id: &NodeId, addr: SocketAddr) {
@@ -230,4 +230,4 @@ fn pair(one: &NodeId, other: &NodeId) -> (NodeId, NodeId) {
 }
 
 /// The same as the size of the endpoint's gossip inbox; further messages are lost.
-const INBOX_MESSAGES_MAX: usize = 1_024;
+const QUEUE_MESSAGES_MAX: usize = 1_024;

@@ -26,7 +26,7 @@ mod tls;
 mod transport;
 mod trust;
 
-pub use admin::{AdminCallError, ask_node};
+pub use admin::{AdminCallError, call_node};
 pub use background::CLIENTS_MAX;
 pub use client::{ClientEndpoint, DialError, Dialler};
 pub use endpoint::{Config, Endpoint, NetError};

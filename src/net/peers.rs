@@ -74,7 +74,7 @@ pub(super) enum Second {
 
 /// How a connection was made.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Made {
+pub(super) struct Opened {
     /// Which of the two nodes dialled.
     pub(super) dialler: NodeTag,
     pub(super) since: Instant,
@@ -86,7 +86,7 @@ impl Link {
     pub(super) fn new(
         id: NodeId,
         connection: Connection,
-        made: Made,
+        made: Opened,
         frame_bytes_max: usize,
         frames: &Arc<Frames>,
     ) -> (Self, mpsc::Receiver<Bytes>) {

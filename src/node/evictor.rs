@@ -206,8 +206,15 @@ impl Message {
                 _ => Sent::Done,
             })
         };
-        let (to, deadline) = ((home, Lane::Bulk), now.monotonic + CALL_MAX);
-        let reply = call(&self.transport, to, &operations, deadline, read);
+        let deadline = now.monotonic + CALL_MAX;
+        let reply = call(
+            &self.transport,
+            home,
+            Lane::Bulk,
+            &operations,
+            deadline,
+            read,
+        );
         drop(operations);
         let sent = match reply {
             Ok(reply) => reply.await,

@@ -97,7 +97,7 @@ async fn a_linearizable_write_without_a_majority_changes_nothing() {
     let first = ring.first_home();
     ring.isolate(first);
     let outcome = ring.run_at(Level::Linearizable, first, set("new")).await;
-    let Outcome::Failed(error @ RequestError::Update(UpdateError::NotMade(_))) = outcome else {
+    let Outcome::Failed(error @ RequestError::Update(UpdateError::NotApplied(_))) = outcome else {
         panic!("{outcome:?}")
     };
     assert!(error.to_string().contains("nothing was changed"), "{error}");

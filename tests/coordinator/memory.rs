@@ -19,7 +19,7 @@ impl Ring {
 fn refusal(outcome: &Outcome) -> Option<Refusal> {
     match outcome {
         Outcome::Failed(RequestError::Write(quorum)) => quorum.refusal,
-        Outcome::Failed(RequestError::Update(UpdateError::NotMade(quorum))) => quorum.refusal,
+        Outcome::Failed(RequestError::Update(UpdateError::NotApplied(quorum))) => quorum.refusal,
         other => panic!("{other:?}"),
     }
 }

@@ -26,7 +26,7 @@ async fn an_update_waits_only_for_homes_that_were_reachable_a_moment_ago() {
     tokio::time::sleep(Duration::from_secs(6)).await;
     let begun = SystemClock.monotonic();
     let outcome = ring.run_at(Level::Linearizable, 0, write("never")).await;
-    let Outcome::Failed(RequestError::Update(UpdateError::NotMade(why))) = outcome else {
+    let Outcome::Failed(RequestError::Update(UpdateError::NotApplied(why))) = outcome else {
         panic!("{outcome:?}")
     };
     assert_eq!((why.got, why.need), (1, 2));

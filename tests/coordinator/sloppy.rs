@@ -132,7 +132,7 @@ async fn there_are_no_stand_ins_for_strict_quorums_and_linearizable_writes() {
     let refused = away.ring.run_at(Level::Linearizable, away.homes[0], set);
     assert!(matches!(
         refused.await,
-        Outcome::Failed(RequestError::Update(UpdateError::NotMade(_)))
+        Outcome::Failed(RequestError::Update(UpdateError::NotApplied(_)))
     ));
     assert_eq!(away.hints(), 0);
 }

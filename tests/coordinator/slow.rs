@@ -127,7 +127,7 @@ async fn scripts_are_refused_and_change_nothing_when_the_queue_is_full() {
     .await;
     let refused = matches!(
         outcome,
-        Outcome::Failed(RequestError::Update(UpdateError::NotMade(_)))
+        Outcome::Failed(RequestError::Update(UpdateError::NotApplied(_)))
     );
     assert!(refused, "{outcome:?}");
     drop(gates);

@@ -247,7 +247,7 @@ impl World {
             }
             // The reply says that it was not applied: its value must never be read.
             Some(Outcome::Failed(RequestError::Update(
-                UpdateError::NotMade(_) | UpdateError::Busy,
+                UpdateError::NotApplied(_) | UpdateError::Busy,
             ))) => {
                 return None;
             }

@@ -61,7 +61,7 @@ impl Tally {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Fate {
     Made,
-    NotMade,
+    NotApplied,
     Open,
 }
 
@@ -159,7 +159,7 @@ impl World {
         let (fate, replies) = match reply {
             Some(Ok(Reply::Array(replies))) => (Fate::Made, replies),
             Some(Err(RequestError::Update(error))) => (fate(error), Vec::new()),
-            Some(Err(RequestError::Overloaded)) => (Fate::NotMade, Vec::new()),
+            Some(Err(RequestError::Overloaded)) => (Fate::NotApplied, Vec::new()),
             _ => (Fate::Open, Vec::new()),
         };
         Some(Ran {
@@ -328,10 +328,10 @@ struct Ran {
 
 const fn fate(error: UpdateError) -> Fate {
     match error {
-        UpdateError::NotMade(_)
+        UpdateError::NotApplied(_)
         | UpdateError::Busy
         | UpdateError::Locked
-        | UpdateError::Mergeable => Fate::NotMade,
+        | UpdateError::Mergeable => Fate::NotApplied,
         UpdateError::Uncertain => Fate::Open,
         UpdateError::AnswerLost => Fate::Made,
     }
@@ -421,7 +421,7 @@ impl History {
                 continue;
             };
             let must_be = entry.fate == Fate::Made && entry.end < audit.call;
-            let must_not_be = entry.fate == Fate::NotMade || entry.call > audit.end;
+            let must_not_be = entry.fate == Fate::NotApplied || entry.call > audit.end;
             if least != most || most > 1 || (must_be && most == 0) || (must_not_be && most > 0) {
                 return Err(format!(
                     "entry {number} is there {read:?} times: {entry:?} {audit:?}"
@@ -442,7 +442,7 @@ impl History {
             transfers: count(&|entry| entry.fate == Fate::Made && entry.accounts.len() > 1),
             single: count(&|entry| entry.fate == Fate::Made && entry.accounts.len() == 1),
             uncertain: count(&|entry| entry.fate == Fate::Open),
-            failed: count(&|entry| entry.fate == Fate::NotMade),
+            failed: count(&|entry| entry.fate == Fate::NotApplied),
             audits: self.audits.len() as u64,
             ..Tally::default()
         }

@@ -149,7 +149,7 @@ impl World {
             Some(Outcome::Written) => Seen::Written,
             Some(Outcome::Value(value)) => Seen::Value(value.as_ref().map(number)),
             Some(Outcome::Failed(
-                RequestError::Update(UpdateError::NotMade(_) | UpdateError::Busy)
+                RequestError::Update(UpdateError::NotApplied(_) | UpdateError::Busy)
                 | RequestError::Read(_),
             )) => Seen::Nothing,
             _ => Seen::Open,

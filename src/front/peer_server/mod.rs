@@ -264,12 +264,12 @@ impl PeerServer {
     ) -> Result<LateResponse, FrameError> {
         let mut operations = FrameReader::new(frame);
         let _header: RequestHeader<'_> = operations.read()?;
-        let mut pledges = Vec::new();
+        let mut all_pending = Vec::new();
         for _ in 0..header.count {
             let Operation::Update(key, updates) = operations.read()? else {
                 return Err(FrameError::Mixed);
             };
-            pledges.push(self.submit(key, updates)?);
+            all_pending.push(self.submit(key, updates)?);
         }
         header.is_complete = false;
         let (replica, tasks) = (Arc::clone(&self.service.replica), self.tasks.clone());
@@ -279,8 +279,8 @@ impl PeerServer {
         Ok(Box::pin(async move {
             let mut out = Vec::new();
             let frame = ResponseFrame::start(&header, &mut out);
-            for pledge in pledges {
-                let updated = match pledge {
+            for pending in all_pending {
+                let updated = match pending {
                     // The node is stopping.
                     Ok(outcome) => outcome.await.unwrap_or(Updated::Unknown),
                     Err(answer) => {
@@ -289,7 +289,7 @@ impl PeerServer {
                     }
                 };
                 let count = match &updated {
-                    Updated::Made(replies) => replies.len(),
+                    Updated::Applied(replies) => replies.len(),
                     _ => 0,
                 };
                 let mut outcome = encoded(updated, &tasks).await;
@@ -780,7 +780,7 @@ fn finish(frame: ResponseFrame, replica: &Replica, is_complete: bool, out: &mut 
 /// take milliseconds.
 async fn encoded(updated: Updated, tasks: &Tasks) -> Vec<u8> {
     let is_long = match &updated {
-        Updated::Made(replies) => replies.iter().map(Reply::bytes).sum::<usize>() >= LARGE_BYTES,
+        Updated::Applied(replies) => replies.iter().map(Reply::bytes).sum::<usize>() >= LARGE_BYTES,
         _ => false,
     };
     let encode_all = move || {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::request::Asked;
+use super::request::CallOutcome;
 use super::together::ALONE_BYTES;
 use super::{UpdateError, budget};
 use crate::command::{Change, Reply};
@@ -26,13 +26,13 @@ pub(super) struct Attempt {
     /// How many homes would refuse again if they were retried.
     pub(super) refused_for_good: usize,
     /// Why the last home that refused it did so.
-    pub(super) not_made: QuorumNotMet,
+    pub(super) not_applied: QuorumNotMet,
 }
 
 /// The results of the first updates, at least one. The others were not started.
 pub(super) type Results = Vec<Result<Reply, UpdateError>>;
 
-pub(super) fn made(replies: Vec<Reply>) -> Results {
+pub(super) fn applied(replies: Vec<Reply>) -> Results {
     replies.into_iter().map(Ok).collect()
 }
 
@@ -67,29 +67,29 @@ impl Attempt {
     /// Decides what to do after a home's answer.
     pub(super) fn judge(
         &mut self,
-        asked: Asked,
+        outcome: CallOutcome,
         value_bytes_max: usize,
         renewed: impl FnOnce() -> HlcTime,
     ) -> Judged {
-        match asked {
+        match outcome {
             // The home has not started them, and no other home was asked meanwhile.
-            Asked::Larger(bytes) if bytes.min(value_bytes_max) > self.value_bytes => {
+            CallOutcome::Larger(bytes) if bytes.min(value_bytes_max) > self.value_bytes => {
                 self.value_bytes = bytes.min(value_bytes_max);
                 return Judged::SameAgain;
             }
-            Asked::Larger(_) => {}
-            Asked::HomeReply(Updated::Made(replies)) if !replies.is_empty() => {
-                return Judged::Over(Ok(made(replies)));
+            CallOutcome::Larger(_) => {}
+            CallOutcome::HomeReply(Updated::Applied(replies)) if !replies.is_empty() => {
+                return Judged::Over(Ok(applied(replies)));
             }
-            Asked::HomeReply(Updated::Lost(count @ 1..)) => {
+            CallOutcome::HomeReply(Updated::Lost(count @ 1..)) => {
                 return Judged::Over(Ok(lost(count, self.updates.changes.len())));
             }
-            Asked::HomeReply(Updated::NotMade(why)) => {
-                self.not_made = why;
+            CallOutcome::HomeReply(Updated::NotApplied(why)) => {
+                self.not_applied = why;
                 self.refused_for_good += usize::from(is_for_good(why));
             }
             // No other home ever had them and this one has not applied them, so they can be given a new start time.
-            Asked::HomeReply(Updated::TooOld) if !self.updates.is_open => {
+            CallOutcome::HomeReply(Updated::TooOld) if !self.updates.is_open => {
                 self.updates.begun = renewed();
                 if !std::mem::replace(&mut self.is_renewed, true) {
                     return Judged::SameAgain;
@@ -99,36 +99,40 @@ impl Attempt {
                     return Judged::Over(Err(UpdateError::Busy));
                 }
             }
-            Asked::HomeReply(Updated::TooOld) => return Judged::Over(Err(UpdateError::Uncertain)),
+            CallOutcome::HomeReply(Updated::TooOld) => {
+                return Judged::Over(Err(UpdateError::Uncertain));
+            }
             // An empty result is invalid and means as little as no answer: they may have been applied.
-            Asked::HomeReply(Updated::Made(_) | Updated::Lost(_) | Updated::Unknown)
-            | Asked::Silent => {
+            CallOutcome::HomeReply(Updated::Applied(_) | Updated::Lost(_) | Updated::Unknown)
+            | CallOutcome::Silent => {
                 self.updates.is_open = true;
                 // A script that may have made one home unresponsive is not sent to the next one.
                 if self.has_script() {
                     return Judged::Over(Err(UpdateError::Uncertain));
                 }
             }
-            Asked::Unreached => {}
+            CallOutcome::Unreached => {}
         }
         Judged::Next
     }
 
     /// The error when no other home is tried.
-    pub(super) const fn given_up(&self) -> UpdateError {
+    pub(super) const fn last_error(&self) -> UpdateError {
         match self.updates.is_open {
             true => UpdateError::Uncertain,
-            false => UpdateError::NotMade(self.not_made),
+            false => UpdateError::NotApplied(self.not_applied),
         }
     }
 
     /// Whether other homes are preferred for a while.
-    pub(super) fn is_to_avoid(asked: &Asked) -> bool {
-        match asked {
-            Asked::HomeReply(updated) if *updated == Updated::refused(Refusal::NoVote) => true,
-            Asked::HomeReply(Updated::NotMade(why)) => is_for_good(*why),
-            Asked::HomeReply(_) | Asked::Larger(_) => false,
-            Asked::Unreached | Asked::Silent => true,
+    pub(super) fn is_to_avoid(outcome: &CallOutcome) -> bool {
+        match outcome {
+            CallOutcome::HomeReply(updated) if *updated == Updated::refused(Refusal::NoVote) => {
+                true
+            }
+            CallOutcome::HomeReply(Updated::NotApplied(why)) => is_for_good(*why),
+            CallOutcome::HomeReply(_) | CallOutcome::Larger(_) => false,
+            CallOutcome::Unreached | CallOutcome::Silent => true,
         }
     }
 }

@@ -115,7 +115,7 @@ impl Proposing {
             };
         }
         match op.outcomes().0.pop()?.1 {
-            Updated::Made(made) => match made.into_iter().next_back()? {
+            Updated::Applied(applied) => match applied.into_iter().next_back()? {
                 Reply::Seen(Some((value, ..)), _) => Some(value),
                 _ => None,
             },

@@ -66,17 +66,17 @@ impl<'a> Homes<'a> {
     }
 
     /// Asks all homes to promise a ballot. Returns the reply of this node's own copy, if it is a home.
-    pub(super) fn ask_promise(
+    pub(super) fn send_prepare(
         &self,
         ballot: Version,
         deadline: Instant,
         queue: &ReplyQueue,
     ) -> Option<HomeReply> {
         let key = ByteSlice::new(self.key.bytes);
-        let ask = Operation::Promise(key, to_wire(ballot), self.ring);
-        self.send(&ask, &NO_VALUE, ballot, deadline, queue);
+        let request = Operation::Promise(key, to_wire(ballot), self.ring);
+        self.send(&request, &NO_VALUE, ballot, deadline, queue);
         let home = self.own()?;
-        Some(self.serve(&ask, home, ballot))
+        Some(self.serve(&request, home, ballot))
     }
 
     /// Runs an operation on this node's own copy, as one of the homes.
@@ -106,13 +106,13 @@ impl<'a> Homes<'a> {
             return;
         };
         if tag != self.parts.self_tag {
-            let ask = Operation::ReadLarge(ByteSlice::new(self.key.bytes));
+            let request = Operation::ReadLarge(ByteSlice::new(self.key.bytes));
             let waiting = Waiting {
                 home,
                 ballot,
                 queue: queue.clone(),
             };
-            return Outbox::send_alone(self.parts, tag, &ask, deadline, waiting);
+            return Outbox::send_alone(self.parts, tag, &request, deadline, waiting);
         }
         if let Some(record) = self.parts.replica.collection(self.key) {
             return queue.push(HomeReply::Fetched {
@@ -158,7 +158,7 @@ impl<'a> Homes<'a> {
     }
 
     /// Sends a result to the other homes, to be accepted. If it is long, they get only what has changed.
-    pub(super) fn give(&self, proposed: &Proposed, deadline: Instant, queue: &ReplyQueue) {
+    pub(super) fn send_accept(&self, proposed: &Proposed, deadline: Instant, queue: &ReplyQueue) {
         let lineage = proposed.lineage.encode();
         if let Some((base, change)) = self.change(proposed) {
             let record = RecordRef {
@@ -167,17 +167,17 @@ impl<'a> Homes<'a> {
             };
             let proposal = WireProposal::new(record, &lineage, proposed.next).on(proposed.base);
             let key = ByteSlice::new(self.key.bytes);
-            let give = Operation::AcceptChange(key, proposal, base, self.ring);
+            let accept = Operation::AcceptChange(key, proposal, base, self.ring);
             for (home, &tag) in self.homes.iter().enumerate() {
                 if tag != self.parts.self_tag {
                     let waiting = self.waiting(home, proposed.record.version, queue);
-                    Outbox::send_alone(self.parts, tag, &give, deadline, waiting);
+                    Outbox::send_alone(self.parts, tag, &accept, deadline, waiting);
                 }
             }
             return;
         }
-        let (give, value) = self.accept(proposed, &lineage);
-        self.send(&give, value, proposed.record.version, deadline, queue);
+        let (accept, value) = self.accept(proposed, &lineage);
+        self.send(&accept, value, proposed.record.version, deadline, queue);
     }
 
     /// What the other homes get instead of the whole value, and of which state they must hold that.
@@ -187,7 +187,7 @@ impl<'a> Homes<'a> {
     }
 
     /// Sends the whole result to a home that does not hold the state that was changed.
-    pub(super) fn give_whole(
+    pub(super) fn send_whole(
         &self,
         home: usize,
         proposed: &Proposed,
@@ -195,10 +195,10 @@ impl<'a> Homes<'a> {
         queue: &ReplyQueue,
     ) {
         let lineage = proposed.lineage.encode();
-        let (give, _) = self.accept(proposed, &lineage);
+        let (accept, _) = self.accept(proposed, &lineage);
         if let Some(&tag) = self.homes.get(home) {
             let waiting = self.waiting(home, proposed.record.version, queue);
-            Outbox::send_alone(self.parts, tag, &give, deadline, waiting);
+            Outbox::send_alone(self.parts, tag, &accept, deadline, waiting);
         }
     }
 
@@ -211,7 +211,7 @@ impl<'a> Homes<'a> {
     }
 
     /// The same for this node's own copy. Returns its reply, unless that comes later.
-    pub(super) fn give_here(&self, proposed: &Proposed, queue: &ReplyQueue) -> Option<HomeReply> {
+    pub(super) fn accept_here(&self, proposed: &Proposed, queue: &ReplyQueue) -> Option<HomeReply> {
         let (home, ballot) = (self.own()?, proposed.record.version);
         if let Body::Large(large) = &proposed.record.body {
             let service = &self.parts.service;
@@ -225,12 +225,12 @@ impl<'a> Homes<'a> {
             ));
         }
         let lineage = proposed.lineage.encode();
-        let (give, value) = self.accept(proposed, &lineage);
+        let (accept, value) = self.accept(proposed, &lineage);
         if is_large(proposed) {
-            self.serve_large(&give, value, home, ballot, queue);
+            self.serve_large(&accept, value, home, ballot, queue);
             return None;
         }
-        Some(self.serve(&give, home, ballot))
+        Some(self.serve(&accept, home, ballot))
     }
 
     /// The operation that sends a result, and the value in it.

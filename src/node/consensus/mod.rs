@@ -42,7 +42,7 @@ use thiserror::Error;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use self::attempt::{Attempt, Judged, Results, lost, made};
+use self::attempt::{Attempt, Judged, Results, applied, lost};
 use self::begun::Begun;
 
 #[cfg(feature = "server")]
@@ -51,7 +51,7 @@ pub use self::large::UPDATED_BYTES_MAX;
 pub(in crate::node) use self::parts::Parts;
 pub use self::proposer::{Proposer, ProposerStats};
 use self::reach::{LastChange, reach};
-use self::request::{Asked, Replied, read_updated};
+use self::request::{CallOutcome, Replied, read_updated};
 use self::routes::Route;
 pub(in crate::node) use self::steps::LockWait;
 use self::together::{KEYS_TOGETHER_MAX, Tried};
@@ -73,7 +73,7 @@ pub enum UpdateError {
         "{} of {} home nodes needed for the update answered{}; nothing was changed",
         .0.got, .0.need, .0.refusal.map(|refusal| format!(" ({refusal})")).unwrap_or_default()
     )]
-    NotMade(QuorumNotMet),
+    NotApplied(QuorumNotMet),
     /// It may have been applied, or may still be.
     #[error(
         "the home nodes stopped answering while the update was being made: it may have taken effect \
@@ -152,7 +152,7 @@ impl Updater {
         self.check_key(key)?;
         if change.wire_version() > self.0.parts.replica.oldest_peer() {
             // The home that decides could not read it.
-            return Err(UpdateError::NotMade(QuorumNotMet {
+            return Err(UpdateError::NotApplied(QuorumNotMet {
                 need: 1,
                 got: 0,
                 refusal: Some(Refusal::EarlierVersion),
@@ -240,11 +240,11 @@ impl Updater {
                 return;
             };
             match tried {
-                Tried::Made(updates, updated) => {
+                Tried::Applied(updates, updated) => {
                     let results = match updated {
-                        Updated::Made(replies) => Ok(made(replies)),
+                        Updated::Applied(replies) => Ok(applied(replies)),
                         Updated::Lost(count) => Ok(lost(count, updates.changes.len())),
-                        Updated::NotMade(_) | Updated::Unknown | Updated::TooOld => {
+                        Updated::NotApplied(_) | Updated::Unknown | Updated::TooOld => {
                             Err(UpdateError::Uncertain)
                         }
                     };
@@ -420,7 +420,7 @@ impl Updater {
             updates,
             is_renewed: false,
             refused_for_good: 0,
-            not_made: QuorumNotMet {
+            not_applied: QuorumNotMet {
                 need: 1,
                 got: 0,
                 refusal: None,
@@ -436,15 +436,15 @@ impl Updater {
             let now = parts.env.clock.monotonic();
             let deadline = attempt.started + attempt.time(parts.timeout);
             if now >= deadline {
-                return Err(attempt.given_up());
+                return Err(attempt.last_error());
             }
             let reach = self.reach(key);
             if reach.got >= reach.need || self.0.last_change.is_recent(now) {
                 cut_off_at = None;
             } else if now >= *cut_off_at.get_or_insert(now + CUT_OFF_FOR) {
                 // No majority is reachable, and waiting does not help.
-                attempt.not_made = reach;
-                return Err(attempt.given_up());
+                attempt.not_applied = reach;
+                return Err(attempt.last_error());
             }
             let home = match cut_off_at {
                 None => self.first_home(key, &tried, attempt.is_own_first),
@@ -454,7 +454,7 @@ impl Updater {
             let Some(home) = home else {
                 if attempt.refused_for_good > 0 && attempt.refused_for_good == tried.len() {
                     // All of them would refuse again. A home that was tried before may have applied it.
-                    return Err(attempt.given_up());
+                    return Err(attempt.last_error());
                 }
                 // All homes were tried. Meanwhile the membership may change, or a home may complete its sync.
                 tried.clear();
@@ -471,16 +471,16 @@ impl Updater {
             } else {
                 self.patience(home, now, &attempt).min(deadline)
             };
-            let asked = match is_own {
-                true => self.ask_here(key, &attempt).await,
-                false => self.ask(home, key, &attempt, end).await,
+            let outcome = match is_own {
+                true => self.submit_here(key, &attempt).await,
+                false => self.forward(home, key, &attempt, end).await,
             };
             tried.push(home);
-            if Attempt::is_to_avoid(&asked) {
+            if Attempt::is_to_avoid(&outcome) {
                 self.avoid(home, now);
             }
             let value_bytes_max = parts.replica.value_bytes_max();
-            match attempt.judge(asked, value_bytes_max, || self.renewed()) {
+            match attempt.judge(outcome, value_bytes_max, || self.renewed()) {
                 Judged::Over(result) => return result,
                 Judged::SameAgain => _ = tried.pop(),
                 Judged::Next => {}
@@ -539,18 +539,26 @@ impl Updater {
         self.avoided().insert(home, now + AVOIDED_FOR);
     }
 
-    async fn ask_here(&self, key: &Bytes, attempt: &Attempt) -> Asked {
+    async fn submit_here(&self, key: &Bytes, attempt: &Attempt) -> CallOutcome {
         let (updates, until) = (attempt.updates.clone(), self.until(attempt));
         match self.0.proposer.submit(key.clone(), updates, until) {
-            Ok(reply_rx) => reply_rx.await.map_or(Asked::Silent, Asked::HomeReply),
-            Err(refusal) => Asked::HomeReply(Updated::refused(refusal)),
+            Ok(reply_rx) => reply_rx
+                .await
+                .map_or(CallOutcome::Silent, CallOutcome::HomeReply),
+            Err(refusal) => CallOutcome::HomeReply(Updated::refused(refusal)),
         }
     }
 
-    async fn ask(&self, home: NodeTag, key: &Bytes, attempt: &Attempt, end: Instant) -> Asked {
+    async fn forward(
+        &self,
+        home: NodeTag,
+        key: &Bytes,
+        attempt: &Attempt,
+        end: Instant,
+    ) -> CallOutcome {
         let parts = &self.0.parts;
-        let Some(operations) = self.question(key, attempt).await else {
-            return Asked::Unreached;
+        let Some(operations) = self.update_request(key, attempt).await else {
+            return CallOutcome::Unreached;
         };
         // The reply may be as long as the value.
         let lane = match operations.bytes().max(attempt.value_bytes) {
@@ -565,7 +573,7 @@ impl Updater {
         let sent = parts.env.clock.monotonic();
         let called = call(&parts.transport, home, lane, &operations, end, read);
         let Ok(replied) = called else {
-            return Asked::Unreached;
+            return CallOutcome::Unreached;
         };
         if lane == Lane::Foreground {
             parts.hedging.on_sent(home, sent);
@@ -575,16 +583,16 @@ impl Updater {
             _ => timeout_at(end, replied).await.ok(),
         };
         let Some(replied) = replied else {
-            return Asked::Silent;
+            return CallOutcome::Silent;
         };
         match replied {
-            Err(CallError::ConnectionLost | CallError::TimedOut) => return Asked::Silent,
+            Err(CallError::ConnectionLost | CallError::TimedOut) => return CallOutcome::Silent,
             Ok(_) | Err(_) => parts.hedging.on_sign(home),
         }
         match replied {
-            Ok(Replied::Read(asked)) => asked,
+            Ok(Replied::Read(outcome)) => outcome,
             Ok(Replied::Long(updated)) => self.read(updated).await,
-            Err(_) => Asked::Unreached,
+            Err(_) => CallOutcome::Unreached,
         }
     }
 
@@ -610,17 +618,17 @@ impl Updater {
     }
 
     /// Decodes long replies on a background thread: all fields of a large hash take milliseconds.
-    async fn read(&self, updated: Bytes) -> Asked {
+    async fn read(&self, updated: Bytes) -> CallOutcome {
         let read = move || FrameReader::new(&updated).read::<Updated>();
         match self.0.parts.env.tasks.offload(read).await {
-            Ok(Ok(updated)) => Asked::HomeReply(updated),
+            Ok(Ok(updated)) => CallOutcome::HomeReply(updated),
             // The home runs another version, or this node is stopping: the same as no answer.
-            Ok(Err(_)) | Err(_) => Asked::HomeReply(Updated::Unknown),
+            Ok(Err(_)) | Err(_) => CallOutcome::HomeReply(Updated::Unknown),
         }
     }
 
     /// The request to a home. `None`: this node is stopping.
-    async fn question(&self, key: &Bytes, attempt: &Attempt) -> Option<Operations> {
+    async fn update_request(&self, key: &Bytes, attempt: &Attempt) -> Option<Operations> {
         let parts = &self.0.parts;
         let all = attempt.updates.changes.clone();
         let encode_all = move || {

@@ -7,7 +7,7 @@ use crate::protocol::Updated;
 use crate::wire::{Answer, FrameError, FrameReader};
 
 /// The result of a request to one home.
-pub(super) enum Asked {
+pub(super) enum CallOutcome {
     HomeReply(Updated),
     /// It has not started them: the value is longer than the request said, and has this many bytes.
     Larger(usize),
@@ -19,7 +19,7 @@ pub(super) enum Asked {
 
 /// A home's reply.
 pub(super) enum Replied {
-    Read(Asked),
+    Read(CallOutcome),
     /// The result of the updates, still encoded.
     Long(Bytes),
 }
@@ -29,10 +29,10 @@ pub(super) fn read_updated(response: &mut Response<'_>) -> Result<Replied, Frame
         Answer::Updated(updated) if updated.len() >= LARGE_BYTES => {
             return Ok(Replied::Long(response.frame.slice_ref(updated)));
         }
-        Answer::Updated(updated) => Asked::HomeReply(FrameReader::new(updated).read()?),
-        Answer::Refused(refusal) => Asked::HomeReply(Updated::refused(refusal)),
-        Answer::Larger(bytes) => Asked::Larger(usize::try_from(bytes).unwrap_or(usize::MAX)),
+        Answer::Updated(updated) => CallOutcome::HomeReply(FrameReader::new(updated).read()?),
+        Answer::Refused(refusal) => CallOutcome::HomeReply(Updated::refused(refusal)),
+        Answer::Larger(bytes) => CallOutcome::Larger(usize::try_from(bytes).unwrap_or(usize::MAX)),
         // Not a valid answer to this request: the same as none.
-        _ => Asked::HomeReply(Updated::Unknown),
+        _ => CallOutcome::HomeReply(Updated::Unknown),
     }))
 }

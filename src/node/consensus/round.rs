@@ -36,7 +36,7 @@ pub(super) struct Round<'a> {
 
 impl Round<'_> {
     /// A request starts that sends this many bytes to each home.
-    pub(super) fn begin_question(&mut self, now: Instant, bytes: usize) {
+    pub(super) fn begin_request(&mut self, now: Instant, bytes: usize) {
         self.budget.on_move(bytes);
         self.end = self.budget.round_end(now, bytes);
         self.large.clear();

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
-use super::attempt::{Attempt, made};
+use super::attempt::{Attempt, applied};
 use super::routes::Route;
 use super::together::Tried;
 use super::{UpdateError, Updater};
@@ -88,8 +88,8 @@ impl Updater {
             }
         }
         let report = |number: usize, tried| {
-            if let Tried::Made(_, Updated::Made(replies)) = tried {
-                results[places[number]] = made(replies).into_iter().next();
+            if let Tried::Applied(_, Updated::Applied(replies)) = tried {
+                results[places[number]] = applied(replies).into_iter().next();
             }
         };
         // Boxed: its state is large.
@@ -137,7 +137,7 @@ impl Updater {
             let result = result.unwrap_or(Err(UpdateError::Uncertain));
             let is_final = match result {
                 Ok(_) => true,
-                Err(UpdateError::NotMade(why)) => why.refusal.is_some_and(Refusal::is_final),
+                Err(UpdateError::NotApplied(why)) => why.refusal.is_some_and(Refusal::is_final),
                 Err(_) => false,
             };
             let now = env.clock.monotonic();

@@ -50,7 +50,7 @@ enum Message {
 struct Proposer {
     queue: VecDeque<Updates>,
     op: Option<UpdateOp>,
-    standing: Option<HeldPromise>,
+    held_promise: Option<HeldPromise>,
 }
 
 struct Coordinator {
@@ -159,7 +159,7 @@ impl World {
             return;
         }
         match updated {
-            Updated::Made(_) | Updated::Lost(_) => {
+            Updated::Applied(_) | Updated::Lost(_) => {
                 self.acknowledged.push(updates.id);
                 self.go_on(number);
             }
@@ -170,7 +170,7 @@ impl World {
                 coordinator.is_renewed = true;
                 self.send(number);
             }
-            Updated::NotMade(_) => self.next_home(number),
+            Updated::NotApplied(_) => self.next_home(number),
             Updated::Unknown => {
                 coordinator.updates.is_open = true;
                 self.next_home(number);
@@ -203,8 +203,8 @@ impl World {
                     let home = self.home();
                     self.stores[home].release(key(), ballot);
                 }
-                let (outcomes, standing) = op.outcomes();
-                self.proposers[proposer].standing = standing;
+                let (outcomes, held_promise) = op.outcomes();
+                self.proposers[proposer].held_promise = held_promise;
                 for (updates, updated) in outcomes {
                     self.on_updated(proposer, &updates, &updated);
                 }
@@ -226,9 +226,9 @@ impl World {
         }
         let mut op = UpdateOp::new(PLAN, this.queue.drain(..).collect());
         let next = self.next();
-        let action = match self.proposers[proposer].standing.take() {
-            Some(standing) => {
-                let action = op.begin_standing(standing, Millis(10_000));
+        let action = match self.proposers[proposer].held_promise.take() {
+            Some(held_promise) => {
+                let action = op.begin_with_promise(held_promise, Millis(10_000));
                 evaluate(&mut op, Some(action), next).unwrap_or(action)
             }
             None => UpdateAction::Retry {
@@ -349,7 +349,8 @@ impl World {
                     _ => self.messages.swap_remove(place),
                 };
                 if dice != 5 {
-                    self.deliver(message);
+                    let (proposer, home, message) = message;
+                    self.deliver(proposer, home, message);
                 }
             }
         }
@@ -375,8 +376,8 @@ impl World {
         self.clock += 1_000;
         self.proposers[0].queue.push_back(look);
         self.begin(0);
-        while let Some(message) = self.messages.pop() {
-            self.deliver(message);
+        while let Some((proposer, home, message)) = self.messages.pop() {
+            self.deliver(proposer, home, message);
         }
         let newest = (0..HOMES).filter_map(|home| {
             self.stores[home].read(key(), Millis(10_000), |held: Option<RecordRef<'_>>| {

@@ -28,7 +28,7 @@ use crate::store::PREFETCH_KEYS;
 #[derive(Debug)]
 pub(super) enum Tried {
     /// They were applied, as far as there are replies.
-    Made(Updates, Updated),
+    Applied(Updates, Updated),
     /// They are still to be decided.
     Left {
         updates: Updates,
@@ -169,9 +169,9 @@ impl Proposer {
             own_waits: false,
         };
         op.begin(ballot, self.now());
-        round.begin_question(begun, 0);
+        round.begin_request(begun, 0);
         self.stats().prepares.fetch_add(1, Ordering::Relaxed);
-        let own = round.homes.ask_promise(ballot, round.end, replies);
+        let own = round.homes.send_prepare(ballot, round.end, replies);
         let mut item = Box::new(Item { place, op, round });
         let step = own.map_or(Step::Waits, |own| self.on_reply_together(&mut item, own));
         Ok((item, step))
@@ -192,7 +192,7 @@ impl Proposer {
         loop {
             let next = match action {
                 UpdateAction::Evaluate => self.evaluate_at_once(op, round),
-                UpdateAction::Accept => match self.give(op, round) {
+                UpdateAction::Accept => match self.send_accept(op, round) {
                     Some(own) => self.on_reply(op, own, round),
                     None => None,
                 },
@@ -219,11 +219,11 @@ impl Proposer {
             unreachable!("there is one outcome for the updates of one key");
         };
         match updated {
-            Updated::Made(_) | Updated::Lost(_) => {
+            Updated::Applied(_) | Updated::Lost(_) => {
                 self.stats().count(&updates, &updated);
-                Tried::Made(updates, updated)
+                Tried::Applied(updates, updated)
             }
-            Updated::Unknown | Updated::NotMade(_) | Updated::TooOld => {
+            Updated::Unknown | Updated::NotApplied(_) | Updated::TooOld => {
                 // A result that contains them may still be decided.
                 updates.is_open |= matches!(updated, Updated::Unknown);
                 Tried::Left {

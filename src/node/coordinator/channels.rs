@@ -25,7 +25,7 @@ impl Coordinator {
     pub async fn publish(&self, kind: ChannelKind, channel: &Bytes, message: &Bytes) -> u64 {
         let mut operations = self.operations();
         operations.push_sharing(&delivery(kind, channel, message), message);
-        let received = self.ask_members(&operations, |response| {
+        let received = self.call_members(&operations, |response| {
             Ok(match response.answers.read()? {
                 Answer::Delivered(clients) => u64::from(clients),
                 _ => 0,
@@ -57,7 +57,7 @@ impl Coordinator {
             for message in some.iter().filter(has_readers) {
                 operations.push(&delivery(message.kind, &message.channel, &message.text));
             }
-            inner.ask_all(&view, &operations, |_: &mut Response<'_>| Ok(()))
+            inner.call_all(&view, &operations, |_: &mut Response<'_>| Ok(()))
         });
         sent.collect()
     }
@@ -75,7 +75,7 @@ impl Coordinator {
         let mut operations = self.operations();
         let after = after.map(|after| ByteSlice::new(after));
         operations.push(&Operation::Channels(kind, ByteSlice::new(pattern), after));
-        self.ask_members(&operations, |response| {
+        self.call_members(&operations, |response| {
             Ok(match response.answers.read()? {
                 Answer::Channels(names, next) => {
                     let names: Vec<&ByteSlice> = FrameReader::new(names).read()?;
@@ -98,14 +98,14 @@ impl Coordinator {
             return sums;
         }
         // Longer names have no subscribers. They would make the frame too long, which closes the connection.
-        let is_asked = |name: &&[u8]| name.len() <= CHANNEL_BYTES_MAX;
+        let is_contacted = |name: &&[u8]| name.len() <= CHANNEL_BYTES_MAX;
         let mut encoded = Vec::new();
-        let wanted = names.iter().copied().filter(is_asked);
+        let wanted = names.iter().copied().filter(is_contacted);
         let wanted: Vec<&ByteSlice> = wanted.map(ByteSlice::new).collect();
         encode(&wanted, &mut encoded);
         let mut operations = self.operations();
         operations.push(&Operation::Subscribers(kind, ByteSlice::new(&encoded)));
-        let counted = self.ask_members(&operations, |response| {
+        let counted = self.call_members(&operations, |response| {
             Ok(match response.answers.read()? {
                 Answer::Subscribers(counts) => FrameReader::new(counts).read::<Vec<u32>>()?,
                 _ => Vec::new(),
@@ -113,7 +113,7 @@ impl Coordinator {
         });
         for counts in counted.await {
             let asked = sums.iter_mut().zip(names);
-            let asked = asked.filter(|(_, name)| is_asked(name));
+            let asked = asked.filter(|(_, name)| is_contacted(name));
             for ((sum, _), count) in asked.zip(counts) {
                 *sum += u64::from(count);
             }
@@ -132,13 +132,13 @@ impl Coordinator {
     }
 
     /// Asks the other reachable members. Returns the answers that arrive in time.
-    async fn ask_members<T: Send + 'static>(
+    async fn call_members<T: Send + 'static>(
         &self,
         operations: &Operations,
         read: impl Fn(&mut Response<'_>) -> Result<T, FrameError> + Send + Sync + 'static,
     ) -> Vec<T> {
         let inner = &self.0;
-        let mut replies = inner.ask_all(&self.view(), operations, read);
+        let mut replies = inner.call_all(&self.view(), operations, read);
         let deadline = inner.env.clock.monotonic() + inner.config.timeout;
         let mut answers = Vec::new();
         while let Ok(Some((_, answer))) = timeout_at(deadline, replies.recv()).await {

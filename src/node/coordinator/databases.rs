@@ -131,7 +131,7 @@ impl Inner {
         if let Ok(newest) = self.replica.hold(databases, number, clock.now()) {
             self.pass(newest, self.self_tag, complete, &mut held);
         }
-        let mut replies = self.ask_all(&view, &operations, |response| {
+        let mut replies = self.call_all(&view, &operations, |response| {
             Ok(match response.answers.read()? {
                 Answer::Held(newest, complete) => Some((newest, complete.to_vec())),
                 _ => None,
@@ -191,7 +191,7 @@ impl Inner {
             .flush_held(databases, up_to, number, clock.now());
         let is_kept = self.handoff.keep_flushes();
         let replica = Arc::clone(&self.replica);
-        let mut replies = self.ask_all(view, &operations, move |response| {
+        let mut replies = self.call_all(view, &operations, move |response| {
             let is_done = matches!(response.answers.read()?, Answer::Flushed);
             if is_done {
                 replica.share_flush(databases, up_to);
@@ -227,7 +227,7 @@ impl Inner {
             .replica
             .flush_held(none, Version::default(), number, now);
         // Where it does not arrive, the hold expires soon.
-        drop(self.ask_all(view, &operations, |response| {
+        drop(self.call_all(view, &operations, |response| {
             response.answers.read::<Answer<'_>>().map(|_| ())
         }));
     }
@@ -282,7 +282,7 @@ impl Inner {
         operations.push(&Operation::Count(
             u8::try_from(database.number()).unwrap_or(0),
         ));
-        let mut replies = self.ask_all(&view, &operations, |response| {
+        let mut replies = self.call_all(&view, &operations, |response| {
             let Answer::Counts(counts) = response.answers.read()? else {
                 return Ok(None);
             };
@@ -316,7 +316,7 @@ impl Inner {
 
     /// Sends a request to every other reachable member. Returns their replies, until all have
     /// replied or the deadline has passed.
-    pub(super) fn ask_all<T: Send + 'static>(
+    pub(super) fn call_all<T: Send + 'static>(
         &self,
         view: &View,
         operations: &Operations,

@@ -20,7 +20,7 @@ pub fn error_text(error: RequestError) -> String {
         }) => format!("TOOBIG {refusal}; nothing was written"),
         RequestError::Read(quorum)
         | RequestError::Write(quorum)
-        | RequestError::Update(UpdateError::NotMade(quorum))
+        | RequestError::Update(UpdateError::NotApplied(quorum))
             if matches!(
                 quorum.refusal,
                 Some(Refusal::TooBig | Refusal::ExceedsMemory)
@@ -34,7 +34,7 @@ pub fn error_text(error: RequestError) -> String {
             refusal: Some(Refusal::OutOfMemory),
             ..
         })
-        | RequestError::Update(UpdateError::NotMade(QuorumNotMet {
+        | RequestError::Update(UpdateError::NotApplied(QuorumNotMet {
             refusal: Some(Refusal::OutOfMemory),
             ..
         })) => OUT_OF_MEMORY.to_owned(),

@@ -298,7 +298,7 @@ impl Item {
 
     /// The request, to be retried as an update: a read that a concurrent update prevented, or a change of expiry while the
     /// homes change. Not a read at level `one`, where nothing is repaired before the reply.
-    pub(super) fn look(&self) -> Option<Request> {
+    pub(super) fn as_update(&self) -> Option<Request> {
         match &self.operation {
             Op::Read(_) => {
                 (self.wanted.level != Level::One || self.is_unclear()).then(|| self.read_request())

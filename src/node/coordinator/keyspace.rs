@@ -111,7 +111,7 @@ impl Inner {
         page: &mut KeyPage,
         received_bytes: &mut usize,
     ) -> Result<u64, RequestError> {
-        let replies = self.ask_keys(view, partitions, page.next, limit).await;
+        let replies = self.request_keys(view, partitions, page.next, limit).await;
         *received_bytes += replies.bytes();
         let now = self.replica.now(self.env.clock.wall()).millis();
         let count = view.params().partitions.count();
@@ -139,7 +139,7 @@ impl Inner {
 
     /// Requests the keys of partitions from their homes, until r homes of each have replied or no
     /// further reply can come.
-    async fn ask_keys(
+    async fn request_keys(
         &self,
         view: &View,
         partitions: &[PartitionId],

@@ -247,7 +247,7 @@ pub struct Ran {
     /// Reads to be repeated, with their positions, in order: they have no outcome yet.
     deferred: Vec<(usize, Request, Deferred)>,
     /// Reads that a concurrent update prevented, with their positions: they are retried as updates.
-    looks: Vec<(usize, Request)>,
+    prevented: Vec<(usize, Request)>,
 }
 
 impl Ran {
@@ -256,7 +256,7 @@ impl Ran {
             outcomes: Vec::with_capacity(requests.min(WINDOW_MAX)),
             sloppy_writes: 0,
             deferred: Vec::new(),
-            looks: Vec::new(),
+            prevented: Vec::new(),
         }
     }
 }
@@ -440,10 +440,10 @@ impl Coordinator {
         let (mut all_pending, mut others) = (Vec::new(), Vec::new());
         for request in requests {
             if is_update(&request) {
-                let (change, form) = change(request.action);
+                let (change, shape) = change(request.action);
                 let script = script_of(&request.key, &change);
                 let pending = self.0.updater.submit(&request.key, change);
-                all_pending.push(Some((pending, form, script)));
+                all_pending.push(Some((pending, shape, script)));
             } else {
                 all_pending.push(None);
                 others.push(request);
@@ -458,10 +458,10 @@ impl Coordinator {
         let mut of_others = of_others.outcomes.into_iter().enumerate();
         for pending in all_pending {
             match pending {
-                Some((pending, form, script)) => {
+                Some((pending, shape, script)) => {
                     let reply = self.wait_for_update(pending).await;
                     let reply = self.with_other_keys(reply, script).await;
-                    ran.outcomes.push(form.outcome(reply));
+                    ran.outcomes.push(shape.outcome(reply));
                 }
                 // There is one outcome for each request that is not an update.
                 None => {
@@ -511,7 +511,7 @@ impl Coordinator {
     /// Runs requests that are not updates. Reads of large values are deferred.
     async fn run_plain(&self, requests: Vec<Request>, room: usize, ran: &mut Ran) {
         Batch::run(&self.0, requests, room, ran).await;
-        if !ran.looks.is_empty() {
+        if !ran.prevented.is_empty() {
             Box::pin(self.retry_as_updates(ran)).await;
         }
     }
@@ -525,7 +525,7 @@ impl Coordinator {
             return Box::pin(self.run_merging(requests, Some(bytes), ran)).await;
         }
         Box::pin(Batch::run_large(&self.0, requests, bytes, ran)).await;
-        if !ran.looks.is_empty() {
+        if !ran.prevented.is_empty() {
             Box::pin(self.retry_as_updates(ran)).await;
         }
     }
@@ -562,22 +562,22 @@ impl Coordinator {
     /// Retries requests as updates. For reads that a concurrent update prevented, it is one that changes nothing: only
     /// some replicas held the value that was found, and the others had promised not to accept it any more.
     async fn retry_as_updates(&self, ran: &mut Ran) {
-        let looks = std::mem::take(&mut ran.looks).into_iter();
+        let prevented = std::mem::take(&mut ran.prevented).into_iter();
         // A retry may have read it since.
         let is_open =
             |place| ran.outcomes.get(place) == Some(&Outcome::Failed(RequestError::Contended));
-        let looks = looks.filter(|(place, _)| is_open(*place));
+        let prevented = prevented.filter(|(place, _)| is_open(*place));
         // All at the same time: one after the other, they could take a timeout each.
-        let submitted: Vec<_> = looks
+        let submitted: Vec<_> = prevented
             .map(|(place, request)| {
-                let (change, form) = change(request.action);
+                let (change, shape) = change(request.action);
                 let is_read = matches!(change, Change::Read);
                 let pending = self.0.updater.submit(&request.key, change);
-                (place, request.key, is_read, form, pending)
+                (place, request.key, is_read, shape, pending)
             })
             .collect();
         let mut retries = Retries::new(&self.0);
-        for (place, key, is_read, form, pending) in submitted {
+        for (place, key, is_read, shape, pending) in submitted {
             let mut reply = self.wait_for_update(pending).await;
             let is_open = |reply: &Result<Reply, UpdateError>| {
                 let open = [UpdateError::Uncertain, UpdateError::AnswerLost];
@@ -591,7 +591,7 @@ impl Coordinator {
             if !is_open(&reply)
                 && let Some(outcome) = ran.outcomes.get_mut(place)
             {
-                *outcome = form.outcome(reply);
+                *outcome = shape.outcome(reply);
             }
         }
     }
@@ -722,7 +722,7 @@ fn is_update(request: &Request) -> bool {
 
 /// How the reply to an update becomes an outcome.
 #[derive(Debug, Clone, Copy)]
-enum Form {
+enum OutcomeShape {
     Update,
     Write,
     Delete,
@@ -731,19 +731,19 @@ enum Form {
     Summary,
 }
 
-fn change(action: Action) -> (Change, Form) {
+fn change(action: Action) -> (Change, OutcomeShape) {
     match action {
-        Action::Get => (Change::Read, Form::Get),
+        Action::Get => (Change::Read, OutcomeShape::Get),
         // A delta never becomes an update.
-        Action::Summary | Action::Merge(_) => (Change::Read, Form::Summary),
-        Action::Set { value, expires_at } => (Change::Set(value, expires_at), Form::Write),
-        Action::Delete => (Change::Delete, Form::Delete),
-        Action::Expire { at } => (Change::Expire(at), Form::Expire),
-        Action::Update(change) => (change, Form::Update),
+        Action::Summary | Action::Merge(_) => (Change::Read, OutcomeShape::Summary),
+        Action::Set { value, expires_at } => (Change::Set(value, expires_at), OutcomeShape::Write),
+        Action::Delete => (Change::Delete, OutcomeShape::Delete),
+        Action::Expire { at } => (Change::Expire(at), OutcomeShape::Expire),
+        Action::Update(change) => (change, OutcomeShape::Update),
     }
 }
 
-impl Form {
+impl OutcomeShape {
     fn outcome(self, reply: Result<Reply, UpdateError>) -> Outcome {
         let reply = match reply {
             Ok(reply) => reply,

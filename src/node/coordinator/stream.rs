@@ -196,7 +196,7 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
             outcomes,
             deferred,
             sloppy_writes,
-            looks: _,
+            prevented: _,
         } = ran;
         self.sloppy_writes += sloppy_writes;
         // Each read whose value did not fit has cost a summary for nothing: next time start about as many as did fit.

@@ -112,7 +112,7 @@ impl Coordinator {
                     });
                 }
                 Err(RequestError::Update(error)) => return Err(error),
-                Err(RequestError::Read(error)) => return Err(UpdateError::NotMade(error)),
+                Err(RequestError::Read(error)) => return Err(UpdateError::NotApplied(error)),
                 Err(_) => return Err(UpdateError::Busy),
             };
         }
@@ -160,7 +160,7 @@ impl Coordinator {
         database: Database,
         pattern: &[u8],
     ) -> Result<Vec<Bytes>, RequestError> {
-        let too_many = RequestError::Update(UpdateError::NotMade(QuorumNotMet {
+        let too_many = RequestError::Update(UpdateError::NotApplied(QuorumNotMet {
             need: 1,
             got: 0,
             refusal: Some(Refusal::TooBig),

@@ -62,6 +62,15 @@ pub struct Context<'a> {
     pub is_own: bool,
 }
 
+impl Context<'_> {
+    const fn caller(&self) -> Caller {
+        Caller {
+            wall: self.wall,
+            is_own: self.is_own,
+        }
+    }
+}
+
 /// The ring by which a caller chose the home nodes.
 #[derive(Debug, Default)]
 pub struct CallerRing {
@@ -112,10 +121,10 @@ impl ReplicaService {
             return refuse(Refusal::OtherRing);
         }
         match *operation {
-            Operation::Read(_) if let Some(large) = self.large_summary(key) => reply(
-                Answer::Summary(Some(large)),
-                self.replica.is_complete(key.partition),
-            ),
+            Operation::Read(_) if let Some(large) = self.large_summary(key) => {
+                let is_complete = self.replica.is_complete(key.partition);
+                reply(Answer::Summary(Some(large)), is_complete)
+            }
             Operation::Read(_) => {
                 self.read_own(key, reply, |record| record_answer(record, context.room > 0))
             }
@@ -129,14 +138,13 @@ impl ReplicaService {
             }
             Operation::Write(_, record) => {
                 let record = RecordRef::from(record);
-                let written = self
-                    .check(record.version, context.is_own)
-                    .and_then(|()| self.replica.write(key, record, wall));
+                let checked = self.check(record.version, context.is_own);
+                let written = checked.and_then(|()| self.replica.write(key, record, wall));
                 reply(write_answer(written), true)
             }
             Operation::Restore(_, record, floor) => {
-                let record = RecordRef::from(record);
-                let written = self.replica.restore(key, record, from_wire(floor), wall);
+                let floor = from_wire(floor);
+                let written = self.replica.restore(key, record.into(), floor, wall);
                 reply(write_answer(written), true)
             }
             Operation::Expire(_, expiry, of) => {
@@ -155,9 +163,8 @@ impl ReplicaService {
                 reply(accept_answer(accepted), true)
             }
             Operation::AcceptChange(_, proposal, base, ring) => {
-                let is_own = context.is_own;
-                let caller = Caller { wall, is_own };
-                let accepted = self.change_entries(key, proposed(&proposal), base, ring, caller);
+                let accepted =
+                    self.change_entries(key, proposed(&proposal), base, ring, context.caller());
                 reply(accept_answer(accepted), true)
             }
             Operation::State(_, wanted) if context.room > 0 => self.read_state(key, wanted, reply),

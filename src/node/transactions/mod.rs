@@ -222,7 +222,7 @@ impl Transactions {
     async fn read(&self, work: &mut Work) -> Attempted {
         let (first, second) = match self.read_once(&work.keys).await {
             Ok(first) => (first, self.read_once(&work.keys).await),
-            Err(error) => return Attempted::Failed(not_made(error)),
+            Err(error) => return Attempted::Failed(not_applied(error)),
         };
         let is_same = |second: &[Seen]| {
             let mut both = first.iter().zip(second);
@@ -231,7 +231,7 @@ impl Transactions {
         match second {
             Ok(second) if is_same(&second) => {}
             Ok(_) => return Attempted::Contended,
-            Err(error) => return Attempted::Failed(not_made(error)),
+            Err(error) => return Attempted::Failed(not_applied(error)),
         }
         let ran = self.evaluate(work, first).await;
         match ran {
@@ -407,7 +407,7 @@ impl Transactions {
             }
             let now = env.clock.monotonic();
             if now >= until || !updater.is_ring_changing(now) {
-                return Err(UpdateError::NotMade(reach(0)));
+                return Err(UpdateError::NotApplied(reach(0)));
             }
             sleep_until(now + PAUSE).await;
         }
@@ -425,7 +425,7 @@ impl Transactions {
             let steps = some.iter().map(|&key| (key.clone(), Step::Lock(lock)));
             let replies = self.0.parts.updater.steps(steps.collect(), until).await;
             for (key, reply) in some.iter().zip(replies) {
-                let reply = reply.map_err(|error| Attempted::Failed(not_made(error)))?;
+                let reply = reply.map_err(|error| Attempted::Failed(not_applied(error)))?;
                 all.push(Seen::of(key, reply).ok_or(Attempted::Contended)?);
             }
             self.check_read(Seen::bytes(&all))
@@ -454,7 +454,7 @@ impl Transactions {
                         }
                     }
                     Ok(reply) => break Seen::of(key, reply),
-                    Err(error) => return Err(Attempted::Failed(not_made(error))),
+                    Err(error) => return Err(Attempted::Failed(not_applied(error))),
                 }
             };
             all.push(seen.ok_or(Attempted::Contended)?);
@@ -506,7 +506,7 @@ impl Transactions {
             (Ok(Reply::Step(StepReply::Committed(_))), _) => {}
             (Ok(_), error) => {
                 self.unlock(keys, id, &[], until).await;
-                return error.map_or(Ok(false), |error| Err(not_made(error)));
+                return error.map_or(Ok(false), |error| Err(not_applied(error)));
             }
             (Err(_), _) => {
                 // A node that finds a lock asks the decision record, so nobody may use it again.
@@ -653,7 +653,7 @@ const fn bytes_of(written: &(Bytes, Write)) -> usize {
 }
 
 const fn refused(refusal: Refusal) -> UpdateError {
-    UpdateError::NotMade(QuorumNotMet {
+    UpdateError::NotApplied(QuorumNotMet {
         need: 1,
         got: 0,
         refusal: Some(refusal),
@@ -661,13 +661,13 @@ const fn refused(refusal: Refusal) -> UpdateError {
 }
 
 /// The error of a transaction that is not committed. Whether one of its steps was carried out does not matter then.
-const fn not_made(error: UpdateError) -> UpdateError {
+const fn not_applied(error: UpdateError) -> UpdateError {
     match error {
-        UpdateError::NotMade(_)
+        UpdateError::NotApplied(_)
         | UpdateError::Busy
         | UpdateError::Locked
         | UpdateError::Mergeable => error,
-        UpdateError::Uncertain | UpdateError::AnswerLost => UpdateError::NotMade(QuorumNotMet {
+        UpdateError::Uncertain | UpdateError::AnswerLost => UpdateError::NotApplied(QuorumNotMet {
             need: 1,
             got: 0,
             refusal: None,

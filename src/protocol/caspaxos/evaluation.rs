@@ -95,12 +95,12 @@ impl Evaluation {
             self.of
                 .iter()
                 .map(|updates| match lineage.verdict(updates.id, updates.begun) {
-                    Verdict::Made(replies) => Updated::Made(replies),
+                    Verdict::Applied(replies) => Updated::Applied(replies),
                     Verdict::Lost(count) => Updated::Lost(count),
                     Verdict::Unknown if self.has_proposed => Updated::Unknown,
                     Verdict::Unknown => Updated::TooOld,
-                    Verdict::NotMade if room == 0 => self.not_begun(),
-                    Verdict::NotMade => {
+                    Verdict::NotApplied if room == 0 => self.not_begun(),
+                    Verdict::NotApplied => {
                         state.set_changed(false);
                         let mut replies = Vec::with_capacity(updates.changes.len());
                         for change in &updates.changes {
@@ -127,7 +127,7 @@ impl Evaluation {
                             lineage.add(updates.id, self.ballot.hlc, &replies);
                             is_news = true;
                         }
-                        Updated::Made(replies)
+                        Updated::Applied(replies)
                     }
                 });
         let outcomes = outcomes.collect();
@@ -169,8 +169,8 @@ impl Evaluation {
 
     /// Whether another node, or an earlier result of this operation, may still apply the updates.
     fn is_open(&self, updates: &Updates) -> bool {
-        let is_look = |change: &Change| matches!(change, Change::Read | Change::ReadAfter(_));
-        (updates.is_open || self.has_proposed) && !updates.changes.iter().all(is_look)
+        let is_read = |change: &Change| matches!(change, Change::Read | Change::ReadAfter(_));
+        (updates.is_open || self.has_proposed) && !updates.changes.iter().all(is_read)
     }
 }
 

@@ -21,13 +21,13 @@ pub struct UpdateId {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Lineage {
     /// In order of age, the newest last.
-    made: Vec<Made>,
-    /// Nothing is known about updates that began before this moment, unless they are in `made`.
+    applied: Vec<Applied>,
+    /// Nothing is known about updates that began before this moment, unless they are in `applied`.
     known_from: HlcTime,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Made {
+struct Applied {
     coordinator: NodeTag,
     sequence: u64,
     /// When they were applied.
@@ -42,9 +42,9 @@ struct Made {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// They are not in the state, and were not in an earlier one.
-    NotMade,
+    NotApplied,
     /// They are in it, as many as there are replies.
-    Made(Vec<Reply>),
+    Applied(Vec<Reply>),
     /// This many of them are in it, but their replies are no longer known.
     Lost(u32),
     /// They may have been in an earlier state.
@@ -56,7 +56,7 @@ impl Lineage {
     #[must_use]
     pub const fn unknown_until(moment: HlcTime) -> Self {
         Self {
-            made: Vec::new(),
+            applied: Vec::new(),
             known_from: moment,
         }
     }
@@ -65,10 +65,13 @@ impl Lineage {
     #[must_use]
     pub fn decode(bytes: &[u8], version: HlcTime) -> Self {
         let mut reader = FrameReader::new(bytes);
-        let read = reader.read::<(HlcTime, Vec<Made>)>();
+        let read = reader.read::<(HlcTime, Vec<Applied>)>();
         read.map_or_else(
             |_malformed| Self::unknown_until(version),
-            |(known_from, made)| Self { made, known_from },
+            |(known_from, applied)| Self {
+                applied,
+                known_from,
+            },
         )
     }
 
@@ -76,7 +79,7 @@ impl Lineage {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(USUAL_BYTES);
-        encode(&(self.known_from, &self.made), &mut bytes);
+        encode(&(self.known_from, &self.applied), &mut bytes);
         bytes
     }
 
@@ -88,20 +91,20 @@ impl Lineage {
 
     /// Whether it knows more than another lineage of the same state.
     pub(super) fn knows_more_than(&self, other: &Self) -> bool {
-        (other.known_from, self.made.len()) > (self.known_from, other.made.len())
+        (other.known_from, self.applied.len()) > (self.known_from, other.applied.len())
     }
 
     pub(super) fn verdict(&self, id: UpdateId, begun: HlcTime) -> Verdict {
-        let of_coordinator = |made: &&Made| made.coordinator == id.coordinator;
-        match self.made.iter().find(of_coordinator) {
-            Some(made) if made.sequence == id.sequence => match &made.replies {
-                Some(replies) => Verdict::Made(replies.clone()),
-                None => Verdict::Lost(made.count),
+        let of_coordinator = |applied: &&Applied| applied.coordinator == id.coordinator;
+        match self.applied.iter().find(of_coordinator) {
+            Some(applied) if applied.sequence == id.sequence => match &applied.replies {
+                Some(replies) => Verdict::Applied(replies.clone()),
+                None => Verdict::Lost(applied.count),
             },
-            Some(made) if made.sequence < id.sequence => Verdict::NotMade,
+            Some(applied) if applied.sequence < id.sequence => Verdict::NotApplied,
             // The coordinator has sent later updates: no client waits for these.
             Some(_) => Verdict::Unknown,
-            None if begun > self.known_from => Verdict::NotMade,
+            None if begun > self.known_from => Verdict::NotApplied,
             None => Verdict::Unknown,
         }
     }
@@ -113,13 +116,14 @@ impl Lineage {
     pub(super) fn add(&mut self, id: UpdateId, at: HlcTime, replies: &[Reply]) {
         let locked = replies.iter().find(|reply| is_locked(reply));
         let replies = locked.map_or(replies, slice::from_ref);
-        self.made.retain(|made| made.coordinator != id.coordinator);
-        if self.made.len() >= COORDINATORS_MAX {
-            let forgotten = self.made.remove(0);
+        self.applied
+            .retain(|applied| applied.coordinator != id.coordinator);
+        if self.applied.len() >= COORDINATORS_MAX {
+            let forgotten = self.applied.remove(0);
             self.known_from = self.known_from.max(forgotten.at);
         }
-        self.made.reserve_exact(1);
-        self.made.push(Made {
+        self.applied.reserve_exact(1);
+        self.applied.push(Applied {
             coordinator: id.coordinator,
             sequence: id.sequence,
             at,
@@ -128,12 +132,16 @@ impl Lineage {
         });
         // It stays known that they were applied. The replies of the oldest are dropped first.
         let mut left = REPLIES_BYTES_MAX;
-        let is_refused = |made: &Made| made.replies.iter().flatten().any(is_locked);
-        let dropped = self.made.iter_mut().rev().filter(|made| !is_refused(made));
-        for made in dropped {
-            match left.checked_sub(made.replies.as_deref().map_or(0, bytes)) {
+        let is_refused = |applied: &Applied| applied.replies.iter().flatten().any(is_locked);
+        let dropped = self
+            .applied
+            .iter_mut()
+            .rev()
+            .filter(|applied| !is_refused(applied));
+        for applied in dropped {
+            match left.checked_sub(applied.replies.as_deref().map_or(0, bytes)) {
                 Some(rest) => left = rest,
-                None => (made.replies, left) = (None, 0),
+                None => (applied.replies, left) = (None, 0),
             }
         }
     }
@@ -188,21 +196,21 @@ mod tests {
         );
         lineage.add(id(2, 1), HlcTime(2), &[long]);
         let known = lineage.verdict(id(1, 1), HlcTime(0));
-        assert_eq!(known, Verdict::Made(vec![locked]));
+        assert_eq!(known, Verdict::Applied(vec![locked]));
     }
 
     #[test]
     fn a_lineage_knows_the_updates_in_it() {
         let mut lineage = Lineage::unknown_until(HlcTime(5));
-        assert_eq!(lineage.verdict(id(1, 1), HlcTime(6)), Verdict::NotMade);
+        assert_eq!(lineage.verdict(id(1, 1), HlcTime(6)), Verdict::NotApplied);
         assert_eq!(lineage.verdict(id(1, 1), HlcTime(5)), Verdict::Unknown);
         lineage.add(id(1, 7), HlcTime(8), &[Reply::Integer(3)]);
         let lineage = Lineage::decode(&lineage.encode(), HlcTime(99));
-        let made = Verdict::Made(vec![Reply::Integer(3)]);
-        assert_eq!(lineage.verdict(id(1, 7), HlcTime(1)), made);
-        assert_eq!(lineage.verdict(id(1, 8), HlcTime(1)), Verdict::NotMade);
+        let applied = Verdict::Applied(vec![Reply::Integer(3)]);
+        assert_eq!(lineage.verdict(id(1, 7), HlcTime(1)), applied);
+        assert_eq!(lineage.verdict(id(1, 8), HlcTime(1)), Verdict::NotApplied);
         assert_eq!(lineage.verdict(id(1, 6), HlcTime(9)), Verdict::Unknown);
-        assert_eq!(lineage.verdict(id(2, 6), HlcTime(6)), Verdict::NotMade);
+        assert_eq!(lineage.verdict(id(2, 6), HlcTime(6)), Verdict::NotApplied);
     }
 
     #[test]
@@ -212,9 +220,9 @@ mod tests {
             lineage.add(id(coordinator, 1), HlcTime(10 + coordinator), &[Reply::Ok]);
         }
         assert_eq!(lineage.verdict(id(0, 1), HlcTime(9)), Verdict::Unknown);
-        assert_eq!(lineage.verdict(id(0, 2), HlcTime(14)), Verdict::NotMade);
-        let made = Verdict::Made(vec![Reply::Ok]);
-        assert_eq!(lineage.verdict(id(19, 1), HlcTime(0)), made);
+        assert_eq!(lineage.verdict(id(0, 2), HlcTime(14)), Verdict::NotApplied);
+        let applied = Verdict::Applied(vec![Reply::Ok]);
+        assert_eq!(lineage.verdict(id(19, 1), HlcTime(0)), applied);
     }
 
     #[test]
@@ -227,9 +235,9 @@ mod tests {
         assert!(lineage.encode().len() < 2 * REPLIES_BYTES_MAX);
         // The replies to the first updates are lost, but not that they were applied.
         assert_eq!(lineage.verdict(id(0, 1), HlcTime(5)), Verdict::Lost(1));
-        let made = Verdict::Made(vec![reply]);
-        assert_eq!(lineage.verdict(id(14, 1), HlcTime(5)), made);
-        assert_eq!(lineage.verdict(id(15, 1), HlcTime(5)), made);
+        let applied = Verdict::Applied(vec![reply]);
+        assert_eq!(lineage.verdict(id(14, 1), HlcTime(5)), applied);
+        assert_eq!(lineage.verdict(id(15, 1), HlcTime(5)), applied);
     }
 
     #[test]

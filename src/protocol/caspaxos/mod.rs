@@ -69,16 +69,18 @@ pub struct Updates {
     pub changes: Vec<Change>,
 }
 
-/// The outcome of [`Updates`].
+/// The outcome of [`Updates`]. The names of its variants are a part of the wire format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Updated {
     /// The first of them were applied, as many as there are replies: at least one. The others were not started,
     /// because the replies to these are long.
-    Made(Vec<Reply>),
+    #[serde(rename = "Made")]
+    Applied(Vec<Reply>),
     /// This many of them were applied, but their replies are no longer known. The others were not started.
     Lost(u32),
     /// They were not applied and will not be.
-    NotMade(QuorumNotMet),
+    #[serde(rename = "NotMade")]
+    NotApplied(QuorumNotMet),
     /// They may have been applied, or may still be.
     Unknown,
     /// They were not applied in this attempt. It is no longer known whether an earlier one applied them.
@@ -239,11 +241,11 @@ pub struct UpdateOp {
     has_proposed: bool,
     most: u8,
     outcomes: Vec<Updated>,
-    standing: Option<HeldPromise>,
+    held_promise: Option<HeldPromise>,
     /// Homes were asked to promise the ballot, but nothing was or will be proposed under it.
     is_unused: bool,
     /// The ballot of the [`HeldPromise`] that this began with, if nothing was proposed under it.
-    unused_standing: Option<Version>,
+    unused_held: Option<Version>,
 }
 
 #[derive(Debug)]
@@ -284,7 +286,7 @@ impl Updated {
     /// They were not even started.
     #[must_use]
     pub const fn refused(refusal: Refusal) -> Self {
-        Self::NotMade(QuorumNotMet {
+        Self::NotApplied(QuorumNotMet {
             need: 1,
             got: 0,
             refusal: Some(refusal),
@@ -313,9 +315,9 @@ impl UpdateOp {
             has_proposed: false,
             most: 0,
             outcomes: Vec::new(),
-            standing: None,
+            held_promise: None,
             is_unused: false,
-            unused_standing: None,
+            unused_held: None,
         }
     }
 
@@ -353,14 +355,14 @@ impl UpdateOp {
     }
 
     /// Begins with a ballot that a majority has promised already, if it is valid for these updates.
-    pub fn begin_standing(&mut self, standing: HeldPromise, now: Millis) -> UpdateAction {
+    pub fn begin_with_promise(&mut self, held_promise: HeldPromise, now: Millis) -> UpdateAction {
         let HeldPromise {
             ballot,
             promise,
             ring,
-        } = standing;
+        } = held_promise;
         (self.ballot, self.now) = (ballot, now);
-        self.unused_standing = Some(ballot);
+        self.unused_held = Some(ballot);
         self.rounds += 1;
         if ring != self.plan.ring || !self.is_before(ballot) {
             return self.again(Duration::ZERO);
@@ -512,9 +514,9 @@ impl UpdateOp {
                 self.outcomes = outcomes;
                 self.finish()
             }
-            Basis::Promised { .. } => self.give(proposed, outcomes, next()),
+            Basis::Promised { .. } => self.propose(proposed, outcomes, next()),
             Basis::HeldPromise { base } if is_news => {
-                self.give(Proposed { base, ..proposed }, outcomes, next())
+                self.propose(Proposed { base, ..proposed }, outcomes, next())
             }
             // The reply must be what a majority holds now.
             Basis::HeldPromise { .. } => self.again(Duration::ZERO),
@@ -560,7 +562,7 @@ impl UpdateOp {
         } = std::mem::replace(&mut self.phase, Phase::Done)
         {
             let next = proposed.next.filter(|_| promised >= self.plan.need);
-            self.standing = next.map(|ballot| HeldPromise {
+            self.held_promise = next.map(|ballot| HeldPromise {
                 ring: self.plan.ring,
                 ballot,
                 promise: Promise {
@@ -629,7 +631,7 @@ impl UpdateOp {
         if !matches!(self.phase, Phase::Done) {
             let outcome = match self.has_proposed {
                 true => Updated::Unknown,
-                false => Updated::NotMade(QuorumNotMet {
+                false => Updated::NotApplied(QuorumNotMet {
                     need: self.plan.need,
                     got: self.most.min(self.plan.need.saturating_sub(1)),
                     refusal: self.refusal,
@@ -641,7 +643,7 @@ impl UpdateOp {
     }
 
     /// There is no ballot that homes would accept.
-    pub fn on_hopeless(&mut self, refusal: Refusal) -> UpdateAction {
+    pub fn on_refused(&mut self, refusal: Refusal) -> UpdateAction {
         self.refusal = Some(refusal);
         self.on_deadline()
     }
@@ -652,7 +654,7 @@ impl UpdateOp {
         // This is the only reference, unless an evaluation was abandoned while it ran.
         let of = Arc::unwrap_or_clone(self.of);
         let outcomes = of.into_iter().zip(self.outcomes);
-        (outcomes.collect(), self.standing)
+        (outcomes.collect(), self.held_promise)
     }
 
     /// The ballot that homes may have promised and that will not be used: they can forget it.
@@ -663,8 +665,8 @@ impl UpdateOp {
 
     /// The ballot of the [`HeldPromise`] that this began with, if it was not used.
     #[must_use]
-    pub const fn unused_standing(&self) -> Option<Version> {
-        self.unused_standing
+    pub const fn unused_held(&self) -> Option<Version> {
+        self.unused_held
     }
 
     /// Whether a home holds, or has promised, something newer than the present ballot.
@@ -727,15 +729,14 @@ impl UpdateOp {
         UpdateAction::Finished
     }
 
-    fn give(
+    fn propose(
         &mut self,
         proposed: Proposed,
         outcomes: Vec<Updated>,
         next: Option<Version>,
     ) -> UpdateAction {
         self.is_unused = false;
-        self.unused_standing
-            .take_if(|unused| *unused == self.ballot);
+        self.unused_held.take_if(|unused| *unused == self.ballot);
         self.phase = Phase::Accepting {
             proposed: Proposed { next, ..proposed },
             outcomes,

@@ -29,12 +29,12 @@ pub(super) fn lacks_lineage(promises: &[&Promise], others: &[&Promise], ballot: 
     let Some(newest) = all.clone().filter_map(|promise| promise.stamp()).max() else {
         return false;
     };
-    let made = newest.value;
-    let age_ms = ballot.hlc.millis().0.saturating_sub(made.hlc.millis().0);
+    let applied = newest.value;
+    let age_ms = ballot.hlc.millis().0.saturating_sub(applied.hlc.millis().0);
     let mut of_newest = all.filter(|promise| promise.stamp() == Some(newest));
-    made.node == made.node.of_updates()
+    applied.node == applied.node.of_updates()
         && age_ms < RETRIED_MS_MAX
-        && of_newest.all(|promise| promise.lineage.known_from() >= made.hlc)
+        && of_newest.all(|promise| promise.lineage.known_from() >= applied.hlc)
 }
 
 /// The newest state that homes returned, and whether it is decided: all of these homes hold it, and they are a

@@ -80,13 +80,13 @@ fn promised(
     }
 }
 
-fn begun_standing(
+fn begun_with_promise(
     op: &mut UpdateOp,
-    standing: HeldPromise,
+    held_promise: HeldPromise,
     now: Millis,
     next: impl FnOnce() -> Option<Version>,
 ) -> UpdateAction {
-    let action = op.begin_standing(standing, now);
+    let action = op.begin_with_promise(held_promise, now);
     match op.evaluation(Millis(0), Flushes::default()) {
         Some(evaluation) => op
             .on_evaluated(evaluation.run(&Limit::of_steps()), next)
@@ -106,8 +106,8 @@ fn only(op: UpdateOp) -> Updated {
     outcomes.into_iter().next().unwrap().1
 }
 
-fn made(number: i64) -> Updated {
-    Updated::Made(vec![Reply::Integer(number)])
+fn applied(number: i64) -> Updated {
+    Updated::Applied(vec![Reply::Integer(number)])
 }
 
 const fn no_next() -> Option<Version> {
@@ -129,7 +129,7 @@ fn an_update_is_applied_to_the_newest_state_of_a_majority() {
     assert_eq!(op.on_accepted(0, version(20), false), None);
     let action = op.on_accepted(1, version(20), false);
     assert_eq!(action, Some(UpdateAction::Finished));
-    assert_eq!(only(op), made(9));
+    assert_eq!(only(op), applied(9));
 }
 
 #[test]
@@ -165,8 +165,8 @@ fn updates_in_one_round_are_applied_in_order() {
         .into_iter()
         .map(|(_, outcome)| outcome)
         .collect();
-    let last = Updated::Made(vec![Reply::Integer(2), Reply::Integer(21)]);
-    assert_eq!(outcomes, [made(1), made(2), last]);
+    let last = Updated::Applied(vec![Reply::Integer(2), Reply::Integer(21)]);
+    assert_eq!(outcomes, [applied(1), applied(2), last]);
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn a_partly_accepted_result_is_not_applied_again() {
     assert_eq!(value(&op), b"1");
     op.on_accepted(0, version(31), false);
     op.on_accepted(2, version(31), false);
-    assert_eq!(only(op), made(1));
+    assert_eq!(only(op), applied(1));
 }
 
 /// Regression test: while the ring changed, updates failed as uncertain because a read had copied their result.
@@ -218,7 +218,7 @@ fn a_result_copied_without_its_lineage_is_explained_by_the_home_that_accepted_it
     assert_eq!(op.on_promise(0, version(30), copied()), None);
     assert_eq!(op.on_promise(1, version(30), copied()), None, "it waits");
     promised(&mut op, 2, version(30), accepted, || None);
-    assert_eq!(only(op), made(6));
+    assert_eq!(only(op), applied(6));
     // If that home is down, the others are enough.
     let mut op = begun(vec![incr(1)], 30);
     assert_eq!(op.on_promise(0, version(30), copied()), None);
@@ -273,7 +273,7 @@ fn without_a_majority_the_outcome_tells_if_updates_may_be_applied() {
     let mut op = begun(vec![incr(1)], 20);
     promised(&mut op, 0, version(20), nothing(), no_next);
     op.on_deadline();
-    let Updated::NotMade(why) = only(op) else {
+    let Updated::NotApplied(why) = only(op) else {
         panic!("no home received a result")
     };
     assert_eq!((why.got, why.need), (1, 2));
@@ -291,7 +291,7 @@ fn a_majority_that_refuses_the_clock_ends_it_at_once() {
     assert_eq!(op.on_failed(0, version(20), drift), None);
     let action = op.on_failed(1, version(20), drift);
     assert_eq!(action, Some(UpdateAction::Finished));
-    assert!(matches!(only(op), Updated::NotMade(why) if why.refusal == drift));
+    assert!(matches!(only(op), Updated::NotApplied(why) if why.refusal == drift));
 }
 
 #[test]
@@ -309,7 +309,7 @@ fn a_home_that_refuses_twice_counts_once() {
         op.on_accepted(1, ballot, false),
         Some(UpdateAction::Finished)
     );
-    assert_eq!(only(op), made(2));
+    assert_eq!(only(op), applied(2));
 }
 
 #[test]
@@ -321,16 +321,16 @@ fn a_held_promise_saves_the_round_of_promises() {
     assert_eq!(op.proposal().unwrap().next, next());
     op.on_accepted(0, version(20), true);
     op.on_accepted(1, version(20), true);
-    let (_, standing) = op.outcomes();
-    let standing = standing.unwrap();
-    assert_eq!(standing.ballot(), version(21));
+    let (_, held_promise) = op.outcomes();
+    let held_promise = held_promise.unwrap();
+    assert_eq!(held_promise.ballot(), version(21));
     let mut op = UpdateOp::new(PLAN, vec![incr(2)]);
-    let action = begun_standing(&mut op, standing.clone(), Millis(6), no_next);
+    let action = begun_with_promise(&mut op, held_promise.clone(), Millis(6), no_next);
     assert_eq!(action, UpdateAction::Accept);
     assert_eq!((value(&op), op.ballot()), (&b"2"[..], version(21)));
     // A read must ask what a majority holds now.
     let mut op = UpdateOp::new(PLAN, vec![updates(2, &["GET k"])]);
-    let action = begun_standing(&mut op, standing, Millis(6), no_next);
+    let action = begun_with_promise(&mut op, held_promise, Millis(6), no_next);
     let pause = Duration::ZERO;
     let past = version(21);
     assert_eq!(action, UpdateAction::Retry { past, pause });
@@ -368,13 +368,13 @@ fn of_transactions_that_watch_the_same_version_the_first_is_applied() {
         .into_iter()
         .map(|(_, outcome)| outcome)
         .collect();
-    let first = Updated::Made(vec![Reply::Array(vec![Reply::Integer(2)])]);
-    let second = Updated::Made(vec![Reply::Nil]);
+    let first = Updated::Applied(vec![Reply::Array(vec![Reply::Integer(2)])]);
+    let second = Updated::Applied(vec![Reply::Nil]);
     assert_eq!(outcomes, [first, second]);
 }
 
 /// The promise that an update under ballot 20 leaves: the next ballot, 30, was promised with it.
-fn standing() -> (HeldPromise, Proposed) {
+fn held_promise() -> (HeldPromise, Proposed) {
     let next = || Some(version(30));
     let mut op = begun(vec![incr(1)], 20);
     promised(&mut op, 0, version(20), nothing(), next);
@@ -387,35 +387,35 @@ fn standing() -> (HeldPromise, Proposed) {
 
 #[test]
 fn a_held_promise_serves_only_updates_that_began_before_it() {
-    let (standing, before) = standing();
+    let (held_promise, before) = held_promise();
     let at = |begun| Updates {
         begun: HlcTime(begun),
         ..incr(2)
     };
     let mut op = UpdateOp::new(PLAN, vec![at(30)]);
-    let action = begun_standing(&mut op, standing.clone(), Millis(6), no_next);
+    let action = begun_with_promise(&mut op, held_promise.clone(), Millis(6), no_next);
     assert_eq!(action, UpdateAction::Accept);
     // It is accepted only where the state that it was promised with is still held.
     assert_eq!(op.proposal().unwrap().base, Some(before.record.stamp()));
     let mut op = UpdateOp::new(PLAN, vec![at(31)]);
-    let action = begun_standing(&mut op, standing.clone(), Millis(6), no_next);
+    let action = begun_with_promise(&mut op, held_promise.clone(), Millis(6), no_next);
     assert!(matches!(action, UpdateAction::Retry { past, .. } if past == version(30)));
     // Nor is it valid for another ring.
     let plan = UpdatePlan { ring: 8, ..PLAN };
     let mut op = UpdateOp::new(plan, vec![at(30)]);
-    let action = begun_standing(&mut op, standing, Millis(6), no_next);
+    let action = begun_with_promise(&mut op, held_promise, Millis(6), no_next);
     assert!(matches!(action, UpdateAction::Retry { .. }));
 }
 
 #[test]
 fn an_update_under_a_held_promise_is_not_repeated_without_its_lineage() {
-    let (standing, _) = standing();
+    let (held_promise, _) = held_promise();
     let second = Updates {
         begun: HlcTime(25),
         ..incr(2)
     };
     let mut op = UpdateOp::new(PLAN, vec![second.clone()]);
-    begun_standing(&mut op, standing, Millis(6), no_next);
+    begun_with_promise(&mut op, held_promise, Millis(6), no_next);
     // A plain read repairs the other homes with it, and its proposer is down.
     let repaired = Promise {
         record: Some(op.proposal().unwrap().record.clone()),
@@ -446,7 +446,7 @@ fn an_update_without_effect_is_recorded_if_another_home_may_apply_it() {
     let noted = op.proposal().unwrap().clone();
     op.on_accepted(0, version(20), false);
     op.on_accepted(1, version(20), false);
-    assert_eq!(only(op), Updated::Made(vec![Reply::Nil]));
+    assert_eq!(only(op), Updated::Applied(vec![Reply::Nil]));
     // Another update releases the lock, then the first home resumes.
     let release = Updates {
         id: UpdateId {
@@ -473,7 +473,7 @@ fn an_update_without_effect_is_recorded_if_another_home_may_apply_it() {
     promised(&mut op, 0, version(40), released.clone(), no_next);
     let action = promised(&mut op, 1, version(40), released, no_next);
     assert_eq!(action, Some(UpdateAction::Finished), "nothing is applied");
-    assert_eq!(only(op), Updated::Made(vec![Reply::Nil]));
+    assert_eq!(only(op), Updated::Applied(vec![Reply::Nil]));
 }
 
 #[test]
@@ -495,7 +495,7 @@ fn an_expired_undecided_state_is_decided_before_a_reply_depends_on_it() {
     assert_eq!(value(&op), b"-");
     op.on_accepted(0, version(20), false);
     op.on_accepted(1, version(20), false);
-    assert_eq!(only(op), Updated::Made(vec![Reply::Nil]));
+    assert_eq!(only(op), Updated::Applied(vec![Reply::Nil]));
     // If a majority holds it, it is decided.
     let mut op = begun(set(), 20);
     promised(&mut op, 0, version(20), expired.clone(), no_next);
@@ -527,7 +527,7 @@ fn only_updates_whose_replies_fit_into_a_frame_are_applied_together() {
         .into_iter()
         .map(|(_, outcome)| outcome)
         .collect();
-    assert!(matches!(&outcomes[0], Updated::Made(replies) if replies.len() == 2));
+    assert!(matches!(&outcomes[0], Updated::Applied(replies) if replies.len() == 2));
     assert_eq!(outcomes[1], Updated::refused(Refusal::Busy));
     // A retry learns how many were applied.
     assert_eq!(lineage.verdict(many.id, many.begun), Verdict::Lost(2));
@@ -575,7 +575,7 @@ fn transaction(commands: Vec<Update>) -> Updates {
 #[test]
 fn changes_without_time_left_are_not_started() {
     let evaluated = evaluation(vec![updates(1, &["INCR k"; 9]), incr(2)]).run(&four_readings());
-    let [Updated::Made(replies), after] = &evaluated.outcomes[..] else {
+    let [Updated::Applied(replies), after] = &evaluated.outcomes[..] else {
         panic!("{evaluated:?}");
     };
     assert!((1..9).contains(&replies.len()), "{replies:?}");
@@ -593,7 +593,7 @@ fn changes_without_time_left_are_not_started() {
 fn a_transaction_that_takes_too_long_changes_nothing() {
     let evaluated =
         evaluation(vec![transaction(vec![update(&["INCR", "k"]); 9])]).run(&four_readings());
-    let [Updated::Made(replies)] = &evaluated.outcomes[..] else {
+    let [Updated::Applied(replies)] = &evaluated.outcomes[..] else {
         panic!("{evaluated:?}");
     };
     assert!(
@@ -610,7 +610,7 @@ fn a_transaction_with_a_script_that_did_not_run_changes_nothing() {
     commands.resize(6, update(&["EVAL", "while true do end", "1", "k"]));
     let evaluated = evaluation(vec![transaction(commands)]).run(&Limit::of_steps());
     assert!(
-        matches!(&evaluated.outcomes[..], [Updated::Made(replies)]
+        matches!(&evaluated.outcomes[..], [Updated::Applied(replies)]
             if matches!(&replies[..], [Reply::Error(text)] if text.contains("nothing was changed"))),
         "{evaluated:?}"
     );
@@ -672,7 +672,7 @@ fn while_homes_change_the_state_is_read_on_one_side_and_decided_on_both() {
     );
     let (outcomes, _) = op.outcomes();
     let value = Reply::Bulk(Bytes::from_static(b"old"));
-    assert_eq!(outcomes[0].1, Updated::Made(vec![value]));
+    assert_eq!(outcomes[0].1, Updated::Applied(vec![value]));
 }
 
 /// Regression test: homes 0 and 3 had accepted a result. The next one was not built on it, and only home 2 accepted it. After
@@ -731,5 +731,5 @@ fn while_homes_change_a_lineage_is_taken_from_any_of_them() {
     assert_eq!(next, Some(UpdateAction::Evaluate));
     let evaluation = op.evaluation(Millis(0), Flushes::default()).unwrap();
     op.on_evaluated(evaluation.run(&Limit::at_once()), || None);
-    assert_eq!(only(op), made(6));
+    assert_eq!(only(op), applied(6));
 }

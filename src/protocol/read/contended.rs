@@ -26,7 +26,7 @@ impl ReadOp {
     }
 
     /// Asks replicas again that lack the newest state. Returns `false` if all of them were asked twice.
-    pub(super) fn looks_again(
+    pub(super) fn reads_again(
         &mut self,
         newest: Option<Stamp>,
         is_over: bool,
@@ -38,9 +38,9 @@ impl ReadOp {
         let before = actions.len();
         for (number, replica) in self.replicas.iter_mut().enumerate() {
             let lacks_it = replica.has_replied() && !replica.agrees(newest, is_over);
-            if lacks_it && !replica.is_barred(newest) && !replica.is_asked_again {
-                (replica.is_asked_again, replica.state) = (true, State::Waiting);
-                actions.push(ReadAction::Ask { replica: number });
+            if lacks_it && !replica.is_barred(newest) && !replica.is_read_again {
+                (replica.is_read_again, replica.state) = (true, State::Waiting);
+                actions.push(ReadAction::Contact { replica: number });
             }
         }
         if actions.len() > before {
@@ -52,7 +52,7 @@ impl ReadOp {
             return false;
         }
         if let Some(next) = self.next_idle() {
-            self.ask(next, actions);
+            self.contact(next, actions);
         } else if !self.replicas.iter().any(Replica::is_waited_for) {
             self.fail(actions);
         }

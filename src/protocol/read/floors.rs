@@ -23,7 +23,7 @@ pub(super) enum Verdict {
     /// The record is not held by enough replicas: it counts as evicted.
     Missing,
     /// The same, but for a linearizable read an update must decide it.
-    Unsure,
+    Ambiguous,
 }
 
 impl ReadOp {
@@ -35,8 +35,8 @@ impl ReadOp {
 
     /// Whether only an update can decide if the record was evicted.
     #[must_use]
-    pub fn is_unsure(&self) -> bool {
-        self.verdict == Verdict::Unsure
+    pub fn is_ambiguous(&self) -> bool {
+        self.verdict == Verdict::Ambiguous
     }
 
     /// Whether a replica that holds nothing has evicted something.
@@ -88,16 +88,16 @@ impl ReadOp {
                 return Verdict::Open;
             }
             return match self.plan.strict {
-                true => Verdict::Unsure,
+                true => Verdict::Ambiguous,
                 false => Verdict::Missing,
             };
         }
-        let is_asked =
+        let is_contacted =
             |replica: &Replica| may_help(replica) && !matches!(replica.state, State::Idle);
-        if self.count(is_asked) + stand_ins < needed
+        if self.count(is_contacted) + stand_ins < needed
             && let Some(next) = self.next_idle()
         {
-            self.ask(next, actions);
+            self.contact(next, actions);
         }
         match newest {
             Some(_) => Verdict::Met,
@@ -109,7 +109,7 @@ impl ReadOp {
     pub(super) fn finish_without(&mut self, verdict: Verdict, actions: &mut Vec<ReadAction>) {
         self.verdict = verdict;
         self.outcome = Some(match verdict {
-            Verdict::Unsure => Err(QuorumNotMet {
+            Verdict::Ambiguous => Err(QuorumNotMet {
                 need: self.plan.need,
                 got: self.count(Replica::has_replied),
                 refusal: None,
@@ -252,7 +252,7 @@ mod tests {
         assert_eq!(reply(&mut op, 1, 0, 9), []);
         assert_eq!(reply(&mut op, 2, 0, 0), [ReadAction::Finished]);
         assert_eq!(op.outcome(), Some(&Ok(None)));
-        assert!(!op.is_unsure());
+        assert!(!op.is_ambiguous());
         for third in [Some(5), None] {
             let mut op = ReadOp::new(3, plan(2, true));
             reply(&mut op, 0, 0, 9);
@@ -261,7 +261,7 @@ mod tests {
                 Some(hlc) => assert_eq!(reply(&mut op, 2, hlc, 0), [ReadAction::Finished]),
                 None => op.on_failed(2, None, &mut Vec::new()),
             }
-            assert!(op.is_unsure(), "{third:?}");
+            assert!(op.is_ambiguous(), "{third:?}");
             assert!(matches!(op.outcome(), Some(Err(_))));
         }
     }

@@ -70,7 +70,7 @@ enum Basis {
 impl ReadOp {
     /// A read of `homes`.
     ///
-    /// The driver sends the first requests, to the replicas for which [`ReadOp::is_asked`] is true.
+    /// The driver sends the first requests, to the replicas for which [`ReadOp::is_contacted`] is true.
     #[must_use]
     pub fn new(homes: usize, plan: ReadPlan) -> Self {
         let mut states = Replicas::from_elem(Replica::default(), homes);
@@ -121,13 +121,13 @@ impl ReadOp {
 
     /// Whether this replica is asked at the beginning.
     #[must_use]
-    pub fn is_asked(&self, replica: usize) -> bool {
+    pub fn is_contacted(&self, replica: usize) -> bool {
         self.replicas[replica].is_waiting()
     }
 
     /// Whether the first request to this replica is for the whole record.
     #[must_use]
-    pub fn is_asked_for_record(&self, replica: usize) -> bool {
+    pub fn is_read_in_full(&self, replica: usize) -> bool {
         self.replicas[replica].fetching
     }
 
@@ -288,14 +288,14 @@ impl ReadOp {
         actions.push(if wants_record {
             ReadAction::Fetch { replica }
         } else {
-            ReadAction::Ask { replica }
+            ReadAction::Contact { replica }
         });
         true
     }
 
     /// A home is known to be down: it may still reply, but the read does not wait for it.
-    pub fn on_away(&mut self, home: usize, actions: &mut Vec<ReadAction>) {
-        self.replicas[home].is_away = true;
+    pub fn on_down(&mut self, home: usize, actions: &mut Vec<ReadAction>) {
+        self.replicas[home].is_down = true;
         self.on_late(home, actions);
     }
 
@@ -385,7 +385,7 @@ impl ReadOp {
             return;
         }
         if let Some(next) = self.next_idle() {
-            self.ask(next, actions);
+            self.contact(next, actions);
         } else if self.wants_record()
             && self.record.is_none()
             && self.replicas.iter().any(|replica| replica.fetching)
@@ -465,7 +465,7 @@ impl ReadOp {
             match self.judge(newest, is_over, actions) {
                 Verdict::Met => {}
                 Verdict::Open => return,
-                verdict @ (Verdict::Missing | Verdict::Unsure) => {
+                verdict @ (Verdict::Missing | Verdict::Ambiguous) => {
                     return self.finish_without(verdict, actions);
                 }
             }
@@ -481,7 +481,7 @@ impl ReadOp {
             return;
         }
         if disagree && self.is_recent_update(newest) {
-            if self.looks_again(newest, is_over, actions) || holders < self.plan.need {
+            if self.reads_again(newest, is_over, actions) || holders < self.plan.need {
                 return;
             }
         } else if disagree {
@@ -526,7 +526,7 @@ impl ReadOp {
         while complete + waiting < self.plan.need
             && let Some(next) = self.next_idle()
         {
-            self.ask(next, actions);
+            self.contact(next, actions);
             waiting += 1;
         }
         if complete + waiting < self.plan.need && !self.is_late && self.seek_all(actions) {
@@ -607,7 +607,7 @@ impl ReadOp {
             return replied + any;
         }
         let is_gone = |replica: &Replica| {
-            matches!(replica.state, State::Failed) || (replica.is_waiting() && replica.is_away)
+            matches!(replica.state, State::Failed) || (replica.is_waiting() && replica.is_down)
         };
         replied + any.min(with_state + self.count(is_gone))
     }
@@ -616,9 +616,9 @@ impl ReadOp {
         matches!(self.outcome, Some(Err(_)))
     }
 
-    fn ask(&mut self, replica: usize, actions: &mut Vec<ReadAction>) {
+    fn contact(&mut self, replica: usize, actions: &mut Vec<ReadAction>) {
         self.first_request(replica);
-        actions.push(ReadAction::Ask { replica });
+        actions.push(ReadAction::Contact { replica });
     }
 
     fn first_request(&mut self, replica: usize) {

@@ -37,7 +37,7 @@ impl ReadOp {
         while self.on_other_side(may_agree(false)) < self.plan.need
             && let Some(next) = self.next_idle_other()
         {
-            self.ask(next, actions);
+            self.contact(next, actions);
         }
         let is_patient = !may_reply && !self.is_contended;
         if self.on_other_side(may_agree(is_patient)) >= self.plan.need && !self.is_late {

@@ -73,7 +73,7 @@ pub enum StandIns {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadAction {
     /// Ask this replica for its state, for the first time.
-    Ask {
+    Contact {
         /// Its number.
         replica: usize,
     },

@@ -11,13 +11,13 @@ pub(super) struct Replica {
     /// It has not replied for so long that others are asked instead.
     pub(super) is_late: bool,
     /// Known to be down.
-    pub(super) is_away: bool,
+    pub(super) is_down: bool,
     /// It was asked for the whole record, and has not replied to that yet.
     pub(super) fetching: bool,
     /// It has not sent the record for so long that another replica is asked for it.
     pub(super) is_fetch_late: bool,
     /// It was asked a second time, because it lacked the result of an update.
-    pub(super) is_asked_again: bool,
+    pub(super) is_read_again: bool,
     /// Being repaired to this stamp.
     pub(super) repairing: Option<Stamp>,
     /// It has evicted versions up to this one.

@@ -48,7 +48,7 @@ fn summary(hlc: u64) -> Option<Summary> {
 
 /// Replica `replica` replies to the first request that it holds version `hlc` (0: nothing).
 fn reply(op: &mut ReadOp, replica: usize, hlc: u64) -> Vec<ReadAction> {
-    let whole = op.is_asked_for_record(replica) && hlc > 0;
+    let whole = op.is_read_in_full(replica) && hlc > 0;
     let mut actions = Vec::new();
     let reply_state = state_reply(summary(hlc), whole.then(|| record(hlc)));
     op.on_reply(replica, reply_state, &mut actions);
@@ -160,7 +160,7 @@ fn a_frugal_read_replaces_a_late_replica_but_not_by_an_incomplete_one() {
     let mut op = ReadOp::new(3, plan);
     let mut actions = Vec::new();
     op.on_late(0, &mut actions);
-    assert_eq!(actions, [ReadAction::Ask { replica: 2 }]);
+    assert_eq!(actions, [ReadAction::Contact { replica: 2 }]);
     actions.clear();
     let incomplete = |held, record| ReadReply {
         is_complete: false,
@@ -225,16 +225,16 @@ fn a_frugal_read_asks_another_when_one_fails_or_is_slow() {
     };
     let mut op = ReadOp::new(3, frugal);
     assert_eq!(
-        [0, 1, 2].map(|replica| op.is_asked(replica)),
+        [0, 1, 2].map(|replica| op.is_contacted(replica)),
         [false, true, false]
     );
     let mut actions = Vec::new();
     op.on_failed(1, None, &mut actions);
-    assert_eq!(actions, [ReadAction::Ask { replica: 0 }]);
-    assert!(op.is_asked_for_record(0));
+    assert_eq!(actions, [ReadAction::Contact { replica: 0 }]);
+    assert!(op.is_read_in_full(0));
     actions.clear();
     op.on_slow(&mut actions);
-    assert_eq!(actions, [ReadAction::Ask { replica: 2 }]);
+    assert_eq!(actions, [ReadAction::Contact { replica: 2 }]);
     actions.clear();
     op.on_reply(2, state_reply(summary(5), Some(record(5))), &mut actions);
     assert_eq!(actions, [ReadAction::Finished]);
@@ -252,7 +252,7 @@ fn only_voters_are_asked_and_count() {
         },
     );
     assert_eq!(
-        [0, 1, 2].map(|replica| op.is_asked(replica)),
+        [0, 1, 2].map(|replica| op.is_contacted(replica)),
         [false, true, true]
     );
     assert_eq!(reply(&mut op, 1, 5), [ReadAction::Finished]);
@@ -317,7 +317,7 @@ fn a_stand_in_is_asked_where_too_few_homes_are_left_and_its_hint_is_seen() {
         assert_eq!(actions, [ReadAction::StandIns { home: 2 }]);
         actions.clear();
         op.on_stand_ins([stand_in(2, 0)], &mut actions);
-        assert!(op.is_asked_for_record(3));
+        assert!(op.is_read_in_full(3));
         op.on_reply(3, incomplete(7), &mut actions);
         // The homes are repaired before the reply.
         let repairs = [0, 1].map(|replica| ReadAction::Repair { replica });
@@ -438,7 +438,7 @@ fn a_read_does_not_wait_for_a_down_home_after_its_stand_in_replied() {
     let mut actions = Vec::new();
     reply(&mut op, 0, 5);
     reply(&mut op, 1, 5);
-    op.on_away(2, &mut actions);
+    op.on_down(2, &mut actions);
     assert_eq!(actions, [ReadAction::StandIns { home: 2 }]);
     op.on_stand_ins([stand_in(2, 0)], &mut actions);
     actions.clear();
@@ -469,11 +469,11 @@ proptest! {
             ..plan(u8::try_from(r).unwrap(), want)
         };
         let mut op = ReadOp::new(n, plan);
-        let mut asked: Vec<usize> = (0..n).filter(|&i| op.is_asked(i)).collect();
+        let mut asked: Vec<usize> = (0..n).filter(|&i| op.is_contacted(i)).collect();
         prop_assert_eq!(asked.len(), if frugal { r } else { n });
         // Requests in progress; `order` decides which of them is answered next.
         let mut open: Vec<(usize, bool, bool)> =
-            asked.iter().map(|&i| (i, op.is_asked_for_record(i), false)).collect();
+            asked.iter().map(|&i| (i, op.is_read_in_full(i), false)).collect();
         let mut seed = order;
         let mut finished = false;
         while !open.is_empty() {
@@ -491,9 +491,9 @@ proptest! {
             }
             for action in actions {
                 match action {
-                    ReadAction::Ask { replica } => {
+                    ReadAction::Contact { replica } => {
                         asked.push(replica);
-                        open.push((replica, op.is_asked_for_record(replica), false));
+                        open.push((replica, op.is_read_in_full(replica), false));
                     }
                     ReadAction::Fetch { replica } => open.push((replica, true, false)),
                     ReadAction::Repair { replica } => open.push((replica, false, true)),
@@ -567,7 +567,7 @@ fn a_linearizable_read_does_not_copy_the_result_of_an_update_in_progress() {
         op.on_reply(replica, state_reply(held, Some(record)), &mut actions);
         actions
     };
-    let again = [ReadAction::Ask { replica: 1 }];
+    let again = [ReadAction::Contact { replica: 1 }];
     // By the second reply, it has arrived.
     let mut op = ReadOp::new(3, plan);
     reply(&mut op, 0, 5);
@@ -579,7 +579,7 @@ fn a_linearizable_read_does_not_copy_the_result_of_an_update_in_progress() {
     reply(&mut op, 0, 5);
     assert_eq!(reply(&mut op, 1, 3), again);
     assert_eq!(reply(&mut op, 1, 3), []);
-    assert_eq!(reply(&mut op, 2, 3), [ReadAction::Ask { replica: 2 }]);
+    assert_eq!(reply(&mut op, 2, 3), [ReadAction::Contact { replica: 2 }]);
     assert_eq!(reply(&mut op, 2, 3), [ReadAction::Finished]);
     assert!(op.is_contended() && matches!(op.outcome(), Some(Err(_))));
 }
@@ -669,7 +669,7 @@ fn a_key_that_plain_writes_change_too_fast_is_read_all_the_same() {
         let (mut hlc, mut asked) = (1, 0);
         let mut actions = vec![
             ReadAction::Fetch { replica: 0 },
-            ReadAction::Ask { replica: 1 },
+            ReadAction::Contact { replica: 1 },
         ];
         while let Some(action) = actions.pop() {
             hlc += 1;
@@ -678,7 +678,7 @@ fn a_key_that_plain_writes_change_too_fast_is_read_all_the_same() {
             let held = plain(hlc);
             let is_whole = matches!(action, ReadAction::Fetch { .. });
             match action {
-                ReadAction::Fetch { replica } | ReadAction::Ask { replica } => {
+                ReadAction::Fetch { replica } | ReadAction::Contact { replica } => {
                     let summary = Summary::of((&held).into());
                     let reply_state = state_reply(Some(summary), is_whole.then_some(held));
                     op.on_reply(replica, reply_state, &mut actions);
@@ -725,7 +725,10 @@ fn while_homes_change_a_read_returns_only_what_both_sides_know() {
         ..plan(2, Want::Record)
     };
     let mut op = ReadOp::new(3, plan);
-    assert!(op.is_asked(3) && !op.is_asked(4), "one more is enough");
+    assert!(
+        op.is_contacted(3) && !op.is_contacted(4),
+        "one more is enough"
+    );
     assert_eq!(reply(&mut op, 0, 5), []);
     assert_eq!(reply(&mut op, 1, 5), []);
     assert_eq!(reply(&mut op, 2, 5), []);
@@ -741,7 +744,7 @@ fn while_homes_change_a_read_returns_only_what_both_sides_know() {
     }
     let mut actions = Vec::new();
     op.on_failed(3, None, &mut actions);
-    assert_eq!(actions, [ReadAction::Ask { replica: 4 }]);
+    assert_eq!(actions, [ReadAction::Contact { replica: 4 }]);
     assert_eq!(reply(&mut op, 4, 5), [ReadAction::Finished]);
     // If it is only late, the last one is asked as well, instead of waiting for it until the deadline.
     let mut op = ReadOp::new(3, plan);
@@ -749,7 +752,7 @@ fn while_homes_change_a_read_returns_only_what_both_sides_know() {
         reply(&mut op, home, 5);
     }
     op.on_late(3, &mut actions);
-    assert_eq!(actions[1..], [ReadAction::Ask { replica: 4 }]);
+    assert_eq!(actions[1..], [ReadAction::Contact { replica: 4 }]);
     assert_eq!(reply(&mut op, 4, 5), [ReadAction::Finished]);
     // If both fail, a reply without them is only possible with stand-ins, and not if the homes have changed again.
     let sloppy = ReadPlan {
@@ -767,7 +770,7 @@ fn while_homes_change_a_read_returns_only_what_both_sides_know() {
         }
         let mut actions = Vec::new();
         op.on_failed(3, refusal, &mut actions);
-        assert_eq!(actions, [ReadAction::Ask { replica: 4 }]);
+        assert_eq!(actions, [ReadAction::Contact { replica: 4 }]);
         actions.clear();
         op.on_failed(4, refusal, &mut actions);
         assert_eq!(actions, [ReadAction::Finished]);

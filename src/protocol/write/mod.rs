@@ -129,7 +129,7 @@ impl WriteOp {
 
     /// Whether this replica must be sent the record, and has not replied.
     #[must_use]
-    pub fn is_asked(&self, replica: usize) -> bool {
+    pub fn is_contacted(&self, replica: usize) -> bool {
         self.replicas[replica].state == State::Waiting
     }
 

@@ -271,7 +271,7 @@ fn a_restamped_write_goes_to_its_stand_ins_as_well() {
     op.on_superseded(2, version(5), held(9), &mut actions);
     assert!(matches!(actions[..], [WriteAction::Restamp { .. }]));
     op.on_restamped(version(10));
-    assert!([0, 1, 2].iter().all(|&replica| op.is_asked(replica)));
+    assert!([0, 1, 2].iter().all(|&replica| op.is_contacted(replica)));
     actions.clear();
     op.on_applied(0, version(10), held(5), &mut actions);
     op.on_failed(1, version(10), None, &mut actions);

@@ -423,7 +423,7 @@ fn seen(outcome: Option<&Outcome>) -> Seen {
             Outcome::Written | Outcome::Deleted(_) | Outcome::Expiry { .. } | Outcome::Summary(_),
         ) => Seen::Done,
         Some(Outcome::Failed(RequestError::Update(
-            UpdateError::NotMade(_) | UpdateError::Busy,
+            UpdateError::NotApplied(_) | UpdateError::Busy,
         ))) => Seen::Fate(Fate::NotApplied),
         Some(Outcome::Failed(RequestError::Update(UpdateError::AnswerLost))) => {
             Seen::Fate(Fate::Applied)

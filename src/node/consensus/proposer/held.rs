@@ -57,17 +57,17 @@ impl Proposer {
     /// Whether a ballot that was promised in advance can be used. It must be recent, and this node
     /// must still hold the same state. After a plain write, homes would refuse a result based on
     /// the earlier state, and it would be unknown whether some had accepted it.
-    pub(super) fn stands(&self, standing: &HeldPromise, round: &Round<'_>) -> bool {
+    pub(super) fn is_usable(&self, held_promise: &HeldPromise, round: &Round<'_>) -> bool {
         let parts = &self.0.parts;
-        if !round.homes.may_be_held(standing.stamp()) {
+        if !round.homes.may_be_held(held_promise.stamp()) {
             return false;
         }
         let flushed = parts.replica.flush_of(round.key);
-        if flushed.is_some_and(|up_to| standing.is_flushed(up_to)) {
+        if flushed.is_some_and(|up_to| held_promise.is_flushed(up_to)) {
             return false;
         }
         let now = parts.clock.read(parts.env.clock.wall()).millis();
-        let ballot = standing.ballot();
+        let ballot = held_promise.ballot();
         let age_ms = now.0.saturating_sub(ballot.hlc.millis().0);
         let wall = parts.env.clock.wall();
         let is_acceptable = parts.clock.check(ballot.hlc, wall).is_ok()
@@ -75,15 +75,15 @@ impl Proposer {
         // The update is evaluated without a request to other homes, whose clocks may already be past the expiry.
         let drift_max_ms = parts.replica.clock_drift_max_ms().unsigned_abs();
         let clocks_apart_ms = drift_max_ms.saturating_mul(2);
-        let may_have_expired = standing
+        let may_have_expired = held_promise
             .expires_at()
             .is_some_and(|at| at > now && at.0 - now.0 < clocks_apart_ms);
-        is_acceptable && age_ms < STANDING_MS_MAX && !may_have_expired
+        is_acceptable && age_ms < HELD_MS_MAX && !may_have_expired
     }
 }
 
 /// Well below the age at which homes refuse a ballot as too old.
-const STANDING_MS_MAX: u64 = 1_000;
+const HELD_MS_MAX: u64 = 1_000;
 /// About as long as an unused ballot is kept, see `LINGER`.
 pub(super) const RESERVED_AHEAD: Duration = Duration::from_millis(20);
 /// A sixteenth of a millisecond. No round is faster, so ballots do not run ahead of the clock. With

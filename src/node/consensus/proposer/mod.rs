@@ -143,26 +143,26 @@ impl Proposer {
 
     /// Processes a key's queue, until nothing has arrived for a while.
     async fn work(&self, key: Bytes, wake: Arc<Notify>) {
-        let (mut standing, mut turns) = (None::<HeldPromise>, 0_u32);
+        let (mut held_promise, mut turns) = (None::<HeldPromise>, 0_u32);
         loop {
             let batch = self.take(&key);
             if !batch.is_empty() {
-                standing = self.make(&key, batch, standing, turns > 0).await;
+                held_promise = self.apply(&key, batch, held_promise, turns > 0).await;
                 turns = turns.saturating_add(1);
                 continue;
             }
             // If many keys are updated, most of them get only an occasional update. So wait for
             // more only where several have followed each other.
             let keys = self.keys().len();
-            let is_followed = turns > 1 || standing.is_some() || keys <= FEW_KEYS;
+            let is_followed = turns > 1 || held_promise.is_some() || keys <= FEW_KEYS;
             if keys <= LINGERING_MAX
                 && is_followed
                 && timeout(LINGER, wake.notified()).await.is_ok()
             {
                 continue;
             }
-            if let Some(standing) = standing.take() {
-                self.release(&key, &standing);
+            if let Some(held_promise) = held_promise.take() {
+                self.release(&key, &held_promise);
             }
             let mut keys = self.keys();
             if keys.get(&key).is_some_and(|queue| queue.waiting.is_empty()) {
@@ -182,11 +182,11 @@ impl Proposer {
     }
 
     /// Informs the homes that a ballot they promised in advance will not be used.
-    fn release(&self, key: &Bytes, standing: &HeldPromise) {
+    fn release(&self, key: &Bytes, held_promise: &HeldPromise) {
         let parts = &self.0.parts;
         let view = Arc::clone(&parts.view.borrow());
         let homes = Homes::new(parts, &self.0.outbox, &view, self.hashed(key, &view));
-        homes.release(standing.ballot());
+        homes.release(held_promise.ballot());
     }
 
     pub(super) fn hashed<'a>(&self, key: &'a Bytes, view: &View) -> HashedKey<'a> {
@@ -217,11 +217,11 @@ impl Proposer {
     }
 
     /// Applies updates together and replies to their callers.
-    async fn make(
+    async fn apply(
         &self,
         key: &Bytes,
         batch: Vec<Waiting>,
-        standing: Option<HeldPromise>,
+        held_promise: Option<HeldPromise>,
         was_busy: bool,
     ) -> Option<HeldPromise> {
         let parts = &self.0.parts;
@@ -241,7 +241,7 @@ impl Proposer {
             let _gone = waiting.reply_to.send(Updated::refused(refusal));
         }
         if timely.is_empty() {
-            return standing;
+            return held_promise;
         }
         let view = Arc::clone(&parts.view.borrow());
         let hashed = self.hashed(key, &view);
@@ -249,9 +249,9 @@ impl Proposer {
         if reach.got < reach.need {
             // No majority is reachable: the callers get a reply at once, nothing was started.
             for waiting in timely {
-                let _gone = waiting.reply_to.send(Updated::NotMade(reach));
+                let _gone = waiting.reply_to.send(Updated::NotApplied(reach));
             }
-            return standing;
+            return held_promise;
         }
         let homes = Homes::new(parts, &self.0.outbox, &view, hashed);
         let begun = parts.env.clock.monotonic();
@@ -277,16 +277,16 @@ impl Proposer {
             own_waits: false,
         };
         let mut op = UpdateOp::new(plan, updates);
-        self.drive(&mut op, &mut round, standing).await;
-        for ballot in op.unused().into_iter().chain(op.unused_standing()) {
+        self.drive(&mut op, &mut round, held_promise).await;
+        for ballot in op.unused().into_iter().chain(op.unused_held()) {
             round.homes.release(ballot);
         }
-        let (outcomes, standing) = op.outcomes();
+        let (outcomes, held_promise) = op.outcomes();
         for (reply_to, (updates, updated)) in senders.into_iter().zip(outcomes) {
             self.stats().count(&updates, &updated);
             let _gone = reply_to.send(updated);
         }
-        standing
+        held_promise
     }
 
     pub(super) fn plan(&self, homes: &Homes<'_>, need: u8) -> UpdatePlan {
@@ -317,20 +317,20 @@ impl Proposer {
         &'a self,
         op: &mut UpdateOp,
         round: &mut Round<'a>,
-        standing: Option<HeldPromise>,
+        held_promise: Option<HeldPromise>,
     ) {
         let clock = &self.0.parts.env.clock;
         let again = UpdateAction::Retry {
             past: Version::default(),
             pause: Duration::ZERO,
         };
-        let mut action = match standing {
-            Some(standing) if self.stands(&standing, round) => {
-                op.begin_standing(standing, self.now())
+        let mut action = match held_promise {
+            Some(held_promise) if self.is_usable(&held_promise, round) => {
+                op.begin_with_promise(held_promise, self.now())
             }
-            Some(standing) => {
+            Some(held_promise) => {
                 // An unused promise must not block other proposers.
-                round.homes.release(standing.ballot());
+                round.homes.release(held_promise.ballot());
                 again
             }
             None => again,
@@ -356,7 +356,7 @@ impl Proposer {
                     let ballot = match self.stamp_past(past) {
                         Ok(ballot) => ballot,
                         Err(refusal) => {
-                            op.on_hopeless(refusal);
+                            op.on_refused(refusal);
                             return;
                         }
                     };
@@ -370,21 +370,21 @@ impl Proposer {
                 }
                 UpdateAction::Promise => {
                     self.0.stats.prepares.fetch_add(1, Ordering::Relaxed);
-                    round.begin_question(clock.monotonic(), 0);
+                    round.begin_request(clock.monotonic(), 0);
                     let Round {
                         homes,
                         replies,
                         end,
                         ..
                     } = &*round;
-                    homes.ask_promise(op.ballot(), *end, replies)
+                    homes.send_prepare(op.ballot(), *end, replies)
                 }
-                UpdateAction::Accept => self.give(op, round),
+                UpdateAction::Accept => self.send_accept(op, round),
             };
             is_first = false;
             // This node's own copy replies at once.
-            let asked = own.and_then(|own| self.on_reply(op, own, round));
-            action = match asked {
+            let outcome = own.and_then(|own| self.on_reply(op, own, round));
+            action = match outcome {
                 Some(action) => action,
                 None => self.wait_for_reply(op, round).await,
             };
@@ -395,7 +395,7 @@ impl Proposer {
     ///
     /// The own copy gets a large result last. The transfer to the other homes may take seconds, and
     /// acknowledgements count together only if they come within a short time.
-    pub(super) fn give(&self, op: &UpdateOp, round: &mut Round<'_>) -> Option<HomeReply> {
+    pub(super) fn send_accept(&self, op: &UpdateOp, round: &mut Round<'_>) -> Option<HomeReply> {
         let proposed = op.proposal()?;
         let stats = &self.0.stats;
         stats.accepts.fetch_add(1, Ordering::Relaxed);
@@ -406,13 +406,13 @@ impl Proposer {
         let whole = proposed.record.value_bytes();
         let bytes = change.map_or(whole, |(_, change)| change.len());
         let has_change = change.is_some();
-        round.begin_question(self.0.parts.env.clock.monotonic(), bytes);
-        round.homes.give(proposed, round.end, &round.replies);
+        round.begin_request(self.0.parts.env.clock.monotonic(), bytes);
+        round.homes.send_accept(proposed, round.end, &round.replies);
         round.own_waits = is_large(proposed) && !has_change && round.need > 1;
         if round.own_waits {
             return None;
         }
-        round.homes.give_here(proposed, &round.replies)
+        round.homes.accept_here(proposed, &round.replies)
     }
 
     /// Applies the updates to the current state: directly if that is fast, otherwise on the pool
@@ -430,7 +430,7 @@ impl Proposer {
                 Ok(Ok(evaluated)) => evaluated,
                 // Nothing was proposed.
                 Ok(Err(ComputeError::Busy | ComputeError::Ended)) => {
-                    return op.on_hopeless(Refusal::Busy);
+                    return op.on_refused(Refusal::Busy);
                 }
                 Err(_elapsed) => return op.on_deadline(),
             }
@@ -462,10 +462,10 @@ impl Proposer {
         let wall = self.0.parts.env.clock.wall();
         let replica = &self.0.parts.replica;
         if first_version_with(evaluated.kind()) > replica.oldest_peer() {
-            return op.on_hopeless(Refusal::EarlierVersion);
+            return op.on_refused(Refusal::EarlierVersion);
         }
         if !replica.make_room(evaluated.growth(), wall) {
-            return op.on_hopeless(match replica.memory().is_too_big(evaluated.growth()) {
+            return op.on_refused(match replica.memory().is_too_big(evaluated.growth()) {
                 true => Refusal::ExceedsMemory,
                 false => Refusal::OutOfMemory,
             });
@@ -547,7 +547,7 @@ impl Proposer {
                 refusal: Some(Refusal::OtherBase),
             } => {
                 if let Some(proposed) = op.proposal().filter(|_| ballot == op.ballot()) {
-                    self.give_whole(home, proposed, round);
+                    self.send_whole(home, proposed, round);
                 }
                 None
             }
@@ -572,18 +572,18 @@ impl Proposer {
             && let Some(proposed) = op.proposal()
         {
             round.own_waits = false;
-            let own = round.homes.give_here(proposed, &round.replies);
+            let own = round.homes.accept_here(proposed, &round.replies);
             debug_assert!(own.is_none(), "a large result is stored in the background");
         }
     }
 
     /// Sends a home the whole record, because it does not have the one whose difference it was sent.
-    fn give_whole(&self, home: usize, proposed: &Proposed, round: &mut Round<'_>) {
+    fn send_whole(&self, home: usize, proposed: &Proposed, round: &mut Round<'_>) {
         let bytes = proposed.record.value_bytes();
         round.extend(self.0.parts.env.clock.monotonic(), bytes);
         round
             .homes
-            .give_whole(home, proposed, round.end, &round.replies);
+            .send_whole(home, proposed, round.end, &round.replies);
     }
 
     /// If a home has refused, the others may all be needed. One that is down must not hold up the next round.

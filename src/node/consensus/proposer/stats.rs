@@ -26,8 +26,8 @@ impl ProposerStats {
     /// Counts the outcome of updates.
     pub(in crate::node::consensus) fn count(&self, updates: &Updates, updated: &Updated) {
         let counter = match updated {
-            Updated::Made(_) | Updated::Lost(_) => &self.applied,
-            Updated::NotMade(_) => &self.not_applied,
+            Updated::Applied(_) | Updated::Lost(_) => &self.applied,
+            Updated::NotApplied(_) => &self.not_applied,
             Updated::Unknown => &self.uncertain,
             Updated::TooOld => return,
         };

@@ -1,8 +1,8 @@
 //! Requests that are sent together: their state machines, and the code that carries out their actions.
 
 mod answer;
-mod ask;
 mod perform;
+mod send;
 mod stand_in;
 
 use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ pub(super) struct Batch {
     view: Arc<View>,
     owed: Arc<Owed>,
     /// Nodes that are unreachable or silent, and not waited for.
-    away: SmallVec<[NodeTag; 2]>,
+    down: SmallVec<[NodeTag; 2]>,
     /// Its timeout, which grows with its size.
     timeout: Duration,
     /// It reads a value that is known to be large, and was admitted for that.
@@ -180,9 +180,9 @@ impl Batch {
             let deferred = tried.deferred.into_iter();
             ran.deferred
                 .extend(deferred.map(|(number, request, why)| (places[number], request, why)));
-            let looks = tried.looks.into_iter();
-            ran.looks
-                .extend(looks.map(|(number, request)| (places[number], request)));
+            let prevented = tried.prevented.into_iter();
+            ran.prevented
+                .extend(prevented.map(|(number, request)| (places[number], request)));
             for (number, outcome) in tried.outcomes.iter().enumerate() {
                 if matches!(outcome, Outcome::Failed(_))
                     && !(is_again && tried.again.contains_key(&number))
@@ -240,7 +240,7 @@ impl Batch {
         };
         let batch = Arc::new(Self {
             shared: Arc::clone(shared),
-            away: away(shared, &view, now.monotonic),
+            down: down(shared, &view, now.monotonic),
             view,
             owed,
             timeout: budget.timeout,
@@ -277,7 +277,7 @@ impl Batch {
         Tried {
             outcomes: ran.outcomes,
             deferred: ran.deferred,
-            looks: ran.looks,
+            prevented: ran.prevented,
             is_read,
             sloppy_writes: state.items.iter().filter(is_sloppy_write).count() as u64,
             again: again.collect(),
@@ -335,11 +335,11 @@ impl Batch {
             state.items.iter().flat_map(move |item| {
                 let homes = self.homes_of(item).iter().enumerate();
                 homes.filter_map(move |(replica, &home)| {
-                    let is_asked = match &item.operation {
-                        Op::Read(op) => has_versions || op.is_asked_for_record(replica),
+                    let is_contacted = match &item.operation {
+                        Op::Read(op) => has_versions || op.is_read_in_full(replica),
                         _ => true,
                     };
-                    is_asked.then_some(home)
+                    is_contacted.then_some(home)
                 })
             })
         };
@@ -663,7 +663,7 @@ struct Tried {
     /// Reads to be repeated, with their numbers.
     deferred: Vec<(usize, Request, Deferred)>,
     /// Reads that a concurrent update prevented, with their numbers.
-    looks: Vec<(usize, Request)>,
+    prevented: Vec<(usize, Request)>,
     /// For each request, whether it is a read. Empty if none has failed.
     is_read: Vec<bool>,
     sloppy_writes: u64,
@@ -685,14 +685,14 @@ fn count_failure(shared: &Inner, is_read: bool) {
 }
 
 /// Nodes that are unreachable, or have not replied to recent requests.
-fn away(shared: &Inner, view: &View, now: Instant) -> SmallVec<[NodeTag; 2]> {
-    let mut away = shared.hedging.silent(now);
+fn down(shared: &Inner, view: &View, now: Instant) -> SmallVec<[NodeTag; 2]> {
+    let mut down = shared.hedging.silent(now);
     if !view.is_whole() {
         let members = view.members().iter();
         let unreachable = members.filter(|member| !member.reachable);
-        away.extend(unreachable.map(|member| member.tag));
+        down.extend(unreachable.map(|member| member.tag));
     }
-    away
+    down
 }
 
 /// Whether the batch has another write of the same key after this one.
@@ -757,8 +757,10 @@ fn collect(items: &[Item], room: usize, now: Millis, ran: &mut Ran) {
                 .push((ran.outcomes.len(), item.read_request(), deferred));
         }
         if outcome == Outcome::Failed(RequestError::Contended) {
-            ran.looks
-                .extend(item.look().map(|look| (ran.outcomes.len(), look)));
+            ran.prevented.extend(
+                item.as_update()
+                    .map(|as_update| (ran.outcomes.len(), as_update)),
+            );
         }
         ran.outcomes.push(match is_kept {
             true => outcome,

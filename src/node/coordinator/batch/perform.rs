@@ -56,21 +56,21 @@ impl Batch {
     pub(super) fn perform_read(&self, state: &mut State, item: usize, actions: Vec<ReadAction>) {
         for action in actions {
             match action {
-                ReadAction::Ask { replica } => {
-                    self.ask_first(state, item, replica);
+                ReadAction::Contact { replica } => {
+                    self.send_first(state, item, replica);
                 }
                 ReadAction::Fetch { replica } => match self.defers(state, item) {
                     Some(deferred) => return state.defer(item, deferred),
                     None if self.is_left_to_others(state, item) => {}
-                    None => self.ask_held(state, item, replica, true),
+                    None => self.send_read(state, item, replica, true),
                 },
                 ReadAction::StandIns { home } => self.replace_reader(state, item, home),
                 ReadAction::Repair { replica } => self.repair(state, item, replica),
                 ReadAction::Finished => {
                     if let Some(op) = state.items[item].read() {
-                        let (is_evicted, is_unsure) = (op.is_evicted(), op.is_unsure());
+                        let (is_evicted, is_ambiguous) = (op.is_evicted(), op.is_ambiguous());
                         count(&self.shared.stats.floor_misses, usize::from(is_evicted));
-                        state.items[item].is_contended |= is_unsure;
+                        state.items[item].is_contended |= is_ambiguous;
                     }
                     self.on_finished(state, item);
                 }

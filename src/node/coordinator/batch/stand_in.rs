@@ -22,7 +22,7 @@ impl Batch {
         let mut actions = Vec::new();
         let number = op.on_stand_in(home, stand_in, &mut actions);
         if let Some(number) = number {
-            self.ask_first(state, item, number);
+            self.send_first(state, item, number);
         }
         self.perform_write(state, item, actions);
     }
@@ -60,14 +60,14 @@ impl Batch {
         let mut actions = Vec::new();
         op.on_stand_ins(stand_ins, &mut actions);
         for number in before..op.replicas() {
-            self.ask_first(state, item, number);
+            self.send_first(state, item, number);
         }
         self.perform_read(state, item, actions);
     }
 
     /// Replaces homes that are known to be unreachable at once, without waiting for a timeout.
     pub(super) fn replace_absent(&self, state: &mut State, item: usize) {
-        if self.away.is_empty() {
+        if self.down.is_empty() {
             return;
         }
         for home in 0..self.homes_of(&state.items[item]).len() {
@@ -85,7 +85,7 @@ impl Batch {
         }
     }
 
-    fn on_late_home(&self, state: &mut State, item: usize, home: usize, is_away: bool) {
+    fn on_late_home(&self, state: &mut State, item: usize, home: usize, is_down: bool) {
         let (mut reads, mut writes): (Vec<ReadAction>, Vec<WriteAction>) = Default::default();
         match &mut state.items[item].operation {
             Op::Write { op, .. } => {
@@ -94,8 +94,8 @@ impl Batch {
                 }
             }
             Op::Read(op) | Op::Expire(ExpireOp { read: op, .. }) => {
-                if is_away {
-                    op.on_away(home, &mut reads);
+                if is_down {
+                    op.on_down(home, &mut reads);
                 } else {
                     op.on_late(home, &mut reads);
                 }
@@ -157,7 +157,7 @@ impl Batch {
     }
 
     fn is_reachable(&self, tag: NodeTag) -> bool {
-        self.is_self(tag) || !self.away.contains(&tag)
+        self.is_self(tag) || !self.down.contains(&tag)
     }
 
     fn is_near(&self, tag: NodeTag) -> bool {

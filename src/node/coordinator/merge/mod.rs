@@ -170,7 +170,7 @@ impl Merger<'_> {
             .await
             .map_err(|stopped| match stopped {
                 Stopped::Failed(RequestError::Read(why)) if !intent.is_read() => {
-                    UpdateError::NotMade(why).into()
+                    UpdateError::NotApplied(why).into()
                 }
                 stopped => stopped,
             })?;
@@ -278,7 +278,7 @@ fn refused(refusal: Refusal) -> Stopped {
         got: 0,
         refusal: Some(refusal),
     };
-    UpdateError::NotMade(why).into()
+    UpdateError::NotApplied(why).into()
 }
 
 /// Requests that run together. Each may hold a state of almost [`LARGE_BYTES`].

@@ -138,10 +138,10 @@ impl<'a> Reading<'a> {
         let late = late_after(slow).min(inner.config.timeout / 4);
         let patience = time_budget(late, self.merger.large.unwrap_or(0));
         if self.need == 1 && self.homes.first() == Some(&inner.self_tag) {
-            self.ask(inner.self_tag);
+            self.request(inner.self_tag);
         }
         while !read.is_complete() {
-            if self.awaited.is_empty() && !self.ask_more(&read) {
+            if self.awaited.is_empty() && !self.request_more(&read) {
                 let has_enough = read.replies() >= self.need.into();
                 if self.refusal == Some(Refusal::OtherRing)
                     || (has_enough && !self.waits_for_homes())
@@ -174,7 +174,7 @@ impl<'a> Reading<'a> {
     }
 
     /// Asks the homes, or else further stand-ins. Returns whether there were any.
-    fn ask_more(&mut self, read: &MergeRead) -> bool {
+    fn request_more(&mut self, read: &MergeRead) -> bool {
         let is_new = |tag: &NodeTag| !self.asked.contains(tag);
         let mut next: Vec<_> = self.homes.iter().copied().filter(is_new).collect();
         if next.is_empty() && self.merger.is_sloppy && self.refusal != Some(Refusal::OtherRing) {
@@ -193,7 +193,7 @@ impl<'a> Reading<'a> {
                 up.filter_map(|(place, tag)| (place < missing || holds(tag)).then_some(tag)),
             );
         }
-        next.iter().for_each(|tag| self.ask(*tag));
+        next.iter().for_each(|tag| self.request(*tag));
         !next.is_empty()
     }
 
@@ -202,7 +202,7 @@ impl<'a> Reading<'a> {
         tag == self.merger.inner.self_tag || member.is_some_and(|member| member.reachable)
     }
 
-    fn ask(&mut self, to: NodeTag) {
+    fn request(&mut self, to: NodeTag) {
         let wanted = StateWanted {
             part: self.part,
             is_hinted: !self.homes.contains(&to),
@@ -210,7 +210,7 @@ impl<'a> Reading<'a> {
         };
         let operation = Operation::State(ByteSlice::new(self.merger.key), wanted);
         let received = match to == self.merger.inner.self_tag {
-            true => self.ask_self(&operation),
+            true => self.serve_here(&operation),
             false => self.ask_peer(to, &operation),
         };
         self.calls
@@ -221,7 +221,7 @@ impl<'a> Reading<'a> {
         }
     }
 
-    fn ask_self(&self, operation: &Operation<'_>) -> BoxFuture<'static, Received> {
+    fn serve_here(&self, operation: &Operation<'_>) -> BoxFuture<'static, Received> {
         let inner = Arc::clone(self.merger.inner);
         let ring = CallerRing::of(Some(self.view.version()), &inner.view);
         let wall = inner.env.clock.wall();

@@ -39,10 +39,10 @@ impl Batch {
         // sent.
         let local = homes.iter().position(|&home| self.is_self(home));
         if let Some(local) = local {
-            self.ask_first(state, number, local);
+            self.send_first(state, number, local);
         }
         for replica in (0..homes.len()).filter(|&replica| Some(replica) != local) {
-            self.ask_first(state, number, replica);
+            self.send_first(state, number, replica);
         }
         if homes.is_empty() {
             // No member holds data yet: fail at once, as at the deadline, with no replies.
@@ -54,28 +54,28 @@ impl Batch {
             _ => Vec::new(),
         };
         for stand_in in stand_ins {
-            self.ask_first(state, number, stand_in);
+            self.send_first(state, number, stand_in);
         }
         self.replace_absent(state, number);
     }
 
     /// Sends the first request of an operation to one replica.
-    pub(super) fn ask_first(&self, state: &mut State, item: usize, replica: usize) {
+    pub(super) fn send_first(&self, state: &mut State, item: usize, replica: usize) {
         match &state.items[item].operation {
             Op::Read(op) => {
-                if op.is_asked(replica) {
-                    let whole = op.is_asked_for_record(replica);
-                    self.ask_held(state, item, replica, whole);
+                if op.is_contacted(replica) {
+                    let whole = op.is_read_in_full(replica);
+                    self.send_read(state, item, replica, whole);
                 }
             }
             Op::Write { op, .. } => {
-                if op.is_asked(replica) {
-                    self.ask_write(state, item, replica);
+                if op.is_contacted(replica) {
+                    self.send_write(state, item, replica);
                 }
             }
             Op::Expire(op) => {
                 let expiry = op.expiry;
-                self.ask_expiry(state, item, replica, expiry);
+                self.send_expiry(state, item, replica, expiry);
             }
         }
     }
@@ -179,7 +179,7 @@ impl Batch {
         });
     }
 
-    pub(super) fn ask_held(&self, state: &mut State, item: usize, replica: usize, whole: bool) {
+    pub(super) fn send_read(&self, state: &mut State, item: usize, replica: usize, whole: bool) {
         let expected = Expected {
             item,
             replica,
@@ -213,7 +213,7 @@ impl Batch {
         }
     }
 
-    pub(super) fn ask_write(&self, state: &mut State, item: usize, replica: usize) {
+    pub(super) fn send_write(&self, state: &mut State, item: usize, replica: usize) {
         let to = self.replica(state, item, replica);
         let stood_in_for = self.stood_in_for(state, item, replica);
         let Op::Write { op, payload } = &state.items[item].operation else {
@@ -255,7 +255,7 @@ impl Batch {
         }
     }
 
-    pub(super) fn ask_expiry(
+    pub(super) fn send_expiry(
         &self,
         state: &mut State,
         item: usize,
