@@ -347,11 +347,7 @@ fn the_source_follows_the_rules() {
         files.insert(module, code(&source));
     }
     all.extend(names_defined_thrice(&files));
-    let mut imports = imports(&files);
-    // `Kind` is defined beside `Record`, which holds collections. It belongs in a file of its own.
-    let collection = imports.entry(module_of("model::collection")).or_default();
-    collection.remove(&module_of("model::record"));
-    if let Some(circle) = circle(&imports) {
+    if let Some(circle) = circle(&imports(&files)) {
         all.push(format!("a circle of imports: {}", circle.join(" -> ")));
     }
     assert!(all.is_empty(), "{}", all.join("\n"));

@@ -5,7 +5,7 @@ use std::fmt;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{HlcTime, LargeCollection, Millis, NodeTag};
+use super::{HlcTime, Kind, LargeCollection, Millis, NodeTag};
 
 /// The order of writes on one key: by clock, and by the writer's tag if the clocks are equal. It is a
 /// total order.
@@ -71,112 +71,6 @@ pub struct Expiry {
     pub version: Version,
     /// The time at which the record expires; `None`: never.
     pub at: Option<Millis>,
-}
-
-/// How the bytes of a value are interpreted.
-#[derive(
-    Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
-)]
-pub enum Kind {
-    /// As a string.
-    #[default]
-    #[serde(rename = "s")]
-    String,
-    /// As fields, each with a value: see [`Fields`](super::Fields).
-    #[serde(rename = "h")]
-    Hash,
-    /// As members: see [`Members`](super::Members).
-    #[serde(rename = "e")]
-    Set,
-    /// As members with scores: see [`Ranking`](super::Ranking).
-    #[serde(rename = "z")]
-    SortedSet,
-    /// As elements: see [`Elements`](super::Elements).
-    #[serde(rename = "l")]
-    List,
-    /// As a lock of a transaction, and the value behind it: see [`LockedValue`](super::LockedValue).
-    #[serde(rename = "x")]
-    Locked,
-    /// As fields, some of which expire: see [`FieldExpiries`](super::FieldExpiries).
-    #[serde(rename = "t")]
-    TimedHash,
-    /// As concurrent values: see [`Mergeable`](super::Mergeable).
-    #[serde(rename = "S")]
-    Siblings,
-    /// As a counter whose concurrent increments are merged.
-    #[serde(rename = "C")]
-    Counter,
-    /// As a set whose concurrent changes are merged.
-    #[serde(rename = "E")]
-    MergeableSet,
-}
-
-impl Kind {
-    /// All kinds, in the order of their numbers in memory.
-    pub const ALL: [Self; 10] = [
-        Self::String,
-        Self::Hash,
-        Self::Set,
-        Self::SortedSet,
-        Self::List,
-        Self::Locked,
-        Self::TimedHash,
-        Self::Siblings,
-        Self::Counter,
-        Self::MergeableSet,
-    ];
-
-    /// Whether two records of this kind are merged. Of others, the newer one wins.
-    #[inline]
-    #[must_use]
-    pub const fn is_mergeable(self) -> bool {
-        matches!(self, Self::Siblings | Self::Counter | Self::MergeableSet)
-    }
-
-    /// Whether a record of this kind says what a client wants to know, with or without the value.
-    #[must_use]
-    pub const fn is_clear(self, has_value: bool) -> bool {
-        match self {
-            Self::Locked => false,
-            Self::TimedHash => has_value,
-            Self::String | Self::Hash | Self::Set | Self::SortedSet | Self::List => true,
-            Self::Siblings | Self::Counter | Self::MergeableSet => true,
-        }
-    }
-
-    /// How many bytes a record of this kind may have more than the longest value of a client.
-    #[must_use]
-    pub const fn added_bytes(self) -> usize {
-        match self {
-            Self::Locked => super::LockedValue::HEADER_BYTES,
-            Self::String | Self::Hash | Self::Set | Self::SortedSet | Self::List => 0,
-            Self::TimedHash | Self::Siblings | Self::Counter | Self::MergeableSet => 0,
-        }
-    }
-
-    /// How long it takes to read a value of so many bytes: as long as one of this length that has another type.
-    #[must_use]
-    pub const fn work_bytes(self, bytes: usize) -> usize {
-        match self {
-            // All fields that expire are looked at.
-            Self::TimedHash => bytes.saturating_mul(8),
-            Self::String | Self::Hash | Self::Set | Self::SortedSet | Self::List => bytes,
-            Self::Locked | Self::Siblings | Self::Counter | Self::MergeableSet => bytes,
-        }
-    }
-
-    /// Its name in Redis.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::String | Self::Siblings | Self::Counter => "string",
-            Self::Hash | Self::TimedHash => "hash",
-            Self::Set | Self::MergeableSet => "set",
-            Self::SortedSet => "zset",
-            Self::List => "list",
-            Self::Locked => "locked",
-        }
-    }
 }
 
 /// What a key holds.
