@@ -63,18 +63,14 @@ pub fn check_script(_: &[u8]) -> Result<(), ScriptError> {
 }
 
 #[cfg(not(feature = "scripts"))]
-pub(super) fn run_on_one(
-    _: &super::Script,
-    _: &mut super::State,
-    _: super::Context<'_>,
-) -> super::Reply {
+pub(super) fn run_on_one(_: &Script, _: &mut super::State, _: super::Context<'_>) -> super::Reply {
     super::Reply::error(NO_SCRIPTS)
 }
 
 /// The same for a script on several keys.
 #[cfg(not(feature = "scripts"))]
 pub(super) fn run(
-    _: &super::Script,
+    _: &Script,
     _: &[bytes::Bytes],
     _: &mut super::States,
     _: super::Context<'_>,
