@@ -95,8 +95,8 @@ impl Backlog {
 
 /// Periods in a request timeout.
 const PERIODS: u32 = 4;
-/// A queue of fewer connections is never long.
-const BATCHES_MIN: usize = 32;
+/// A queue of fewer connections is never long. Benchmarks and connection pools often have 50.
+const BATCHES_MIN: usize = 64;
 /// A queue drains if it has lost this part of its peak.
 const DRAINED_PART: usize = 8;
 
@@ -164,7 +164,7 @@ mod tests {
         for turn in 0..1_000 {
             let now = start + Duration::from_millis(30 * turn as u64);
             assert!(backlog.enter(1_024, now, Duration::from_secs(1)));
-            if turn + 1 >= BATCHES_MIN {
+            if turn + 1 >= 50 {
                 backlog.leave(1_024, true);
             }
         }
