@@ -8,7 +8,7 @@ use std::fmt;
 
 use crate::command::script_bytes_max;
 use crate::config::{ByteSize, Settings};
-use crate::env::{JOURNAL_BYTES_MAX, pool_threads};
+use crate::env::{JOURNAL_BYTES_MAX, JOURNAL_QUEUE_BYTES_MAX, pool_threads};
 use crate::front::admin::messages_bytes_max;
 use crate::front::http::HTTP_BYTES_MAX;
 use crate::front::peer_server::TAKING_BYTES_MAX;
@@ -132,7 +132,9 @@ fn of_peers(settings: &Settings, of: impl Fn(MemoryShare, usize) -> u64) -> Vec<
         ),
         bound(
             "hints (hint_max_bytes) and their journal",
-            of(MemoryShare::Hints, hints).saturating_add(JOURNAL_BYTES_MAX),
+            of(MemoryShare::Hints, hints).saturating_add(
+                of(MemoryShare::Hints, JOURNAL_QUEUE_BYTES_MAX) + JOURNAL_BYTES_MAX,
+            ),
         ),
     ]
 }

@@ -28,8 +28,6 @@ pub use allocator::Allocator;
 pub use background::{become_background, give_way};
 pub use clock::{Clock, Now, SystemClock};
 pub use disk::{Disk, DiskError};
-#[cfg(feature = "server")]
-pub use journal::JOURNAL_BYTES_MAX;
 pub use journal::MemoryJournal;
 #[doc(hidden)]
 #[cfg(feature = "server")]
@@ -37,6 +35,8 @@ pub use journal::count_entries;
 pub use journal::{
     Changes, Committed, Durability, Found, Journal, JournalBusy, JournalFailed, JournalHealth,
 };
+#[cfg(feature = "server")]
+pub use journal::{JOURNAL_BYTES_MAX, JOURNAL_QUEUE_BYTES_MAX};
 #[cfg(feature = "server")]
 pub use listeners::{Listeners, MovedConnection, bind_when_free};
 pub use long_turns::LongTurns;

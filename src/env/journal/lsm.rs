@@ -14,7 +14,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::thread;
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ use super::{
     Changes, Committed, Durability, Found, Journal, JournalBusy, JournalFailed, JournalHealth,
 };
 use crate::env::{Clock, DiskError, SystemClock};
-use crate::model::lock;
+use crate::model::{MemoryLimit, MemoryPart, MemoryShare, lock};
 
 /// A journal in a directory; see the module documentation.
 #[derive(Debug)]
@@ -52,6 +52,8 @@ impl JournalThread {
 struct Shared {
     health: Mutex<JournalHealth>,
     queued_bytes: AtomicUsize,
+    /// Unset: there is no memory limit.
+    queued_max: OnceLock<MemoryPart>,
 }
 
 struct Job {
@@ -134,7 +136,9 @@ impl Journal for LsmJournal {
         done: Committed,
     ) -> Result<(), JournalBusy> {
         let bytes = changes.bytes();
-        if self.shared.queued_bytes.load(Ordering::Relaxed) + bytes > QUEUED_BYTES_MAX {
+        let part = self.shared.queued_max.get();
+        let queued_max = part.map_or(JOURNAL_QUEUE_BYTES_MAX, MemoryPart::bytes);
+        if self.shared.queued_bytes.load(Ordering::Relaxed) + bytes > queued_max {
             return Err(JournalBusy);
         }
         self.shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -146,6 +150,12 @@ impl Journal for LsmJournal {
         };
         // Cannot fail: the thread runs until this end of the queue is dropped.
         self.queue.send(job).map_err(|_ended| JournalBusy)
+    }
+
+    fn limit_memory(&self, limit: &Arc<MemoryLimit>) {
+        // As much as the hints may take: all of them are queued when the journal is written again.
+        let part = || MemoryPart::new(limit, MemoryShare::Hints, JOURNAL_QUEUE_BYTES_MAX);
+        self.shared.queued_max.get_or_init(part);
     }
 
     fn health(&self) -> JournalHealth {
@@ -582,11 +592,11 @@ const LOG_BYTES_MAX: u64 = 64 << 20;
 /// Added to the size of the remaining entries when deciding whether to rewrite a journal, so that
 /// small ones are not rewritten.
 const KEPT_BYTES: usize = 1 << 20;
-/// How much may be queued for the disk.
-const QUEUED_BYTES_MAX: usize = 64 << 20;
+/// How much may be queued for the disk, unless the memory limit allows less.
+pub const JOURNAL_QUEUE_BYTES_MAX: usize = 64 << 20;
 const GROUP_BYTES_MAX: usize = 4 << 20;
-/// The maximum memory of a journal: the cache, two tables (one is being written), and the queue.
-pub const JOURNAL_BYTES_MAX: u64 = CACHE_BYTES + 2 * MEMTABLE_BYTES + QUEUED_BYTES_MAX as u64;
+/// The maximum memory of a journal besides its queue: the cache, and two tables (one is being written).
+pub const JOURNAL_BYTES_MAX: u64 = CACHE_BYTES + 2 * MEMTABLE_BYTES;
 const SYNC_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(10);
@@ -662,6 +672,18 @@ mod tests {
         wanted[5].1 = b"newer".to_vec();
         assert_eq!(found.entries, wanted);
         assert_eq!(journal.health(), JournalHealth::default());
+    }
+
+    #[test]
+    fn the_queue_follows_the_memory_limit() {
+        let dir = tempfile::tempdir().unwrap();
+        let (journal, _) = reopen(dir.path());
+        let limit = Arc::new(MemoryLimit::new(Some(80_000)));
+        journal.limit_memory(&limit);
+        let queued = journal.commit(puts(0..100), Durability::Written, Box::new(|_| {}));
+        assert!(queued.is_err());
+        limit.set(Some(800_000));
+        commit(&journal, puts(0..100)).unwrap();
     }
 
     /// Tests flipped bits and truncated files, at random positions.

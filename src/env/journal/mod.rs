@@ -12,14 +12,17 @@ mod memory;
 mod sparse;
 
 use std::fmt::Debug;
+use std::sync::Arc;
 
 use thiserror::Error;
+
+use crate::model::MemoryLimit;
 
 #[doc(hidden)]
 #[cfg(feature = "server")]
 pub use frame::count_entries;
 #[cfg(feature = "server")]
-pub use lsm::JOURNAL_BYTES_MAX;
+pub use lsm::{JOURNAL_BYTES_MAX, JOURNAL_QUEUE_BYTES_MAX};
 #[cfg(feature = "server")]
 pub(super) use lsm::{JournalThread, LsmJournal};
 pub use memory::MemoryJournal;
@@ -37,6 +40,9 @@ pub trait Journal: Debug + Send + Sync + 'static {
         durability: Durability,
         done: Committed,
     ) -> Result<(), JournalBusy>;
+
+    /// From now on, what is queued for the disk takes only a part of this limit.
+    fn limit_memory(&self, _limit: &Arc<MemoryLimit>) {}
 
     /// The state of the journal.
     fn health(&self) -> JournalHealth;

@@ -131,6 +131,7 @@ impl Handoff {
         replica: Arc<Replica>,
     ) -> Result<Arc<Self>, DiskError> {
         let (journal, found) = disk.journal(JOURNAL)?;
+        journal.limit_memory(replica.memory());
         let [mut flushed, shared] = flushes::found_flushes(&found);
         let wall = clock.wall();
         let of_others = shared
