@@ -45,6 +45,8 @@ pub struct MemoryLimit {
     others: AtomicU64,
     /// All that it used then.
     resident: AtomicU64,
+    /// Of large values that are about to arrive: see [`Announced`].
+    announced: AtomicU64,
     /// The position of the policy in `EvictionPolicy::EVERY`.
     policy: AtomicU8,
 }
@@ -57,6 +59,7 @@ impl MemoryLimit {
             bytes: AtomicU64::new(bytes.unwrap_or(u64::MAX)),
             others: AtomicU64::new(0),
             resident: AtomicU64::new(0),
+            announced: AtomicU64::new(0),
             policy: AtomicU8::new(0),
         }
     }
@@ -80,7 +83,8 @@ impl MemoryLimit {
     #[must_use]
     pub fn is_to_evict(&self, records: u64) -> bool {
         let limit = self.bytes.load(Ordering::Relaxed);
-        self.used(records) > limit - limit / SPARE_PART && self.may_evict(records)
+        let wanted = self.used(records).saturating_add(self.announced_bytes());
+        wanted > limit - limit / SPARE_PART && self.may_evict(records)
     }
 
     /// Whether any of these bytes of records may be evicted: a small part of the limit is always left to them, however
@@ -158,6 +162,21 @@ impl MemoryLimit {
         (may_evict && copies > limit / SPARE_PART).then_some(copies.min(limit / COPIES_PART))
     }
 
+    /// So many bytes are about to arrive. `None`: nothing is evicted for them, as in [`Self::room_for_copies`].
+    #[must_use]
+    pub fn announce(self: &Arc<Self>, bytes: usize) -> Option<Announced> {
+        self.room_for_copies(bytes)?;
+        let (memory, bytes) = (Arc::clone(self), bytes as u64);
+        self.announced.fetch_add(bytes, Ordering::Relaxed);
+        Some(Announced { memory, bytes })
+    }
+
+    /// It is limited, because senders may announce more than they send.
+    fn announced_bytes(&self) -> u64 {
+        let most = self.bytes.load(Ordering::Relaxed) / COPIES_PART;
+        self.announced.load(Ordering::Relaxed).min(most)
+    }
+
     /// Whether records may have this many bytes for the sake of a repair, which may exceed the limit a little.
     #[must_use]
     pub fn has_room_for_repairs(&self, records: u64) -> bool {
@@ -170,6 +189,37 @@ impl MemoryLimit {
     pub fn has_room_for_deletions(&self, records: u64) -> bool {
         let limit = self.bytes.load(Ordering::Relaxed);
         self.used(records) <= limit.saturating_add(limit / REPAIRS_PART / 2)
+    }
+}
+
+/// A large value whose length is known before it arrives. Until this is dropped, eviction keeps room for it.
+#[derive(Debug)]
+pub struct Announced {
+    memory: Arc<MemoryLimit>,
+    bytes: u64,
+}
+
+impl Announced {
+    /// Its length.
+    #[must_use]
+    pub const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// Whether all announced values fit into the memory that was free when it was last measured.
+    #[must_use]
+    pub fn has_room(&self) -> bool {
+        let resident = self.memory.resident.load(Ordering::Relaxed);
+        let wanted = resident.saturating_add(self.memory.announced_bytes());
+        wanted <= self.memory.bytes.load(Ordering::Relaxed)
+    }
+}
+
+impl Drop for Announced {
+    fn drop(&mut self) {
+        self.memory
+            .announced
+            .fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -241,6 +291,12 @@ impl MemoryPart {
     pub fn bytes(&self) -> usize {
         let limit = self.memory.bytes.load(Ordering::Relaxed);
         self.share.of(limit, self.most)
+    }
+
+    /// The limit that this is a part of.
+    #[must_use]
+    pub const fn whole(&self) -> &Arc<MemoryLimit> {
+        &self.memory
     }
 
     /// How many permits of a semaphore so many bytes need, if all its permits together stand for this limit.

@@ -41,7 +41,9 @@ pub use keyspaces::{Conflicts, Keyspaces};
 pub use kind::Kind;
 pub use level::{Level, LevelError, Levels, Need};
 pub use lock::{lock, read_lock, write_lock};
-pub use memory::{EvictionPolicy, EvictionTurn, MEMORY_MIN, MemoryLimit, MemoryPart, MemoryShare};
+pub use memory::{
+    Announced, EvictionPolicy, EvictionTurn, MEMORY_MIN, MemoryLimit, MemoryPart, MemoryShare,
+};
 pub use mergeable::{Dot, DotRange, Dots, ENTRY_BYTES, Mark, Mergeable};
 pub(crate) use metric::counters;
 pub use metric::{Metric, MetricValue};

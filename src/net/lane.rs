@@ -22,11 +22,12 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
+use super::announced::wait_for_eviction;
 use super::transport::{
     CallError, LARGE_BYTES, Operations, PeerService, ReplySink, Response, time_budget,
 };
 use crate::env::give_way;
-use crate::model::{MemoryLimit, MemoryPart, MemoryShare, lock};
+use crate::model::{Announced, MemoryLimit, MemoryPart, MemoryShare, lock};
 use crate::store::PREFETCH_KEYS;
 use crate::wire::{
     self, FrameError, FrameReader, LENGTH_BYTES, RequestHeader, ResponseHeader, finish_frame,
@@ -64,7 +65,7 @@ pub(super) struct Frames {
 #[derive(Debug)]
 struct Receiving {
     frames: Arc<Frames>,
-    room: Option<OwnedSemaphorePermit>,
+    room: Option<(OwnedSemaphorePermit, Option<Announced>)>,
     /// Ends when the frame that has the room is overdue.
     overdue: Option<Pin<Box<Sleep>>>,
 }
@@ -384,8 +385,10 @@ impl Receiving {
         let received = Arc::clone(&self.frames.received);
         // The semaphore is never closed.
         let room = received.acquire_many_owned(permits);
-        self.room = room.await.ok();
+        let Ok(room) = room.await else { return };
+        let (_, announced) = self.room.insert((room, limit.whole().announce(bytes)));
         self.overdue = self.frames.transfer_max.map(|time| Box::pin(sleep(time)));
+        wait_for_eviction(announced.as_ref()).await;
     }
 }
 

@@ -4,6 +4,7 @@
 //! This module does not interpret the frames: it passes them to a [`PeerService`].
 
 mod admin;
+mod announced;
 mod background;
 mod client;
 mod dial;
@@ -27,6 +28,7 @@ mod transport;
 mod trust;
 
 pub use admin::{AdminCallError, call_node};
+pub use announced::wait_for_eviction;
 pub use background::CLIENTS_MAX;
 pub use client::{ClientEndpoint, DialError, Dialler};
 pub use endpoint::{Config, Endpoint, NetError};

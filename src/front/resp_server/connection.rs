@@ -192,7 +192,7 @@ impl<'a> Connection<'a> {
             if ending.moves() && !is_killed && self.is_between_commands() {
                 return End::Moves;
             }
-            let reading = self.reading();
+            let (reading, memory) = (self.reading(), self.shared.facts.memory_limit());
             // Until the request has been carried out, not only while it arrives.
             let is_large = self.input.len() + reading.missing_bytes >= LARGE_BYTES;
             self.executor.output.runs_on.set_background(is_large);
@@ -213,7 +213,7 @@ impl<'a> Connection<'a> {
             let event = tokio::select! {
                 // Commands that have arrived run before a shutdown, and messages do not delay it.
                 biased;
-                has_read = read(input, held, reading, &mut output.stream) => match has_read {
+                has_read = read(input, held, reading, memory, &mut output.stream) => match has_read {
                     Ok(HasRead::Some) => Event::Input,
                     Ok(HasRead::TooLate) => return End::Here,
                     Ok(HasRead::TooMuch) => Event::Killed,

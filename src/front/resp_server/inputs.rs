@@ -11,6 +11,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use super::clients::{Client, Clients};
+use crate::model::Announced;
 
 /// Counts the input memory of all clients.
 #[derive(Debug)]
@@ -28,6 +29,8 @@ pub(super) struct HeldInput<'a> {
     clients: &'a Clients,
     client: Arc<Client>,
     bytes: usize,
+    /// The large argument that is arriving.
+    pub(super) announced: Option<Announced>,
 }
 
 impl Default for Inputs {
@@ -53,6 +56,7 @@ impl<'a> HeldInput<'a> {
             clients,
             client,
             bytes: 0,
+            announced: None,
         }
     }
 

@@ -1,6 +1,7 @@
 //! Reads what a client sends.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BufMut;
@@ -11,7 +12,8 @@ use tracing::debug;
 use super::inputs::HeldInput;
 use super::output::BUFFER_BYTES_KEPT;
 use crate::env::give_way;
-use crate::net::LARGE_BYTES;
+use crate::model::MemoryLimit;
+use crate::net::{LARGE_BYTES, wait_for_eviction};
 
 /// How to wait for the next input.
 #[derive(Debug, Clone, Copy)]
@@ -41,6 +43,7 @@ pub(super) async fn read(
     input: &mut Vec<u8>,
     held: &mut HeldInput<'_>,
     reading: Reading,
+    memory: &Arc<MemoryLimit>,
     stream: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<HasRead> {
     give_way();
@@ -52,6 +55,10 @@ pub(super) async fn read(
     if is_to_fit(input, reading.missing_bytes) {
         held.wait_for_room(reading.missing_bytes, reading.all_bytes_max)
             .await;
+        held.announced = memory.announce(reading.missing_bytes);
+        wait_for_eviction(held.announced.as_ref()).await;
+    } else if reading.missing_bytes < LARGE_BYTES {
+        held.announced = None;
     }
     let part = make_room(input, reading.missing_bytes);
     let bytes = input.capacity() + reading.queued_bytes;

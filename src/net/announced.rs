@@ -1,0 +1,56 @@
+//! A full node evicts records before it reads a large value from the network.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use crate::model::Announced;
+
+/// Waits until eviction has made room for a value, if it was announced. The wait is a small part of the time that a
+/// request of this size may take: there may be nothing to evict.
+pub async fn wait_for_eviction(announced: Option<&Announced>) {
+    let Some(announced) = announced else { return };
+    let room = async {
+        while !announced.has_room() {
+            sleep(CHECK_INTERVAL).await;
+        }
+    };
+    let wait_max = Duration::from_millis(announced.bytes() / EVICTED_BYTES_PER_MS);
+    // Boxed because it is rarely needed.
+    let _timed_out = Box::pin(timeout(wait_max, room)).await;
+}
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(5);
+/// A quarter of a second for 16 MiB.
+const EVICTED_BYTES_PER_MS: u64 = 64 * 1024;
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::model::{EvictionPolicy, MemoryLimit};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_large_value_waits_for_eviction_but_not_for_ever() {
+        let limit = Arc::new(MemoryLimit::new(Some(256 << 20)));
+        limit.set_policy(EvictionPolicy::All);
+        limit.on_measured(240 << 20, 200 << 20);
+        assert!(limit.announce(1 << 20).is_none() && !limit.is_to_evict(200 << 20));
+        let both = [(); 2].map(|()| limit.announce(16 << 20).unwrap());
+        assert!(limit.is_to_evict(169 << 20) && !limit.is_to_evict(168 << 20));
+        wait_for_eviction(both.first()).await;
+        assert!(!both[0].has_room());
+        let evict = async {
+            sleep(Duration::from_millis(50)).await;
+            limit.on_measured(224 << 20, 184 << 20);
+        };
+        let wait = async {
+            wait_for_eviction(both.first()).await;
+            assert!(both[0].has_room());
+        };
+        tokio::join!(wait, evict);
+        drop(both);
+        assert!(!limit.is_to_evict(200 << 20));
+    }
+}
