@@ -1,5 +1,6 @@
 //! Server for peers: request frames in, response frames out.
 
+mod channels;
 mod flushes;
 mod large;
 mod load;
@@ -16,7 +17,7 @@ use tokio::time::sleep;
 pub use self::large::TAKING_BYTES_MAX;
 use self::large::Turns;
 use self::load::Load;
-use crate::command::{Change, Pattern, Reply};
+use crate::command::{Change, Reply};
 use crate::env::Tasks;
 use crate::model::{ChannelKind, Database, DatabaseSet, Millis, Stamp};
 use crate::net::{LARGE_BYTES, LateResponse, PeerService};
@@ -156,49 +157,6 @@ impl PeerServer {
             | Operation::Count(_) => encode(&Answer::Refused(Refusal::Busy), out),
         }
         true
-    }
-
-    /// Delivers a message to the subscribers on this node.
-    fn deliver(&self, kind: ChannelKind, channel: &[u8], message: Bytes) -> Answer<'static> {
-        let receivers = self.channels.get().map_or(0, |channels| {
-            let channel = Bytes::copy_from_slice(channel);
-            let now = self.service.clock.monotonic();
-            channels.publish(kind, &channel, &message, now)
-        });
-        Answer::Delivered(u32::try_from(receivers).unwrap_or(u32::MAX))
-    }
-
-    /// Lists the channels that clients of this node are subscribed to.
-    fn list_channels(
-        &self,
-        kind: ChannelKind,
-        pattern: &[u8],
-        after: Option<&[u8]>,
-        out: &mut Vec<u8>,
-    ) {
-        let (mut names, mut next) = (Vec::new(), None);
-        if let (Some(channels), Ok(pattern)) = (self.channels.get(), Pattern::new(pattern)) {
-            next = channels.names(kind, &pattern, after, &mut names);
-        }
-        let names: Vec<&ByteSlice> = names.iter().map(|name| ByteSlice::new(name)).collect();
-        let mut encoded = Vec::new();
-        encode(&names, &mut encoded);
-        let next = next.as_ref().map(|next| ByteSlice::new(next));
-        encode(&Answer::Channels(ByteSlice::new(&encoded), next), out);
-    }
-
-    /// Counts the clients of this node that are subscribed to each of these channels.
-    fn count_subscribers(&self, kind: ChannelKind, names: &[u8], out: &mut Vec<u8>) {
-        let names = FrameReader::new(names).read::<Vec<&ByteSlice>>();
-        let count = |name: &&ByteSlice| {
-            let channels = self.channels.get();
-            let count = channels.map_or(0, |channels| channels.count(kind, name));
-            u32::try_from(count).unwrap_or(u32::MAX)
-        };
-        let counts: Vec<u32> = names.unwrap_or_default().iter().map(count).collect();
-        let mut encoded = Vec::new();
-        encode(&counts, &mut encoded);
-        encode(&Answer::Subscribers(ByteSlice::new(&encoded)), out);
     }
 
     /// The response to a frame that begins with this operation, if that takes long or waits for a disk or other
