@@ -91,8 +91,9 @@ pub(super) fn socket_buffers(socket: &UdpSocket) -> (usize, usize) {
 /// to the kernel at once, which accepts 65,507 bytes.
 const PACKET_BYTES_MAX: u16 = 6_500;
 /// So many packets may wait for their acknowledgement, which then travels with the next request or response. By default
-/// every second packet gets one of its own, and wakes up its sender. These are a fraction of a lane's window.
-const UNACKNOWLEDGED_MAX: u32 = 10;
+/// every second packet gets one of its own, and wakes up its sender. With more, a sender whose congestion window
+/// has shrunk after losses would wait for delayed acknowledgements.
+const UNACKNOWLEDGED_MAX: u32 = 3;
 pub(super) const SOCKET_BUFFER_BYTES: usize = 4 * 1024 * 1024;
 /// Five keep-alives: without any packet for that long, a connection is considered lost.
 const IDLE_MAX_MS: u32 = 2_000;
