@@ -162,7 +162,7 @@ mod tests {
     fn a_few_clients_with_deep_pipelines_are_not_refused() {
         let (mut backlog, start) = (Backlog::default(), SystemClock.monotonic());
         for turn in 0..1_000 {
-            let now = start + Duration::from_millis(30 * turn as u64);
+            let now = start + Duration::from_millis(30 * u64::try_from(turn).unwrap());
             assert!(backlog.enter(1_024, now, Duration::from_secs(1)));
             if turn + 1 >= 50 {
                 backlog.leave(1_024, true);
