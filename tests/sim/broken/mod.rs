@@ -1,10 +1,11 @@
 //! What each deliberate breakage does to the messages between a node and the network.
 
+mod replies;
+
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quorate::model::{
@@ -19,10 +20,9 @@ use quorate::wire::{
     start_frame,
 };
 use serde_bytes::Bytes as ByteSlice;
-use tokio::time::Instant;
 
+pub(crate) use self::replies::{Cache, LatestReplies};
 use crate::breakage::Breakage;
-use crate::cluster::now;
 use crate::merging;
 use crate::network::Network;
 
@@ -565,31 +565,6 @@ fn promised(read: Served, lineage: Option<&ByteSlice>) -> Served {
     }
 }
 
-/// The two latest distinct replies of each home for each key.
-#[derive(Default)]
-pub(crate) struct LatestReplies(
-    std::collections::BTreeMap<(NodeTag, Vec<u8>), [Option<Served>; 2]>,
-);
-
-impl LatestReplies {
-    /// The reply before the current one.
-    pub(crate) fn older(&mut self, key: (NodeTag, Vec<u8>), now: Served) -> Served {
-        let version = |served: &Served| match FrameReader::new(&served.answer).read() {
-            Ok(Answer::Promise(Some(record), ..)) => Some(RecordRef::from(record).version),
-            _ => None,
-        };
-        if version(&now).is_none() {
-            return now;
-        }
-        let latest = self.0.entry(key).or_default();
-        if latest[1].as_ref().map(version) != Some(version(&now)) {
-            latest.swap(0, 1);
-            latest[1] = Some(now.clone());
-        }
-        latest[0].clone().unwrap_or(now)
-    }
-}
-
 /// Sends a home's request to a stand-in instead, and returns its reply as if it came from the home.
 pub(crate) async fn stand_in_as_home(
     request: &Bytes,
@@ -679,21 +654,6 @@ impl Served {
             answer: encoded(&Answer::Accepted(false)),
             ..Self::acknowledged(header)
         }
-    }
-}
-
-/// Responses that are served again for a while.
-#[derive(Default)]
-pub(crate) struct Cache(std::collections::BTreeMap<(NodeTag, Vec<u8>, bool), (Instant, Served)>);
-
-impl Cache {
-    pub(crate) fn fresh(&self, key: &(NodeTag, Vec<u8>, bool)) -> Option<Served> {
-        let (since, served) = self.0.get(key)?;
-        (since.elapsed() < Duration::from_millis(200)).then(|| served.clone())
-    }
-
-    pub(crate) fn put(&mut self, key: (NodeTag, Vec<u8>, bool), served: Served) {
-        self.0.insert(key, (now(), served));
     }
 }
 
