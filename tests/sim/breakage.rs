@@ -4,7 +4,7 @@
 use quorate::model::{Level, Quorum};
 use serde::Deserialize;
 
-use crate::faults::Fault;
+use crate::seeds::Family;
 
 /// A deliberate bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
@@ -59,6 +59,10 @@ pub(crate) enum Breakage {
     AcceptBelow,
     /// An update is applied to an older state than the newest that the homes hold.
     AdoptOlder,
+    /// A ballot that was promised in advance is used although the key has been written since.
+    HeldPromiseAfterWrite,
+    /// In a frame with several keys, a result that the home has refused counts as accepted.
+    BatchFailureIsAccepted,
     /// A retried update is applied again.
     ApplyTwice,
     /// The information about flushes in frames is lost.
@@ -143,21 +147,24 @@ impl Breakage {
         Self::EvictByOwnHits,
     ];
 
-    /// Breakages of ring changes. Some are detected only by one seed in dozens: the search starts at one that did.
-    pub(crate) const OF_RING: [(Self, u64); 6] = [
-        (Self::RingUncopied, 0),
-        (Self::RingNotJoint, 0),
-        (Self::RingFromOlder, 64),
-        (Self::RingCopyUnchecked, 17),
-        (Self::RingReadsEarly, 174),
-        (Self::RingOlderServed, 236),
+    /// Breakages of ring changes that the usual runs show.
+    pub(crate) const OF_RING: [Self; 2] = [Self::RingUncopied, Self::RingNotJoint];
+
+    /// Breakages that have a [scenario](crate::scenario), and the family that runs it.
+    pub(crate) const WITH_SCENARIO: [(Self, Family); 12] = [
+        (Self::HeldPromiseAfterWrite, Family::Updates),
+        (Self::CountAmnesiac, Family::Updates),
+        (Self::HintsUnsynced, Family::Levels),
+        (Self::RingCopyUnchecked, Family::Levels),
+        (Self::RingReadsEarly, Family::Levels),
+        (Self::RingOlderServed, Family::Levels),
+        (Self::RingFromOlder, Family::Levels),
+        (Self::RingFloorUncopied, Family::Evictions),
+        (Self::BatchFailureIsAccepted, Family::Mixed),
+        (Self::PromisedIsTaken, Family::Mixed),
+        (Self::ExpiredNotWrittenBack, Family::Mixed),
+        (Self::RingForgetsPromises, Family::Updates),
     ];
-
-    /// Breakages of ring changes that only updates show.
-    pub(crate) const OF_RING_WITH_UPDATES: [(Self, u64); 1] = [(Self::RingForgetsPromises, 43)];
-
-    /// Breakages of ring changes that only evictions show.
-    pub(crate) const OF_RING_WITH_EVICTIONS: [(Self, u64); 1] = [(Self::RingFloorUncopied, 462)];
 
     /// Breakages of transactions on several keys.
     pub(crate) const OF_TRANSACTIONS: [Self; 3] = [
@@ -167,13 +174,12 @@ impl Breakage {
     ];
 
     /// Breakages of updates.
-    pub(crate) const OF_UPDATES: [Self; 6] = [
+    pub(crate) const OF_UPDATES: [Self; 5] = [
         Self::ForgetPromise,
         Self::AcceptBelow,
         Self::AdoptOlder,
         Self::ApplyTwice,
         Self::CountStandIns,
-        Self::CountAmnesiac,
     ];
 
     /// Breakages that show up when levels, updates, expiry and flushes are mixed.
@@ -186,15 +192,6 @@ impl Breakage {
         Self::FlushesUnread,
         Self::OpenUnsaid,
     ];
-
-    /// The same, but detected only by one seed in a hundred or more.
-    pub(crate) const RARE_OF_MIX: [(Self, u64); 2] = [
-        (Self::PromisedIsTaken, 0),
-        (Self::ExpiredNotWrittenBack, 548),
-    ];
-
-    /// Breakages of hints that one seed in a hundred detects.
-    pub(crate) const RARE_OF_HINTS: [Self; 1] = [Self::HintsUnsynced];
 
     /// Breakages of requests and hints.
     pub(crate) const OF_REQUESTS: [Self; 16] = [
@@ -261,14 +258,6 @@ impl Breakage {
             self,
             Self::DropHintsUnacknowledged | Self::HintsOverwrite | Self::HintsUnsynced
         )
-    }
-
-    /// The faults that can show it. Its runs have no others, which would only take time from these.
-    pub(crate) fn shown_by(self) -> &'static [Fault] {
-        match self {
-            Self::HintsUnsynced => &[Fault::Isolate, Fault::CrashWithData],
-            _ => &Fault::ALL,
-        }
     }
 
     /// The quorum that the coordinators actually use.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -16,6 +16,7 @@ use quorate::model::{
 };
 use quorate::net::MemoryGossip;
 use quorate::node::anti_entropy::AntiEntropy;
+use quorate::node::consensus::ProposerStats;
 use quorate::node::coordinator::{Coordinator, Outcome, Request, RequestError};
 use quorate::node::membership::{
     self, Directory, Membership as RealMembership, MemoryBoard, MemoryDirectory,
@@ -592,6 +593,15 @@ impl Cluster {
         let running = self.nodes.iter().filter_map(|node| node.running.as_ref());
         running
             .map(|running| running.node.status.store.evicted())
+            .sum()
+    }
+
+    /// The sum of a counter of the proposers, since their nodes were last started.
+    pub(crate) fn proposed(&self, counter: fn(&ProposerStats) -> &AtomicU64) -> u64 {
+        let running = self.nodes.iter().filter_map(|node| node.running.as_ref());
+        let updaters = running.map(|running| running.node.status.coordinator.updater());
+        updaters
+            .map(|updater| counter(updater.proposer().stats()).load(Ordering::Relaxed))
             .sum()
     }
 

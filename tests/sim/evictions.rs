@@ -22,11 +22,11 @@ use quorate::node::coordinator::{Action, Outcome, Request};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use crate::breakage::Breakage;
 use crate::cluster::{Cluster, Membership, PARTITIONS, Plan, REQUEST_MAX, now};
 use crate::faults::{Fault, Faults};
 use crate::ring;
 use crate::run::{run_seed, spawn};
+use crate::scenario::{Scenario, Variant};
 
 /// The result of one run.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
@@ -55,8 +55,8 @@ impl Tally {
 }
 
 /// Runs a seed. The error describes the violation.
-pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String> {
-    run_seed(seed, simulate(seed, breakage))
+pub(crate) fn run(seed: u64, variant: Variant) -> Result<Tally, String> {
+    run_seed(seed, simulate(seed, variant))
 }
 
 /// What is known of a key.
@@ -89,17 +89,28 @@ struct World {
     started: Instant,
 }
 
-async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String> {
+async fn simulate(seed: u64, variant: Variant) -> Result<Tally, String> {
     let rng = SeededRng::from_seed(seed ^ 0x6576_6963_7473);
-    let nodes = 3 + u8::try_from(rng.next_u64() % 3).unwrap_or(0);
-    let memory = 3_000 << (rng.next_u64() % 3);
-    let has_small = rng.next_u64().is_multiple_of(4);
-    let has_ring_changes = ring::changes_in(seed, breakage);
+    let scenario = Scenario {
+        nodes: 3 + u8::try_from(rng.next_u64() % 3).unwrap_or(0),
+        clients: CLIENTS,
+        keys: KEYS,
+        virtual_time: VIRTUAL_TIME,
+        ..Scenario::USUAL
+    };
+    let scenario = variant.scenario().unwrap_or(scenario);
+    let nodes = scenario.nodes;
+    let memory = scenario
+        .memory
+        .unwrap_or_else(|| 3_000 << (rng.next_u64() % 3));
+    let has_small = rng.next_u64().is_multiple_of(4) || scenario.memory.is_some();
+    let has_ring_changes = ring::changes_in(seed, variant.target());
     // With three copies, one home that confirms a record makes a quorum with its holder. With five it does not.
-    let has_five = nodes == 5 && !has_ring_changes && breakage.is_none() && seed.is_multiple_of(2);
+    let has_five =
+        nodes == 5 && !has_ring_changes && variant == Variant::Usual && seed.is_multiple_of(2);
     let plan = Plan {
         quorum: Quorum::majority(if has_five { 5 } else { 3 }).expect("a majority"),
-        breakage,
+        breakage: variant.breakage(),
         membership: Membership::Oracle,
         hint_window: Duration::from_secs(3_600),
         timeout: REQUEST_MAX,
@@ -115,18 +126,13 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
     };
     world.cluster().network.lock().newer_dropped = Some(0);
     sleep(Duration::from_secs(8)).await;
-    let until = now() + VIRTUAL_TIME;
-    let clients: Vec<_> = (0..CLIENTS)
-        .map(|client| spawn(world.clone().client(client, seed, until)))
+    let until = now() + scenario.virtual_time;
+    let clients: Vec<_> = (0..scenario.clients as usize)
+        .map(|client| spawn(world.clone().client(client, scenario, seed, until)))
         .collect();
-    spawn(ring::change(Arc::clone(&world.cluster), seed, until));
-    let mut kinds: Vec<Fault> = Fault::ALL
-        .into_iter()
-        .filter(|_| !rng.next_u64().is_multiple_of(2))
-        .collect();
-    kinds.retain(|fault| !matches!(fault, Fault::Duplication | Fault::ClockHour));
-    kinds.push(Fault::Loss);
-    let mut faults = Faults::new(seed, kinds);
+    let cluster = Arc::clone(&world.cluster);
+    spawn(ring::change_at(scenario.ring_pace, cluster, seed, until));
+    let mut faults = Faults::new(seed, faults_of(variant, &rng)).during(&scenario);
     faults.run(&world.cluster, until).await;
     for client in clients {
         client.await.expect("the client does not panic");
@@ -150,6 +156,20 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
     }
     history.tally.evicted = world.cluster().evicted();
     Ok(history.tally)
+}
+
+/// The faults of the scenario, or about half of all.
+fn faults_of(variant: Variant, rng: &SeededRng) -> Vec<Fault> {
+    if let Some(scenario) = variant.scenario() {
+        return scenario.faults.to_vec();
+    }
+    let mut kinds: Vec<Fault> = Fault::ALL
+        .into_iter()
+        .filter(|_| !rng.next_u64().is_multiple_of(2))
+        .collect();
+    kinds.retain(|fault| !matches!(fault, Fault::Duplication | Fault::ClockHour));
+    kinds.push(Fault::Loss);
+    kinds
 }
 
 impl History {
@@ -214,12 +234,14 @@ impl World {
         outcome
     }
 
-    async fn client(self, client: usize, seed: u64, until: Instant) {
+    async fn client(self, client: usize, scenario: Scenario, seed: u64, until: Instant) {
         let rng = SeededRng::from_seed(seed ^ ((client as u64) << 40));
         let below = |bound: u64| usize::try_from(rng.next_u64() % bound).unwrap_or(0);
         let nodes = self.cluster().nodes.len() as u64;
         let mut counter = Counter::default();
-        let mut filler = 0;
+        let (mut filler, clients) = (0, scenario.clients as usize);
+        // Without fillers, only the small node is full.
+        let works = if scenario.memory.is_some() { 8 } else { 10 };
         while now() < until {
             sleep(Duration::from_millis(below(40) as u64)).await;
             let node = below(nodes);
@@ -227,7 +249,7 @@ impl World {
             // Some keys are written all the time. The others rest long enough for a repair.
             let key = match below(2) {
                 0 => below(BUSY_KEYS),
-                _ => below(KEYS),
+                _ => below(scenario.keys as u64),
             };
             let level = if is_strict {
                 Level::Linearizable
@@ -235,10 +257,10 @@ impl World {
                 Level::Quorum
             };
             let kind = if is_strict { "strict" } else { "plain" };
-            match below(10) {
+            match below(works) {
                 0..3 => {
                     // Each key has one writer.
-                    let key = key / CLIENTS * CLIENTS + client;
+                    let key = key / clients * clients + client;
                     self.write(node, &format!("{kind}-{key}"), level, &rng)
                         .await;
                 }
@@ -374,9 +396,9 @@ fn number_in(value: &[u8]) -> u64 {
     number.expect("a number comes first")
 }
 
-const CLIENTS: usize = 4;
+const CLIENTS: u32 = 4;
 const BUSY_KEYS: u64 = 12;
-const KEYS: u64 = 100;
+const KEYS: usize = 100;
 const VIRTUAL_TIME: Duration = Duration::from_secs(60);
 /// Digests, comparisons and decisions take about half a minute.
 const AGREEMENT_TICKS: usize = 24;

@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, Memory, now};
 use crate::network::Weather;
+use crate::scenario::Scenario;
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -83,6 +84,20 @@ impl Fault {
     }
 }
 
+/// About the longest time between two faults, and about the longest that one lasts.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Pace {
+    pub(crate) gap_ms: u64,
+    pub(crate) lasts_ms: u64,
+}
+
+impl Pace {
+    pub(crate) const USUAL: Self = Self {
+        gap_ms: 5_000,
+        lasts_ms: 6_000,
+    };
+}
+
 /// The end of a fault: what to undo, and when.
 struct Cure {
     after_ms: u64,
@@ -110,6 +125,9 @@ pub(crate) struct Faults {
     pub(crate) log: Vec<(u64, String)>,
     /// The faults that may occur. A node loses its memory only while all nodes are complete.
     kinds: Vec<Fault>,
+    pace: Pace,
+    /// The weather at the start.
+    weather: Weather,
     /// How many more times a node may lose its memory.
     pub(crate) losses_left: u64,
 }
@@ -124,7 +142,18 @@ impl Faults {
             counts: BTreeMap::new(),
             log: Vec::new(),
             kinds,
+            pace: Pace::USUAL,
+            weather: Weather::USUAL,
             losses_left: u64::MAX,
+        }
+    }
+
+    /// The same faults, at the pace and in the weather of a scenario.
+    pub(crate) fn during(self, scenario: &Scenario) -> Self {
+        Self {
+            pace: scenario.fault_pace,
+            weather: scenario.weather,
+            ..self
         }
     }
 
@@ -138,10 +167,11 @@ impl Faults {
 
     /// Lets faults begin and end until then.
     pub(crate) async fn run(&mut self, cluster: &Mutex<Cluster>, until: Instant) {
+        let cluster = || cluster.lock().unwrap_or_else(PoisonError::into_inner);
+        cluster().network.lock().weather = self.weather;
         while now() < until {
             sleep(TICK).await;
-            let mut cluster = cluster.lock().unwrap_or_else(PoisonError::into_inner);
-            self.advance(TICK, &mut cluster);
+            self.advance(TICK, &mut cluster());
         }
     }
 
@@ -157,8 +187,8 @@ impl Faults {
         for cure in due {
             Self::undo(cure.undo, cluster);
         }
-        if self.next_ms <= now {
-            self.next_ms = now + 500 + self.below(5_000);
+        if self.next_ms <= now && !self.kinds.is_empty() {
+            self.next_ms = now + self.pace.gap_ms / 10 + self.below(self.pace.gap_ms);
             self.strike(cluster);
         }
         // From time to time, save what a later restart with old data will find.
@@ -212,7 +242,7 @@ impl Faults {
             return;
         }
         *self.counts.entry(fault).or_default() += 1;
-        let lasts = 300 + self.below(6_000);
+        let lasts = self.pace.lasts_ms / 20 + self.below(self.pace.lasts_ms);
         self.log.push((
             self.now_ms,
             format!("{fault:?} n{one} n{other} for {lasts} ms"),
@@ -326,7 +356,7 @@ impl Faults {
             Undo::Clock(node) => cluster.nodes[node].clock.set_offset(0),
             Undo::Slow(node) => cluster.network.set_slow(cluster.tag(node), Duration::ZERO),
             Undo::Disk(node) => cluster.nodes[node].disk.set_failing(false),
-            Undo::Weather => cluster.network.lock().weather = Weather::default(),
+            Undo::Weather => cluster.network.lock().weather = Weather::USUAL,
         }
     }
 }

@@ -23,6 +23,7 @@ mod network;
 mod newer;
 mod ring;
 mod run;
+mod scenario;
 mod seeds;
 mod transfers;
 mod updates;
@@ -34,6 +35,7 @@ use std::time::Duration;
 use self::breakage::Breakage;
 use self::faults::Fault;
 use self::run::{Report, Setting, run};
+use self::scenario::Variant;
 use self::seeds::Family;
 
 fn variable(name: &str) -> Option<u64> {
@@ -44,7 +46,7 @@ fn variable(name: &str) -> Option<u64> {
 fn every_seed_keeps_what_its_level_promises() {
     let seeds = variable("QUORATE_SIM_SEEDS").unwrap_or(SEEDS);
     let first = variable("QUORATE_SIM_FIRST").unwrap_or(0);
-    let run = |seed| run(seed, Setting::of(seed, None));
+    let run = |seed| run(seed, Setting::of(seed, Variant::Usual));
     let reports = Family::Levels.run_all(first..first + seeds, run);
     let sum = |of: fn(&Report) -> u64| reports.iter().map(of).sum::<u64>();
     let time: Duration = reports.iter().map(|report| report.virtual_time).sum();
@@ -91,78 +93,85 @@ fn one_seed() {
     let Some(seed) = variable("QUORATE_SIM_SEED") else {
         return;
     };
-    let breakage = seeds::wanted_breakage();
+    let variant = seeds::wanted_variant();
+    let breakage = variant.breakage();
     match Family::wanted() {
-        Family::Levels => seeds::show(run(seed, Setting::of(seed, breakage))),
+        Family::Levels => seeds::show(run(seed, Setting::of(seed, variant))),
         Family::Zombies => seeds::show(zombies::run(seed, breakage)),
-        Family::Updates => seeds::show(updates::run(seed, breakage)),
-        Family::Mixed => seeds::show(mixed::run(seed, breakage)),
-        Family::Evictions => seeds::show(evictions::run(seed, breakage)),
+        Family::Updates => seeds::show(updates::run(seed, variant)),
+        Family::Mixed => seeds::show(mixed::run(seed, variant)),
+        Family::Evictions => seeds::show(evictions::run(seed, variant)),
         Family::Merging => seeds::show(merging::run(seed, breakage)),
         Family::Transfers => seeds::show(transfers::run(seed, breakage)),
     }
 }
 
-/// Runs seeds with each breakage, from this seed on, until a seed fails. A breakage that no seed detects is an error.
-fn all_are_noticed(family: Family, breakages: impl IntoIterator<Item = (Breakage, u64)>) {
-    for (breakage, first) in breakages {
-        let seeds = first..first + BREAKAGE_SEEDS_MAX;
-        let Some((seed, why)) = family.first_to_notice(breakage, seeds) else {
-            panic!("{breakage:?} was not noticed in {BREAKAGE_SEEDS_MAX} seeds");
-        };
-        let why = why.lines().next().unwrap_or_default();
-        println!("{breakage:?}: noticed by seed {seed} of {family:?}, {why}");
-    }
+/// Runs seeds with a breakage until one fails. It is an error if none of so many does.
+fn is_noticed(family: Family, breakage: Breakage, seeds: u64) {
+    let Some((seed, why)) = family.first_to_notice(breakage, 0..seeds) else {
+        panic!("{breakage:?} was not noticed in {seeds} seeds");
+    };
+    let why = why.lines().next().unwrap_or_default();
+    println!("{breakage:?}: noticed by seed {seed} of {family:?}, {why}");
 }
 
-fn from_zero(
-    breakages: impl IntoIterator<Item = Breakage>,
-) -> impl Iterator<Item = (Breakage, u64)> {
-    breakages.into_iter().map(|breakage| (breakage, 0))
+fn all_are_noticed(family: Family, breakages: impl IntoIterator<Item = Breakage>) {
+    for breakage in breakages {
+        is_noticed(family, breakage, BREAKAGE_SEEDS_MAX);
+    }
 }
 
 #[test]
 fn every_breakage_of_requests_is_noticed() {
-    all_are_noticed(Family::Levels, from_zero(Breakage::OF_REQUESTS));
+    all_are_noticed(Family::Levels, Breakage::OF_REQUESTS);
 }
 
 #[test]
 fn every_breakage_of_ring_changes_is_noticed() {
     all_are_noticed(Family::Levels, Breakage::OF_RING);
-    all_are_noticed(Family::Updates, Breakage::OF_RING_WITH_UPDATES);
-    all_are_noticed(Family::Evictions, Breakage::OF_RING_WITH_EVICTIONS);
 }
 
 #[test]
 fn every_breakage_of_repair_is_noticed() {
-    all_are_noticed(Family::Zombies, from_zero(Breakage::OF_REPAIR));
+    all_are_noticed(Family::Zombies, Breakage::OF_REPAIR);
 }
 
 #[test]
 fn every_breakage_of_updates_is_noticed() {
-    all_are_noticed(Family::Updates, from_zero(Breakage::OF_UPDATES));
+    all_are_noticed(Family::Updates, Breakage::OF_UPDATES);
 }
 
 #[test]
 fn every_breakage_of_transactions_is_noticed() {
-    all_are_noticed(Family::Transfers, from_zero(Breakage::OF_TRANSACTIONS));
+    all_are_noticed(Family::Transfers, Breakage::OF_TRANSACTIONS);
 }
 
 #[test]
 fn every_breakage_of_evictions_is_noticed() {
-    all_are_noticed(Family::Evictions, from_zero(Breakage::OF_EVICTIONS));
+    all_are_noticed(Family::Evictions, Breakage::OF_EVICTIONS);
 }
 
 #[test]
 fn every_breakage_of_the_mix_is_noticed() {
-    all_are_noticed(Family::Mixed, from_zero(Breakage::OF_MIX));
+    all_are_noticed(Family::Mixed, Breakage::OF_MIX);
 }
 
 #[test]
-#[ignore = "takes minutes; CI runs it"]
-fn rare_breakages_are_noticed() {
-    all_are_noticed(Family::Levels, from_zero(Breakage::RARE_OF_HINTS));
-    all_are_noticed(Family::Mixed, Breakage::RARE_OF_MIX);
+fn every_breakage_with_a_scenario_is_noticed() {
+    for (breakage, family) in Breakage::WITH_SCENARIO {
+        is_noticed(family, breakage, SCENARIO_SEEDS_MAX);
+    }
+}
+
+#[test]
+fn every_scenario_passes_without_its_breakage() {
+    let seeds = variable("QUORATE_SIM_CONTROL_SEEDS").unwrap_or(CONTROL_SEEDS);
+    let first = variable("QUORATE_SIM_FIRST").unwrap_or(0);
+    for (breakage, family) in Breakage::WITH_SCENARIO {
+        if let Some((seed, why)) = family.first_to_fail_control(breakage, first..first + seeds) {
+            panic!("seed {seed} of {family:?} with QUORATE_SIM_CONTROL={breakage:?}: {why}");
+        }
+    }
 }
 
 #[test]
@@ -185,7 +194,7 @@ fn nothing_that_was_deleted_ever_returns() {
 fn updates_are_atomic_whatever_happens() {
     let seeds = variable("QUORATE_SIM_UPDATE_SEEDS").unwrap_or(UPDATE_SEEDS);
     let first = variable("QUORATE_SIM_FIRST").unwrap_or(0);
-    let run = |seed| updates::run(seed, None);
+    let run = |seed| updates::run(seed, Variant::Usual);
     let mut total = updates::Tally::default();
     for tally in Family::Updates.run_all(first..first + seeds, run) {
         total.add(tally);
@@ -199,6 +208,7 @@ fn updates_are_atomic_whatever_happens() {
     }
     assert!(total.uncertain < total.updates / 20, "{total:?}");
     assert!(total.evicted > 0, "{total:?}");
+    assert!(total.fast_accepts > 0 && total.handovers > 0, "{total:?}");
 }
 
 #[test]
@@ -219,7 +229,7 @@ fn transactions_on_several_keys_are_whole_or_not_there() {
 fn levels_updates_expiry_and_flushes_mix() {
     let seeds = variable("QUORATE_SIM_MIXED_SEEDS").unwrap_or(MIXED_SEEDS);
     let first = variable("QUORATE_SIM_FIRST").unwrap_or(0);
-    let run = |seed| mixed::run(seed, None);
+    let run = |seed| mixed::run(seed, Variant::Usual);
     let mut total = mixed::Tally::default();
     for tally in Family::Mixed.run_all(first..first + seeds, run) {
         total.add(tally);
@@ -242,7 +252,7 @@ fn levels_updates_expiry_and_flushes_mix() {
 fn full_nodes_never_return_an_older_value() {
     let seeds = variable("QUORATE_SIM_EVICTION_SEEDS").unwrap_or(EVICTION_SEEDS);
     let first = variable("QUORATE_SIM_FIRST").unwrap_or(0);
-    let run = |seed| evictions::run(seed, None);
+    let run = |seed| evictions::run(seed, Variant::Usual);
     let mut total = evictions::Tally::default();
     for tally in Family::Evictions.run_all(first..first + seeds, run) {
         total.add(tally);
@@ -272,7 +282,7 @@ fn merging_loses_no_write_and_brings_none_back() {
 
 #[test]
 fn every_breakage_of_merging_is_noticed() {
-    all_are_noticed(Family::Merging, from_zero(Breakage::OF_MERGING));
+    all_are_noticed(Family::Merging, Breakage::OF_MERGING);
 }
 
 #[test]
@@ -290,4 +300,7 @@ const MIXED_SEEDS: u64 = 20;
 const TRANSFER_SEEDS: u64 = 20;
 const MERGING_SEEDS: u64 = 30;
 const EVICTION_SEEDS: u64 = 60;
+const CONTROL_SEEDS: u64 = 4;
 const BREAKAGE_SEEDS_MAX: u64 = 1_000;
+/// At least one seed in ten detects a breakage in its scenario. If none of these does, the scenario must be changed.
+const SCENARIO_SEEDS_MAX: u64 = 100;

@@ -70,15 +70,21 @@ struct Peer {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Weather {
     pub(crate) loss: f64,
+    /// In addition, of the requests that copy and repair.
+    pub(crate) bulk_loss: f64,
     pub(crate) duplication: f64,
     pub(crate) delay_ms: u64,
     pub(crate) jitter_ms: u64,
 }
 
-impl Default for Weather {
-    fn default() -> Self {
+impl Weather {
+    pub(crate) const USUAL: Self = Self::losing(0.002);
+
+    /// The usual conditions, but this share of the messages is lost.
+    pub(crate) const fn losing(loss: f64) -> Self {
         Self {
-            loss: 0.002,
+            loss,
+            bulk_loss: 0.0,
             duplication: 0.002,
             delay_ms: 1,
             jitter_ms: 3,
@@ -103,7 +109,7 @@ impl Network {
             clients: BTreeSet::new(),
             cut_links: BTreeSet::new(),
             believed_away: BTreeSet::new(),
-            weather: Weather::default(),
+            weather: Weather::USUAL,
             breakage,
             first_sent: BTreeMap::new(),
             cache: Cache::default(),
@@ -200,7 +206,7 @@ impl Network {
         let mut state = self.lock();
         state.cut_links.clear();
         state.believed_away.clear();
-        state.weather = Weather::default();
+        state.weather = Weather::USUAL;
         for peer in state.peers.values_mut() {
             peer.is_paused = false;
             peer.slow = Duration::ZERO;
@@ -241,6 +247,9 @@ impl Network {
         let (there, back) = self.lock().delays(from, to);
         sleep(there).await;
         self.until_running(to).await;
+        if lane == Lane::Bulk && self.lock().is_bulk_lost() {
+            return std::future::pending().await;
+        }
         let newer = self.newer(to, lane, &request);
         let Some(response) = self.serve(from, to, lane, &request).await else {
             return std::future::pending().await;
@@ -390,6 +399,10 @@ impl State {
     fn is_lost(&self, from: NodeTag, to: NodeTag) -> bool {
         let loss = self.weather.loss;
         self.cut_links.contains(&(from, to)) || self.chance(loss)
+    }
+
+    fn is_bulk_lost(&self) -> bool {
+        self.weather.bulk_loss > 0.0 && self.chance(self.weather.bulk_loss)
     }
 
     /// A node that could stand in for another.

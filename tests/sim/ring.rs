@@ -37,8 +37,42 @@ pub(crate) fn first_members(nodes: usize, copies: usize, has_changes: bool) -> u
     if has_changes { copies } else { nodes }
 }
 
+/// How fast the ring changes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Pace {
+    /// The next phase is tried after about this many rounds in which nodes learn of rings.
+    pub(crate) rounds: u64,
+    pub(crate) late: Late,
+}
+
+impl Pace {
+    pub(crate) const USUAL: Self = Self {
+        rounds: 8,
+        late: Late::Any,
+    };
+    pub(crate) const QUICK: Self = Self {
+        rounds: 1,
+        late: Late::Nobody,
+    };
+}
+
+/// Which nodes take seconds to store the next rings: they act by an old one, and everybody can reach them.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Late {
+    Nobody,
+    /// Half of the nodes, in a third of the phases.
+    Any,
+    /// One that leaves, when reads switch to the new homes. The change ends without it.
+    OneLeaving,
+}
+
 /// Changes the ring until then, and ends the last change.
 pub(crate) async fn change(cluster: Arc<Mutex<Cluster>>, seed: u64, until: Instant) {
+    change_at(Pace::USUAL, cluster, seed, until).await;
+}
+
+/// The same at this pace.
+pub(crate) async fn change_at(pace: Pace, cluster: Arc<Mutex<Cluster>>, seed: u64, until: Instant) {
     let cluster = || cluster.lock().unwrap_or_else(PoisonError::into_inner);
     if !cluster().has_ring_changes() {
         return;
@@ -53,15 +87,20 @@ pub(crate) async fn change(cluster: Arc<Mutex<Cluster>>, seed: u64, until: Insta
         if is_over && cluster.is_settled() {
             return;
         }
-        let is_due = is_over || rng.next_u64().is_multiple_of(8);
+        let is_due = is_over || rng.next_u64().is_multiple_of(pace.rounds);
         let Some(leader) = cluster.leader().filter(|_| is_due || is_aborted) else {
             continue;
         };
         let is_stable = cluster.view().phase() == Phase::Stable;
         // Also changes that cannot go on: an administrator or the nodes themselves give them up.
-        is_aborted = !is_stable && (is_aborted || rng.next_u64().is_multiple_of(10));
+        let tries = ROUNDS_TO_ABORT / pace.rounds;
+        is_aborted = !is_stable && (is_aborted || rng.next_u64().is_multiple_of(tries));
+        let rings = cluster.rings.len();
         if cluster.may_turn(leader, is_aborted) {
             cluster.turn_ring(&rng, is_over, is_aborted);
+        }
+        if cluster.rings.len() > rings && !is_over {
+            cluster.delay(pace.late, &rng);
         }
     }
 }
@@ -213,16 +252,30 @@ impl Cluster {
             Phase::Switching if is_aborted => (Phase::Copying, view.members().to_vec()),
             Phase::Switching => (Phase::Stable, ended(MemberState::Leaving)),
         };
-        if !is_over && rng.next_u64().is_multiple_of(3) {
-            self.delay_some(rng);
-        }
         let version = self.rings.len() as u64;
         self.network.note((version, phase));
         self.rings
             .push(Arc::new(newest.turn(version, phase, members)));
     }
 
-    /// Some nodes take seconds to store the next rings: they act by an old one, and everybody can reach them.
+    /// A phase has just been decided. Some nodes learn of it late.
+    fn delay(&mut self, late: Late, rng: &SeededRng) {
+        let view = Arc::clone(self.view());
+        match late {
+            Late::Any if rng.next_u64().is_multiple_of(3) => self.delay_some(rng),
+            Late::OneLeaving if view.phase() == Phase::Switching => {
+                let leaving = self.nodes.iter_mut().find(|node| {
+                    let member = view.member(node.id.tag());
+                    member.is_some_and(|member| member.state == MemberState::Leaving)
+                });
+                if let Some(node) = leaving {
+                    node.learns_from = now() + Duration::from_millis(SLOWEST_MS);
+                }
+            }
+            Late::Nobody | Late::Any | Late::OneLeaving => {}
+        }
+    }
+
     fn delay_some(&mut self, rng: &SeededRng) {
         let lasts = Duration::from_millis(rng.next_u64() % SLOWEST_MS);
         for node in &mut self.nodes {
@@ -267,5 +320,7 @@ impl Cluster {
     }
 }
 
+/// A change is aborted once in about this many rounds.
+const ROUNDS_TO_ABORT: u64 = 80;
 /// A change takes about as long.
 const SLOWEST_MS: u64 = 4_000;

@@ -14,7 +14,6 @@ use quorate::node::coordinator::{Action, Outcome, Request, RequestError};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use crate::breakage::Breakage;
 use crate::checker::{
     ABSENT, Kind, NEVER, Operation, check_linearizable, check_regular, stale_reads,
 };
@@ -23,6 +22,7 @@ use crate::entropy::seed_this_thread;
 use crate::faults::{Fault, Faults};
 use crate::full;
 use crate::ring;
+use crate::scenario::{Scenario, Variant};
 
 /// The parameters of a run besides the seed.
 #[derive(Debug, Clone, Copy)]
@@ -31,23 +31,22 @@ pub(crate) struct Setting {
     /// Other nodes may stand in for home nodes. Then `quorum` guarantees less: no acknowledged write is lost,
     /// and all nodes converge. Stale reads are allowed, but counted.
     pub(crate) is_sloppy: bool,
-    pub(crate) breakage: Option<Breakage>,
+    pub(crate) variant: Variant,
     pub(crate) membership: Membership,
     /// The memory limit of each node.
     pub(crate) memory: Option<u64>,
-    pub(crate) virtual_time: Duration,
 }
 
 impl Setting {
     /// Breakages are searched for in the simplest setting that can show them.
-    pub(crate) fn of(seed: u64, breakage: Option<Breakage>) -> Self {
-        let Some(breakage) = breakage else {
+    pub(crate) fn of(seed: u64, variant: Variant) -> Self {
+        let Some(breakage) = variant.target() else {
             return Self::of_seed(seed);
         };
         Self {
             level: breakage.level(),
             is_sloppy: breakage.is_of_hints() || breakage.level() == Level::Linearizable,
-            breakage: Some(breakage),
+            variant,
             memory: None,
             ..Self::of_seed(0)
         }
@@ -64,7 +63,7 @@ impl Setting {
             level,
             // At `linearizable` sloppy quorums must make no difference.
             is_sloppy: level == Level::Linearizable || matches!(seed % 40, 3 | 9 | 19 | 29),
-            breakage: None,
+            variant: Variant::Usual,
             // Gossip takes more time than everything else: only one seed in ten uses the real one.
             membership: if seed % 20 >= 18 {
                 Membership::Gossip
@@ -72,7 +71,6 @@ impl Setting {
                 Membership::Oracle
             },
             memory: full::memory_of_seed(seed),
-            virtual_time: Duration::from_secs(72),
         }
     }
 }
@@ -83,26 +81,37 @@ impl Setting {
         self.is_sloppy && self.level == Level::Quorum
     }
 
-    /// See [`World::grain`]. Not needed for breakages: the violations they cause are much larger.
+    /// See [`World::grain`].
     fn grain(&self, quorum: Quorum) -> Duration {
-        let is_ordered_by_clocks = quorum.w() == 1 && self.breakage.is_none();
+        let is_ordered_by_clocks = quorum.w() == 1;
         Duration::from_millis(if is_ordered_by_clocks { 2 } else { 0 })
+    }
+
+    fn scenario(&self, seed: u64) -> Scenario {
+        let nodes = 3 + u8::try_from(SeededRng::from_seed(seed).next_u64() % 3).unwrap_or(0);
+        self.variant.scenario().unwrap_or_else(|| Scenario {
+            nodes: if self.is_of_hints() { 5 } else { nodes },
+            clients: CLIENTS,
+            keys: KEYS,
+            virtual_time: Duration::from_secs(72),
+            ..Scenario::USUAL
+        })
     }
 
     fn plan(&self, seed: u64) -> Plan {
         Plan {
-            quorum: match self.breakage {
+            quorum: match self.variant.target() {
                 Some(breakage) => breakage.quorum(),
                 None => self.quorum(seed),
             },
-            breakage: self.breakage,
+            breakage: self.variant.breakage(),
             membership: self.membership,
             hint_window: Duration::from_secs(3_600),
             timeout: REQUEST_MAX,
             partitions: PARTITIONS,
             memory: self.memory,
             has_small: false,
-            has_ring_changes: ring::changes_in(seed, self.breakage),
+            has_ring_changes: ring::changes_in(seed, self.variant.target()),
         }
     }
 
@@ -176,6 +185,8 @@ struct World {
     /// With w = 1 only the clocks order two writes through different nodes, at a resolution of a millisecond.
     /// So a write that begins in the millisecond in which another ends is treated as concurrent with it.
     grain: Duration,
+    /// Unless the ring needs more.
+    keys: usize,
     started: Instant,
 }
 
@@ -196,8 +207,8 @@ impl World {
 
     fn keys(&self) -> usize {
         match self.cluster().has_ring_changes() {
-            true => KEYS_MOVED,
-            false => KEYS,
+            true => self.keys.max(KEYS_MOVED),
+            false => self.keys,
         }
     }
 
@@ -372,13 +383,10 @@ pub(crate) fn run_seed<T: Send + 'static>(
 }
 
 async fn simulate(seed: u64, setting: Setting) -> Result<Report, String> {
-    let rng = SeededRng::from_seed(seed);
-    let is_of_hints = setting.is_of_hints();
-    let nodes = 3 + u8::try_from(rng.next_u64() % 3).unwrap_or(0);
-    let nodes = if is_of_hints { 5 } else { nodes };
+    let (is_of_hints, scenario) = (setting.is_of_hints(), setting.scenario(seed));
     let plan = setting.plan(seed);
     let quorum = plan.quorum;
-    let cluster = Cluster::start(seed, nodes, plan);
+    let cluster = Cluster::start(seed, scenario.nodes, plan);
     let network = cluster.network.clone();
     let started = now();
     let world = World {
@@ -389,6 +397,7 @@ async fn simulate(seed: u64, setting: Setting) -> Result<Report, String> {
         is_sloppy: setting.is_sloppy,
         is_full: setting.memory.is_some(),
         grain: setting.grain(quorum),
+        keys: scenario.keys,
         started,
     };
     for _ in 0..300 {
@@ -397,13 +406,14 @@ async fn simulate(seed: u64, setting: Setting) -> Result<Report, String> {
             break;
         }
     }
-    let until = now() + setting.virtual_time;
-    let mut clients: Vec<_> = (0..CLIENTS)
+    let until = now() + scenario.virtual_time;
+    let mut clients: Vec<_> = (0..scenario.clients)
         .map(|client| spawn(world.clone().client(client, seed, until)))
         .collect();
     let filling = full::fill(Arc::clone(&world.cluster), setting.memory, seed, until);
     clients.push(spawn(filling));
-    spawn(ring::change(Arc::clone(&world.cluster), seed, until));
+    let cluster = Arc::clone(&world.cluster);
+    spawn(ring::change_at(scenario.ring_pace, cluster, seed, until));
     let mut faults = faults_of(seed, &setting, quorum);
     faults.run(&world.cluster, until).await;
     for client in clients {
@@ -453,13 +463,14 @@ fn faults_of(seed: u64, setting: &Setting, quorum: Quorum) -> Faults {
     // `quorum` guarantees nothing while replicas have lost their data.
     let may_forget = setting.level == Level::Linearizable;
     let is_of_hints = setting.is_of_hints();
-    let shown_by = setting.breakage.map_or(&Fault::ALL[..], Breakage::shown_by);
-    let kinds = shown_by.iter().copied().filter(|fault| match is_of_hints {
+    let scenario = setting.scenario(seed);
+    let kinds = scenario.faults.iter().copied();
+    let kinds = kinds.filter(|fault| match is_of_hints {
         // No clock faults: only clocks order two writes that have no home in common.
         true => !fault.is_of_clocks() && (!fault.loses_memory() || fault.keeps_disk()),
         false => may_forget || !fault.loses_memory(),
     });
-    let mut faults = Faults::new(seed, kinds.collect());
+    let mut faults = Faults::new(seed, kinds.collect()).during(&scenario);
     if is_of_hints {
         // A write that two nodes acknowledged (homes in memory, or stand-ins on disk) survives if one node
         // loses its memory. A write that only one node acknowledged does not.

@@ -15,6 +15,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use crate::breakage::Breakage;
 use crate::cluster::Membership;
 use crate::run::{self, NOT_CAUGHT_UP, Setting};
+use crate::scenario::Variant;
 use crate::{evictions, merging, mixed, ring, transfers, updates, zombies};
 
 /// The test that a seed belongs to.
@@ -85,28 +86,28 @@ impl Family {
         seed: u64,
         run: impl Fn(u64) -> Result<T, String>,
     ) -> Result<T, String> {
-        if self.has_views(seed, None) {
-            self.run_apart(seed, None).unwrap_or_else(Err)
+        if self.has_views(seed, Variant::Usual) {
+            self.run_apart(seed, Variant::Usual).unwrap_or_else(Err)
         } else {
             run(seed)
         }
     }
 
     /// Whether the view of the cluster changes during the run of a seed.
-    fn has_views(self, seed: u64, breakage: Option<Breakage>) -> bool {
+    fn has_views(self, seed: u64, variant: Variant) -> bool {
         let has_gossip = match self {
-            Self::Levels => Setting::of(seed, breakage).membership == Membership::Gossip,
+            Self::Levels => Setting::of(seed, variant).membership == Membership::Gossip,
             Self::Zombies | Self::Evictions | Self::Merging => false,
             Self::Updates | Self::Mixed | Self::Transfers => seed % 10 == 9,
         };
-        has_gossip || (self != Self::Zombies && ring::changes_in(seed, breakage))
+        has_gossip || (self != Self::Zombies && ring::changes_in(seed, variant.target()))
     }
 
     /// Runs the test `one_seed` in its own process. `Err`: it crashed.
     fn run_apart<T: DeserializeOwned>(
         self,
         seed: u64,
-        breakage: Option<Breakage>,
+        variant: Variant,
     ) -> Result<Result<T, String>, String> {
         let program = std::env::current_exe().expect("the path of this program");
         let mut command = Command::new(program);
@@ -114,9 +115,12 @@ impl Family {
             .args(["--exact", "one_seed", "--nocapture"])
             .env(FAMILY, format!("{self:?}"))
             .env("QUORATE_SIM_SEED", seed.to_string())
-            .env_remove(BREAKAGE);
-        if let Some(breakage) = breakage {
-            command.env(BREAKAGE, format!("{breakage:?}"));
+            .env_remove(BREAKAGE)
+            .env_remove(CONTROL);
+        match variant {
+            Variant::Usual => {}
+            Variant::Broken(breakage) => _ = command.env(BREAKAGE, format!("{breakage:?}")),
+            Variant::Control(breakage) => _ = command.env(CONTROL, format!("{breakage:?}")),
         }
         let output = command.output().expect("a process for the seed");
         let text = String::from_utf8_lossy(&output.stdout);
@@ -134,30 +138,40 @@ impl Family {
         seeds: Range<u64>,
     ) -> Option<(u64, String)> {
         first(seeds, |seed| {
-            let violation = if self.has_views(seed, Some(breakage)) {
-                let result = self.run_apart::<IgnoredAny>(seed, Some(breakage));
-                let result = result.unwrap_or_else(|why| {
-                    panic!("seed {seed} crashed with {breakage:?}, which proves nothing: {why}")
-                });
-                result.err()
-            } else {
-                self.violation(seed, breakage)
-            };
+            let violation = self.violation(seed, Variant::Broken(breakage));
             // A wrong clock and a broken replica may keep a node from completing its sync. That breaks no guarantee to
             // clients.
             violation.filter(|why| !why.starts_with(NOT_CAUGHT_UP))
         })
     }
 
-    /// Runs a seed with a breakage in this process.
-    fn violation(self, seed: u64, breakage: Breakage) -> Option<String> {
-        let breakage = Some(breakage);
+    /// The first of these seeds that fails in the scenario of a breakage although nothing is broken, and why.
+    pub(crate) fn first_to_fail_control(
+        self,
+        breakage: Breakage,
+        seeds: Range<u64>,
+    ) -> Option<(u64, String)> {
+        first(seeds, |seed| {
+            self.violation(seed, Variant::Control(breakage))
+        })
+    }
+
+    /// Why a seed fails, if it does.
+    fn violation(self, seed: u64, variant: Variant) -> Option<String> {
+        if self.has_views(seed, variant) {
+            let result = self.run_apart::<IgnoredAny>(seed, variant);
+            let result = result.unwrap_or_else(|why| {
+                panic!("seed {seed} crashed with {variant:?}, which proves nothing: {why}")
+            });
+            return result.err();
+        }
+        let breakage = variant.breakage();
         match self {
-            Self::Levels => run::run(seed, Setting::of(seed, breakage)).err(),
+            Self::Levels => run::run(seed, Setting::of(seed, variant)).err(),
             Self::Zombies => zombies::run(seed, breakage).err(),
-            Self::Updates => updates::run(seed, breakage).err(),
-            Self::Mixed => mixed::run(seed, breakage).err(),
-            Self::Evictions => evictions::run(seed, breakage).err(),
+            Self::Updates => updates::run(seed, variant).err(),
+            Self::Mixed => mixed::run(seed, variant).err(),
+            Self::Evictions => evictions::run(seed, variant).err(),
             Self::Merging => merging::run(seed, breakage).err(),
             Self::Transfers => transfers::run(seed, breakage).err(),
         }
@@ -214,13 +228,18 @@ fn in_json(result: &impl Serialize) -> String {
     serde_json::to_string(result).expect("a result can be serialized")
 }
 
-/// The breakage that `one_seed` runs with, if any.
-pub(crate) fn wanted_breakage() -> Option<Breakage> {
-    let name = std::env::var(BREAKAGE).ok()?;
-    let found = Breakage::named(&name);
-    Some(found.unwrap_or_else(|| panic!("{BREAKAGE}: there is no breakage `{name}`")))
+/// What `one_seed` runs with.
+pub(crate) fn wanted_variant() -> Variant {
+    let named = |variable: &str| {
+        let name = std::env::var(variable).ok()?;
+        let found = Breakage::named(&name);
+        Some(found.unwrap_or_else(|| panic!("{variable}: there is no breakage `{name}`")))
+    };
+    let control = named(CONTROL).map_or(Variant::Usual, Variant::Control);
+    named(BREAKAGE).map_or(control, Variant::Broken)
 }
 
 const FAMILY: &str = "QUORATE_SIM_FAMILY";
 const BREAKAGE: &str = "QUORATE_SIM_BREAKAGE";
+const CONTROL: &str = "QUORATE_SIM_CONTROL";
 const RESULT: &str = "result: ";

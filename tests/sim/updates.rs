@@ -1,5 +1,8 @@
 //! Atomic updates mixed with plain reads and writes, under all faults. The history of each key must be
 //! linearizable, counters must be exact, and a lock must have at most one holder at a time.
+//!
+//! One more client sends bursts of updates through one node, which then keeps a promise for its next ballot. Updates and
+//! plain writes through other nodes interrupt them.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -16,7 +19,6 @@ use quorate::node::coordinator::{Action, Outcome, Request, RequestError};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use crate::breakage::Breakage;
 use crate::chains::{Kind, Operation, check};
 use crate::checker::{ABSENT, NEVER};
 use crate::cluster::{Cluster, Door, Membership, PARTITIONS, Plan, REQUEST_MAX, now};
@@ -24,6 +26,7 @@ use crate::faults::{Fault, Faults};
 use crate::full::{self, EVICTED};
 use crate::ring;
 use crate::run::{run_seed, spawn};
+use crate::scenario::{Scenario, Variant};
 
 /// The result of one run.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -36,6 +39,9 @@ pub(crate) struct Tally {
     pub(crate) plain: u64,
     /// Times that a lock was held.
     pub(crate) held: u64,
+    /// Accepts under a ballot that was promised in advance, and contended keys that were handed over.
+    pub(crate) fast_accepts: u64,
+    pub(crate) handovers: u64,
     pub(crate) evicted: u64,
     pub(crate) faults: BTreeMap<Fault, u64>,
     pub(crate) trace: u64,
@@ -48,6 +54,8 @@ impl Tally {
         self.uncertain += other.uncertain;
         self.plain += other.plain;
         self.held += other.held;
+        self.fast_accepts += other.fast_accepts;
+        self.handovers += other.handovers;
         self.evicted += other.evicted;
         for (fault, count) in other.faults {
             *self.faults.entry(fault).or_default() += count;
@@ -83,6 +91,8 @@ struct World {
     values: Arc<AtomicU64>,
     /// Nodes evict.
     is_full: bool,
+    /// How many registers and counters all clients use.
+    keys: usize,
     started: Instant,
 }
 
@@ -125,17 +135,28 @@ impl World {
 
     /// Runs one request. Returns when it began and ended, and its outcome.
     async fn ask(&self, node: usize, key: &str, action: Action) -> (u64, u64, Seen) {
+        self.ask_at(Level::Linearizable, node, key, action).await
+    }
+
+    async fn ask_at(
+        &self,
+        level: Level,
+        node: usize,
+        key: &str,
+        action: Action,
+    ) -> (u64, u64, Seen) {
         let call = self.tick();
         let at = self.started.elapsed().as_millis();
         let Some(door) = self.open(node) else {
             return (call, call, Seen::Nothing);
         };
-        let shown = format!("{action:?}");
+        let shown = format!("{action:?} {level}");
         let request = Request {
             key: Bytes::copy_from_slice(key.as_bytes()),
             action,
-            level: Level::Linearizable,
-            is_sloppy: true,
+            level,
+            // At `linearizable` it must make no difference.
+            is_sloppy: level == Level::Linearizable,
         };
         let outcome = door.run(request).await;
         let end = self.tick();
@@ -204,13 +225,14 @@ impl World {
         Some(value)
     }
 
-    async fn write(&self, node: usize, key: usize) {
+    /// Returns whether the write was acknowledged.
+    async fn write(&self, level: Level, node: usize, key: usize) -> bool {
         let value = self.value();
         let action = Action::Set {
             value: Bytes::from(value.to_string()),
             expires_at: None,
         };
-        let (call, end, seen) = self.ask(node, &format!("r{key}"), action).await;
+        let (call, end, seen) = self.ask_at(level, node, &format!("r{key}"), action).await;
         match seen {
             Seen::Written => {
                 self.note(key, call, end, Kind::Write(value));
@@ -219,6 +241,7 @@ impl World {
             Seen::Open => self.note(key, call, NEVER, Kind::Write(value)),
             _ => {}
         }
+        matches!(seen, Seen::Written)
     }
 
     /// Replaces the value: any value, or only the expected one.
@@ -311,7 +334,7 @@ impl World {
         let rng = SeededRng::from_seed(seed ^ (u64::from(client) << 40));
         let below = |bound: u64| usize::try_from(rng.next_u64() % bound).unwrap_or(0);
         let nodes = self.cluster().nodes.len() as u64;
-        let (mut node, mut seen) = (below(nodes), [None; KEYS]);
+        let (mut node, mut seen) = (below(nodes), vec![None; self.keys]);
         while now() < until {
             // Bursts and pauses: most races need two operations at the same time.
             let think = if rng.fraction() < 0.8 { 4 } else { 120 };
@@ -319,16 +342,48 @@ impl World {
             if rng.fraction() < 0.2 {
                 node = below(nodes);
             }
-            let key = below(KEYS as u64);
+            let key = below(self.keys as u64);
             match below(20) {
                 0..3 => seen[key] = self.read(node, key).await.or(seen[key]),
-                3 => self.write(node, key).await,
+                3 => _ = self.write(Level::Linearizable, node, key).await,
                 4..7 => self.swap(node, key, None).await,
                 7..10 => self.swap(node, key, seen[key].or(Some(ABSENT))).await,
                 10..16 => self.count(node, key).await,
                 16 => _ = self.read_count(node, key).await,
                 _ => self.lock(&rng, until).await,
             }
+        }
+    }
+
+    /// Sends bursts of updates, each of a new key and through one node.
+    async fn bursts(self, seed: u64, until: Instant) {
+        let rng = SeededRng::from_seed(seed ^ 0x6275_7273_7473);
+        let below = |bound: u64| usize::try_from(rng.next_u64() % bound).unwrap_or(0);
+        let nodes = self.cluster().nodes.len() as u64;
+        let mut key = self.keys;
+        while now() < until {
+            let node = below(nodes);
+            let end = until.min(now() + BURST);
+            for number in 0..BURST_UPDATES_MAX {
+                let mut goes_on = now() < end;
+                // The first updates make the key this node's own.
+                match (below(8), below(nodes)) {
+                    (0, other) if number >= UNINTERRUPTED => {
+                        tokio::join!(self.swap(node, key, None), self.swap(other, key, None));
+                    }
+                    // A plain write that is retried with a newer version may take effect twice. So nothing overlaps it,
+                    // and the key is not used again unless it has ended.
+                    (1, other) if number >= UNINTERRUPTED => {
+                        goes_on &= self.write(Level::Quorum, other, key).await;
+                    }
+                    _ => self.swap(node, key, None).await,
+                }
+                if !goes_on {
+                    break;
+                }
+            }
+            key += 1;
+            sleep(Duration::from_millis(rng.next_u64() % BURST_PAUSE_MS_MAX)).await;
         }
     }
 
@@ -363,7 +418,7 @@ impl World {
         // By then the last started node is a voter.
         sleep(Duration::from_secs(2)).await;
         let mut counts = BTreeMap::new();
-        for key in 0..KEYS {
+        for key in 0..self.keys {
             // An increment without a reply may still be on one home. Then a read completes it once that home replies first.
             for round in 1.. {
                 let (least, greatest) = self.final_counts(key).await?;
@@ -464,18 +519,16 @@ impl History {
 }
 
 /// Runs a seed. The error describes the violation.
-pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String> {
-    run_seed(seed, simulate(seed, breakage))
+pub(crate) fn run(seed: u64, variant: Variant) -> Result<Tally, String> {
+    run_seed(seed, simulate(seed, variant))
 }
 
-async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String> {
-    let rng = SeededRng::from_seed(seed);
-    let nodes = 3 + u8::try_from(rng.next_u64() % 3).unwrap_or(0);
-    let plan = Plan {
+fn plan(seed: u64, variant: Variant) -> Plan {
+    Plan {
         quorum: Quorum::majority(3).expect("three"),
-        breakage,
+        breakage: variant.breakage(),
         // Gossip takes more time than everything else: only one seed in ten uses the real one.
-        membership: if seed % 10 == 9 {
+        membership: if seed % 10 == 9 && variant.scenario().is_none() {
             Membership::Gossip
         } else {
             Membership::Oracle
@@ -483,19 +536,32 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
         hint_window: Duration::from_secs(3_600),
         timeout: REQUEST_MAX,
         partitions: PARTITIONS,
-        // Breakages are searched for without a limit: their seeds are known.
-        memory: full::memory_of_seed(seed).filter(|_| breakage.is_none()),
+        // Breakages are searched for without a limit: evictions would explain what they lose.
+        memory: full::memory_of_seed(seed).filter(|_| variant == Variant::Usual),
         has_small: false,
-        has_ring_changes: ring::changes_in(seed, breakage),
-    };
+        has_ring_changes: ring::changes_in(seed, variant.target()),
+    }
+}
+
+async fn simulate(seed: u64, variant: Variant) -> Result<Tally, String> {
+    let rng = SeededRng::from_seed(seed);
+    let scenario = variant.scenario().unwrap_or_else(|| Scenario {
+        nodes: 3 + u8::try_from(rng.next_u64() % 3).unwrap_or(0),
+        clients: CLIENTS,
+        keys: KEYS,
+        virtual_time: VIRTUAL_TIME,
+        ..Scenario::USUAL
+    });
+    let plan = plan(seed, variant);
     let memory = plan.memory;
-    let cluster = Cluster::start(seed, nodes, plan);
+    let cluster = Cluster::start(seed, scenario.nodes, plan);
     let network = cluster.network.clone();
     let world = World {
         cluster: Arc::new(Mutex::new(cluster)),
         history: Arc::default(),
         values: Arc::default(),
         is_full: memory.is_some(),
+        keys: scenario.keys,
         started: now(),
     };
     for _ in 0..300 {
@@ -504,14 +570,16 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
             break;
         }
     }
-    let until = now() + VIRTUAL_TIME;
-    let mut clients: Vec<_> = (0..CLIENTS)
+    let until = now() + scenario.virtual_time;
+    let mut clients: Vec<_> = (0..scenario.clients)
         .map(|client| spawn(world.clone().client(client, seed, until)))
         .collect();
     let filling = full::fill(Arc::clone(&world.cluster), memory, seed, until);
     clients.push(spawn(filling));
-    spawn(ring::change(Arc::clone(&world.cluster), seed, until));
-    let mut faults = Faults::new(seed, Fault::ALL.to_vec());
+    clients.push(spawn(world.clone().bursts(seed, until)));
+    let cluster = Arc::clone(&world.cluster);
+    spawn(ring::change_at(scenario.ring_pace, cluster, seed, until));
+    let mut faults = Faults::new(seed, scenario.faults.to_vec()).during(&scenario);
     faults.run(&world.cluster, until).await;
     faults.heal(&mut world.cluster());
     for client in clients {
@@ -534,9 +602,12 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
             history.timeline(&key, &faults.log)
         ));
     }
+    let cluster = world.cluster();
     Ok(Tally {
         faults: faults.counts,
-        evicted: world.cluster().evicted(),
+        fast_accepts: cluster.proposed(|stats| &stats.fast_accepts),
+        handovers: cluster.proposed(|stats| &stats.handovers),
+        evicted: cluster.evicted(),
         trace: network.trace(),
         ..history.tally.clone()
     })
@@ -550,6 +621,12 @@ fn number(value: &Bytes) -> u64 {
 
 const CLIENTS: u32 = 5;
 const KEYS: usize = 2;
+/// A burst ends after this time or after this many updates.
+const BURST: Duration = Duration::from_secs(1);
+const BURST_UPDATES_MAX: u32 = 24;
+const BURST_PAUSE_MS_MAX: u64 = 4_000;
+/// A node keeps a promise after eight updates in a row and one more round.
+const UNINTERRUPTED: u32 = 12;
 /// How often the final values are read until all nodes return the same.
 const ROUNDS_MAX: u32 = 5;
 const VIRTUAL_TIME: Duration = Duration::from_secs(60);

@@ -121,7 +121,7 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
     let gone = world.delete().await;
     let lossy = Weather {
         loss: 0.02,
-        ..Weather::default()
+        ..Weather::USUAL
     };
     world.cluster().network.lock().weather = lossy;
     // Longer than the TTL of the values, and than hints and tombstones are kept.
@@ -130,7 +130,7 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
     spawn(filling);
     world.watch(&gone, away).await?;
     world.come_back(absence);
-    world.cluster().network.lock().weather = Weather::default();
+    world.cluster().network.lock().weather = Weather::USUAL;
     // A node that has evicted records which others keep publishes no digests for a minute.
     let periods = 1 + u32::from(world.is_full);
     world.watch(&gone, AGREEMENT_MAX * periods).await?;

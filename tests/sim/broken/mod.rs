@@ -327,26 +327,19 @@ fn serve_update(
             network.older((to, key.to_vec()), served)
         }
         (Breakage::AcceptBelow, Operation::Accept(key, proposal, ring)) => {
+            accept_anyway(header, key, proposal, ring, service)
+        }
+        (Breakage::HeldPromiseAfterWrite, Operation::Accept(key, proposal, ring))
+            if proposal.base.is_some() =>
+        {
+            accept_anyway(header, key, proposal, ring, service)
+        }
+        (Breakage::BatchFailureIsAccepted, Operation::Accept(..)) if header.count > 1 => {
             let served = pass(operation);
-            let Ok(Answer::Preempted(by)) = FrameReader::new(&served.answer).read() else {
-                return served;
-            };
-            let record = RecordRef::from(proposal.record);
-            let version = Version {
-                hlc: HlcTime(from_wire(by).hlc.0 + 1),
-                ..record.version
-            };
-            let expiry = quorate::model::Expiry {
-                version,
-                at: record.expiry.at,
-            };
-            let record = RecordRef {
-                version,
-                expiry,
-                ..record
-            };
-            let proposal = WireProposal::new(record, proposal.lineage, None);
-            pass(Operation::Accept(key, proposal, ring))
+            match FrameReader::new(&served.answer).read() {
+                Ok(Answer::Preempted(_)) => Served::accepted(header),
+                _ => served,
+            }
         }
         (Breakage::RepairUndoesEviction, _) if lane == Lane::Bulk => {
             serve_copying(Breakage::TakeBelowFloor, to, header, operation, service)
@@ -361,6 +354,37 @@ fn serve_update(
         },
         _ => serve_transaction(breakage, to, header, operation, service),
     }
+}
+
+/// Accepts a result, whatever the home holds or has promised.
+fn accept_anyway(
+    header: &RequestHeader<'_>,
+    key: &ByteSlice,
+    proposal: WireProposal<'_>,
+    ring: u64,
+    service: &Arc<dyn PeerService>,
+) -> Served {
+    let pass = |operation| serve(service, header, operation);
+    let served = pass(Operation::Accept(key, proposal, ring));
+    let Ok(Answer::Preempted(by)) = FrameReader::new(&served.answer).read() else {
+        return served;
+    };
+    let record = RecordRef::from(proposal.record);
+    let version = Version {
+        hlc: HlcTime(from_wire(by).hlc.0 + 1),
+        ..record.version
+    };
+    let expiry = quorate::model::Expiry {
+        version,
+        at: record.expiry.at,
+    };
+    let record = RecordRef {
+        version,
+        expiry,
+        ..record
+    };
+    let proposal = WireProposal::new(record, proposal.lineage, None);
+    pass(Operation::Accept(key, proposal, ring))
 }
 
 /// The breakages of transactions on several keys.

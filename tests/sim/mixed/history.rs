@@ -110,7 +110,7 @@ impl History {
         match (&job.what, seen) {
             (What::Tag(tag, _), seen) => self.note_tag(job.key, *tag, &seen),
             (What::Add(value), seen) => self.note_added(job.key, *value, &seen),
-            (What::Put(value, ..) | What::Swap(value), seen) => {
+            (What::Put(value, ..) | What::Swap(value) | What::Replace(value, _), seen) => {
                 self.note_put(job, *value, span, &seen);
             }
             (What::Count, seen) => {

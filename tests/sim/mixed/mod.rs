@@ -46,6 +46,7 @@ use crate::faults::{Fault, Faults};
 use crate::full;
 use crate::ring;
 use crate::run::{run_seed, spawn};
+use crate::scenario::{Scenario, Variant};
 
 /// The result of one run.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -118,41 +119,63 @@ impl Swarm {
         }
     }
 
-    fn plan(&self, seed: u64, breakage: Option<Breakage>) -> Plan {
+    /// The same with only the work that shows a breakage, and with the cluster and the faults of its scenario.
+    fn narrowed(mut self, variant: Variant) -> Self {
+        if let Some(work) = variant.target().and_then(Work::showing) {
+            self.works = vec![work];
+        }
+        let Some(scenario) = variant.scenario() else {
+            return self;
+        };
+        // A pipeline waits for its slowest key, and requests that overlap prove little.
+        let has_pipelines = variant.target() == Some(Breakage::BatchFailureIsAccepted);
+        Self {
+            nodes: scenario.nodes,
+            faults: scenario.faults.to_vec(),
+            batch_max: if has_pipelines { 8 } else { 1 },
+            think_ms: 4,
+            ..self
+        }
+    }
+
+    fn plan(&self, seed: u64, variant: Variant) -> Plan {
         Plan {
             quorum: Quorum::majority(3).expect("three"),
-            breakage,
+            breakage: variant.breakage(),
             // Gossip takes more time than everything else: only one seed in ten uses the real one.
             membership: match seed % 10 {
-                9 => Membership::Gossip,
+                9 if variant.scenario().is_none() => Membership::Gossip,
                 _ => Membership::Oracle,
             },
             hint_window: self.hint_window,
             timeout: self.timeout,
             partitions: self.partitions,
-            // Breakages are searched for without a limit: their seeds are known.
+            // Breakages are searched for without a limit: evictions would explain what they lose.
             // Its hashes grow to some 30 kB, and are never evicted.
             memory: full::memory_of_seed(seed)
-                .filter(|_| breakage.is_none())
+                .filter(|_| variant == Variant::Usual)
                 .map(|memory| 64 * memory),
             has_small: false,
-            has_ring_changes: ring::changes_in(seed, breakage),
+            has_ring_changes: ring::changes_in(seed, variant.target()),
         }
     }
 }
 
 /// Runs a seed. The error describes the violation.
-pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String> {
-    run_seed(seed, simulate(seed, breakage))
+pub(crate) fn run(seed: u64, variant: Variant) -> Result<Tally, String> {
+    run_seed(seed, simulate(seed, variant))
 }
 
-async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String> {
-    let mut swarm = Swarm::of_seed(seed);
-    if let Some(work) = breakage.and_then(Work::showing) {
-        swarm.works = vec![work];
-    }
+async fn simulate(seed: u64, variant: Variant) -> Result<Tally, String> {
+    let swarm = Swarm::of_seed(seed).narrowed(variant);
+    let scenario = variant.scenario().unwrap_or(Scenario {
+        clients: CLIENTS,
+        keys: KEYS,
+        virtual_time: VIRTUAL_TIME,
+        ..Scenario::USUAL
+    });
     let started = now();
-    let plan = swarm.plan(seed, breakage);
+    let plan = swarm.plan(seed, variant);
     let memory = plan.memory;
     let cluster = Cluster::start(seed, swarm.nodes, plan);
     let network = cluster.network.clone();
@@ -162,20 +185,23 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
         history: Arc::new(Mutex::new(History::new(memory.is_some()))),
         values: Arc::new(AtomicU64::new(0)),
         works: swarm.works.clone().into(),
+        keys: scenario.keys,
+        has_short_ttls: variant.target() == Some(Breakage::ExpiredNotWrittenBack),
         batch_max: swarm.batch_max,
         think_ms: swarm.think_ms,
         faults: swarm.faults.clone().into(),
         started,
     };
     rest(&world).await;
-    let until = now() + VIRTUAL_TIME;
-    let mut clients: Vec<_> = (0..CLIENTS)
+    let until = now() + scenario.virtual_time;
+    let mut clients: Vec<_> = (0..scenario.clients)
         .map(|client| spawn(world.clone().client(client, seed, until)))
         .collect();
     let filling = full::fill(Arc::clone(&world.cluster), memory, seed, until);
     clients.push(spawn(filling));
-    spawn(ring::change(Arc::clone(&world.cluster), seed, until));
-    let mut faults = Faults::new(seed, swarm.faults.clone());
+    let cluster = Arc::clone(&world.cluster);
+    spawn(ring::change_at(scenario.ring_pace, cluster, seed, until));
+    let mut faults = Faults::new(seed, swarm.faults.clone()).during(&scenario);
     faults.run(&world.cluster, until).await;
     for client in clients {
         client.await.expect("the client does not panic");
@@ -299,5 +325,6 @@ const NOT_COMPLETE: &str =
 /// The node whose clock `ClockHour` sets.
 const ASTRAY: usize = 0;
 const CLIENTS: u32 = 5;
+const KEYS: usize = 3;
 const VIRTUAL_TIME: Duration = Duration::from_secs(45);
 const PROGRESS_MAX: Duration = Duration::from_secs(10);

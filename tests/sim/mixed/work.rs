@@ -37,6 +37,7 @@ impl Work {
     /// The only work that shows a rare breakage.
     pub(super) const fn showing(breakage: Breakage) -> Option<Self> {
         match breakage {
+            Breakage::BatchFailureIsAccepted => Some(Self::Tag),
             Breakage::PromisedIsTaken => Some(Self::Add),
             Breakage::ExpiredNotWrittenBack => Some(Self::Expire),
             Breakage::FlushNotPastHeld => Some(Self::Flush),
@@ -66,6 +67,8 @@ pub(super) enum What {
     Put(u64, u64, &'static str),
     /// Writes a value and returns the previous one.
     Swap(u64),
+    /// The same with a TTL in milliseconds, if there is a previous one.
+    Replace(u64, u64),
     /// Shortens the TTL.
     Shorten(u64),
     /// Changes the expiry without consensus, so that stand-ins may take it.
@@ -82,6 +85,10 @@ pub(super) struct World {
     pub(super) values: Arc<AtomicU64>,
     pub(super) works: Arc<[Work]>,
     pub(super) faults: Arc<[Fault]>,
+    /// Of each kind of work.
+    pub(super) keys: usize,
+    /// Values stay, or expire before an interrupted update is retried.
+    pub(super) has_short_ttls: bool,
     pub(super) batch_max: u64,
     pub(super) think_ms: u64,
     pub(super) started: Instant,
@@ -125,6 +132,15 @@ impl Job {
                 &text(*ttl),
             ]),
             What::Swap(value) => update(&[b"GETSET", key, &text(*value)]),
+            What::Replace(value, ttl) => update(&[
+                b"SET",
+                key,
+                &text(*value),
+                b"XX",
+                b"GET",
+                b"PX",
+                &text(*ttl),
+            ]),
             What::Shorten(ttl) => update(&[b"PEXPIRE", key, &text(*ttl), b"LT"]),
             What::Count => update(&[b"INCR", key]),
             What::Write(value) => Action::Set {
@@ -270,7 +286,7 @@ impl World {
     async fn job(&self, node: usize, rng: &SeededRng) -> Job {
         let below = |bound: u64| usize::try_from(rng.next_u64() % bound).unwrap_or(0);
         let work = self.works[below(self.works.len() as u64)];
-        let key = below(KEYS as u64);
+        let key = below(self.keys as u64);
         let level = LEVELS[below(LEVELS.len() as u64)];
         let what = match (work, below(10)) {
             (Work::Tag, way @ 0..7) => self.tag(node, key, way / 3).await,
@@ -280,6 +296,10 @@ impl World {
                 None => What::Get,
             },
             (Work::Add, 6) => What::Delete,
+            (Work::Expire, 0..2) if self.has_short_ttls => What::Swap(self.value()),
+            (Work::Expire, 2..6) if self.has_short_ttls => {
+                What::Replace(self.value(), 1 + below(20) as u64)
+            }
             (Work::Expire, 0..2) => What::Put(self.value(), 100 + below(1_500) as u64, ""),
             (Work::Expire, 2) => What::Put(self.value(), 100 + below(1_500) as u64, "XX"),
             (Work::Expire, 3) => What::Put(self.value(), 100 + below(1_500) as u64, "NX"),
@@ -374,7 +394,7 @@ impl World {
     pub(super) async fn read_all(&self) -> Result<(), String> {
         let nodes = self.cluster().nodes.len();
         for work in self.works.iter().copied() {
-            for key in 0..KEYS {
+            for key in 0..self.keys {
                 let mut seen = Vec::new();
                 for node in 0..nodes {
                     if self.cluster().is_astray(node) {
@@ -442,7 +462,6 @@ fn flushed() -> Database {
     Database::try_from(1).expect("there are more")
 }
 
-pub(super) const KEYS: usize = 3;
 /// Most clients use the default.
 const LEVELS: [Level; 10] = [
     Level::One,

@@ -1,0 +1,187 @@
+//! Scenarios: settings in which the interleaving that shows a breakage is frequent.
+//!
+//! In the usual runs some breakages show only once in hundreds of seeds, and each change of timing moves those seeds.
+//! A scenario changes how often things happen, never what is checked. A control run has the same scenario without the
+//! breakage, and must pass.
+
+use std::time::Duration;
+
+use crate::breakage::Breakage;
+use crate::faults::{self, Fault};
+use crate::network::Weather;
+use crate::ring::{self, Late};
+
+/// What a seed is run with.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Variant {
+    Usual,
+    Broken(Breakage),
+    /// Everything as with this breakage, but nothing is broken.
+    Control(Breakage),
+}
+
+impl Variant {
+    /// What is broken.
+    pub(crate) const fn breakage(self) -> Option<Breakage> {
+        match self {
+            Self::Broken(breakage) => Some(breakage),
+            Self::Usual | Self::Control(_) => None,
+        }
+    }
+
+    /// The breakage that the run is set up for.
+    pub(crate) const fn target(self) -> Option<Breakage> {
+        match self {
+            Self::Broken(breakage) | Self::Control(breakage) => Some(breakage),
+            Self::Usual => None,
+        }
+    }
+
+    /// The scenario of that breakage, if it needs one.
+    pub(crate) fn scenario(self) -> Option<Scenario> {
+        self.target().and_then(Scenario::showing)
+    }
+}
+
+/// The cluster, the load and the faults of a run.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Scenario {
+    pub(crate) nodes: u8,
+    pub(crate) clients: u32,
+    /// Of each kind.
+    pub(crate) keys: usize,
+    pub(crate) virtual_time: Duration,
+    pub(crate) faults: &'static [Fault],
+    pub(crate) fault_pace: faults::Pace,
+    /// For as long as the clients run.
+    pub(crate) weather: Weather,
+    /// If the ring changes.
+    pub(crate) ring_pace: ring::Pace,
+    /// Only for `evictions`: the memory limit of all nodes but the first, which has a quarter of it.
+    pub(crate) memory: Option<u64>,
+}
+
+impl Scenario {
+    /// What the usual runs have in common. Each family has its own cluster and load.
+    pub(crate) const USUAL: Self = Self {
+        nodes: 3,
+        clients: 4,
+        keys: 2,
+        virtual_time: Duration::from_secs(60),
+        faults: &Fault::ALL,
+        fault_pace: faults::Pace::USUAL,
+        weather: Weather::USUAL,
+        ring_pace: ring::Pace::USUAL,
+        memory: None,
+    };
+
+    /// A short run in which nothing fails.
+    const CALM: Self = Self {
+        virtual_time: Duration::from_secs(15),
+        faults: &[],
+        ..Self::USUAL
+    };
+
+    /// Many writes reach only two homes, and most keys rest until their homes have changed.
+    const MOVES: Self = Self {
+        nodes: 5,
+        clients: 8,
+        keys: 64,
+        virtual_time: Duration::from_secs(30),
+        weather: Weather::losing(0.12),
+        ring_pace: ring::Pace::QUICK,
+        ..Self::CALM
+    };
+
+    /// Proposers meet before a key is handed over, and their messages overtake each other.
+    const RACES: Self = Self {
+        clients: 16,
+        keys: 8,
+        weather: Weather {
+            jitter_ms: 40,
+            ..Weather::USUAL
+        },
+        ..Self::CALM
+    };
+
+    /// The scenario of a breakage that the usual runs seldom show.
+    fn showing(breakage: Breakage) -> Option<Self> {
+        Some(match breakage {
+            // A write that one home has missed is lost by another: it is not copied, or its homes are dropped at once.
+            Breakage::RingCopyUnchecked | Breakage::RingFromOlder => Self::MOVES,
+            // A read gets no reply from the only home that has the key, while the others still copy.
+            Breakage::RingReadsEarly => Self {
+                weather: Weather {
+                    bulk_loss: 0.6,
+                    ..Self::MOVES.weather
+                },
+                ..Self::MOVES
+            },
+            // A former home that is two epochs behind makes a quorum with a home that has missed a write.
+            Breakage::RingOlderServed => Self {
+                keys: 8,
+                ring_pace: ring::Pace {
+                    late: Late::OneLeaving,
+                    ..ring::Pace::QUICK
+                },
+                ..Self::MOVES
+            },
+            // A home promises a ballot, learns of an epoch, and votes for an older ballot of that epoch. The result under
+            // the newer one has reached only its proposer, which finds it again.
+            Breakage::RingForgetsPromises => Self {
+                nodes: 4,
+                ring_pace: ring::Pace::QUICK,
+                ..Self::RACES
+            },
+            // The small node evicts a write that another home has missed, and is replaced. The other nodes evict nothing,
+            // so the new home gets no floor later either.
+            Breakage::RingFloorUncopied => Self {
+                nodes: 4,
+                keys: 96,
+                memory: Some(24_000),
+                ..Self::MOVES
+            },
+            // A node that is cut off stores the only copy of a write as a hint, and crashes. The key is not written again.
+            Breakage::HintsUnsynced => Self {
+                nodes: 5,
+                clients: 8,
+                keys: 64,
+                virtual_time: Duration::from_secs(8),
+                faults: &[Fault::Isolate, Fault::Isolate, Fault::CrashWithData],
+                fault_pace: faults::Pace {
+                    gap_ms: 1_000,
+                    lasts_ms: 4_000,
+                },
+                ..Self::CALM
+            },
+            // One home has missed a write, and another one loses it before the key is used again.
+            Breakage::CountAmnesiac => Self {
+                keys: 32,
+                faults: &[Fault::CrashWithoutData],
+                fault_pace: faults::Pace {
+                    gap_ms: 1_000,
+                    lasts_ms: 300,
+                },
+                weather: Weather::losing(0.1),
+                ..Self::CALM
+            },
+            // A read finds a result that only its preempted proposer holds, before the winner's result arrives.
+            Breakage::PromisedIsTaken | Breakage::BatchFailureIsAccepted => Self::RACES,
+            // A value that only its proposer holds expires at once, and the other homes hold the one before it.
+            Breakage::ExpiredNotWrittenBack => Self {
+                clients: 8,
+                keys: 8,
+                virtual_time: Duration::from_secs(30),
+                weather: Weather::losing(0.25),
+                ..Self::CALM
+            },
+            // A write interrupts a burst of updates, and reaches their proposer last. There is no other load.
+            Breakage::HeldPromiseAfterWrite => Self {
+                clients: 0,
+                virtual_time: Duration::from_secs(60),
+                ..Self::CALM
+            },
+            _ => return None,
+        })
+    }
+}
