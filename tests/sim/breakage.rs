@@ -246,6 +246,8 @@ impl Breakage {
             | Self::HintsUnsynced
             // At `linearizable` replies of incomplete homes do not count.
             | Self::RingReadsEarly
+            // Former homes do not vote, but they store plain writes.
+            | Self::RingOlderServed
             // At `quorum` nodes lose no data, so they copy only when the ring changes.
             | Self::RingCopyUnchecked => Level::Quorum,
             _ => Level::Linearizable,

@@ -20,7 +20,8 @@ use quorate::env::{Clock, SeededRng};
 use quorate::model::{Level, Quorum};
 use quorate::node::coordinator::{Action, Outcome, Request};
 use serde::{Deserialize, Serialize};
-use tokio::time::{Instant, sleep};
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cluster::{Cluster, Membership, PARTITIONS, Plan, REQUEST_MAX, now};
 use crate::faults::{Fault, Faults};
@@ -91,19 +92,14 @@ struct World {
 
 async fn simulate(seed: u64, variant: Variant) -> Result<Tally, String> {
     let rng = SeededRng::from_seed(seed ^ 0x6576_6963_7473);
-    let scenario = Scenario {
-        nodes: 3 + u8::try_from(rng.next_u64() % 3).unwrap_or(0),
-        clients: CLIENTS,
-        keys: KEYS,
-        virtual_time: VIRTUAL_TIME,
-        ..Scenario::USUAL
-    };
-    let scenario = variant.scenario().unwrap_or(scenario);
-    let nodes = scenario.nodes;
+    let scenario = variant.scenario();
+    let nodes = 3 + u8::try_from(rng.next_u64() % 3).unwrap_or(0);
+    let nodes = scenario.map_or(nodes, |scenario| scenario.nodes);
+    let memory = 3_000 << (rng.next_u64() % 3);
     let memory = scenario
-        .memory
-        .unwrap_or_else(|| 3_000 << (rng.next_u64() % 3));
-    let has_small = rng.next_u64().is_multiple_of(4) || scenario.memory.is_some();
+        .and_then(|scenario| scenario.memory)
+        .unwrap_or(memory);
+    let has_small = rng.next_u64().is_multiple_of(4) || scenario.is_some();
     let has_ring_changes = ring::changes_in(seed, variant.target());
     // With three copies, one home that confirms a record makes a quorum with its holder. With five it does not.
     let has_five =
@@ -126,13 +122,14 @@ async fn simulate(seed: u64, variant: Variant) -> Result<Tally, String> {
     };
     world.cluster().network.lock().newer_dropped = Some(0);
     sleep(Duration::from_secs(8)).await;
-    let until = now() + scenario.virtual_time;
-    let clients: Vec<_> = (0..scenario.clients as usize)
-        .map(|client| spawn(world.clone().client(client, scenario, seed, until)))
-        .collect();
-    let cluster = Arc::clone(&world.cluster);
-    spawn(ring::change_at(scenario.ring_pace, cluster, seed, until));
-    let mut faults = Faults::new(seed, faults_of(variant, &rng)).during(&scenario);
+    let until = now() + scenario.map_or(VIRTUAL_TIME, |scenario| scenario.virtual_time);
+    let (clients, mut faults) = match scenario {
+        None => (world.start(seed, until), Faults::new(seed, faults_of(&rng))),
+        Some(scenario) => (
+            world.start_in_stages(scenario, seed, until),
+            Faults::new(seed, scenario.faults.to_vec()).during(&scenario),
+        ),
+    };
     faults.run(&world.cluster, until).await;
     for client in clients {
         client.await.expect("the client does not panic");
@@ -158,11 +155,8 @@ async fn simulate(seed: u64, variant: Variant) -> Result<Tally, String> {
     Ok(history.tally)
 }
 
-/// The faults of the scenario, or about half of all.
-fn faults_of(variant: Variant, rng: &SeededRng) -> Vec<Fault> {
-    if let Some(scenario) = variant.scenario() {
-        return scenario.faults.to_vec();
-    }
+/// About half of all faults.
+fn faults_of(rng: &SeededRng) -> Vec<Fault> {
     let mut kinds: Vec<Fault> = Fault::ALL
         .into_iter()
         .filter(|_| !rng.next_u64().is_multiple_of(2))
@@ -234,14 +228,57 @@ impl World {
         outcome
     }
 
-    async fn client(self, client: usize, scenario: Scenario, seed: u64, until: Instant) {
+    /// Starts the changes of the ring, and the clients, which it returns.
+    fn start(&self, seed: u64, until: Instant) -> Vec<JoinHandle<()>> {
+        let client = |client| spawn(self.clone().client(client, seed, until));
+        let clients = (0..CLIENTS).map(client).collect();
+        spawn(ring::change(Arc::clone(&self.cluster), seed, until));
+        clients
+    }
+
+    /// The same in thirds of the time: clients write, the ring begins to change, clients read. So nothing repairs or
+    /// replaces what a home has missed before the others have moved.
+    fn start_in_stages(
+        &self,
+        scenario: Scenario,
+        seed: u64,
+        until: Instant,
+    ) -> Vec<JoinHandle<()>> {
+        let third = scenario.virtual_time / 3;
+        let (changes_from, reads_from) = (until - 2 * third, until - third);
+        let cluster = Arc::clone(&self.cluster);
+        spawn(async move {
+            sleep_until(changes_from).await;
+            ring::change_at(scenario.ring_pace, cluster, seed, until).await;
+        });
+        let client = |client: u32| {
+            let world = self.clone();
+            let rng = SeededRng::from_seed(seed ^ (u64::from(client) << 40));
+            spawn(async move {
+                let node = || usize::from(rng.next_u64().to_le_bytes()[0] % scenario.nodes);
+                let keys = (0..scenario.keys).map(|key| format!("plain-{client}-{key}"));
+                for key in keys.cycle() {
+                    if now() < changes_from {
+                        world.write(node(), &key, Level::Quorum, &rng).await;
+                    } else if now() < until {
+                        sleep_until(reads_from).await;
+                        world.read(node(), &key, Level::Quorum).await;
+                    } else {
+                        return;
+                    }
+                    sleep(Duration::from_millis(rng.next_u64() % 40)).await;
+                }
+            })
+        };
+        (0..scenario.clients).map(client).collect()
+    }
+
+    async fn client(self, client: usize, seed: u64, until: Instant) {
         let rng = SeededRng::from_seed(seed ^ ((client as u64) << 40));
         let below = |bound: u64| usize::try_from(rng.next_u64() % bound).unwrap_or(0);
         let nodes = self.cluster().nodes.len() as u64;
         let mut counter = Counter::default();
-        let (mut filler, clients) = (0, scenario.clients as usize);
-        // Without fillers, only the small node is full.
-        let works = if scenario.memory.is_some() { 8 } else { 10 };
+        let mut filler = 0;
         while now() < until {
             sleep(Duration::from_millis(below(40) as u64)).await;
             let node = below(nodes);
@@ -249,7 +286,7 @@ impl World {
             // Some keys are written all the time. The others rest long enough for a repair.
             let key = match below(2) {
                 0 => below(BUSY_KEYS),
-                _ => below(scenario.keys as u64),
+                _ => below(KEYS),
             };
             let level = if is_strict {
                 Level::Linearizable
@@ -257,10 +294,10 @@ impl World {
                 Level::Quorum
             };
             let kind = if is_strict { "strict" } else { "plain" };
-            match below(works) {
+            match below(10) {
                 0..3 => {
                     // Each key has one writer.
-                    let key = key / clients * clients + client;
+                    let key = key / CLIENTS * CLIENTS + client;
                     self.write(node, &format!("{kind}-{key}"), level, &rng)
                         .await;
                 }
@@ -396,9 +433,9 @@ fn number_in(value: &[u8]) -> u64 {
     number.expect("a number comes first")
 }
 
-const CLIENTS: u32 = 4;
+const CLIENTS: usize = 4;
 const BUSY_KEYS: u64 = 12;
-const KEYS: usize = 100;
+const KEYS: u64 = 100;
 const VIRTUAL_TIME: Duration = Duration::from_secs(60);
 /// Digests, comparisons and decisions take about half a minute.
 const AGREEMENT_TICKS: usize = 24;

@@ -42,28 +42,34 @@ pub(crate) fn first_members(nodes: usize, copies: usize, has_changes: bool) -> u
 pub(crate) struct Pace {
     /// The next phase is tried after about this many rounds in which nodes learn of rings.
     pub(crate) rounds: u64,
+    /// A change is aborted after about this many tries.
+    pub(crate) tries: u64,
     pub(crate) late: Late,
 }
 
 impl Pace {
     pub(crate) const USUAL: Self = Self {
         rounds: 8,
+        tries: 10,
         late: Late::Any,
     };
     pub(crate) const QUICK: Self = Self {
         rounds: 1,
+        tries: 80,
         late: Late::Nobody,
     };
 }
 
-/// Which nodes take seconds to store the next rings: they act by an old one, and everybody can reach them.
+/// Which nodes take long to store the next rings: they act by an old one, and everybody can reach them.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Late {
     Nobody,
     /// Half of the nodes, in a third of the phases.
     Any,
-    /// One that leaves, when reads switch to the new homes. The change ends without it.
-    OneLeaving,
+    /// Each node by a moment of its own, so that they learn one after the other.
+    InTurn,
+    /// Those that are not in the ring, when a change begins. It ends without them.
+    Outsiders,
 }
 
 /// Changes the ring until then, and ends the last change.
@@ -93,8 +99,7 @@ pub(crate) async fn change_at(pace: Pace, cluster: Arc<Mutex<Cluster>>, seed: u6
         };
         let is_stable = cluster.view().phase() == Phase::Stable;
         // Also changes that cannot go on: an administrator or the nodes themselves give them up.
-        let tries = ROUNDS_TO_ABORT / pace.rounds;
-        is_aborted = !is_stable && (is_aborted || rng.next_u64().is_multiple_of(tries));
+        is_aborted = !is_stable && (is_aborted || rng.next_u64().is_multiple_of(pace.tries));
         let rings = cluster.rings.len();
         if cluster.may_turn(leader, is_aborted) {
             cluster.turn_ring(&rng, is_over, is_aborted);
@@ -263,16 +268,19 @@ impl Cluster {
         let view = Arc::clone(self.view());
         match late {
             Late::Any if rng.next_u64().is_multiple_of(3) => self.delay_some(rng),
-            Late::OneLeaving if view.phase() == Phase::Switching => {
-                let leaving = self.nodes.iter_mut().find(|node| {
-                    let member = view.member(node.id.tag());
-                    member.is_some_and(|member| member.state == MemberState::Leaving)
-                });
-                if let Some(node) = leaving {
-                    node.learns_from = now() + Duration::from_millis(SLOWEST_MS);
+            Late::InTurn => {
+                for node in &mut self.nodes {
+                    node.learns_from = now() + Duration::from_millis(rng.next_u64() % IN_TURN_MS);
                 }
             }
-            Late::Nobody | Late::Any | Late::OneLeaving => {}
+            Late::Outsiders if view.phase() == Phase::Copying => {
+                for node in &mut self.nodes {
+                    if view.member(node.id.tag()).is_none() {
+                        node.learns_from = now() + Duration::from_millis(SLOWEST_MS);
+                    }
+                }
+            }
+            Late::Nobody | Late::Any | Late::Outsiders => {}
         }
     }
 
@@ -320,7 +328,7 @@ impl Cluster {
     }
 }
 
-/// A change is aborted once in about this many rounds.
-const ROUNDS_TO_ABORT: u64 = 80;
+/// Several rounds of learning.
+const IN_TURN_MS: u64 = 400;
 /// A change takes about as long.
 const SLOWEST_MS: u64 = 4_000;

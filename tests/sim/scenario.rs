@@ -48,13 +48,15 @@ impl Variant {
 pub(crate) struct Scenario {
     pub(crate) nodes: u8,
     pub(crate) clients: u32,
-    /// Of each kind.
+    /// Of each kind; in `evictions`, of each client.
     pub(crate) keys: usize,
     pub(crate) virtual_time: Duration,
     pub(crate) faults: &'static [Fault],
     pub(crate) fault_pace: faults::Pace,
     /// For as long as the clients run.
     pub(crate) weather: Weather,
+    /// Only for `updates`: each client sends two updates of a new key at a time, and nothing else.
+    pub(crate) has_pairs: bool,
     /// If the ring changes.
     pub(crate) ring_pace: ring::Pace,
     /// Only for `evictions`: the memory limit of all nodes but the first, which has a quarter of it.
@@ -72,6 +74,7 @@ impl Scenario {
         fault_pace: faults::Pace::USUAL,
         weather: Weather::USUAL,
         ring_pace: ring::Pace::USUAL,
+        has_pairs: false,
         memory: None,
     };
 
@@ -117,40 +120,54 @@ impl Scenario {
                 },
                 ..Self::MOVES
             },
-            // A former home that is two epochs behind makes a quorum with a home that has missed a write.
+            // A node that sleeps through a change writes to the former homes.
             Breakage::RingOlderServed => Self {
+                nodes: 6,
                 keys: 8,
                 ring_pace: ring::Pace {
-                    late: Late::OneLeaving,
+                    late: Late::Outsiders,
                     ..ring::Pace::QUICK
                 },
                 ..Self::MOVES
             },
             // A home promises a ballot, learns of an epoch, and votes for an older ballot of that epoch. The result under
-            // the newer one has reached only its proposer, which finds it again.
+            // the newer one has reached only its proposer, which finds it again unless a third update comes first.
             Breakage::RingForgetsPromises => Self {
                 nodes: 4,
-                ring_pace: ring::Pace::QUICK,
+                has_pairs: true,
+                weather: Weather {
+                    // A home also forgets its lineages, and would apply a duplicate again. That is not what is looked for.
+                    duplication: 0.0,
+                    ..Self::RACES.weather
+                },
+                ring_pace: ring::Pace {
+                    late: Late::InTurn,
+                    // New homes cannot copy keys that are promised all the time.
+                    tries: 1,
+                    ..ring::Pace::QUICK
+                },
                 ..Self::RACES
             },
             // The small node evicts a write that another home has missed, and is replaced. The other nodes evict nothing,
             // so the new home gets no floor later either.
             Breakage::RingFloorUncopied => Self {
                 nodes: 4,
-                keys: 96,
-                memory: Some(24_000),
+                keys: 16,
+                virtual_time: Duration::from_secs(12),
+                memory: Some(16_000),
                 ..Self::MOVES
             },
-            // A node that is cut off stores the only copy of a write as a hint, and crashes. The key is not written again.
+            // A node that is cut off stores the only copy of a write as a hint, and restarts before its disk has synced
+            // anything. The key is not written again.
             Breakage::HintsUnsynced => Self {
                 nodes: 5,
-                clients: 8,
-                keys: 64,
-                virtual_time: Duration::from_secs(8),
+                clients: 24,
+                keys: 128,
+                virtual_time: Duration::from_secs(5),
                 faults: &[Fault::Isolate, Fault::Isolate, Fault::CrashWithData],
                 fault_pace: faults::Pace {
-                    gap_ms: 1_000,
-                    lasts_ms: 4_000,
+                    gap_ms: 300,
+                    lasts_ms: 1_000,
                 },
                 ..Self::CALM
             },
@@ -166,7 +183,20 @@ impl Scenario {
                 ..Self::CALM
             },
             // A read finds a result that only its preempted proposer holds, before the winner's result arrives.
-            Breakage::PromisedIsTaken | Breakage::BatchFailureIsAccepted => Self::RACES,
+            Breakage::PromisedIsTaken => Self {
+                clients: 32,
+                keys: 3,
+                weather: Weather {
+                    jitter_ms: 60,
+                    ..Weather::USUAL
+                },
+                ..Self::CALM
+            },
+            // Pipelines of several nodes preempt each other.
+            Breakage::BatchFailureIsAccepted => Self {
+                virtual_time: Duration::from_secs(5),
+                ..Self::RACES
+            },
             // A value that only its proposer holds expires at once, and the other homes hold the one before it.
             Breakage::ExpiredNotWrittenBack => Self {
                 clients: 8,

@@ -126,6 +126,11 @@ impl World {
         self.values.fetch_add(1, Ordering::Relaxed) + 1
     }
 
+    /// A register that nobody has used.
+    fn new_key(&self) -> usize {
+        self.keys + usize::try_from(self.value()).expect("a run is short")
+    }
+
     /// A connection to the node, unless it is down or paused.
     fn open(&self, node: usize) -> Option<Door> {
         let cluster = self.cluster();
@@ -355,14 +360,36 @@ impl World {
         }
     }
 
+    /// Sends two updates of a new key at a time, through nodes in different epochs. Both propose, because neither knows
+    /// that the key is contended. Only one may add it, even if the reply to the other is unknown.
+    async fn pairs(self, client: u32, seed: u64, until: Instant) {
+        let rng = SeededRng::from_seed(seed ^ (u64::from(client) << 40));
+        let nodes = self.cluster().nodes.len() as u64;
+        let node = || usize::try_from(rng.next_u64() % nodes).unwrap_or(0);
+        let ring = |node: usize| self.cluster().nodes[node].ring;
+        while now() < until {
+            sleep(Duration::from_millis(rng.next_u64() % 10)).await;
+            let (ahead, behind) = (node(), node());
+            if ring(ahead) <= ring(behind) {
+                continue;
+            }
+            let key = self.new_key();
+            let second = async {
+                sleep(Duration::from_millis(1)).await;
+                self.swap(behind, key, Some(ABSENT)).await;
+            };
+            tokio::join!(self.swap(ahead, key, Some(ABSENT)), second);
+            self.read(behind, key).await;
+        }
+    }
+
     /// Sends bursts of updates, each of a new key and through one node.
     async fn bursts(self, seed: u64, until: Instant) {
         let rng = SeededRng::from_seed(seed ^ 0x6275_7273_7473);
         let below = |bound: u64| usize::try_from(rng.next_u64() % bound).unwrap_or(0);
         let nodes = self.cluster().nodes.len() as u64;
-        let mut key = self.keys;
         while now() < until {
-            let node = below(nodes);
+            let (node, key) = (below(nodes), self.new_key());
             let end = until.min(now() + BURST);
             for number in 0..BURST_UPDATES_MAX {
                 let mut goes_on = now() < end;
@@ -382,7 +409,6 @@ impl World {
                     break;
                 }
             }
-            key += 1;
             sleep(Duration::from_millis(rng.next_u64() % BURST_PAUSE_MS_MAX)).await;
         }
     }
@@ -572,7 +598,10 @@ async fn simulate(seed: u64, variant: Variant) -> Result<Tally, String> {
     }
     let until = now() + scenario.virtual_time;
     let mut clients: Vec<_> = (0..scenario.clients)
-        .map(|client| spawn(world.clone().client(client, seed, until)))
+        .map(|client| match scenario.has_pairs {
+            true => spawn(world.clone().pairs(client, seed, until)),
+            false => spawn(world.clone().client(client, seed, until)),
+        })
         .collect();
     let filling = full::fill(Arc::clone(&world.cluster), memory, seed, until);
     clients.push(spawn(filling));
