@@ -9,8 +9,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::{Late, PeerServer, finish};
 use crate::model::{MemoryLimit, MemoryPart, MemoryShare, Millis};
 use crate::net::{LARGE_BYTES, LateResponse};
-use crate::node::replica::large::{Caller, LargeOperation};
-use crate::node::replica::serve::CallerRing;
+use crate::node::replica::large::LargeOperation;
+use crate::node::replica::serve::{Caller, CallerRing};
 use crate::wire::{Answer, Operation, Refusal, ResponseFrame, ResponseHeader, encode};
 
 /// Limits the large values in transfer, received and sent together.

@@ -14,8 +14,8 @@ use super::reply_queue::{ReplyQueue, Waiting};
 use crate::model::{Body, Database, HashedKey, NodeTag, RecordRef, Stamp, Version};
 use crate::net::LARGE_BYTES;
 use crate::node::joint::voters;
-use crate::node::replica::large::Caller;
-use crate::node::replica::serve::{CallerRing, Context, accept_answer};
+
+use crate::node::replica::serve::{Caller, CallerRing, Context, accept_answer};
 use crate::protocol::{JointVoters, Proposed};
 use crate::ring::View;
 use crate::wire::{CHANGES_SINCE, Operation, WireProposal, to_wire};

@@ -3,7 +3,9 @@
 
 use bytes::Bytes;
 
-use super::serve::{CallerRing, ReplicaService, accept_answer, evicted_answer, write_answer};
+use super::serve::{
+    Caller, CallerRing, ReplicaService, accept_answer, evicted_answer, write_answer,
+};
 use crate::env::give_way;
 use crate::model::{
     Body, Collection, HashedKey, LargeCollection, Millis, OwnedKey, Record, RecordRef, Stamp,
@@ -48,30 +50,6 @@ impl Accepting {
             base: self.base,
             next: self.next,
         }
-    }
-}
-
-/// Who has requested an operation, and when.
-#[derive(Debug, Clone, Copy)]
-pub struct Caller {
-    /// When the request arrived.
-    pub wall: Millis,
-    /// See [`Context::is_own`](super::serve::Context::is_own).
-    pub is_own: bool,
-}
-
-impl Caller {
-    /// This node itself.
-    #[must_use]
-    pub const fn own(wall: Millis) -> Self {
-        Self { wall, is_own: true }
-    }
-
-    /// Another node, or a native client.
-    #[must_use]
-    pub const fn peer(wall: Millis) -> Self {
-        let is_own = false;
-        Self { wall, is_own }
     }
 }
 

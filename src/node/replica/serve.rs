@@ -6,7 +6,6 @@ use std::time::Duration;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::sync::watch;
 
-use super::large::Caller;
 use super::merge::{Merging, reply_with_state};
 use super::{Followed, Replica, Voting, Written};
 use crate::env::{Clock, Now};
@@ -60,6 +59,30 @@ pub struct Context<'a> {
     /// Whether this node itself is the caller. A version that other nodes would refuse must not
     /// replace acknowledged writes here.
     pub is_own: bool,
+}
+
+/// Who has requested an operation, and when.
+#[derive(Debug, Clone, Copy)]
+pub struct Caller {
+    /// When the request arrived.
+    pub wall: Millis,
+    /// See [`Context::is_own`].
+    pub is_own: bool,
+}
+
+impl Caller {
+    /// This node itself.
+    #[must_use]
+    pub const fn own(wall: Millis) -> Self {
+        Self { wall, is_own: true }
+    }
+
+    /// Another node, or a native client.
+    #[must_use]
+    pub const fn peer(wall: Millis) -> Self {
+        let is_own = false;
+        Self { wall, is_own }
+    }
 }
 
 impl Context<'_> {

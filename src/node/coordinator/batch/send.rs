@@ -11,8 +11,8 @@ use super::{Batch, Expected, Op, Reply, State, What, count};
 use crate::model::{Expiry, Millis, RecordRef, Version};
 use crate::net::LARGE_BYTES;
 use crate::node::coordinator::outbox::{Outbox, Own, ReplicaRequest};
-use crate::node::replica::large::Caller;
-use crate::node::replica::serve::{CallerRing, Context, hint_answer, new_hint};
+
+use crate::node::replica::serve::{Caller, CallerRing, Context, hint_answer, new_hint};
 use crate::protocol::{ReadOp, ReadReply, WriteOp};
 use crate::store::PREFETCH_KEYS;
 use crate::wire::{Operation, Refusal, to_wire};

@@ -17,8 +17,8 @@ use crate::node::call::call;
 use crate::node::coordinator::RequestError;
 use crate::node::coordinator::retries::Retries;
 use crate::node::hedging::late_after;
-use crate::node::replica::large::Caller;
-use crate::node::replica::serve::{CallerRing, Context};
+
+use crate::node::replica::serve::{Caller, CallerRing, Context};
 use crate::protocol::{MergeRead, MergeReply, QuorumNotMet, Source};
 use crate::ring::View;
 use crate::wire::{Answer, Operation, Refusal, StatePart, StateWanted, from_wire};
