@@ -11,6 +11,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use serde_bytes::Bytes as ByteSlice;
+use thiserror::Error;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, info};
@@ -19,7 +20,7 @@ use super::super::flush_exchange::FlushExchange;
 use super::Handoff;
 use crate::env::Env;
 use crate::model::{KeyHasher, Millis, NodeTag, PartitionId, RecordRef, Stamp};
-use crate::net::{Lane, Operations, Response, Transport};
+use crate::net::{CallError, Lane, Operations, Response, Transport};
 use crate::node::call::call;
 use crate::node::replica::serve::{CallerRing, Context, ReplicaService};
 use crate::protocol::Missed;
@@ -43,6 +44,19 @@ pub struct Replay {
     pub hasher: KeyHasher,
     /// Calls to peers.
     pub transport: Arc<dyn Transport>,
+}
+
+/// Why a replay is interrupted. It is retried after a pause.
+#[derive(Debug, PartialEq, Eq, Error)]
+pub(super) enum ReplayError {
+    #[error("the home node's clock is far ahead of this one")]
+    ClockAhead,
+    #[error("this node cannot apply the hints at the moment")]
+    RefusedHere,
+    #[error("the home node refuses the hints (its clock may be behind)")]
+    RefusedByHome,
+    #[error(transparent)]
+    Call(#[from] CallError),
 }
 
 /// The progress of the replay to one home.
@@ -171,7 +185,7 @@ impl Replay {
             if theirs.is_some_and(|theirs| theirs > now.saturating_add(AHEAD_MAX)) {
                 // If this machine was suspended, its clock is behind, and its hints may be far too old. It is corrected
                 // soon, and then they are dropped.
-                break Err("the home node's clock is far ahead of this one".to_owned());
+                break Err(ReplayError::ClockAhead);
             }
             let is_removed = is_removed(self.view.borrow().member(home));
             let batch = if is_removed { MOVED_BYTES } else { BATCH_BYTES };
@@ -182,7 +196,7 @@ impl Replay {
             let begun = self.env.clock.monotonic();
             if is_removed {
                 match self.readdress(home, &hints).await {
-                    0 => break Err("this node cannot apply the hints at the moment".to_owned()),
+                    0 => break Err(ReplayError::RefusedHere),
                     count => readdressed += count,
                 }
                 let took = self.env.clock.monotonic().saturating_duration_since(begun);
@@ -219,9 +233,9 @@ impl Replay {
             }
             Err(why) => {
                 let pause = backoff(progress.failures, self.env.rng.fraction());
-                debug!(home = %self.name(home), why, ?pause, "cannot replay hints");
+                debug!(home = %self.name(home), %why, ?pause, "cannot replay hints");
                 progress.failures += 1;
-                progress.last_error = Some(why);
+                progress.last_error = Some(why.to_string());
                 progress.next = Some(self.env.clock.monotonic() + pause);
             }
         }
@@ -256,7 +270,7 @@ impl Replay {
         &self,
         home: NodeTag,
         hints: &[(bytes::Bytes, Missed)],
-    ) -> Result<(u64, u64), String> {
+    ) -> Result<(u64, u64), ReplayError> {
         let wall = self.env.clock.wall();
         let now = self.handoff.replica.now(wall);
         let is_over = |(_, missed): &&(bytes::Bytes, Missed)| missed.is_over(now.millis());
@@ -288,43 +302,44 @@ impl Replay {
             deadline,
             read,
         );
-        let replied = match replied {
-            Ok(replied) => replied.await,
-            Err(error) => Err(error),
-        };
-        let acks = replied.map_err(|error| error.to_string())?;
+        let acks = replied?.await?;
         self.settle(home, &hints, &acks, bytes)
     }
 
     /// Removes hints that were acknowledged, and those that the home will never accept.
-    fn settle(
+    pub(super) fn settle(
         &self,
         home: NodeTag,
         hints: &[&(bytes::Bytes, Missed)],
         acks: &[Ack],
         bytes: u64,
-    ) -> Result<(u64, u64), String> {
+    ) -> Result<(u64, u64), ReplayError> {
         let with = |wanted: Ack| -> Vec<(&[u8], Stamp)> {
             let pairs = hints.iter().zip(acks);
             let answered = pairs.filter(|(_, ack)| **ack == wanted);
             answered.map(|(hint, _)| key_and_stamp(hint)).collect()
         };
-        let (taken, never) = (with(Ack::Taken), with(Ack::Never));
+        let (mut taken, never) = (with(Ack::Taken), with(Ack::Never));
+        // These stay, and are replayed again: there is no other hint for this node's replica.
+        let refused_here = self.share(home, hints, &taken);
+        taken.retain(|hint| !refused_here.contains(hint));
         let (taken_count, never_count) = (taken.len() as u64, never.len() as u64);
-        self.share(home, hints, &taken);
         self.handoff.remove(home, &taken);
         self.handoff.remove(home, &never);
         let stats = &self.handoff.stats;
         stats.replayed.fetch_add(taken_count, Ordering::Relaxed);
         stats.dropped.fetch_add(never_count, Ordering::Relaxed);
         let later = with(Ack::Later);
-        if !later.is_empty() {
+        if !later.is_empty() || !refused_here.is_empty() {
             let mut queues = self.handoff.queues();
-            for (key, _) in later {
+            for (key, _) in later.iter().chain(&refused_here) {
                 queues.postpone(home, key);
             }
             if taken_count + never_count == 0 {
-                return Err("the home node refuses the hints (its clock may be behind)".to_owned());
+                return Err(match later.is_empty() {
+                    true => ReplayError::RefusedHere,
+                    false => ReplayError::RefusedByHome,
+                });
             }
         }
         stats.replayed_bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -332,25 +347,36 @@ impl Replay {
     }
 
     /// While a partition gets other homes: addresses what a home has just received to the homes that may have copied the
-    /// partition from it before.
-    fn share(&self, home: NodeTag, hints: &[&(bytes::Bytes, Missed)], taken: &[(&[u8], Stamp)]) {
+    /// partition from it before. Returns those that this node, as such a home, cannot apply now.
+    fn share<'a>(
+        &self,
+        home: NodeTag,
+        hints: &[&(bytes::Bytes, Missed)],
+        taken: &[(&'a [u8], Stamp)],
+    ) -> Vec<(&'a [u8], Stamp)> {
         let view = Arc::clone(&self.view.borrow());
         if view.phase() == Phase::Stable {
-            return;
+            return Vec::new();
         }
         let is_taken = |hint: &&(bytes::Bytes, Missed)| taken.contains(&key_and_stamp(hint));
         let hints: Vec<_> = hints.iter().copied().filter(is_taken).cloned().collect();
-        let (moved, _) = self.addressed(&view, &hints, |partition, other| {
+        let (moved, done) = self.addressed(&view, &hints, |partition, other| {
             view.is_other(partition, other) && !view.is_other(partition, home)
         });
         if !moved.is_empty() {
             drop(self.handoff.readdress(home, &moved, &[]));
         }
+        let refused = taken.iter().filter(|hint| !done.contains(hint));
+        refused.copied().collect()
     }
 
     /// Readdresses hints for a node that is no longer in the ring to the present homes of their keys. Returns how many it
     /// could; the others are tried again last.
-    async fn readdress(&self, removed: NodeTag, hints: &[(bytes::Bytes, Missed)]) -> usize {
+    pub(super) async fn readdress(
+        &self,
+        removed: NodeTag,
+        hints: &[(bytes::Bytes, Missed)],
+    ) -> usize {
         let view = Arc::clone(&self.view.borrow());
         // Otherwise hints would go back and forth between two homes that are removed together.
         let stays = |_, home| home != removed && !is_removed(view.member(home));
@@ -361,7 +387,8 @@ impl Replay {
             let left = hints.iter().filter(is_left);
             left.for_each(|(key, _)| queues.postpone(removed, key));
         }
-        if !done.is_empty() {
+        // A retry stores them again, which replaces them: a home has one hint per key.
+        if !moved.is_empty() || !done.is_empty() {
             let stored = self.handoff.readdress(removed, &moved, &done);
             // Waits for the disk, so that its queue does not fill up. An error is in the journal's health.
             let _stored = stored.await;
@@ -462,7 +489,7 @@ fn backoff(failures: u32, fraction: f64) -> Duration {
 
 /// A home's reply to one hint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Ack {
+pub(super) enum Ack {
     /// It holds this record or a newer one.
     Taken,
     /// It will never accept it.

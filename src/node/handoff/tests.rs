@@ -11,7 +11,7 @@ use crate::model::{Conflicts, Expiry, Hlc, HlcTime, KeyHasher, Version};
 use crate::net::MemoryNetwork;
 use crate::node::replica::serve::ReplicaService;
 use crate::node::replica::{Merging, SyncState};
-use crate::ring::{Member, Partitions, RingParams};
+use crate::ring::{Member, MemberState, Partitions, Phase, RingParams};
 use crate::store::{Limits, Store};
 
 const HOME: NodeTag = NodeTag(5);
@@ -265,6 +265,86 @@ async fn a_stand_in_stores_no_hint_from_before_a_flush_that_it_knows_of() {
     assert_eq!(handoff.count(), 1);
 }
 
+fn replay_of(
+    handoff: &Arc<Handoff>,
+    self_tag: NodeTag,
+    phase: Phase,
+    members: Vec<Member>,
+) -> replay::Replay {
+    let params = RingParams {
+        cluster: "test".to_owned(),
+        partitions: Partitions::new(1).unwrap(),
+        n: 3,
+    };
+    let tasks = Tasks::new();
+    let network = MemoryNetwork::new(tasks.clone(), Duration::ZERO);
+    let partitions = params.partitions;
+    let view = View::new(params, Vec::new()).turn(1, phase, members);
+    let view = watch::Sender::new(Arc::new(view)).subscribe();
+    let service = ReplicaService {
+        self_tag,
+        replica: Arc::clone(&handoff.replica),
+        handoff: Arc::clone(handoff),
+        clock: Arc::new(SystemClock),
+        hasher: KeyHasher::new("test"),
+        partitions,
+        view: view.clone(),
+        ring_since: Mutex::default(),
+        merging: Merging::new(Conflicts::default(), self_tag, partitions, Box::new(|| 0)),
+    };
+    replay::Replay {
+        service: Arc::new(service),
+        self_tag,
+        env: Env {
+            clock: Arc::new(SystemClock),
+            rng: SeededRng::from_seed(1),
+            tasks,
+            disk: Arc::new(MemoryDisk::default()),
+        },
+        view,
+        handoff: Arc::clone(handoff),
+        hasher: KeyHasher::new("test"),
+        transport: Arc::new(network.transport(self_tag)),
+    }
+}
+
+/// Regression test: it was removed in the first case, and not forwarded in the second.
+#[tokio::test]
+async fn a_hint_that_the_own_replica_refuses_for_now_stays_and_reaches_the_other_homes() {
+    let [other, own] = ["a", "b"].map(|name| Member::new(name.parse().unwrap()));
+    // Too far ahead of this node's clock.
+    let hint = (Bytes::from("k"), Missed::Write(record(u64::MAX / 2, 9)));
+    let open_for = |home| {
+        let handoff = open(&MemoryDisk::default());
+        let (missed, since) = (hint.1.clone(), SystemClock.wall());
+        handoff.queues().restore(home, b"k", Hint { missed, since });
+        handoff
+    };
+
+    let handoff = open_for(other.tag);
+    let joining = Member {
+        state: MemberState::Joining,
+        ..own.clone()
+    };
+    let replay = replay_of(
+        &handoff,
+        own.tag,
+        Phase::Copying,
+        vec![other.clone(), joining],
+    );
+    let settled = replay.settle(other.tag, &[&hint], &[replay::Ack::Taken], 0);
+    assert_eq!(settled, Err(replay::ReplayError::RefusedHere));
+    assert_eq!(handoff.count(), 1);
+
+    let handoff = open_for(HOME);
+    let replay = replay_of(&handoff, own.tag, Phase::Stable, vec![other.clone(), own]);
+    for _attempt in 0..2 {
+        assert_eq!(replay.readdress(HOME, std::slice::from_ref(&hint)).await, 0);
+        assert_eq!(handoff.summaries()[&other.tag].count, 1);
+        assert_eq!(handoff.count(), 2);
+    }
+}
+
 /// They used to be copied all at once, under a lock that writes need.
 #[tokio::test(start_paused = true)]
 async fn the_hints_for_a_removed_node_are_readdressed_in_small_batches() {
@@ -273,42 +353,10 @@ async fn the_hints_for_a_removed_node_are_readdressed_in_small_batches() {
     for number in 0..250 {
         keep(&handoff, &[number], &record(1, 900)).await;
     }
-    let params = RingParams {
-        cluster: "test".to_owned(),
-        partitions: Partitions::new(1).unwrap(),
-        n: 3,
-    };
     let members = ["a", "b"].map(|name| Member::new(name.parse().unwrap()));
     let homes = members.each_ref().map(|member| member.tag);
-    let tasks = Tasks::new();
-    let network = MemoryNetwork::new(tasks.clone(), Duration::ZERO);
-    let partitions = params.partitions;
-    let view = watch::Sender::new(Arc::new(View::new(params, members.to_vec()))).subscribe();
-    let service = ReplicaService {
-        self_tag: NodeTag(1),
-        replica: Arc::clone(&handoff.replica),
-        handoff: Arc::clone(&handoff),
-        clock: Arc::new(SystemClock),
-        hasher: KeyHasher::new("test"),
-        partitions,
-        view: view.clone(),
-        ring_since: Mutex::default(),
-        merging: Merging::new(Conflicts::default(), NodeTag(1), partitions, Box::new(|| 0)),
-    };
-    let replay = replay::Replay {
-        service: Arc::new(service),
-        self_tag: NodeTag(1),
-        env: Env {
-            clock: Arc::new(SystemClock),
-            rng: SeededRng::from_seed(1),
-            tasks: tasks.clone(),
-            disk: Arc::new(MemoryDisk::default()),
-        },
-        view,
-        handoff: Arc::clone(&handoff),
-        hasher: KeyHasher::new("test"),
-        transport: Arc::new(network.transport(NodeTag(1))),
-    };
+    let replay = replay_of(&handoff, NodeTag(1), Phase::Stable, members.to_vec());
+    let tasks = replay.env.tasks.clone();
     tasks.spawn(replay.run());
     let moved = |handoff: &Handoff| {
         let summaries = handoff.summaries();
