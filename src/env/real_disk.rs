@@ -4,19 +4,23 @@ use std::fs::{self, File, OpenOptions};
 use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, RwLock};
 
 use tracing::warn;
 
 use super::disk::{Disk, DiskError};
 use super::journal::{Found, Journal, JournalThread, LsmJournal};
-use crate::model::lock;
+use crate::model::{lock, read_lock};
 
 /// A directory of the real file system.
 #[derive(Debug)]
 pub struct RealDisk {
     dir: PathBuf,
     journals: Mutex<Vec<JournalThread>>,
+    /// Each write of a file holds it for reading.
+    writing: RwLock<()>,
+    is_closed: AtomicBool,
 }
 
 impl RealDisk {
@@ -27,6 +31,8 @@ impl RealDisk {
         let disk = Self {
             dir: dir.to_owned(),
             journals: Mutex::default(),
+            writing: RwLock::default(),
+            is_closed: AtomicBool::new(false),
         };
         // Otherwise the error would appear only at the first membership change.
         let written = disk.write(PROBE, PROBE.as_bytes());
@@ -43,10 +49,13 @@ impl RealDisk {
         Ok(disk)
     }
 
-    /// Whether another process could open the journals. Each is closed a moment after it was dropped.
+    /// Refuses further writes of files. Returns whether another process can use the directory: no write is in progress, and
+    /// the journals are closed, which each is a moment after it was dropped. Call it until then.
     #[must_use]
-    pub fn are_journals_closed(&self) -> bool {
-        lock(&self.journals).iter().all(JournalThread::has_ended)
+    pub fn close(&self) -> bool {
+        self.is_closed.store(true, Ordering::SeqCst);
+        self.writing.try_write().is_ok()
+            && lock(&self.journals).iter().all(JournalThread::has_ended)
     }
 
     /// The file that a new content is written to, before it gets the name of the old one.
@@ -67,6 +76,12 @@ impl Disk for RealDisk {
 
     fn write(&self, name: &str, content: &[u8]) -> Result<(), DiskError> {
         let path = self.dir.join(name);
+        let _writing = read_lock(&self.writing);
+        if self.is_closed.load(Ordering::SeqCst) {
+            return Err(failed("write", &path)(io::Error::other(
+                "the node has stopped",
+            )));
+        }
         // If it is as long as the new content, the same blocks are written again, which works on a full disk too.
         let spare = self.spare(name);
         let mut options = OpenOptions::new();
@@ -140,6 +155,18 @@ mod tests {
             disk.write("members", b"1").unwrap();
             assert_eq!(disk.read("members").unwrap().as_deref(), Some(&b"1"[..]));
         }
+    }
+
+    #[test]
+    fn a_disk_is_closed_when_its_writes_have_ended_and_takes_no_more() {
+        let dir = tempfile::tempdir().unwrap();
+        let disk = RealDisk::open(dir.path()).unwrap();
+        let writing = read_lock(&disk.writing);
+        assert!(!disk.close());
+        drop(writing);
+        assert!(disk.close());
+        disk.write("ring", b"late").unwrap_err();
+        assert_eq!(disk.read("ring").unwrap(), None);
     }
 
     #[test]

@@ -63,7 +63,7 @@ pub(super) fn release(settings: &Settings, disk: &RealDisk) {
     let is_free = |addr: &SocketAddr| addr.port() == 0 || UdpSocket::bind(addr).is_ok();
     let deadline = SystemClock.monotonic() + RELEASE_MAX;
     while SystemClock.monotonic() < deadline {
-        if disk.are_journals_closed() && addresses.iter().all(is_free) {
+        if disk.close() && addresses.iter().all(is_free) {
             Takeover::release();
             return info!("the new process can begin");
         }
@@ -71,6 +71,7 @@ pub(super) fn release(settings: &Settings, disk: &RealDisk) {
     }
 }
 
-/// After this time, the end of the process frees what is still in use.
-const RELEASE_MAX: Duration = Duration::from_millis(100);
+/// After this time, the end of the process frees what is still in use. That loses the hints that are still queued for the
+/// journal, so a slow disk must have time for them.
+const RELEASE_MAX: Duration = Duration::from_secs(2);
 const RELEASE_POLL: Duration = Duration::from_micros(200);
