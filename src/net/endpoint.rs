@@ -305,13 +305,33 @@ impl Transport for Endpoint {
         deadline: Instant,
         sink: Box<dyn ReplySink>,
     ) -> Result<(), CallError> {
-        let link = self.0.peers.link(to).ok_or(CallError::Unreachable)?;
+        let link = self.0.peers.link(to);
+        let link = link.filter(|link| !link.is_of_other_ring.load(Ordering::Relaxed));
+        self.call_on(
+            &link.ok_or(CallError::Unreachable)?,
+            lane,
+            operations,
+            deadline,
+            sink,
+        )
+    }
+}
+
+impl Endpoint {
+    fn call_on(
+        &self,
+        link: &Arc<Link>,
+        lane: Lane,
+        operations: &Operations,
+        deadline: Instant,
+        sink: Box<dyn ReplySink>,
+    ) -> Result<(), CallError> {
         let budget = deadline.saturating_duration_since(self.0.env.clock.monotonic());
         let second = match lane {
             Lane::Foreground => None,
-            Lane::Large | Lane::Bulk => self.0.second(&link),
+            Lane::Large | Lane::Bulk => self.0.second(link),
         };
-        let link = second.as_ref().unwrap_or(&link);
+        let link = second.as_ref().unwrap_or(link);
         let queued = link.lane(lane).call(operations, deadline, budget, sink);
         if queued == Err(CallError::Busy) {
             self.0.stats.busy_calls.fetch_add(1, Ordering::Relaxed);
@@ -359,6 +379,13 @@ impl GossipNet for Endpoint {
         }
     }
 
+    fn on_other_rings(&self, peers: &[NodeTag]) {
+        for link in self.0.peers.all() {
+            let is_other = peers.contains(&link.id.tag());
+            link.is_of_other_ring.store(is_other, Ordering::Relaxed);
+        }
+    }
+
     fn peers(&self) -> watch::Receiver<Arc<BTreeMap<NodeId, SocketAddr>>> {
         self.0.peers.watch()
     }
@@ -381,7 +408,9 @@ impl GossipNet for Endpoint {
             Ok(())
         };
         let sink = Box::new(on_response);
-        self.call(peer.tag(), Lane::Bulk, &operations, deadline, sink)?;
+        let link = self.0.peers.link(peer.tag());
+        let link = link.ok_or(CallError::Unreachable)?;
+        self.call_on(&link, Lane::Bulk, &operations, deadline, sink)?;
         receiver.await.unwrap_or(Err(CallError::ConnectionLost))
     }
 }

@@ -46,6 +46,10 @@ pub trait GossipNet: Debug + Send + Sync + 'static {
     /// Stores this port of a peer, if it is connected.
     fn on_background_port(&self, _peer: NodeTag, _port: u16) {}
 
+    /// Sets which of the connected peers belong to another ring. Calls to them fail as if they were unreachable; gossip
+    /// and [`GossipNet::fetch_table`] go on.
+    fn on_other_rings(&self, _peers: &[NodeTag]) {}
+
     /// The peers with an open, authenticated connection, and their addresses.
     fn peers(&self) -> watch::Receiver<Arc<BTreeMap<NodeId, SocketAddr>>>;
 

@@ -48,6 +48,8 @@ pub(super) struct Link {
     has_ended: AtomicBool,
     /// It is or was the connection to its peer. Until then its requests are served, but its gossip is ignored.
     pub(super) is_adopted: AtomicBool,
+    /// The peer belongs to another ring, so it gets no requests: its replies must count in no quorum.
+    pub(super) is_of_other_ring: AtomicBool,
     pub(super) gossip: mpsc::Sender<Bytes>,
     /// The peer's port for second connections. 0: not known.
     background_port: AtomicU16,
@@ -103,6 +105,7 @@ impl Link {
                 is_replaced: AtomicBool::new(false),
                 has_ended: AtomicBool::new(false),
                 is_adopted: AtomicBool::new(false),
+                is_of_other_ring: AtomicBool::new(false),
                 gossip,
                 background_port: AtomicU16::new(0),
                 second: Mutex::new(Second::Closed {

@@ -171,6 +171,24 @@ async fn peers_that_dial_each_other_share_one_connection() {
 }
 
 #[tokio::test]
+async fn a_peer_of_another_ring_gets_no_requests() {
+    let authority = authority();
+    let ((a, _a_tasks), (b, _b_tasks)) = (endpoint(&authority, "a"), endpoint(&authority, "b"));
+    a.meet(&id("b"), b.local_addr().unwrap());
+    eventually("they are connected", || {
+        a.peers().borrow().contains_key(&id("b"))
+    })
+    .await;
+    let by_name = Ok(Bytes::from("b"));
+    a.on_other_rings(&[id("b").tag()]);
+    let refused = call(&a, "b", Operation::Members).await;
+    assert_eq!(refused, Err(CallError::Unreachable));
+    assert_eq!(a.fetch_table(&id("b")).await, by_name);
+    a.on_other_rings(&[]);
+    assert_eq!(call(&a, "b", Operation::Members).await, by_name);
+}
+
+#[tokio::test]
 async fn background_work_has_a_second_connection_that_ends_with_the_first() {
     let authority = authority();
     let ((a, _a_tasks), (b, _b_tasks)) = (endpoint(&authority, "a"), endpoint(&authority, "b"));

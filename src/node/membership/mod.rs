@@ -571,7 +571,9 @@ impl Inner {
             fetch,
             greet,
             refused,
+            of_other_rings,
         } = todo;
+        self.net.on_other_rings(&of_other_rings);
         for refused in refused {
             match refused {
                 Refused::Params(IncompatiblePeer {

@@ -142,6 +142,8 @@ pub(super) struct Todo {
     pub(super) greet: Option<SocketAddr>,
     /// Nodes that were refused since the last call.
     pub(super) refused: Vec<Refused>,
+    /// All nodes that belong to another ring. One may have the name of a member of this one.
+    pub(super) of_other_rings: Vec<NodeTag>,
 }
 
 /// Whether a node shall be in the ring.
@@ -377,6 +379,8 @@ impl Roster {
         self.merge_entries();
         for (id, peer) in &mut self.peers {
             let is_of_other_ring = peer.other_ring(self.ring_id).is_some();
+            todo.of_other_rings
+                .extend(is_of_other_ring.then(|| id.tag()));
             let is_presumed_live = is_early && (self.ring.is_empty() || self.ring.contains(id));
             peer.reachable = (peer.live || is_presumed_live)
                 && !is_of_other_ring

@@ -144,7 +144,12 @@ fn a_node_of_another_ring_counts_for_nothing() {
             value: &value,
         };
         roster.on_gossip(now, &gossiped);
-        let reported = roster.conclude(now).refused.len();
+        let todo = roster.conclude(now);
+        assert_eq!(
+            todo.of_other_rings == [entry.id.tag()],
+            ring_id == Some("8")
+        );
+        let reported = todo.refused.len();
         (
             roster.is_reachable(&entry.id),
             roster.loads().len(),
