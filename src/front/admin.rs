@@ -169,7 +169,8 @@ pub enum AdminReply {
     RepairCount(usize),
     /// To `Ring`: the change runs in the background.
     RingRequested,
-    /// To `TakeOver`: the sockets follow, then the connection stays open until the process has ended.
+    /// To `TakeOver`: the sockets follow, then the connections of clients. The stream ends when the ports and files of
+    /// the process are free, at the latest with the process.
     TakenOver,
     /// To `RingPlan`.
     RingPlan(RingPlan),
