@@ -114,7 +114,8 @@ impl Evaluation {
                                 break;
                             }
                             has_begun = true;
-                            room = room.saturating_sub(reply.bytes());
+                            // Never less than its bytes. The scripts of a batch share a limit for the memory of their replies.
+                            room = room.saturating_sub(reply.memory());
                             replies.push(reply);
                             if room == 0 {
                                 break;
@@ -182,6 +183,6 @@ fn stored_bytes(record: &Record) -> usize {
     record.value_bytes() + usize::from(record.is_value())
 }
 
-/// Once replies have this many bytes, no further update is applied together with these. Then one more reply as
+/// Once replies take this much memory, no further update is applied together with these. Then one more reply as
 /// long as the longest value still fits into the frame.
 pub(super) const REPLIES_BYTES_MAX: usize = RESPONSE_VALUES_BYTES_MAX;

@@ -504,6 +504,25 @@ fn an_expired_undecided_state_is_decided_before_a_reply_depends_on_it() {
     assert_eq!(op.unused(), Some(version(20)));
 }
 
+/// Otherwise the last scripts would find the limit for the replies of their batch used up.
+#[test]
+#[cfg(feature = "scripts")]
+fn replies_with_many_elements_count_with_their_memory() {
+    let script = "EVAL return{('x'):rep(7000):byte(1,-1)} 1 k";
+    let evaluate = |count| {
+        let mut op = begun(vec![updates(1, &vec![script; count])], 20);
+        for replica in 0..2 {
+            promised(&mut op, replica, version(20), holds(5, "v"), no_next);
+        }
+        match op.outcomes().0.pop() {
+            Some((_, Updated::Applied(replies))) => replies.len(),
+            other => panic!("{other:?}"),
+        }
+    };
+    assert_eq!(evaluate(2), 2);
+    assert!(evaluate(30) < 30);
+}
+
 #[test]
 fn only_updates_whose_replies_fit_into_a_frame_are_applied_together() {
     let value = "v".repeat(REPLIES_BYTES_MAX / 2);
