@@ -13,6 +13,10 @@ local PROTECTED_DEPTH_MAX = 150
 -- The size of Lua's stack.
 local UNPACKED_MAX = 8000
 
+-- Garbage counts against the memory limit. The collector makes one step per allocation, however large that is, and so
+-- falls behind a script that builds long strings. With 0, a step is a whole cycle, each time the memory has doubled.
+collectgarbage("setstepmul", 0)
+
 -- Checks the type of an argument. `count`: the number of arguments, if it is known.
 local function check(value, want, place, name, count)
   if type(value) ~= want then

@@ -73,6 +73,18 @@ fn memory_and_reply_follow_the_memory_limit_of_the_node() {
     }
 }
 
+#[test]
+fn garbage_is_collected_before_it_reaches_the_memory_limit() {
+    let source = b"local s, p = ('x'):rep(3e5), 'y' for i = 1, 200 do s = s .. p end return #s";
+    let limit = Limit::of_steps().within(Some(128 << 20));
+    let reply = eval_with(
+        &mut State::default(),
+        &limit,
+        &[b"EVAL", source, b"1", b"k"],
+    );
+    assert_eq!(reply, Reply::Integer(300_200));
+}
+
 /// Regression test: Lua's own error for a refused allocation counted as an error of the script.
 #[test]
 fn nothing_is_applied_of_a_script_that_runs_out_of_memory() {
