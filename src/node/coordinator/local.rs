@@ -31,7 +31,8 @@ impl<'a> Local<'a> {
         // With one copy all consistency levels are the same.
         let is_alone = inner.config.quorum.n() == 1
             && inner.service.merging.conflicts.keyspaces.is_empty()
-            && matches!(view.members(), [member] if member.tag == inner.self_tag);
+            && matches!(view.members(), [member] if member.tag == inner.self_tag)
+            && !view.waits_for_ring();
         is_alone.then(|| Self {
             inner,
             view,

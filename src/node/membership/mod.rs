@@ -177,6 +177,7 @@ impl Membership {
         table.merge_entry(own.clone());
         let mut roster = Roster::new(config.id.clone(), params, table);
         roster.first_rounds = roster.first_rounds.max(config.gossip_interval * 7);
+        roster.waits_for_ring = seeds::waits_for_ring(&config, &BTreeSet::new());
         let keeper = RingKeeper::open(config.id.clone(), Arc::clone(&env.disk), &env.rng)?;
         let view = match keeper.record() {
             None => View::new(params.clone(), roster.members()),

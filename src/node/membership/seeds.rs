@@ -4,7 +4,7 @@
 //! has any. chitchat resolves names once a minute. A node without any peers needs to do it more often.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use tokio::net::lookup_host;
 use tokio::time::timeout;
 use tracing::{debug, info};
 
-use super::Inner;
+use super::{Config, Inner};
 
 impl Inner {
     /// Gossips with the current addresses of the seeds, for as long as the environment's tasks run. Does nothing
@@ -33,6 +33,8 @@ impl Inner {
                 // The name service may be down while the nodes are not.
                 found.clone_from(&known);
             }
+            // It never begins to wait later: it would lose what it has stored.
+            self.roster().waits_for_ring &= waits_for_ring(&self.config, &found);
             for addr in found.difference(&known) {
                 info!(%addr, "found a new address for a seed");
             }
@@ -52,6 +54,26 @@ impl Inner {
             tokio::time::sleep(pause).await;
         }
     }
+}
+
+/// Whether a node must not place keys before it knows a ring, because a seed may be another node. With one copy of each
+/// key it would be a quorum by itself: it would miss existing keys, and lose its writes when it joins. `resolved`: the
+/// addresses of the seeds that are names, as far as they are known.
+pub(super) fn waits_for_ring(config: &Config, resolved: &BTreeSet<SocketAddr>) -> bool {
+    let is_other = |addr: &SocketAddr| !is_own(*addr, config.quic);
+    let may_be_other = |seed: &String| match seed.parse() {
+        Ok(addr) => is_other(&addr),
+        Err(_name) => resolved.is_empty() || resolved.iter().any(is_other),
+    };
+    config.params.n == 1 && config.seeds.iter().any(may_be_other)
+}
+
+/// Whether an address is that of this node, or its port on `localhost`.
+fn is_own(addr: SocketAddr, own: SocketAddr) -> bool {
+    let is_localhost = |ip: IpAddr| ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST;
+    // Nodes on one machine may differ only in their loopback address.
+    let has_localhost = is_localhost(own.ip()) || !own.ip().is_loopback();
+    addr == own || (addr.port() == own.port() && is_localhost(addr.ip()) && has_localhost)
 }
 
 async fn resolve(names: &[String]) -> BTreeSet<SocketAddr> {

@@ -159,6 +159,25 @@ fn config(number: u16) -> Config {
     }
 }
 
+#[test]
+fn with_one_copy_a_node_awaits_the_ring_unless_it_is_its_only_seed() {
+    let awaits = |n, seeds: &[&str], resolved: &[&str]| {
+        let mut config = config(0);
+        config.params.n = n;
+        config.seeds = seeds.iter().map(ToString::to_string).collect();
+        let resolved = resolved.iter().map(|addr| addr.parse().unwrap());
+        seeds::waits_for_ring(&config, &resolved.collect())
+    };
+    let (own, other) = ("127.0.0.1:7000", "127.0.0.2:7000");
+    assert!(awaits(1, &[own, other], &[]));
+    assert!(awaits(1, &["name:7000"], &[]));
+    assert!(awaits(1, &["name:7000"], &[own, other]));
+    assert!(!awaits(1, &["name:7000"], &[own, "[::1]:7000"]));
+    assert!(!awaits(1, &[own], &[]));
+    assert!(!awaits(1, &[], &[]));
+    assert!(!awaits(3, &[other], &[]));
+}
+
 async fn three(network: &MemoryGossip) -> [Node; 3] {
     let mut nodes = Vec::new();
     for number in 0..3 {

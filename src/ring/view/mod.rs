@@ -355,6 +355,13 @@ impl View {
         epoch_of(self.version)
     }
 
+    /// Whether this node places no keys until it knows the first epoch. All members are joining until then.
+    #[must_use]
+    pub fn waits_for_ring(&self) -> bool {
+        let is_joining = |member: &Member| member.state == MemberState::Joining;
+        self.epoch().is_none() && !self.members.is_empty() && self.members.iter().all(is_joining)
+    }
+
     /// How far the present change of the ring is.
     #[must_use]
     pub const fn phase(&self) -> Phase {
@@ -474,7 +481,7 @@ impl View {
                 (Some(ours), Some(theirs)) => theirs > ours,
                 (Some(_), None) => false,
                 // Nodes learn of each other, and nothing is decided yet.
-                (None, _) => true,
+                (None, _) => !self.waits_for_ring(),
             },
         }
     }

@@ -52,6 +52,8 @@ pub(super) struct Roster {
     began: Option<Instant>,
     /// How long gossip needs from then on to know which nodes are alive.
     pub(super) first_rounds: Duration,
+    /// Whether keys have no homes while no ring is known.
+    pub(super) waits_for_ring: bool,
 }
 
 /// A member of the ring that is not reachable.
@@ -173,6 +175,7 @@ impl Roster {
             ring_id: None,
             began: None,
             first_rounds: FIRST_ROUNDS,
+            waits_for_ring: false,
         }
     }
 
@@ -589,7 +592,11 @@ impl Roster {
         let member = |entry: &MemberEntry| {
             let is_self = entry.id == self.self_id;
             let is_reachable = self.peers.get(&entry.id).is_some_and(|peer| peer.reachable);
-            entry.to_member(is_self || is_reachable)
+            let mut member = entry.to_member(is_self || is_reachable);
+            if self.waits_for_ring {
+                member.state = MemberState::Joining;
+            }
+            member
         };
         self.table.entries().filter(is_in).map(member).collect()
     }
