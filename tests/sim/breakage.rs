@@ -141,9 +141,9 @@ impl Breakage {
     /// Breakages of evictions.
     pub(crate) const OF_EVICTIONS: [Self; 5] = [
         Self::EvictionUnsaid,
+        Self::EvictNewer,
         Self::TakeBelowFloor,
         Self::RepairUndoesEviction,
-        Self::EvictNewer,
         Self::EvictByOwnHits,
     ];
 
@@ -151,7 +151,7 @@ impl Breakage {
     pub(crate) const OF_RING: [Self; 2] = [Self::RingUncopied, Self::RingNotJoint];
 
     /// Breakages that have a [scenario](crate::scenario), and the family that runs it.
-    pub(crate) const WITH_SCENARIO: [(Self, Family); 12] = [
+    pub(crate) const WITH_SCENARIO: [(Self, Family); 13] = [
         (Self::HeldPromiseAfterWrite, Family::Updates),
         (Self::CountAmnesiac, Family::Updates),
         (Self::HintsUnsynced, Family::Levels),
@@ -162,6 +162,7 @@ impl Breakage {
         (Self::RingFloorUncopied, Family::Evictions),
         (Self::BatchFailureIsAccepted, Family::Mixed),
         (Self::PromisedIsTaken, Family::Mixed),
+        (Self::OpenUnsaid, Family::Mixed),
         (Self::ExpiredNotWrittenBack, Family::Mixed),
         (Self::RingForgetsPromises, Family::Updates),
     ];
@@ -183,14 +184,13 @@ impl Breakage {
     ];
 
     /// Breakages that show up when levels, updates, expiry and flushes are mixed.
-    pub(crate) const OF_MIX: [Self; 7] = [
-        Self::FlushNotPastHeld,
+    pub(crate) const OF_MIX: [Self; 6] = [
         Self::UncertainIsNotMade,
         Self::ChangeOtherBase,
         Self::ApplyTwice,
         Self::ForgetPromise,
         Self::FlushesUnread,
-        Self::OpenUnsaid,
+        Self::FlushNotPastHeld,
     ];
 
     /// Breakages of requests and hints.

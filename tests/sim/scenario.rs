@@ -197,12 +197,24 @@ impl Scenario {
                 virtual_time: Duration::from_secs(5),
                 ..Self::RACES
             },
+            // The first home is late, so the next one replies that the key exists. It is deleted, and the first home adds it.
+            Breakage::OpenUnsaid => Self {
+                nodes: 5,
+                clients: 16,
+                keys: 8,
+                faults: &[Fault::Pause],
+                fault_pace: faults::Pace {
+                    gap_ms: 600,
+                    lasts_ms: 500,
+                },
+                ..Self::CALM
+            },
             // A value that only its proposer holds expires at once, and the other homes hold the one before it.
             Breakage::ExpiredNotWrittenBack => Self {
-                clients: 8,
-                keys: 8,
+                clients: 24,
+                keys: 24,
                 virtual_time: Duration::from_secs(30),
-                weather: Weather::losing(0.25),
+                weather: Weather::losing(0.3),
                 ..Self::CALM
             },
             // A write interrupts a burst of updates, and reaches their proposer last. There is no other load.
