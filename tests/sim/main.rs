@@ -292,7 +292,7 @@ fn a_record_altered_in_memory_is_found_and_healed() {
     }
 }
 
-// With these values the whole test binary takes about a minute on two cores. CI runs more: tests/README.md.
+// With these values the whole test binary takes about two minutes on two cores. CI runs more: tests/README.md.
 const SEEDS: u64 = 300;
 const ZOMBIE_SEEDS: u64 = 100;
 const UPDATE_SEEDS: u64 = 20;
