@@ -53,7 +53,9 @@ pub struct DevArgs {
 #[derive(Debug, Subcommand)]
 enum DevCommand {
     /// Add nodes to the cluster of a `quorate dev` that runs in another terminal.
-    #[command(after_help = "Examples:\n  quorate dev add\n  quorate dev add 2 --dir quorate-dev")]
+    #[command(
+        after_help = "Examples:\n  quorate dev add\n  quorate dev add -n 2 --dir quorate-dev"
+    )]
     Add(AddArgs),
 }
 
@@ -61,7 +63,8 @@ enum DevCommand {
 #[derive(Debug, Args)]
 struct AddArgs {
     /// How many.
-    #[arg(default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=100))]
+    #[arg(short = 'n', long = "nodes", value_name = "N", default_value_t = 1)]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=100))]
     count: u16,
     /// The directory of the cluster.
     #[arg(long, default_value = "quorate-dev")]

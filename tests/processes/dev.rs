@@ -93,7 +93,7 @@ fn written(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 #[test]
 fn nodes_are_added_to_a_running_cluster() {
     let dev = Dev::start();
-    let added = dev.ask(&["dev", "add"]);
+    let added = dev.ask(&["dev", "add", "-n", "1"]);
     let text = String::from_utf8_lossy(&added.stdout);
     assert!(
         added.status.success() && text.contains("\nnode-2 "),
