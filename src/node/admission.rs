@@ -280,9 +280,10 @@ impl Drop for Waiting {
 const REQUESTS_PER_PROCESSOR: usize = 1_024;
 /// An update takes about ten times as long as a read.
 const UPDATES_PER_PROCESSOR: usize = 1_024;
-/// Refused batches per second: a few percent of a processor's time.
-const REFUSALS_PER_PROCESSOR_S: u64 = 1_000;
-const BACK_OFF_MAX: Duration = Duration::from_secs(1);
+/// Refused batches per second. Each costs about a hundred microseconds, because nothing of its connection is in the
+/// processor's cache any more.
+const REFUSALS_PER_PROCESSOR_S: u64 = 100;
+const BACK_OFF_MAX: Duration = Duration::from_secs(3);
 /// Two values of the default maximum size: one is prepared while the other is being sent.
 pub const UNDER_WAY_BYTES_MAX: usize = 32 * 1024 * 1024;
 const UNITS: usize = UNDER_WAY_BYTES_MAX / 1024;
@@ -364,8 +365,8 @@ mod tests {
         };
         assert!(refused.is_err());
         let begun = admission.clock.monotonic();
-        assert!(admission.back_off_until() <= begun + SECOND / 1_000);
-        let last = (0..REFUSALS_PER_PROCESSOR_S * pool_threads() as u64 * 2)
+        assert!(admission.back_off_until() <= begun + SECOND / 100);
+        let last = (0..REFUSALS_PER_PROCESSOR_S * pool_threads() as u64 * 4)
             .map(|_| admission.back_off_until());
         assert_eq!(last.max(), Some(begun + BACK_OFF_MAX));
         // Cancelled requests leave the queue.
