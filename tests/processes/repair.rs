@@ -83,7 +83,9 @@ fn a_home_that_was_unreachable_is_repaired_without_hints_and_reads() {
                 sum(&cluster, "fixed") >= Some(2_000)
             });
             // Only here: a node that restarts without its data syncs everything, and leaves no differences.
-            assert_eq!(sum(&cluster, "differences"), Some(2_000));
+            // On a busy machine a few sessions time out, and the next ones find the same differences again.
+            let differences = sum(&cluster, "differences").unwrap();
+            assert!((2_000..2_500).contains(&differences), "{differences}");
         }
         eventually("it holds what the others hold", PATIENCE, || {
             cluster.metric(2, "quorate_store_keys") == Some(1_500) && is_agreed(&cluster)
