@@ -108,6 +108,7 @@ impl Scenario {
     };
 
     /// The scenario of a breakage that the usual runs seldom show.
+    #[expect(clippy::too_many_lines, reason = "a table with one row per breakage")]
     fn showing(breakage: Breakage) -> Option<Self> {
         Some(match breakage {
             // A write that one home has missed is lost by another: it is not copied, or its homes are dropped at once.

@@ -581,7 +581,6 @@ async fn simulate(seed: u64, variant: Variant) -> Result<Tally, String> {
     let plan = plan(seed, variant);
     let memory = plan.memory;
     let cluster = Cluster::start(seed, scenario.nodes, plan);
-    let network = cluster.network.clone();
     let world = World {
         cluster: Arc::new(Mutex::new(cluster)),
         history: Arc::default(),
@@ -603,11 +602,10 @@ async fn simulate(seed: u64, variant: Variant) -> Result<Tally, String> {
             false => spawn(world.clone().client(client, seed, until)),
         })
         .collect();
-    let filling = full::fill(Arc::clone(&world.cluster), memory, seed, until);
-    clients.push(spawn(filling));
+    let cluster = || Arc::clone(&world.cluster);
+    clients.push(spawn(full::fill(cluster(), memory, seed, until)));
     clients.push(spawn(world.clone().bursts(seed, until)));
-    let cluster = Arc::clone(&world.cluster);
-    spawn(ring::change_at(scenario.ring_pace, cluster, seed, until));
+    spawn(ring::change_at(scenario.ring_pace, cluster(), seed, until));
     let mut faults = Faults::new(seed, scenario.faults.to_vec()).during(&scenario);
     faults.run(&world.cluster, until).await;
     faults.heal(&mut world.cluster());
@@ -637,7 +635,7 @@ async fn simulate(seed: u64, variant: Variant) -> Result<Tally, String> {
         fast_accepts: cluster.proposed(|stats| &stats.fast_accepts),
         handovers: cluster.proposed(|stats| &stats.handovers),
         evicted: cluster.evicted(),
-        trace: network.trace(),
+        trace: cluster.network.trace(),
         ..history.tally.clone()
     })
 }
