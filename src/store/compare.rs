@@ -369,7 +369,7 @@ impl Store {
     pub(super) fn tidy(&self, group: &mut Group) {
         let Group { table, slab, .. } = group;
         if table.capacity() > 64 && table.len() < table.capacity() / 4 {
-            table.shrink_to_fit(|slot| table_hash(self.hasher.hash(slab.get(slot.place()).key())));
+            self.rebuild(table, slab);
         }
         self.compact(table, slab);
     }

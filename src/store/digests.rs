@@ -11,6 +11,7 @@
 //! purged. When that begins depends only on the record and the digest epoch. So replicas agree on it
 //! even if their clocks differ, or if one of them frees expired records earlier.
 
+use super::cache_line::fetch;
 use crate::model::{Digest, Epoch, Millis};
 
 /// The share of one record in the digest of its partition, and for how long it is counted.
@@ -61,6 +62,11 @@ impl Digests {
 
     pub(super) const fn at_epoch(&self, place: usize) -> Digest {
         self.partitions[place].at_epoch
+    }
+
+    /// Begins to load the digests of a partition into the processor's cache.
+    pub(super) fn fetch(&self, place: usize) {
+        fetch(&self.partitions[place]);
     }
 
     /// The digest of everything that is held now.

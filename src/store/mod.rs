@@ -8,6 +8,7 @@
 
 mod acceptor;
 mod account;
+mod cache_line;
 mod changes;
 mod compare;
 mod digests;
@@ -287,6 +288,9 @@ impl Store {
         } = group;
         let record = arriving.record;
         self.note_kind(record.kind);
+        if table.len() == table.capacity() {
+            self.rebuild(table, slab);
+        }
         let is_key = |slot: &Slot| slab.get(slot.place()).key() == key.bytes;
         let rehash = |slot: &Slot| table_hash(self.hasher.hash(slab.get(slot.place()).key()));
         let changed = match table.entry(table_hash(key.hash), is_key, rehash) {
@@ -334,10 +338,7 @@ impl Store {
         self.changes.note(key.hash);
         promises.on_taken(key.hash, record.stamp());
         if self.estimate.follows(key.hash) {
-            let value = record.value.map(|_| Followed {
-                bytes: changed.after.bytes,
-                expires_at: record.expiry.at,
-            });
+            let value = Followed::written(record, changed.after.bytes);
             self.estimate.on_write(key.hash, value);
         }
         self.compact(table, slab);
@@ -501,6 +502,22 @@ impl Store {
             digest: self.hasher.digest_of(key_hash, stamp),
             epoch: Epoch::of(written),
             until,
+        }
+    }
+
+    /// Replaces a table by one with room for at least an eighth more.
+    ///
+    /// hashbrown would do it by itself, but it would wait for each record in turn. And in a full cache, where the marks of
+    /// removed entries use up the room, it would double a table whose records do not become more.
+    #[cold]
+    fn rebuild(&self, table: &mut HashTable<Slot>, slab: &Slab) {
+        let slots: Vec<Slot> = std::mem::take(table).into_iter().collect();
+        *table = HashTable::with_capacity(slots.len() + slots.len() / 8 + 1);
+        let hash_of = |record: Packed<'_>| table_hash(self.hasher.hash(record.key()));
+        for (slot, record) in slab.get_all(&slots, Slot::place) {
+            table.insert_unique(hash_of(record), slot.copy(), |slot| {
+                hash_of(slab.get(slot.place()))
+            });
         }
     }
 

@@ -2,13 +2,13 @@
 //!
 //! A lookup waits for memory three times in a row: for the table's control bytes, for the slot and for the record. Here
 //! each of these steps is taken for all keys before the next one, so that their waits overlap (*group prefetching*: Chen,
-//! Ailamaki, Gibbons, Mowry, 2004).
-
-use std::hint::black_box;
+//! Ailamaki, Gibbons, Mowry, 2004). For a key that is not held, the places that a write of it would change are loaded.
 
 use smallvec::SmallVec;
 
-use super::{Store, group_of, place_in_group, table_hash};
+use super::cache_line::fetch;
+use super::slab::RECORD_BYTES_USUAL;
+use super::{Group, Store, group_of, place_in_group, table_hash};
 
 /// About as many loads as a processor has in flight.
 pub const PREFETCH_KEYS: usize = 16;
@@ -30,27 +30,51 @@ impl Store {
         for &hash in &hashes {
             let partition = self.partition_of(hash);
             if let Some(group) = self.groups.try_get(&group_of(partition)).try_unwrap() {
-                groups.push((group, table_hash(hash), place_in_group(partition)));
+                groups.push((group, hash, place_in_group(partition)));
             }
         }
-        let (mut probes, mut places, mut records) = (Step::new(), Step::new(), Step::new());
+        let (mut probes, mut slots) = (Step::new(), Step::new());
         for (group, hash, place) in &groups {
-            black_box(group.digests.at_epoch(*place));
-            probes.push((&group.slab, group.table.iter_hash(*hash)));
+            group.digests.fetch(*place);
+            probes.push(group.table.iter_hash(table_hash(*hash)));
         }
-        for (slab, probe) in &mut probes {
-            if let Some(slot) = probe.next() {
-                places.push((*slab, slot.place()));
+        for ((group, _, place), probe) in groups.iter().zip(&mut probes) {
+            let slot = probe.next();
+            match slot {
+                Some(slot) => fetch(slot),
+                None => group.fetch_for_insert(*place),
             }
+            slots.push(slot);
         }
-        for (slab, place) in &places {
-            records.push(slab.bytes_from(*place));
-        }
-        for record in &records {
-            black_box(CACHE_LINES.map(|offset| record.get(offset).copied().unwrap_or(0)));
+        for ((group, hash, _), slot) in groups.iter().zip(slots) {
+            match slot {
+                Some(slot) => group.slab.fetch(slot.place(), RECORD_BYTES_USUAL),
+                None => group.fetch_places_for(*hash),
+            }
         }
     }
 }
 
-/// The beginning of a record. The processor loads the rest of a longer one by itself.
-const CACHE_LINES: [usize; 3] = [0, 64, 128];
+impl Group {
+    /// Loads what leads to the places that a new record changes.
+    fn fetch_for_insert(&self, place: usize) {
+        self.slab.fetch_open();
+        if let Some(evictions) = &self.evictions {
+            evictions.fetch(place);
+        }
+    }
+
+    /// Loads these places.
+    fn fetch_places_for(&self, key_hash: u64) {
+        self.slab.fetch_end(RECORD_BYTES_USUAL);
+        // The new slot is near the first bucket that is probed. An empty bucket has no address.
+        let first = usize::try_from(table_hash(key_hash)).unwrap_or(0);
+        let mask = self.table.num_buckets() - 1;
+        (0..2)
+            .find_map(|next| self.table.get_bucket(first.wrapping_add(next) & mask))
+            .map(fetch);
+        if let Some(evictions) = &self.evictions {
+            evictions.fetch_ghost(key_hash);
+        }
+    }
+}

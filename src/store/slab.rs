@@ -11,8 +11,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use hashbrown::HashTable;
 use smallvec::SmallVec;
 
+use super::cache_line::{fetch, fetch_bytes};
 use super::packed::{Layout, Long, Packed, ReadyRecord, kill};
-use crate::model::RecordRef;
+use crate::model::{RecordRef, Version};
 
 /// The position of a record in its slab.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -79,6 +80,11 @@ impl Slot {
     #[inline]
     pub(super) fn place(&self) -> Place {
         Place(self.0.load(Ordering::Relaxed) & PLACE_MASK)
+    }
+
+    /// The same entry, for another table.
+    pub(super) fn copy(&self) -> Self {
+        Self(AtomicU32::new(self.0.load(Ordering::Relaxed)))
     }
 
     /// The record has moved.
@@ -163,7 +169,7 @@ impl Slab {
     }
 
     /// The record at `place`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn get(&self, place: Place) -> Packed<'_> {
         match place.kind() {
             Kind::Short { segment, offset } => Packed::at(self.segments[segment].from(offset)),
@@ -173,12 +179,43 @@ impl Slab {
         }
     }
 
-    /// The memory that begins with a record, without reading any of it.
+    /// The record of each item, several times faster than with [`Slab::get`]: the next headers are loaded meanwhile.
     #[inline]
-    pub(super) fn bytes_from(&self, place: Place) -> &[u8] {
-        match place.kind() {
+    pub(super) fn get_all<'a, T>(
+        &'a self,
+        items: &'a [T],
+        place_of: impl Fn(&T) -> Place,
+    ) -> impl Iterator<Item = (&'a T, Packed<'a>)> {
+        items.iter().enumerate().map(move |(number, item)| {
+            if let Some(later) = items.get(number + READ_AHEAD_RECORDS) {
+                self.fetch(place_of(later), HEADER_BYTES_USUAL);
+            }
+            (item, self.get(place_of(item)))
+        })
+    }
+
+    /// Begins to load the first bytes of a record into the processor's cache.
+    #[inline]
+    pub(super) fn fetch(&self, place: Place, bytes: usize) {
+        let from = match place.kind() {
             Kind::Short { segment, offset } => self.segments[segment].from(offset),
-            Kind::Long(index) => self.long(index).map_or(&[], |long| &long.bytes),
+            Kind::Long(index) => self.long(index).map_or(&[][..], |long| &long.bytes),
+        };
+        fetch_bytes(from, bytes);
+    }
+
+    /// The same for what [`Slab::fetch_end`] reads.
+    #[inline]
+    pub(super) fn fetch_open(&self) {
+        self.segments.get(self.open).map(fetch);
+        self.rest.as_deref().map(fetch);
+    }
+
+    /// The same for the place of the next short record.
+    #[inline]
+    pub(super) fn fetch_end(&self, bytes: usize) {
+        if let Some(open) = self.segments.get(self.open) {
+            fetch_bytes(open.from(open.bytes.len()), bytes);
         }
     }
 
@@ -186,8 +223,29 @@ impl Slab {
     /// their places. Records behind one with damaged lengths are missing: see [`Slab::rescue`].
     pub(super) fn iter(&self) -> impl Iterator<Item = Packed<'_>> {
         let short = self.segments.iter().flat_map(Segment::iter);
+        let short = short.map(|(_, record)| record);
         let long = self.rest.iter().flat_map(|rest| rest.long.iter().flatten());
         short.chain(long.map(Long::packed))
+    }
+
+    /// Those of them that are not newer than a version. Segments that begin with such a record come first: they usually
+    /// contain all of them, so a caller that knows their number reads little else.
+    pub(super) fn not_newer(&self, up_to: Version) -> impl Iterator<Item = (Place, Packed<'_>)> {
+        let is_old = move |record: Packed<'_>| record.stamp().newest() <= up_to;
+        let (old, young): (Vec<_>, Vec<_>) = (self.segments.iter().enumerate())
+            .partition(|(_, segment)| Packed::read(&segment.bytes).is_some_and(is_old));
+        let short = old.into_iter().chain(young).flat_map(|(index, segment)| {
+            let place = move |offset| Place::in_segment(index, offset);
+            (segment.iter()).filter_map(move |(offset, record)| Some((place(offset)?, record)))
+        });
+        let long = self
+            .rest
+            .iter()
+            .flat_map(|rest| rest.long.iter().enumerate());
+        let long =
+            long.filter_map(|(index, long)| Some((Place::of_long(index), long.as_ref()?.packed())));
+        let all = short.chain(long);
+        all.filter(move |(_, record)| !record.is_unreadable() && is_old(*record))
     }
 
     /// Adds a record.
@@ -409,14 +467,17 @@ impl Segment {
         }
     }
 
-    fn iter(&self) -> impl Iterator<Item = Packed<'_>> {
-        let mut at = 0;
+    /// Its records, each with its offset.
+    fn iter(&self) -> impl Iterator<Item = (usize, Packed<'_>)> {
+        let mut next = 0;
         let all = std::iter::from_fn(move || {
-            let record = Packed::read(self.from(at))?;
-            at += record.len();
-            Some(record)
+            // The processor does not read ahead by itself across the end of a page.
+            fetch_bytes(self.from(next + READ_AHEAD_BYTES), RECORD_BYTES_USUAL);
+            let (at, record) = (next, Packed::read(self.from(next))?);
+            next += record.len();
+            Some((at, record))
         });
-        all.filter(|record| !record.is_dead())
+        all.filter(|(_, record)| !record.is_dead())
     }
 
     /// The bytes from `offset` on; empty beyond the end.
@@ -438,6 +499,10 @@ impl Segment {
     }
 
     fn compact(&mut self, mut moved: impl FnMut(&[u8], usize, usize)) {
+        if self.dead == self.bytes.len() {
+            *self = Self::default();
+            return;
+        }
         // If there is damage, a place might not be found, or the remaining records be lost. The search
         // for damage repairs this; the holes stay until then.
         if !self.is_whole() {
@@ -475,6 +540,13 @@ const LONG: u32 = 1 << 28;
 const SEGMENTS_MAX: u32 = LONG >> OFFSET_BITS;
 /// If the next record does not fit, the end of a segment stays empty: at most 5 % of it.
 const SHORT_RECORD_BYTES_MAX: usize = 1_536;
+/// About so many records, or bytes of them, are read in the time that it takes to load one.
+const READ_AHEAD_RECORDS: usize = 16;
+const READ_AHEAD_BYTES: usize = 1_024;
+/// So much of a record is loaded ahead. The processor loads the rest of a longer one by itself.
+pub(super) const RECORD_BYTES_USUAL: usize = 128;
+/// With a short key.
+const HEADER_BYTES_USUAL: usize = 40;
 const SPARSE_BYTES_MIN: usize = 1_024;
 /// Long records that are checked at a time.
 const LONG_PART: usize = 16;

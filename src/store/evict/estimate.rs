@@ -17,7 +17,7 @@ use std::sync::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 use super::super::packed::Packed;
-use crate::model::{Millis, lock};
+use crate::model::{Millis, RecordRef, lock};
 
 /// The estimated hit ratio with another memory limit.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -180,6 +180,12 @@ impl Followed {
             bytes: packed.bytes(),
             expires_at: packed.expires_at(),
         }
+    }
+
+    /// `None`: it is a tombstone.
+    pub(in crate::store) fn written(record: RecordRef<'_>, bytes: u64) -> Option<Self> {
+        let expires_at = record.expiry.at;
+        record.value.map(|_| Self { bytes, expires_at })
     }
 
     fn is_live(&self, now: Millis) -> bool {

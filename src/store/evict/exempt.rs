@@ -33,10 +33,14 @@ impl Exempt {
 
     /// Whether this key is never evicted.
     pub(in crate::store) fn has(&self, key: &[u8]) -> bool {
+        self.with(|is_exempt| is_exempt(key))
+    }
+
+    /// The same for many keys: the lock is taken once.
+    pub(super) fn with<T>(&self, look: impl FnOnce(&dyn Fn(&[u8]) -> bool) -> T) -> T {
         let exemption = read_lock(&self.0);
-        exemption
-            .as_ref()
-            .is_some_and(|evicted| evicted(key).is_some())
+        let evicted = exemption.as_ref();
+        look(&|key| evicted.is_some_and(|evicted| evicted(key).is_some()))
     }
 }
 

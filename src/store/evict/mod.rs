@@ -72,8 +72,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use self::victims::{Victims, WINDOW, choose};
+use super::cache_line::fetch;
 use super::digests::GROUP;
-use super::slab::Arrival;
+use super::slab::{Arrival, Slot};
 use super::{Applied, Arriving, Group, Held, Store, place_in_group, table_hash};
 use crate::model::{
     Epoch, EvictionTurn, HashedKey, Mergeable, Metric, Millis, PartitionId, RecordRef, Version,
@@ -104,7 +105,7 @@ pub struct Eviction<'a> {
 pub struct EvictionCheck {
     /// Only records of these partitions: a bit for each of the group.
     pub partitions: u16,
-    /// How many records are dropped. If there are others here, nothing is dropped.
+    /// How many records are dropped. If the first so many that are found here are others, nothing is dropped.
     pub count: u32,
     /// The sum of their keys.
     pub sum: u64,
@@ -134,6 +135,14 @@ pub struct EvictedRecords {
     pub rest: Option<Vec<(PartitionId, u32)>>,
     /// The whole keys, if somebody wants to know them: see [`Store::set_names_wanted`].
     pub names: Vec<Bytes>,
+}
+
+/// A record that is about to be removed.
+#[derive(Debug, Clone, Copy)]
+struct Leaving {
+    bucket: usize,
+    /// Of its key.
+    hash: u64,
 }
 
 /// What a group remembers of its evictions.
@@ -251,6 +260,17 @@ impl Evictions {
         Ok(Arrival::Return)
     }
 
+    /// Begins to load a floor into the processor's cache, and what [`Self::fetch_ghost`] reads.
+    pub(super) fn fetch(&self, place: usize) {
+        fetch(&self.floors[place]);
+        fetch(&self.ghosts);
+    }
+
+    /// The same for the ghost of a key.
+    pub(super) fn fetch_ghost(&self, key_hash: u64) {
+        self.ghosts.get(self.ghost(key_hash).0).map(fetch);
+    }
+
     /// Whether a record with this hash was evicted not long ago.
     fn take_ghost(&mut self, key_hash: u64) -> bool {
         let (place, ghost) = self.ghost(key_hash);
@@ -319,11 +339,14 @@ impl Store {
         };
         let buckets = victims.small.into_iter().chain(victims.main);
         let buckets = buckets.chain(victims.expired);
+        let leaving: Vec<_> = buckets
+            .filter_map(|bucket| self.leaving(group, bucket))
+            .collect();
         let evicted = EvictedRecords {
             examined: victims.examined,
             rest,
             names,
-            ..self.remove(group, buckets, small, Epoch::of(now))
+            ..self.remove(group, &leaving, small, Epoch::of(now))
         };
         let count = evicted.keys.len() as u64;
         let stats = &self.evictions;
@@ -382,68 +405,83 @@ impl Store {
             // No home sends this: it would hold the lock for too long.
             return None;
         }
-        let buckets = match eviction.all_but {
+        let leaving = match eviction.all_but {
             Some(check) => self.all_but(group, eviction, check)?,
             None => self.listed(group, eviction, spares),
         };
-        let evicted = self.remove(group, buckets, 0, eviction.epoch);
+        let evicted = self.remove(group, &leaving, 0, eviction.epoch);
         let count = evicted.keys.len() as u64;
         self.evictions.followed.fetch_add(count, Ordering::Relaxed);
         Some(count)
     }
 
-    /// The buckets of all records that are not newer, except for some keys.
+    /// The records that are not newer, except for some keys.
     fn all_but(
         &self,
         group: &Group,
         eviction: &Eviction<'_>,
         check: EvictionCheck,
-    ) -> Option<Vec<usize>> {
+    ) -> Option<Vec<Leaving>> {
         let mut stay = eviction.keys.to_vec();
         stay.sort_unstable();
         let mut found = EvictionCheck::default();
-        let mut buckets = Vec::new();
-        for bucket in group.table.iter_buckets() {
-            let Some(slot) = group.table.get_bucket(bucket) else {
-                continue;
-            };
-            let packed = group.slab.get(slot.place());
-            if packed.is_unreadable() || packed.stamp().newest() > eviction.up_to {
-                continue;
+        let mut places = Vec::new();
+        self.exempt.with(|is_exempt| {
+            for (place, packed) in group.slab.not_newer(eviction.up_to) {
+                let hash = self.hasher.hash(packed.key());
+                let (partition, key) = (self.partition_of(hash), Self::key_in_group(hash));
+                let is_of_these = check.partitions >> place_in_group(partition) & 1 == 1;
+                if is_of_these && stay.binary_search(&key).is_err() && !is_exempt(packed.key()) {
+                    found.add(partition, key);
+                    places.push((hash, place));
+                }
+                if found.count == check.count {
+                    break;
+                }
             }
-            let hash = self.hasher.hash(packed.key());
-            let (partition, key) = (self.partition_of(hash), Self::key_in_group(hash));
-            let is_of_these = check.partitions >> place_in_group(partition) & 1 == 1;
-            let is_dropped = is_of_these && stay.binary_search(&key).is_err();
-            if is_dropped && !self.exempt.has(packed.key()) {
-                found.add(partition, key);
-                buckets.push(bucket);
-            }
+        });
+        if found.count != check.count || found.sum != check.sum {
+            return None;
         }
-        (found.count == check.count && found.sum == check.sum).then_some(buckets)
+        let leaving = places.into_iter().filter_map(|(hash, place)| {
+            let is_it = |slot: &Slot| slot.place() == place;
+            let bucket = group.table.find_bucket_index(table_hash(hash), is_it)?;
+            Some(Leaving { bucket, hash })
+        });
+        Some(leaving.collect())
     }
 
-    /// The buckets of the records with these keys that are not newer.
-    fn listed(&self, group: &Group, eviction: &Eviction<'_>, spares: bool) -> Vec<usize> {
-        let mut buckets = Vec::new();
-        for &key in eviction.keys {
-            let mut candidates = group
-                .table
-                .iter_hash_buckets(table_hash(u64::from(key) << KEY_SHIFT));
-            let found = candidates.find(|&bucket| {
-                let slot = group.table.get_bucket(bucket);
-                slot.is_some_and(|slot| {
-                    let packed = group.slab.get(slot.place());
-                    !packed.is_unreadable()
-                        && Self::key_in_group(self.hasher.hash(packed.key())) == key
-                        && packed.stamp().newest() <= eviction.up_to
-                        // Its hash may be the same as that of the evicted key.
-                        && !(spares && self.exempt.has(packed.key()))
-                })
-            });
-            buckets.extend(found);
-        }
-        buckets
+    /// The records with these keys that are not newer.
+    fn listed(&self, group: &Group, eviction: &Eviction<'_>, spares: bool) -> Vec<Leaving> {
+        let buckets_of = |key: u32| {
+            let hash = table_hash(u64::from(key) << KEY_SHIFT);
+            let buckets = group.table.iter_hash_buckets(hash);
+            buckets.filter_map(move |bucket| Some((key, bucket, group.table.get_bucket(bucket)?)))
+        };
+        let candidates: Vec<_> = eviction.keys.iter().copied().flat_map(buckets_of).collect();
+        let mut leaving = Vec::new();
+        self.exempt.with(|is_exempt| {
+            let records = group.slab.get_all(&candidates, |(_, _, slot)| slot.place());
+            for (&(key, bucket, _), packed) in records {
+                let hash = self.hasher.hash(packed.key());
+                if !packed.is_unreadable()
+                    && Self::key_in_group(hash) == key
+                    && packed.stamp().newest() <= eviction.up_to
+                    // Its hash may be the same as that of the evicted key.
+                    && !(spares && is_exempt(packed.key()))
+                {
+                    leaving.push(Leaving { bucket, hash });
+                }
+            }
+        });
+        leaving
+    }
+
+    /// The record in a bucket.
+    fn leaving(&self, group: &Group, bucket: usize) -> Option<Leaving> {
+        let packed = group.slab.get(group.table.get_bucket(bucket)?.place());
+        let hash = self.hasher.hash(packed.key());
+        Some(Leaving { bucket, hash })
     }
 
     /// Evicts a record if it is not newer than this.
@@ -514,31 +552,34 @@ impl Store {
                     && !stays(packed.key(), hash)
             })
         };
-        let buckets: Vec<usize> = group.table.iter_buckets().filter(is_dropped).collect();
-        let dropped = self.remove(group, buckets, 0, epoch).keys.len() as u64;
+        let buckets = group.table.iter_buckets().filter(is_dropped);
+        let leaving: Vec<_> = buckets
+            .filter_map(|bucket| self.leaving(group, bucket))
+            .collect();
+        let dropped = self.remove(group, &leaving, 0, epoch).keys.len() as u64;
         let evictions = group.evictions.get_or_insert_default();
         evictions.raise_floor(place_in_group(partition), floor);
         dropped
     }
 
-    /// Removes the records in these buckets, from this digest epoch on. The first `small` of them were small ones.
+    /// Removes these records, from this digest epoch on. The first `small` of them were small ones.
     fn remove(
         &self,
         group: &mut Group,
-        buckets: impl IntoIterator<Item = usize>,
+        leaving: &[Leaving],
         small: usize,
         epoch: Epoch,
     ) -> EvictedRecords {
         let mut evicted = EvictedRecords::default();
         let evictions = group.evictions.get_or_insert_default();
         let mut gone = Held::default();
-        for (number, bucket) in buckets.into_iter().enumerate() {
+        evicted.keys.reserve_exact(leaving.len());
+        for (number, &Leaving { bucket, hash }) in leaving.iter().enumerate() {
             let Ok(entry) = group.table.get_bucket_entry(bucket) else {
                 continue;
             };
             let place = entry.get().place();
             let packed = group.slab.get(place);
-            let hash = self.hasher.hash(packed.key());
             let partition = self.partition_of(hash);
             let (at, newest) = (place_in_group(partition), packed.stamp().newest());
             let share = self.share(hash, packed.record());

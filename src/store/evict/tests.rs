@@ -181,6 +181,46 @@ fn an_eviction_without_a_list_is_followed_only_by_equal_homes() {
 }
 
 #[test]
+fn a_follower_finds_old_records_in_any_segment() {
+    let (one, other) = (store(), store());
+    for number in 0..3_000 {
+        put(&one, number, 1_000 + number);
+        // Here old records lie between young ones.
+        let number = (2_999 + number * 7) % 3_000;
+        put(&other, number, 1_000 + number);
+    }
+    let evicted = evict(&one, 9_000);
+    assert_eq!(evicted.rest, Some(Vec::new()));
+    let mut check = EvictionCheck::default();
+    for (partition, key) in evicted.keys {
+        check.add(partition, key);
+    }
+    let eviction = Eviction {
+        group: 0,
+        epoch: Epoch::of(Millis(9_000)),
+        up_to: evicted.up_to,
+        keys: &[],
+        all_but: Some(check),
+    };
+    let dropped = other.follow_eviction(&eviction, true);
+    assert_eq!(dropped, Some(check.count.into()));
+    assert!((0..3_000).all(|number| holds(&one, number) == holds(&other, number)));
+}
+
+/// Regression test: the marks of removed entries used up its room, and it was doubled.
+#[test]
+fn the_table_of_a_full_store_does_not_grow() {
+    let store = store();
+    for number in 0..100_000 {
+        put(&store, number, 1_000 + number);
+        if store.keys() >= 3_100 {
+            evict(&store, 2_000 + number);
+        }
+    }
+    assert_eq!(store.groups.get(&0).unwrap().table.num_buckets(), 4_096);
+}
+
+#[test]
 fn an_eviction_with_too_many_keys_is_refused() {
     let store = store();
     put(&store, 1, 1_000);

@@ -1,18 +1,52 @@
 //! The choice of the records that one turn evicts. The parent module describes the policy.
 
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::super::{Group, Slot};
 use crate::model::{EvictionTurn, HlcTime, Millis};
 
-/// A record that may be evicted. The order is by age: the greatest is the oldest.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// A record that may be evicted.
+#[derive(Debug, Clone, Copy)]
 struct Candidate {
-    written: Reverse<u64>,
+    written: u64,
     bucket: usize,
     bytes: u64,
+}
+
+impl Candidate {
+    const fn age(&self) -> Reverse<u64> {
+        Reverse(self.written)
+    }
+}
+
+/// Candidates, the oldest first. Most turns need a quarter of them, so they are sorted a part at a time.
+#[derive(Debug)]
+struct ByAge {
+    /// The last `sorted` are the oldest ones, in ascending order.
+    candidates: Vec<Candidate>,
+    sorted: usize,
+}
+
+impl ByAge {
+    fn oldest(&mut self) -> Option<Candidate> {
+        if self.sorted == 0 && !self.candidates.is_empty() {
+            self.sorted = (self.candidates.len() * 2).div_ceil(7);
+            let from = self.candidates.len() - self.sorted;
+            let (_, _, older) = self
+                .candidates
+                .select_nth_unstable_by_key(from, Candidate::age);
+            older.sort_unstable_by_key(Candidate::age);
+        }
+        self.candidates.last().copied()
+    }
+
+    fn remove_oldest(&mut self) -> Option<Candidate> {
+        self.oldest()?;
+        self.sorted -= 1;
+        self.candidates.pop()
+    }
 }
 
 /// The records of a window.
@@ -66,18 +100,22 @@ pub(super) fn choose(
     let first = number * WINDOW;
     let wanted = (window.bytes + victims.bytes) / PART;
     let spared = Millis(now.0.saturating_sub(SPARED_MS));
-    let (mut small, mut small_bytes) = (BinaryHeap::from(window.small), window.small_bytes);
+    let mut small_bytes = window.small_bytes;
+    let mut small = ByAge {
+        candidates: window.small,
+        sorted: 0,
+    };
     while victims.bytes < wanted
-        && let Some(oldest) = small.peek().copied()
+        && let Some(oldest) = small.oldest()
         && (small_bytes > window.bytes / SMALL_PART || window.main.is_empty())
-        && HlcTime(oldest.written.0).millis() < spared
+        && HlcTime(oldest.written).millis() < spared
     {
-        small.pop();
+        small.remove_oldest();
         small_bytes -= oldest.bytes;
         let Some(slot) = group.table.get_bucket_mut(oldest.bucket) else {
             continue;
         };
-        if slot.uses() >= USES_OF_MAIN && oldest.written != Reverse(0) {
+        if slot.uses() >= USES_OF_MAIN && oldest.written != 0 {
             slot.set_main();
         } else {
             victims.small.push(oldest.bucket);
@@ -87,7 +125,7 @@ pub(super) fn choose(
     turn_hand(group, number, first, &window.main, wanted, &mut victims);
     if victims.bytes == 0 {
         // Only young records are left.
-        if let Some(young) = small.pop() {
+        if let Some(young) = small.remove_oldest() {
             victims.small.push(young.bucket);
             victims.bytes += young.bytes;
         }
@@ -104,12 +142,14 @@ fn examine(
     turn_of: &impl Fn(&[u8], bool) -> EvictionTurn,
 ) -> Window {
     let mut window = Window::default();
-    for bucket in buckets {
-        let Some(slot) = group.table.get_bucket(bucket) else {
-            continue;
-        };
-        victims.examined += 1;
-        let packed = group.slab.get(slot.place());
+    let mut slots = Vec::with_capacity(buckets.len().min(group.table.len()));
+    slots.extend(buckets.filter_map(|bucket| Some((bucket, group.table.get_bucket(bucket)?))));
+    victims.examined += slots.len();
+    window.small.reserve_exact(slots.len());
+    if let Some(all) = &mut victims.all {
+        all.reserve_exact(slots.len());
+    }
+    for (&(bucket, slot), packed) in group.slab.get_all(&slots, |(_, slot)| slot.place()) {
         if packed.is_unreadable() {
             continue;
         }
@@ -130,7 +170,7 @@ fn examine(
         let is_first = turn == EvictionTurn::First;
         let candidate = Candidate {
             // As if it were the oldest.
-            written: Reverse(if is_first { 0 } else { written }),
+            written: if is_first { 0 } else { written },
             bucket,
             bytes,
         };
