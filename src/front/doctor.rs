@@ -612,7 +612,7 @@ impl Doctor {
             .replica
             .evicts_alone(self.status.env.clock.wall())
         {
-            found += "; it evicts alone: anti-entropy skips it, and tombstones are not purged";
+            found += "; it evicts alone: it holds fewer keys than the other home nodes";
             let advice = "give all nodes the same max_memory";
             return vec![Finding::warning(CHECK, found, advice)];
         }

@@ -6,8 +6,8 @@
 //! equal: an eviction counts from the digest epoch in which it was decided, whenever the message arrives.
 //!
 //! A node with much less memory than another home evicts alone: the other one keeps its records. The digests of the
-//! small node then differ from those of the others for good, so it publishes none for a while. Meanwhile no home of
-//! its partitions purges tombstones: that needs equal digests, also for keys that are never evicted.
+//! small node then differ from those of the others for good, so it publishes none for a while. Meanwhile the homes
+//! compare tombstones, and keys that are never evicted, one by one (`anti_entropy::key_by_key`).
 //!
 //! A lost message is sent again a few times. If that fails too, or a home was down, the homes differ. Anti-entropy finds
 //! the difference and decides it.
@@ -50,7 +50,10 @@ pub struct Evictor {
 impl Evictor {
     /// Evicts whenever memory runs out, for as long as the environment's tasks run.
     pub async fn run(self) {
-        let retrying = Arc::new(Semaphore::new(RETRYING_MAX));
+        let permits = Permits {
+            sending: Arc::new(Semaphore::new(SENDING_MAX)),
+            retrying: Arc::new(Semaphore::new(RETRYING_MAX)),
+        };
         let mut pause = PAUSE_MIN;
         loop {
             self.replica.full().await;
@@ -60,11 +63,11 @@ impl Evictor {
                     0 => fruitless += 1,
                     _ => fruitless = 0,
                 }
-                self.send_all(&retrying);
+                self.send_all(&permits);
                 // Requests come first.
                 tokio::task::yield_now().await;
             }
-            self.send_all(&retrying);
+            self.send_all(&permits);
             let has_no_victims = fruitless >= self.replica.eviction_turns();
             self.replica.set_no_victims(has_no_victims);
             if has_no_victims {
@@ -77,17 +80,17 @@ impl Evictor {
         }
     }
 
-    fn send_all(&self, retrying: &Arc<Semaphore>) {
+    fn send_all(&self, permits: &Permits) {
         for evicted in self.replica.unsent_evictions() {
             for key in &evicted.records.names {
                 self.channels.key_events().note(KeyEvent::Evicted, key);
             }
-            self.send(&evicted, retrying);
+            self.send(&evicted, permits);
         }
     }
 
     /// Sends an eviction to the other homes of the records.
-    fn send(&self, evicted: &Evicted, retrying: &Arc<Semaphore>) {
+    fn send(&self, evicted: &Evicted, permits: &Permits) {
         let view = Arc::clone(&self.view.borrow());
         let mut of_homes: BTreeMap<NodeTag, Keys> = BTreeMap::new();
         let others = |partition| {
@@ -116,12 +119,27 @@ impl Evictor {
             clock: Arc::clone(&self.env.clock),
             replica: Arc::clone(&self.replica),
             transport: Arc::clone(&self.transport),
-            retrying: Arc::clone(retrying),
+            retrying: Arc::clone(&permits.retrying),
         };
         for (home, keys) in of_homes {
-            self.env.tasks.spawn(message.clone().deliver(home, keys));
+            // Without a permit, anti-entropy finds the difference.
+            let Ok(permit) = Arc::clone(&permits.sending).try_acquire_owned() else {
+                return;
+            };
+            let message = message.clone();
+            self.env.tasks.spawn(async move {
+                message.deliver(home, keys).await;
+                drop(permit);
+            });
         }
     }
+}
+
+/// Limits for the messages on their way, each of which has a task.
+struct Permits {
+    sending: Arc<Semaphore>,
+    /// For those of them that are being sent again.
+    retrying: Arc<Semaphore>,
 }
 
 /// The keys of an eviction that concern one home.
@@ -237,3 +255,5 @@ const RETRIES_MAX: u32 = 3;
 const RETRY_PAUSE: Duration = Duration::from_millis(300);
 /// A message has at most 64 KiB, and usually about one.
 const RETRYING_MAX: usize = 512;
+/// More than a node sends while a peer is silent for [`CALL_MAX`].
+const SENDING_MAX: usize = 4_096;

@@ -220,6 +220,14 @@ impl Agreement {
             && homes.iter().all(|&home| home == own || agrees(home))
     }
 
+    /// Whether a peer has published no digests for any of the epochs that are stored of this node.
+    #[must_use]
+    pub fn is_silent(&self, peer: NodeTag) -> bool {
+        let peer = self.peers.get(&peer);
+        let common = peer.and_then(|peer| self.own.common(&peer.history));
+        self.own.0.len() == KEPT && common.is_none()
+    }
+
     /// The state of agreement with a peer.
     #[must_use]
     pub fn with(&self, peer: NodeTag) -> PeerAgreement {

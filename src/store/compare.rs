@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use super::digests::{Digests, GROUP, Share};
-use super::{Due, Group, Held, Slot, Store, group_of, place_in_group, table_hash};
-use crate::model::{Digest, Epoch, HashedKey, Millis, PartitionId, RecordRef};
+use super::{Due, Group, Held, Packed, Slot, Store, group_of, place_in_group, table_hash};
+use crate::model::{Digest, Epoch, HashedKey, Millis, PartitionId, RecordRef, Stamp};
 
 /// The state of each key: the hash of the key, and a hash of its record.
 pub type States = Vec<(u64, u64)>;
@@ -189,6 +189,70 @@ impl Store {
                 packed.show(|record| show(packed.key(), record));
             }
         }
+    }
+
+    /// The same for their keys alone.
+    pub fn find_keys(&self, partition: PartitionId, hash: u64, show: impl FnMut(&[u8])) {
+        let Some(group) = self.groups.get(&group_of(partition)) else {
+            return;
+        };
+        let slots = group.table.iter_hash(table_hash(hash));
+        let keys = slots.map(|slot| group.slab.get(slot.place()).key());
+        keys.filter(|key| self.hasher.hash(key) == hash)
+            .for_each(show);
+    }
+
+    /// The hashes of the keys in these partitions of one group that are never evicted, or whose tombstones are old enough
+    /// to be purged. It goes through all records of the group under its lock.
+    #[must_use]
+    pub fn lasting(&self, partitions: &[PartitionId]) -> Vec<u64> {
+        let group = partitions.first().map(|first| group_of(*first));
+        let Some(group) = group.and_then(|group| self.groups.get(&group)) else {
+            return Vec::new();
+        };
+        let hash_if_lasting = |packed: Packed<'_>| {
+            let record = packed.record();
+            let is_tombstone = record.hides_from().is_some();
+            if !is_tombstone && !self.exempt.has(packed.key()) {
+                return None;
+            }
+            let hash = self.hasher.hash(packed.key());
+            // Digests leave out old tombstones, and values that expire too soon to be worth a repair.
+            let is_counted = self.share(hash, record).is_counted(group.digests.epoch());
+            let is_lasting = match is_tombstone {
+                true => !is_counted || self.exempt.has(packed.key()),
+                false => is_counted,
+            };
+            (is_lasting && partitions.contains(&self.partition_of(hash))).then_some(hash)
+        };
+        group.slab.iter().filter_map(hash_if_lasting).collect()
+    }
+
+    /// Purges the tombstone of a key if it has this stamp and is old enough. Returns whether it did.
+    pub fn purge_key(&self, key: HashedKey<'_>, stamp: Stamp) -> bool {
+        let Some(mut group) = self.groups.get_mut(&group_of(key.partition)) else {
+            return false;
+        };
+        let group = &mut *group;
+        let is_key = |slot: &Slot| group.slab.get(slot.place()).key() == key.bytes;
+        let Ok(entry) = group.table.find_entry(table_hash(key.hash), is_key) else {
+            return false;
+        };
+        let place = entry.get().place();
+        let packed = group.slab.get(place);
+        let record = packed.record();
+        let is_counted = self
+            .share(key.hash, record)
+            .is_counted(group.digests.epoch());
+        if record.stamp() != stamp || record.hides_from().is_none() || is_counted {
+            return false;
+        }
+        self.count(&mut group.total, Held::of(packed), Held::default());
+        group.promises.forget(stamp.newest());
+        group.slab.remove(place);
+        entry.remove();
+        self.tidy(group);
+        true
     }
 
     /// Removes everything in these partitions of one group. Returns the number of records. It goes through all records of

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use quorate::model::{Body, Millis, PartitionId, Record};
+use quorate::model::{Body, Millis, PartitionId, Record, Version};
 use quorate::net::{LateResponse, PeerService};
 use quorate::node::anti_entropy::RepairReport;
 use quorate::ring::FORCED_AHEAD;
@@ -299,6 +299,45 @@ async fn tombstones_are_purged_when_all_homes_agree_and_no_hints_are_pending() {
     }
     assert_eq!(tombstones(), [0, 0]);
     assert_eq!(report(&pair, 0).tombstones_purged, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn tombstones_and_locks_are_compared_although_a_home_evicts_alone() {
+    let pair = Pair::new(16, 1 << 20);
+    for side in &pair.sides {
+        let exemption = |key: &[u8]| key.starts_with(b"lock").then(Version::default);
+        side.store.exempt(Box::new(exemption));
+    }
+    let (old, tombstone) = (value(&pair, 1, "old"), Record::tombstone(pair.version(2)));
+    pair.put(0, "evicted", &old);
+    for side in 0..2 {
+        pair.put(side, &format!("lock-{side}"), &old);
+        pair.put(side, &format!("missed-{side}"), &tombstone);
+        pair.put(1 - side, &format!("missed-{side}"), &old);
+        pair.put(side, "deleted", &tombstone);
+    }
+    let pass = async |epochs| {
+        for _ in 0..epochs {
+            pair.evict_alone(1);
+            pair.pass().await;
+        }
+    };
+    let tombstones = || [0, 1].map(|side| pair.sides[side].store.tombstones());
+    pair.owe(1, true);
+    pass(TOMBSTONE_AGE.as_millis() / 4_096 + 10).await;
+    assert_alike(&pair, &["lock-0", "lock-1"].map(str::to_owned));
+    assert_eq!(tombstones(), [3, 3], "a hint may be older");
+    pair.owe(1, false);
+    pair.network.cut(pair.tag(0), pair.tag(1));
+    pair.network.cut(pair.tag(1), pair.tag(0));
+    pass(10).await;
+    assert_eq!(tombstones(), [3, 3], "the other home may hold a value");
+    pair.network.heal(pair.tag(0), pair.tag(1));
+    pair.network.heal(pair.tag(1), pair.tag(0));
+    pass(20).await;
+    assert_eq!(tombstones(), [0, 0]);
+    assert_eq!([0, 1].map(|side| pair.sides[side].store.keys()), [3, 2]);
+    assert_eq!(pair.held(1, "evicted"), None);
 }
 
 #[tokio::test(start_paused = true)]

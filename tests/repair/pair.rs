@@ -218,6 +218,12 @@ impl Pair {
             .contains(&self.tag(side))
     }
 
+    /// A side has just evicted records that the other one keeps.
+    pub(crate) fn evict_alone(&self, side: usize) {
+        let replica = &self.sides[side].node.status.replica;
+        replica.set_evicts_alone(self.now());
+    }
+
     /// Publishes whether some node holds hints for a side.
     pub(crate) fn owe(&self, side: usize, is_owed: bool) {
         let owed = [(NodeTag(99), self.tag(side))];

@@ -20,18 +20,19 @@ use crate::wire::{
 };
 
 /// A key, and what its homes hold.
-struct Doubtful<'a> {
-    key: HashedKey<'a>,
-    homes: &'a [NodeTag],
-    states: Vec<Option<HomeState>>,
+pub(super) struct Doubtful<'a> {
+    pub(super) key: HashedKey<'a>,
+    pub(super) homes: &'a [NodeTag],
+    /// `None`: that home did not reply, or is syncing.
+    pub(super) states: Vec<Option<HomeState>>,
 }
 
 /// Operations for each home, with the numbers of the keys that they are for.
 #[derive(Default)]
-struct Frames(BTreeMap<NodeTag, (Operations, Vec<usize>)>);
+pub(super) struct Frames(BTreeMap<NodeTag, (Operations, Vec<usize>)>);
 
 /// A home's answer to one operation.
-enum Reply {
+pub(super) enum Reply {
     State(Option<HomeState>),
     /// So many replicas were changed.
     Changed(u64),
@@ -52,7 +53,7 @@ impl AntiEntropy {
     }
 
     /// Requests from all homes what they hold.
-    async fn query<'a>(&self, keys: &'a [Vec<u8>], view: &'a View) -> Vec<Doubtful<'a>> {
+    pub(super) async fn query<'a>(&self, keys: &'a [Vec<u8>], view: &'a View) -> Vec<Doubtful<'a>> {
         let mut doubtful = Vec::new();
         let mut frames = Frames::default();
         for (number, key) in keys.iter().enumerate() {
@@ -89,7 +90,7 @@ impl AntiEntropy {
         doubtful
     }
 
-    fn own_state(&self, key: HashedKey<'_>) -> HomeState {
+    pub(super) fn own_state(&self, key: HashedKey<'_>) -> HomeState {
         let (held, floor) = self.parts.replica.summary_with_floor(key);
         HomeState {
             held: held.map(|held| held.stamp),
@@ -198,7 +199,7 @@ impl AntiEntropy {
 
     /// Sends all frames, and collects the answers: each with its home and the number of its key. Then it pauses for as
     /// long as the rate limit requires.
-    async fn send(&self, frames: Frames) -> Vec<(NodeTag, usize, Reply)> {
+    pub(super) async fn send(&self, frames: Frames) -> Vec<(NodeTag, usize, Reply)> {
         let begun = self.parts.env.clock.monotonic();
         let deadline = begun + CALL_MAX;
         let (mut calls, mut bytes) = (Vec::new(), 0);
@@ -232,7 +233,13 @@ impl AntiEntropy {
 
 impl Frames {
     /// Adds an operation, unless the frame is full: then the next comparison finds the difference again.
-    fn push(&mut self, of: &AntiEntropy, home: NodeTag, operation: &Operation<'_>, number: usize) {
+    pub(super) fn push(
+        &mut self,
+        of: &AntiEntropy,
+        home: NodeTag,
+        operation: &Operation<'_>,
+        number: usize,
+    ) {
         let wall = || of.parts.env.clock.wall();
         let new = || {
             (
@@ -273,4 +280,4 @@ fn read_all(response: &mut Response<'_>) -> Result<(Vec<Reply>, usize), FrameErr
 }
 
 /// Their summaries and records fit into a few frames.
-const KEYS_A_CALL: usize = 256;
+pub(super) const KEYS_A_CALL: usize = 256;

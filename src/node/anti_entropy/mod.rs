@@ -30,6 +30,7 @@
 //! it fits into a gossip message (65,507 bytes) beside chitchat's digest of 1,000 nodes (54 kB).
 
 mod evicted;
+mod key_by_key;
 mod responder;
 mod session;
 mod status;
@@ -204,6 +205,7 @@ impl AntiEntropy {
         let tasks = &self.parts.env.tasks;
         tasks.spawn(Arc::clone(self).watch());
         tasks.spawn(Arc::clone(self).repair());
+        tasks.spawn(Arc::clone(self).check_key_by_key());
     }
 
     /// Compares partitions with peers now, whatever their digests say: one partition or all, with one peer or

@@ -1,0 +1,144 @@
+//! What digests cannot do in partitions where a home evicts alone: that home holds less than the others, and publishes none.
+//!
+//! Two kinds of records must not wait until that ends. Tombstones would never be purged, and keys that are never evicted
+//! would not be repaired. So each home goes through its own in the background, and queries the other homes for each:
+//!
+//! - A home that holds an older state is sent the record. So is one that lacks a key which is never evicted.
+//! - A tombstone that is old enough is purged if every home is complete, and holds the same one or nothing. That is what
+//!   equal digests prove for a whole partition. The other conditions are the same: a stable ring, and no hints.
+//!
+//! This costs some 50 bytes per such record and home in each pass, within the rate limit of repairs. A second digest for
+//! keys that are never evicted would cost less here. But every write would have to maintain it, on all nodes, and it would
+//! differ whenever their `keyspace_evict` does.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use serde_bytes::Bytes as ByteSlice;
+
+use super::AntiEntropy;
+use super::evicted::{Doubtful, Frames, KEYS_A_CALL, Reply};
+use super::session::FRAME_BYTES;
+use crate::model::{PartitionId, RecordRef, Stamp, lock};
+use crate::protocol::HomeState;
+use crate::ring::{Phase, View};
+use crate::store::Store;
+use crate::wire::Operation;
+
+impl AntiEntropy {
+    /// Checks a few groups in each digest epoch, for as long as the environment's tasks run.
+    pub(super) async fn check_key_by_key(self: Arc<Self>) {
+        let mut epoch = self.parts.epoch.clone();
+        let groups = self.parts.store.groups();
+        let mut turns = (0..groups).cycle();
+        while epoch.changed().await.is_ok() {
+            for group in turns.by_ref().take(groups.div_ceil(PASS_EPOCHS).into()) {
+                self.check_group(group).await;
+            }
+        }
+    }
+
+    async fn check_group(&self, group: u16) {
+        let view = Arc::clone(&self.parts.view.borrow());
+        let partitions = self.without_digests(group, &view);
+        if partitions.is_empty() {
+            return;
+        }
+        let store = Arc::clone(&self.parts.store);
+        let search = self
+            .parts
+            .env
+            .tasks
+            .offload(move || store.lasting(&partitions));
+        // An error: the node is stopping.
+        let mut hashes = search.await.unwrap_or_default().into_iter().peekable();
+        while hashes.peek().is_some() {
+            let (mut keys, mut bytes) = (Vec::new(), 0);
+            while keys.len() < KEYS_A_CALL
+                && bytes < FRAME_BYTES / 2
+                && let Some(hash) = hashes.next()
+            {
+                let partition = view.params().partitions.of(hash);
+                self.parts.store.find_keys(partition, hash, |key| {
+                    bytes += key.len();
+                    keys.push(key.to_vec());
+                });
+            }
+            self.check_keys(&keys, &view).await;
+        }
+    }
+
+    /// The partitions of a group whose homes are all up, and cannot all be compared by digests.
+    fn without_digests(&self, group: u16, view: &View) -> Vec<PartitionId> {
+        let own = self.parts.self_tag;
+        let is_alone = self.parts.replica.evicts_alone(self.parts.env.clock.wall());
+        let agreement = lock(&self.agreement);
+        let is_up = |home: &_| view.member(*home).is_some_and(|member| member.reachable);
+        let is_silent = |home: &_| *home != own && agreement.is_silent(*home);
+        let partitions = Store::partitions_of(group)
+            .filter(|partition| u32::from(partition.0) < view.params().partitions.count());
+        let is_due = |partition: &PartitionId| {
+            let homes = view.homes(*partition);
+            let has_no_digest = is_alone || homes.iter().any(is_silent);
+            has_no_digest && homes.contains(&own) && homes.iter().all(is_up)
+        };
+        partitions.filter(is_due).collect()
+    }
+
+    async fn check_keys(&self, keys: &[Vec<u8>], view: &View) {
+        // Before the query too: a hint that is replayed meanwhile may arrive after its home has replied.
+        let owed = Arc::clone(&self.parts.owed.borrow());
+        let queried = self.query(keys, view).await;
+        let is_stable =
+            view.phase() == Phase::Stable && self.parts.view.borrow().version() == view.version();
+        let mut frames = Frames::default();
+        for (number, of) in queried.iter().enumerate() {
+            let Some(stamp) = self.send_to_stale(of, number, &mut frames) else {
+                continue;
+            };
+            let agrees = |state: &Option<HomeState>| {
+                state.is_some_and(|state| state.held.is_none_or(|held| held == stamp))
+            };
+            let is_owed = |home: &_| {
+                !owed.holders(*home).is_empty()
+                    || !self.parts.owed.borrow().holders(*home).is_empty()
+            };
+            if is_stable
+                && (view.epoch().is_some() || of.homes.len() == usize::from(view.params().n))
+                && of.states.iter().all(agrees)
+                && !of.homes.iter().any(is_owed)
+                && self.parts.store.purge_key(of.key, stamp)
+            {
+                self.stats.purged.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+        for (_, _, reply) in self.send(frames).await {
+            if let Reply::Changed(count) = reply {
+                self.stats.fixed.fetch_add(count, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Adds this node's record to the frames of the homes that need it. Returns its stamp.
+    fn send_to_stale(&self, of: &Doubtful<'_>, number: usize, to: &mut Frames) -> Option<Stamp> {
+        let own = self.own_state(of.key).held?;
+        let is_stale = |state: &HomeState| state.held.is_none_or(|held| held < own);
+        let homes = of.homes.iter().zip(&of.states);
+        let stale = homes.filter_map(|(home, state)| Some((*home, state.filter(is_stale)?)));
+        for (home, state) in stale.filter(|(home, _)| *home != self.parts.self_tag) {
+            self.parts.replica.read(of.key, |record| {
+                // A home that holds nothing needs no tombstone, and may just have purged it.
+                let is_needed =
+                    |record: &RecordRef<'_>| state.held.is_some() || record.hides_from().is_none();
+                if let Some(record) = record.filter(is_needed) {
+                    let write = Operation::Write(ByteSlice::new(of.key.bytes), record.into());
+                    to.push(self, home, &write, number);
+                }
+            });
+        }
+        Some(own)
+    }
+}
+
+/// One pass over all groups takes about five minutes.
+const PASS_EPOCHS: u16 = 75;
