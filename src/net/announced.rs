@@ -1,8 +1,10 @@
 //! A full node evicts records before it reads a large value from the network.
 
+use std::pin::Pin;
+use std::task::Context;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::{Sleep, sleep, timeout};
 
 use crate::model::Announced;
 
@@ -20,6 +22,33 @@ pub async fn wait_for_eviction(announced: Option<&Announced>) {
     let _timed_out = Box::pin(timeout(wait_max, room)).await;
 }
 
+/// The room for a value that a client is sending. It is kept for a short time only: a client that stops in the middle
+/// must not cost records, and a value that arrives slowly is seen by the measurements of memory in time.
+#[derive(Debug, Default)]
+pub struct Reservation(Option<(Announced, Pin<Box<Sleep>>)>);
+
+impl Reservation {
+    /// Keeps room for a value instead of the last one, and waits as [`wait_for_eviction`] does.
+    pub async fn begin(&mut self, announced: Option<Announced>) {
+        self.0 = announced.map(|announced| (announced, Box::pin(sleep(RESERVED_MAX))));
+        wait_for_eviction(self.0.as_ref().map(|(announced, _)| announced)).await;
+    }
+
+    /// The value has arrived.
+    pub fn end(&mut self) {
+        self.0 = None;
+    }
+
+    /// Ends it if its time is over. Otherwise the task is woken then.
+    #[inline]
+    pub fn poll_expiry(&mut self, context: &mut Context<'_>) {
+        self.0
+            .take_if(|(_, expiry)| expiry.as_mut().poll(context).is_ready());
+    }
+}
+
+/// On localhost the longest value arrives many times as fast.
+const RESERVED_MAX: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 /// A quarter of a second for 16 MiB.
 const EVICTED_BYTES_PER_MS: u64 = 64 * 1024;
@@ -30,6 +59,21 @@ mod tests {
 
     use super::*;
     use crate::model::{EvictionPolicy, MemoryLimit};
+
+    #[tokio::test(start_paused = true)]
+    async fn a_value_that_does_not_arrive_loses_its_room() {
+        let limit = Arc::new(MemoryLimit::new(Some(256 << 20)));
+        limit.set_policy(EvictionPolicy::All);
+        let mut reservation = Reservation::default();
+        reservation.begin(limit.announce(16 << 20)).await;
+        assert!(limit.is_to_evict(230 << 20));
+        let silence = std::future::poll_fn(|context| {
+            reservation.poll_expiry(context);
+            std::task::Poll::<()>::Pending
+        });
+        assert!(timeout(2 * RESERVED_MAX, silence).await.is_err());
+        assert!(!limit.is_to_evict(230 << 20));
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_large_value_waits_for_eviction_but_not_for_ever() {

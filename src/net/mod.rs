@@ -28,7 +28,7 @@ mod transport;
 mod trust;
 
 pub use admin::{AdminCallError, call_node};
-pub use announced::wait_for_eviction;
+pub use announced::{Reservation, wait_for_eviction};
 pub use background::CLIENTS_MAX;
 pub use client::{ClientEndpoint, DialError, Dialler};
 pub use endpoint::{Config, Endpoint, NetError};

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
@@ -45,6 +46,8 @@ pub(super) struct Connection<'a> {
     /// The last command was not about keys, such as `AUTH`, or it is unknown here. Clients send such commands before
     /// others.
     is_setting_up: bool,
+    /// After `BUSY` nothing is read until this ends.
+    back_off: Option<BoxFuture<'a, ()>>,
     executor: Executor<'a>,
 }
 
@@ -66,6 +69,7 @@ impl<'a> Connection<'a> {
             unfinished_since: None,
             place: None,
             is_setting_up: false,
+            back_off: None,
             executor,
         };
         connection.follow_login();
@@ -199,6 +203,7 @@ impl<'a> Connection<'a> {
             let Self {
                 input,
                 held,
+                back_off,
                 executor,
                 ..
             } = self;
@@ -213,7 +218,7 @@ impl<'a> Connection<'a> {
             let event = tokio::select! {
                 // Commands that have arrived run before a shutdown, and messages do not delay it.
                 biased;
-                has_read = read(input, held, reading, memory, &mut output.stream) => match has_read {
+                has_read = read(input, held, back_off, reading, memory, &mut output.stream) => match has_read {
                     Ok(HasRead::Some) => Event::Input,
                     Ok(HasRead::TooLate) => return End::Here,
                     Ok(HasRead::TooMuch) => Event::Killed,
@@ -268,7 +273,7 @@ impl<'a> Connection<'a> {
         // Messages must not wait until the client sends no more commands.
         self.executor.deliver_waiting().await;
         if std::mem::take(&mut self.executor.output.is_shed) && !ends {
-            Box::pin(self.shared.coordinator.back_off()).await;
+            self.back_off = Some(Box::pin(back_off(self.shared)));
         }
         match is_last && ending.on_last_reply() {
             true => Next::Close,
@@ -419,6 +424,16 @@ impl<'a> Connection<'a> {
             all_bytes_max: self.shared.input_bytes_max(config),
             missing_bytes: self.parser.missing(self.input.len()),
         }
+    }
+}
+
+/// The pause of a client that was refused. A shutdown ends it: what the client has sent meanwhile must get a reply.
+async fn back_off(shared: &Shared) {
+    let mut closes_soon = shared.closes_soon.subscribe();
+    tokio::select! {
+        biased;
+        () = async { drop(closes_soon.wait_for(Option::is_some).await) } => {}
+        () = shared.coordinator.back_off() => {}
     }
 }
 

@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use super::clients::{Client, Clients};
-use crate::model::Announced;
+use crate::net::Reservation;
 
 /// Counts the input memory of all clients.
 #[derive(Debug)]
@@ -29,8 +29,8 @@ pub(super) struct HeldInput<'a> {
     clients: &'a Clients,
     client: Arc<Client>,
     bytes: usize,
-    /// The large argument that is arriving.
-    pub(super) announced: Option<Announced>,
+    /// The room for the large argument that is arriving.
+    pub(super) announced: Reservation,
 }
 
 impl Default for Inputs {
@@ -50,13 +50,13 @@ impl Inputs {
 }
 
 impl<'a> HeldInput<'a> {
-    pub(super) const fn new(inputs: &'a Inputs, clients: &'a Clients, client: Arc<Client>) -> Self {
+    pub(super) fn new(inputs: &'a Inputs, clients: &'a Clients, client: Arc<Client>) -> Self {
         Self {
             inputs,
             clients,
             client,
             bytes: 0,
-            announced: None,
+            announced: Reservation::default(),
         }
     }
 

@@ -1,10 +1,13 @@
 //! Reads what a client sends.
 
+use std::future::poll_fn;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BufMut;
+use futures_util::future::BoxFuture;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::timeout;
 use tracing::debug;
@@ -13,7 +16,7 @@ use super::inputs::HeldInput;
 use super::output::BUFFER_BYTES_KEPT;
 use crate::env::give_way;
 use crate::model::MemoryLimit;
-use crate::net::{LARGE_BYTES, wait_for_eviction};
+use crate::net::LARGE_BYTES;
 
 /// How to wait for the next input.
 #[derive(Debug, Clone, Copy)]
@@ -38,14 +41,20 @@ pub(super) enum HasRead {
     TooMuch,
 }
 
-/// Reads what has arrived, a large value in parts, so that other connections can run in between.
+/// Reads what has arrived, after a `pause` if there is one. It reads a large value in parts, so that other connections can
+/// run in between.
 pub(super) async fn read(
     input: &mut Vec<u8>,
     held: &mut HeldInput<'_>,
+    pause: &mut Option<BoxFuture<'_, ()>>,
     reading: Reading,
     memory: &Arc<MemoryLimit>,
     stream: &mut (impl AsyncRead + Unpin),
 ) -> io::Result<HasRead> {
+    if let Some(paused) = pause {
+        paused.await;
+        *pause = None;
+    }
     give_way();
     let is_large = input.capacity() > 2 * BUFFER_BYTES_KEPT;
     if input.is_empty() && (is_large || held.is_tight(reading.all_bytes_max)) {
@@ -55,10 +64,11 @@ pub(super) async fn read(
     if is_to_fit(input, reading.missing_bytes) {
         held.wait_for_room(reading.missing_bytes, reading.all_bytes_max)
             .await;
-        held.announced = memory.announce(reading.missing_bytes);
-        wait_for_eviction(held.announced.as_ref()).await;
+        held.announced
+            .begin(memory.announce(reading.missing_bytes))
+            .await;
     } else if reading.missing_bytes < LARGE_BYTES {
-        held.announced = None;
+        held.announced.end();
     }
     let part = make_room(input, reading.missing_bytes);
     let bytes = input.capacity() + reading.queued_bytes;
@@ -71,10 +81,15 @@ pub(super) async fn read(
     };
     let wait_max = reading.wait_max;
     let mut part = input.limit(part);
+    let mut read = pin!(stream.read_buf(&mut part));
+    let read = poll_fn(|context| {
+        held.announced.poll_expiry(context);
+        read.as_mut().poll(context)
+    });
     if wait_max.is_zero() {
-        return Ok(has_read(stream.read_buf(&mut part).await?));
+        return Ok(has_read(read.await?));
     }
-    match timeout(wait_max, stream.read_buf(&mut part)).await {
+    match timeout(wait_max, read).await {
         Ok(read) => Ok(has_read(read?)),
         Err(_) => {
             debug!("closed a connection that was idle for too long");

@@ -597,7 +597,7 @@ impl Coordinator {
     }
 
     /// Call it after a client was sent [`RequestError::Overloaded`], before more of its requests are read. It takes up to
-    /// a second, so that clients that retry at once leave time for requests that are served.
+    /// three seconds, so that clients that retry at once leave time for requests that are served.
     pub async fn back_off(&self) {
         tokio::time::sleep_until(self.0.admission.back_off_until()).await;
     }
