@@ -17,7 +17,7 @@ use super::admin::serve_admin;
 use super::background::CLIENTS_MAX;
 use super::dial::DialBook;
 use super::gossip::{GossipMessage, GossipNet};
-use super::hub::{Hub, NetStats, Services, Trust};
+use super::hub::{Hub, NetStats, Trust};
 use super::lane::Frames;
 use super::link::run_link;
 use super::peers::{CloseCode, Link, Opened, PeerFacts, Peers, RACE_WINDOW};
@@ -274,25 +274,6 @@ impl Endpoint {
             rows.extend([round_trip, sent, lost].map(|row| row.of("peer", id)));
         }
         rows
-    }
-
-    /// Closes all connections and waits a moment, so that the peers are informed.
-    pub async fn close(&self) {
-        self.close_now();
-        let idle = async { tokio::join!(self.0.quic.wait_idle(), self.0.background.wait_idle()) };
-        if timeout(GOODBYE_MAX, idle).await.is_err() {
-            debug!("closed without waiting for lost packets");
-        }
-    }
-
-    /// The same without waiting.
-    pub fn close_now(&self) {
-        let code = CloseCode::Shutdown;
-        self.0.peers.all().iter().for_each(|link| link.close(code));
-        for endpoint in [&self.0.quic, &self.0.background] {
-            endpoint.close(code.into(), code.text().as_bytes());
-        }
-        *lock(&self.0.services) = Services::default();
     }
 }
 
@@ -796,5 +777,3 @@ const OUTDATED_INTERVAL: Duration = Duration::from_secs(1);
 const RETIRED_MIN: Duration = Duration::from_secs(1);
 /// Requests that still wait then have timed out.
 const RETIRED_MAX: Duration = Duration::from_secs(10);
-/// The last packets are sent at once. While a new process takes over, clients wait for this one to end.
-const GOODBYE_MAX: Duration = Duration::from_millis(10);

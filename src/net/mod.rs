@@ -10,6 +10,7 @@ mod client;
 mod dial;
 mod driving;
 mod endpoint;
+mod goodbye;
 mod gossip;
 mod hub;
 mod lane;

@@ -1,0 +1,35 @@
+//! How an endpoint is closed.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+use tracing::debug;
+
+use super::endpoint::Endpoint;
+use super::hub::Services;
+use super::peers::CloseCode;
+use crate::model::lock;
+
+impl Endpoint {
+    /// Closes all connections and waits a moment, so that the peers are informed.
+    pub async fn close(&self) {
+        self.close_now();
+        let idle = async { tokio::join!(self.0.quic.wait_idle(), self.0.background.wait_idle()) };
+        if timeout(GOODBYE_MAX, idle).await.is_err() {
+            debug!("closed without waiting for lost packets");
+        }
+    }
+
+    /// The same without waiting.
+    pub fn close_now(&self) {
+        let code = CloseCode::Shutdown;
+        self.0.peers.all().iter().for_each(|link| link.close(code));
+        for endpoint in [&self.0.quic, &self.0.background] {
+            endpoint.close(code.into(), code.text().as_bytes());
+        }
+        *lock(&self.0.services) = Services::default();
+    }
+}
+
+/// The last packets are sent at once. While a new process takes over, clients wait for this one to end.
+const GOODBYE_MAX: Duration = Duration::from_millis(10);
