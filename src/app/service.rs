@@ -270,7 +270,7 @@ impl Service {
         let has_successor = self.takeover.is_requested();
         if has_successor {
             // Now, while no client waits. Later hints are synced when the journal is closed.
-            drop(timeout(wait_max, status.handoff.flush()).await);
+            drop(timeout(wait_max, status.handoff.compact()).await);
         }
         self.disconnect_clients(wait_max).await;
         if !has_successor {

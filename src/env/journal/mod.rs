@@ -44,6 +44,9 @@ pub trait Journal: Debug + Send + Sync + 'static {
     /// From now on, what is queued for the disk takes only a part of this limit.
     fn limit_memory(&self, _limit: &Arc<MemoryLimit>) {}
 
+    /// Drops obsolete entries from the disk, if that makes the next start much faster. It is done when the next commit is.
+    fn compact(&self) {}
+
     /// The state of the journal.
     fn health(&self) -> JournalHealth;
 }

@@ -440,6 +440,13 @@ impl Handoff {
         }
     }
 
+    /// Like [`Self::flush`], and drops replayed hints from the disk: a process that takes over would read all of them while
+    /// clients wait.
+    pub async fn compact(&self) {
+        self.journal.compact();
+        self.flush().await;
+    }
+
     /// Waits until the first hint is stored or the last one is removed.
     pub async fn changed(&self) {
         self.changed.notified().await;

@@ -12,7 +12,7 @@ use std::fs;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::thread;
@@ -54,6 +54,7 @@ struct Shared {
     queued_bytes: AtomicUsize,
     /// Unset: there is no memory limit.
     queued_max: OnceLock<MemoryPart>,
+    wants_compaction: AtomicBool,
 }
 
 struct Job {
@@ -71,6 +72,8 @@ struct Worker {
     shared: Arc<Shared>,
     /// Something was written but is not synced yet.
     unsynced_since: Option<Instant>,
+    /// About how many bytes the next start has to read, obsolete entries included.
+    written_bytes: usize,
     /// When to reopen the database after a failure, and how long to wait before the next attempt.
     retry_at: Instant,
     retry_after: Duration,
@@ -105,6 +108,7 @@ impl LsmJournal {
             tree: None,
             shared: Arc::clone(&shared),
             unsynced_since: None,
+            written_bytes: 0,
             retry_at: SystemClock.monotonic(),
             retry_after: RETRY_MIN,
         };
@@ -158,6 +162,10 @@ impl Journal for LsmJournal {
         self.shared.queued_max.get_or_init(part);
     }
 
+    fn compact(&self) {
+        self.shared.wants_compaction.store(true, Ordering::Relaxed);
+    }
+
     fn health(&self) -> JournalHealth {
         self.shared.health().clone()
     }
@@ -175,6 +183,7 @@ impl Worker {
         let mut found = Found::default();
         let before = Files::search(&self.dir);
         let mut damaged = before.damaged;
+        self.written_bytes = before.bytes;
         let mut rescued = Found::default();
         match open(&self.dir) {
             Ok(tree) => match tree.entries(&mut found) {
@@ -252,8 +261,23 @@ impl Worker {
             Ok(tree) => self.tree = Some(tree),
             Err(error) => return self.fail(&error.to_string()),
         }
+        self.written_bytes = found.bytes();
         if self.write_all(found) {
             remove(&aside);
+        }
+    }
+
+    /// Writes the entries to a new database, if they are few and nearly all of the present one is obsolete.
+    fn compact(&mut self) {
+        if self.written_bytes < COMPACTED_BYTES_MIN {
+            return;
+        }
+        // They are copied, and the memory of the node may be full.
+        let bytes_max = (self.written_bytes / 4).min(KEPT_BYTES);
+        let tree = self.tree.as_ref();
+        if let Some(found) = tree.and_then(|tree| tree.entries_within(bytes_max)) {
+            self.tree = None;
+            self.begin_anew(&found);
         }
     }
 
@@ -334,6 +358,10 @@ impl Worker {
             }
         };
         self.shared.queued_bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.written_bytes = self.written_bytes.saturating_add(bytes);
+        if self.shared.wants_compaction.swap(false, Ordering::Relaxed) {
+            self.compact();
+        }
         for job in group {
             (job.done)(outcome);
         }
@@ -408,6 +436,23 @@ impl Tree {
             Ok(damaged)
         };
         unwinding(read)
+    }
+
+    /// All entries. `None`: they have more than this many bytes, or not all of them can be read.
+    fn entries_within(&self, bytes_max: usize) -> Option<Found> {
+        let read = || {
+            let (mut found, mut bytes) = (Found::default(), 0);
+            for entry in self.entries.iter() {
+                let framed = entry.value()?;
+                bytes += framed.len();
+                let Some((key, value)) = unframe(&framed).filter(|_| bytes <= bytes_max) else {
+                    return Ok(None);
+                };
+                found.entries.push((key.to_vec(), value.to_vec()));
+            }
+            Ok(Some(found))
+        };
+        unwinding(read).ok().flatten()
     }
 
     /// Writes changes atomically.
@@ -592,6 +637,8 @@ const LOG_BYTES_MAX: u64 = 64 << 20;
 /// Added to the size of the remaining entries when deciding whether to rewrite a journal, so that
 /// small ones are not rewritten.
 const KEPT_BYTES: usize = 1 << 20;
+/// To read less takes a few milliseconds.
+const COMPACTED_BYTES_MIN: usize = 64 << 10;
 /// How much may be queued for the disk, unless the memory limit allows less.
 pub const JOURNAL_QUEUE_BYTES_MAX: usize = 64 << 20;
 const GROUP_BYTES_MAX: usize = 4 << 20;
@@ -602,177 +649,4 @@ const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(10);
 
 #[cfg(test)]
-mod tests {
-    use std::sync::mpsc::sync_channel;
-
-    use super::*;
-    use crate::env::SeededRng;
-
-    fn commit(journal: &LsmJournal, changes: Changes) -> Result<(), JournalFailed> {
-        let (sender, receiver) = sync_channel(1);
-        let done = Box::new(move |result| sender.send(result).unwrap());
-        journal.commit(changes, Durability::Synced, done).unwrap();
-        receiver.recv_timeout(Duration::from_secs(30)).unwrap()
-    }
-
-    fn entry(number: u32) -> (Vec<u8>, Vec<u8>) {
-        let key = format!("key-{number:05}").into_bytes();
-        (key, format!("value of {number} ").repeat(9).into_bytes())
-    }
-
-    fn puts(numbers: std::ops::Range<u32>) -> Changes {
-        Changes {
-            puts: numbers.map(entry).collect(),
-            removes: Vec::new(),
-        }
-    }
-
-    /// The thread releases the directory shortly after its journal is dropped, so this retries.
-    fn reopen(dir: &Path) -> (LsmJournal, Found) {
-        let deadline = SystemClock.monotonic() + Duration::from_secs(20);
-        loop {
-            match LsmJournal::open(dir.to_owned()) {
-                Ok(opened) => return opened,
-                Err(error) => assert!(SystemClock.monotonic() < deadline, "{error}"),
-            }
-            thread::yield_now();
-        }
-    }
-
-    fn copy(from: &Path, to: &Path) {
-        fs::create_dir_all(to).unwrap();
-        for entry in fs::read_dir(from).unwrap() {
-            let entry = entry.unwrap();
-            let target = to.join(entry.file_name());
-            if entry.file_type().unwrap().is_dir() {
-                copy(&entry.path(), &target);
-            } else {
-                fs::copy(entry.path(), target).unwrap();
-            }
-        }
-    }
-
-    #[test]
-    fn committed_entries_survive_a_restart() {
-        let dir = tempfile::tempdir().unwrap();
-        let dir = dir.path().join("hints");
-        let (journal, found) = reopen(&dir);
-        assert_eq!(found, Found::default());
-        commit(&journal, puts(0..100)).unwrap();
-        let removes = (0..90).map(|number| entry(number).0).collect();
-        let changes = Changes {
-            removes,
-            puts: vec![(entry(95).0, b"newer".to_vec())],
-        };
-        commit(&journal, changes).unwrap();
-        assert!(LsmJournal::open(dir.clone()).is_err(), "in use");
-        drop(journal);
-        let (journal, found) = reopen(&dir);
-        let mut wanted: Vec<_> = (90..100).map(entry).collect();
-        wanted[5].1 = b"newer".to_vec();
-        assert_eq!(found.entries, wanted);
-        assert_eq!(journal.health(), JournalHealth::default());
-    }
-
-    #[test]
-    fn the_queue_follows_the_memory_limit() {
-        let dir = tempfile::tempdir().unwrap();
-        let (journal, _) = reopen(dir.path());
-        let limit = Arc::new(MemoryLimit::new(Some(80_000)));
-        journal.limit_memory(&limit);
-        let queued = journal.commit(puts(0..100), Durability::Written, Box::new(|_| {}));
-        assert!(queued.is_err());
-        limit.set(Some(800_000));
-        commit(&journal, puts(0..100)).unwrap();
-    }
-
-    /// Tests flipped bits and truncated files, at random positions.
-    #[test]
-    fn a_damaged_journal_opens_with_all_that_is_intact() {
-        let dir = tempfile::tempdir().unwrap();
-        let (whole, damaged) = (dir.path().join("whole"), dir.path().join("damaged"));
-        let (journal, _) = reopen(&whole);
-        for batch in 0..40 {
-            commit(&journal, puts(batch * 5..batch * 5 + 5)).unwrap();
-        }
-        let rng = SeededRng::from_seed(7);
-        let below = |bound: usize| usize::try_from(rng.next_u64() % bound as u64).unwrap();
-        let mut reported = 0;
-        for round in 0..24 {
-            drop(fs::remove_dir_all(&damaged));
-            copy(&whole, &damaged);
-            let mut files = Vec::new();
-            list(&damaged, &mut files);
-            // Most of the data is in the log.
-            let file = match round % 3 {
-                0 => &files[below(files.len())],
-                _ => files.iter().find(|file| is_log(file)).unwrap(),
-            };
-            let mut bytes = fs::read(file).unwrap();
-            let used = bytes
-                .iter()
-                .rposition(|&byte| byte != 0)
-                .map_or(0, |at| at + 1);
-            if used == 0 {
-                continue;
-            }
-            let at = below(used);
-            let is_torn = round % 5 == 4;
-            if is_torn {
-                bytes.truncate(at);
-            } else {
-                bytes[at] ^= 1 << below(8);
-            }
-            fs::write(file, bytes).unwrap();
-
-            let (journal, found) = reopen(&damaged);
-            let mut keys: Vec<_> = found.entries.iter().map(|(key, _)| key.clone()).collect();
-            keys.sort();
-            keys.dedup();
-            assert!(
-                found
-                    .entries
-                    .iter()
-                    .all(|found| (0..200).any(|n| entry(n) == *found))
-            );
-            if !is_torn || !is_log(file) {
-                assert!(keys.len() >= 199, "{} left, {}", keys.len(), file.display());
-            }
-            let health = journal.health();
-            assert!(
-                keys.len() == 200 || is_torn || health.damaged > 0,
-                "entries were lost without being reported"
-            );
-            assert_eq!(health.error, None);
-            reported += u32::from(health.damaged > 0);
-            // It can be written again.
-            commit(&journal, puts(500..501)).unwrap();
-            drop(journal);
-            let (_, found) = reopen(&damaged);
-            assert!(found.entries.contains(&entry(500)));
-            assert!(found.entries.len() > keys.len());
-        }
-        assert!(reported > 5, "{reported}");
-    }
-
-    #[test]
-    fn entries_are_found_in_tables_too() {
-        let dir = tempfile::tempdir().unwrap();
-        let dir = dir.path().join("hints");
-        let (journal, _) = reopen(&dir);
-        for batch in 0..100 {
-            commit(&journal, puts(batch * 1_000..batch * 1_000 + 1_000)).unwrap();
-        }
-        drop(journal);
-        drop(reopen(&dir));
-        let mut files = Vec::new();
-        list(&dir, &mut files);
-        files.retain(|file| is_log(file));
-        for file in files {
-            fs::remove_file(file).unwrap();
-        }
-        let files = Files::search(&dir);
-        assert_eq!(files.damaged, 0);
-        assert!(files.found.entries.len() > 30_000);
-    }
-}
+mod tests;
