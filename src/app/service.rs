@@ -282,7 +282,10 @@ impl Service {
         }
         debug!("all tasks have ended");
         // Closed last, so that no task opens new connections.
-        self.endpoint.close().await;
+        match has_successor {
+            true => self.endpoint.close_soon().await,
+            false => self.endpoint.close().await,
+        }
         Stopped {
             _records: Arc::clone(&status.store),
             has_successor,

@@ -34,12 +34,17 @@ impl DialBook {
         }
     }
 
-    /// Requests a connection to an address. May be called repeatedly.
-    pub(super) fn want(&mut self, addr: SocketAddr, expected: Option<NodeId>, now: Instant) {
+    /// Requests a connection to an address. May be called repeatedly. Returns whether the address is new.
+    pub(super) fn want(
+        &mut self,
+        addr: SocketAddr,
+        expected: Option<NodeId>,
+        now: Instant,
+    ) -> bool {
         if let Some(entry) = self.entries.get_mut(&addr) {
             entry.wanted = true;
             entry.expected = expected.or_else(|| entry.expected.take());
-            return;
+            return false;
         }
         if self.entries.len() >= ENTRIES_MAX {
             // Gossip can name more addresses than exist: those that wait for their backoff are
@@ -47,7 +52,8 @@ impl DialBook {
             self.entries
                 .retain(|_, entry| entry.under_way || entry.not_before <= now);
         }
-        if self.entries.len() < ENTRIES_MAX {
+        let has_room = self.entries.len() < ENTRIES_MAX;
+        if has_room {
             let entry = Entry {
                 expected,
                 wanted: true,
@@ -57,6 +63,7 @@ impl DialBook {
             };
             self.entries.insert(addr, entry);
         }
+        has_room
     }
 
     /// The addresses to dial now. Each is returned once until [`DialBook::on_result`] is called for
@@ -121,8 +128,8 @@ mod tests {
         let mut book = DialBook::new(SeededRng::from_seed(1));
         let mut now = SystemClock.monotonic();
         let mut waits = Vec::new();
-        for _ in 0..8 {
-            book.want(addr(1), None, now);
+        for attempt in 0..8 {
+            assert_eq!(book.want(addr(1), None, now), attempt == 0);
             let start = now;
             while book.take_due(now).is_empty() {
                 now += Duration::from_millis(1);

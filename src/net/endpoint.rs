@@ -9,7 +9,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use bytes::Bytes;
 use thiserror::Error;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 use tracing::{debug, warn};
 
@@ -115,6 +115,7 @@ impl Endpoint {
             env: env.clone(),
             peers: Peers::new(),
             dials: Mutex::new(DialBook::new(env.rng.clone())),
+            new_address: Notify::new(),
             services: Mutex::default(),
             clients: Semaphore::new(CLIENTS_MAX),
             gossip_in,
@@ -442,7 +443,7 @@ impl Hub {
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut looked = self.env.clock.monotonic();
         loop {
-            ticks.tick().await;
+            tokio::select! { biased; _ = ticks.tick() => {} () = self.new_address.notified() => {} }
             let now = self.env.clock.monotonic();
             if now.saturating_duration_since(looked) >= OUTDATED_INTERVAL {
                 looked = now;
@@ -480,7 +481,9 @@ impl Hub {
 
     fn want(&self, addr: SocketAddr, expected: Option<NodeId>) {
         let now = self.env.clock.monotonic();
-        lock(&self.dials).want(addr, expected, now);
+        if lock(&self.dials).want(addr, expected, now) {
+            self.new_address.notify_one();
+        }
     }
 
     fn dialled(&self, addr: SocketAddr, is_connected: bool) {

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use super::endpoint::Endpoint;
 use super::hub::Services;
-use super::peers::CloseCode;
+use super::peers::{CloseCode, Link};
 use crate::model::lock;
 
 impl Endpoint {
@@ -17,6 +17,26 @@ impl Endpoint {
         let idle = async { tokio::join!(self.0.quic.wait_idle(), self.0.background.wait_idle()) };
         if timeout(GOODBYE_MAX, idle).await.is_err() {
             debug!("closed without waiting for lost packets");
+        }
+    }
+
+    /// The same for a process that another one waits for. It waits only until the last packet to each peer was sent, and not
+    /// for the three round-trip timeouts in which QUIC would repeat it.
+    pub async fn close_soon(&self) {
+        let sent = |link: &Link| link.connection.stats().udp_tx.datagrams;
+        let open = self.0.peers.all().into_iter().filter(|link| link.is_open());
+        let before: Vec<_> = open.map(|link| (sent(&link), link)).collect();
+        self.close_now();
+        let all_sent = async {
+            loop {
+                sleep(GOODBYE_POLL).await;
+                if before.iter().all(|(before, link)| sent(link) > *before) {
+                    break;
+                }
+            }
+        };
+        if timeout(GOODBYE_MAX, all_sent).await.is_err() {
+            debug!("closed before all peers were informed");
         }
     }
 
@@ -33,3 +53,5 @@ impl Endpoint {
 
 /// The last packets are sent at once. While a new process takes over, clients wait for this one to end.
 const GOODBYE_MAX: Duration = Duration::from_millis(10);
+/// Until the next tick of the timer.
+const GOODBYE_POLL: Duration = Duration::from_micros(100);

@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
 
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{Notify, Semaphore, mpsc};
 
 use super::dial::DialBook;
 use super::gossip::GossipMessage;
@@ -47,6 +47,8 @@ pub(super) struct Hub {
     pub(super) env: Env,
     pub(super) peers: Peers,
     pub(super) dials: Mutex<DialBook>,
+    /// There is a new address to dial.
+    pub(super) new_address: Notify,
     /// Taken away when the endpoint is closed, because the services refer to it.
     pub(super) services: Mutex<Services>,
     /// The free places for native clients.

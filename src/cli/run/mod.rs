@@ -72,8 +72,13 @@ pub fn run(args: &RunArgs) -> anyhow::Result<()> {
         let serving = serve(args, &settings, &log, &process, listeners);
         let stopped = process.runtime.block_on(serving);
         // Nobody waits for the results of computations that still run.
-        process.runtime.shutdown_timeout(COMPUTING_MAX);
-        process.background.shutdown_timeout(COMPUTING_MAX);
+        let wait_max = match &stopped {
+            // Clients wait, and threads for background work may not get a processor soon. `release` waits for what matters.
+            Ok(stopped) if stopped.has_successor() => Duration::ZERO,
+            Ok(_) | Err(_) => COMPUTING_MAX,
+        };
+        process.runtime.shutdown_timeout(wait_max);
+        process.background.shutdown_timeout(wait_max);
         drop(process.env);
         let stopped = stopped?;
         if stopped.has_successor() {

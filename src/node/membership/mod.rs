@@ -629,9 +629,15 @@ impl Inner {
         let epoch = record.as_ref().map(|record| record.epoch);
         if before.members() != members || before.epoch() != epoch {
             let inner = Arc::clone(self);
-            // The placement of a large ring takes milliseconds.
+            let has_same_homes = epoch.is_some() && before.epoch() == epoch;
             let work = move || inner.next_view(&before, record.as_deref(), members);
-            let Ok(view) = self.env.tasks.offload(work).await else {
+            let view = match has_same_homes {
+                // Requests may be waiting for a connection, and to start a thread on a busy machine takes long.
+                true => Ok(work()),
+                // The placement of a large ring takes milliseconds.
+                false => self.env.tasks.offload(work).await,
+            };
+            let Ok(view) = view else {
                 return;
             };
             log_changes(&self.view.borrow(), &view);
