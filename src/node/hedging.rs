@@ -70,16 +70,34 @@ impl Hedging {
     /// Peers that have not replied to a request for longer than they usually take. They are probably
     /// down, and gossip has not noticed yet.
     pub(super) fn silent(&self, now: Instant) -> SmallVec<[NodeTag; 2]> {
-        let is_silent = |peer: &Peer| {
-            let silent = peer
-                .silent_since
-                .map(|since| now.saturating_duration_since(since));
-            silent
-                .is_some_and(|silent| silent > LATE_MIN && silent > late_after(peer.latency.p95()))
-        };
         let peers = self.peers();
-        let silent = peers.iter().filter(|(_, peer)| is_silent(peer));
+        let silent = peers.iter().filter(|(_, peer)| peer.is_silent(now));
         silent.map(|(&tag, _)| tag).collect()
+    }
+
+    /// How long to wait for the rest of these peers after one of them has refused a request, until all are asked again.
+    ///
+    /// One that is silent or has never replied does not prolong this. A silent one gets little time: with it, each attempt
+    /// would take as long as it takes to notice that a peer is down.
+    pub(super) fn wait_for_rest(
+        &self,
+        asked: impl Iterator<Item = NodeTag>,
+        now: Instant,
+    ) -> Duration {
+        let peers = self.peers();
+        let (mut slowest, mut has_silent) = (None, false);
+        for peer in asked.filter_map(|peer| peers.get(&peer)) {
+            if peer.is_silent(now) {
+                has_silent = true;
+            } else if peer.latency.samples > 0 {
+                slowest = slowest.max(Some(peer.latency.p95()));
+            }
+        }
+        let slow = slowest.map_or(SLOW_MAX, |p95| p95.clamp(SLOW_MIN, SLOW_MAX));
+        match has_silent {
+            true => 2 * slow,
+            false => late_after(slow),
+        }
     }
 
     fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeTag, Peer>> {
@@ -144,6 +162,15 @@ struct Peer {
     /// When the first request after its last reply was sent.
     silent_since: Option<Instant>,
     unreachable: Option<Unreachable>,
+}
+
+impl Peer {
+    fn is_silent(&self, now: Instant) -> bool {
+        let silent = self
+            .silent_since
+            .map(|since| now.saturating_duration_since(since));
+        silent.is_some_and(|silent| silent > LATE_MIN && silent > late_after(self.latency.p95()))
+    }
 }
 
 /// A period without a connection to a peer: the first and the last request that could not be sent.
@@ -232,6 +259,21 @@ mod tests {
         }
         let slow_after = hedging.slow_after([new].into_iter());
         assert_eq!(slow_after, Duration::from_millis(9));
+    }
+
+    #[test]
+    fn a_new_or_silent_peer_does_not_prolong_a_refused_request() {
+        use crate::env::{Clock, SystemClock};
+        let (hedging, now) = (Hedging::default(), SystemClock.monotonic());
+        let (known, new) = (NodeTag(1), NodeTag(2));
+        hedging.on_answer(known, Duration::from_millis(2));
+        hedging.on_sent(new, now);
+        let wait = |now| hedging.wait_for_rest([known, new].into_iter(), now);
+        assert_eq!(wait(now), LATE_MIN);
+        assert_eq!(wait(now + 2 * LATE_MAX), Duration::from_millis(4));
+        // It was only paused.
+        hedging.on_answer(new, 2 * LATE_MAX);
+        assert_eq!(wait(now + 2 * LATE_MAX), LATE_MAX);
     }
 
     #[test]

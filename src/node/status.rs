@@ -672,6 +672,8 @@ impl NodeStatus {
     /// clients are still served.
     pub async fn drain(&self, is_stopping: bool) {
         self.is_stopping.store(is_stopping, Ordering::Relaxed);
+        let proposer = self.coordinator.updater().proposer();
+        proposer.set_stopping(is_stopping);
         self.membership.publish_stopping(is_stopping).await;
     }
 

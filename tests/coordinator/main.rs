@@ -5,6 +5,7 @@
 
 mod clocks;
 mod edges;
+mod failover;
 mod flush;
 mod hot;
 mod large;

@@ -294,12 +294,12 @@ impl PeerServer {
             Ok(hashed) => hashed,
             Err(refusal) => return Ok(Err(Answer::Refused(refusal))),
         };
-        // A node that has just started may not even know the ring. Another home is faster.
-        let has_waited = self
-            .service
-            .replica
-            .has_waited(self.service.clock.monotonic());
-        let Some(proposer) = self.proposer.get().filter(|_| has_waited) else {
+        let now = self.service.clock.monotonic();
+        let Some(proposer) = self
+            .proposer
+            .get()
+            .filter(|proposer| proposer.is_willing(now))
+        else {
             return Ok(Err(Answer::Refused(Refusal::NoVote)));
         };
         let held = self

@@ -124,15 +124,21 @@ impl Attempt {
         }
     }
 
-    /// Whether other homes are preferred for a while.
-    pub(super) fn is_to_avoid(outcome: &CallOutcome) -> bool {
+    /// For how long other homes are preferred after this outcome. `is_late`: the home had all the time that it may take.
+    ///
+    /// While one node avoids the first home of a key and another does not, two homes propose its updates and preempt each
+    /// other. So it is tried again soon if that costs little. A home that replies to nothing is avoided anyway.
+    pub(super) fn avoided_for(outcome: &CallOutcome, is_late: bool) -> Option<Duration> {
         match outcome {
             CallOutcome::HomeReply(updated) if *updated == Updated::refused(Refusal::NoVote) => {
-                true
+                Some(AVOIDED_MIN)
             }
-            CallOutcome::HomeReply(Updated::NotApplied(why)) => is_for_good(*why),
-            CallOutcome::HomeReply(_) | CallOutcome::Larger(_) => false,
-            CallOutcome::Unreached | CallOutcome::Silent => true,
+            CallOutcome::HomeReply(Updated::NotApplied(why)) => {
+                is_for_good(*why).then_some(AVOIDED_MAX)
+            }
+            CallOutcome::HomeReply(_) | CallOutcome::Larger(_) => None,
+            CallOutcome::Silent if is_late => Some(AVOIDED_MAX),
+            CallOutcome::Unreached | CallOutcome::Silent => Some(AVOIDED_MIN),
         }
     }
 }
@@ -141,3 +147,7 @@ impl Attempt {
 fn is_for_good(why: QuorumNotMet) -> bool {
     why.refusal.is_some_and(Refusal::is_final)
 }
+
+/// A few rounds.
+const AVOIDED_MIN: Duration = Duration::from_millis(20);
+const AVOIDED_MAX: Duration = Duration::from_secs(1);

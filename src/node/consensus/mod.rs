@@ -476,9 +476,7 @@ impl Updater {
                 false => self.forward(home, key, &attempt, end).await,
             };
             tried.push(home);
-            if Attempt::is_to_avoid(&outcome) {
-                self.avoid(home, now);
-            }
+            self.avoid(home, &outcome, end);
             let value_bytes_max = parts.replica.value_bytes_max();
             match attempt.judge(outcome, value_bytes_max, || self.renewed()) {
                 Judged::Over(result) => return result,
@@ -501,7 +499,7 @@ impl Updater {
             let is_late = avoided.get(&home).is_some_and(|until| *until > now);
             match home == parts.self_tag {
                 // The others avoid it for as long.
-                true => !parts.replica.has_waited(now),
+                true => !self.0.proposer.is_willing(now),
                 false => is_late || silent.contains(&home),
             }
         };
@@ -535,8 +533,12 @@ impl Updater {
         now + attempt.time(least.max(PATIENCE * late_after(slow)))
     }
 
-    fn avoid(&self, home: NodeTag, now: Instant) {
-        self.avoided().insert(home, now + AVOIDED_FOR);
+    /// Prefers other homes for a while, if this one has failed. `end`: until when it had to reply.
+    fn avoid(&self, home: NodeTag, outcome: &CallOutcome, end: Instant) {
+        let now = self.0.parts.env.clock.monotonic();
+        if let Some(time) = Attempt::avoided_for(outcome, now >= end) {
+            self.avoided().insert(home, now + time);
+        }
     }
 
     async fn submit_here(&self, key: &Bytes, attempt: &Attempt) -> CallOutcome {
@@ -761,7 +763,6 @@ const BEGUN_BEHIND_MAX: u64 = HlcTime::from_millis(Millis(25)).0;
 /// A home that has not replied to any request for so long may be down. Then it is checked often whether it has.
 const SILENCE_MIN: Duration = Duration::from_millis(50);
 const SILENCE_CHECK: Duration = Duration::from_millis(10);
-const AVOIDED_FOR: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 

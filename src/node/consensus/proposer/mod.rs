@@ -9,7 +9,7 @@ mod stats;
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -32,8 +32,6 @@ use super::routes::Routes;
 use crate::command::Limit;
 use crate::env::ComputeError;
 use crate::model::{HashedKey, HlcTime, Record, Version, lock};
-use crate::node::hedging::late_after;
-
 use crate::protocol::{
     Evaluated, HeldPromise, Lineage, Promise, Proposed, UpdateAction, UpdateOp, UpdatePlan,
     Updated, Updates,
@@ -51,6 +49,7 @@ struct Inner {
     keys: Mutex<HashMap<Bytes, Queue>>,
     reserved: Mutex<Reserved>,
     routes: Mutex<Routes>,
+    is_stopping: AtomicBool,
     large: LargeTurns,
     stats: ProposerStats,
 }
@@ -82,6 +81,7 @@ impl Proposer {
             keys: Mutex::default(),
             reserved: Mutex::default(),
             routes: Mutex::default(),
+            is_stopping: AtomicBool::new(false),
             large,
             stats: ProposerStats::default(),
         }))
@@ -594,8 +594,8 @@ impl Proposer {
         );
         if is_refusal && answer.ballot() == op.ballot() && !op.proposal().is_some_and(is_large) {
             let parts = &self.0.parts;
-            let slow = parts.hedging.slow_after(round.homes.tags());
-            round.end_soon(parts.env.clock.monotonic() + late_after(slow));
+            let now = parts.env.clock.monotonic();
+            round.end_soon(now + parts.hedging.wait_for_rest(round.homes.tags(), now));
         }
     }
 

@@ -15,6 +15,18 @@ use crate::node::ring_wait::wait_for_ring;
 use crate::protocol::UpdateOp;
 
 impl Proposer {
+    /// Sets whether this node is about to stop.
+    pub fn set_stopping(&self, is_stopping: bool) {
+        self.0.is_stopping.store(is_stopping, Ordering::Relaxed);
+    }
+
+    /// Whether this node proposes for others. If it has just started, it may not even know the ring. If it is about to stop,
+    /// gossip informs the others at different times, and they would not agree on the first home meanwhile.
+    #[must_use]
+    pub fn is_willing(&self, now: Instant) -> bool {
+        self.0.parts.replica.has_waited(now) && !self.0.is_stopping.load(Ordering::Relaxed)
+    }
+
     /// Which node is to propose the updates of a key that begin now.
     pub(in crate::node::consensus) fn route(&self, key: &[u8], now: Instant) -> Route {
         let key_hash = self.0.parts.hasher.hash(key);

@@ -1,0 +1,90 @@
+//! Updates of a contended key while its first home stops, returns or dies. All times are virtual.
+
+use quorate::command::Change;
+
+use super::*;
+
+/// Three nodes, and their numbers in the order of the key's preference list.
+fn ring() -> (Ring, [usize; 3]) {
+    let ring = Ring::new(3, 2, 2);
+    let homes = ring.view.homes(ring.key().partition);
+    let number = |place: usize| ring.nodes.iter().position(|node| node.tag == homes[place]);
+    let order = [0, 1, 2].map(|place| number(place).unwrap());
+    (ring, order)
+}
+
+/// Increments the key through two nodes while `events` runs. Returns how long the longest increment took after the first
+/// 200 ms, in which the nodes find out that the key is contended.
+async fn longest_during(
+    ring: &Ring,
+    nodes: [usize; 2],
+    events: impl Future<Output = ()>,
+) -> Duration {
+    let longest = std::sync::Mutex::new(Duration::ZERO);
+    let increment = async |node| {
+        loop {
+            let begun = SystemClock.monotonic();
+            let outcome = ring.run(node, Action::Update(Change::of("INCR key"))).await;
+            assert!(matches!(outcome, Outcome::Updated(_)), "{outcome:?}");
+            let mut longest = longest.lock().unwrap();
+            *longest = begun.elapsed().max(*longest);
+        }
+    };
+    let events = async {
+        wait(200).await;
+        *longest.lock().unwrap() = Duration::ZERO;
+        events.await;
+    };
+    tokio::select! { biased; () = events => {} () = increment(nodes[0]) => {} () = increment(nodes[1]) => {} }
+    longest.into_inner().unwrap()
+}
+
+async fn wait(ms: u64) {
+    tokio::time::sleep(Duration::from_millis(ms)).await;
+}
+
+/// The nodes that propose results in the next 100 ms.
+async fn proposers(ring: &Ring) -> Vec<usize> {
+    let accepts = |node: usize| {
+        let stats = ring.nodes[node].coordinator.updater().proposer().stats();
+        stats.accepts.load(Ordering::Relaxed)
+    };
+    let before = [0, 1, 2].map(accepts);
+    wait(100).await;
+    (0..3)
+        .filter(|node| accepts(*node) > before[*node])
+        .collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn all_nodes_leave_a_first_home_and_return_to_it_at_about_the_same_time() {
+    let (ring, [first, second, third]) = ring();
+    let proposer = ring.nodes[first].coordinator.updater().proposer();
+    let events = async {
+        for (is_stopping, expected) in [(false, first), (true, second), (false, first)] {
+            proposer.set_stopping(is_stopping);
+            wait(100).await;
+            assert_eq!(proposers(&ring).await, [expected], "{is_stopping}");
+        }
+    };
+    let longest = longest_during(&ring, [first, third], events).await;
+    assert!(longest < STALL_MAX, "{longest:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_next_home_replaces_a_proposer_that_has_died() {
+    let (ring, [first, second, third]) = ring();
+    let events = async {
+        let dead = &ring.nodes[first];
+        dead.tasks.stop();
+        for other in &ring.nodes {
+            ring.network.cut(other.tag, dead.tag);
+        }
+        wait(100).await;
+        assert_eq!(proposers(&ring).await, [second]);
+    };
+    let longest = longest_during(&ring, [second, third], events).await;
+    assert!(longest < STALL_MAX, "{longest:?}");
+}
+
+const STALL_MAX: Duration = Duration::from_millis(100);
