@@ -224,24 +224,19 @@ impl RingChanges {
             let news = encoded.as_deref().filter(|_| is_behind).map(ByteSlice::new);
             let mut operations = Operations::new(replica.frame_context(env.clock.wall()));
             operations.push(&Operation::Ring(news));
-            let called = call(
-                transport,
-                tag,
-                Lane::Bulk,
-                &operations,
-                deadline,
-                |response| {
-                    Ok(match response.answers.read()? {
-                        Answer::Ring(epoch, disk, missing, hints) => Some(RingProgress {
-                            epoch,
-                            disk,
-                            missing,
-                            hints,
-                        }),
-                        _ => None,
-                    })
-                },
-            );
+            // Requests wait until nodes act by the same epoch, so it does not travel with background work.
+            let lane = news.map_or(Lane::Bulk, |_| Lane::Foreground);
+            let called = call(transport, tag, lane, &operations, deadline, |response| {
+                Ok(match response.answers.read()? {
+                    Answer::Ring(epoch, disk, missing, hints) => Some(RingProgress {
+                        epoch,
+                        disk,
+                        missing,
+                        hints,
+                    }),
+                    _ => None,
+                })
+            });
             if let Ok(reply) = called {
                 calls.push((tag, reply));
             }
