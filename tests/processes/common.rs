@@ -24,7 +24,7 @@ pub(crate) const QUORATE: &str = env!("CARGO_BIN_EXE_quorate");
 pub(crate) const OTHER: &str = "QUORATE_TEST_PROGRAM";
 
 /// The environment variable with a program of the previous version, for tests of upgrades.
-const PREVIOUS: &str = "QUORATE_PREVIOUS_PROGRAM";
+pub(crate) const PREVIOUS: &str = "QUORATE_PREVIOUS_PROGRAM";
 
 /// Long enough for an unoptimised program on two busy cores.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);

@@ -18,8 +18,9 @@ pub(super) struct Work {
     begun: Instant,
     stop: AtomicBool,
     seed: u64,
-    /// Between two requests of one client.
-    pause: Duration,
+    /// Requests per second of all clients together.
+    rate: AtomicU64,
+    done: AtomicU64,
     counters: [Counter; COUNTERS],
     failures: Mutex<Vec<String>>,
 }
@@ -37,20 +38,7 @@ pub(super) struct Own {
     /// The number that each key holds. 0: none yet. `None`: a write failed, so it is not known.
     keys: Vec<Option<u64>>,
     /// When each request was sent, and its latency.
-    latencies: Vec<(Duration, Duration)>,
-}
-
-/// A part of the run.
-pub(super) struct Phase {
-    name: String,
-    from: Duration,
-    until: Duration,
-}
-
-impl Phase {
-    pub(super) const fn new(name: String, from: Duration, until: Duration) -> Self {
-        Self { name, from, until }
-    }
+    pub(super) latencies: Vec<(Duration, Duration)>,
 }
 
 impl Work {
@@ -61,10 +49,28 @@ impl Work {
             begun: SystemClock.monotonic(),
             stop: AtomicBool::new(false),
             seed,
-            pause: Duration::from_secs(CLIENTS as u64).div_f64(rate as f64),
+            rate: AtomicU64::new(rate),
+            done: AtomicU64::new(0),
             counters: Default::default(),
             failures: Mutex::default(),
         }
+    }
+
+    /// Measures how many requests per second the clients can make, and goes on with this percentage of them.
+    pub(super) fn set_load(&self, percent: u64) {
+        self.rate.store(u64::MAX, Ordering::Relaxed);
+        let (from, before) = (self.elapsed(), self.done.load(Ordering::Relaxed));
+        std::thread::park_timeout(SATURATED_FOR);
+        let done = u128::from(self.done.load(Ordering::Relaxed) - before);
+        let most = u64::try_from(done * 1_000 / (self.elapsed() - from).as_millis()).unwrap();
+        let rate = (most * percent / 100).max(1);
+        println!("saturation is at {most} requests per second, {percent} % are {rate}");
+        self.rate.store(rate, Ordering::Relaxed);
+    }
+
+    /// Between two requests of one client.
+    fn pause(&self) -> Duration {
+        Duration::from_secs(CLIENTS as u64).div_f64(self.rate.load(Ordering::Relaxed) as f64)
     }
 
     pub(super) fn elapsed(&self) -> Duration {
@@ -105,7 +111,7 @@ impl Work {
             keys: vec![Some(0); KEYS_OF_CLIENT],
             latencies: Vec::new(),
         };
-        let mut next = self.pause.mul_f64(rng.fraction());
+        let mut next = self.pause().mul_f64(rng.fraction());
         while !self.stop.load(Ordering::Relaxed) {
             std::thread::park_timeout(next.saturating_sub(self.elapsed()));
             let from = self.elapsed();
@@ -119,7 +125,8 @@ impl Work {
             }
             let until = self.elapsed();
             own.latencies.push((from, until - from));
-            next = (next + self.pause).max(until);
+            self.done.fetch_add(1, Ordering::Relaxed);
+            next = (next + self.pause()).max(until);
         }
         own
     }
@@ -250,32 +257,9 @@ fn text(number: u64) -> String {
     format!("{number}:{:x<200}", "")
 }
 
-/// Prints the latencies in each phase.
-pub(super) fn report(clients: &[Own], phases: &[Phase]) {
-    let all = || clients.iter().flat_map(|own| &own.latencies);
-    println!("{} requests", all().count());
-    for Phase { name, from, until } in phases {
-        let within = all().filter(|(sent, _)| (*from..*until).contains(sent));
-        let mut took: Vec<Duration> = within.map(|(_, took)| *took).collect();
-        took.sort_unstable();
-        let at = |per_mille: usize| {
-            let place = (took.len() * per_mille / 1_000).min(took.len().saturating_sub(1));
-            took.get(place).map_or(0.0, Duration::as_secs_f64) * 1_000.0
-        };
-        println!(
-            "{:7.1} s to {:7.1} s: {:7} requests, p50 {:6.2} ms, p99 {:6.2} ms, longest {:6.1} ms: {name}",
-            from.as_secs_f64(),
-            until.as_secs_f64(),
-            took.len(),
-            at(500),
-            at(990),
-            at(1_000),
-        );
-    }
-}
-
 const CLIENTS: usize = 50;
 const KEYS_OF_CLIENT: usize = 1_000;
 const COUNTERS: usize = 4;
+const SATURATED_FOR: Duration = Duration::from_secs(5);
 /// In seconds.
 const SLOW: f64 = 0.1;

@@ -2,7 +2,9 @@
 //! several at once. Meanwhile clients compare what they read with what they wrote. See tests/README.md.
 
 mod clients;
+mod report;
 
+use std::cmp::Ordering;
 use std::time::Duration;
 
 use quorate::env::{Clock, SeededRng, SystemClock};
@@ -10,10 +12,10 @@ use quorate::front::admin::{AdminReply, AdminRequest};
 use quorate::front::doctor::Severity;
 use quorate::node::status::{NodeRow, NodeState, RingStatus};
 
-use self::clients::{Phase, Work};
+use self::clients::Work;
+use self::report::Step;
 use crate::checker::check_linearizable;
-use crate::common::{Cluster, OTHER, PATIENCE, eventually, json};
-
+use crate::common::{Cluster, OTHER, PATIENCE, PREVIOUS, eventually, json};
 use crate::takeover::take_over;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -78,9 +80,25 @@ struct Ring {
     /// The node that gets the request for the present change.
     asker: usize,
     request: Vec<String>,
+    made: Vec<Change>,
 }
 
 impl Ring {
+    /// Three nodes that hold all of their data.
+    fn start(settings: &[&str], seed: u64) -> Self {
+        let ring = Self {
+            cluster: Cluster::start(3, settings),
+            rng: SeededRng::from_seed(seed),
+            members: (0..3).collect(),
+            left: Vec::new(),
+            asker: 0,
+            request: Vec::new(),
+            made: Vec::new(),
+        };
+        ring.settle();
+        ring
+    }
+
     fn below(&self, end: usize) -> usize {
         usize::try_from(self.rng.next_u64() % end as u64).unwrap()
     }
@@ -95,20 +113,66 @@ impl Ring {
         others[self.below(others.len())]
     }
 
+    /// One of the possible changes that were made least often, so that a long run has all of them.
     fn next(&self) -> Change {
         let only = std::env::var("QUORATE_CHANGES_ONLY").unwrap_or_default();
-        let is_wanted =
-            |change: &&Change| only.is_empty() || only.contains(&format!("{change:?},"));
-        let wanted: Vec<&Change> = Change::ALL.iter().filter(is_wanted).collect();
-        loop {
-            let change = *wanted[self.below(wanted.len())];
-            let (before, joining) = (self.members.len(), change.joining());
-            let is_possible = before + joining <= MEMBERS_MAX
-                && before + joining >= MEMBERS_MIN + change.leaving();
-            if is_possible {
-                return change;
-            }
+        let is_possible = |change: &Change| {
+            let most = self.members.len() + change.joining();
+            (only.is_empty() || only.split(',').any(|name| name == format!("{change:?}")))
+                && (MEMBERS_MIN + change.leaving()..=MEMBERS_MAX).contains(&most)
+        };
+        let count = |change: &Change| self.made.iter().filter(|made| *made == change).count();
+        let possible = Change::ALL.into_iter().filter(is_possible);
+        possible
+            .min_by_key(|change| (count(change), self.rng.next_u64()))
+            .unwrap()
+    }
+
+    /// Makes the next change after a quiet time.
+    fn step(&mut self, work: &Work) -> Step {
+        let quiet = work.elapsed();
+        std::thread::park_timeout(QUIET);
+        let change = self.next();
+        let is_disturbed =
+            change.moves() && self.rng.next_u64() % 100 < variable("KILLS").unwrap_or(50);
+        let mut kind = format!(
+            "{change:?}{}",
+            if is_disturbed { " and a kill" } else { "" }
+        );
+        let (from, previous) = (work.elapsed(), self.with_previous_version());
+        println!("{:7.1} s: {kind}, {:?}", from.as_secs_f64(), self.members);
+        self.make(change, is_disturbed);
+        self.made.push(change);
+        let during = from..work.elapsed();
+        if is_disturbed {
+            self.check_reports();
         }
+        if matches!(change, Change::Restart | Change::TakeOver) {
+            kind += match self.with_previous_version().cmp(&previous) {
+                Ordering::Less => ", an upgrade",
+                Ordering::Equal => "",
+                Ordering::Greater => ", a downgrade",
+            };
+        }
+        Step {
+            kind,
+            before: quiet..from,
+            during,
+            members: self.members.len(),
+        }
+    }
+
+    /// How many members run the program of the previous version.
+    fn with_previous_version(&self) -> usize {
+        let Some(previous) = std::env::var_os(PREVIOUS) else {
+            return 0;
+        };
+        let previous = std::fs::canonicalize(previous).unwrap();
+        let program = |member: &usize| {
+            std::fs::read_link(format!("/proc/{}/exe", self.cluster.nodes[*member].pid)).ok()
+        };
+        let programs = self.members.iter().filter_map(program);
+        programs.filter(|program| *program == previous).count()
     }
 
     /// Makes a change, and waits until it is complete. With `is_disturbed`, a node that takes part is killed meanwhile.
@@ -318,43 +382,18 @@ fn a_ring_that_changes_all_the_time_fails_no_request_and_loses_nothing() {
         None => &["request_timeout=10s"],
         Some(_) => &[],
     };
-    let mut ring = Ring {
-        cluster: Cluster::start(3, settings),
-        rng: SeededRng::from_seed(seed),
-        members: (0..3).collect(),
-        left: Vec::new(),
-        asker: 0,
-        request: Vec::new(),
-    };
-    ring.settle();
+    let mut ring = Ring::start(settings, seed);
     let addresses = [0, 1].map(|node| ring.cluster.nodes[node].resp.clone());
     let work = Work::new(variable("RATE").unwrap_or(1_000), seed);
-    let mut phases = Vec::new();
+    let mut steps = Vec::new();
     let clients = std::thread::scope(|scope| {
         let clients = work.start(scope, &addresses);
         let stop = work.stop_on_drop();
+        if let Some(percent) = variable("LOAD") {
+            work.set_load(percent);
+        }
         while work.elapsed() < duration {
-            let from = work.elapsed();
-            std::thread::park_timeout(QUIET);
-            phases.push(Phase::new("quiet".to_owned(), from, work.elapsed()));
-            let change = ring.next();
-            let is_disturbed =
-                change.moves() && ring.rng.next_u64() % 100 < variable("KILLS").unwrap_or(50);
-            let name = format!(
-                "{change:?}{}",
-                if is_disturbed { " and a kill" } else { "" }
-            );
-            println!(
-                "{:7.1} s: {name}, {:?}",
-                work.elapsed().as_secs_f64(),
-                ring.members
-            );
-            let from = work.elapsed();
-            ring.make(change, is_disturbed);
-            phases.push(Phase::new(name, from, work.elapsed()));
-            if is_disturbed {
-                ring.check_reports();
-            }
+            steps.push(ring.step(&work));
         }
         drop(stop);
         clients
@@ -362,7 +401,7 @@ fn a_ring_that_changes_all_the_time_fails_no_request_and_loses_nothing() {
             .map(|client| client.join().unwrap())
             .collect::<Vec<_>>()
     });
-    clients::report(&clients, &phases);
+    report::print(&clients, &steps);
     ring.agree();
     for member in &ring.members {
         work.check_keys(&clients, &ring.cluster.nodes[*member].resp);
