@@ -2,6 +2,7 @@
 //! several at once. Meanwhile clients compare what they read with what they wrote. See tests/README.md.
 
 mod clients;
+mod kills;
 mod report;
 
 use std::cmp::Ordering;

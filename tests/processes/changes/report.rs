@@ -45,8 +45,8 @@ pub(super) fn print(clients: &[Own], steps: &[Step]) {
 }
 
 fn print_row(clients: &[Own], steps: &[&Step], first: &str, kind: &str) {
-    let before = latencies(clients, steps.iter().map(|step| &step.before));
-    let during = latencies(clients, steps.iter().map(|step| &step.during));
+    let before = latencies(clients, steps.iter().map(|step| step.before.clone()));
+    let during = latencies(clients, steps.iter().map(|step| step.during.clone()));
     let time: Duration = steps
         .iter()
         .map(|step| step.during.end - step.during.start)
@@ -68,10 +68,7 @@ fn print_row(clients: &[Own], steps: &[&Step], first: &str, kind: &str) {
 }
 
 /// Those of the requests that were sent at these times, in rising order.
-fn latencies<'a>(
-    clients: &[Own],
-    times: impl Iterator<Item = &'a Range<Duration>>,
-) -> Vec<Duration> {
+fn latencies(clients: &[Own], times: impl Iterator<Item = Range<Duration>>) -> Vec<Duration> {
     let mut all = Vec::new();
     for time in times {
         for Own { latencies, .. } in clients {
