@@ -261,7 +261,9 @@ impl Proposer {
             .map(|waiting| (waiting.updates, waiting.reply_to))
             .unzip();
         let own = parts.replica.writer(parts.writer);
-        let is_own = updates.iter().all(|of| of.id.coordinator == own);
+        let is_own = updates
+            .iter()
+            .all(|of| of.id.coordinator.of_plain_writes() == own);
         let mut round = Round {
             key,
             homes,
