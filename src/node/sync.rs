@@ -99,6 +99,38 @@ struct Progress {
     of_others: BTreeMap<PartitionId, Vec<NodeTag>>,
 }
 
+impl Progress {
+    /// All nodes that may have to be copied from.
+    fn sources(&self) -> BTreeSet<NodeTag> {
+        let others = self.homes.values().flat_map(|copying| &copying.others);
+        others.chain(&self.holders).copied().collect()
+    }
+
+    /// The partitions to request from each source in the next round.
+    fn wanted(
+        &self,
+        sources: &BTreeSet<NodeTag>,
+        rounds: &CopyRounds,
+    ) -> BTreeMap<NodeTag, Vec<PartitionId>> {
+        let mut wanted: BTreeMap<NodeTag, Vec<PartitionId>> = BTreeMap::new();
+        let mut room: usize = sources.iter().map(|&of| rounds.partitions_max(of)).sum();
+        for (&partition, copying) in &self.homes {
+            for home in copying.missing(&self.holders) {
+                let partitions = wanted.entry(home).or_default();
+                if partitions.len() < rounds.partitions_max(home) {
+                    partitions.push(partition);
+                    room = room.saturating_sub(1);
+                }
+            }
+            // There are hundreds of rounds, and thousands of partitions.
+            if room == 0 {
+                break;
+            }
+        }
+        wanted
+    }
+}
+
 /// The progress of one partition.
 #[derive(Debug, Default)]
 struct Copying {
@@ -297,24 +329,23 @@ impl SyncTask {
             copying.is_next =
                 view.is_other(partition, self.self_tag) && view.phase() == Phase::Copying;
         }
-        self.conclude(progress);
+        self.conclude(progress, progress.homes.keys().copied().collect());
     }
 
-    /// Marks the partitions as complete that have been copied.
-    fn conclude(&self, progress: &mut Progress) {
-        let n = self.n;
-        let holders = &progress.holders;
-        progress.homes.retain(|&partition, copying| {
-            let is_done = copying.is_done(n, holders);
-            if is_done {
+    /// Marks those of these partitions as complete that have been copied.
+    fn conclude(&self, progress: &mut Progress, partitions: BTreeSet<PartitionId>) {
+        for partition in partitions {
+            if let Some(copying) = progress.homes.get(&partition)
+                && copying.is_done(self.n, &progress.holders)
+            {
                 if !copying.others.is_empty() && copying.complete.is_empty() {
                     debug!(partition = partition.0, "no other home was complete either");
                 }
                 let wall = self.env.clock.wall();
                 self.replica.set_complete(partition, true, wall);
+                progress.homes.remove(&partition);
             }
-            !is_done
-        });
+        }
         self.replica.set_copying(!progress.homes.is_empty());
     }
 
@@ -322,16 +353,10 @@ impl SyncTask {
     async fn copy(&self, progress: &mut Progress) {
         let clock = &self.env.clock;
         let mut rounds = CopyRounds::new((self.frames_served)(), clock.monotonic());
+        let sources = progress.sources();
         loop {
-            let mut wanted: BTreeMap<NodeTag, Vec<PartitionId>> = BTreeMap::new();
-            for (&partition, copying) in &progress.homes {
-                for home in copying.missing(&progress.holders) {
-                    let partitions = wanted.entry(home).or_default();
-                    if partitions.len() < rounds.partitions_max(home) {
-                        partitions.push(partition);
-                    }
-                }
-            }
+            let wanted = progress.wanted(&sources, &rounds);
+            let requested = wanted.values().flatten().copied().collect();
             let (mut has_moved, mut bytes) = (false, 0);
             for sources in Vec::from_iter(wanted).chunks(rounds.sources_max()) {
                 let calls = sources.iter().filter_map(|(home, partitions)| {
@@ -349,7 +374,7 @@ impl SyncTask {
                     }
                 }
             }
-            self.conclude(progress);
+            self.conclude(progress, requested);
             let now = clock.monotonic();
             rounds.on_round_end((self.frames_served)(), now);
             sleep_until(self.transfers.on_received(bytes, now)).await;
