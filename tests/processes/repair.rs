@@ -18,13 +18,6 @@ fn status(cluster: &Cluster, node: usize) -> Option<serde_json::Value> {
     ])
 }
 
-/// The sum of a figure over all nodes. `None`: one of them does not reply.
-fn sum(cluster: &Cluster, field: &str) -> Option<u64> {
-    (0..3)
-        .map(|node| status(cluster, node)?[field].as_u64())
-        .sum()
-}
-
 /// Whether every node agrees with every other in all partitions.
 fn is_agreed(cluster: &Cluster) -> bool {
     (0..3).all(|node| {
@@ -44,59 +37,100 @@ enum Absence {
 }
 
 #[test]
-fn a_home_that_was_unreachable_is_repaired_without_hints_and_reads() {
-    for absence in [Absence::Stopped, Absence::Killed, Absence::KilledAndEmptied] {
-        let mut cluster = Cluster::start(3, &["hint_max_bytes=0"]);
-        let mut writer = cluster.connect(0);
-        let key = |number: u64| format!("key:{number}");
-        for number in 0..1_000 {
-            let () = writer.set(key(number), "before").unwrap();
+fn a_home_that_was_stopped_is_repaired_without_hints_and_reads() {
+    is_repaired(Absence::Stopped);
+}
+
+#[test]
+fn a_home_that_was_killed_is_repaired_without_hints_and_reads() {
+    is_repaired(Absence::Killed);
+}
+
+#[test]
+fn a_home_that_was_emptied_is_repaired_without_hints_and_reads() {
+    is_repaired(Absence::KilledAndEmptied);
+}
+
+fn is_repaired(absence: Absence) {
+    let mut cluster = Cluster::start(3, &["hint_max_bytes=0"]);
+    let mut writer = cluster.connect(0);
+    let key = |number: u64| format!("key:{number}");
+    for number in 0..1_000 {
+        let () = writer.set(key(number), "before").unwrap();
+    }
+    eventually("all agree", PATIENCE, || {
+        (0..3).all(|node| cluster.metric(node, "quorate_store_keys") == Some(1_000))
+            && is_agreed(&cluster)
+    });
+    let before = counts(&cluster);
+    let pid = cluster.nodes[2].pid;
+    match absence {
+        Absence::Stopped => signal(pid, "-STOP"),
+        _ => cluster.kill(2),
+    }
+    eventually("its death is seen", PATIENCE, || {
+        (0..2).all(|node| cluster.reachable(node) == [true, true, false])
+    });
+    for number in 500..2_000 {
+        let () = writer.set(key(number), number).unwrap();
+    }
+    for number in 0..500 {
+        let existed: u64 = writer.del(key(number)).unwrap();
+        assert_eq!(existed, 1);
+    }
+    let data = cluster.nodes[2].config.parent().unwrap().join("data");
+    match absence {
+        Absence::Stopped => signal(pid, "-CONT"),
+        Absence::Killed => cluster.restart(2),
+        Absence::KilledAndEmptied => {
+            std::fs::remove_dir_all(data).unwrap();
+            cluster.restart(2);
         }
-        eventually("all agree", PATIENCE, || is_agreed(&cluster));
-        let pid = cluster.nodes[2].pid;
-        match absence {
-            Absence::Stopped => signal(pid, "-STOP"),
-            _ => cluster.kill(2),
-        }
-        eventually("its death is seen", PATIENCE, || {
-            (0..2).all(|node| cluster.reachable(node) == [true, true, false])
-        });
-        for number in 500..2_000 {
-            let () = writer.set(key(number), number).unwrap();
-        }
-        for number in 0..500 {
-            let existed: u64 = writer.del(key(number)).unwrap();
-            assert_eq!(existed, 1);
-        }
-        let data = cluster.nodes[2].config.parent().unwrap().join("data");
-        match absence {
-            Absence::Stopped => signal(pid, "-CONT"),
-            Absence::Killed => cluster.restart(2),
-            Absence::KilledAndEmptied => {
-                std::fs::remove_dir_all(data).unwrap();
-                cluster.restart(2);
-            }
-        }
-        if absence == Absence::Stopped {
-            // Unoptimised and with other tests running, it takes a while to repair 2,000 records.
-            eventually("all differences are repaired", 3 * PATIENCE, || {
-                sum(&cluster, "fixed") >= Some(2_000)
-            });
-            // Only here: a node that restarts without its data syncs everything, and leaves no differences.
-            // On a busy machine a few sessions time out, and the next ones find the same differences again.
-            let differences = sum(&cluster, "differences").unwrap();
-            assert!((2_000..2_500).contains(&differences), "{differences}");
-        }
-        eventually("it holds what the others hold", PATIENCE, || {
-            cluster.metric(2, "quorate_store_keys") == Some(1_500) && is_agreed(&cluster)
-        });
-        let mut reader = cluster.connect(2);
-        let set = ["LEVEL", "READ", "one"];
-        let () = redis::cmd("QUORATE").arg(&set).query(&mut reader).unwrap();
-        for number in 0..2_000 {
-            let read: Option<u64> = reader.get(key(number)).unwrap();
-            assert_eq!(read, (number >= 500).then_some(number), "{absence:?}");
-        }
+    }
+    // Unoptimised and with other tests running, it takes a while to repair 2,000 records.
+    eventually("it holds what the others hold", 3 * PATIENCE, || {
+        cluster.metric(2, "quorate_store_keys") == Some(1_500) && is_agreed(&cluster)
+    });
+    // Only here: a node that restarts without its data syncs everything, and leaves no differences.
+    if absence == Absence::Stopped {
+        each_was_repaired_once(before, counts(&cluster));
+    }
+    let mut reader = cluster.connect(2);
+    let set = ["LEVEL", "READ", "one"];
+    let () = redis::cmd("QUORATE").arg(&set).query(&mut reader).unwrap();
+    for number in 0..2_000 {
+        let read: Option<u64> = reader.get(key(number)).unwrap();
+        assert_eq!(read, (number >= 500).then_some(number), "{absence:?}");
+    }
+}
+
+/// Records repaired, differences found, failed sessions, and the sessions that other nodes than the first have begun.
+fn counts(cluster: &Cluster) -> [u64; 4] {
+    let reports = [0, 1, 2].map(|node| status(cluster, node).unwrap());
+    let sum = |from: usize, field: &str| -> u64 {
+        let counts = reports[from..].iter().map(|report| &report[field]);
+        counts.map(|count| count.as_u64().unwrap()).sum()
+    };
+    [
+        sum(0, "fixed"),
+        sum(0, "differences"),
+        sum(0, "failed"),
+        sum(1, "sessions"),
+    ]
+}
+
+/// Checks the counters after 2,000 records were repaired.
+fn each_was_repaired_once(before: [u64; 4], after: [u64; 4]) {
+    let since = std::array::from_fn(|index| after[index] - before[index]);
+    let [fixed, differences, failed, of_others] = since;
+    assert!(fixed <= 2_000 && differences >= 2_000, "{since:?}");
+    // A session that fails may have repaired records that nobody counts, and the next one finds the rest again.
+    if failed == 0 {
+        assert_eq!(fixed, 2_000, "{since:?}");
+    }
+    // If the first node needs more than six epochs, the others begin as well, and find some of the same differences.
+    if failed == 0 && of_others == 0 {
+        assert_eq!(differences, 2_000);
     }
 }
 

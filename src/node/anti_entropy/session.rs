@@ -65,8 +65,9 @@ enum Got {
     Symbols(u64, Vec<CodedSymbol>),
     States(Vec<Item>, bool),
     Records(u32, Vec<u8>),
-    /// Whether the record was newer than the peer's.
-    Written(bool),
+    /// The peer holds the record now. Before, it held one with this stamp.
+    Applied(Option<Stamp>),
+    Superseded,
     Refused(Refusal),
 }
 
@@ -179,9 +180,9 @@ impl AntiEntropy {
                 if is_full {
                     break;
                 }
-                let count = self.push_move(next, &mut operations);
+                let stamps = self.push_move(next, &mut operations);
                 fetches += usize::from(next.way != Way::Push);
-                requested.extend((0..count).map(|_| *next));
+                requested.extend(stamps.into_iter().map(|sent| (*next, sent)));
                 moves.pop_front();
             }
             if requested.is_empty() {
@@ -194,7 +195,7 @@ impl AntiEntropy {
             }
             // Keys that one side holds and the other has evicted.
             let (mut fixed, mut evicted) = (0, Vec::new());
-            for (requested, answer) in requested.into_iter().zip(answers) {
+            for ((requested, sent), answer) in requested.into_iter().zip(answers) {
                 match answer {
                     Got::Records(0, _) if requested.way == Way::Compare => moves.push_back(Move {
                         way: Way::Push,
@@ -210,8 +211,9 @@ impl AntiEntropy {
                             });
                         }
                     }
-                    Got::Written(true) => fixed += 1,
-                    Got::Written(false) => {
+                    // Another home may have sent the same record since the comparison.
+                    Got::Applied(prior) => fixed += u64::from(prior != sent),
+                    Got::Superseded => {
                         let Move {
                             partition, hash, ..
                         } = requested;
@@ -233,8 +235,8 @@ impl AntiEntropy {
         Ok(())
     }
 
-    /// Adds the operations for one transfer. Returns how many.
-    fn push_move(&self, next: &Move, operations: &mut Operations) -> usize {
+    /// Adds the operations for one transfer. Returns, for each, the stamp of the record that it sends.
+    fn push_move(&self, next: &Move, operations: &mut Operations) -> Vec<Option<Stamp>> {
         let Move {
             partition,
             hash,
@@ -242,12 +244,12 @@ impl AntiEntropy {
         } = *next;
         let store = &self.parts.store;
         if way == Way::Push {
-            let mut count = 0;
+            let mut stamps = Vec::new();
             store.find(partition, hash, |key, record| {
+                stamps.push(Some(record.stamp()));
                 operations.push(&Operation::Write(ByteSlice::new(key), record.into()));
-                count += 1;
             });
-            return count;
+            return stamps;
         }
         let mut held: Option<Stamp> = None;
         if way == Way::Compare {
@@ -258,7 +260,7 @@ impl AntiEntropy {
             });
         }
         operations.push(&Operation::Fetch(partition, hash, held));
-        1
+        vec![None]
     }
 
     /// Stores records of a peer. Returns how many of them were newer. Adds the keys that this node has evicted.
@@ -441,8 +443,8 @@ fn read(response: &mut Response<'_>) -> Result<Got, FrameError> {
             )
         }
         Answer::Page(count, records, _) => Got::Records(count, records.to_vec()),
-        Answer::Applied(_) => Got::Written(true),
-        Answer::Superseded(_) => Got::Written(false),
+        Answer::Applied(prior) => Got::Applied(prior.stamp),
+        Answer::Superseded(_) => Got::Superseded,
         Answer::Refused(refusal) => Got::Refused(refusal),
         _ => {
             warn!("unexpected answer from a peer to a repair request");
