@@ -45,7 +45,7 @@ fn python_frameworks_run_unchanged() {
             "no Python libraries: run tests/clients/install",
         );
     };
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start_for_load(3, &[]);
     let running = start(&python, "frameworks.py", &host_and_port(&cluster));
     let output = running.wait_with_output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);

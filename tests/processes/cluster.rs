@@ -43,7 +43,7 @@ fn a_value_written_through_one_node_is_read_through_the_others() {
 #[test]
 fn killing_a_node_fails_no_request_and_it_comes_back() {
     // A long timeout, so that requests do not fail because the machine is busy with other tests.
-    let mut cluster = Cluster::start(3, &["request_timeout=10s"]);
+    let mut cluster = Cluster::start_for_load(3, &["request_timeout=10s"]);
     let stop = AtomicBool::new(false);
     let requests = AtomicU64::new(0);
     std::thread::scope(|scope| {

@@ -8,8 +8,8 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::parent_id;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
+use std::sync::{Arc, Condvar, Mutex};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
@@ -36,6 +36,8 @@ pub(crate) struct Cluster {
     dir: TempDir,
     pub(crate) nodes: Vec<Node>,
     restarted: Vec<Child>,
+    /// See [`Self::start_for_load`].
+    permits: Vec<Permit>,
 }
 
 #[derive(Debug, Clone)]
@@ -57,6 +59,18 @@ impl Cluster {
             }
         }
         panic!("no cluster after five attempts");
+    }
+
+    /// The same for a test that keeps processors busy for seconds: only one such test per processor runs at a time.
+    /// A test must not have two of these clusters at once, because the second may wait for the first.
+    pub(crate) fn start_for_load(nodes: u16, settings: &[&str]) -> Self {
+        static STARTED: Gate = Gate::new();
+        static LOADED: Gate = Gate::new();
+        // A start mostly waits, so the next two clusters start in advance. Not more: idle nodes need some time too.
+        let started = STARTED.enter(processors() + 2);
+        let mut cluster = Self::start(nodes, settings);
+        cluster.permits = vec![started, LOADED.enter(processors())];
+        cluster
     }
 
     fn try_start(nodes: u16, settings: &[&str]) -> Option<Self> {
@@ -99,6 +113,7 @@ impl Cluster {
             dir,
             nodes,
             restarted: Vec::new(),
+            permits: Vec::new(),
         })
     }
 
@@ -289,15 +304,14 @@ impl Cluster {
         (last - usize::from(count)..last).for_each(|node| self.restart_with(node, variables));
     }
 
-    /// Which nodes a node can reach, from `ring status --json`.
+    /// Which nodes a node can reach. Empty while it does not reply.
     pub(crate) fn reachable(&self, seen_by: usize) -> Vec<bool> {
-        let status = self.ring_status(seen_by);
-        // Empty while the node does not reply.
-        let nodes = status["nodes"].as_array().cloned().unwrap_or_default();
-        nodes
-            .iter()
-            .map(|node| node["reachable"].as_bool().unwrap())
-            .collect()
+        match self.request(seen_by, &AdminRequest::RingStatus) {
+            Some(AdminReply::RingStatus(ring)) => {
+                ring.nodes.iter().map(|node| node.reachable).collect()
+            }
+            _ => Vec::new(),
+        }
     }
 
     pub(crate) fn ring_status(&self, seen_by: usize) -> serde_json::Value {
@@ -340,10 +354,52 @@ impl Drop for Cluster {
         if std::thread::panicking() {
             self.print_logs();
         }
+        // To stop the nodes is no load.
+        self.permits.clear();
         if self.dev.try_wait().unwrap().is_none() {
             self.stop();
         }
     }
+}
+
+/// A semaphore that lets tests in in the order of their arrival.
+struct Gate {
+    /// How many tests have arrived, and how many have left.
+    counts: Mutex<(usize, usize)>,
+    has_room: Condvar,
+}
+
+/// Leaves its [`Gate`] when dropped.
+struct Permit(&'static Gate);
+
+impl Gate {
+    const fn new() -> Self {
+        Self {
+            counts: Mutex::new((0, 0)),
+            has_room: Condvar::new(),
+        }
+    }
+
+    /// Waits until fewer than `inside_max` of the earlier tests are left. They have deadlines of their own.
+    fn enter(&'static self, inside_max: usize) -> Permit {
+        let mut counts = self.counts.lock().unwrap();
+        let earlier = counts.0;
+        counts.0 += 1;
+        let is_full = |(_, left): &mut (usize, usize)| earlier >= *left + inside_max;
+        drop(self.has_room.wait_while(counts, is_full).unwrap());
+        Permit(self)
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.0.counts.lock().unwrap().1 += 1;
+        self.0.has_room.notify_all();
+    }
+}
+
+pub(crate) fn processors() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
 }
 
 pub(crate) fn connect(addr: &str) -> redis::Connection {
@@ -408,16 +464,22 @@ pub(crate) fn eventually(
     mut is_true: impl FnMut() -> bool,
 ) -> Duration {
     let start = SystemClock.monotonic();
-    while !is_true() {
+    loop {
+        let checked_at = SystemClock.monotonic();
+        if is_true() {
+            return start.elapsed();
+        }
         assert!(
             start.elapsed() < deadline,
             "not within {deadline:?}: {what}"
         );
-        // This is only the polling interval.
-        std::thread::park_timeout(Duration::from_millis(20));
+        // A check that starts processes must not take the processors from the nodes.
+        std::thread::park_timeout((4 * checked_at.elapsed()).clamp(POLL_MIN, POLL_MAX));
     }
-    start.elapsed()
 }
+
+const POLL_MIN: Duration = Duration::from_millis(20);
+const POLL_MAX: Duration = Duration::from_millis(250);
 
 /// The first of `nodes` free ports whose counterparts 100 and 200 above are free as well. No port is returned twice:
 /// the ports of a killed node look free, but the node needs them again when it restarts.
@@ -431,15 +493,13 @@ pub(crate) fn free_ports(nodes: u16) -> u16 {
         })
     };
     assert!(nodes <= NODES_MAX, "too many nodes for one cluster");
-    // Below the ephemeral port range of the system. Parallel test programs begin at different ports.
-    let start = 12_000 + u16::try_from(std::process::id() % 30).unwrap() * 500;
-    let port = |number: u16| {
-        let (block, place) = (number / CLUSTERS_OF_BLOCK, number % CLUSTERS_OF_BLOCK);
-        start + block * 300 + place * NODES_MAX
-    };
+    // Parallel test programs begin at different ports.
+    let first = u16::try_from(std::process::id() % u32::from(BLOCKS)).unwrap();
     loop {
-        let port = port(NEXT.fetch_add(1, Ordering::Relaxed));
-        assert!(port < PORT_MAX, "no free ports are left for this program");
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        let (block, place) = (number / CLUSTERS_OF_BLOCK, number % CLUSTERS_OF_BLOCK);
+        assert!(block < BLOCKS, "no free ports are left for this program");
+        let port = PORT_MIN + (first + block) % BLOCKS * 300 + place * NODES_MAX;
         if is_free(port) {
             return port;
         }
@@ -450,8 +510,9 @@ pub(crate) fn free_ports(nodes: u16) -> u16 {
 const NODES_MAX: u16 = 10;
 /// How many clusters fit in a block of 300 ports. Each needs ten ports, and those 100 and 200 above.
 const CLUSTERS_OF_BLOCK: u16 = 100 / NODES_MAX;
-/// The start of the ephemeral port range of Linux, less one block.
-const PORT_MAX: u16 = 32_768 - 300;
+const PORT_MIN: u16 = 12_000;
+/// How many blocks fit below the ephemeral port range of Linux.
+const BLOCKS: u16 = (32_768 - PORT_MIN) / 300;
 
 /// Creates a certificate authority and certificates in a directory, with the program itself.
 pub(crate) fn certificates(dir: &Path, cluster: &str, nodes: &[&str]) {

@@ -206,7 +206,7 @@ impl Drop for StopOnDrop<'_> {
 }
 
 fn holds_under_faults(level: &str, check: Check) {
-    let mut cluster = Cluster::start(3, &[&format!("resp_level={level}")]);
+    let mut cluster = Cluster::start_for_load(3, &[&format!("resp_level={level}")]);
     (0..3).for_each(|node| until_complete(&cluster, node));
     let history = History::default();
     let stop = AtomicBool::new(false);

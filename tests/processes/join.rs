@@ -6,7 +6,7 @@ use crate::common::{Cluster, PATIENCE, eventually};
 /// it as complete.
 #[test]
 fn no_key_is_lost_when_three_nodes_join_three_at_once() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start_for_load(3, &[]);
     let mut connection = cluster.connect(0);
     let mut pipeline = redis::pipe();
     (0..KEYS).for_each(|key| _ = pipeline.set(format!("key:{key}"), key).ignore());

@@ -53,6 +53,8 @@ mod sequences;
 mod sloppy;
 #[cfg(test)]
 mod takeover;
+#[cfg(all(test, target_os = "linux"))]
+mod threads;
 #[cfg(test)]
 mod transactions;
 #[cfg(test)]

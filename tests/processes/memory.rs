@@ -94,7 +94,7 @@ fn a_full_node_stays_within_its_limit_and_serves_on() {
 
 #[test]
 fn full_nodes_evict_the_same_keys_and_take_every_write() {
-    let cluster = Cluster::start(3, &["max_memory=96MiB"]);
+    let cluster = Cluster::start_for_load(3, &["max_memory=96MiB"]);
     let mut connection = cluster.connect(0);
     for key in 0..300 {
         let mut pipeline = redis::pipe();
@@ -145,7 +145,7 @@ fn full_nodes_evict_the_same_keys_and_take_every_write() {
 /// read their replies, and with hints for a node that is down.
 #[test]
 fn the_uses_of_memory_add_up_to_the_resident_size() {
-    let cluster = Cluster::start(4, &[]);
+    let cluster = Cluster::start_for_load(4, &[]);
     let used = |cluster: &Cluster, kind: &str| {
         let name = format!("quorate_memory_bytes{{kind=\"{kind}\"}}");
         cluster.metric(0, &name).unwrap()
@@ -205,7 +205,7 @@ fn the_uses_of_memory_add_up_to_the_resident_size() {
 /// hundred clients that read nothing took a node with 256 MiB to 1.3 GiB.
 #[test]
 fn clients_that_read_nothing_do_not_take_the_memory_of_a_node() {
-    let cluster = Cluster::start(3, &["max_memory=128MiB"]);
+    let cluster = Cluster::start_for_load(3, &["max_memory=128MiB"]);
     let limit = cluster.metric(0, "quorate_memory_limit_bytes").unwrap();
     // Copies differ while they are written, and while they are evicted.
     let written = AtomicUsize::new(0);
@@ -251,7 +251,7 @@ fn clients_that_read_nothing_do_not_take_the_memory_of_a_node() {
 
 #[test]
 fn a_node_that_restarts_with_less_memory_keeps_the_useful_records() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start_for_load(3, &[]);
     let mut connection = cluster.connect(0);
     let is_useful = |key: &u32| key.is_multiple_of(20);
     for key in 0..6_000 {

@@ -22,7 +22,7 @@ fn root(path: &str) -> String {
 
 #[test]
 fn nodes_are_restarted_in_turn_without_a_failed_request() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start_for_load(3, &[]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
     for node in 0..3 {
         let others = (0..3).filter(|other| *other != node);

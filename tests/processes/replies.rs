@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use quorate::resp::decode;
 use tempfile::TempDir;
 
-use crate::common::{Cluster, PATIENCE, eventually, skipped};
+use crate::common::{Cluster, PATIENCE, eventually, free_ports, skipped};
 
 /// A local Redis server, killed when dropped.
 pub(crate) struct Redis {
@@ -20,10 +20,7 @@ pub(crate) struct Redis {
 impl Redis {
     /// `None`: it is not installed.
     pub(crate) fn start() -> Option<Self> {
-        let port = 26_000 + u16::try_from(std::process::id() % 4_000).unwrap();
-        let port = (port..port + 100)
-            .find(|&port| std::net::TcpListener::bind(("127.0.0.1", port)).is_ok())
-            .expect("a free port");
+        let port = free_ports(1);
         let dir = TempDir::new().expect("a directory");
         let process = Command::new("redis-server")
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1"])
@@ -174,7 +171,7 @@ fn replies_are_those_of_redis() {
         );
     };
     // A single node applies updates directly. With three nodes, a majority decides each update.
-    let alone = Cluster::start(1, &[]);
+    let alone = Cluster::start_for_load(1, &[]);
     let three = Cluster::start(3, &[]);
     let (all, by_hand) = (cases(), SCRIPTS.len());
     let runs = [

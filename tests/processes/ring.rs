@@ -26,7 +26,7 @@ fn is_decided(cluster: &Cluster) -> bool {
 
 #[test]
 fn the_ring_changes_without_a_failed_request() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start_for_load(3, &[]);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
     let mut connection = cluster.connect(0);
     let mut pipeline = redis::pipe();
@@ -123,7 +123,7 @@ fn partitions(cluster: &Cluster, seen_by: usize) -> BTreeMap<String, u64> {
 
 #[test]
 fn a_new_node_takes_the_place_of_another_one() {
-    let mut cluster = Cluster::start(4, &[]);
+    let mut cluster = Cluster::start_for_load(4, &[]);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
     let mut before = partitions(&cluster, 0);
     let clients = Clients::start(&[cluster.nodes[0].resp.clone()], 4);

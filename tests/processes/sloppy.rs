@@ -9,7 +9,7 @@ use crate::common::{Cluster, PATIENCE, eventually, json, quorate, signal};
 
 /// Five nodes, three copies, all of which must acknowledge a write.
 fn cluster() -> Cluster {
-    Cluster::start(5, &["n=3", "r=2", "w=3"])
+    Cluster::start_for_load(5, &["n=3", "r=2", "w=3"])
 }
 
 fn hints(cluster: &Cluster, node: usize) -> Option<u64> {

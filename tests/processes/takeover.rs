@@ -165,7 +165,7 @@ pub(crate) fn take_over(cluster: &mut Cluster, node: usize) {
 
 #[test]
 fn a_process_is_replaced_without_a_failed_command() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start_for_load(3, &[]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
     let clients = Counting::start(&cluster.nodes[0].resp, 8);
     // A process that cannot start leaves the old one running.

@@ -75,7 +75,7 @@ fn count(
 
 #[test]
 fn counters_are_exact_while_nodes_are_killed() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start_for_load(3, &[]);
     let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.resp.clone()).collect();
     let of_keys: [Counted; KEYS] = Default::default();
     let (done, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
@@ -169,7 +169,7 @@ fn update(mut connection: redis::Connection, client: usize, stop: &AtomicBool) -
 /// A short pause of a process, machine or network must not cause failures.
 #[test]
 fn a_pause_of_half_a_second_fails_no_update_and_each_is_applied_once() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start_for_load(3, &[]);
     // Updates need two complete homes. Until all are complete, a pause could leave only one.
     eventually("all homes are complete", PATIENCE, || cluster.settled());
     let stop = AtomicBool::new(false);
@@ -256,8 +256,8 @@ const KEYS: usize = 10;
 /// Regression test: such an update failed at once, because too few homes could be reached.
 #[test]
 fn the_first_update_after_a_start_or_a_pause_waits_for_the_other_homes() {
-    // On a busy machine the connections may take long.
-    let mut cluster = Cluster::start(3, &["request_timeout=20s"]);
+    // On a busy machine the connections may take long. A node that starts votes after twice this time.
+    let mut cluster = Cluster::start(3, &["request_timeout=10s"]);
     let increment = |cluster: &Cluster| -> u64 {
         let mut connection = cluster.connect(1);
         connection.incr("first", 1).unwrap()

@@ -10,6 +10,7 @@ use quorate::front::doctor::Severity;
 use quorate::node::ring_requests::RingRequest;
 
 use super::{MEMBERS_MIN, Ring, SETTLED_MAX, variable};
+use crate::common::Cluster;
 use crate::common::{connect, eventually};
 
 /// The part that the killed node has in a change.
@@ -55,7 +56,7 @@ struct Run {
 impl Run {
     fn start(seed: u64) -> Self {
         let mut run = Self {
-            ring: Ring::start(SETTINGS, seed),
+            ring: Ring::start(Cluster::start(3, SETTINGS), seed),
             acknowledged: vec![0; KEYS],
             writes: 0,
             failed_writes: 0,

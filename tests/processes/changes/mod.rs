@@ -85,10 +85,10 @@ struct Ring {
 }
 
 impl Ring {
-    /// Three nodes that hold all of their data.
-    fn start(settings: &[&str], seed: u64) -> Self {
+    /// Waits until the three nodes of a new cluster hold all of their data.
+    fn start(cluster: Cluster, seed: u64) -> Self {
         let ring = Self {
-            cluster: Cluster::start(3, settings),
+            cluster,
             rng: SeededRng::from_seed(seed),
             members: (0..3).collect(),
             left: Vec::new(),
@@ -383,7 +383,7 @@ fn a_ring_that_changes_all_the_time_fails_no_request_and_loses_nothing() {
         None => &["request_timeout=10s"],
         Some(_) => &[],
     };
-    let mut ring = Ring::start(settings, seed);
+    let mut ring = Ring::start(Cluster::start_for_load(3, settings), seed);
     let addresses = [0, 1].map(|node| ring.cluster.nodes[node].resp.clone());
     let work = Work::new(variable("RATE").unwrap_or(1_000), seed);
     let mut steps = Vec::new();

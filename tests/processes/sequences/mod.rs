@@ -253,7 +253,7 @@ fn random_sequences_of_commands_are_answered_as_by_redis() {
     let seed = variable("QUORATE_SEQUENCES_SEED").unwrap_or(SEED);
     println!("QUORATE_SEQUENCES_SEED={seed}");
     // A single node applies updates directly. With three nodes, a majority decides each update.
-    let clusters = [1, 3].map(|nodes| Cluster::start(nodes, &[]));
+    let clusters = [Cluster::start_for_load(1, &[]), Cluster::start(3, &[])];
     for cluster in &clusters {
         eventually("all nodes are complete", PATIENCE, || cluster.settled());
     }
