@@ -201,7 +201,7 @@ fn run_repair(cluster: &Cluster) -> Child {
 
 #[test]
 fn a_repair_reports_why_it_failed_and_can_be_stopped() {
-    let cluster = Cluster::start(3, &["partitions=1024"]);
+    let cluster = Cluster::start(3, &["partitions=256"]);
     eventually("all is settled", PATIENCE, || cluster.settled());
     // A paused node does not reply, so each comparison waits for it.
     signal(cluster.nodes[1].pid, "-STOP");
