@@ -1,7 +1,6 @@
 //! Whole nodes in one process: assembled as in `quorate run`, with a simulated network, clock and disk.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -19,11 +18,12 @@ use quorate::node::anti_entropy::AntiEntropy;
 use quorate::node::consensus::ProposerStats;
 use quorate::node::coordinator::{Coordinator, Outcome, Request, RequestError};
 use quorate::node::membership::{
-    self, Directory, Membership as RealMembership, MemoryBoard, MemoryDirectory,
+    Directory, Membership as RealMembership, MemoryBoard, MemoryDirectory,
 };
+use quorate::node::status::NodeStatus;
 use quorate::node::transactions::Work as Transaction;
 use quorate::protocol::RingProgress;
-use quorate::ring::{Member, Partitions, Phase, RingParams, Role, View};
+use quorate::ring::{Member, Partitions, Phase, RingParams, RingRecord, View};
 use quorate::store::{Limits, Store};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -32,6 +32,7 @@ use crate::breakage::Breakage;
 use crate::directory;
 use crate::disk::SimDisk;
 use crate::full;
+use crate::gossip;
 use crate::network::Network;
 use crate::ring;
 
@@ -124,6 +125,7 @@ pub(crate) struct Node {
 struct Running {
     node: app::Node,
     tasks: Tasks,
+    membership: Option<RealMembership>,
 }
 
 impl Node {
@@ -193,8 +195,9 @@ pub(crate) struct Cluster {
     /// All rings that were decided so far.
     pub(crate) rings: Vec<Arc<View>>,
     breakage: Option<Breakage>,
-    /// Carries real gossip. Without it, every node knows the ring from the start, and the ring never
-    /// changes.
+    /// With gossip: each epoch that a node has stored.
+    pub(crate) epochs: Vec<Arc<RingRecord>>,
+    /// Carries real gossip. Without it, an oracle decides the rings.
     gossip: Option<MemoryGossip>,
     board: MemoryBoard,
     plan: Plan,
@@ -230,6 +233,7 @@ impl Plan {
             ("ca_file", "none".to_owned()),
             ("cert_file", "none".to_owned()),
             ("key_file", "none".to_owned()),
+            ("seeds", gossip::seeds().join(",")),
             ("partitions", self.partitions.to_string()),
             ("n", self.quorum.n().to_string()),
             ("r", self.quorum.r().to_string()),
@@ -279,11 +283,12 @@ impl Cluster {
             partitions: Partitions::new(plan.partitions).unwrap(),
             n: quorum.n(),
         };
-        let has_changes = plan.has_ring_changes && membership == Membership::Oracle;
+        let has_changes = plan.has_ring_changes;
         let ids: Vec<NodeId> = (0..ring::all_nodes(nodes, has_changes))
             .map(|i| format!("n{i}").parse().unwrap())
             .collect();
-        let first = ring::first_members(ids.len(), usize::from(quorum.n()), has_changes);
+        let some_join = has_changes && membership == Membership::Oracle;
+        let first = ring::first_members(ids.len(), usize::from(quorum.n()), some_join);
         let first = ids[..first].iter().map(member).collect();
         let view = View::new(params, first);
         let view = Arc::new(view.turn(0, Phase::Stable, view.members().to_vec()));
@@ -308,6 +313,7 @@ impl Cluster {
             hasher: KeyHasher::new("sim"),
             rings: vec![view],
             breakage,
+            epochs: Vec::new(),
             gossip: (membership == Membership::Gossip).then(MemoryGossip::default),
             board: MemoryBoard::default(),
             plan,
@@ -338,25 +344,16 @@ impl Cluster {
             tasks: tasks.clone(),
             disk: Arc::clone(&node.disk) as Arc<dyn Disk>,
         };
-        let view = watch::Sender::new(match self.gossip {
-            None => Arc::clone(&self.rings[node.ring]),
-            Some(_) => Arc::new(View::new(self.rings[0].params().clone(), Vec::new())),
-        });
-        node.view = view.clone();
+        node.view = watch::Sender::new(Arc::clone(&self.rings[node.ring]));
+        let membership = self.start_membership(number, &env);
+        let node = &self.nodes[number];
         let doors = Doors {
-            env: env.clone(),
+            env,
             transport: Arc::new(self.network.transport(node.id.tag(), node.epoch)),
-            directory: Arc::new(directory::over(
-                MemoryDirectory::new(
-                    node.id.clone(),
-                    node.epoch,
-                    view.clone(),
-                    self.board.clone(),
-                )
-                .first_start(is_new),
-                node.id.tag(),
-                &self.network,
-            )),
+            directory: match &membership {
+                Some(membership) => Arc::new(membership.clone()),
+                None => self.oracle(node, is_new),
+            },
             certificate_until: watch::Sender::new(None).subscribe(),
             memory_limit: Arc::new(MemoryLimit::new(self.plan.memory.map(|bytes| {
                 let is_small = self.plan.has_small && number == 0;
@@ -384,10 +381,10 @@ impl Cluster {
         let works = Work::ALL.into_iter();
         let works = works.filter(|work| *work != Work::Sync || !is_amnesiac);
         started.start(&works.collect::<Vec<_>>());
-        self.follow_gossip(number, &env, view);
         self.nodes[number].running = Some(Running {
             node: started,
             tasks,
+            membership,
         });
     }
 
@@ -399,43 +396,23 @@ impl Cluster {
         Arc::new(Store::new(self.hasher, limits))
     }
 
-    /// With gossip: keeps the node's view of the ring up to date.
-    fn follow_gossip(&self, number: usize, env: &Env, view: watch::Sender<Arc<View>>) {
-        let gossip = self.gossip.clone();
-        let config = self.membership_config(number);
-        let (env, id) = (env.clone(), self.nodes[number].id.clone());
-        env.tasks.clone().spawn(async move {
-            if let Some(gossip) = gossip {
-                let membership = start_membership(&gossip, &config, &env).await;
-                let table = membership.clone();
-                gossip.serve_table(&id, move || table.table_bytes());
-                let mut seen = membership.view();
-                loop {
-                    view.send_replace(Arc::clone(&seen.borrow_and_update()));
-                    if seen.changed().await.is_err() {
-                        break;
-                    }
-                }
-            }
-            // The view lives as long as the node.
-            env.tasks.stopped().await;
-            drop(view);
-        });
+    /// `None` without gossip.
+    fn start_membership(&self, number: usize, env: &Env) -> Option<RealMembership> {
+        let (gossip, node) = (self.gossip.as_ref()?, &self.nodes[number]);
+        // A node that has to write to its disk and cannot does not start. Here the disk works for that moment.
+        let is_failing = node.disk.is_failing();
+        node.disk.set_failing(false);
+        let params = self.view().params().clone();
+        let membership = gossip::start(gossip, number, &node.id, params, env);
+        node.disk.set_failing(is_failing);
+        Some(membership)
     }
 
-    fn membership_config(&self, number: usize) -> membership::Config {
-        membership::Config {
-            params: self.view().params().clone(),
-            id: self.nodes[number].id.clone(),
-            role: Role::Member,
-            zone: String::new(),
-            weight: 1,
-            quic: addr(number),
-            resp: String::new(),
-            http: String::new(),
-            seeds: vec![addr(0).to_string(), addr(1).to_string()],
-            gossip_interval: Duration::from_millis(300),
-        }
+    fn oracle(&self, node: &Node, is_new: bool) -> Arc<dyn Directory> {
+        let (view, board) = (node.view.clone(), self.board.clone());
+        let directory = MemoryDirectory::new(node.id.clone(), node.epoch, view, board);
+        let directory = directory.first_start(is_new);
+        Arc::new(directory::over(directory, node.id.tag(), &self.network))
     }
 
     /// Drops all messages from one node to another, or stops dropping them. Gossip is cut in both directions.
@@ -464,7 +441,16 @@ impl Cluster {
     }
 
     pub(crate) fn has_ring_changes(&self) -> bool {
-        self.plan.has_ring_changes && self.gossip.is_none()
+        self.plan.has_ring_changes
+    }
+
+    pub(crate) fn has_gossip(&self) -> bool {
+        self.gossip.is_some()
+    }
+
+    /// The parts of a node, if it is up.
+    pub(crate) fn status(&self, number: usize) -> Option<&NodeStatus> {
+        Some(&self.nodes[number].running.as_ref()?.node.status)
     }
 
     /// Makes a node count as complete in all partitions, whatever it holds.
@@ -498,14 +484,12 @@ impl Cluster {
         Some(running.node.ring_progress())
     }
 
-    /// Whether every node that is up sees all of them.
+    /// Whether the ring does not change, and all nodes know it.
     pub(crate) fn is_whole(&self) -> bool {
-        if self.gossip.is_none() {
-            return self.is_settled();
+        match self.has_gossip() {
+            true => self.has_agreed(),
+            false => self.is_settled(),
         }
-        let all = self.nodes.len();
-        let mut running = self.nodes.iter().filter_map(|node| node.running.as_ref());
-        running.all(|running| running.node.status.coordinator.view().members().len() == all)
     }
 
     /// Kills a node immediately.
@@ -516,6 +500,7 @@ impl Cluster {
             if let Some(gossip) = &self.gossip {
                 gossip.silence(&node.id);
             }
+            running.membership.iter().for_each(RealMembership::stop);
             running.tasks.stop();
             node.kept = Some(running.node.status.store);
         }
@@ -536,7 +521,7 @@ impl Cluster {
 
     /// Whether every node is up and complete in every partition that it is a home of.
     pub(crate) fn is_complete(&self) -> bool {
-        self.incomplete().next().is_none()
+        self.incomplete().next().is_none() && self.has_all_votes()
     }
 
     /// The nodes that are not.
@@ -696,29 +681,6 @@ impl Cluster {
 
 pub(crate) fn member(id: &NodeId) -> Member {
     Member::new(id.clone())
-}
-
-/// A node that cannot write to its disk does not start. Its supervisor starts it again.
-async fn start_membership(
-    gossip: &MemoryGossip,
-    config: &membership::Config,
-    env: &Env,
-) -> RealMembership {
-    loop {
-        let end = Arc::new(gossip.join(&config.id, config.quic));
-        match RealMembership::start(config.clone(), env, end).await {
-            Ok(membership) => return membership,
-            Err(_) => tokio::time::sleep(Duration::from_secs(1)).await,
-        }
-    }
-}
-
-fn addr(number: usize) -> SocketAddr {
-    (
-        [127, 0, 0, 1],
-        7_000 + u16::try_from(number).expect("few nodes"),
-    )
-        .into()
 }
 
 /// Few, so that keys share partitions, and a sync of one key also moves others.

@@ -67,7 +67,10 @@ impl Disk for SimDisk {
                 cause: io::Error::other("the simulated disk is full"),
             });
         }
-        *self.lock() = Some((name.to_owned(), self.files.read(name)?));
+        // No consensus is safe if votes that were synced can be lost.
+        if name != "ring" {
+            *self.lock() = Some((name.to_owned(), self.files.read(name)?));
+        }
         self.files.write(name, content)
     }
 

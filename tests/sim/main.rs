@@ -16,6 +16,7 @@ mod entropy;
 mod evictions;
 mod faults;
 mod full;
+mod gossip;
 mod merging;
 mod mixed;
 mod native;
@@ -76,12 +77,15 @@ fn every_seed_keeps_what_its_level_promises() {
         println!("{name}: {stale} of {reads} reads were stale");
     }
     println!(
-        "{} hints stored, {} replayed, {} records evicted",
+        "{} hints stored, {} replayed, {} records evicted, {} epochs decided by consensus",
         sum(|report| report.hints.0),
         sum(|report| report.hints.1),
         sum(|report| report.evicted),
+        sum(|report| report.epochs),
     );
     assert!(sum(|report| report.evicted) > 0, "no node was full");
+    let has_changed = reports.iter().any(|report| report.epochs > 3);
+    assert!(has_changed, "no ring was changed by consensus");
     for fault in Fault::ALL {
         assert!(faults.contains_key(&fault), "{fault:?} never happened");
     }

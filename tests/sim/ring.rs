@@ -2,7 +2,8 @@
 //!
 //! A quarter of the seeds have them. Here an oracle decides each phase, by the rules of the real nodes: from what a node
 //! that reaches a majority can see. Every node learns of it at some time of its own, and not at all while it is cut off
-//! or cannot write to its disk.
+//! or cannot write to its disk. That makes far more changes in a run than the nodes would, which decide them by themselves
+//! in runs with [`gossip`].
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -15,6 +16,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::breakage::Breakage;
 use crate::cluster::{Cluster, member, now};
+use crate::gossip;
 
 /// Whether the ring changes in the run of a seed. With a breakage, only if that is one of ring changes.
 pub(crate) fn changes_in(seed: u64, breakage: Option<Breakage>) -> bool {
@@ -79,7 +81,11 @@ pub(crate) async fn change(cluster: Arc<Mutex<Cluster>>, seed: u64, until: Insta
 
 /// The same at this pace.
 pub(crate) async fn change_at(pace: Pace, cluster: Arc<Mutex<Cluster>>, seed: u64, until: Instant) {
+    let shared = Arc::clone(&cluster);
     let cluster = || cluster.lock().unwrap_or_else(PoisonError::into_inner);
+    if cluster().has_gossip() {
+        return gossip::administer(shared, seed, until).await;
+    }
     if !cluster().has_ring_changes() {
         return;
     }

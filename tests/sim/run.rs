@@ -111,7 +111,8 @@ impl Setting {
             partitions: PARTITIONS,
             memory: self.memory,
             has_small: false,
-            has_ring_changes: ring::changes_in(seed, self.variant.target()),
+            has_ring_changes: self.membership == Membership::Gossip
+                || ring::changes_in(seed, self.variant.target()),
         }
     }
 
@@ -140,6 +141,8 @@ pub(crate) struct Report {
     /// Hints stored and replayed.
     pub(crate) hints: (u64, u64),
     pub(crate) evicted: u64,
+    /// Epochs of the ring that the nodes have decided by themselves.
+    pub(crate) epochs: u64,
     pub(crate) trace: u64,
 }
 
@@ -450,6 +453,7 @@ async fn simulate(seed: u64, setting: Setting) -> Result<Report, String> {
         is_sloppy: is_of_hints,
         hints: cluster.hints_handled(),
         evicted: cluster.evicted(),
+        epochs: cluster.epochs.len() as u64,
         trace: network.trace(),
     })
 }
