@@ -4,8 +4,8 @@
 //! sides of a split, nothing goes wrong: what an epoch is like is decided by consensus. The steps are in
 //! [`RingRecord`], and [`may_advance`] has the conditions.
 //!
-//! A new ring begins when nodes have seen each other for a while: until then each takes all nodes that it can reach for
-//! members.
+//! A new ring begins when nodes have seen each other for a while. Until then keys have no homes, except on a node that is
+//! meant to be alone: see [`View::waits_for_ring`].
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -692,6 +692,11 @@ impl NodeStatus {
             return Err(NotReady::ClockWrong(drift));
         }
         let view = self.coordinator.view();
+        // Until then, nodes may disagree about the homes of a key.
+        let is_forming = view.epoch().is_none() && view.members().len() > 1;
+        if is_forming && self.membership.keeper().is_some() {
+            return Err(NotReady::Forming);
+        }
         let quorum = self.coordinator.config().quorum;
         let need = usize::from(quorum.r().max(quorum.w()));
         let members = view.members().iter();
@@ -699,11 +704,6 @@ impl NodeStatus {
         let reachable = reachable.count();
         if reachable < need {
             return Err(NotReady::Alone { reachable, need });
-        }
-        // Until then, nodes may disagree about the homes of a key.
-        let is_forming = view.epoch().is_none() && view.members().len() > 1;
-        if is_forming && self.membership.keeper().is_some() {
-            return Err(NotReady::Forming);
         }
         // Rolling restarts wait for this. There is a time limit, because the nodes to copy from may be down.
         match (self.syncing_partitions(), self.has_votes()) {

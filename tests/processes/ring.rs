@@ -341,35 +341,45 @@ fn a_ring_grows_from_one_node() {
 
 /// Regression test: it served as a ring of its own, and deleted its writes when it joined.
 #[test]
-fn with_one_copy_a_new_node_serves_no_keys_before_it_knows_the_ring() {
-    let mut cluster = Cluster::start(2, &["n=1", "r=1", "w=1"]);
+fn a_new_node_serves_no_keys_before_it_knows_the_ring() {
+    std::thread::scope(|scope| {
+        for n in ["n=1", "n=2"] {
+            scope.spawn(move || serves_no_keys_without_the_ring(n));
+        }
+    });
+}
+
+fn serves_no_keys_without_the_ring(n: &str) {
+    let mut cluster = Cluster::start(2, &[n, "r=1", "w=1"]);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
-    fill(&cluster);
     [0, 1].into_iter().for_each(|node| cluster.kill(node));
     cluster.join(1);
     eventually("it has started", PATIENCE, || {
         cluster.reachable(2) == [true]
     });
     let mut connection = cluster.connect(2);
-    for command in [
-        &["SET", "k", "v"][..],
-        &["GET", "k"],
-        &["INCR", "k"],
-        &["DBSIZE"],
+    let mut run = |command: &str| {
+        let words: Vec<&str> = command.split(' ').collect();
+        redis::cmd(words[0]).arg(&words[1..]).exec(&mut connection)
+    };
+    for (level, commands) in [
+        (
+            "quorum",
+            &["SET k v", "GET k", "INCR k", "DBSIZE", "KEYS *", "FLUSHALL"][..],
+        ),
+        ("one", &["SET k v", "GET k"]),
+        ("all", &["SET k v", "GET k"]),
     ] {
-        let reply = redis::cmd(command[0])
-            .arg(&command[1..])
-            .exec(&mut connection);
-        let error = reply.unwrap_err();
-        assert_eq!(error.code(), Some("NOQUORUM"), "{command:?}: {error}");
+        run(&format!("QUORATE LEVEL READ {level}")).unwrap();
+        run(&format!("QUORATE LEVEL WRITE {level}")).unwrap();
+        for command in commands {
+            let error = run(command).expect_err(command);
+            let code = error.code();
+            assert_eq!(code, Some("NOQUORUM"), "{n}, {level}, {command}: {error}");
+        }
     }
     [0, 1].into_iter().for_each(|node| cluster.restart(node));
-    eventually("it serves", PATIENCE, || {
-        redis::cmd("SET")
-            .arg(&["k", "v"])
-            .exec(&mut connection)
-            .is_ok()
-    });
+    eventually("it serves", PATIENCE, || run("SET k v").is_ok());
 }
 
 /// Regression test: the change never ended, and `--force` was refused.

@@ -56,16 +56,17 @@ impl Inner {
     }
 }
 
-/// Whether a node must not place keys before it knows a ring, because a seed may be another node. With one copy of each
-/// key it would be a quorum by itself: it would miss existing keys, and lose its writes when it joins. `resolved`: the
-/// addresses of the seeds that are names, as far as they are known.
+/// Whether a node must not place keys before it knows a ring. It would miss existing keys, and lose its writes when it
+/// joins: whatever r and w are, it is a quorum by itself at level `one`. Only a node that is meant to be alone need not wait,
+/// which has one copy of each key and no other seed. `resolved`: the addresses of the seeds that are names, as far as they
+/// are known.
 pub(super) fn waits_for_ring(config: &Config, resolved: &BTreeSet<SocketAddr>) -> bool {
     let is_other = |addr: &SocketAddr| !is_own(*addr, config.quic);
     let may_be_other = |seed: &String| match seed.parse() {
         Ok(addr) => is_other(&addr),
         Err(_name) => resolved.is_empty() || resolved.iter().any(is_other),
     };
-    config.params.n == 1 && config.seeds.iter().any(may_be_other)
+    config.params.n > 1 || config.seeds.iter().any(may_be_other)
 }
 
 /// Whether an address is that of this node, or its port on `localhost`.

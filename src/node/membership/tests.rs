@@ -160,7 +160,7 @@ fn config(number: u16) -> Config {
 }
 
 #[test]
-fn with_one_copy_a_node_awaits_the_ring_unless_it_is_its_only_seed() {
+fn a_node_awaits_the_ring_unless_it_is_meant_to_be_alone() {
     let awaits = |n, seeds: &[&str], resolved: &[&str]| {
         let mut config = config(0);
         config.params.n = n;
@@ -175,7 +175,7 @@ fn with_one_copy_a_node_awaits_the_ring_unless_it_is_its_only_seed() {
     assert!(!awaits(1, &["name:7000"], &[own, "[::1]:7000"]));
     assert!(!awaits(1, &[own], &[]));
     assert!(!awaits(1, &[], &[]));
-    assert!(!awaits(3, &[other], &[]));
+    assert!(awaits(3, &[other], &[]) && awaits(3, &[], &[]));
 }
 
 async fn three(network: &MemoryGossip) -> [Node; 3] {
