@@ -7,13 +7,14 @@ use serde_bytes::Bytes as ByteSlice;
 use thiserror::Error;
 use tracing::{debug, warn};
 
-use super::record_pages::{BrokenSeal, RecordPage};
+use super::record_pages::{BrokenSeal, RecordPage, range_digest};
 use super::replica::{Replica, Written};
 use crate::env::give_way;
 use crate::model::{
-    HashedKey, HlcTime, KeyHasher, Millis, PartitionId, RecordRef, Stamp, check_key,
+    Digest, HashedKey, HlcTime, KeyHasher, Millis, PartitionId, RecordRef, Stamp, check_key,
 };
 use crate::ring::Partitions;
+use crate::store::ScanSlice;
 use crate::wire::{FrameError, FrameReader, Refusal, WireRecord};
 
 /// What is needed to store the pages of one response.
@@ -57,6 +58,8 @@ enum BadPage {
     Altered(#[from] BrokenSeal),
     #[error(transparent)]
     Malformed(#[from] FrameError),
+    #[error("the records of a page are not those that its sender holds in its range")]
+    OtherRecords,
 }
 
 impl Storing {
@@ -76,7 +79,8 @@ impl Storing {
             // A floor from a wrong clock would keep out all writes.
             return PageOutcome::Rejected;
         }
-        match self.store(page) {
+        let after = copied.after;
+        match self.store(ScanSlice { partition, after }, page) {
             Ok((keys, true)) => copied.keys.extend(keys),
             // Some records could not be stored.
             Ok((_, false)) => return PageOutcome::Rejected,
@@ -102,10 +106,15 @@ impl Storing {
 
     /// Stores the records of a page. Returns the hashes of their keys, and whether this node now holds each of them, or a
     /// newer version that the sender would accept as well, judging by its `clock`.
-    fn store(&self, page: RecordPage) -> Result<(Vec<u64>, bool), BadPage> {
-        let RecordPage { count, records, .. } = page.open()?;
+    fn store(&self, from: ScanSlice, page: RecordPage) -> Result<(Vec<u64>, bool), BadPage> {
+        let RecordPage {
+            count,
+            records,
+            next,
+            ..
+        } = page.open()?;
         let (mut keys, mut has_all) = (Vec::new(), true);
-        let mut names = Vec::new();
+        let (mut names, mut sum) = (Vec::new(), Digest::default());
         let mut records = FrameReader::new(&records);
         for _ in 0..count {
             give_way();
@@ -120,8 +129,10 @@ impl Storing {
                 hash,
                 partition: self.partitions.of(hash),
             };
+            let record = RecordRef::from(record);
+            sum = sum.plus(self.hasher.digest_of(hash, record.stamp()));
             // Newer wins, as for every write.
-            match self.replica.copy(key, RecordRef::from(record), self.wall) {
+            match self.replica.copy(key, record, self.wall) {
                 Ok(Written::Applied(_)) => {}
                 Ok(Written::Superseded(by)) => {
                     let held = by.stamp.unwrap_or_default().newest();
@@ -141,6 +152,10 @@ impl Storing {
         for (name, &uses) in names.iter().zip(uses).filter(|(_, uses)| **uses > 0) {
             self.replica.raise_uses(name, uses);
         }
-        Ok((keys, has_all))
+        // Nodes of earlier versions send none.
+        match records.read::<u64>() {
+            Ok(digest) if digest != range_digest(from, next, sum) => Err(BadPage::OtherRecords),
+            Ok(_) | Err(_) => Ok((keys, has_all)),
+        }
     }
 }

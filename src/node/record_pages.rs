@@ -1,18 +1,32 @@
 //! Pages of the records that a node holds, for nodes that copy them.
 //!
-//! The sender verifies the checksum of each record, and seals the page with a digest, which the receiver verifies before
-//! it stores anything. Pages are compressed if that saves a quarter.
+//! A copy of a partition is verified from end to end:
+//!
+//! 1. The sender lists the keys of the partition, and checks that their records add up to the digest that it keeps of it.
+//! 2. It sends the present record of each key in the list, and verifies its checksum. If this or the first check fails, it
+//!    replies as an incomplete home, so the receiver copies from others too.
+//! 3. Each page ends with the [digest of its range](range_digest) of the partition. The receiver computes it from the records
+//!    that it has stored and from where it had got to. If they differ, it requests the page again.
+//!
+//! The digests of the two replicas are not compared: under load and with eviction they are never equal at one moment. Nodes
+//! of earlier versions neither send nor read the digest of the range.
+//!
+//! The bytes of a page are sealed as well, and compressed if that saves a quarter.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Mutex;
 
 use serde_bytes::Bytes as ByteSlice;
 use thiserror::Error;
+use tracing::warn;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 use zstd::bulk::Compressor;
 
 use super::replica::Replica;
-use crate::model::Version;
-use crate::store::{ScanSlice, Store};
+use crate::env::give_way;
+use crate::model::{Digest, PartitionId, Version, lock};
+use crate::store::{KeyList, ScanSlice, Store};
 use crate::wire::{
     Answer, FrameReader, SEALED_SINCE, Seal, WireRecord, encode, from_wire, to_wire,
 };
@@ -22,7 +36,8 @@ use crate::wire::{
 pub struct RecordPage {
     /// How many records there are.
     pub count: u32,
-    /// The encoded records. If any of them is in use, a string follows with a byte for each: see [`Store::uses`].
+    /// The encoded records. A string follows, with a byte for each if any is in use (see [`Store::uses`]), and then the
+    /// [`range_digest`].
     pub records: Vec<u8>,
     /// The hash to continue after; `None` at the end of the partition.
     pub next: Option<u64>,
@@ -128,100 +143,189 @@ fn seal(pages: &mut [RecordPage]) {
     }
 }
 
+/// What the receiver of a page must arrive at. `records` is the sum of their shares in the digest of the partition.
+#[must_use]
+pub fn range_digest(from: ScanSlice, next: Option<u64>, records: Digest) -> u64 {
+    let mut range = Vec::new();
+    encode(&(from.partition, from.after, next), &mut range);
+    xxh3_64_with_seed(&range, records.0)
+}
+
 /// The pages of one response.
 #[derive(Debug, Default)]
 pub struct RecordPages {
     /// In the order of the request.
     pub pages: Vec<RecordPage>,
-    /// Damaged records were left out, so the receiver must copy from the other homes too. Such a page is sent alone.
-    pub has_gaps: bool,
+    /// Whether they have all writes that this node has acknowledged in their ranges. A page that lacks damaged records is
+    /// sent alone.
+    pub is_complete: bool,
 }
 
-/// A page of each of these partitions, in the same order. Returns fewer, but at least one, if all of them would be too
-/// long.
+/// Reads pages for the nodes that copy from this one.
 ///
-/// Reads the records of each group of partitions once, under the lock of the group: that takes a millisecond for each ten
-/// thousand records. So it must not run on a thread that serves requests.
-#[must_use]
-pub fn record_pages(replica: &Replica, wanted: &[ScanSlice]) -> RecordPages {
-    let mut read = RecordPages::default();
+/// To find the keys of a partition takes a pass through its whole group, so their list is kept until the last page. A copy
+/// must have everything that was written before it began. So a request for a first page always replaces the list: no
+/// later page comes from an older list than the first one, whoever requests it.
+#[derive(Debug, Default)]
+pub struct PageReader {
+    /// Locked while pages are read, so that no list replaces a newer one. Requests never wait for it.
+    unfinished: Mutex<Listings>,
+}
+
+type Listings = BTreeMap<PartitionId, Listing>;
+
+#[derive(Debug, Default)]
+struct Listing {
+    keys: KeyList,
+    /// This node had all data of the partition then.
+    is_of_source: bool,
+}
+
+impl PageReader {
+    /// A page of each of these partitions, in the same order, for a node in the ring of this version. If all of them would
+    /// be too long, the rest of one group get empty pages, and later groups none. The first page always makes progress.
+    ///
+    /// It takes milliseconds, so it must not run on a thread that serves requests.
+    #[must_use]
+    pub fn read(&self, replica: &Replica, wanted: &[ScanSlice], ring: u64) -> RecordPages {
+        let mut read = read_pages(replica, wanted, ring, &mut lock(&self.unfinished));
+        if replica.oldest_peer() >= SEALED_SINCE {
+            seal(&mut read.pages);
+        }
+        read
+    }
+}
+
+fn read_pages(
+    replica: &Replica,
+    wanted: &[ScanSlice],
+    ring: u64,
+    unfinished: &mut Listings,
+) -> RecordPages {
+    let mut read = RecordPages {
+        pages: Vec::new(),
+        is_complete: true,
+    };
     let mut room = PAGES_BYTES_MAX;
     let is_same_group =
         |a: &ScanSlice, b: &ScanSlice| Store::group(a.partition) == Store::group(b.partition);
-    for some in wanted
-        .chunk_by(is_same_group)
-        .flat_map(|of_group| of_group.chunks(SLICES_MAX))
-    {
-        let first = read.pages.len();
-        let has_all = pages_of_group(replica, some, &mut room, &mut read);
-        for (page, slice) in read.pages[first..].iter_mut().zip(some) {
-            // Read after the records, so that it includes whatever was evicted before.
-            page.floor = replica.eviction_floor(slice.partition);
-            add_uses(replica, page);
+    let groups = wanted.chunk_by(is_same_group);
+    for some in groups.flat_map(|of_group| of_group.chunks(SLICES_MAX)) {
+        for (&slice, listing) in some.iter().zip(listings(replica, some, ring, unfinished)) {
+            let (page, has_gaps) = read_page(replica, slice, &listing.keys, &mut room);
+            if has_gaps && !read.pages.is_empty() {
+                return read;
+            }
+            // It may have lost or deleted the partition since it was listed.
+            let is_source = listing.is_of_source && replica.is_source(slice.partition, ring);
+            read.is_complete &= is_source && !has_gaps;
+            if page.next.is_some() {
+                keep(unfinished, slice.partition, listing);
+            }
+            read.pages.push(page);
+            if has_gaps {
+                warn!(
+                    partition = slice.partition.0,
+                    "damaged records are left out of a copy"
+                );
+                return read;
+            }
         }
-        if !has_all {
+        if room == 0 {
             break;
         }
     }
-    if replica.oldest_peer() >= SEALED_SINCE {
-        seal(&mut read.pages);
-    }
     read
+}
+
+/// The list for each of these slices of one group. Those that were kept are taken out of `unfinished`.
+fn listings(
+    replica: &Replica,
+    some: &[ScanSlice],
+    ring: u64,
+    unfinished: &mut Listings,
+) -> Vec<Listing> {
+    let kept = |slice: &ScanSlice| {
+        let listing = unfinished.remove(&slice.partition);
+        listing.filter(|_| slice.after.is_some())
+    };
+    let kept: Vec<Option<Listing>> = some.iter().map(kept).collect();
+    let missing = some.iter().zip(&kept).filter(|(_, kept)| kept.is_none());
+    let missing: Vec<PartitionId> = missing.map(|(slice, _)| slice.partition).collect();
+    let are_sources: Vec<bool> = missing
+        .iter()
+        .map(|p| replica.is_source(*p, ring))
+        .collect();
+    let new = replica.list(&missing).into_iter().zip(are_sources);
+    let mut new = new.map(|(keys, is_of_source)| Listing { keys, is_of_source });
+    let all = kept
+        .into_iter()
+        .filter_map(|kept| kept.or_else(|| new.next()));
+    all.collect()
+}
+
+/// Keeps a list for the next page, if there is room. Those of copies that were given up go when there is none.
+fn keep(unfinished: &mut Listings, partition: PartitionId, listing: Listing) {
+    let length = |listing: &Listing| listing.keys.hashes.len();
+    let Some(room) = LISTED_MAX.checked_sub(length(&listing)) else {
+        return;
+    };
+    if unfinished.values().map(length).sum::<usize>() > room {
+        unfinished.clear();
+    }
+    unfinished.insert(partition, listing);
+}
+
+/// As much of a slice as there is room for, and whether damaged records are missing in it.
+fn read_page(
+    replica: &Replica,
+    slice: ScanSlice,
+    keys: &KeyList,
+    room: &mut usize,
+) -> (RecordPage, bool) {
+    let is_sent = |hash: &u64| slice.after.is_some_and(|after| *hash <= after);
+    let mut rest = &keys.hashes[keys.hashes.partition_point(is_sent)..];
+    let (mut page, mut has_gaps, mut sum) =
+        (RecordPage::default(), keys.has_gaps, Digest::default());
+    // There is no hash after which to continue with 0.
+    while rest.first().is_some_and(|first| *room > 0 || *first == 0) {
+        give_way();
+        let read = replica.read_listed(slice.partition, rest, |listed| {
+            let Some(listed) = listed else {
+                has_gaps = true;
+                return true;
+            };
+            let before = page.records.len();
+            let record = (ByteSlice::new(listed.key), WireRecord::from(listed.record));
+            encode(&record, &mut page.records);
+            page.count += 1;
+            sum = sum.plus(listed.digest);
+            *room = room.saturating_sub(page.records.len() - before);
+            *room > 0
+        });
+        rest = &rest[read..];
+    }
+    page.next = rest.first().map(|first| first - 1);
+    // Read after the records, so that it includes whatever was evicted before.
+    page.floor = replica.eviction_floor(slice.partition);
+    add_uses(replica, &mut page);
+    encode(&range_digest(slice, page.next, sum), &mut page.records);
+    (page, has_gaps)
 }
 
 fn add_uses(replica: &Replica, page: &mut RecordPage) {
     let mut records = FrameReader::new(&page.records);
     let records =
         (0..page.count).map_while(|_| records.read::<(&ByteSlice, WireRecord<'_>)>().ok());
-    let uses: Vec<u8> = records.map(|(key, _)| replica.uses(key)).collect();
-    if uses.iter().any(|uses| *uses > 0) {
-        encode(&ByteSlice::new(&uses), &mut page.records);
+    let mut uses: Vec<u8> = records.map(|(key, _)| replica.uses(key)).collect();
+    if uses.iter().all(|uses| *uses == 0) {
+        uses.clear();
     }
+    encode(&ByteSlice::new(&uses), &mut page.records);
 }
 
-/// Adds the pages of partitions of one group, as far as there is room. Returns whether there was room for all.
-fn pages_of_group(
-    replica: &Replica,
-    some: &[ScanSlice],
-    room: &mut usize,
-    RecordPages { pages, has_gaps }: &mut RecordPages,
-) -> bool {
-    let first = pages.len();
-    pages.resize(first + some.len(), RecordPage::default());
-    let mut next = vec![None; some.len()];
-    // The first partition that is left for another response.
-    let mut left_out = some.len();
-    replica.scan_verified(
-        some,
-        |number, key, record| {
-            let page = &mut pages[first + number];
-            // A page may be as long as the longest record, so there must be room before it begins.
-            if page.count == 0 && *room == 0 {
-                left_out = left_out.min(number);
-                return false;
-            }
-            let Some(record) = record else {
-                let is_first = first + number == 0;
-                *has_gaps |= is_first;
-                left_out = left_out.min(number + usize::from(is_first));
-                return is_first;
-            };
-            let before = page.records.len();
-            let record = (ByteSlice::new(key), WireRecord::from(record));
-            encode(&record, &mut page.records);
-            page.count += 1;
-            *room = room.saturating_sub(page.records.len() - before);
-            *room > 0
-        },
-        |number, after| next[number] = after,
-    );
-    for (page, next) in pages[first..].iter_mut().zip(next) {
-        page.next = next;
-    }
-    pages.truncate(first + left_out);
-    left_out == some.len() && !*has_gaps
-}
-
+/// The most key hashes that are kept between responses: 2 MiB, or all groups that several nodes copy at a time.
+const LISTED_MAX: usize = 256 * 1024;
 /// The number of partitions in a group. Each record is compared with each slice.
 const SLICES_MAX: usize = 16;
 /// The length of all pages of a response, except for the last record. What clients write to the receiver waits behind them
@@ -240,12 +344,18 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::model::{HashedKey, Hlc, HlcTime, KeyHasher, Millis, NodeTag, Record, RecordRef};
+    use crate::model::{HashedKey, Hlc, HlcTime, KeyHasher, Millis, NodeTag, Record};
     use crate::node::replica::SyncState;
     use crate::ring::Partitions;
     use crate::store::Limits;
 
     const LONG: usize = 2 * PAGES_BYTES_MAX;
+    /// What follows the records of a page that are not in use.
+    const DIGEST_BYTES: usize = 11;
+    const VERSION: Version = Version {
+        hlc: HlcTime::from_millis(Millis(5)),
+        node: NodeTag(1),
+    };
 
     fn replica(partitions: Partitions) -> (Replica, Arc<Store>) {
         let limits = Limits {
@@ -263,47 +373,100 @@ mod tests {
         (replica, store)
     }
 
-    #[test]
-    fn a_damaged_record_is_not_copied() {
-        let partitions = Partitions::new(64).unwrap();
-        let (replica, store) = replica(partitions);
-        let hash = KeyHasher::new("test").hash(b"key");
-        let partition = partitions.of(hash);
+    fn write<'a>(
+        replica: &Replica,
+        partitions: Partitions,
+        key: &'a str,
+        bytes: usize,
+    ) -> HashedKey<'a> {
+        let hash = KeyHasher::new("test").hash(key.as_bytes());
         let key = HashedKey {
-            bytes: b"key",
+            bytes: key.as_bytes(),
             hash,
-            partition,
+            partition: partitions.of(hash),
         };
-        let version = Version {
-            hlc: HlcTime::from_millis(Millis(5)),
-            node: NodeTag(1),
-        };
-        let record = Record::value(version, None, Bytes::from(vec![7; 100]));
+        let record = Record::value(VERSION, None, Bytes::from(vec![7; bytes]));
         replica.write(key, (&record).into(), Millis(5)).unwrap();
-        let read = || {
-            let read = record_pages(
-                &replica,
-                &[ScanSlice {
-                    partition,
-                    after: None,
-                }],
-            );
-            (read.pages[0].count, read.has_gaps)
-        };
-        assert_eq!(read(), (1, false));
-        assert!(store.alter(key, |bytes| bytes[80] ^= 4));
-        assert_eq!(read(), (0, true));
-        let other = partitions.all().find(|other| *other != partition).unwrap();
-        for (wanted, has_gaps) in [([other, partition], false), ([partition, other], true)] {
-            let read = record_pages(
-                &replica,
-                &wanted.map(|partition| ScanSlice {
-                    partition,
-                    after: None,
-                }),
-            );
-            assert_eq!((read.pages.len(), read.has_gaps), (1, has_gaps));
+        key
+    }
+
+    const fn first(partition: PartitionId) -> ScanSlice {
+        ScanSlice {
+            partition,
+            after: None,
         }
+    }
+
+    #[test]
+    fn a_copy_without_a_damaged_record_is_not_complete() {
+        let partitions = Partitions::new(64).unwrap();
+        // In the value; in the key, which then seems to be of another partition; in the lengths, which hides the record.
+        let damages: [fn(&mut [u8]); 3] = [
+            |bytes| bytes[80] ^= 4,
+            |bytes| bytes[bytes.len() - 101] ^= 4,
+            |bytes| bytes[1] ^= 4,
+        ];
+        for damage in damages {
+            let (replica, store) = replica(partitions);
+            let key = write(&replica, partitions, "key", 100);
+            let read = |wanted: &[PartitionId]| {
+                let wanted: Vec<_> = wanted.iter().copied().map(first).collect();
+                let read = PageReader::default().read(&replica, &wanted, 1);
+                let counts: Vec<_> = read.pages.iter().map(|page| page.count).collect();
+                (counts, read.is_complete)
+            };
+            assert_eq!(read(&[key.partition]), (vec![1], true));
+            assert!(store.alter(key, damage));
+            let other = PartitionId(key.partition.0 ^ 32);
+            assert_eq!(read(&[key.partition, other]), (vec![0], false));
+            assert_eq!(read(&[other, key.partition]), (vec![0], true));
+        }
+    }
+
+    #[test]
+    fn a_group_is_listed_once_for_a_copy_and_again_for_the_next_one() {
+        let partitions = Partitions::new(2).unwrap();
+        let (replica, reader) = (replica(partitions).0, PageReader::default());
+        let fill = |keys: Range<u32>| {
+            keys.for_each(|key| _ = write(&replica, partitions, &key.to_string(), 10_000));
+        };
+        let copy = |mut wanted: Vec<ScanSlice>, meanwhile: &dyn Fn()| {
+            let mut count = 0;
+            while !wanted.is_empty() {
+                let pages = reader.read(&replica, &wanted, 1).pages;
+                assert_eq!(pages.len(), wanted.len());
+                count += pages.iter().map(|page| page.count).sum::<u32>();
+                let rest = wanted.iter().zip(pages).filter_map(|(slice, page)| {
+                    let after = Some(page.next?);
+                    Some(ScanSlice { after, ..*slice })
+                });
+                wanted = rest.collect();
+                meanwhile();
+            }
+            count
+        };
+        let all: Vec<_> = partitions.all().map(first).collect();
+        fill(0..100);
+        // A copy that is given up leaves its lists.
+        drop(reader.read(&replica, &all, 1));
+        fill(100..200);
+        // The receiver gets later writes from their coordinators.
+        assert_eq!(copy(all, &|| fill(200..300)), 200);
+        assert!(lock(&reader.unfinished).is_empty());
+    }
+
+    #[test]
+    fn a_list_from_before_a_sync_does_not_make_a_complete_copy() {
+        let partitions = Partitions::new(1).unwrap();
+        let (replica, reader) = (replica(partitions).0, PageReader::default());
+        for key in ["a", "b"] {
+            write(&replica, partitions, key, LONG);
+        }
+        let mut slice = first(PartitionId(0));
+        replica.set_complete(slice.partition, false, Millis(5));
+        slice.after = reader.read(&replica, &[slice], 1).pages[0].next;
+        replica.set_complete(slice.partition, true, Millis(5));
+        assert!(!reader.read(&replica, &[slice], 1).is_complete);
     }
 
     #[test]
@@ -342,44 +505,28 @@ mod tests {
     #[test]
     fn pages_contain_every_record_once_and_have_an_end() {
         let partitions = Partitions::new(64).unwrap();
-        let (replica, hasher) = (replica(partitions).0, KeyHasher::new("test"));
-        let version = Version {
-            hlc: HlcTime::from_millis(Millis(5)),
-            node: NodeTag(1),
-        };
+        let (replica, reader) = (replica(partitions).0, PageReader::default());
         for number in 0..3_000 {
-            let key = format!("key:{number}");
-            let hash = hasher.hash(key.as_bytes());
-            let key = HashedKey {
-                bytes: key.as_bytes(),
-                hash,
-                partition: partitions.of(hash),
-            };
             // Some are longer than all that fits into a response.
             let long = if number % 500 == 0 { LONG } else { 1_000 };
-            let record = Record::value(version, None, Bytes::from(vec![7; long]));
-            replica
-                .write(key, RecordRef::from(&record), Millis(5))
-                .unwrap();
+            write(&replica, partitions, &format!("key:{number}"), long);
         }
         partitions
             .all()
-            .for_each(|partition| replica.merge_floor(partition, version, |_| true, Millis(5)));
-        let slice = |partition| ScanSlice {
-            partition,
-            after: None,
-        };
-        let mut wanted: Vec<ScanSlice> = partitions.all().map(slice).collect();
+            .for_each(|partition| replica.merge_floor(partition, VERSION, |_| true, Millis(5)));
+        let mut wanted: Vec<ScanSlice> = partitions.all().map(first).collect();
         let mut count = 0;
         while !wanted.is_empty() {
-            let pages = record_pages(&replica, &wanted).pages.into_iter();
+            let pages = reader.read(&replica, &wanted, 1).pages.into_iter();
             let pages: Vec<_> = pages.map(|page| page.open().unwrap()).collect();
             assert!(!pages.is_empty(), "it always gets on");
             assert!(
-                pages.iter().all(|page| page.floor == version),
+                pages.iter().all(|page| page.floor == VERSION),
                 "also in a full response"
             );
-            let bytes: usize = pages.iter().map(|page| page.records.len()).sum();
+            let bytes =
+                |page: &RecordPage| page.records.len() - DIGEST_BYTES.min(page.records.len());
+            let bytes: usize = pages.iter().map(bytes).sum();
             assert!(bytes < PAGES_BYTES_MAX + LONG + 100, "{bytes}");
             let mut left = Vec::new();
             for (number, slice) in wanted.into_iter().enumerate() {

@@ -26,6 +26,8 @@
 //! before, and only the least possible data moves. If that home is down, or if there is none because the ring has fewer
 //! than n nodes, the rule above applies, and copies of all present homes are enough too.
 //!
+//! Nothing is missed on the way: see [`record_pages`](super::record_pages) for how a copy is verified.
+//!
 //! A ring may have fewer homes than that. Then all of them are copied from, once the ring is decided and has more than one
 //! member. Until then a node does not become complete. This matters after the loss of a disk: such a node starts like the
 //! first node of a new cluster, and it must not conclude from finding no other nodes that there are none.
@@ -49,6 +51,7 @@ use crate::env::Env;
 use crate::model::{HlcTime, KeyHasher, NodeTag, PartitionId};
 use crate::net::{CallError, Lane, Operations, Response, Transport, time_budget};
 use crate::ring::{Member, MemberState, Phase, Role, View};
+use crate::store::Store;
 use crate::wire::{FrameError, Operation};
 
 /// The task that keeps the partitions of one node complete.
@@ -114,17 +117,22 @@ impl Progress {
     ) -> BTreeMap<NodeTag, Vec<PartitionId>> {
         let mut wanted: BTreeMap<NodeTag, Vec<PartitionId>> = BTreeMap::new();
         let mut room: usize = sources.iter().map(|&of| rounds.partitions_max(of)).sum();
+        let mut last_group = None;
         for (&partition, copying) in &self.homes {
+            let group = Some(Store::group(partition));
+            // There are hundreds of rounds, and thousands of partitions.
+            if room == 0 && group != last_group {
+                break;
+            }
+            last_group = group;
             for home in copying.missing(&self.holders) {
                 let partitions = wanted.entry(home).or_default();
-                if partitions.len() < rounds.partitions_max(home) {
+                let has_room = partitions.len() < rounds.partitions_max(home);
+                // Whole groups: the source reads all keys of one to find those of any of its partitions.
+                if has_room || partitions.last().map(|last| Store::group(*last)) == group {
                     partitions.push(partition);
-                    room = room.saturating_sub(1);
+                    room = room.saturating_sub(usize::from(has_room));
                 }
-            }
-            // There are hundreds of rounds, and thousands of partitions.
-            if room == 0 {
-                break;
             }
         }
         wanted
@@ -472,7 +480,8 @@ struct Pages {
 
 impl Pages {
     fn bytes(&self) -> u64 {
-        self.pages.iter().map(|page| page.bytes() as u64).sum()
+        let with_records = self.pages.iter().filter(|page| page.count > 0);
+        with_records.map(|page| page.bytes() as u64).sum()
     }
 }
 
@@ -507,7 +516,7 @@ mod tests {
     use crate::net::MemoryNetwork;
     use crate::node::replica::{EvictionTurns, SyncState, Written};
     use crate::ring::{Member, Partitions, RingParams};
-    use crate::store::{Limits, Store};
+    use crate::store::Limits;
 
     fn member(name: &str) -> Member {
         Member::new(name.parse().unwrap())

@@ -99,8 +99,8 @@ impl CopyRounds {
         if self.is_yielding { 1 } else { usize::MAX }
     }
 
-    /// How many partitions to request from a source. It sorts the records of all of them, also of those that do not fit
-    /// into its response.
+    /// How many partitions to request from a source. One of an earlier version sorts the records of all of them, also of
+    /// those that do not fit into its response.
     pub(super) fn partitions_max(&self, source: NodeTag) -> usize {
         let fitted = self.pages.get(&source);
         fitted.map_or(PARTITIONS_MAX, |pages| (2 * pages).clamp(1, PARTITIONS_MAX))

@@ -58,7 +58,7 @@ use packed::Packed;
 pub use packed::ReadyRecord;
 pub use prefetch::PREFETCH_KEYS;
 use promises::Promises;
-pub use scan::ScanSlice;
+pub use scan::{KeyList, ListedRecord, ScanSlice};
 use slab::{Place, Slab, Slot};
 
 /// All records of one node.

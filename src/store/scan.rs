@@ -5,8 +5,8 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 
 use super::packed::Packed;
-use super::{Store, group_of};
-use crate::model::{KeyLock, Kind, LockedValue, Millis, PartitionId, RecordRef};
+use super::{Store, group_of, place_in_group, table_hash};
+use crate::model::{Digest, KeyLock, Kind, LockedValue, Millis, PartitionId, RecordRef};
 
 /// The part of a partition to scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -15,6 +15,26 @@ pub struct ScanSlice {
     pub partition: PartitionId,
     /// Only keys whose hash is greater than this.
     pub after: Option<u64>,
+}
+
+/// The keys that a partition held at one moment.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KeyList {
+    /// Their hashes, in ascending order.
+    pub hashes: Vec<u64>,
+    /// Their records do not add up to the digest of the partition: damage has altered or hidden some.
+    pub has_gaps: bool,
+}
+
+/// The present record of a key in a [`KeyList`].
+#[derive(Debug, Clone, Copy)]
+pub struct ListedRecord<'a> {
+    /// The key.
+    pub key: &'a [u8],
+    /// The record.
+    pub record: RecordRef<'a>,
+    /// Its share in the digest of its partition.
+    pub digest: Digest,
 }
 
 impl Store {
@@ -46,34 +66,6 @@ impl Store {
         &self,
         slices: &[ScanSlice],
         mut show: impl FnMut(usize, &[u8], RecordRef<'_>) -> bool,
-        end: impl FnMut(usize, Option<u64>),
-    ) -> usize {
-        self.scan_packed(
-            slices,
-            |number, packed| packed.show(|record| show(number, packed.key(), record)),
-            end,
-        )
-    }
-
-    /// The same for records that are copied to another node, which would give them new checksums. So these are verified:
-    /// `show` gets `None` for a damaged record.
-    pub fn scan_verified(
-        &self,
-        slices: &[ScanSlice],
-        mut show: impl FnMut(usize, &[u8], Option<RecordRef<'_>>) -> bool,
-        end: impl FnMut(usize, Option<u64>),
-    ) {
-        let show = |number, packed: Packed<'_>| match packed.is_intact() {
-            true => packed.show(|record| show(number, packed.key(), Some(record))),
-            false => show(number, packed.key(), None),
-        };
-        self.scan_packed(slices, show, end);
-    }
-
-    fn scan_packed(
-        &self,
-        slices: &[ScanSlice],
-        mut show: impl FnMut(usize, Packed<'_>) -> bool,
         mut end: impl FnMut(usize, Option<u64>),
     ) -> usize {
         let group = slices.first().map(|slice| group_of(slice.partition));
@@ -95,10 +87,85 @@ impl Store {
         }
         for (number, mut found) in of.into_iter().enumerate() {
             found.sort_unstable_by_key(|(hash, _)| *hash);
-            let next = self.show_in_order(&found, |packed| show(number, packed));
-            end(number, next);
+            let show =
+                |packed: Packed<'_>| packed.show(|record| show(number, packed.key(), record));
+            end(number, self.show_in_order(&found, show));
         }
         bytes_read
+    }
+
+    /// The keys of these partitions of one group, for [`Self::read_listed`]. It reads the keys of the whole group under its
+    /// lock, which takes a millisecond for each ten thousand.
+    #[must_use]
+    pub fn list(&self, partitions: &[PartitionId]) -> Vec<KeyList> {
+        let mut lists = vec![KeyList::default(); partitions.len()];
+        let group = partitions.first().map(|first| group_of(*first));
+        if let Some(group) = group.and_then(|group| self.groups.get(&group)) {
+            let epoch = group.digests.epoch();
+            let mut sums = vec![Digest::default(); partitions.len()];
+            for packed in group.slab.iter() {
+                let hash = self.hasher.hash(packed.key());
+                let partition = self.partition_of(hash);
+                for at in (0..partitions.len()).filter(|at| partitions[*at] == partition) {
+                    lists[at].hashes.push(hash);
+                    let share = self.share(hash, packed.record());
+                    if share.is_counted(epoch) {
+                        sums[at] = sums[at].plus(share.digest);
+                    }
+                }
+            }
+            for ((list, sum), partition) in lists.iter_mut().zip(sums).zip(partitions) {
+                list.has_gaps = sum != group.digests.present(place_in_group(*partition));
+            }
+        }
+        for list in &mut lists {
+            list.hashes.sort_unstable();
+            list.hashes.dedup();
+        }
+        lists
+    }
+
+    /// Shows the present records of the first few of these key hashes, until `show` returns `false`. Returns how many hashes
+    /// that were: at least one, and so few that requests hardly wait for the lock.
+    ///
+    /// It is for records that are copied to another node, which would give them new checksums. So these are verified:
+    /// `show` gets `None` for a damaged record.
+    pub fn read_listed(
+        &self,
+        partition: PartitionId,
+        hashes: &[u64],
+        mut show: impl FnMut(Option<ListedRecord<'_>>) -> bool,
+    ) -> usize {
+        let Some(group) = self.groups.get(&group_of(partition)) else {
+            return hashes.len();
+        };
+        let (mut bytes, mut goes_on) = (0, true);
+        for (number, &hash) in hashes.iter().enumerate() {
+            if !goes_on || bytes >= LOCKED_BYTES_MAX {
+                return number;
+            }
+            bytes += LOOK_UP_BYTES;
+            for slot in group.table.iter_hash(table_hash(hash)) {
+                let packed = group.slab.get(slot.place());
+                let key = packed.key();
+                bytes += packed.as_bytes().len();
+                // First, because the damage may be in the key.
+                if packed.is_unreadable() || !packed.is_intact() {
+                    goes_on &= show(None);
+                } else if self.hasher.hash(key) == hash && !self.flushes.covers(key, packed.stamp())
+                {
+                    let digest = self.hasher.digest_of(hash, packed.stamp());
+                    goes_on &= packed.show(|record| {
+                        show(Some(ListedRecord {
+                            key,
+                            record,
+                            digest,
+                        }))
+                    });
+                }
+            }
+        }
+        hashes.len()
     }
 
     /// Whether a transaction may have locked a key since this was asked last.
@@ -178,6 +245,10 @@ impl Store {
 
 /// The cost of reading a record in addition to its key, in bytes.
 const HEADER_BYTES: usize = 32;
+/// How much is read under one lock, except for the last record: some ten microseconds.
+const LOCKED_BYTES_MAX: usize = 16 * 1024;
+/// The cost of finding a record by its hash, in bytes.
+const LOOK_UP_BYTES: usize = 256;
 /// The most keys that have expired and are found at once, in bytes.
 const EXPIRED_BYTES_MAX: usize = 1024 * 1024;
 /// The most keys that are found at once.

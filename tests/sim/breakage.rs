@@ -97,7 +97,7 @@ pub(crate) enum Breakage {
     RingOlderServed,
     /// The next epoch is sometimes made from an older one than the present one, as if two changes were in progress.
     RingFromOlder,
-    /// A new home misses some of the records that it copies, and counts as complete.
+    /// A new home does not check the digests of what it copies.
     RingCopyUnchecked,
     /// A change of a long value is applied to whatever a home holds.
     ChangeOtherBase,

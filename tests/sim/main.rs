@@ -22,6 +22,7 @@ mod mixed;
 mod native;
 mod network;
 mod newer;
+mod pages;
 mod ring;
 mod run;
 mod scenario;

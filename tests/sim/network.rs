@@ -24,6 +24,7 @@ use crate::broken::{
 };
 use crate::cluster::now;
 use crate::newer::Newer;
+use crate::pages;
 
 /// A network that loses, delays, duplicates and reorders messages as the seed decides. Clones share it.
 #[derive(Clone)]
@@ -72,6 +73,8 @@ pub(crate) struct Weather {
     pub(crate) loss: f64,
     /// In addition, of the requests that copy and repair.
     pub(crate) bulk_loss: f64,
+    /// Of the pages of a copy, which arrive without their records.
+    pub(crate) page_loss: f64,
     pub(crate) duplication: f64,
     pub(crate) delay_ms: u64,
     pub(crate) jitter_ms: u64,
@@ -85,6 +88,7 @@ impl Weather {
         Self {
             loss,
             bulk_loss: 0.0,
+            page_loss: 0.0,
             duplication: 0.002,
             delay_ms: 1,
             jitter_ms: 3,
@@ -257,6 +261,7 @@ impl Network {
         if let (Some(newer), Some(dropped)) = (newer, &mut self.lock().newer_dropped) {
             *dropped += newer.dropped();
         }
+        let response = self.lock().lose_pages(response);
         sleep(back).await;
         self.until_running(from).await;
         if self.lock().is_lost(to, from) {
@@ -403,6 +408,16 @@ impl State {
 
     fn is_bulk_lost(&self) -> bool {
         self.weather.bulk_loss > 0.0 && self.chance(self.weather.bulk_loss)
+    }
+
+    fn lose_pages(&self, response: Bytes) -> Bytes {
+        let is_checked = self.breakage != Some(Breakage::RingCopyUnchecked);
+        match self.weather.page_loss > 0.0 {
+            true => pages::emptied(&response, is_checked, || {
+                self.chance(self.weather.page_loss)
+            }),
+            false => response,
+        }
     }
 
     /// A node that could stand in for another.

@@ -111,8 +111,16 @@ impl Scenario {
     #[expect(clippy::too_many_lines, reason = "a table with one row per breakage")]
     fn showing(breakage: Breakage) -> Option<Self> {
         Some(match breakage {
-            // A write that one home has missed is lost by another: it is not copied, or its homes are dropped at once.
-            Breakage::RingCopyUnchecked | Breakage::RingFromOlder => Self::MOVES,
+            // A write that one home has missed is lost by another, because its homes are dropped at once.
+            Breakage::RingFromOlder => Self::MOVES,
+            // The same, because it is lost while it is copied.
+            Breakage::RingCopyUnchecked => Self {
+                weather: Weather {
+                    page_loss: 0.5,
+                    ..Self::MOVES.weather
+                },
+                ..Self::MOVES
+            },
             // A read gets no reply from the only home that has the key, while the others still copy.
             Breakage::RingReadsEarly => Self {
                 weather: Weather {

@@ -25,7 +25,7 @@ use crate::node::anti_entropy::Responder;
 use crate::node::consensus::Proposer;
 use crate::node::key_pages::{KeysWanted, key_pages};
 use crate::node::pubsub::Channels;
-use crate::node::record_pages::{RecordPages, record_pages};
+use crate::node::record_pages::{PageReader, RecordPages};
 use crate::node::replica::Replica;
 use crate::node::replica::serve::{CallerRing, Context, ReplicaService, hint_answer, new_hint};
 use crate::node::ring_keeper::{RingKeeper, ring_ballot};
@@ -49,6 +49,7 @@ pub struct PeerServer {
     channels: OnceLock<Arc<Channels>>,
     keeper: OnceLock<Arc<RingKeeper>>,
     turns: Turns,
+    page_reader: Arc<PageReader>,
     load: Arc<Load>,
     tasks: Tasks,
 }
@@ -71,6 +72,7 @@ impl PeerServer {
             channels: OnceLock::new(),
             keeper: OnceLock::new(),
             turns,
+            page_reader: Arc::default(),
             load: Arc::default(),
             tasks,
         }
@@ -471,25 +473,18 @@ impl PeerServer {
             }
         }
         let (service, tasks) = (Arc::clone(&self.service), self.tasks.clone());
-        let load = Arc::clone(&self.load);
+        let (load, reader) = (Arc::clone(&self.load), Arc::clone(&self.page_reader));
         Ok(Box::pin(async move {
             let (replica, clock) = (Arc::clone(&service.replica), Arc::clone(&service.clock));
             let begun = clock.monotonic();
             let read = move || {
                 let is_same_ring = ring == service.view.borrow().version();
-                let RecordPages { pages, has_gaps } = match is_same_ring {
-                    true => record_pages(&service.replica, &wanted),
-                    false => RecordPages::default(),
-                };
-                // Whether it has all writes that were acknowledged in these partitions.
-                let is_source =
-                    |slice: &ScanSlice| service.replica.is_source(slice.partition, ring);
-                let has_all = wanted.iter().take(pages.len()).all(is_source);
-                (pages, has_all && !has_gaps)
+                is_same_ring.then(|| reader.read(&service.replica, &wanted, ring))
             };
             // An error: the node is stopping.
-            let (pages, has_all) = tasks.offload(read).await.unwrap_or_default();
-            header.is_complete = has_all;
+            let read = tasks.offload(read).await.ok().flatten();
+            let RecordPages { pages, is_complete } = read.unwrap_or_default();
+            header.is_complete = is_complete;
             header.clock = replica.now(clock.wall());
             let mut out = Vec::new();
             let response = ResponseFrame::start(&header, &mut out);
@@ -500,7 +495,7 @@ impl PeerServer {
             for _ in answered..header.count {
                 encode(&Answer::Refused(Refusal::Busy), &mut out);
             }
-            finish(response, &replica, has_all, &mut out);
+            finish(response, &replica, is_complete, &mut out);
             sleep(load.pause(begun, clock.monotonic())).await;
             out
         }))
@@ -762,5 +757,5 @@ async fn encoded(updated: Updated, tasks: &Tasks) -> Vec<u8> {
 
 /// Twice as many partitions as a coordinator asks for at once.
 const KEYS_WANTED_MAX: usize = 1_024;
-/// Twice as many partitions as a node copies at once from one other.
+/// More partitions than a node copies at once from one other.
 const PAGES_WANTED_MAX: usize = 64;

@@ -27,8 +27,8 @@ use crate::model::{
 };
 use crate::protocol::MissedExpiry;
 use crate::store::{
-    Accepted, Applied, ExpiryChange, Floors, Promised, PromisedRecord, Proposal, ReadyRecord,
-    ScanSlice, Store,
+    Accepted, Applied, ExpiryChange, Floors, KeyList, ListedRecord, Promised, PromisedRecord,
+    Proposal, ReadyRecord, ScanSlice, Store,
 };
 use crate::wire::{Refusal, WIRE_VERSION};
 
@@ -265,14 +265,20 @@ impl Replica {
         self.store.scan_group(slices, show, end)
     }
 
-    /// See [`Store::scan_verified`].
-    pub fn scan_verified(
+    /// See [`Store::list`].
+    #[must_use]
+    pub fn list(&self, partitions: &[PartitionId]) -> Vec<KeyList> {
+        self.store.list(partitions)
+    }
+
+    /// See [`Store::read_listed`].
+    pub fn read_listed(
         &self,
-        slices: &[ScanSlice],
-        show: impl FnMut(usize, &[u8], Option<RecordRef<'_>>) -> bool,
-        end: impl FnMut(usize, Option<u64>),
-    ) {
-        self.store.scan_verified(slices, show, end);
+        partition: PartitionId,
+        hashes: &[u64],
+        show: impl FnMut(Option<ListedRecord<'_>>) -> bool,
+    ) -> usize {
+        self.store.read_listed(partition, hashes, show)
     }
 
     /// This node's reading of the cluster's clock. It decides what has expired, so that an expired

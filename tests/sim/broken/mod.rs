@@ -467,17 +467,6 @@ fn serve_copying(
     let answer = FrameReader::new(&served.answer).read();
     let answer = match (breakage, operation, answer) {
         (
-            Breakage::RingCopyUnchecked,
-            Operation::Scan(partition, None, _),
-            Ok(
-                Answer::Page(_, _, next)
-                | Answer::PageOfRest(_, _, next, _)
-                | Answer::SealedPage(_, _, next, ..),
-            ),
-        ) if (u64::from(partition.0) ^ to.0).is_multiple_of(2) => {
-            encoded(&Answer::Page(0, ByteSlice::new(&[]), next))
-        }
-        (
             Breakage::ChangeOtherBase,
             Operation::AcceptChange(key, proposal, _, ring),
             Ok(Answer::Refused(Refusal::OtherBase)),

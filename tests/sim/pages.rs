@@ -1,0 +1,43 @@
+//! Pages of a copy that lose their records on the way: only the digest of their range shows it.
+
+use bytes::Bytes;
+use quorate::node::record_pages::RecordPage;
+use quorate::wire::{Answer, FrameReader, ResponseHeader, WireRecord, encode};
+use serde_bytes::Bytes as ByteSlice;
+
+/// The response without the records of some pages, if it has pages. Unless `is_checked`, their digests go too, so that the
+/// receiver skips its check.
+pub(crate) fn emptied(response: &Bytes, is_checked: bool, is_hit: impl Fn() -> bool) -> Bytes {
+    let (mut answers, mut out) = (FrameReader::new(response), Vec::new());
+    let header: ResponseHeader<'_> = answers.read().expect("a well-formed response");
+    encode(&header, &mut out);
+    for _ in 0..header.count {
+        let answer: Answer<'_> = answers.read().expect("a well-formed answer");
+        let page = RecordPage::from_answer(&answer).filter(|_| is_hit());
+        match page.and_then(|page| without_records(page, is_checked)) {
+            Some(page) => encode(&page.answer(), &mut out),
+            None => encode(&answer, &mut out),
+        }
+    }
+    out.into()
+}
+
+/// `None` if it has no digest: then it belongs to a repair.
+fn without_records(page: RecordPage, is_checked: bool) -> Option<RecordPage> {
+    let page = page.open().expect("an intact page");
+    let (mut sent, mut records) = (FrameReader::new(&page.records), Vec::new());
+    for _ in 0..page.count {
+        let _lost: (&ByteSlice, WireRecord<'_>) = sent.read().expect("a record");
+    }
+    let _uses: &ByteSlice = sent.read().ok()?;
+    let digest: u64 = sent.read().ok()?;
+    if is_checked {
+        encode(&ByteSlice::new(&[]), &mut records);
+        encode(&digest, &mut records);
+    }
+    Some(RecordPage {
+        count: 0,
+        records,
+        ..page
+    })
+}
