@@ -59,12 +59,13 @@ pub fn may_advance(
     let is_copied = |partition| {
         view.others(partition).is_none() || is_copied(view, partition, progress, quorum)
     };
-    is_fenced(view, quorum.n() / 2 + 1, |home| knows(view, progress, home))
+    // This is called many times while partitions are copied. The first check then ends at once, unlike the others.
+    (view.phase() != Phase::Copying
+        || (are_hints_delivered() && view.params().partitions.all().all(is_copied)))
+        && is_fenced(view, quorum.n() / 2 + 1, |home| knows(view, progress, home))
         && is_fenced(view, smallest(quorum), |home| {
             knows(view, progress, home) || is_removed(home)
         })
-        && (view.phase() != Phase::Copying
-            || (view.params().partitions.all().all(is_copied) && are_hints_delivered()))
 }
 
 /// Whether a change may go back one phase. `is_lost`: nobody has reached this node for so long that it is not waited for.
