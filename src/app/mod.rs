@@ -9,17 +9,18 @@ mod joined;
 mod parts;
 mod service;
 mod trust;
+mod versions;
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use thiserror::Error;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
 pub use self::parts::{Unusable, admin_socket, check_files, check_files_of_service, tombstone_age};
 pub use self::service::{Service, Stopped};
+use self::versions::PeerVersions;
 use crate::config::Settings;
 use crate::env::{Clock, DiskError, Env};
 use crate::front::client_server::{self, ClientServer};
@@ -48,7 +49,6 @@ use crate::protocol::ClientSettings;
 use crate::protocol::RingProgress;
 use crate::ring::{Partitions, RingError};
 use crate::store::{self, Store};
-use crate::wire::WIRE_VERSION;
 
 /// What a node needs from its environment.
 #[derive(Debug)]
@@ -460,7 +460,12 @@ impl Node {
 /// which databases they have flushed, and which events of keys their clients want to know.
 async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>, channels: Arc<Channels>) {
     let own = status.self_id.tag();
-    let mut versions = BTreeMap::new();
+    let directory = &status.membership;
+    // In a ring that never changes, no node is upgraded either.
+    let is_remembered = directory.keeper().is_some();
+    let is_first_start = directory.is_first_start() || !is_remembered;
+    let mut versions = PeerVersions::open(own, &*status.env.disk, is_first_start);
+    let mut ring = directory.view();
     loop {
         status.membership.publish_load(Load {
             key_events: channels.key_events().own().bits(),
@@ -469,18 +474,15 @@ async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>, channels: A
         status.note_change();
         let homes = status.handoff.summaries().into_keys();
         let mut held: Vec<_> = homes.map(|home| (own, home)).collect();
-        let (mut oldest, mut key_events) = (WIRE_VERSION, 0);
-        for (id, load) in status.membership.loads() {
-            oldest = oldest.min(load.wire_version);
-            versions.insert(id.tag(), load.wire_version);
+        let (loads, mut key_events) = (directory.loads(), 0);
+        for (id, load) in &loads {
             key_events |= load.key_events;
             held.extend(load.hints_for.iter().map(|&home| (id.tag(), home)));
             status.follow_flushes(&load.flushes);
         }
-        // A member that is down for long counts as well: it returns with the program that it had.
-        let view = Arc::clone(&status.membership.view().borrow());
-        versions.retain(|tag, _| view.member(*tag).is_some());
-        let oldest = versions.values().copied().fold(oldest, u32::min);
+        let view = Arc::clone(&ring.borrow_and_update());
+        let published = loads.iter().map(|(id, load)| (id.tag(), load.wire_version));
+        let oldest = versions.on_gossip(&view, published);
         status.replica.set_oldest_peer(oldest);
         let wanted = EventClasses::of_bits(key_events);
         let events = channels.key_events();
@@ -496,9 +498,17 @@ async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>, channels: A
             }
             has_changed
         });
-        // A change of the hints is published at once: readers must soon know which home nodes miss
-        // writes.
-        drop(timeout(PUBLISH_INTERVAL, status.handoff.changed()).await);
+        if is_remembered {
+            versions.store(oldest, &status.env).await;
+        }
+        tokio::select! {
+            biased;
+            // Readers must soon know which home nodes miss writes.
+            () = status.handoff.changed() => {}
+            // A node that has joined or restarted may have another version.
+            Ok(()) = ring.changed() => {}
+            () = sleep(PUBLISH_INTERVAL) => {}
+        }
     }
 }
 
