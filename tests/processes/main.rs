@@ -34,6 +34,8 @@ mod memory;
 #[cfg(test)]
 mod merging;
 #[cfg(test)]
+mod moves;
+#[cfg(test)]
 mod native;
 #[cfg(test)]
 mod notifications;

@@ -1,0 +1,145 @@
+//! How much data a change of the ring moves, and how long that takes. These tests are run by hand: see tests/README.md.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use quorate::env::{Clock, SeededRng, SystemClock};
+
+use crate::common::{Cluster, PATIENCE, eventually, json};
+
+#[test]
+#[ignore = "a measurement that needs 6 GB of memory"]
+fn three_nodes_become_five_and_three_again() {
+    let (mut cluster, records) = filled(3, 1_000_000);
+    let ratio = change(&mut cluster, records, 0..5, |cluster| cluster.join(2));
+    assert!(ratio <= BYTES_RATIO_MAX);
+    let ratio = change(&mut cluster, records, 0..3, |cluster| {
+        for node in ["node-3", "node-4"] {
+            let (text, is_done) = cluster.ask(0, &["ring", "leave", node, "--no-wait"]);
+            assert!(is_done, "{text}");
+        }
+    });
+    assert!(ratio <= BYTES_RATIO_MAX);
+}
+
+#[test]
+#[ignore = "a measurement"]
+fn a_dead_node_of_five_is_removed() {
+    let (mut cluster, records) = filled(5, 200_000);
+    cluster.kill(4);
+    eventually("it is seen as down", PATIENCE, || {
+        cluster.reachable(0).contains(&false)
+    });
+    // Each partition is copied from both homes that are left, because either may have missed a write.
+    let ratio = change(&mut cluster, records, 0..4, |cluster| {
+        let (text, is_done) = cluster.ask(0, &["ring", "remove", "node-4", "--no-wait"]);
+        assert!(is_done, "{text}");
+    });
+    assert!(ratio <= 2.0 * BYTES_RATIO_MAX);
+}
+
+/// A cluster with records that cannot be compressed, and their number.
+fn filled(nodes: u16, records: u32) -> (Cluster, u32) {
+    let wanted = std::env::var("QUORATE_MOVES_RECORDS").ok();
+    let records = wanted.map_or(records, |records| records.parse().unwrap());
+    let cluster = Cluster::start(nodes, &["transfer_bytes_per_s=10GiB", "request_timeout=1s"]);
+    eventually("all nodes are ready", PATIENCE, || cluster.settled());
+    let (mut connection, rng) = (cluster.connect(0), SeededRng::from_seed(1));
+    let set_level = ["LEVEL", "WRITE", "all"];
+    redis::cmd("QUORATE")
+        .arg(&set_level)
+        .exec(&mut connection)
+        .unwrap();
+    for keys in batches(records) {
+        let mut pipeline = redis::pipe();
+        for key in keys {
+            let words = (0..VALUE_BYTES / 8).flat_map(|_| rng.next_u64().to_le_bytes());
+            pipeline.set(key, Vec::from_iter(words)).ignore();
+        }
+        pipeline.exec(&mut connection).unwrap();
+    }
+    (cluster, records)
+}
+
+/// Makes a change after which these are the members, and checks that they hold everything. Returns the bytes that were moved,
+/// relative to the least possible.
+#[expect(clippy::cast_precision_loss, reason = "a ratio")]
+fn change(
+    cluster: &mut Cluster,
+    records: u32,
+    members: Range<usize>,
+    begin: impl FnOnce(&mut Cluster),
+) -> f64 {
+    let sum = |cluster: &Cluster, name: &str| -> u64 {
+        let running = members.clone().filter(|node| *node < cluster.nodes.len());
+        running
+            .map(|node| cluster.metric(node, name).unwrap())
+            .sum()
+    };
+    let (held, moved) = (partitions(cluster), sum(cluster, MOVED));
+    let begun = SystemClock.monotonic();
+    begin(cluster);
+    eventually("the ring has changed", 5 * PATIENCE, || {
+        let ring = cluster.ring_status(0);
+        ring["change"].is_null() && ring["nodes"].as_array().map(Vec::len) == Some(members.len())
+    });
+    let (took, moved) = (begun.elapsed(), sum(cluster, MOVED) - moved);
+    let gained = |(id, now): (String, u64)| now.saturating_sub(held.get(&id).copied().unwrap_or(0));
+    let copies: u64 = partitions(cluster).into_iter().map(gained).sum();
+    let least = copies * u64::from(records) * VALUE_BYTES / PARTITIONS;
+    let ratio = moved as f64 / least as f64;
+    println!(
+        "to {} nodes: {took:.1?}, {moved} bytes, {ratio:.2} x the least",
+        members.len()
+    );
+    // Before any read, which could repair something.
+    eventually("all digests agree", PATIENCE, || {
+        members.clone().all(|node| {
+            let socket = cluster.nodes[node].socket.to_str().unwrap();
+            let status = json(&["repair", "status", "--json", "--socket", socket]);
+            status.is_some_and(|status| status["in_agreement"] == status["total"])
+        })
+    });
+    for node in members.clone() {
+        assert_eq!(missing(cluster, node, records), 0, "through node {node}");
+    }
+    assert_eq!(sum(cluster, "quorate_read_repairs_total"), 0);
+    assert_eq!(sum(cluster, "quorate_entropy_differences_total"), 0);
+    ratio
+}
+
+/// The number of partitions that each member holds.
+fn partitions(cluster: &Cluster) -> BTreeMap<String, u64> {
+    let ring = cluster.ring_status(0);
+    let nodes = ring["nodes"].as_array().into_iter().flatten();
+    let held = nodes.map(|node| (node["id"].to_string(), node["partitions"].as_u64().unwrap()));
+    held.collect()
+}
+
+/// How many records are missing at level `one`, at which a home reads its own copy.
+fn missing(cluster: &Cluster, node: usize, records: u32) -> usize {
+    let mut connection = cluster.connect(node);
+    let set_level = ["LEVEL", "READ", "one"];
+    redis::cmd("QUORATE")
+        .arg(&set_level)
+        .exec(&mut connection)
+        .unwrap();
+    let missing = |keys: Range<u32>| {
+        let count = keys.len();
+        let exists = redis::cmd("EXISTS")
+            .arg(Vec::from_iter(keys))
+            .query::<usize>(&mut connection);
+        count - exists.unwrap()
+    };
+    batches(records).map(missing).sum()
+}
+
+fn batches(records: u32) -> impl Iterator<Item = Range<u32>> {
+    (0..records.div_ceil(BATCH)).map(move |batch| batch * BATCH..records.min((batch + 1) * BATCH))
+}
+
+const MOVED: &str = "quorate_transfer_bytes_total";
+const BYTES_RATIO_MAX: f64 = 1.2;
+const VALUE_BYTES: u64 = 1_024;
+const PARTITIONS: u64 = 4_096;
+const BATCH: u32 = 500;
