@@ -1,5 +1,6 @@
 //! Groups of tasks, and a thread pool for work that needs much processor time.
 
+use std::any::Any;
 use std::future::Future;
 use std::num::NonZeroUsize;
 use std::pin::pin;
@@ -8,6 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use tokio::runtime::{EnterGuard, Handle};
 use tokio::sync::{Semaphore, TryAcquireError};
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -49,6 +51,9 @@ struct Pool {
     runtimes: OnceLock<Runtimes>,
 }
 
+/// One type for all work and all results, so that the runtime's code for it is compiled once.
+type AnyWork = Box<dyn FnOnce() -> Box<dyn Any + Send> + Send>;
+
 /// The threads for requests and those for background work.
 #[derive(Debug)]
 struct Runtimes {
@@ -78,6 +83,11 @@ impl Tasks {
 
     /// Starts a task of this group.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.spawn_boxed(Box::pin(task));
+    }
+
+    /// Not generic, because the runtime's code for a task is compiled again for each type of future.
+    fn spawn_boxed(&self, task: BoxFuture<'static, ()>) {
         let stop = self.stop.clone();
         #[expect(
             clippy::disallowed_methods,
@@ -151,9 +161,7 @@ impl Tasks {
         if self.pool.is_inline {
             return Ok(work());
         }
-        let working = tokio::task::spawn_blocking(work);
-        let done = self.tracker.track_future(working).await;
-        done.map_err(|_panicked| ComputeError::Ended)
+        self.run_on(&Handle::current(), work).await
     }
 
     /// The same on a thread for background work, which gives way to requests whenever the work calls
@@ -162,13 +170,21 @@ impl Tasks {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, ComputeError> {
-        let Some(runtimes) = self.pool.runtimes.get() else {
-            return self.offload(work).await;
-        };
-        let done = self
-            .tracker
-            .track_future(runtimes.background.spawn_blocking(work));
-        done.await.map_err(|_panicked| ComputeError::Ended)
+        match self.pool.runtimes.get() {
+            Some(runtimes) => self.run_on(&runtimes.background, work).await,
+            None => self.offload(work).await,
+        }
+    }
+
+    async fn run_on<T: Send + 'static>(
+        &self,
+        runtime: &Handle,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, ComputeError> {
+        let working = runtime.spawn_blocking::<AnyWork, _>(Box::new(move || Box::new(work())));
+        let done = self.tracker.track_future(working).await;
+        let done = done.ok().and_then(|done| done.downcast().ok());
+        done.map(|done| *done).ok_or(ComputeError::Ended)
     }
 
     /// Wraps bytes so that their memory is freed on a background thread: for large ones this takes milliseconds. If the
