@@ -53,18 +53,7 @@ pub enum CommandFilter<'a> {
 pub fn keys_in(args: Args<'_>) -> Result<Vec<&[u8]>, CommandError> {
     let kind = CommandKind::of(args.word(0)).ok_or(CommandError::GetKeys(NO_COMMAND))?;
     let facts = kind.facts();
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "the table has the keys of all other commands"
-    )]
-    let numkeys = match kind {
-        CommandKind::Eval | CommandKind::EvalRo => Some(2),
-        CommandKind::EvalSha | CommandKind::EvalShaRo => Some(2),
-        CommandKind::SInterCard | CommandKind::ZInterCard => Some(1),
-        CommandKind::ZUnion | CommandKind::ZInter | CommandKind::ZDiff => Some(1),
-        CommandKind::ZUnionStore | CommandKind::ZInterStore | CommandKind::ZDiffStore => Some(2),
-        _ => None,
-    };
+    let numkeys = facts.numkeys;
     let has_subcommands = matches!(kind, CommandKind::Object | CommandKind::Memory);
     if facts.first_key == 0 && numkeys.is_none() && !(has_subcommands && args.len() > 2) {
         return Err(CommandError::GetKeys(NO_KEYS));

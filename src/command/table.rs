@@ -30,6 +30,8 @@ pub struct CommandFacts {
     pub last_key: i8,
     /// The distance between two keys.
     pub key_step: i8,
+    /// The position of an argument that says how many keys follow it.
+    pub(super) numkeys: Option<usize>,
     /// Its ACL categories, as in Redis.
     pub categories: &'static [&'static str],
     /// A description.
@@ -58,12 +60,12 @@ pub(super) enum Length {
 /// Declares the commands, with one row for each:
 ///
 /// ```text
-/// Kind "name" arity length (first key, last key, step) [flags] [categories]
+/// Kind "name" arity length (first key, last key, step, optionally numkeys and its position) [flags] [categories]
 ///     group "since" "complexity" "summary"
 ///     => what it is about, its parser;
 /// ```
 macro_rules! commands {
-    ($($kind:ident $name:literal $arity:literal $length:ident ($first:literal $last:literal $step:literal)
+    ($($kind:ident $name:literal $arity:literal $length:ident ($first:literal $last:literal $step:literal $(numkeys $numkeys:literal)?)
         [$($flag:ident)*] [$($category:ident)*]
         $group:ident $since:literal $complexity:literal $summary:literal
         => $about:ident $module:ident::$parse:ident($($with:expr),*);)*) => {
@@ -80,6 +82,7 @@ macro_rules! commands {
             first_key: $first,
             last_key: $last,
             key_step: $step,
+            numkeys: optional!($($numkeys)?),
             categories: &[$(concat!("@", stringify!($category)),)*],
             summary: $summary,
             since: $since,
@@ -105,6 +108,15 @@ macro_rules! commands {
                     .map(|command| Command::$about(call.kind, command)),)*
             }
         }
+    };
+}
+
+macro_rules! optional {
+    () => {
+        None
+    };
+    ($value:literal) => {
+        Some($value)
     };
 }
 
@@ -364,7 +376,7 @@ commands! {
     SInter "sinter" -2 few (1 -1 1) [readonly] [read set slow]
         set "1.0.0" "O(N*M) where N is the size of the smallest of M sets" "Returns the members that all sets have."
         => Data joint::combine_sets(Combined::Intersection, false);
-    SInterCard "sintercard" -3 few (0 0 0) [readonly movablekeys] [read set slow]
+    SInterCard "sintercard" -3 few (0 0 0 numkeys 1) [readonly movablekeys] [read set slow]
         set "7.0.0" "O(N*M) where N is the size of the smallest of M sets" "Counts the members that all sets have."
         => Data joint::count_sets();
     SInterStore "sinterstore" -3 few (1 -1 1) [write denyoom] [write set slow]
@@ -411,22 +423,22 @@ commands! {
     ZCount "zcount" 4 few (1 1 1) [readonly fast] [read sortedset fast]
         sorted_set "2.0.0" "O(N) where N is the size of the set" "Counts the members with scores in a range."
         => Data sorted_sets::count(By::Score);
-    ZDiff "zdiff" -3 few (0 0 0) [readonly movablekeys] [read sortedset slow]
+    ZDiff "zdiff" -3 few (0 0 0 numkeys 1) [readonly movablekeys] [read sortedset slow]
         sorted_set "6.2.0" "O(N) where N is the size of all sets" "Returns the members of a sorted set that others do not have."
         => Data joint::combine_ranked(Combined::Difference, false);
-    ZDiffStore "zdiffstore" -4 few (1 1 1) [write denyoom movablekeys] [write sortedset slow]
+    ZDiffStore "zdiffstore" -4 few (1 1 1 numkeys 2) [write denyoom movablekeys] [write sortedset slow]
         sorted_set "6.2.0" "O(N) where N is the size of all sets" "Stores the members of a sorted set that others do not have."
         => Data joint::combine_ranked(Combined::Difference, true);
     ZIncrBy "zincrby" 4 few (1 1 1) [write denyoom fast] [write sortedset fast]
         sorted_set "1.2.0" "O(N) where N is the size of the set" "Adds to the score of a member."
         => Data sorted_sets::increment();
-    ZInter "zinter" -3 few (0 0 0) [readonly movablekeys] [read sortedset slow]
+    ZInter "zinter" -3 few (0 0 0 numkeys 1) [readonly movablekeys] [read sortedset slow]
         sorted_set "6.2.0" "O(N) where N is the size of all sets" "Returns the members that all sorted sets have."
         => Data joint::combine_ranked(Combined::Intersection, false);
-    ZInterCard "zintercard" -3 few (0 0 0) [readonly movablekeys] [read sortedset slow]
+    ZInterCard "zintercard" -3 few (0 0 0 numkeys 1) [readonly movablekeys] [read sortedset slow]
         sorted_set "7.0.0" "O(N) where N is the size of all sets" "Counts the members that all sorted sets have."
         => Data joint::count_ranked();
-    ZInterStore "zinterstore" -4 few (1 1 1) [write denyoom movablekeys] [write sortedset slow]
+    ZInterStore "zinterstore" -4 few (1 1 1 numkeys 2) [write denyoom movablekeys] [write sortedset slow]
         sorted_set "2.0.0" "O(N) where N is the size of all sets" "Stores the members that all sorted sets have."
         => Data joint::combine_ranked(Combined::Intersection, true);
     ZLexCount "zlexcount" 4 few (1 1 1) [readonly fast] [read sortedset fast]
@@ -489,10 +501,10 @@ commands! {
     ZScore "zscore" 3 few (1 1 1) [readonly fast] [read sortedset fast]
         sorted_set "1.2.0" "O(N) where N is the size of the set" "Returns the score of a member."
         => Data sorted_sets::score();
-    ZUnion "zunion" -3 few (0 0 0) [readonly movablekeys] [read sortedset slow]
+    ZUnion "zunion" -3 few (0 0 0 numkeys 1) [readonly movablekeys] [read sortedset slow]
         sorted_set "6.2.0" "O(N) where N is the size of all sets" "Returns the members of all sorted sets."
         => Data joint::combine_ranked(Combined::Union, false);
-    ZUnionStore "zunionstore" -4 few (1 1 1) [write denyoom movablekeys] [write sortedset slow]
+    ZUnionStore "zunionstore" -4 few (1 1 1 numkeys 2) [write denyoom movablekeys] [write sortedset slow]
         sorted_set "2.0.0" "O(N) where N is the size of all sets" "Stores the members of all sorted sets."
         => Data joint::combine_ranked(Combined::Union, true);
 
@@ -590,16 +602,16 @@ commands! {
         => Session transactions::watch();
 
     // Scripts
-    Eval "eval" -3 list (0 0 0) [noscript stale skip_monitor no_mandatory_keys movablekeys] [slow scripting]
+    Eval "eval" -3 list (0 0 0 numkeys 2) [noscript stale skip_monitor no_mandatory_keys movablekeys] [slow scripting]
         scripting "2.6.0" "Depends on the script" "Runs a script."
         => Data scripting::eval(Access::Any);
-    EvalRo "eval_ro" -3 list (0 0 0) [readonly noscript stale skip_monitor no_mandatory_keys movablekeys] [slow scripting]
+    EvalRo "eval_ro" -3 list (0 0 0 numkeys 2) [readonly noscript stale skip_monitor no_mandatory_keys movablekeys] [slow scripting]
         scripting "7.0.0" "Depends on the script" "Runs a script that changes nothing."
         => Data scripting::eval(Access::ReadOnly);
-    EvalSha "evalsha" -3 list (0 0 0) [noscript stale skip_monitor no_mandatory_keys movablekeys] [slow scripting]
+    EvalSha "evalsha" -3 list (0 0 0 numkeys 2) [noscript stale skip_monitor no_mandatory_keys movablekeys] [slow scripting]
         scripting "2.6.0" "Depends on the script" "Runs a script that this node knows, by its name."
         => Data scripting::eval_named(Access::Any);
-    EvalShaRo "evalsha_ro" -3 list (0 0 0) [readonly noscript stale skip_monitor no_mandatory_keys movablekeys] [slow scripting]
+    EvalShaRo "evalsha_ro" -3 list (0 0 0 numkeys 2) [readonly noscript stale skip_monitor no_mandatory_keys movablekeys] [slow scripting]
         scripting "7.0.0" "Depends on the script" "Runs a script that changes nothing, by its name."
         => Data scripting::eval_named(Access::ReadOnly);
     Function "function" -2 few (0 0 0) [] [slow]

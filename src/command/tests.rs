@@ -145,6 +145,14 @@ fn errors_are_those_of_redis() {
 }
 
 #[test]
+fn commands_with_movable_keys_say_where_their_number_is() {
+    for facts in commands() {
+        let is_movable = facts.flags.contains(&"movablekeys");
+        assert_eq!(facts.numkeys.is_some(), is_movable, "{}", facts.name);
+    }
+}
+
+#[test]
 fn updates_are_parsed() {
     for (line, expected) in [
         ("incr k", "incr k Add(1)"),
