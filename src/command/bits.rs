@@ -117,6 +117,17 @@ impl BitsUpdate {
             }
         }
     }
+
+    /// The first version of the wire format that has it.
+    pub(super) const fn wire_version(&self) -> u32 {
+        match self {
+            Self::Get(..) | Self::Set(..) | Self::Count(..) | Self::CountWrong(..) => 9,
+            Self::Position(..)
+            | Self::PositionWrong(..)
+            | Self::ReadFields(..)
+            | Self::Fields(..) => 10,
+        }
+    }
 }
 
 fn set_bit(

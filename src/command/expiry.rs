@@ -187,6 +187,13 @@ impl ExpiryUpdate {
             }
         }
     }
+
+    /// The first version of the wire format that has it.
+    pub(super) const fn wire_version(&self) -> u32 {
+        match self {
+            Self::Expire(..) | Self::Persist => 9,
+        }
+    }
 }
 
 impl ExpireCondition {

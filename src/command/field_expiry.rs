@@ -11,6 +11,7 @@ use super::{
     TtlFormat,
 };
 use crate::model::{Fields, Millis, Packed};
+use crate::wire::TRANSACTIONS_SINCE;
 
 /// An operation on fields of a hash and when they expire.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -135,6 +136,18 @@ impl FieldsUpdate {
             Self::Set(options, pairs) => options.set(pairs, state, context),
         }
         .inspect(|_| state.drop_expired_fields(now))
+    }
+
+    /// The first version of the wire format that has it.
+    pub(super) const fn wire_version(&self) -> u32 {
+        match self {
+            Self::Expire(..)
+            | Self::Ttl(..)
+            | Self::Persist(..)
+            | Self::Get(..)
+            | Self::Take(..)
+            | Self::Set(..) => TRANSACTIONS_SINCE,
+        }
     }
 }
 

@@ -204,6 +204,27 @@ impl HashUpdate {
             Self::Delete(_) | Self::Add(..) | Self::AddDecimal(..) => Reply::Nil,
         }
     }
+
+    /// The first version of the wire format that has it.
+    pub(super) const fn wire_version(&self) -> u32 {
+        match self {
+            Self::Get(..)
+            | Self::GetMany(..)
+            | Self::All
+            | Self::Fields
+            | Self::Values
+            | Self::Exists(..)
+            | Self::Length
+            | Self::ValueLength(..)
+            | Self::Scan(..)
+            | Self::Set(..)
+            | Self::SetAbsent(..)
+            | Self::Delete(..)
+            | Self::Add(..)
+            | Self::AddDecimal(..) => 9,
+            Self::Pick(..) => 10,
+        }
+    }
 }
 
 fn add_decimals(

@@ -156,6 +156,13 @@ impl KeyUpdate {
             },
         }
     }
+
+    /// The first version of the wire format that has it.
+    pub(super) const fn wire_version(&self) -> u32 {
+        match self {
+            Self::Delete(..) | Self::Object(..) => 9,
+        }
+    }
 }
 
 /// The encoding that Redis 7.0 would use for a value. Some clients use it to recognise numbers.

@@ -191,6 +191,23 @@ impl ListUpdate {
             Self::Insert(..) | Self::Remove(..) | Self::Trim(..) => Reply::Nil,
         }
     }
+
+    /// The first version of the wire format that has it.
+    pub(super) const fn wire_version(&self) -> u32 {
+        match self {
+            Self::Push(..)
+            | Self::Pop(..)
+            | Self::Move(..)
+            | Self::Length
+            | Self::Range(..)
+            | Self::Element(..)
+            | Self::Set(..)
+            | Self::Insert(..)
+            | Self::Remove(..)
+            | Self::Trim(..)
+            | Self::Find(..) => 10,
+        }
+    }
 }
 
 impl End {

@@ -107,6 +107,13 @@ impl MetadataQuery {
             (Self::Exists(times), Some(_)) => Reply::integer(times),
         }
     }
+
+    /// The first version of the wire format that has it.
+    pub(super) const fn wire_version(&self) -> u32 {
+        match self {
+            Self::Ttl(..) | Self::Type | Self::Length | Self::Usage(..) | Self::Exists(..) => 9,
+        }
+    }
 }
 
 /// The memory of a record in addition to key and value, measured with a million records.

@@ -95,6 +95,21 @@ impl SetUpdate {
             Self::Scan(page) => scan_entries::<Members>(page, state),
         }
     }
+
+    /// The first version of the wire format that has it.
+    pub(super) const fn wire_version(&self) -> u32 {
+        match self {
+            Self::Add(..)
+            | Self::Remove(..)
+            | Self::Members
+            | Self::Contains(..)
+            | Self::ContainsMany(..)
+            | Self::Length
+            | Self::Take(..)
+            | Self::Pick(..)
+            | Self::Scan(..) => 10,
+        }
+    }
 }
 
 /// The number of changes; an error if there were none, so that nothing is written.

@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::expiry::{ExpiryArg, ExpiryOption};
 use super::{Call, CommandError, DataCommand};
+use crate::wire::MERGING_SINCE;
 
 /// An operation on the siblings of a key. The coordinator carries it out, without consensus.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -26,6 +27,13 @@ impl SiblingsUpdate {
             Self::Get => 0,
             Self::Put(context, value, _) => context.len() + value.len(),
             Self::Remove(context) => context.len(),
+        }
+    }
+
+    /// The first version of the wire format that has it.
+    pub(super) const fn wire_version(&self) -> u32 {
+        match self {
+            Self::Get | Self::Put(..) | Self::Remove(..) => MERGING_SINCE,
         }
     }
 }

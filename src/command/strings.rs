@@ -237,6 +237,23 @@ impl StringUpdate {
             Self::SetRange(offset, part) => set_part(state, *offset, part, context),
         }
     }
+
+    /// The first version of the wire format that has it.
+    pub(super) const fn wire_version(&self) -> u32 {
+        match self {
+            Self::Get
+            | Self::GetTimes(..)
+            | Self::Range(..)
+            | Self::Set(..)
+            | Self::GetDelete
+            | Self::GetExpire(..)
+            | Self::GetExpireWrong(..)
+            | Self::Add(..)
+            | Self::AddDecimal(..)
+            | Self::Append(..)
+            | Self::SetRange(..) => 9,
+        }
+    }
 }
 
 fn set_part(

@@ -10,7 +10,7 @@ use super::{
     StringUpdate, script,
 };
 use crate::model::{Collection, Database, Flushes, KeyLock, Kind, Millis, TransactionId, Version};
-use crate::wire::{MERGING_SINCE, TRANSACTIONS_SINCE};
+use crate::wire::TRANSACTIONS_SINCE;
 
 /// The operation of a command on its key: a read or a change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -215,14 +215,18 @@ impl Update {
     #[must_use]
     pub const fn wire_version(&self) -> u32 {
         match self {
-            Self::Siblings(_) => MERGING_SINCE,
-            Self::Fields(_) => TRANSACTIONS_SINCE,
-            Self::Set(_) | Self::SortedSet(_) | Self::List(_) => 10,
-            Self::Hash(HashUpdate::Pick(..)) => 10,
-            Self::Bits(BitsUpdate::Position(..) | BitsUpdate::PositionWrong(..)) => 10,
-            Self::Bits(BitsUpdate::ReadFields(_) | BitsUpdate::Fields(_)) => 10,
-            Self::Metadata(_) | Self::Key(_) | Self::Expiry(_) | Self::String(_) => 9,
-            Self::Bits(_) | Self::Hash(_) | Self::Script(_) => 9,
+            Self::Metadata(query) => query.wire_version(),
+            Self::Key(update) => update.wire_version(),
+            Self::Expiry(update) => update.wire_version(),
+            Self::String(update) => update.wire_version(),
+            Self::Bits(update) => update.wire_version(),
+            Self::Hash(update) => update.wire_version(),
+            Self::Fields(update) => update.wire_version(),
+            Self::Set(update) => update.wire_version(),
+            Self::SortedSet(update) => update.wire_version(),
+            Self::List(update) => update.wire_version(),
+            Self::Siblings(update) => update.wire_version(),
+            Self::Script(_) => 9,
         }
     }
 

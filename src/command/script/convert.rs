@@ -130,7 +130,7 @@ fn entries(lua: &Lua, shown: &Shown, meter: &Meter) -> mlua::Result<Value> {
             }
             Ok(Value::Table(table))
         }
-        _ => {
+        Show::Names | Show::Values | Show::Flat | Show::Set | Show::Map | Show::Pairs => {
             for (place, part) in (1..).zip(parts) {
                 table.raw_set(place, value(&part)?)?;
             }

@@ -176,6 +176,25 @@ impl SortedSetUpdate {
             Self::RemoveRange(_) | Self::Pop(..) | Self::Pick(..) | Self::Scan(_) => Reply::Nil,
         }
     }
+
+    /// The first version of the wire format that has it.
+    pub(super) const fn wire_version(&self) -> u32 {
+        match self {
+            Self::Add(..)
+            | Self::Increment(..)
+            | Self::Remove(..)
+            | Self::Score(..)
+            | Self::Scores(..)
+            | Self::Length
+            | Self::Count(..)
+            | Self::Rank { .. }
+            | Self::Range(..)
+            | Self::RemoveRange(..)
+            | Self::Pop(..)
+            | Self::Pick(..)
+            | Self::Scan(..) => 10,
+        }
+    }
 }
 
 fn scored(score: Option<Score>) -> Reply {
