@@ -255,8 +255,8 @@ impl Store {
         true
     }
 
-    /// Removes everything in these partitions of one group. Returns the number of records. It goes through all records of
-    /// the group under its lock, which takes a millisecond for each ten thousand.
+    /// Removes everything in these partitions of one group. Returns the number of records. If there may be any, it goes through
+    /// all records of the group under its lock, which takes a millisecond for each ten thousand.
     pub fn clear(&self, partitions: &[PartitionId]) -> u64 {
         let Some(group) = partitions.first().map(|first| group_of(*first)) else {
             return 0;
@@ -265,6 +265,11 @@ impl Store {
             return 0;
         };
         let group = &mut *group;
+        let may_hold = |partition: &PartitionId| group.digests.may_hold(place_in_group(*partition));
+        if !partitions.iter().any(may_hold) {
+            // As usual when this node becomes their home. Requests wait for the new ring meanwhile.
+            return 0;
+        }
         let before = group.table.len();
         group.table.retain(|slot| {
             let packed = group.slab.get(slot.place());

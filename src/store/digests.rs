@@ -36,6 +36,8 @@ impl Share {
 #[derive(Debug)]
 pub(super) struct Digests {
     epoch: Epoch,
+    /// A bit for each partition that has got a record since it was cleared, whether digests count that or not.
+    used: u16,
     partitions: [Parts; GROUP as usize],
 }
 
@@ -52,6 +54,7 @@ impl Digests {
     pub(super) fn new(epoch: Epoch) -> Self {
         Self {
             epoch,
+            used: 0,
             partitions: [Parts::default(); GROUP as usize],
         }
     }
@@ -86,6 +89,7 @@ impl Digests {
     #[inline]
     pub(super) fn change(&mut self, place: usize, before: Option<Share>, after: Share) {
         let epoch = self.epoch;
+        self.used |= 1 << place;
         let part = self.part(place, after.epoch);
         if let Some(before) = before
             && before.is_counted(epoch)
@@ -128,8 +132,14 @@ impl Digests {
         }
     }
 
+    /// `false`: the partition is empty.
+    pub(super) const fn may_hold(&self, place: usize) -> bool {
+        self.used >> place & 1 == 1
+    }
+
     /// The partition is empty now.
     pub(super) fn clear(&mut self, place: usize) {
+        self.used &= !(1 << place);
         self.partitions[place] = Parts::default();
     }
 
