@@ -345,12 +345,12 @@ impl SyncTask {
         for partition in partitions {
             if let Some(copying) = progress.homes.get(&partition)
                 && copying.is_done(self.n, &progress.holders)
+                // During one round a change may have been aborted, and the next one may have cleared the partition.
+                && self.replica.set_copied(partition, copying.begun, self.env.clock.wall())
             {
                 if !copying.others.is_empty() && copying.complete.is_empty() {
                     debug!(partition = partition.0, "no other home was complete either");
                 }
-                let wall = self.env.clock.wall();
-                self.replica.set_complete(partition, true, wall);
                 progress.homes.remove(&partition);
             }
         }
@@ -603,6 +603,28 @@ mod tests {
             kinds.insert(stays);
         }
         assert!(kinds.contains(&false));
+    }
+
+    /// Regression test: the empty partition counted as complete, and acknowledged writes lost a copy.
+    #[tokio::test]
+    async fn a_copy_does_not_count_if_the_partition_was_cleared_since() {
+        let members = ["a", "b", "c"].map(member);
+        let params = RingParams {
+            cluster: "test".to_owned(),
+            partitions: Partitions::new(16).unwrap(),
+            n: 3,
+        };
+        let view = View::new(params, members.to_vec());
+        let (sync, mut progress) = (sync(members[0].tag, &view), Progress::default());
+        let both = [PartitionId(0), PartitionId(1)];
+        sync.replica.begin(&both);
+        sync.follow(&view, &mut progress);
+        for copying in progress.homes.values_mut() {
+            copying.complete.clone_from(&copying.others);
+        }
+        sync.replica.begin(&both[1..]);
+        sync.conclude(&mut progress, both.into());
+        assert_eq!(both.map(|one| sync.replica.is_complete(one)), [true, false]);
     }
 
     fn tags(tags: &[u64]) -> BTreeSet<NodeTag> {

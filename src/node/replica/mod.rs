@@ -217,21 +217,34 @@ impl Replica {
     /// This node becomes a home of these partitions, in their order. What it still holds from an earlier time as their home
     /// may have been deleted since.
     pub fn begin(&self, partitions: &[PartitionId]) {
-        for of_group in partitions.chunk_by(|a, b| Store::group(*a) == Store::group(*b)) {
-            for &partition in of_group {
+        let restart = |&partition: &PartitionId| {
+            if let Some(mut begun) = self.sync_state.begun(partition) {
+                *begun += 1;
                 self.set_complete(partition, false, Millis(0));
             }
+        };
+        for of_group in partitions.chunk_by(|a, b| Store::group(*a) == Store::group(*b)) {
+            of_group.iter().for_each(restart);
             self.store.clear(of_group);
-            for &partition in of_group {
-                self.sync_state.on_begin(partition);
-            }
+            // What was copied meanwhile may have been cleared too.
+            of_group.iter().for_each(restart);
         }
     }
 
-    /// How often [`Self::begin`] was called for a partition: what was copied before does not count.
+    /// A number that [`Self::begin`] changes for a partition: what was copied before does not count.
     #[must_use]
     pub fn begun(&self, partition: PartitionId) -> u64 {
-        self.sync_state.begun(partition)
+        self.sync_state.begun(partition).map_or(0, |begun| *begun)
+    }
+
+    /// Marks a partition as complete, unless [`Self::begun`] has changed since its copy began. Returns whether it did.
+    pub fn set_copied(&self, partition: PartitionId, begun: u64, wall: Millis) -> bool {
+        let present = self.sync_state.begun(partition);
+        let is_same = present.as_deref() == Some(&begun);
+        if is_same {
+            self.set_complete(partition, true, wall);
+        }
+        is_same
     }
 
     /// Records of a partition were lost: it must be synced again.

@@ -1,12 +1,13 @@
 //! For which partitions this node holds everything that it ever acknowledged.
 
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::env::Now;
-use crate::model::PartitionId;
+use crate::model::{PartitionId, lock};
 use crate::ring::Partitions;
 
 /// For which partitions a replica is complete, that is, holds everything that it ever acknowledged.
@@ -19,8 +20,9 @@ pub struct SyncState {
     /// For partitions that were complete when this node stopped being their home: the ring version
     /// since then. 0: it was not complete, or other homes have accepted writes since.
     pub(super) former_in: Box<[AtomicU64]>,
-    /// How often this node has become a home of each partition.
-    begun: Box<[AtomicU64]>,
+    /// For each partition, a number that changes when this node becomes a home of it. Its flag in `is_complete` is set
+    /// under this lock, so that no copy from before counts.
+    begun: Box<[Mutex<u64>]>,
     pub(super) votes_from: Option<Instant>,
     /// Some partition that this node is a home of is not complete.
     pub(super) is_copying: AtomicBool,
@@ -44,7 +46,7 @@ impl SyncState {
         Self {
             is_complete: partitions.all().map(new).collect(),
             former_in: partitions.all().map(|_| AtomicU64::new(0)).collect(),
-            begun: partitions.all().map(|_| AtomicU64::new(0)).collect(),
+            begun: partitions.all().map(|_| Mutex::new(0)).collect(),
             votes_from: None,
             is_copying: AtomicBool::new(!is_complete),
         }
@@ -60,15 +62,8 @@ impl SyncState {
         }
     }
 
-    pub(super) fn on_begin(&self, partition: PartitionId) {
-        if let Some(begun) = self.begun.get(usize::from(partition.0)) {
-            begun.fetch_add(1, Ordering::AcqRel);
-        }
-    }
-
-    pub(super) fn begun(&self, partition: PartitionId) -> u64 {
-        let begun = self.begun.get(usize::from(partition.0));
-        begun.map_or(0, |begun| begun.load(Ordering::Acquire))
+    pub(super) fn begun(&self, partition: PartitionId) -> Option<MutexGuard<'_, u64>> {
+        self.begun.get(usize::from(partition.0)).map(lock)
     }
 
     pub(super) fn of(&self, partition: PartitionId) -> Option<&AtomicBool> {
