@@ -71,6 +71,11 @@ impl Storing {
         copied: &mut Copied,
     ) -> PageOutcome {
         let RecordPage { next, floor, .. } = page;
+        // The response had no room for it. That is no progress, so that a page which is rejected again and again is
+        // requested with pauses.
+        if page.count == 0 && next.is_some() {
+            return PageOutcome::Rejected;
+        }
         if self
             .replica
             .observe(Stamp::fresh(floor), self.wall)
