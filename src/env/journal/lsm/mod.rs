@@ -184,6 +184,10 @@ impl Worker {
         let before = Files::search(&self.dir);
         let mut damaged = before.damaged;
         self.written_bytes = before.bytes;
+        // An earlier process was interrupted while it moved these entries to a new database. Read them first: that one
+        // is probably damaged, and its repair replaces them.
+        let aside = self.aside();
+        let mut interrupted = Files::search(&aside).found.entries;
         let mut rescued = Found::default();
         match open(&self.dir) {
             Ok(tree) => match tree.entries(&mut found) {
@@ -227,11 +231,7 @@ impl Worker {
                 self.begin_anew(&found);
             }
         }
-        let aside = self.aside();
-        if aside.exists() && damaged == 0 {
-            // An earlier start was interrupted while it recovered these entries.
-            rescued.entries.extend(Files::search(&aside).found.entries);
-        }
+        rescued.entries.append(&mut interrupted);
         let is_rescued = rescued.entries.is_empty() || self.write_all(&rescued);
         if is_rescued && self.tree.is_some() && aside.exists() {
             remove(&aside);

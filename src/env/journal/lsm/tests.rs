@@ -72,6 +72,26 @@ fn a_compacted_journal_has_its_entries_and_no_obsolete_ones() {
 }
 
 #[test]
+fn entries_survive_a_crash_during_a_compaction() {
+    let dir = tempfile::tempdir().unwrap();
+    let (whole, crashed) = (dir.path().join("whole"), dir.path().join("hints"));
+    let (journal, _) = reopen(&whole);
+    commit(&journal, puts(0..10)).unwrap();
+    copy(&whole, &crashed.with_extension("damaged"));
+    // The new database has files, but nothing in them.
+    copy(&whole, &crashed);
+    let mut files = Vec::new();
+    list(&crashed, &mut files);
+    for file in files {
+        fs::write(file, b"torn").unwrap();
+    }
+    let (journal, found) = reopen(&crashed);
+    assert_eq!(found.entries, puts(0..10).puts);
+    drop(journal);
+    assert_eq!(reopen(&crashed).1.entries, puts(0..10).puts);
+}
+
+#[test]
 fn committed_entries_survive_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("hints");
