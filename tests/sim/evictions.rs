@@ -121,6 +121,7 @@ async fn simulate(seed: u64, variant: Variant) -> Result<Tally, String> {
         started: now(),
     };
     world.cluster().network.lock().newer_dropped = Some(0);
+    world.cluster().network.lock().taken_below_floor = Some(0);
     sleep(Duration::from_secs(8)).await;
     let until = now() + scenario.map_or(VIRTUAL_TIME, |scenario| scenario.virtual_time);
     let (clients, mut faults) = match scenario {
@@ -193,6 +194,11 @@ impl World {
             return self
                 .history()
                 .is_wrong("", format!("evictions dropped {dropped} newer records"));
+        }
+        let taken = self.cluster().network.lock().taken_below_floor;
+        if let Some(taken @ 1..) = taken {
+            let why = format!("homes took {taken} writes below their floors");
+            return self.history().is_wrong("", why);
         }
         for _ in 0..AGREEMENT_TICKS {
             sleep(Duration::from_secs(5)).await;

@@ -23,7 +23,7 @@ use crate::broken::{
     has_to_wait, made_up, stand_in_as_home,
 };
 use crate::cluster::now;
-use crate::newer::Newer;
+use crate::newer::{BelowFloor, Newer};
 use crate::pages;
 
 /// A network that loses, delays, duplicates and reorders messages as the seed decides. Clones share it.
@@ -52,6 +52,8 @@ pub(crate) struct State {
 
     /// See [`Newer`]. `None`: they are not counted.
     pub(crate) newer_dropped: Option<usize>,
+    /// See [`BelowFloor`]. `None`: they are not counted.
+    pub(crate) taken_below_floor: Option<usize>,
     /// Requests are never duplicated, as over QUIC.
     is_once: bool,
 }
@@ -124,6 +126,7 @@ impl Network {
             messages: 0,
 
             newer_dropped: None,
+            taken_below_floor: None,
         })))
     }
 
@@ -255,9 +258,13 @@ impl Network {
             return std::future::pending().await;
         }
         let newer = self.newer(to, lane, &request);
+        let below = self.below_floor(to, lane, &request);
         let Some(response) = self.serve(from, to, lane, &request).await else {
             return std::future::pending().await;
         };
+        if let (Some(below), Some(taken)) = (below, &mut self.lock().taken_below_floor) {
+            *taken += below.taken();
+        }
         if let (Some(newer), Some(dropped)) = (newer, &mut self.lock().newer_dropped) {
             *dropped += newer.dropped();
         }
@@ -336,6 +343,16 @@ impl Network {
         let state = self.lock();
         state.newer_dropped.filter(|_| lane == Lane::Bulk)?;
         Newer::before(request, Arc::clone(&state.peers.get(&at)?.store))
+    }
+
+    /// Repairs are left to the clients' checks.
+    fn below_floor(&self, at: NodeTag, lane: Lane, request: &Bytes) -> Option<BelowFloor> {
+        let state = self.lock();
+        state
+            .taken_below_floor
+            .filter(|_| lane == Lane::Foreground)?;
+        let store = Arc::clone(&state.peers.get(&at)?.store);
+        Some(BelowFloor::before(request, store))
     }
 
     fn breakage(&self) -> Option<Breakage> {

@@ -1,9 +1,12 @@
-//! An eviction never drops a newer version than it names. Clients cannot check this: for them, any value may be missing.
+//! Two rules of eviction that are checked at the homes. An eviction never drops a newer version than it names: clients
+//! cannot check this, because for them any value may be missing. And a home takes no write below its floor: clients
+//! notice that only if a second home holds the same old value, once in hundreds of seeds.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate::model::{PartitionId, Version};
+use quorate::model::{HashedKey, KeyHasher, PartitionId, RecordRef, Version};
+use quorate::ring::Partitions;
 use quorate::store::Store;
 use quorate::wire::{Operation, from_wire};
 
@@ -49,4 +52,47 @@ fn count(store: &Store, than: Version) -> usize {
         });
     }
     count
+}
+
+/// The writes of a request that a home must refuse: it holds nothing of their keys, and has evicted versions as new.
+pub(crate) struct BelowFloor {
+    store: Arc<Store>,
+    keys: Vec<(Vec<u8>, Version)>,
+}
+
+impl BelowFloor {
+    /// Finds them before the request is served.
+    pub(crate) fn before(request: &Bytes, store: Arc<Store>) -> Self {
+        let below = |operation| {
+            let Operation::Write(key, record) = operation else {
+                return None;
+            };
+            let (hashed, version) = (hashed(key), RecordRef::from(record).version);
+            let is_below = version <= store.eviction_floor(hashed.partition);
+            (is_below && store.usage(hashed).is_none()).then(|| (key.to_vec(), version))
+        };
+        let keys = parse(request).1.into_iter().filter_map(below).collect();
+        Self { store, keys }
+    }
+
+    /// How many of them the home holds.
+    pub(crate) fn taken(&self) -> usize {
+        let is_held = |(key, version): &&(Vec<u8>, Version)| {
+            let held = self.store.usage(hashed(key));
+            held.is_some_and(|held| held.summary.stamp.value == *version)
+        };
+        self.keys.iter().filter(is_held).count()
+    }
+}
+
+fn hashed(bytes: &[u8]) -> HashedKey<'_> {
+    let hash = KeyHasher::new("sim").hash(bytes);
+    let partition = Partitions::new(PARTITIONS)
+        .expect("a power of two")
+        .of(hash);
+    HashedKey {
+        bytes,
+        hash,
+        partition,
+    }
 }
