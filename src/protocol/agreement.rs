@@ -208,24 +208,48 @@ impl Agreement {
     /// expires soon, and that must have expired.
     #[must_use]
     pub fn is_unanimous(&self, own: NodeTag, partition: PartitionId, view: &View) -> bool {
+        self.are_all_homes(own, partition, view, |home| {
+            self.agrees(home, partition, view)
+        })
+    }
+
+    /// Whether a partition must be compared key by key: some home publishes no digest of it, because it evicts alone.
+    /// All else is as for [`Self::is_unanimous`].
+    #[must_use]
+    pub fn lacks_digest(&self, own: NodeTag, partition: PartitionId, view: &View) -> bool {
+        let lacks = |history: &History| {
+            let last = history.0.last_key_value();
+            last.is_some_and(|(_, digest_set)| !digest_set.digests.contains_key(&partition))
+        };
+        let mut peers = view
+            .homes(partition)
+            .iter()
+            .filter_map(|home| self.peers.get(home));
+        (lacks(&self.own) || peers.any(|peer| lacks(&peer.history)))
+            && self.are_all_homes(own, partition, view, |home| {
+                self.in_step(home, view).is_some()
+            })
+    }
+
+    /// Whether this node is a home, and all others have been compared for some time and meet a condition.
+    fn are_all_homes(
+        &self,
+        own: NodeTag,
+        partition: PartitionId,
+        view: &View,
+        condition: impl Fn(NodeTag) -> bool,
+    ) -> bool {
         let homes = view.homes(partition);
         let is_steady = |home: NodeTag| {
             let peer = self.peers.get(&home);
             peer.is_some_and(|peer| peer.compared >= Some(Epoch(peer.since.0 + STEADY)))
         };
-        let agrees = |home: NodeTag| is_steady(home) && self.agrees(home, partition, view);
         // A ring that is decided may have fewer nodes than n.
         (view.epoch().is_some() || homes.len() == usize::from(view.params().n))
             && homes.contains(&own)
-            && homes.iter().all(|&home| home == own || agrees(home))
-    }
-
-    /// Whether a peer has published no digests for any of the epochs that are stored of this node.
-    #[must_use]
-    pub fn is_silent(&self, peer: NodeTag) -> bool {
-        let peer = self.peers.get(&peer);
-        let common = peer.and_then(|peer| self.own.common(&peer.history));
-        self.own.0.len() == KEPT && common.is_none()
+            && homes
+                .iter()
+                .all(|&home| home == own || (is_steady(home) && condition(home)))
     }
 
     /// The state of agreement with a peer.
@@ -256,22 +280,22 @@ impl Agreement {
     /// Whether a peer is reachable and had the same digest for a partition in one of this node's last
     /// two epochs.
     fn agrees(&self, peer: NodeTag, partition: PartitionId, view: &View) -> bool {
+        self.in_step(peer, view).is_some_and(|peer| {
+            let last = peer.history.0.last_key_value();
+            let has_digest =
+                last.is_some_and(|(_, digest_set)| digest_set.digests.contains_key(&partition));
+            has_digest && !peer.differing.contains_key(&partition)
+        })
+    }
+
+    /// A peer, if it is reachable, was compared in one of this node's last two epochs, and has the same age of tombstones.
+    fn in_step(&self, peer: NodeTag, view: &View) -> Option<&Peer> {
         let is_reachable = view.member(peer).is_some_and(|member| member.reachable);
-        let Some(peer) = self.peers.get(&peer).filter(|_| is_reachable) else {
-            return false;
-        };
-        let newest = self
-            .own
-            .0
-            .keys()
-            .rev()
-            .nth(1)
-            .or_else(|| self.own.0.keys().next());
+        let peer = self.peers.get(&peer).filter(|_| is_reachable)?;
+        let epochs = || self.own.0.keys();
+        let newest = epochs().rev().nth(1).or_else(|| epochs().next());
         let is_fresh = peer.compared.is_some() && peer.compared >= newest.copied();
-        let last = peer.history.0.last_key_value();
-        let has_digest =
-            last.is_some_and(|(_, digest_set)| digest_set.digests.contains_key(&partition));
-        is_fresh && has_digest && !peer.has_other_age && !peer.differing.contains_key(&partition)
+        (is_fresh && !peer.has_other_age).then_some(peer)
     }
 }
 

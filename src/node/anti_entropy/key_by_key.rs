@@ -5,7 +5,8 @@
 //!
 //! - A home that holds an older state is sent the record. So is one that lacks a key which is never evicted.
 //! - A tombstone that is old enough is purged if every home is complete, and holds the same one or nothing. That is what
-//!   equal digests prove for a whole partition. The other conditions are the same: a stable ring, and no hints.
+//!   equal digests prove for a whole partition. The other conditions are the same: a stable ring, no hints, and homes that
+//!   have been in touch for a minute and have the same age of tombstones.
 //!
 //! This costs some 50 bytes per such record and home in each pass, within the rate limit of repairs. A second digest for
 //! keys that are never evicted would cost less here. But every write would have to maintain it, on all nodes, and it would
@@ -70,19 +71,12 @@ impl AntiEntropy {
 
     /// The partitions of a group whose homes are all up, and cannot all be compared by digests.
     fn without_digests(&self, group: u16, view: &View) -> Vec<PartitionId> {
-        let own = self.parts.self_tag;
-        let is_alone = self.parts.replica.evicts_alone(self.parts.env.clock.wall());
         let agreement = lock(&self.agreement);
-        let is_up = |home: &_| view.member(*home).is_some_and(|member| member.reachable);
-        let is_silent = |home: &_| *home != own && agreement.is_silent(*home);
-        let partitions = Store::partitions_of(group)
-            .filter(|partition| u32::from(partition.0) < view.params().partitions.count());
         let is_due = |partition: &PartitionId| {
-            let homes = view.homes(*partition);
-            let has_no_digest = is_alone || homes.iter().any(is_silent);
-            has_no_digest && homes.contains(&own) && homes.iter().all(is_up)
+            u32::from(partition.0) < view.params().partitions.count()
+                && agreement.lacks_digest(self.parts.self_tag, *partition, view)
         };
-        partitions.filter(is_due).collect()
+        Store::partitions_of(group).filter(is_due).collect()
     }
 
     async fn check_keys(&self, keys: &[Vec<u8>], view: &View) {
@@ -104,7 +98,6 @@ impl AntiEntropy {
                     || !self.parts.owed.borrow().holders(*home).is_empty()
             };
             if is_stable
-                && (view.epoch().is_some() || of.homes.len() == usize::from(view.params().n))
                 && of.states.iter().all(agrees)
                 && !of.homes.iter().any(is_owed)
                 && self.parts.store.purge_key(of.key, stamp)
@@ -122,14 +115,19 @@ impl AntiEntropy {
     /// Adds this node's record to the frames of the homes that need it. Returns its stamp.
     fn send_to_stale(&self, of: &Doubtful<'_>, number: usize, to: &mut Frames) -> Option<Stamp> {
         let own = self.own_state(of.key).held?;
+        let now = self.parts.env.clock.wall();
         let is_stale = |state: &HomeState| state.held.is_none_or(|held| held < own);
         let homes = of.homes.iter().zip(&of.states);
         let stale = homes.filter_map(|(home, state)| Some((*home, state.filter(is_stale)?)));
         for (home, state) in stale.filter(|(home, _)| *home != self.parts.self_tag) {
             self.parts.replica.read(of.key, |record| {
                 // A home that holds nothing needs no tombstone, and may just have purged it.
-                let is_needed =
-                    |record: &RecordRef<'_>| state.held.is_some() || record.hides_from().is_none();
+                let is_needed = |record: &RecordRef<'_>| {
+                    state.held.is_some()
+                        || record
+                            .hides_from()
+                            .is_none_or(|from| from > now && record.value.is_some())
+                };
                 if let Some(record) = record.filter(is_needed) {
                     let write = Operation::Write(ByteSlice::new(of.key.bytes), record.into());
                     to.push(self, home, &write, number);

@@ -329,12 +329,12 @@ impl AntiEntropy {
     }
 
     fn publish(&self, epoch: Epoch, view: &View) {
-        if self.parts.replica.evicts_alone(self.parts.env.clock.wall()) {
-            return;
-        }
+        // Then its digests would differ for good. An empty set shows that it is up, and its age of tombstones.
+        let is_alone = self.parts.replica.evicts_alone(self.parts.env.clock.wall());
         let own = self.parts.self_tag;
         let partitions = view.params().partitions.all();
-        let held = partitions.filter(|&partition| view.homes(partition).contains(&own));
+        let held =
+            partitions.filter(|&partition| !is_alone && view.homes(partition).contains(&own));
         let age = self.parts.config.tombstone_age.as_millis();
         let digest_set = Arc::new(DigestSet {
             epoch,
