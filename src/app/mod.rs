@@ -465,6 +465,9 @@ async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>, channels: A
     let is_remembered = directory.keeper().is_some();
     let is_first_start = directory.is_first_start() || !is_remembered;
     let mut versions = PeerVersions::open(own, &*status.env.disk, is_first_start);
+    if is_remembered {
+        status.env.tasks.spawn(versions.store(&status.env));
+    }
     let mut ring = directory.view();
     loop {
         status.membership.publish_load(Load {
@@ -498,9 +501,6 @@ async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>, channels: A
             }
             has_changed
         });
-        if is_remembered {
-            versions.store(oldest, &status.env).await;
-        }
         tokio::select! {
             biased;
             // Readers must soon know which home nodes miss writes.

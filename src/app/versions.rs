@@ -6,7 +6,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use tokio::sync::watch;
+use tokio::time::sleep;
 use tracing::debug;
 
 use crate::env::{Disk, Env};
@@ -21,7 +24,8 @@ pub(super) struct PeerVersions {
     published: BTreeMap<NodeTag, u32>,
     /// Of members that have published none.
     assumed: u32,
-    stored: Option<u32>,
+    /// What is to be on disk.
+    oldest: watch::Sender<Option<u32>>,
 }
 
 impl PeerVersions {
@@ -35,7 +39,7 @@ impl PeerVersions {
             own,
             published: BTreeMap::new(),
             assumed: stored.unwrap_or(unknown),
-            stored,
+            oldest: watch::Sender::new(stored),
         }
     }
 
@@ -50,26 +54,38 @@ impl PeerVersions {
         let mut others = view.members().iter().filter(|of| of.tag != self.own);
         let is_any_unknown = others.any(|of| !self.published.contains_key(&of.tag));
         let all = self.published.values().copied();
-        all.chain(is_any_unknown.then_some(self.assumed))
-            .fold(WIRE_VERSION, u32::min)
+        let oldest = all.chain(is_any_unknown.then_some(self.assumed));
+        let oldest = oldest.fold(WIRE_VERSION, u32::min);
+        if !is_any_unknown && view.epoch().is_some() {
+            // A node that joins later publishes its version before it is a member.
+            self.assumed = oldest;
+        }
+        self.oldest
+            .send_if_modified(|before| before.replace(oldest) != Some(oldest));
+        oldest
     }
 
-    /// Writes the oldest version to disk, unless it is there already.
-    pub(super) async fn store(&mut self, oldest: u32, env: &Env) {
-        if self.stored == Some(oldest) {
-            return;
-        }
-        let disk = Arc::clone(&env.disk);
-        let write = move || disk.write(FILE, &oldest.to_le_bytes());
-        match env.tasks.offload(write).await {
-            Ok(Ok(())) => self.stored = Some(oldest),
-            // It is tried again soon.
-            Ok(Err(error)) => debug!(%error, "cannot store the oldest wire version of the ring"),
-            Err(_stopping) => {}
+    /// Writes the oldest version to disk whenever it changes. It is a task of its own, because a disk may stall.
+    pub(super) fn store(&self, env: &Env) -> impl Future<Output = ()> + use<> {
+        let (mut oldest, env) = (self.oldest.subscribe(), env.clone());
+        async move {
+            while oldest.changed().await.is_ok() {
+                let Some(version) = *oldest.borrow_and_update() else {
+                    continue;
+                };
+                let disk = Arc::clone(&env.disk);
+                let write = move || disk.write(FILE, &version.to_le_bytes());
+                if let Ok(Err(error)) = env.tasks.offload(write).await {
+                    debug!(%error, "cannot store the oldest wire version of the ring");
+                    sleep(RETRY_PAUSE).await;
+                    oldest.mark_changed();
+                }
+            }
         }
     }
 }
 
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// The file in the data directory.
 const FILE: &str = "wire_version";
 
@@ -98,8 +114,10 @@ mod tests {
         let (old, new) = (WIRE_VERSION - 1, WIRE_VERSION);
         let restarted = async |published: &[(NodeTag, u32)]| {
             let mut versions = PeerVersions::open(a, &*env.disk, false);
+            let storing = versions.store(&env);
             let oldest = versions.on_gossip(&view, published.iter().copied());
-            versions.store(oldest, &env).await;
+            drop(versions);
+            storing.await;
             oldest
         };
         assert_eq!(restarted(&[]).await, old, "it has just been upgraded");
