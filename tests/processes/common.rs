@@ -64,12 +64,21 @@ impl Cluster {
     /// The same for a test that keeps processors busy for seconds: only one such test per processor runs at a time.
     /// A test must not have two of these clusters at once, because the second may wait for the first.
     pub(crate) fn start_for_load(nodes: u16, settings: &[&str]) -> Self {
+        Self::start_with_share(nodes, settings, 1)
+    }
+
+    /// The same for a test whose work gets a processor only if nothing else wants it: no other test with load runs.
+    pub(crate) fn start_for_all_load(nodes: u16, settings: &[&str]) -> Self {
+        Self::start_with_share(nodes, settings, processors())
+    }
+
+    fn start_with_share(nodes: u16, settings: &[&str], share: usize) -> Self {
         static STARTED: Gate = Gate::new();
         static LOADED: Gate = Gate::new();
         // A start mostly waits, so the next two clusters start in advance. Not more: idle nodes need some time too.
-        let started = STARTED.enter(processors() + 2);
+        let started = STARTED.enter(1, processors() + 2);
         let mut cluster = Self::start(nodes, settings);
-        cluster.permits = vec![started, LOADED.enter(processors())];
+        cluster.permits = vec![started, LOADED.enter(share, processors())];
         cluster
     }
 
@@ -364,13 +373,16 @@ impl Drop for Cluster {
 
 /// A semaphore that lets tests in in the order of their arrival.
 struct Gate {
-    /// How many tests have arrived, and how many have left.
+    /// The shares of the tests that have arrived, and of those that have left.
     counts: Mutex<(usize, usize)>,
     has_room: Condvar,
 }
 
 /// Leaves its [`Gate`] when dropped.
-struct Permit(&'static Gate);
+struct Permit {
+    gate: &'static Gate,
+    share: usize,
+}
 
 impl Gate {
     const fn new() -> Self {
@@ -380,21 +392,21 @@ impl Gate {
         }
     }
 
-    /// Waits until fewer than `inside_max` of the earlier tests are left. They have deadlines of their own.
-    fn enter(&'static self, inside_max: usize) -> Permit {
+    /// Waits until the earlier tests leave this share of `inside_max` free. They have deadlines of their own.
+    fn enter(&'static self, share: usize, inside_max: usize) -> Permit {
         let mut counts = self.counts.lock().unwrap();
         let earlier = counts.0;
-        counts.0 += 1;
-        let is_full = |(_, left): &mut (usize, usize)| earlier >= *left + inside_max;
+        counts.0 += share;
+        let is_full = |(_, left): &mut (usize, usize)| earlier + share > *left + inside_max;
         drop(self.has_room.wait_while(counts, is_full).unwrap());
-        Permit(self)
+        Permit { gate: self, share }
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.0.counts.lock().unwrap().1 += 1;
-        self.0.has_room.notify_all();
+        self.gate.counts.lock().unwrap().1 += self.share;
+        self.gate.has_room.notify_all();
     }
 }
 

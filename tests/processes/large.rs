@@ -10,7 +10,7 @@ use crate::common::{Cluster, eventually};
 /// Regression test: all writes were started at once, so that each of them missed its deadline.
 #[test]
 fn large_values_of_many_clients_are_all_written() {
-    let cluster = Cluster::start_for_load(3, &[]);
+    let cluster = Cluster::start_for_all_load(3, &[]);
     thread::scope(|scope| {
         for client in 0..CLIENTS {
             let cluster = &cluster;
@@ -52,7 +52,7 @@ fn large_values_have_a_connection_of_their_own_also_after_a_restart() {
 /// small requests, and had the same short deadline as those.
 #[test]
 fn large_values_of_many_clients_are_all_read() {
-    let cluster = Cluster::start_for_load(3, &[]);
+    let cluster = Cluster::start_for_all_load(3, &[]);
     let value = vec![b'a'; VALUE_BYTES];
     let mut connection = cluster.connect(0);
     connection.set_read_timeout(Some(TURNS_MAX)).unwrap();
