@@ -281,10 +281,15 @@ impl Agreement {
     /// two epochs.
     fn agrees(&self, peer: NodeTag, partition: PartitionId, view: &View) -> bool {
         self.in_step(peer, view).is_some_and(|peer| {
-            let last = peer.history.0.last_key_value();
-            let has_digest =
-                last.is_some_and(|(_, digest_set)| digest_set.digests.contains_key(&partition));
-            has_digest && !peer.differing.contains_key(&partition)
+            let has_digest = |history: &History| {
+                let last = history.0.last_key_value().map(|(_, last)| last);
+                let compared = peer.compared.and_then(|epoch| history.0.get(&epoch));
+                let mut both = last.into_iter().chain(compared);
+                both.all(|digest_set| digest_set.digests.contains_key(&partition))
+            };
+            has_digest(&self.own)
+                && has_digest(&peer.history)
+                && !peer.differing.contains_key(&partition)
         })
     }
 
