@@ -258,7 +258,7 @@ impl Network {
             return std::future::pending().await;
         }
         let newer = self.newer(to, lane, &request);
-        let below = self.below_floor(to, lane, &request);
+        let below = self.below_floor(to, &request);
         let Some(response) = self.serve(from, to, lane, &request).await else {
             return std::future::pending().await;
         };
@@ -345,12 +345,9 @@ impl Network {
         Newer::before(request, Arc::clone(&state.peers.get(&at)?.store))
     }
 
-    /// Repairs are left to the clients' checks.
-    fn below_floor(&self, at: NodeTag, lane: Lane, request: &Bytes) -> Option<BelowFloor> {
+    fn below_floor(&self, at: NodeTag, request: &Bytes) -> Option<BelowFloor> {
         let state = self.lock();
-        state
-            .taken_below_floor
-            .filter(|_| lane == Lane::Foreground)?;
+        state.taken_below_floor?;
         let store = Arc::clone(&state.peers.get(&at)?.store);
         Some(BelowFloor::before(request, store))
     }

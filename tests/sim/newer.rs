@@ -1,6 +1,6 @@
 //! Two rules of eviction that are checked at the homes. An eviction never drops a newer version than it names: clients
-//! cannot check this, because for them any value may be missing. And a home takes no write below its floor: clients
-//! notice that only if a second home holds the same old value, once in hundreds of seeds.
+//! cannot check this, because for them any value may be missing. And a home takes no write, hint or repair below its
+//! floor: clients notice that only if a second home holds the same old value, once in hundreds of seeds.
 
 use std::sync::Arc;
 
