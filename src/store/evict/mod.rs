@@ -13,6 +13,17 @@
 //! hand move through the main ones. It evicts a quarter of the window. On traces of real caches, its
 //! hit ratio was up to 0.7 points below that of the queues.
 //!
+//! Any home may take the next turn, so each needs the history of all turns. A home that follows an eviction notes the
+//! same ghosts, and makes main records of the small ones that were requested twice.
+//!
+//! # Young records
+//!
+//! A record that was written within the last 50 ms is evicted only if there is no other: its copies may still be on
+//! their way. That saves work, but nothing below depends on it. A write that arrives below a floor is retried with a newer
+//! version, and so is a ballot. To spare all that could still be in progress, twice `request_timeout`, a node would have
+//! to refuse writes as soon as two seconds of them fill its memory. No floor is ahead of the node's hybrid clock, which
+//! has passed each version that the node holds.
+//!
 //! # What is remembered
 //!
 //! The *eviction floor* of a partition: the newest version that was ever evicted there. From then on, a record
@@ -71,7 +82,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use self::victims::{Victims, WINDOW, choose};
+use self::victims::{Victims, WINDOW, choose, promote};
 use super::cache_line::fetch;
 use super::digests::GROUP;
 use super::slab::{Arrival, Slot};
@@ -143,6 +154,19 @@ struct Leaving {
     bucket: usize,
     /// Of its key.
     hash: u64,
+    /// It leaves a ghost.
+    is_small: bool,
+}
+
+impl Leaving {
+    fn new(bucket: usize, hash: u64, slot: &Slot) -> Self {
+        let is_small = !slot.is_main();
+        Self {
+            bucket,
+            hash,
+            is_small,
+        }
+    }
 }
 
 /// What a group remembers of its evictions.
@@ -321,9 +345,8 @@ impl Store {
         let victims = choose(group, now, &turn_of);
         let evictions = group.evictions.get_or_insert_default();
         evictions.size_ghosts(group.table.len());
-        let expired = victims.expired.len() as u64;
+        let victims_expired = victims.expired.len();
         let rest = self.rest_of(group, &victims);
-        let small = victims.small.len();
         let name = |bucket: &usize| {
             let slot = group.table.get_bucket(*bucket)?;
             Some(Bytes::copy_from_slice(group.slab.get(slot.place()).key()))
@@ -339,16 +362,19 @@ impl Store {
         };
         let buckets = victims.small.into_iter().chain(victims.main);
         let buckets = buckets.chain(victims.expired);
-        let leaving: Vec<_> = buckets
+        let mut leaving: Vec<_> = buckets
             .filter_map(|bucket| self.leaving(group, bucket))
             .collect();
+        // More memory would not have kept what has expired.
+        let of_expired = leaving.iter_mut().rev().take(victims_expired);
+        of_expired.for_each(|leaving| leaving.is_small = false);
         let evicted = EvictedRecords {
             examined: victims.examined,
             rest,
             names,
-            ..self.remove(group, &leaving, small, Epoch::of(now))
+            ..self.remove(group, &leaving, Epoch::of(now))
         };
-        let count = evicted.keys.len() as u64;
+        let (count, expired) = (evicted.keys.len() as u64, victims_expired as u64);
         let stats = &self.evictions;
         stats.expired.fetch_add(expired, Ordering::Relaxed);
         stats.evicted.fetch_add(count - expired, Ordering::Relaxed);
@@ -396,8 +422,8 @@ impl Store {
     /// Drops the records that another home has evicted. Returns how many there were. `None`: the records here differ from
     /// those of the other home, so that it must list the keys.
     ///
-    /// `spares`: keys that are never evicted here stay.
-    pub fn follow_eviction(&self, eviction: &Eviction<'_>, spares: bool) -> Option<u64> {
+    /// `is_turn`: that home has made room for itself. Then keys that are never evicted here stay.
+    pub fn follow_eviction(&self, eviction: &Eviction<'_>, is_turn: bool) -> Option<u64> {
         let mut group = self.groups.get_mut(&eviction.group)?;
         let group = &mut *group;
         let is_large = eviction.all_but.is_some() && group.table.num_buckets() > FOLLOWED_MAX;
@@ -407,9 +433,14 @@ impl Store {
         }
         let leaving = match eviction.all_but {
             Some(check) => self.all_but(group, eviction, check)?,
-            None => self.listed(group, eviction, spares),
+            None => self.listed(group, eviction, is_turn),
         };
-        let evicted = self.remove(group, &leaving, 0, eviction.epoch);
+        if is_turn && let Some(first) = leaving.first() {
+            promote(group, first.bucket);
+            let evictions = group.evictions.get_or_insert_default();
+            evictions.size_ghosts(group.table.len());
+        }
+        let evicted = self.remove(group, &leaving, eviction.epoch);
         let count = evicted.keys.len() as u64;
         self.evictions.followed.fetch_add(count, Ordering::Relaxed);
         Some(count)
@@ -446,7 +477,7 @@ impl Store {
         let leaving = places.into_iter().filter_map(|(hash, place)| {
             let is_it = |slot: &Slot| slot.place() == place;
             let bucket = group.table.find_bucket_index(table_hash(hash), is_it)?;
-            Some(Leaving { bucket, hash })
+            Some(Leaving::new(bucket, hash, group.table.get_bucket(bucket)?))
         });
         Some(leaving.collect())
     }
@@ -462,7 +493,7 @@ impl Store {
         let mut leaving = Vec::new();
         self.exempt.with(|is_exempt| {
             let records = group.slab.get_all(&candidates, |(_, _, slot)| slot.place());
-            for (&(key, bucket, _), packed) in records {
+            for (&(key, bucket, slot), packed) in records {
                 let hash = self.hasher.hash(packed.key());
                 if !packed.is_unreadable()
                     && Self::key_in_group(hash) == key
@@ -470,7 +501,7 @@ impl Store {
                     // Its hash may be the same as that of the evicted key.
                     && !(spares && is_exempt(packed.key()))
                 {
-                    leaving.push(Leaving { bucket, hash });
+                    leaving.push(Leaving::new(bucket, hash, slot));
                 }
             }
         });
@@ -479,9 +510,9 @@ impl Store {
 
     /// The record in a bucket.
     fn leaving(&self, group: &Group, bucket: usize) -> Option<Leaving> {
-        let packed = group.slab.get(group.table.get_bucket(bucket)?.place());
-        let hash = self.hasher.hash(packed.key());
-        Some(Leaving { bucket, hash })
+        let slot = group.table.get_bucket(bucket)?;
+        let hash = self.hasher.hash(group.slab.get(slot.place()).key());
+        Some(Leaving::new(bucket, hash, slot))
     }
 
     /// Evicts a record if it is not newer than this.
@@ -556,25 +587,24 @@ impl Store {
         let leaving: Vec<_> = buckets
             .filter_map(|bucket| self.leaving(group, bucket))
             .collect();
-        let dropped = self.remove(group, &leaving, 0, epoch).keys.len() as u64;
+        let dropped = self.remove(group, &leaving, epoch).keys.len() as u64;
         let evictions = group.evictions.get_or_insert_default();
         evictions.raise_floor(place_in_group(partition), floor);
         dropped
     }
 
-    /// Removes these records, from this digest epoch on. The first `small` of them were small ones.
-    fn remove(
-        &self,
-        group: &mut Group,
-        leaving: &[Leaving],
-        small: usize,
-        epoch: Epoch,
-    ) -> EvictedRecords {
+    /// Removes these records, from this digest epoch on.
+    fn remove(&self, group: &mut Group, leaving: &[Leaving], epoch: Epoch) -> EvictedRecords {
         let mut evicted = EvictedRecords::default();
         let evictions = group.evictions.get_or_insert_default();
         let mut gone = Held::default();
         evicted.keys.reserve_exact(leaving.len());
-        for (number, &Leaving { bucket, hash }) in leaving.iter().enumerate() {
+        for &Leaving {
+            bucket,
+            hash,
+            is_small,
+        } in leaving
+        {
             let Ok(entry) = group.table.get_bucket_entry(bucket) else {
                 continue;
             };
@@ -589,7 +619,7 @@ impl Store {
             evicted.up_to = evicted.up_to.max(newest);
             evicted.bytes += packed.bytes();
             gone = gone.plus(Held::of(packed));
-            if number < small {
+            if is_small {
                 evictions.note_ghost(hash);
             }
             group.slab.remove(place);

@@ -2,6 +2,7 @@ use bytes::Bytes;
 
 use super::super::{Limits, Promised};
 use super::*;
+use crate::env::SeededRng;
 use crate::model::{Expiry, HlcTime, KeyHasher, NodeTag, Prior, Record, Stamp};
 
 /// All keys of these stores are in one group.
@@ -281,6 +282,46 @@ fn a_record_that_returns_soon_is_kept_for_longer() {
         evict(&store, 20_000);
     }
     assert!(holds(&store, 0), "{}", gone.keys.len());
+}
+
+/// Regression test: only the home that had evicted a record knew it when it returned.
+#[test]
+fn homes_that_take_turns_have_the_hit_ratio_of_a_single_store() {
+    let hits = |homes: usize| {
+        let stores: Vec<_> = (0..homes).map(|_| store()).collect();
+        let (rng, mut hits, mut turns) = (SeededRng::from_seed(1), 0, 0);
+        for request in 0..60_000 {
+            let now = 1_000 + 10 * request;
+            // Half of the keys are never requested again, so the others seldom get two requests while they are small.
+            let number = match request % 2 {
+                0 => 1_000_000 + request,
+                _ => rng.next_u64() % 700,
+            };
+            if stores.iter().filter(|store| holds(store, number)).count() == homes {
+                hits += 1;
+                continue;
+            }
+            stores.iter().for_each(|store| _ = put(store, number, now));
+            if stores[0].keys() > 1_000 {
+                turns += 1;
+                let evicted = evict(&stores[turns % homes], now);
+                let keys: Vec<u32> = evicted.keys.iter().map(|(_, key)| *key).collect();
+                let eviction = Eviction {
+                    group: 0,
+                    epoch: Epoch::of(Millis(now)),
+                    up_to: evicted.up_to,
+                    keys: &keys,
+                    all_but: None,
+                };
+                for store in &stores {
+                    store.follow_eviction(&eviction, true);
+                }
+            }
+        }
+        hits
+    };
+    let (of_one, of_three) = (hits(1), hits(3));
+    assert!(of_three + 300 >= of_one, "{of_three} hits, not {of_one}");
 }
 
 #[test]

@@ -133,6 +133,20 @@ pub(super) fn choose(
     victims
 }
 
+/// What the turn of another home means for the records that stay in the window of this bucket. That home has promoted
+/// only the older ones, but to find those would take as long as a turn.
+pub(super) fn promote(group: &mut Group, bucket: usize) {
+    let first = bucket - bucket % WINDOW;
+    for bucket in first..(first + WINDOW).min(group.table.num_buckets()) {
+        if let Some(slot) = group.table.get_bucket_mut(bucket)
+            && !slot.is_main()
+            && slot.uses() >= USES_OF_MAIN
+        {
+            slot.set_main();
+        }
+    }
+}
+
 /// Collects the records in these buckets. Those that have expired are evicted at once.
 fn examine(
     group: &Group,
