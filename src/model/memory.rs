@@ -152,6 +152,14 @@ impl MemoryLimit {
         bytes as u64 >= self.bytes.load(Ordering::Relaxed) / 2
     }
 
+    /// The longest value that clients may write, if `max_value_bytes` is `configured`. A longer one is refused before it is
+    /// in memory: records would be evicted for it meanwhile.
+    #[must_use]
+    pub fn longest_value(&self, configured: usize) -> usize {
+        let half = self.bytes.load(Ordering::Relaxed).max(MEMORY_MIN) / 2;
+        usize::try_from(half).map_or(configured, |half| half.min(configured))
+    }
+
     /// How many bytes should be free before a value of this length is written, for the copies that are made on the way.
     /// `None`: what a full node keeps spare is enough, or nothing is evicted for this value.
     #[must_use]

@@ -126,6 +126,11 @@ impl Parser {
         }
     }
 
+    /// Changes the limits for the arguments that have not begun yet.
+    pub const fn set_limits(&mut self, limits: Limits) {
+        self.limits = limits;
+    }
+
     /// Sets whether the client has logged in. Until then, requests have the same limits as in Redis.
     pub const fn set_authenticated(&mut self, is_authenticated: bool) {
         self.is_authenticated = is_authenticated;

@@ -29,6 +29,10 @@ pub(crate) const PREVIOUS: &str = "QUORATE_PREVIOUS_PROGRAM";
 /// Long enough for an unoptimised program on two busy cores.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
+/// For tests of long values that are not about time. Nodes work on these with a low priority, so beside other tests that
+/// may take ten times as long as usual. A start takes twice this timeout.
+pub(crate) const LONG_TIMEOUT: &str = "request_timeout=6s";
+
 /// A cluster started by `quorate dev`, stopped when dropped.
 pub(crate) struct Cluster {
     dev: Child,

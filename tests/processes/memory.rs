@@ -4,7 +4,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
-use crate::common::{Cluster, PATIENCE, eventually};
+use redis::Commands;
+
+use crate::common::{Cluster, LONG_TIMEOUT, PATIENCE, eventually};
 
 /// Regression test: after a flush, the resident memory of a node did not shrink.
 #[test]
@@ -340,6 +342,29 @@ fn short_commands_do_not_take_much_memory() {
     }
     let listed = redis::cmd("KEYS").arg("*").exec(&mut connection);
     assert_eq!(listed.unwrap_err().code(), Some("TOOBIG"));
+}
+
+/// Regression test: the value was read or computed before it was refused, and nearly all keys were evicted for that.
+#[test]
+fn nothing_is_evicted_for_a_value_that_is_larger_than_the_limit() {
+    let settings = ["max_memory=1GiB", "max_value_bytes=256MiB", LONG_TIMEOUT];
+    let cluster = Cluster::start(1, &settings);
+    eventually("the node is ready", PATIENCE, || cluster.settled());
+    let mut connection = cluster.connect(0);
+    // It applies to connections that are open too.
+    let mut lower = redis::cmd("CONFIG");
+    lower.arg(&["SET", "maxmemory", "128MiB"]);
+    lower.exec(&mut connection).unwrap();
+    for key in 0..200 {
+        let () = connection.set(key, vec![b'v'; 100_000]).unwrap();
+    }
+    let set = connection.set::<_, _, ()>("long", vec![b'v'; 150_000_000]);
+    let grown = connection.setrange::<_, _, ()>("long", 150_000_000, "v");
+    for refused in [set.unwrap_err(), grown.unwrap_err()] {
+        assert_eq!(refused.code(), Some("TOOBIG"), "{refused}");
+        assert!(refused.to_string().contains("half of max_memory"));
+    }
+    assert_eq!(cluster.metric(0, "quorate_store_keys"), Some(200));
 }
 
 #[test]

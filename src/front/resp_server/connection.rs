@@ -63,7 +63,7 @@ impl<'a> Connection<'a> {
         let executor = Executor::new(shared, client, door, peer_ip, stream);
         let mut connection = Self {
             shared,
-            parser: Parser::new(executor.config.limits()),
+            parser: Parser::new(executor.limits()),
             input: Vec::new(),
             held,
             unfinished_since: None,
@@ -253,6 +253,7 @@ impl<'a> Connection<'a> {
     /// Runs the commands that have arrived, and sends the replies.
     async fn on_input(&mut self, ending: &mut Ending<'_>) -> Next {
         self.executor.follow_settings();
+        self.parser.set_limits(self.executor.limits());
         let ends = ending.on_request();
         if ends {
             self.executor.output.stream.hold_back(true);

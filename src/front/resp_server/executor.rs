@@ -35,7 +35,7 @@ use crate::env::Now;
 use crate::model::Millis;
 use crate::node::coordinator::Local;
 use crate::node::pubsub::{Delivery, KeyEvent};
-use crate::resp::{Args, Encoder, KeptRequest, ProtocolError, Received};
+use crate::resp::{Args, Encoder, KeptRequest, Limits, ProtocolError, Received};
 
 /// Runs the commands of a connection and collects their replies.
 pub(super) struct Executor<'a> {
@@ -499,7 +499,7 @@ impl Executor<'_> {
         command: Result<Command<'c>, CommandError>,
         request: Received<'_>,
     ) -> Step<'c> {
-        let limit = self.config.limits().request_bytes_max;
+        let limit = self.limits().request_bytes_max;
         if self.session.is_queueing()
             && let Ok(Command::Data(_, DataCommand::NamedScript { script, .. })) = &command
             && let Some(source) = self.shared.scripts.get(&script.source)
@@ -573,12 +573,20 @@ impl Executor<'_> {
         !self.session.is_queueing() && command.may_write()
     }
 
+    /// The present limits for a request.
+    pub(super) fn limits(&self) -> Limits {
+        self.config.limits(self.shared.facts.memory_limit())
+    }
+
     /// Refuses a command that is too long, if the client wants replies.
     pub(super) async fn too_big(&mut self, bytes: u64) {
-        let limit = self.config.value_bytes_max;
+        let limit = self.limits().value_bytes_max;
+        let reason = match limit < self.config.value_bytes_max {
+            true => "half of max_memory",
+            false => "max_value_bytes",
+        };
         let text = format!(
-            "TOOBIG the command has {bytes} bytes where at most {limit} (max_value_bytes) fit; nothing \
-             was written"
+            "TOOBIG the command has {bytes} bytes where at most {limit} ({reason}) fit; nothing was written"
         );
         self.refuse_request(text).await;
     }

@@ -60,7 +60,8 @@ impl super::Shared {
             MemoryShare::Input,
             config.input_bytes_max,
         );
-        part.bytes().max(config.value_bytes_max + LARGE_BYTES)
+        let longest = part.whole().longest_value(config.value_bytes_max);
+        part.bytes().max(longest + LARGE_BYTES)
     }
 
     fn memory_account(&self) -> MemoryAccount {

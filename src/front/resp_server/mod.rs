@@ -401,11 +401,12 @@ impl Config {
         self.tls.is_some() && self.password.is_some()
     }
 
-    const fn limits(&self) -> Limits {
+    fn limits(&self, memory: &MemoryLimit) -> Limits {
+        let value_bytes_max = memory.longest_value(self.value_bytes_max);
         Limits {
-            value_bytes_max: self.value_bytes_max,
+            value_bytes_max,
             // A command with several values, such as MSET, is kept in memory until it is complete.
-            request_bytes_max: self.value_bytes_max.saturating_mul(4),
+            request_bytes_max: value_bytes_max.saturating_mul(4),
             args_max: ARGS_MAX,
         }
     }

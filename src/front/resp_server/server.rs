@@ -275,11 +275,12 @@ fn redis_size(text: &[u8]) -> Option<u64> {
     let unit: u64 = match unit.to_ascii_lowercase().as_slice() {
         b"" | b"b" => 1,
         b"k" => 1_000,
-        b"kb" => 1 << 10,
+        b"kb" | b"kib" => 1 << 10,
         b"m" => 1_000_000,
-        b"mb" => 1 << 20,
+        b"mb" | b"mib" => 1 << 20,
         b"g" => 1_000_000_000,
-        b"gb" => 1 << 30,
+        b"gb" | b"gib" => 1 << 30,
+        b"%" if (1..=100).contains(&number) => available_bytes()? / 100,
         _ => return None,
     };
     number.checked_mul(unit)

@@ -150,7 +150,7 @@ impl<'a> Local<'a> {
             let context = Context {
                 now: self.now(),
                 database: self.database,
-                value_bytes_max: replica.value_bytes_max(),
+                value_bytes_max: replica.result_bytes_max(),
                 seed: self.random(),
                 limit: &Limit::at_once(),
             };

@@ -130,6 +130,12 @@ impl Replica {
         self.value_bytes_max
     }
 
+    /// The maximum length of the result of an update, in bytes: see [`MemoryLimit::longest_value`].
+    #[must_use]
+    pub fn result_bytes_max(&self) -> usize {
+        self.memory.longest_value(self.value_bytes_max)
+    }
+
     /// The summary of the record held for a key; see [`Replica::read`]. It does not count as a use.
     #[must_use]
     pub fn summary(&self, key: HashedKey<'_>) -> Option<Summary> {

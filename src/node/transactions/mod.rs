@@ -289,7 +289,7 @@ impl Transactions {
             ..
         } = &self.0.parts;
         let now = clock.read(env.clock.wall()).millis();
-        let (seed, value_bytes_max) = (env.rng.next_u64(), replica.value_bytes_max());
+        let (seed, value_bytes_max) = (env.rng.next_u64(), replica.result_bytes_max());
         let mut longest = 0;
         let mut states = States::new(Database::default());
         for Seen { key, held, version } in seen {

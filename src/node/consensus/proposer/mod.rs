@@ -297,7 +297,7 @@ impl Proposer {
             need,
             voters: homes.voters(),
             database: homes.database(),
-            value_bytes_max: self.0.parts.replica.value_bytes_max(),
+            value_bytes_max: self.0.parts.replica.result_bytes_max(),
             ring: homes.ring(),
         }
     }
