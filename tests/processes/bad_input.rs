@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use crate::common::{Cluster, PATIENCE, QUORATE, certificates, eventually, quorate};
+use crate::common::{Cluster, LONG_TIMEOUT, PATIENCE, QUORATE, certificates, eventually, quorate};
 use redis::Commands;
 
 /// Sends bytes and `QUIT`. Returns all replies until the node closes the connection.
@@ -95,7 +95,7 @@ fn protocol_errors_are_reported_and_do_not_affect_other_clients() {
 
 #[test]
 fn exceeded_limits_are_reported_and_the_connection_stays_open() {
-    let cluster = Cluster::start(3, &["max_value_bytes=1MiB"]);
+    let cluster = Cluster::start(3, &["max_value_bytes=1MiB", LONG_TIMEOUT]);
     let mut connection = cluster.connect(1);
     let () = connection.set("large", vec![7u8; 1 << 20]).unwrap();
     let back: Vec<u8> = cluster.connect(2).get("large").unwrap();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use redis::{Commands, Connection, FromRedisValue, RedisResult};
 
-use crate::common::{Cluster, PATIENCE, eventually, signal};
+use crate::common::{Cluster, LONG_TIMEOUT, PATIENCE, eventually, signal};
 
 pub(crate) const KEYSPACES: &str = "keyspace_conflict=cart:=siblings,views:=counter,tags:=set";
 
@@ -71,7 +71,7 @@ fn siblings_stay_until_a_write_with_their_context_replaces_them() {
 #[test]
 fn counters_and_sets_reply_like_those_of_redis() {
     for nodes in [1, 4] {
-        let cluster = Cluster::start(nodes, &[KEYSPACES]);
+        let cluster = Cluster::start(nodes, &[KEYSPACES, LONG_TIMEOUT]);
         let mut all: Vec<_> = (0..nodes.into())
             .map(|node| cluster.connect(node))
             .collect();

@@ -5,7 +5,7 @@ use std::thread;
 
 use redis::{Commands, ConnectionLike, RedisResult};
 
-use crate::common::{Cluster, PATIENCE, connect, eventually};
+use crate::common::{Cluster, LONG_TIMEOUT, PATIENCE, connect, eventually};
 
 fn settled(nodes: u16) -> Cluster {
     let cluster = Cluster::start(nodes, &[]);
@@ -271,7 +271,8 @@ const ROUNDS: u64 = 300;
 /// a minute.
 #[test]
 fn long_values_change_together_and_what_is_too_long_is_refused() {
-    let cluster = settled(3);
+    let cluster = Cluster::start_for_load(3, &[LONG_TIMEOUT]);
+    eventually("the nodes are ready", PATIENCE, || cluster.settled());
     let mut client = cluster.connect(0);
     let field = vec![b'x'; 1 << 20];
     for key in ["a", "b"] {
@@ -352,7 +353,7 @@ fn each_command_gets_its_own_reply_if_a_script_is_unknown() {
 /// Regression test: each connection kept the memory that was reserved for its replies, until no long value could be read.
 #[test]
 fn transactions_on_long_values_release_their_memory() {
-    let cluster = Cluster::start(1, &["max_memory=256MiB"]);
+    let cluster = Cluster::start(1, &["max_memory=256MiB", LONG_TIMEOUT]);
     eventually("the node is ready", PATIENCE, || cluster.settled());
     let value = vec![b'v'; 6 << 20];
     let mut clients: Vec<_> = (0..6).map(|_| cluster.connect(0)).collect();

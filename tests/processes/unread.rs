@@ -8,12 +8,12 @@ use quorate::env::{Clock, SystemClock};
 use quorate::resp::decode;
 use redis::Commands;
 
-use crate::common::{Cluster, PATIENCE, eventually, signal};
+use crate::common::{Cluster, LONG_TIMEOUT, PATIENCE, eventually, signal};
 
 const MIB: u64 = 1024 * 1024;
 
 fn settled(nodes: u16, settings: &[&str]) -> Cluster {
-    let cluster = Cluster::start(nodes, settings);
+    let cluster = Cluster::start(nodes, &[settings, &[LONG_TIMEOUT]].concat());
     eventually("the nodes are ready", PATIENCE, || cluster.settled());
     let value = vec![b'v'; 1024 * 1024];
     cluster.connect(0).set::<_, _, ()>("m", value).unwrap();
