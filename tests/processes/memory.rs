@@ -1,12 +1,13 @@
 //! The memory of a node: its limit, and what is returned to the operating system.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
 use redis::Commands;
 
-use crate::common::{Cluster, LONG_TIMEOUT, PATIENCE, eventually};
+use crate::common::{Cluster, LONG_TIMEOUT, PATIENCE, eventually, signal};
 
 /// Regression test: after a flush, the resident memory of a node did not shrink.
 #[test]
@@ -342,6 +343,55 @@ fn short_commands_do_not_take_much_memory() {
     }
     let listed = redis::cmd("KEYS").arg("*").exec(&mut connection);
     assert_eq!(listed.unwrap_err().code(), Some("TOOBIG"));
+}
+
+#[test]
+fn a_limit_that_is_lowered_to_a_tenth_is_reached_while_writes_go_on() {
+    let cluster = Cluster::start_for_load(1, &[]);
+    let mut connection = cluster.connect(0);
+    let node = &cluster.nodes[0];
+    let config = std::fs::read_to_string(&node.config).unwrap();
+    let config = config.replace("\nmax_memory =", "\n# max_memory =");
+    let reload = |limit: u64| {
+        std::fs::write(&node.config, format!("{config}max_memory = {limit}\n")).unwrap();
+        signal(node.pid, "-HUP");
+    };
+    let mut keys = 0..;
+    let mut write = |count: usize| {
+        for key in keys.by_ref().take(count) {
+            let () = connection.set(key, vec![b'v'; 30_000]).unwrap();
+        }
+    };
+    let limit = 96 << 20;
+    let has_limit = |limit| cluster.metric(0, "quorate_memory_limit_bytes") == Some(limit);
+    reload(10 * limit);
+    eventually("the limit is set", PATIENCE, || has_limit(10 * limit));
+    write(12_000);
+    reload(limit);
+    eventually("the node is within the new limit", PATIENCE, || {
+        write(50);
+        let resident = cluster.metric(0, "quorate_process_resident_memory_bytes");
+        has_limit(limit) && resident <= Some(limit)
+    });
+
+    // All reports show the same account.
+    let info: redis::InfoDict = redis::cmd("INFO").query(&mut connection).unwrap();
+    let stats: BTreeMap<String, u64> = redis::cmd("MEMORY")
+        .arg("STATS")
+        .query(&mut connection)
+        .unwrap();
+    let records = stats["quorate.records"];
+    let shown = |name: &str| info.get::<u64>(name).unwrap();
+    assert!(records > 0 && records <= shown("mem_quorate_records"));
+    assert!(shown("used_memory") > shown("used_memory_dataset"));
+    assert_eq!(shown("maxmemory"), limit);
+    assert!(cluster.ask(0, &["memory"]).0.contains("records"));
+    assert!(cluster.doctor(0).0.contains("keys are evicted"));
+
+    reload(1 << 50);
+    eventually("doctor finds it too high", PATIENCE, || {
+        cluster.doctor(0).0.contains("this process can have only")
+    });
 }
 
 /// Regression test: the value was read or computed before it was refused, and nearly all keys were evicted for that.

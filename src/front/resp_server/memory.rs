@@ -64,7 +64,7 @@ impl super::Shared {
         part.bytes().max(longest + LARGE_BYTES)
     }
 
-    fn memory_account(&self) -> MemoryAccount {
+    pub(super) fn memory_account(&self) -> MemoryAccount {
         let mut uses = self.facts.memory_uses();
         let commands = self.inputs.held() + self.memory.of_commands();
         uses.extend([
