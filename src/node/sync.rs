@@ -719,4 +719,21 @@ mod tests {
         assert!(replica.summary(key(b"lock")).is_some());
         assert!(replica.summary(key(b"page")).is_none());
     }
+
+    /// Regression test: the lost records were not copied again from a source that had been read already.
+    #[test]
+    fn a_copy_during_which_records_were_lost_does_not_count() {
+        let params = RingParams {
+            cluster: "test".to_owned(),
+            partitions: Partitions::new(16).unwrap(),
+            n: 2,
+        };
+        let view = View::new(params, vec![member("a"), member("b")]);
+        let replica = sync(member("a").tag, &view).replica;
+        let partition = PartitionId(0);
+        let begun = replica.begun(partition);
+        replica.set_lost(partition);
+        assert!(!replica.set_copied(partition, begun, Millis(1)));
+        assert!(replica.set_copied(partition, replica.begun(partition), Millis(1)));
+    }
 }

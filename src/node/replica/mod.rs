@@ -223,12 +223,7 @@ impl Replica {
     /// This node becomes a home of these partitions, in their order. What it still holds from an earlier time as their home
     /// may have been deleted since.
     pub fn begin(&self, partitions: &[PartitionId]) {
-        let restart = |&partition: &PartitionId| {
-            if let Some(mut begun) = self.sync_state.begun(partition) {
-                *begun += 1;
-                self.set_complete(partition, false, Millis(0));
-            }
-        };
+        let restart = |&partition: &PartitionId| self.restart_copy(partition);
         for of_group in partitions.chunk_by(|a, b| Store::group(*a) == Store::group(*b)) {
             of_group.iter().for_each(restart);
             self.store.clear(of_group);
@@ -237,7 +232,15 @@ impl Replica {
         }
     }
 
-    /// A number that [`Self::begin`] changes for a partition: what was copied before does not count.
+    /// Marks a partition as incomplete, so that a copy which is in progress does not complete it.
+    fn restart_copy(&self, partition: PartitionId) {
+        if let Some(mut begun) = self.sync_state.begun(partition) {
+            *begun += 1;
+            self.set_complete(partition, false, Millis(0));
+        }
+    }
+
+    /// A number that [`Self::begin`] and [`Self::set_lost`] change for a partition: what was copied before does not count.
     #[must_use]
     pub fn begun(&self, partition: PartitionId) -> u64 {
         self.sync_state.begun(partition).map_or(0, |begun| *begun)
@@ -255,7 +258,7 @@ impl Replica {
 
     /// Records of a partition were lost: it must be synced again.
     pub fn set_lost(&self, partition: PartitionId) {
-        self.set_complete(partition, false, Millis(0));
+        self.restart_copy(partition);
         self.lost.notify_one();
     }
 
