@@ -71,11 +71,7 @@ impl Storing {
         copied: &mut Copied,
     ) -> PageOutcome {
         let RecordPage { next, floor, .. } = page;
-        // The response had no room for it. That is no progress, so that a page which is rejected again and again is
-        // requested with pauses.
-        if page.count == 0 && next.is_some() {
-            return PageOutcome::Rejected;
-        }
+        let is_empty = page.count == 0;
         if self
             .replica
             .observe(Stamp::fresh(floor), self.wall)
@@ -96,8 +92,12 @@ impl Storing {
         }
         copied.is_partial |= !self.is_complete;
         copied.after = next;
-        if next.is_some() {
-            return PageOutcome::Stored;
+        match next {
+            // The response had no room for it. That is no progress, so that a page which is rejected again and again is
+            // requested with pauses. But the next request has a position, so the source keeps its list of the keys.
+            Some(_) if is_empty => return PageOutcome::Rejected,
+            Some(_) => return PageOutcome::Stored,
+            None => {}
         }
         let keys = std::mem::take(&mut copied.keys);
         if !copied.is_partial {
