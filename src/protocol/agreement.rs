@@ -37,6 +37,8 @@ struct Peer {
     compared: Option<Epoch>,
     /// The first epoch of an unbroken series of comparisons.
     since: Epoch,
+    /// The same, without epochs in which one of the two published no digests.
+    with_digests_since: Epoch,
     partitions: usize,
     differing: BTreeMap<PartitionId, Differing>,
     has_other_age: bool,
@@ -64,6 +66,12 @@ pub struct PeerAgreement {
     pub differing: usize,
     /// It leaves tombstones out at another age (`hint_window`): its digests cannot be compared.
     pub has_other_age: bool,
+}
+
+impl Peer {
+    fn is_steady_since(&self, since: Epoch) -> bool {
+        self.compared >= Some(Epoch(since.0 + STEADY))
+    }
 }
 
 impl History {
@@ -115,6 +123,9 @@ impl Agreement {
             let is_recent = |before: Epoch| self.own.0.contains_key(&before);
             if !peer.compared.is_some_and(is_recent) {
                 peer.since = ours.epoch;
+            }
+            if peer.since == ours.epoch || ours.digests.is_empty() || theirs.digests.is_empty() {
+                peer.with_digests_since = ours.epoch;
             }
             peer.compared = Some(ours.epoch);
             peer.has_other_age = ours.tombstone_age_ms != theirs.tombstone_age_ms;
@@ -209,7 +220,9 @@ impl Agreement {
     #[must_use]
     pub fn is_unanimous(&self, own: NodeTag, partition: PartitionId, view: &View) -> bool {
         self.are_all_homes(own, partition, view, |home| {
-            self.agrees(home, partition, view)
+            let peer = self.peers.get(&home);
+            peer.is_some_and(|peer| peer.is_steady_since(peer.with_digests_since))
+                && self.agrees(home, partition, view)
         })
     }
 
@@ -242,7 +255,7 @@ impl Agreement {
         let homes = view.homes(partition);
         let is_steady = |home: NodeTag| {
             let peer = self.peers.get(&home);
-            peer.is_some_and(|peer| peer.compared >= Some(Epoch(peer.since.0 + STEADY)))
+            peer.is_some_and(|peer| peer.is_steady_since(peer.since))
         };
         // A ring that is decided may have fewer nodes than n.
         (view.epoch().is_some() || homes.len() == usize::from(view.params().n))
@@ -479,5 +492,20 @@ mod tests {
             agreement.compare(tag("a"), &all);
         }
         assert!(!is_unanimous(&agreement, &all));
+    }
+
+    /// Regression test: a value that expires soon was left out of the first digest, and its tombstone was purged.
+    #[test]
+    fn epochs_without_digests_do_not_count_for_the_minute() {
+        let (all, mut agreement) = (view(&[]), Agreement::default());
+        for epoch in 1..40 {
+            let mut of_c = DigestSet::clone(&digest_set(epoch, 1));
+            of_c.digests.retain(|_, _| epoch > 20);
+            agreement.on_own(&digest_set(epoch, 1));
+            agreement.on_peer(tag("b"), &digest_set(epoch, 1));
+            agreement.on_peer(tag("c"), &Arc::new(of_c));
+            agreement.compare(tag("a"), &all);
+            assert_eq!(agreement.is_unanimous(tag("a"), P, &all), epoch >= 35);
+        }
     }
 }
