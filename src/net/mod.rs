@@ -7,6 +7,7 @@ mod admin;
 mod announced;
 mod background;
 mod client;
+mod connections;
 mod dial;
 mod driving;
 mod endpoint;
