@@ -228,10 +228,13 @@ mod tests {
 
     use super::*;
     use crate::model::{
-        ChannelKind, Epoch, Expiry, HlcTime, Kind, Millis, NodeTag, PartitionId, Prior, Record,
-        RecordRef, Stamp, Summary, Version,
+        ChannelKind, DotRange, Epoch, Expiry, HlcTime, KeyUsage, Kind, Mark, Millis, NodeTag,
+        PartitionId, Prior, Record, RecordRef, Stamp, Summary, Version,
     };
-    use crate::wire::{Answer, Operation, Refusal, WireEviction, WireProposal, WireUpdates};
+    use crate::wire::{
+        Answer, DotsWanted, LogPosition, Operation, Refusal, Seal, StatePart, StateWanted,
+        WireEviction, WireProposal, WireRelay, WireUpdates,
+    };
 
     fn version(hlc: u64, node: u64) -> Version {
         Version {
@@ -449,6 +452,76 @@ mod tests {
             .chain(answers.iter().map(line))
             .collect();
         assert_eq!(text, include_str!("frames-11.txt"), "{text}");
+    }
+
+    /// What version 12 has added.
+    #[test]
+    fn frames_of_version_12_stay_the_same() {
+        let (key, ballot) = (ByteSlice::new(b"key"), (0x99, 3));
+        let summary = Record::tombstone(version(0x1234, 5)).summary();
+        let state = |part| {
+            let wanted = StateWanted {
+                part,
+                is_hinted: true,
+                takes_large: false,
+            };
+            Operation::State(key, wanted)
+        };
+        let dots = DotsWanted {
+            count: 1,
+            amount: Some(-2),
+            floor: HlcTime(3),
+            after: HlcTime(4),
+        };
+        let position = LogPosition { log: 1, changes: 2 };
+        let relay = WireRelay {
+            to: NodeTag(1),
+            is_large: true,
+            count: 2,
+            operations: key,
+        };
+        let operations = [
+            state(StatePart::Whole),
+            state(StatePart::Lengths),
+            state(StatePart::Members(key)),
+            Operation::Issue(key, dots),
+            Operation::Describe(1),
+            Operation::Changes(Some(position), key),
+            Operation::Relay(relay),
+            Operation::Usage(key),
+        ];
+        let seal = Seal {
+            digest: 2,
+            unpacked_bytes: Some(3),
+        };
+        let mark = |time, total| Mark {
+            time: HlcTime(time),
+            total,
+        };
+        let range = DotRange {
+            actor: NodeTag(1),
+            born: HlcTime(2),
+            after: mark(3, 4),
+            last: mark(5, 6),
+        };
+        let usage = KeyUsage {
+            summary,
+            is_used: true,
+            is_main: false,
+        };
+        let answers = [
+            Answer::SealedPage(1, key, None, ballot, seal),
+            Answer::State(key, summary),
+            Answer::Issued(range),
+            Answer::Usage(Some(usage)),
+            Answer::Described(key, Millis(1)),
+            Answer::Changes(position, Some(key)),
+            Answer::Relayed(Some(key)),
+        ];
+        let kinds = [Kind::Siblings, Kind::Counter, Kind::MergeableSet];
+        let lines = operations.iter().map(line).chain(answers.iter().map(line));
+        let text: String = lines.chain(kinds.iter().map(line)).collect();
+        assert_eq!(text, include_str!("frames-12.txt"), "{text}");
     }
 
     #[test]
