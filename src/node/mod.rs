@@ -9,6 +9,7 @@ pub mod clock_probe;
 pub mod clock_verdict;
 pub mod consensus;
 pub mod coordinator;
+pub mod copy_sizes;
 pub mod evictor;
 mod flush_exchange;
 pub mod handoff;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::copy_sizes::CopySizes;
 use super::membership::Load;
 use super::ring_error::{RingRequestError, parse_name};
 use crate::model::{NodeId, NodeTag, PartitionId, lock};
@@ -266,6 +267,7 @@ impl RingPlan {
     pub fn new(
         view: &View,
         stored: Stored,
+        sizes: &CopySizes,
         joining: &[String],
         leaving: &[String],
     ) -> Result<Self, RingRequestError> {
@@ -294,24 +296,24 @@ impl RingPlan {
             return Err(RingRequestError::NoneRemains);
         }
         let change = view.turn(view.version().wrapping_add(1), Phase::Copying, members);
-        let (mut moves, mut copies) = (BTreeMap::<(NodeTag, NodeTag), u64>::new(), 0);
+        let bytes_of = sizes.of_each(view.params().partitions.count(), stored.bytes_per_copy());
+        let (mut moves, mut copies) = (BTreeMap::<(NodeTag, NodeTag), (u64, f64)>::new(), 0);
         for partition in view.params().partitions.all() {
             let homes = change.homes(partition);
             let next = change.others(partition).unwrap_or_default();
             for &to in next.iter().filter(|next| !homes.contains(next)) {
                 copies += 1;
                 for from in sources(&change, partition, to) {
-                    *moves.entry((from, to)).or_default() += 1;
+                    let moved = moves.entry((from, to)).or_default();
+                    *moved = (moved.0 + 1, moved.1 + bytes_of(partition));
                 }
             }
         }
-        let each = stored.bytes_per_copy();
         let name = |tag| {
             change
                 .member(tag)
                 .map_or_else(String::new, |m| m.id.to_string())
         };
-        let moved = moves.values().sum();
         let up = |member: Member| Member {
             state: MemberState::Up,
             ..member
@@ -323,15 +325,15 @@ impl RingPlan {
             balance_before: view.balance(),
             balance_after: after.balance(),
             partitions: copies,
-            bytes: scaled(moved, each),
+            bytes: moves.values().map(|(_, bytes)| scaled(1, *bytes)).sum(),
             eta_s: None,
             moves: moves
                 .into_iter()
-                .map(|((from, to), partitions)| PlannedMove {
+                .map(|((from, to), (partitions, bytes))| PlannedMove {
                     from: name(from),
                     to: name(to),
                     partitions,
-                    bytes: scaled(partitions, each),
+                    bytes: scaled(1, bytes),
                 })
                 .collect(),
         })
@@ -378,7 +380,7 @@ mod tests {
         let plan = |joining: &[&str], leaving: &[&str]| {
             let names = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect();
             let (joining, leaving): (Vec<_>, Vec<_>) = (names(joining), names(leaving));
-            RingPlan::new(&ring, stored, &joining, &leaving)
+            RingPlan::new(&ring, stored, &CopySizes::default(), &joining, &leaving)
         };
         let joined = plan(&["e"], &[]).unwrap();
         assert_eq!(joined.members, 5);
@@ -398,7 +400,8 @@ mod tests {
         assert!(left.moves.iter().all(|moved| moved.from == "a"));
         // A dead node cannot be copied from: each partition comes from the two others that have it.
         let ring = ring.with_reachability(|id| id.as_str() != "a");
-        let removed = RingPlan::new(&ring, stored, &[], &["a".to_owned()]).unwrap();
+        let removed =
+            RingPlan::new(&ring, stored, &CopySizes::default(), &[], &["a".to_owned()]).unwrap();
         assert_eq!(removed.partitions, left.partitions);
         assert_eq!(removed.bytes, left.bytes * 2);
         assert!(removed.moves.iter().all(|moved| moved.from != "a"));
@@ -435,7 +438,8 @@ mod tests {
             "d" => Some(&restarted),
             _ => None,
         });
-        let plan = RingPlan::new(&ring, stored, &["f".to_owned()], &[]).unwrap();
+        let plan =
+            RingPlan::new(&ring, stored, &CopySizes::default(), &["f".to_owned()], &[]).unwrap();
         assert_eq!(plan.bytes, plan.partitions * 1_000);
     }
 

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use super::anti_entropy::{AntiEntropy, RepairReport};
 use super::clock_probe::ClockProbe;
 use super::coordinator::Coordinator;
+use super::copy_sizes::CopySizes;
 use super::handoff::{Handoff, HintsReport};
 pub use super::key_owners::KeyOwners;
 use super::membership::{Absence, Directory, HINTS_FOR_MAX, IncompatiblePeer, Load, Shared};
@@ -494,8 +495,12 @@ impl NodeStatus {
     ) -> Result<RingPlan, RingRequestError> {
         let view = self.coordinator.view();
         let stored = self.stored(&view, &self.membership.loads());
-        // It places a large ring several times.
-        let plan = move || RingPlan::new(&view, stored, &joining, &leaving);
+        let (store, replica) = (Arc::clone(&self.store), Arc::clone(&self.replica));
+        // It goes through the records, and places a large ring several times.
+        let plan = move || {
+            let sizes = CopySizes::measure(&store, |partition| replica.is_complete(partition));
+            RingPlan::new(&view, stored, &sizes, &joining, &leaving)
+        };
         let plan = self.env.tasks.compute(plan).await??;
         Ok(plan.at_pace(self.transfers.expected_pace()))
     }

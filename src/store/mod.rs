@@ -58,7 +58,7 @@ use packed::Packed;
 pub use packed::ReadyRecord;
 pub use prefetch::PREFETCH_KEYS;
 use promises::Promises;
-pub use scan::{KeyList, ListedRecord, ScanSlice};
+pub use scan::{KeyList, ListedRecord, ScanSlice, SizedRecord};
 use slab::{Place, Slab, Slot};
 
 /// All records of one node.

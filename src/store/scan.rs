@@ -37,6 +37,21 @@ pub struct ListedRecord<'a> {
     pub digest: Digest,
 }
 
+/// A record and its sizes.
+#[derive(Debug, Clone, Copy)]
+pub struct SizedRecord<'a> {
+    /// The partition of the key.
+    pub partition: PartitionId,
+    /// The key.
+    pub key: &'a [u8],
+    /// The record. The value of a large collection is empty here.
+    pub record: RecordRef<'a>,
+    /// The length of its value if that is a large collection, otherwise 0.
+    pub collection_bytes: u64,
+    /// Its share of [`Store::bytes`].
+    pub stored_bytes: u64,
+}
+
 impl Store {
     /// Passes the records of one partition to `show`, in the order of their key hashes, starting after
     /// `after`, until `show` returns `false`. Records with the same hash are shown together. Returns
@@ -166,6 +181,25 @@ impl Store {
             }
         }
         hashes.len()
+    }
+
+    /// Shows the records of a group that are not flushed, in any order. It takes as long as [`Self::list`], under the same lock.
+    pub fn sizes(&self, number: u16, mut show: impl FnMut(SizedRecord<'_>)) {
+        let Some(group) = self.groups.get(&number) else {
+            return;
+        };
+        for packed in group.slab.iter() {
+            let key = packed.key();
+            if !self.flushes.covers(key, packed.stamp()) {
+                show(SizedRecord {
+                    partition: self.partition_of(self.hasher.hash(key)),
+                    key,
+                    record: packed.record(),
+                    collection_bytes: packed.entries().map_or(0, |all| all.bytes() as u64),
+                    stored_bytes: packed.bytes(),
+                });
+            }
+        }
     }
 
     /// Whether a transaction may have locked a key since this was asked last.

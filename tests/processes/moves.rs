@@ -1,4 +1,4 @@
-//! How much data a change of the ring moves, and how long that takes. These tests are run by hand: see tests/README.md.
+//! How much data a change of the ring moves, and how long that takes. The large tests are run by hand: see tests/README.md.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -36,6 +36,44 @@ fn a_dead_node_of_five_is_removed() {
         assert!(is_done, "{text}");
     });
     assert!(ratio <= 2.0 * BYTES_RATIO_MAX);
+}
+
+#[test]
+fn a_plan_is_right_to_two_percent_with_values_of_very_different_sizes() {
+    // If a busy machine makes a source look down, others are copied from too. A wrong plan is wrong each time.
+    let mut attempts = std::iter::repeat_with(planned_and_moved).take(3);
+    assert!(attempts.any(|(planned, moved)| planned.abs_diff(moved) <= moved / 50));
+}
+
+/// The bytes of a join from three nodes to four.
+fn planned_and_moved() -> (u64, u64) {
+    let mut cluster = Cluster::start_for_load(3, &["partitions=64", "request_timeout=3s"]);
+    eventually("all nodes are ready", PATIENCE, || cluster.settled());
+    let mut pipeline = redis::pipe();
+    pipeline.cmd("QUORATE").arg(&["LEVEL", "WRITE", "all"]);
+    // Half of the bytes are in one value. Of the others, more than half are keys and versions.
+    pipeline.set("large", vec![b'v'; 60_000]);
+    for key in 0..1_500 {
+        pipeline.set(key, "value");
+    }
+    eventually("all homes have the records", PATIENCE, || {
+        pipeline.exec(&mut cluster.connect(0)).is_ok()
+    });
+    let mut plan = serde_json::Value::Null;
+    eventually("there is a plan", PATIENCE, || {
+        let (text, is_done) = cluster.ask(0, &["ring", "plan", "--join", "node-3", "--json"]);
+        plan = serde_json::from_str(&text).unwrap_or_default();
+        is_done
+    });
+    let planned = plan["bytes"].as_u64().unwrap();
+    cluster.join(1);
+    eventually("the ring has changed", PATIENCE, || {
+        let ring = cluster.ring_status(3);
+        ring["change"].is_null() && ring["nodes"][3]["partitions"] == plan["partitions"]
+    });
+    let moved = cluster.metric(3, MOVED).unwrap();
+    println!("{planned} bytes planned, {moved} moved");
+    (planned, moved)
 }
 
 /// A cluster with records that cannot be compressed, and their number.
