@@ -106,8 +106,11 @@ mod tests {
     use tokio::time::sleep_until;
 
     use super::*;
-    use crate::env::SystemClock;
+    use crate::config::Sources;
+    use crate::env::{MemoryDisk, SeededRng, SystemClock, Tasks};
+    use crate::net::{CertificateAuthority, PEER_ALPN, SERVER_NAME, quic_client};
     use crate::ring::{Member, Partitions, RingParams};
+    use crate::wire::WIRE_VERSION;
 
     /// For how many milliseconds of virtual time `a` waits if the other nodes are connected at these times.
     async fn waited_ms(connected: &[(&str, u64)]) -> u128 {
@@ -146,5 +149,51 @@ mod tests {
         assert_eq!(waited_ms(&[("b", 5)]).await, 30);
         assert_eq!(waited_ms(&[("b", 100)]).await, 200, "on a busy machine");
         assert_eq!(waited_ms(&[]).await, 500);
+    }
+
+    #[tokio::test]
+    async fn an_earlier_program_counts_from_its_handshake_on_and_without_gossip() {
+        let now = SystemClock.wall();
+        let authority = CertificateAuthority::create("blue", 10, now).unwrap();
+        let [own, other] = ["a", "b"].map(|name| {
+            let identity = format!("quorate://blue/node/{name}").parse().unwrap();
+            let issued = authority.issue(&identity, &[], 1, now).unwrap();
+            Credentials::from_issued(authority.cert_pem(), &issued, now).unwrap()
+        });
+        let set = "cluster=blue node=a partitions=64 ca_file=x cert_file=x key_file=x data_dir=x";
+        let sources = Sources {
+            set: set.split(' ').map(str::to_owned).collect(),
+            ..Sources::default()
+        };
+        let mut settings = Settings::load(&sources).unwrap().settings;
+        let any_port = ([127, 0, 0, 1], 0).into();
+        (settings.quic_listen, settings.quic_background_port) = (any_port, 0);
+        let env = Env {
+            clock: Arc::new(SystemClock),
+            rng: SeededRng::from_seed(1),
+            tasks: Tasks::new(),
+            disk: Arc::new(MemoryDisk::default()),
+        };
+        let joined = Joined::start(&settings, &env, &own, Arc::default()).await;
+        let Joined { node, endpoint, .. } = &joined.unwrap();
+        let oldest = || node.status.replica.oldest_peer();
+        assert_eq!(oldest(), WIRE_VERSION);
+        let earlier = quinn::ClientConfig::new(quic_client(&other, &[PEER_ALPN]).unwrap());
+        let socket = quinn::Endpoint::client(any_port).unwrap();
+        let steps = async {
+            let address = endpoint.local_addr().unwrap();
+            let connecting = socket.connect_with(earlier, address, SERVER_NAME);
+            let connection = connecting.unwrap().await.unwrap();
+            let _first_lane = connection.accept_bi().await.unwrap();
+            assert_eq!(oldest(), 11);
+            connection.close(0_u8.into(), b"");
+            while oldest() != WIRE_VERSION {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        let patience = Duration::from_secs(60);
+        tokio::time::timeout(patience, steps).await.unwrap();
+        env.tasks.stop();
+        endpoint.close_now();
     }
 }

@@ -3,6 +3,9 @@
 //! Nodes publish their versions by gossip. After a start that takes a moment, and a member that is down publishes nothing,
 //! but returns with the program that it had. So the oldest version is kept on disk, and stands for the members that have not
 //! published theirs since the start.
+//!
+//! Besides, each connection has a version of its own, which counts from before its first request until it ends: see
+//! [`PeerService::on_oldest_connection`](crate::net::PeerService::on_oldest_connection).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

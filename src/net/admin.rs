@@ -11,10 +11,11 @@ use thiserror::Error;
 use tokio::time::timeout;
 use tracing::{debug, info};
 
+use super::alpn::ADMIN_ALPN;
 use super::hub::Hub;
 use super::peer_identity;
 use super::peers::CloseCode;
-use super::tls::{ADMIN_ALPN, SERVER_NAME, quic_client};
+use super::tls::{SERVER_NAME, quic_client};
 use super::transport::AdminService;
 use super::trust::{Credentials, Identity, TlsError};
 use crate::model::NodeId;
@@ -100,7 +101,7 @@ pub async fn call_node(
         SocketAddr::V6(_) => ([0; 16], 0).into(),
     };
     let endpoint = quinn::Endpoint::client(own).map_err(AdminCallError::Socket)?;
-    let config = quinn::ClientConfig::new(quic_client(credentials, ADMIN_ALPN)?);
+    let config = quinn::ClientConfig::new(quic_client(credentials, &[ADMIN_ALPN])?);
     let connecting = endpoint
         .connect_with(config, addr, SERVER_NAME)
         .map_err(|error| connect(error.to_string()))?;

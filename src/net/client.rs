@@ -11,11 +11,12 @@ use thiserror::Error;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
+use super::alpn::{Protocol, no_common_version};
 use super::lane::Frames;
 use super::link::call_lane;
 use super::peers::{CloseCode, Link, Opened, Peers};
 use super::quic;
-use super::tls::{CLIENT_ALPN, SERVER_NAME, peer_identity, quic_client};
+use super::tls::{SERVER_NAME, peer_identity, quic_client};
 use super::transport::{CallError, Lane, Operations, ReplySink, Transport};
 use super::trust::{Credentials, TlsError};
 use crate::env::Env;
@@ -63,7 +64,8 @@ pub struct ClientEndpoint {
 impl ClientEndpoint {
     /// An endpoint without connections.
     pub fn new(credentials: &Credentials, env: &Env) -> Result<Self, TlsError> {
-        let mut dialling = quinn::ClientConfig::new(quic_client(credentials, CLIENT_ALPN)?);
+        let tls = quic_client(credentials, &Protocol::Client.alpns())?;
+        let mut dialling = quinn::ClientConfig::new(tls);
         dialling.transport_config(Arc::new(quic::transport_config()));
         Ok(Self {
             env: env.clone(),
@@ -92,9 +94,9 @@ impl ClientEndpoint {
         let socket = self.socket_for(address)?;
         let connecting = socket.connect_with(self.dialling.clone(), address, SERVER_NAME);
         let connected = timeout(DIAL_MAX, connecting.map_err(|error| failed(&error))?).await;
-        let connection = connected
-            .or(Err(DialError::Silent))?
-            .map_err(|error| failed(&error))?;
+        let connection = connected.or(Err(DialError::Silent))?.map_err(|error| {
+            no_common_version(&error).map_or_else(|| failed(&error), DialError::Handshake)
+        })?;
         let node = peer_identity(&connection).map_err(|error| failed(&error))?;
         *lock(&self.last) = Some(connection.clone());
         let made = Opened {

@@ -6,18 +6,18 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::timeout;
-use tracing::{debug, warn};
+use tracing::{debug, info, warn};
 
 use super::admin::serve_admin;
+use super::alpn::{Protocol, no_common_version};
 use super::background::CLIENTS_MAX;
 use super::hub::Hub;
 use super::link::run_link;
-use super::peers::{CloseCode, Link, Opened, RACE_WINDOW};
-use super::tls::{
-    ADMIN_ALPN, CLIENT_ALPN, SECOND_ALPN, SERVER_NAME, admit, negotiated_alpn, peer_identity,
-};
+use super::peers::{CloseCode, Link, Opened, RACE_WINDOW, RETIRED_MAX};
+use super::tls::{SERVER_NAME, admit, negotiated, negotiated_alpn, peer_identity};
 use super::trust::Identity;
 use crate::model::{NodeId, lock};
+use crate::wire::WIRE_VERSION;
 
 impl Hub {
     pub(super) async fn accept_all(self: Arc<Self>, endpoint: quinn::Endpoint) {
@@ -38,25 +38,31 @@ impl Hub {
             let connecting = match accepted {
                 Ok(connecting) => connecting,
                 Err(error) => {
-                    debug!(%from, %error, "an incoming connection failed at once");
+                    if no_common_version(&error).is_some() {
+                        self.on_failed_handshake(from, &error);
+                    } else {
+                        debug!(%from, %error, "an incoming connection failed at once");
+                    }
                     continue;
                 }
             };
             self.env.tasks.spawn(async move {
                 match timeout(HANDSHAKE_MAX, connecting).await {
                     Ok(Ok(connection)) => inner.admit(connection, generation, None).await,
-                    Ok(Err(error)) => {
-                        inner
-                            .stats
-                            .refused_connections
-                            .fetch_add(1, Ordering::Relaxed);
-                        inner.on_refused(from, &error);
-                        warn!(%from, %error, "refused a connection");
-                    }
+                    Ok(Err(error)) => inner.on_failed_handshake(from, &error),
                     Err(_) => debug!(%from, "a handshake took too long"),
                 }
             });
         }
+    }
+
+    fn on_failed_handshake(&self, from: SocketAddr, error: &quinn::ConnectionError) {
+        self.stats
+            .refused_connections
+            .fetch_add(1, Ordering::Relaxed);
+        let error = no_common_version(error).unwrap_or_else(|| error.to_string());
+        self.on_refused(from, &error);
+        warn!(%from, %error, "refused a connection");
     }
 
     /// Expires calls and dials the peers that membership asks for.
@@ -79,7 +85,9 @@ impl Hub {
                 let is_met = expected
                     .as_ref()
                     .is_some_and(|id| self.peers.link(id.tag()).is_some());
-                if is_met || self.peers.link_at(addr).is_some() {
+                // The other side would close the connection that waits, and the wait would begin again.
+                let waits = lock(&self.namesakes).contains(&addr);
+                if is_met || waits || self.peers.link_at(addr).is_some() {
                     self.dialled(addr, true);
                 } else {
                     self.env.tasks.spawn(Arc::clone(&self).dial(addr, expected));
@@ -137,13 +145,16 @@ impl Hub {
         };
         match timeout(DIAL_MAX, connecting).await {
             Ok(Ok(connection)) => Some((connection, generation)),
-            Ok(Err(error @ quinn::ConnectionError::TransportError(_))) => {
-                self.on_refused(addr, &error);
-                warn!(%addr, %error, "the handshake with a node that was dialled failed");
-                None
-            }
             Ok(Err(error)) => {
-                debug!(%addr, %error, "dialling failed");
+                let is_ours = matches!(error, quinn::ConnectionError::TransportError(_));
+                let refusal =
+                    no_common_version(&error).or_else(|| is_ours.then(|| error.to_string()));
+                if let Some(error) = refusal {
+                    self.on_refused(addr, &error);
+                    warn!(%addr, %error, "the handshake with a node that was dialled failed");
+                } else {
+                    debug!(%addr, %error, "dialling failed");
+                }
                 None
             }
             Err(_) => None,
@@ -233,24 +244,10 @@ impl Hub {
         };
         let (link, outbox) = Link::new(id, connection, made, self.frame_bytes_max, &self.frames);
         let link = Arc::new(link);
-        let namesake = self.peers.namesake(&link).filter(|_| dialled.is_none());
+        let _counted = self.versions.count(link.id.tag(), link.wire_version);
         let adopting = async {
-            if let Some(first) = namesake {
-                // If both are of one process, it closes the first. If that has died, its connection ends soon.
-                let either = async {
-                    tokio::select! { biased; _ = link.connection.closed() => {} _ = first.connection.closed() => {} }
-                };
-                // There, a revocation finds it.
-                lock(&self.served).push(Arc::clone(&link));
-                let ended = timeout(RETIRED_MAX + RACE_WINDOW, either).await;
-                lock(&self.served).retain(|served| !Arc::ptr_eq(served, &link));
-                if ended.is_err() {
-                    let (id, at) = (&link.id, first.connection.remote_address());
-                    let reason = format!(
-                        "a node named `{id}` runs already, at {at}: give one of them another name"
-                    );
-                    self.refuse(&link.connection, &reason);
-                }
+            if let Some(first) = self.peers.namesake(&link) {
+                self.wait_for_namesake(&first, &link).await;
             }
             if link.is_open() {
                 self.adopt(&link);
@@ -283,7 +280,12 @@ impl Hub {
             let inner = Arc::clone(self);
             self.env.tasks.spawn(inner.retire(retired));
         }
-        debug!(peer = %link.id, from = %link.connection.remote_address(), "connected");
+        let (from, wire_version) = (link.connection.remote_address(), link.wire_version);
+        if wire_version < WIRE_VERSION {
+            info!(peer = %link.id, %from, wire_version, "connected with an earlier protocol version");
+        } else {
+            debug!(peer = %link.id, %from, wire_version, "connected");
+        }
     }
 
     pub(super) fn refuse(&self, connection: &quinn::Connection, reason: &str) {
@@ -306,11 +308,12 @@ impl Hub {
         let identity = admit(identity, &alpn, &self.cluster).map_err(|error| error.to_string())?;
         // Checked again: the trusted certificates may have changed since the handshake began.
         self.verify(connection).map_err(|error| error.to_string())?;
-        if alpn == ADMIN_ALPN {
+        let protocol = negotiated(connection).map(|agreed| agreed.protocol);
+        if protocol == Some(Protocol::Admin) {
             return Ok(Caller::Admin(identity));
         }
         let id = identity.name().clone();
-        if alpn == CLIENT_ALPN {
+        if protocol == Some(Protocol::Client) {
             return Ok(Caller::Client(id));
         }
         if let Some(Some(expected)) = dialled
@@ -325,7 +328,7 @@ impl Hub {
                 "another node uses this node's name `{id}`, or it dialled itself"
             ));
         }
-        match alpn == SECOND_ALPN {
+        match protocol == Some(Protocol::Second) {
             true => Ok(Caller::Second(id)),
             false => Ok(Caller::Peer(id)),
         }
@@ -357,5 +360,3 @@ const HOUSEKEEPING: Duration = Duration::from_millis(20);
 const OUTDATED_INTERVAL: Duration = Duration::from_secs(1);
 /// Much longer than both sides need to switch to the new connection.
 const RETIRED_MIN: Duration = Duration::from_secs(1);
-/// Requests that still wait then have timed out.
-const RETIRED_MAX: Duration = Duration::from_secs(10);

@@ -13,6 +13,7 @@ use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tracing::warn;
 
+use super::alpn::Protocol;
 use super::background::CLIENTS_MAX;
 use super::connections::Otherwise;
 use super::dial::DialBook;
@@ -22,11 +23,12 @@ use super::lane::Frames;
 use super::peers::{CloseCode, Link, PeerFacts, Peers};
 use super::quic::{self, SOCKET_BUFFER_BYTES, socket_buffers, transport_config};
 use super::refusals::{Refusals, RefusedConnection};
-use super::tls::{ADMIN_ALPN, CLIENT_ALPN, PEER_ALPN, SECOND_ALPN, quic_client, quic_server};
+use super::tls::{quic_client, quic_server};
 use super::transport::{
     AdminService, CallError, Lane, Operations, PeerService, ReplySink, Response, Transport,
 };
 use super::trust::{Credentials, TlsError};
+use super::versions::ConnectedVersions;
 use crate::env::Env;
 use crate::model::{MemoryLimit, Metric, NodeId, NodeTag, lock, write_lock};
 use crate::wire::{Answer, Operation, frame_bytes_max};
@@ -104,12 +106,15 @@ impl Endpoint {
             background_port: background.local_addr().ok().map(|address| address.port()),
             background,
             served: Mutex::default(),
+            namesakes: Mutex::default(),
+            process: env.rng.next_u64(),
             self_id: credentials.identity().name().clone(),
             cluster: credentials.identity().cluster().to_owned(),
             trust: RwLock::new(trust),
             socket_buffers,
             env: env.clone(),
             peers: Peers::new(),
+            versions: ConnectedVersions::default(),
             dials: Mutex::new(DialBook::new(env.rng.clone())),
             new_address: Notify::new(),
             services: Mutex::default(),
@@ -130,9 +135,14 @@ impl Endpoint {
     /// Accepts connections, dials the peers that membership asks for, and serves the requests of
     /// peers. Ends with the tasks of the environment.
     pub fn serve(&self, service: Arc<dyn PeerService>) {
-        if lock(&self.0.services).peers.replace(service).is_some() {
+        if lock(&self.0.services)
+            .peers
+            .replace(Arc::clone(&service))
+            .is_some()
+        {
             return;
         }
+        self.0.versions.report_to(Some(service));
         let tasks = &self.0.env.tasks;
         tasks.spawn(Arc::clone(&self.0).accept_all(self.0.quic.clone()));
         tasks.spawn(Arc::clone(&self.0).run_housekeeping());
@@ -358,6 +368,7 @@ impl GossipNet for Endpoint {
     }
 
     fn on_other_rings(&self, peers: &[NodeTag]) {
+        self.0.versions.on_other_rings(peers);
         for link in self.0.peers.all() {
             let is_other = peers.contains(&link.id.tag());
             link.is_of_other_ring.store(is_other, Ordering::Relaxed);
@@ -403,21 +414,22 @@ struct QuicConfigs {
 
 fn quic_configs(credentials: &Credentials) -> Result<QuicConfigs, NetError> {
     let transport = Arc::new(transport_config());
-    let server = |alpns: &[&[u8]]| {
-        let mut server = quinn::ServerConfig::with_crypto(quic_server(credentials, alpns)?);
+    let server = |protocols: &[Protocol]| {
+        let alpns: Vec<_> = protocols.iter().flat_map(|of| of.alpns()).collect();
+        let mut server = quinn::ServerConfig::with_crypto(quic_server(credentials, &alpns)?);
         server.transport_config(Arc::clone(&transport));
         Ok::<_, TlsError>(server)
     };
-    let client = |alpn| {
-        let mut client = quinn::ClientConfig::new(quic_client(credentials, alpn)?);
+    let client = |protocol: Protocol| {
+        let mut client = quinn::ClientConfig::new(quic_client(credentials, &protocol.alpns())?);
         client.transport_config(Arc::clone(&transport));
         Ok::<_, TlsError>(client)
     };
     Ok(QuicConfigs {
-        first: server(&[PEER_ALPN, ADMIN_ALPN, CLIENT_ALPN])?,
-        second: server(&[SECOND_ALPN])?,
-        dialling: client(PEER_ALPN)?,
-        dialling_second: client(SECOND_ALPN)?,
+        first: server(&[Protocol::Peer, Protocol::Admin, Protocol::Client])?,
+        second: server(&[Protocol::Second])?,
+        dialling: client(Protocol::Peer)?,
+        dialling_second: client(Protocol::Second)?,
     })
 }
 

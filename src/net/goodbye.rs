@@ -48,6 +48,7 @@ impl Endpoint {
             endpoint.close(code.into(), code.text().as_bytes());
         }
         *lock(&self.0.services) = Services::default();
+        self.0.versions.report_to(None);
     }
 }
 

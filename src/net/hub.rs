@@ -1,6 +1,7 @@
 //! The state that the tasks of an endpoint share: its socket, its peers, and the trusted
 //! certificates.
 
+use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
 
@@ -14,6 +15,7 @@ use super::refusals::Refusals;
 use super::tls::peer_chain;
 use super::transport::{AdminService, PeerService};
 use super::trust::Credentials;
+use super::versions::ConnectedVersions;
 use crate::env::Env;
 use crate::model::{NodeId, counters, lock, read_lock};
 
@@ -39,13 +41,18 @@ pub(super) struct Hub {
     pub(super) background_port: Option<u16>,
     /// Second connections that peers have dialled, and connections of native clients.
     pub(super) served: Mutex<Vec<Arc<Link>>>,
+    /// The addresses of connections that wait because another one has their name.
+    pub(super) namesakes: Mutex<Vec<SocketAddr>>,
     pub(super) self_id: NodeId,
+    /// A random number, which distinguishes this node from another one with its name.
+    pub(super) process: u64,
     pub(super) cluster: String,
     pub(super) trust: RwLock<Trust>,
     /// Receive and send buffer, in bytes, as granted by the kernel.
     pub(super) socket_buffers: (usize, usize),
     pub(super) env: Env,
     pub(super) peers: Peers,
+    pub(super) versions: ConnectedVersions,
     pub(super) dials: Mutex<DialBook>,
     /// There is a new address to dial.
     pub(super) new_address: Notify,

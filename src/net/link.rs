@@ -10,10 +10,13 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tracing::{debug, info, warn};
 
+use super::alpn::Protocol;
 use super::gossip::{GOSSIP_BYTES_MAX, GossipMessage};
 use super::hub::Hub;
 use super::lane::{Frames, serve_lane};
+use super::namesakes::{NOTICE, PROCESS};
 use super::peers::{CloseCode, Link};
+use super::tls::negotiated;
 use super::transport::{Lane, PeerService};
 use crate::env::Tasks;
 use crate::model::lock;
@@ -123,8 +126,15 @@ async fn serve_one(
     mut send: SendStream,
     mut recv: RecvStream,
 ) {
-    let Some(priority) = accept(&mut recv).await else {
-        return on_malformed(&hub, &link, &"a stream of an unknown kind");
+    let is_of_peer =
+        || negotiated(&link.connection).is_some_and(|of| of.protocol == Protocol::Peer);
+    let priority = match accept(&mut recv).await {
+        Some(FOREGROUND) => FOREGROUND_PRIORITY,
+        Some(LARGE) => LARGE_PRIORITY,
+        Some(BULK) => BULK_PRIORITY,
+        Some(PROCESS) if is_of_peer() => return hub.serve_process(send).await,
+        Some(NOTICE) if is_of_peer() => return hub.serve_notice(&link, recv).await,
+        _ => return on_malformed(&hub, &link, &"a stream of an unknown kind"),
     };
     if send.set_priority(priority).is_err() {
         return;
@@ -191,15 +201,10 @@ async fn open(send: &mut SendStream, lane: Lane) -> Result<(), quinn::WriteError
     send.write_all(&[name]).await
 }
 
-async fn accept(recv: &mut RecvStream) -> Option<i32> {
+async fn accept(recv: &mut RecvStream) -> Option<u8> {
     let mut name = [0];
     recv.read_exact(&mut name).await.ok()?;
-    match name[0] {
-        FOREGROUND => Some(FOREGROUND_PRIORITY),
-        LARGE => Some(LARGE_PRIORITY),
-        BULK => Some(BULK_PRIORITY),
-        _ => None,
-    }
+    Some(name[0])
 }
 
 fn on_malformed(hub: &Hub, link: &Link, error: &dyn std::fmt::Display) {

@@ -4,6 +4,7 @@
 //! This module does not interpret the frames: it passes them to a [`PeerService`].
 
 mod admin;
+mod alpn;
 mod announced;
 mod background;
 mod client;
@@ -20,6 +21,7 @@ mod link;
 mod memory;
 #[cfg(any(test, feature = "testing"))]
 mod memory_gossip;
+mod namesakes;
 mod peers;
 mod quic;
 mod refusals;
@@ -28,8 +30,10 @@ mod tests;
 mod tls;
 mod transport;
 mod trust;
+mod versions;
 
 pub use admin::{AdminCallError, call_node};
+pub use alpn::{ADMIN_ALPN, PEER_ALPN};
 pub use announced::{Reservation, wait_for_eviction};
 pub use background::CLIENTS_MAX;
 pub use client::{ClientEndpoint, DialError, Dialler};
@@ -44,8 +48,7 @@ pub use memory_gossip::{MemoryGossip, MemoryGossipEnd};
 pub use peers::PeerFacts;
 pub use refusals::RefusedConnection;
 pub use tls::{
-    ADMIN_ALPN, AdmitError, PEER_ALPN, SERVER_NAME, admit, negotiated_alpn, peer_identity,
-    quic_client, quic_server,
+    AdmitError, SERVER_NAME, admit, negotiated_alpn, peer_identity, quic_client, quic_server,
 };
 pub use transport::{
     AdminAnswer, AdminService, CallError, FrameContext, LARGE_BYTES, Lane, LateResponse,

@@ -13,10 +13,11 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
 use super::lane::{Frames, LaneQueue};
-use super::tls::peer_chain;
+use super::tls::{negotiated, peer_chain};
 use super::transport::Lane;
 use super::trust::CertificateFacts;
 use crate::model::{Millis, NodeId, NodeTag, lock, read_lock, write_lock};
+use crate::wire::WIRE_VERSION_OLDEST;
 
 /// Statistics of the connection to a peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,6 +39,8 @@ pub struct PeerFacts {
 pub(super) struct Link {
     pub(super) id: NodeId,
     pub(super) connection: Connection,
+    /// The newest wire version that both sides have.
+    pub(super) wire_version: u32,
     /// Which of the two nodes dialled.
     pub(super) dialler: NodeTag,
     pub(super) since: Instant,
@@ -98,6 +101,8 @@ impl Link {
         (
             Self {
                 id,
+                wire_version: negotiated(&connection)
+                    .map_or(WIRE_VERSION_OLDEST, |agreed| agreed.wire_version),
                 connection,
                 dialler: made.dialler,
                 since: made.since,
@@ -333,6 +338,8 @@ impl Peers {
 /// More than a handshake takes: two connections that were dialled at the same time are both ready
 /// within this time.
 pub(super) const RACE_WINDOW: Duration = Duration::from_secs(2);
+/// A connection that was replaced is closed after this time at the latest. Requests that still wait then have timed out.
+pub(super) const RETIRED_MAX: Duration = Duration::from_secs(10);
 /// A gossip round sends a few messages to a peer. If more than this are queued, they are outdated
 /// anyway.
 const GOSSIP_QUEUE_MAX: usize = 64;

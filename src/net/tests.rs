@@ -1,7 +1,7 @@
 //! Endpoints on loopback, with real certificates and real QUIC.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -13,13 +13,13 @@ use super::*;
 use crate::env::{Clock, Env, MemoryDisk, SeededRng, SystemClock, Tasks};
 use crate::model::{HlcTime, NodeId, lock};
 use crate::wire::{
-    Answer, FrameError, FrameReader, Operation, RequestHeader, ResponseHeader, encode,
-    finish_frame, start_frame,
+    Answer, FrameError, FrameReader, Operation, RequestHeader, ResponseHeader, WIRE_VERSION,
+    encode, finish_frame, start_frame,
 };
 
-/// Replies to `Members` with its own name, and to everything else with garbage.
+/// Replies to `Members` with its own name, and to everything else with garbage. It notes the oldest wire version.
 #[derive(Debug)]
-struct Echo(&'static str);
+struct Echo(&'static str, Arc<AtomicU32>);
 
 impl PeerService for Echo {
     fn serve(&self, frame: &Bytes, out: &mut Vec<u8>) -> Result<Option<LateResponse>, FrameError> {
@@ -45,6 +45,10 @@ impl PeerService for Echo {
         }
         finish_frame(start, out);
         Ok(None)
+    }
+
+    fn on_oldest_connection(&self, wire_version: u32) {
+        self.1.store(wire_version, Ordering::Relaxed);
     }
 }
 
@@ -72,21 +76,26 @@ fn credentials(authority: &CertificateAuthority, role: Role, name: &str) -> Cred
 }
 
 fn endpoint(authority: &CertificateAuthority, name: &'static str) -> (Endpoint, Tasks) {
+    endpoint_at([127, 0, 0, 1], authority, Echo(name, Arc::default()))
+}
+
+fn endpoint_at(ip: [u8; 4], authority: &CertificateAuthority, echo: Echo) -> (Endpoint, Tasks) {
+    static SEED: AtomicU64 = AtomicU64::new(7);
     let env = Env {
         clock: Arc::new(SystemClock),
-        rng: SeededRng::from_seed(7),
+        rng: SeededRng::from_seed(SEED.fetch_add(1, Ordering::Relaxed)),
         tasks: Tasks::new(),
         disk: Arc::new(MemoryDisk::default()),
     };
-    let credentials = credentials(authority, Role::Node, name);
+    let credentials = credentials(authority, Role::Node, echo.0);
     let config = Config {
-        listen: ([127, 0, 0, 1], 0).into(),
+        listen: (ip, 0).into(),
         background_port: 0,
         value_bytes_max: 1 << 20,
         memory: Arc::default(),
     };
     let endpoint = Endpoint::bind(&config, &credentials, &env).unwrap();
-    endpoint.serve(Arc::new(Echo(name)));
+    endpoint.serve(Arc::new(echo));
     (endpoint, env.tasks)
 }
 
@@ -309,15 +318,110 @@ async fn a_second_node_with_the_same_name_is_refused_while_the_first_runs() {
         a.peers().borrow().get(&id("b")) == b.local_addr().ok().as_ref()
     };
     eventually("the first is connected", || is_in_use(&first)).await;
-    eventually("both sides know why the second is not", || {
+    eventually("all three know why the second is not", || {
         assert!(!is_in_use(&second));
-        [&a, &second]
-            .iter()
-            .all(|node| format!("{:?}", node.refusals()).contains("runs already"))
+        [&a, &first, &second].into_iter().all(knows_of_two_nodes)
     })
     .await;
     first.close().await;
     eventually("the second takes its place", || is_in_use(&second)).await;
+}
+
+fn knows_of_two_nodes(node: &Endpoint) -> bool {
+    has_refusal(node, "give one of them another name")
+}
+
+fn has_refusal(node: &Endpoint, text: &str) -> bool {
+    node.refusals().iter().any(|one| one.reason.contains(text))
+}
+
+/// Whether `a` reaches `b` at this address. Otherwise it dials it, as it does a seed.
+fn reaches_b_at(a: &Endpoint, address: std::net::SocketAddr) -> bool {
+    a.send_gossip(address, Bytes::new());
+    a.peers().borrow().get(&id("b")) == Some(&address)
+}
+
+#[tokio::test]
+async fn a_second_node_with_the_same_name_is_refused_when_it_is_dialled() {
+    let authority = authority();
+    let [
+        (a, _a_tasks),
+        (first, _first_tasks),
+        (second, _second_tasks),
+    ] = ["a", "b", "b"].map(|name| endpoint(&authority, name));
+    let is_in_use = |b: &Endpoint| reaches_b_at(&a, b.local_addr().unwrap());
+    eventually("the first is connected", || is_in_use(&first)).await;
+    eventually("all three know why the second is not", || {
+        assert!(!is_in_use(&second));
+        [&a, &first, &second].into_iter().all(knows_of_two_nodes)
+    })
+    .await;
+    first.close().await;
+    eventually("the second takes its place", || is_in_use(&second)).await;
+}
+
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_node_with_two_addresses_is_not_taken_for_two() {
+    let authority = authority();
+    let (a, _a_tasks) = endpoint(&authority, "a");
+    let (b, _b_tasks) = endpoint_at([0; 4], &authority, Echo("b", Arc::default()));
+    for last in [1, 2] {
+        let address = ([127, 0, 0, last], b.local_addr().unwrap().port()).into();
+        eventually("it is connected", || reaches_b_at(&a, address)).await;
+        let link = a.0.peers.link(id("b").tag()).unwrap();
+        assert_eq!(namesakes::process_of(&link).await, Some(b.0.process));
+    }
+    assert!(![&a, &b].into_iter().any(knows_of_two_nodes));
+}
+
+/// Makes a node accept only these protocols, as another program would.
+fn accept_only(node: &Endpoint, alpns: &[&[u8]]) {
+    let tls = quic_server(&node.credentials(), alpns).unwrap();
+    let config = quinn::ServerConfig::with_crypto(tls);
+    node.0.quic.set_server_config(Some(config));
+}
+
+#[tokio::test]
+async fn a_downgraded_peer_is_known_before_its_connection_is_used() {
+    let (authority, noted) = (authority(), Arc::<AtomicU32>::default());
+    let (a, _a_tasks) = endpoint_at([127, 0, 0, 1], &authority, Echo("a", Arc::clone(&noted)));
+    let oldest = || noted.load(Ordering::Relaxed);
+    for wire_version in [WIRE_VERSION, 11, WIRE_VERSION] {
+        let (b, _b_tasks) = endpoint(&authority, "b");
+        if wire_version == 11 {
+            accept_only(&b, &[PEER_ALPN]);
+        }
+        eventually("it is connected", || {
+            a.meet(&id("b"), b.local_addr().unwrap());
+            let is_usable = a.0.peers.link(id("b").tag()).is_some();
+            assert!(!is_usable || oldest() == wire_version);
+            is_usable
+        })
+        .await;
+        a.on_other_rings(&[id("b").tag()]);
+        assert_eq!(oldest(), WIRE_VERSION);
+        a.on_other_rings(&[]);
+        assert_eq!(oldest(), wire_version);
+        b.close().await;
+        eventually("it no longer counts", || {
+            a.peers().borrow().is_empty() && oldest() == WIRE_VERSION
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn without_a_common_version_both_sides_know_why() {
+    let authority = authority();
+    let ((a, _a_tasks), (b, _b_tasks)) = (endpoint(&authority, "a"), endpoint(&authority, "b"));
+    accept_only(&b, &[b"quorate-peer/999"]);
+    eventually("both know why", || {
+        assert!(!reaches_b_at(&a, b.local_addr().unwrap()));
+        let knows = |node| has_refusal(node, "no protocol version in common");
+        [&a, &b].into_iter().all(knows)
+    })
+    .await;
 }
 
 /// Replies to each frame with more bytes than QUIC buffers.
@@ -347,7 +451,8 @@ async fn send_as_client(
     bytes: &[u8],
 ) -> (quinn::SendStream, quinn::RecvStream) {
     let credentials = credentials(authority, Role::Client, "app");
-    let mut config = quinn::ClientConfig::new(quic_client(&credentials, tls::CLIENT_ALPN).unwrap());
+    let tls = quic_client(&credentials, &alpn::Protocol::Client.alpns());
+    let mut config = quinn::ClientConfig::new(tls.unwrap());
     config.transport_config(Arc::new(quic::transport_config()));
     let socket = quic::open(quic::bind(([127, 0, 0, 1], 0).into()).unwrap(), None).unwrap();
     let connecting = socket.connect_with(config, node.local_addr().unwrap(), SERVER_NAME);

@@ -20,29 +20,18 @@ use rustls::{
 };
 use thiserror::Error;
 
+use super::alpn::{Negotiated, PEER_ALPN, Protocol};
 use super::trust::verifier::{Authorities, Refused, check_revocation, refused};
 use super::trust::{Credentials, Identity, IdentityError, Role, TlsError};
-
-/// The protocol between nodes: requests, gossip and transfers.
-pub const PEER_ALPN: &[u8] = b"quorate-peer/1";
-
-/// The protocol between nodes on second connections, for large values and background work.
-pub(super) const SECOND_ALPN: &[u8] = b"quorate-background/1";
-
-/// The protocol for administrators of the cluster.
-pub const ADMIN_ALPN: &[u8] = b"quorate-admin/1";
-
-/// The protocol for native clients.
-pub(super) const CLIENT_ALPN: &[u8] = b"quorate-client/1";
 
 /// The server name that `quinn` requires. It is neither sent nor checked.
 pub const SERVER_NAME: &str = "quorate";
 
 /// The TLS configuration for accepting connections: requires a client certificate from our
-/// authority, and supports these protocols.
+/// authority, and supports these protocols. It prefers the earlier ones.
 pub fn quic_server(
     credentials: &Credentials,
-    alpns: &[&[u8]],
+    alpns: &[impl AsRef<[u8]>],
 ) -> Result<Arc<QuicServerConfig>, TlsError> {
     let identity = credentials.identity();
     if identity.role() != Role::Node {
@@ -54,7 +43,7 @@ pub fn quic_server(
         .with_protocol_versions(&[&TLS13])?
         .with_client_cert_verifier(credentials.callers())
         .with_cert_resolver(Arc::new(SingleCertAndKey::from(credentials.certified())));
-    config.alpn_protocols = alpns.iter().map(|alpn| alpn.to_vec()).collect();
+    config.alpn_protocols = alpns.iter().map(|alpn| alpn.as_ref().to_vec()).collect();
     // Session resumption would skip the check of certificates, and early data can be replayed. Full
     // handshakes are rare, because connections are long-lived.
     config.session_storage = Arc::new(NoServerSessionStorage {});
@@ -64,18 +53,18 @@ pub fn quic_server(
 }
 
 /// The TLS configuration for dialling: requires that the server is a node of our cluster, and
-/// supports one protocol.
+/// supports these protocols.
 pub fn quic_client(
     credentials: &Credentials,
-    alpn: &[u8],
+    alpns: &[impl AsRef<[u8]>],
 ) -> Result<Arc<QuicClientConfig>, TlsError> {
-    dial_with(NodeVerifier::new(credentials), credentials, alpn)
+    dial_with(NodeVerifier::new(credentials), credentials, alpns)
 }
 
 fn dial_with(
     verifier: NodeVerifier,
     credentials: &Credentials,
-    alpn: &[u8],
+    alpns: &[impl AsRef<[u8]>],
 ) -> Result<Arc<QuicClientConfig>, TlsError> {
     let mut config = ClientConfig::builder_with_provider(credentials.provider())
         .with_protocol_versions(&[&TLS13])?
@@ -83,7 +72,7 @@ fn dial_with(
         .dangerous()
         .with_custom_certificate_verifier(Arc::new(verifier))
         .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(credentials.certified())));
-    config.alpn_protocols = vec![alpn.to_vec()];
+    config.alpn_protocols = alpns.iter().map(|alpn| alpn.as_ref().to_vec()).collect();
     config.enable_sni = false;
     // As in `quic_server`.
     config.resumption = Resumption::disabled();
@@ -109,6 +98,11 @@ pub(super) fn peer_chain(connection: &quinn::Connection) -> Vec<CertificateDer<'
 pub fn negotiated_alpn(connection: &quinn::Connection) -> Option<Vec<u8>> {
     let data = connection.handshake_data()?;
     data.downcast::<HandshakeData>().ok()?.protocol
+}
+
+/// What the two sides have agreed on. After a handshake it is never `None`: QUIC requires a protocol.
+pub(super) fn negotiated(connection: &quinn::Connection) -> Option<Negotiated> {
+    Negotiated::parse(&negotiated_alpn(connection)?)
 }
 
 /// Why a peer with a valid certificate is refused.
@@ -151,28 +145,25 @@ pub enum AdmitError {
 /// Decides whether a peer is accepted: nodes, admins and clients of the cluster, each with the protocols of its role.
 /// Returns the identity of an accepted peer.
 pub fn admit(identity: Identity, alpn: &[u8], cluster: &str) -> Result<Identity, AdmitError> {
-    let is_peer = alpn == PEER_ALPN || alpn == SECOND_ALPN;
-    if !is_peer && alpn != ADMIN_ALPN && alpn != CLIENT_ALPN {
+    let Some(Negotiated { protocol, .. }) = Negotiated::parse(alpn) else {
         return Err(AdmitError::Protocol {
             alpn: String::from_utf8_lossy(alpn).into_owned(),
         });
-    }
+    };
     if identity.cluster() != cluster {
         return Err(AdmitError::Cluster {
             identity,
             cluster: cluster.to_owned(),
         });
     }
-    if is_peer && identity.role() != Role::Node {
-        return Err(AdmitError::NotANode { identity });
+    match (protocol, identity.role()) {
+        (Protocol::Peer | Protocol::Second, Role::Node)
+        | (Protocol::Client, Role::Client)
+        | (Protocol::Admin, Role::Admin) => Ok(identity),
+        (Protocol::Peer | Protocol::Second, _) => Err(AdmitError::NotANode { identity }),
+        (Protocol::Client, _) => Err(AdmitError::NotAClient { identity }),
+        (Protocol::Admin, _) => Err(AdmitError::NotAnAdmin { identity }),
     }
-    if alpn == CLIENT_ALPN && identity.role() != Role::Client {
-        return Err(AdmitError::NotAClient { identity });
-    }
-    if alpn == ADMIN_ALPN && identity.role() != Role::Admin {
-        return Err(AdmitError::NotAnAdmin { identity });
-    }
-    Ok(identity)
 }
 
 /// Verifies a node that was dialled: the chain, purpose, validity period and signatures as rustls
@@ -261,8 +252,8 @@ mod tests {
 
     use super::*;
     use crate::model::Millis;
-    use crate::net::CertificateAuthority;
     use crate::net::trust::pem_files;
+    use crate::net::{ADMIN_ALPN, CertificateAuthority};
 
     const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
@@ -303,7 +294,7 @@ mod tests {
 
     /// One handshake over real sockets, followed by [`admit`].
     async fn meet(server: &Credentials, client: &Credentials, alpn: &[u8]) -> Meeting {
-        meet_with(server, quic_client(client, alpn).unwrap()).await
+        meet_with(server, quic_client(client, &[alpn]).unwrap()).await
     }
 
     async fn meet_with(server: &Credentials, client: Arc<QuicClientConfig>) -> Meeting {
@@ -481,7 +472,7 @@ mod tests {
         for alpn in [PEER_ALPN, ADMIN_ALPN] {
             // The other node accepts our cluster as its own, so that only our side can refuse.
             let careless = NodeVerifier::new(&server);
-            let config = dial_with(careless, &outsider, alpn).unwrap();
+            let config = dial_with(careless, &outsider, &[alpn]).unwrap();
             let meeting = meet_with(&server, config).await;
             for text in [meeting.accepted.unwrap_err(), meeting.dialled.unwrap_err()] {
                 assert!(

@@ -303,6 +303,10 @@ pub trait PeerService: Debug + Send + Sync + 'static {
     fn is_bulk(&self, _frame: &Bytes) -> bool {
         false
     }
+
+    /// No connection to a peer has an older wire version than this. It is called before an older connection is used, and must
+    /// not wait.
+    fn on_oldest_connection(&self, _wire_version: u32) {}
 }
 
 /// A response frame that waits for a disk. Later responses may be sent before it.

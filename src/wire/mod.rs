@@ -56,6 +56,9 @@ pub const USAGE_SINCE: u32 = 12;
 /// The first version whose nodes know [`Answer::SealedPage`].
 pub const SEALED_SINCE: u32 = 12;
 
+/// The first version whose programs name their versions in the handshake of a connection.
+pub const NEGOTIATED_SINCE: u32 = 12;
+
 /// The first version whose nodes know values of this kind.
 #[must_use]
 pub const fn first_version_with(kind: Kind) -> u32 {

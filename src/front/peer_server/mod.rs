@@ -666,6 +666,10 @@ impl PeerService for PeerServer {
             Some(Operation::Scan(..) | Operation::Keys(..) | Operation::Count(_))
         )
     }
+
+    fn on_oldest_connection(&self, wire_version: u32) {
+        self.service.replica.set_oldest_connection(wire_version);
+    }
 }
 
 impl fmt::Debug for PeerServer {

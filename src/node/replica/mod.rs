@@ -59,6 +59,7 @@ pub struct Replica {
     holds: Holds,
     /// See [`Replica::oldest_peer`].
     oldest_peer: AtomicU32,
+    oldest_connection: AtomicU32,
 }
 
 /// The outcome of a write or of a change of expiry.
@@ -100,6 +101,7 @@ impl Replica {
             flushed: Notify::new(),
             holds: Holds::default(),
             oldest_peer: AtomicU32::new(WIRE_VERSION),
+            oldest_connection: AtomicU32::new(WIRE_VERSION),
         }
     }
 

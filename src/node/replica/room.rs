@@ -152,7 +152,14 @@ impl Replica {
     /// The least version of the messages of all nodes. Until all of them are upgraded, some values cannot be written.
     #[must_use]
     pub fn oldest_peer(&self) -> u32 {
-        self.oldest_peer.load(Ordering::Relaxed)
+        let published = self.oldest_peer.load(Ordering::Relaxed);
+        published.min(self.oldest_connection.load(Ordering::Relaxed))
+    }
+
+    /// Sets the least version that was negotiated on the open connections to peers.
+    pub fn set_oldest_connection(&self, wire_version: u32) {
+        self.oldest_connection
+            .store(wire_version, Ordering::Relaxed);
     }
 
     /// Sets what the other nodes have published.
