@@ -1,5 +1,6 @@
 //! Gossip of many members: that it fits into messages, and what happens when it does not.
 
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use async_trait::async_trait;
@@ -9,7 +10,7 @@ use super::tests::{Node, addr, digest_set, known_to_chitchat, name, new_disk, sy
 use super::*;
 use crate::env::SeededRng;
 use crate::net::{CallError, GossipMessage, MemoryGossip, MemoryGossipEnd};
-use crate::ring::RingMember;
+use crate::ring::{RingMember, Role};
 
 /// A node's network, which remembers the longest message.
 #[derive(Debug)]

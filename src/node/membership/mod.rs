@@ -26,6 +26,7 @@
 //! threshold of 12, a node that is down is suspected after 1.8 s, at the latest after 3.6 s. A lost
 //! connection shows after 2.5 s: 2 s of idle timeout and 0.5 s to reconnect.
 
+mod config;
 mod directory;
 mod gossip_id;
 mod known_ids;
@@ -47,7 +48,6 @@ mod views;
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt;
-use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -60,6 +60,7 @@ use thiserror::Error;
 use tokio::sync::{Notify, watch};
 use tracing::{error, info, warn};
 
+pub use self::config::Config;
 pub use self::directory::{Directory, Published};
 use self::gossip_id::GossipId;
 use self::known_ids::{KnownIds, Members};
@@ -85,34 +86,8 @@ use crate::env::{Disk, DiskError, Env};
 use crate::model::{NodeId, NodeTag, lock};
 use crate::net::GossipNet;
 use crate::ring::{
-    Member, MemberEntry, MemberState, MemberTable, RingParams, RingRecord, Role, Share, TableError,
-    View,
+    Member, MemberEntry, MemberState, MemberTable, RingParams, RingRecord, Share, TableError, View,
 };
-
-/// Settings of membership: the properties of this node, and its seeds.
-#[derive(Debug, Clone)]
-pub struct Config {
-    /// The parameters that all members must share.
-    pub params: RingParams,
-    /// This node.
-    pub id: NodeId,
-    /// Its role.
-    pub role: Role,
-    /// Its zone: the members of one zone may fail together.
-    pub zone: String,
-    /// Its share of the data, relative to the others.
-    pub weight: u32,
-    /// The address for its peers.
-    pub quic: SocketAddr,
-    /// The address for its clients.
-    pub resp: String,
-    /// The address of its metrics.
-    pub http: String,
-    /// The nodes to contact first, as `host:port`. Names are resolved.
-    pub seeds: Vec<String>,
-    /// The time between two gossip rounds.
-    pub gossip_interval: Duration,
-}
 
 /// Why a node cannot take part.
 #[derive(Debug, Error)]

@@ -13,7 +13,7 @@ use crate::env::{Clock, Disk, Found, Journal, MemoryDisk, SeededRng, SystemClock
 use crate::model::Epoch;
 use crate::model::{Digest, Millis, PartitionId};
 use crate::net::{MemoryGossip, MemoryGossipEnd};
-use crate::ring::Partitions;
+use crate::ring::{Partitions, Role};
 
 pub(super) struct Node {
     pub(super) id: NodeId,

@@ -1,0 +1,32 @@
+//! The settings of membership.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use crate::model::NodeId;
+use crate::ring::{RingParams, Role};
+
+/// Settings of membership: the properties of this node, and its seeds.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// The parameters that all members must share.
+    pub params: RingParams,
+    /// This node.
+    pub id: NodeId,
+    /// Its role.
+    pub role: Role,
+    /// Its zone: the members of one zone may fail together.
+    pub zone: String,
+    /// Its share of the data, relative to the others.
+    pub weight: u32,
+    /// The address for its peers.
+    pub quic: SocketAddr,
+    /// The address for its clients.
+    pub resp: String,
+    /// The address of its metrics.
+    pub http: String,
+    /// The nodes to contact first, as `host:port`. Names are resolved.
+    pub seeds: Vec<String>,
+    /// The time between two gossip rounds.
+    pub gossip_interval: Duration,
+}
