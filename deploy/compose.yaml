@@ -30,6 +30,7 @@ x-environment: &environment
   QUORATE_DATA_DIR: /var/lib/quorate
   QUORATE_QUIC_LISTEN: 0.0.0.0:7479
   QUORATE_SEEDS: cache-1:7479,cache-2:7479,cache-3:7479
+  QUORATE_BIRTH: cache-1,cache-2,cache-3
   QUORATE_HTTP_LISTEN: 0.0.0.0:7579
 
 services:

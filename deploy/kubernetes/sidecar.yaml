@@ -97,6 +97,9 @@ spec:
             - {name: QUORATE_QUIC_ADVERTISE, value: "$(POD_IP):7479"}
             - {name: QUORATE_CERT_FILE, value: /etc/quorate/certs/$(QUORATE_NODE).pem}
             - {name: QUORATE_KEY_FILE, value: /etc/quorate/certs/$(QUORATE_NODE).key}
+            # Two of these begin the ring, so pods that do not see each other yet cannot begin two. Leave it
+            # as it is when you scale. Only for a first start with one replica, name app-0 alone.
+            - {name: QUORATE_BIRTH, value: "app-0,app-1,app-2"}
             - {name: RUNTIME_DIRECTORY, value: /run/quorate}
           ports:
             - {name: quic, containerPort: 7479, protocol: UDP}

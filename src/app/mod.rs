@@ -329,7 +329,6 @@ impl Plan<'_> {
             self_id: self.settings.node.clone(),
             writer: self.settings.node.writer_tag(self.directory.incarnation()),
             quorum: self.settings.quorum(),
-            has_seeds: !self.settings.seeds.is_empty(),
             remove_after: self.settings.auto_remove_after(),
             gossip_interval: self.settings.gossip_interval,
             env: self.env.clone(),

@@ -201,6 +201,7 @@ pub(super) fn membership_config(settings: &Settings) -> Result<membership::Confi
         resp: shown(settings.resp_listen),
         http: shown(settings.http_listen),
         seeds: settings.seeds.iter().map(ToString::to_string).collect(),
+        birth: settings.birth.clone(),
         gossip_interval: settings.gossip_interval,
     })
 }

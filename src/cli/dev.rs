@@ -141,8 +141,14 @@ async fn serve(planned: Vec<Planned>, dir: &Path, out: &mut dyn Write) -> anyhow
     let mut added = signal(SignalKind::user_defined1())?;
     let mut dirs: Vec<_> = planned.iter().map(|node| node.dir.clone()).collect();
     let mut running = Vec::new();
+    let founders = planned.iter().take(FOUNDERS_MAX);
+    let birth: Vec<_> = founders.map(|node| node.id.to_string()).collect();
     for planned in planned {
-        running.push(start(planned)?);
+        // A single node needs no list, and serves at once without one.
+        let needs_list = birth.len() > 1 && planned.settings.birth.is_empty();
+        // Not in the file: it matters only now, and earlier versions would refuse the file.
+        let set = needs_list.then(|| format!("birth={}", birth.join(",")));
+        running.push(start(planned, set)?);
     }
     write_cluster_file(dir, running.iter().map(cluster_node).collect())?;
     let ready = tokio::select! {
@@ -388,11 +394,12 @@ fn start_added(dir: &Path) -> anyhow::Result<Vec<Running>> {
             file: Some(config_of(&node_dir.join(CONFIG_FILE))?),
             ..Sources::default()
         })?;
-        let node = start(Planned {
+        let planned = Planned {
             id,
             dir: node_dir,
             settings,
-        })?;
+        };
+        let node = start(planned, None)?;
         nodes.push(cluster_node(&node));
         started.push(node);
     }
@@ -454,13 +461,15 @@ fn threads_each(nodes: u16) -> usize {
     (cores / usize::from(nodes)).max(1)
 }
 
-fn start(planned: Planned) -> anyhow::Result<Running> {
+/// Starts a node with its file, and perhaps one more setting.
+fn start(planned: Planned, set: Option<String>) -> anyhow::Result<Running> {
     let log = File::create(planned.dir.join(LOG_FILE))?;
     let program = std::env::current_exe().context("cannot find this program")?;
     let child = Command::new(program)
         .arg("run")
         .arg("--config")
         .arg(planned.dir.join(CONFIG_FILE))
+        .args(set.map(|set| format!("--set={set}")))
         .stdin(std::process::Stdio::null())
         .stdout(log.try_clone()?)
         .stderr(log)
@@ -671,6 +680,8 @@ const CONFIG_FILE: &str = "quorate.toml";
 const DATA_DIR: &str = "data";
 const LOG_FILE: &str = "log";
 const SOCKET_FILE: &str = "admin.sock";
+/// How many nodes the setting `birth` names.
+const FOUNDERS_MAX: usize = 3;
 const CERTIFICATE_DAYS: u32 = 365;
 const QUIC_OFFSET: u16 = 100;
 const HTTP_OFFSET: u16 = 200;

@@ -221,6 +221,11 @@ settings! {
         /// Nodes that this node contacts to join the cluster: names or addresses, with their QUIC
         /// port. One that replies is enough. The first node of a new cluster needs none.
         pub seeds: Vec<HostPort> = [], like ["10.0.0.6:7479", "10.0.0.7:7479"];
+
+        /// The names of the nodes that begin the ring of a new cluster: a majority of them must be up,
+        /// and other nodes wait for them. The same on every node; without effect once a node has a ring.
+        /// Empty: any nodes that see each other begin one, so groups that do not may begin two.
+        pub birth: Vec<NodeId> = [], like ["cache-1", "cache-2", "cache-3"];
     }
 
     "Timing" {

@@ -10,7 +10,7 @@ use toml::de::{DeInteger, DeValue};
 
 use super::units::{self, ByteSize, UnitError};
 use crate::model::{EvictionPolicy, EvictionTurn, LevelError, Levels, MEMORY_MIN, NodeId};
-use crate::ring::Role;
+use crate::ring::{Role, VOTERS_MAX};
 
 /// The value as given for a key, before it is parsed as the key's type.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -466,6 +466,22 @@ impl Value for Vec<HostPort> {
 
     fn parse(raw: &Raw) -> Result<Self, Refusal> {
         list(raw, host_port)
+    }
+
+    fn to_toml(&self) -> String {
+        list_to_toml(self)
+    }
+}
+
+impl Value for Vec<NodeId> {
+    const FORM: &'static str = "a list of node names";
+
+    fn parse(raw: &Raw) -> Result<Self, Refusal> {
+        let names = list(raw, |name| name.parse().map_err(bad))?;
+        match names.len() <= VOTERS_MAX {
+            true => Ok(names),
+            false => Err(bad(format!("at most {VOTERS_MAX} nodes can vote"))),
+        }
     }
 
     fn to_toml(&self) -> String {

@@ -263,6 +263,9 @@ impl Doctor {
 
     async fn ring(&self) -> Vec<Finding> {
         const CHECK: &str = "ring";
+        if let Some(why) = self.status.birth_wait() {
+            return vec![Finding::problem(CHECK, "none yet", why.to_string())];
+        }
         let mut differing = self.other_rings();
         if !differing.is_empty() {
             // A change needs a few rounds of gossip to reach all nodes.

@@ -5,7 +5,7 @@
 //! [`RingRecord`], and [`may_advance`] has the conditions.
 //!
 //! A new ring begins when nodes have seen each other for a while. Until then keys have no homes, except on a node that is
-//! meant to be alone: see [`View::waits_for_ring`].
+//! meant to be alone: see [`View::waits_for_ring`]. [`Birth`] says which nodes decide it.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +20,7 @@ use tracing::{debug, info, warn};
 
 use super::call::call;
 use super::consensus::Proposing;
-use super::membership::{Candidate, Directory};
+use super::membership::{Birth, BirthWait, Candidate, Directory, Seeds};
 use super::replica::serve::ReplicaService;
 use super::ring_keeper::RingKeeper;
 use super::ring_requests::{RingDesk, RingRequest};
@@ -29,7 +29,8 @@ use crate::model::{Hlc, NodeId, NodeTag, Quorum};
 use crate::net::{Lane, Operations, Transport};
 use crate::protocol::{RingProgress, RingProgresses, may_abort, may_advance};
 use crate::ring::{
-    Difference, FORCED_AHEAD, MemberEntry, MemberState, Phase, RingMember, RingRecord, Share, View,
+    Difference, FORCED_AHEAD, MemberEntry, MemberState, Phase, RingMember, RingRecord, Role, Share,
+    View,
 };
 use crate::wire::{Answer, Operation};
 
@@ -42,8 +43,6 @@ pub struct Parts {
     pub writer: NodeTag,
     /// How many copies there are, and how many of them requests need.
     pub quorum: Quorum,
-    /// It is configured to find other nodes: then it does not begin a ring alone.
-    pub has_seeds: bool,
     /// A member that cannot be reached for this long is removed; `None`: it never is.
     pub remove_after: Option<Duration>,
     /// How often nodes gossip.
@@ -66,7 +65,6 @@ pub struct Parts {
 pub struct RingChanges {
     self_id: NodeId,
     quorum: Quorum,
-    has_seeds: bool,
     remove_after: Option<Duration>,
     lag_max: Duration,
     view: watch::Receiver<Arc<View>>,
@@ -89,6 +87,13 @@ struct Seen {
 /// The nodes that act by another epoch than this one, and from when they cannot lead.
 type Lagging = BTreeMap<NodeId, Instant>;
 
+/// The nodes that decide an epoch.
+struct Electorate {
+    voters: Vec<NodeTag>,
+    /// How many of them must agree.
+    need: usize,
+}
+
 impl RingChanges {
     /// Creates the task.
     #[must_use]
@@ -105,7 +110,6 @@ impl RingChanges {
             },
             self_id: parts.self_id,
             quorum: parts.quorum,
-            has_seeds: parts.has_seeds,
             remove_after: parts.remove_after,
             lag_max: LAG_MAX.max(parts.gossip_interval * 7),
             view: parts.directory.view(),
@@ -119,7 +123,9 @@ impl RingChanges {
         self.check_role();
         let (mut seen, mut lagging) = (Seen::default(), Lagging::new());
         let mut record = self.proposing.keeper.watch();
+        let mut logged = None;
         loop {
+            self.log_birth(&mut logged);
             let pause = self.round(&mut seen, &mut lagging).await;
             // A new epoch may come from another node.
             let _news = timeout(pause, record.changed()).await;
@@ -137,6 +143,22 @@ impl RingChanges {
         }
     }
 
+    /// Logs what the first epoch waits for, whenever that changes.
+    fn log_birth(&self, logged: &mut Option<BirthWait>) {
+        if self.proposing.keeper.record().is_none()
+            && let Birth::Waits(why) = self.directory.birth()
+            && logged.as_ref() != Some(&why)
+        {
+            match why {
+                BirthWait::OtherList(_) => warn!("{why}"),
+                BirthWait::NoMajority { .. } | BirthWait::NoList(_) | BirthWait::RingExists(_) => {
+                    info!("{why}");
+                }
+            }
+            *logged = Some(why);
+        }
+    }
+
     /// Checks once whether there is something to do. Returns when to check again.
     async fn round(&self, seen: &mut Seen, lagging: &mut Lagging) -> Duration {
         let keeper = &self.proposing.keeper;
@@ -151,11 +173,14 @@ impl RingChanges {
         self.request_progress(&nodes, record.as_deref(), seen).await;
         let next = match &record {
             None => self.first(&nodes, seen),
-            Some(record) => self.next(record, &nodes, seen),
+            Some(record) => {
+                let next = self.next(record, &nodes, seen);
+                next.map(|next| (next, Electorate::after(record)))
+            }
         };
         match (next, record) {
-            (Some(next), record) => {
-                self.propose(record.as_deref(), next, seen).await;
+            (Some((next, electorate)), _) => {
+                self.propose(next, electorate, seen).await;
                 Duration::ZERO
             }
             (None, Some(record)) if record.phase != Phase::Stable => PAUSE_IN_CHANGE,
@@ -184,8 +209,13 @@ impl RingChanges {
     fn leads(&self, record: Option<&RingRecord>, nodes: &[Candidate], lagging: &Lagging) -> bool {
         let now = self.now();
         let lags = |id: &NodeId| lagging.get(id).is_some_and(|from| now >= *from);
+        let birth = record.is_none().then(|| self.directory.birth());
         let is_member = |id: &NodeId| match record {
-            None => true,
+            None => match &birth {
+                Some(Birth::Listed { voters, .. }) => voters.contains(id),
+                Some(Birth::Waits(_)) => false,
+                Some(Birth::Unlisted(_)) | None => true,
+            },
             Some(record) => record
                 .member(id)
                 .is_some_and(|member| member.state != MemberState::Joining),
@@ -251,27 +281,56 @@ impl RingChanges {
         }
     }
 
-    /// The first epoch of a new ring, once all nodes have known each other for a while.
-    fn first(&self, nodes: &[Candidate], seen: &Seen) -> Option<RingRecord> {
+    /// The first epoch of a new ring and its voters, once all nodes have known each other for a while.
+    fn first(&self, nodes: &[Candidate], seen: &Seen) -> Option<(RingRecord, Electorate)> {
         let is_up = |node: &&Candidate| node.entry.state != MemberState::Left;
-        let nodes: Vec<&Candidate> = nodes.iter().filter(is_up).collect();
-        let is_known = |node: &&&Candidate| seen.progress.contains_key(&node.entry.id.tag());
-        let known = nodes.iter().filter(is_known).count();
+        let members = nodes.iter().filter(is_up).map(|node| seen.member(node));
+        let mut members: Vec<RingMember> = members.collect();
+        let is_known = |member: &RingMember| member.disk != UNKNOWN;
+        let known = members.iter().filter(|member| is_known(member)).count();
         // Such a node will send its ring.
         let has_ring = seen.progress.values().any(|of| of.epoch > 0);
-        let is_alone = nodes.len() < 2 && self.has_seeds;
-        let calm = match known == nodes.len() {
-            true if known == 1 && self.quorum.n() > 1 => CALM_ALONE,
+        let birth = self.directory.birth();
+        let is_meant_alone = self.quorum.n() == 1 && birth == Birth::Unlisted(Seeds::None);
+        let calm = match known == members.len() {
+            true if known == 1 && !is_meant_alone => CALM_ALONE,
             true => CALM_AT_FIRST,
-            // The others are down. With fewer than a majority they could begin a ring themselves.
+            // The others are down.
             false => ABANDON_AFTER,
         };
-        if has_ring || is_alone || 2 * known <= nodes.len() || !seen.is_calm(self.now(), calm) {
+        if has_ring || !seen.is_calm(self.now(), calm) {
             return None;
         }
-        let members = nodes.iter().map(|node| seen.member(node));
+        let electorate = match birth {
+            Birth::Waits(_) => return None,
+            Birth::Listed { voters, need } => {
+                // Members that are down would have to vote on the next epoch. They join when they are back.
+                members.retain(is_known);
+                members.truncate(FIRST_MAX);
+                let has_data = members.iter().any(|member| member.role == Role::Member);
+                let voters = voters.iter().map(NodeId::tag).collect();
+                has_data.then_some(Electorate { voters, need })?
+            }
+            Birth::Unlisted(seeds) => {
+                let expects_others = match seeds {
+                    Seeds::None => false,
+                    Seeds::Own => self.quorum.n() > 1,
+                    Seeds::Others => true,
+                };
+                // Unless a majority is up, the others could begin a ring themselves.
+                if (members.len() < 2 && expects_others) || 2 * known <= members.len() {
+                    return None;
+                }
+                members.truncate(FIRST_MAX);
+                // All of them, so that no two groups of nodes can begin a ring with one member in common.
+                let up = members.iter().filter(|member| is_known(member));
+                let voters: Vec<NodeTag> = up.map(|member| member.id.tag()).collect();
+                let need = voters.len();
+                Electorate { voters, need }
+            }
+        };
         let ring = self.proposing.env.rng.next_u64();
-        Some(RingRecord::first(ring, members.take(FIRST_MAX).collect()))
+        Some((RingRecord::first(ring, members), electorate))
     }
 
     /// The next epoch of a ring, if it is time for it.
@@ -361,21 +420,9 @@ impl RingChanges {
         }
     }
 
-    async fn propose(&self, record: Option<&RingRecord>, next: RingRecord, seen: &mut Seen) {
+    async fn propose(&self, next: RingRecord, electorate: Electorate, seen: &mut Seen) {
         let (epoch, phase) = (next.epoch, next.phase);
-        let voters: Vec<NodeTag> = match record {
-            Some(record) => record.voters().into_iter().map(|(tag, _)| tag).collect(),
-            // All of them, so that no two groups of nodes can begin a ring with one member in common.
-            None => {
-                let members = next.members.iter();
-                let up = members.filter(|member| member.disk != UNKNOWN);
-                up.map(|member| member.id.tag()).collect()
-            }
-        };
-        let need = match record {
-            Some(_) => voters.len() / 2 + 1,
-            None => voters.len(),
-        };
+        let Electorate { voters, need } = electorate;
         let need = u8::try_from(need).unwrap_or(u8::MAX);
         let value = Bytes::from(next.to_bytes());
         let decided = self.proposing.decide(epoch, &voters, need, value).await;
@@ -408,6 +455,15 @@ impl RingChanges {
 
     fn now(&self) -> Instant {
         self.proposing.env.clock.monotonic()
+    }
+}
+
+impl Electorate {
+    /// A majority of the voters that an epoch names decides the next one.
+    fn after(record: &RingRecord) -> Self {
+        let voters: Vec<NodeTag> = record.voters().into_iter().map(|(tag, _)| tag).collect();
+        let need = voters.len() / 2 + 1;
+        Self { voters, need }
     }
 }
 
@@ -522,7 +578,7 @@ const PAUSE_IN_CHANGE: Duration = Duration::from_millis(50);
 const PROGRESS_MAX: Duration = Duration::from_secs(1);
 /// Nodes that are started together see each other within this time.
 const CALM_AT_FIRST: Duration = Duration::from_secs(2);
-/// A node without seeds may be a member that has lost its data. The others take two seconds to notice that their
+/// A node that sees no other one may be a member that has lost its data. The others take two seconds to notice that their
 /// connections have ended, and up to two more to dial it.
 const CALM_ALONE: Duration = Duration::from_secs(8);
 /// Nodes that come and go within this time do so in one change.

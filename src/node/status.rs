@@ -16,7 +16,9 @@ use super::coordinator::Coordinator;
 use super::copy_sizes::CopySizes;
 use super::handoff::{Handoff, HintsReport};
 pub use super::key_owners::KeyOwners;
-use super::membership::{Absence, Directory, HINTS_FOR_MAX, IncompatiblePeer, Load, Shared};
+use super::membership::{
+    Absence, Birth, BirthWait, Directory, HINTS_FOR_MAX, IncompatiblePeer, Load, Shared,
+};
 use super::replica::{Replica, Voting};
 use super::ring_error::RingRequestError;
 use super::ring_progress::{ChangeTimer, RingChange, RingPlan, Stored, SyncProgress};
@@ -190,6 +192,9 @@ pub enum NotReady {
     /// The nodes of a new cluster have not agreed on their ring yet.
     #[error("the ring is still being formed")]
     Forming,
+    /// The first epoch cannot be decided now.
+    #[error(transparent)]
+    Unborn(BirthWait),
     /// It started a moment ago.
     #[error("the node is not a voter on atomic updates yet")]
     NoVoter,
@@ -505,6 +510,16 @@ impl NodeStatus {
         Ok(plan.at_pace(self.transfers.expected_pace()))
     }
 
+    /// What the first epoch of the ring waits for, by the setting `birth`.
+    #[must_use]
+    pub fn birth_wait(&self) -> Option<BirthWait> {
+        let is_undecided = self.coordinator.view().epoch().is_none();
+        match is_undecided.then(|| self.membership.birth())? {
+            Birth::Waits(why) => Some(why),
+            Birth::Unlisted(_) | Birth::Listed { .. } => None,
+        }
+    }
+
     /// Why the ring does not change although it should; `None`: nothing holds it up.
     #[must_use]
     pub fn stuck_change(&self) -> Option<String> {
@@ -695,6 +710,9 @@ impl NodeStatus {
         }
         if let Some(drift) = self.replica.clock_ahead(self.env.clock.wall()) {
             return Err(NotReady::ClockWrong(drift));
+        }
+        if let Some(why) = self.birth_wait() {
+            return Err(NotReady::Unborn(why));
         }
         let view = self.coordinator.view();
         // Until then, nodes may disagree about the homes of a key.

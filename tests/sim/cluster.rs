@@ -32,7 +32,7 @@ use crate::breakage::Breakage;
 use crate::directory;
 use crate::disk::SimDisk;
 use crate::full;
-use crate::gossip;
+use crate::gossip::{self, Contacts};
 use crate::network::Network;
 use crate::ring;
 
@@ -199,6 +199,8 @@ pub(crate) struct Cluster {
     pub(crate) epochs: Vec<Arc<RingRecord>>,
     /// Carries real gossip. Without it, an oracle decides the rings.
     gossip: Option<MemoryGossip>,
+    /// With gossip: the settings of the nodes that are started from now on.
+    pub(crate) contacts: Contacts,
     board: MemoryBoard,
     plan: Plan,
 }
@@ -233,7 +235,6 @@ impl Plan {
             ("ca_file", "none".to_owned()),
             ("cert_file", "none".to_owned()),
             ("key_file", "none".to_owned()),
-            ("seeds", gossip::seeds().join(",")),
             ("partitions", self.partitions.to_string()),
             ("n", self.quorum.n().to_string()),
             ("r", self.quorum.r().to_string()),
@@ -272,6 +273,15 @@ pub(crate) enum Membership {
 
 impl Cluster {
     pub(crate) fn start(seed: u64, nodes: u8, plan: Plan) -> Self {
+        let mut cluster = Self::new(seed, nodes, plan);
+        for node in 0..cluster.nodes.len() {
+            cluster.start_node(node, &Memory::Nothing);
+        }
+        cluster
+    }
+
+    /// A cluster whose nodes are not started yet.
+    pub(crate) fn new(seed: u64, nodes: u8, plan: Plan) -> Self {
         let Plan {
             quorum,
             breakage,
@@ -293,7 +303,7 @@ impl Cluster {
         let view = View::new(params, first);
         let view = Arc::new(view.turn(0, Phase::Stable, view.members().to_vec()));
         let started = SystemClock.monotonic();
-        let mut cluster = Self {
+        Self {
             network: Network::new(seed, breakage),
             nodes: ids
                 .into_iter()
@@ -316,12 +326,9 @@ impl Cluster {
             epochs: Vec::new(),
             gossip: (membership == Membership::Gossip).then(MemoryGossip::default),
             board: MemoryBoard::default(),
+            contacts: Contacts::new(&gossip::SEEDS, &[]),
             plan,
-        };
-        for node in 0..cluster.nodes.len() {
-            cluster.start_node(node, &Memory::Nothing);
         }
-        cluster
     }
 
     pub(crate) fn start_node(&mut self, number: usize, memory: &Memory) {
@@ -403,7 +410,7 @@ impl Cluster {
         let is_failing = node.disk.is_failing();
         node.disk.set_failing(false);
         let params = self.view().params().clone();
-        let membership = gossip::start(gossip, number, &node.id, params, env);
+        let membership = gossip::start(gossip, number, &node.id, params, &self.contacts, env);
         node.disk.set_failing(is_failing);
         Some(membership)
     }

@@ -18,9 +18,21 @@ use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, now};
 
-/// The nodes that all others know from their settings.
-pub(crate) fn seeds() -> Vec<String> {
-    vec![addr(0).to_string(), addr(1).to_string()]
+/// The settings by which nodes find each other and begin a ring.
+pub(crate) struct Contacts {
+    seeds: Vec<String>,
+    birth: Vec<NodeId>,
+}
+
+impl Contacts {
+    /// With the nodes of these numbers.
+    pub(crate) fn new(seeds: &[usize], birth: &[usize]) -> Self {
+        let name = |number| format!("n{number}").parse().unwrap();
+        Self {
+            seeds: seeds.iter().map(|seed| addr(*seed).to_string()).collect(),
+            birth: birth.iter().map(name).collect(),
+        }
+    }
 }
 
 /// Starts the membership of a node.
@@ -29,6 +41,7 @@ pub(crate) fn start(
     number: usize,
     id: &NodeId,
     params: RingParams,
+    contacts: &Contacts,
     env: &Env,
 ) -> Membership {
     let config = Config {
@@ -40,7 +53,8 @@ pub(crate) fn start(
         quic: addr(number),
         resp: String::new(),
         http: String::new(),
-        seeds: seeds(),
+        seeds: contacts.seeds.clone(),
+        birth: contacts.birth.clone(),
         gossip_interval: Duration::from_millis(300),
     };
     let end = Arc::new(gossip.join(id, config.quic));
@@ -104,7 +118,8 @@ impl Cluster {
         keepers.all(|keeper| keeper.record().is_some() && keeper.new_disk().is_none())
     }
 
-    fn note_epochs(&mut self) {
+    /// Adds the epochs that nodes have stored to those that are checked.
+    pub(crate) fn note_epochs(&mut self) {
         for number in 0..self.nodes.len() {
             let Some(status) = self.status(number) else {
                 continue;
@@ -163,5 +178,7 @@ fn addr(number: usize) -> SocketAddr {
     ([127, 0, 0, 1], port).into()
 }
 
+/// The nodes that all others know from their settings.
+pub(crate) const SEEDS: [usize; 2] = [0, 1];
 /// About a second: several requests arrive during one change.
 const ROUNDS_BETWEEN_REQUESTS: u64 = 50;

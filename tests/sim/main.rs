@@ -10,6 +10,7 @@ mod broken;
 mod chains;
 mod checker;
 mod cluster;
+mod decisions;
 mod directory;
 mod disk;
 mod entropy;

@@ -27,6 +27,8 @@ pub struct Config {
     pub http: String,
     /// The nodes to contact first, as `host:port`. Names are resolved.
     pub seeds: Vec<String>,
+    /// The nodes that decide the first epoch of a new ring. If there are none, all nodes do that see each other.
+    pub birth: Vec<NodeId>,
     /// The time between two gossip rounds.
     pub gossip_interval: Duration,
 }

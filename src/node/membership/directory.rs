@@ -7,7 +7,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use super::{Absence, Candidate, IncompatiblePeer, Load, Wanted};
+use super::{Absence, Birth, Candidate, IncompatiblePeer, Load, Seeds, Wanted};
 use crate::model::NodeId;
 use crate::node::anti_entropy::DigestGossip;
 use crate::node::ring_keeper::RingKeeper;
@@ -46,6 +46,11 @@ pub trait Directory: DigestGossip {
     /// Where the epochs of the ring are kept; `None` if the ring never changes.
     fn keeper(&self) -> Option<Arc<RingKeeper>> {
         None
+    }
+
+    /// Who may decide the first epoch, while this node knows none.
+    fn birth(&self) -> Birth {
+        Birth::Unlisted(Seeds::None)
     }
 
     /// The nodes that could be in the ring, or could leave it.

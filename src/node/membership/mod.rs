@@ -26,6 +26,7 @@
 //! threshold of 12, a node that is down is suspected after 1.8 s, at the latest after 3.6 s. A lost
 //! connection shows after 2.5 s: 2 s of idle timeout and 0.5 s to reconnect.
 
+mod birth;
 mod config;
 mod directory;
 mod gossip_id;
@@ -60,6 +61,7 @@ use thiserror::Error;
 use tokio::sync::{Notify, watch};
 use tracing::{error, info, warn};
 
+pub use self::birth::{Birth, BirthWait, Seeds};
 pub use self::config::Config;
 pub use self::directory::{Directory, Published};
 use self::gossip_id::GossipId;
@@ -67,8 +69,8 @@ use self::known_ids::{KnownIds, Members};
 #[cfg(any(test, feature = "testing"))]
 pub use self::memory::{DigestSets, MemoryBoard, MemoryDirectory};
 use self::published::{
-    BACKGROUND_KEY, DIGESTS_KEY, LOAD_KEY, PARAMS_KEY, Params, RING_ID_KEY, RING_KEY, TABLE_KEY,
-    complete_in, entry_text, load_text, page_key,
+    BACKGROUND_KEY, BIRTH_KEY, DIGESTS_KEY, LOAD_KEY, PARAMS_KEY, Params, RING_ID_KEY, RING_KEY,
+    TABLE_KEY, complete_in, entry_text, load_text, page_key,
 };
 pub use self::published::{HINTS_FOR_MAX, Load, Shared};
 use self::refusals::Refusals;
@@ -152,7 +154,9 @@ impl Membership {
         table.merge_entry(own.clone());
         let mut roster = Roster::new(config.id.clone(), params, table);
         roster.first_rounds = roster.first_rounds.max(config.gossip_interval * 7);
-        roster.waits_for_ring = seeds::waits_for_ring(&config, &BTreeSet::new());
+        roster.waits_for_ring = seeds::waits_for_ring(&config);
+        roster.founding.list.extend(config.birth.iter().cloned());
+        roster.founding.seeds = seeds::classify(&config, &BTreeSet::new());
         let keeper = RingKeeper::open(config.id.clone(), Arc::clone(&env.disk), &env.rng)?;
         let view = match keeper.record() {
             None => View::new(params.clone(), roster.members()),
@@ -275,6 +279,10 @@ impl Directory for Membership {
         Some(Arc::clone(&self.0.keeper))
     }
 
+    fn birth(&self) -> Birth {
+        self.0.roster().birth()
+    }
+
     fn candidates(&self) -> Vec<Candidate> {
         self.0.roster().candidates()
     }
@@ -327,9 +335,13 @@ impl First {
             (PARAMS_KEY, Params::of(&config.params).to_string()),
             (TABLE_KEY, roster.digest().to_owned()),
         ];
-        // It comes first, so that no node receives the entry without it.
+        // These come first, so that no node receives the entry without them.
         let ring_id = roster.ring_id().map(|id| (RING_ID_KEY, id.to_string()));
-        let keys = ring_id.into_iter().chain(keys);
+        let birth = roster
+            .founding
+            .hash()
+            .map(|hash| (BIRTH_KEY, hash.to_string()));
+        let keys = ring_id.into_iter().chain(birth).chain(keys);
         Self {
             id,
             members: roster.ring_names(),

@@ -24,6 +24,8 @@ pub(super) struct Peer {
     pub(super) ring_id: Option<u64>,
     /// The ID of another ring, once it was reported that the node belongs to that.
     pub(super) reported_ring_id: Option<u64>,
+    /// The hash of its setting `birth`, if it has one.
+    pub(super) birth: Option<u64>,
     pub(super) live: bool,
     pub(super) connection: Connection,
     pub(super) reachable: bool,

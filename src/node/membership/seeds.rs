@@ -12,7 +12,7 @@ use tokio::net::lookup_host;
 use tokio::time::timeout;
 use tracing::{debug, info};
 
-use super::{Config, Inner};
+use super::{Config, Inner, Seeds};
 
 impl Inner {
     /// Gossips with the current addresses of the seeds, for as long as the environment's tasks run. Does nothing
@@ -33,8 +33,7 @@ impl Inner {
                 // The name service may be down while the nodes are not.
                 found.clone_from(&known);
             }
-            // It never begins to wait later: it would lose what it has stored.
-            self.roster().waits_for_ring &= waits_for_ring(&self.config, &found);
+            self.roster().founding.seeds = classify(&self.config, &found);
             for addr in found.difference(&known) {
                 info!(%addr, "found a new address for a seed");
             }
@@ -58,15 +57,23 @@ impl Inner {
 
 /// Whether a node must not place keys before it knows a ring. It would miss existing keys, and lose its writes when it
 /// joins: whatever r and w are, it is a quorum by itself at level `one`. Only a node that is meant to be alone need not wait,
-/// which has one copy of each key and no other seed. `resolved`: the addresses of the seeds that are names, as far as they
-/// are known.
-pub(super) fn waits_for_ring(config: &Config, resolved: &BTreeSet<SocketAddr>) -> bool {
+/// which has one copy of each key and names no nodes at all.
+pub(super) const fn waits_for_ring(config: &Config) -> bool {
+    config.params.n > 1 || !config.seeds.is_empty() || !config.birth.is_empty()
+}
+
+/// Which nodes the seeds are. `resolved`: the addresses of the seeds that are names, as far as they are known.
+pub(super) fn classify(config: &Config, resolved: &BTreeSet<SocketAddr>) -> Seeds {
     let is_other = |addr: &SocketAddr| !is_own(*addr, config.quic);
     let may_be_other = |seed: &String| match seed.parse() {
         Ok(addr) => is_other(&addr),
         Err(_name) => resolved.is_empty() || resolved.iter().any(is_other),
     };
-    config.params.n > 1 || config.seeds.iter().any(may_be_other)
+    match config.seeds.iter().any(may_be_other) {
+        true => Seeds::Others,
+        false if config.seeds.is_empty() => Seeds::None,
+        false => Seeds::Own,
+    }
 }
 
 /// Whether an address is that of this node, or its port on `localhost`.

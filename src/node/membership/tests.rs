@@ -155,27 +155,33 @@ fn config(number: u16) -> Config {
         resp: String::new(),
         http: String::new(),
         seeds: vec![addr(0).to_string()],
+        birth: Vec::new(),
         gossip_interval: Duration::from_millis(300),
     }
 }
 
 #[test]
 fn a_node_awaits_the_ring_unless_it_is_meant_to_be_alone() {
-    let awaits = |n, seeds: &[&str], resolved: &[&str]| {
+    let of = |n, seeds: &[&str], resolved: &[&str]| {
         let mut config = config(0);
         config.params.n = n;
         config.seeds = seeds.iter().map(ToString::to_string).collect();
         let resolved = resolved.iter().map(|addr| addr.parse().unwrap());
-        seeds::waits_for_ring(&config, &resolved.collect())
+        let kind = seeds::classify(&config, &resolved.collect());
+        (seeds::waits_for_ring(&config), kind)
     };
     let (own, other) = ("127.0.0.1:7000", "127.0.0.2:7000");
-    assert!(awaits(1, &[own, other], &[]));
-    assert!(awaits(1, &["name:7000"], &[]));
-    assert!(awaits(1, &["name:7000"], &[own, other]));
-    assert!(!awaits(1, &["name:7000"], &[own, "[::1]:7000"]));
-    assert!(!awaits(1, &[own], &[]));
-    assert!(!awaits(1, &[], &[]));
-    assert!(awaits(3, &[other], &[]) && awaits(3, &[], &[]));
+    assert_eq!(of(1, &[own, other], &[]), (true, Seeds::Others));
+    assert_eq!(of(1, &["name:7000"], &[]), (true, Seeds::Others));
+    assert_eq!(of(1, &["name:7000"], &[own, other]), (true, Seeds::Others));
+    assert_eq!(
+        of(1, &["name:7000"], &[own, "[::1]:7000"]),
+        (true, Seeds::Own)
+    );
+    assert_eq!(of(1, &[own], &[]), (true, Seeds::Own));
+    assert_eq!(of(1, &[], &[]), (false, Seeds::None));
+    assert_eq!(of(3, &[other], &[]), (true, Seeds::Others));
+    assert_eq!(of(3, &[], &[]), (true, Seeds::None));
 }
 
 async fn three(network: &MemoryGossip) -> [Node; 3] {

@@ -17,11 +17,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::birth::{Birth, Founding};
 use super::gossip_id::GossipId;
 use super::known_ids::{Members, members_max};
 use super::peer::{Connection, Peer};
 use super::published::{
-    LOAD_KEY, Load, PARAMS_KEY, Params, RING_ID_KEY, RING_KEY, TABLE_KEY, parse_entry, parse_load,
+    BIRTH_KEY, LOAD_KEY, Load, PARAMS_KEY, Params, RING_ID_KEY, RING_KEY, TABLE_KEY, parse_entry,
+    parse_load,
 };
 use crate::digest::DigestSet;
 use crate::model::{NodeId, NodeTag};
@@ -54,6 +56,7 @@ pub(super) struct Roster {
     pub(super) first_rounds: Duration,
     /// Whether keys have no homes while no ring is known.
     pub(super) waits_for_ring: bool,
+    pub(super) founding: Founding,
 }
 
 /// A member of the ring that is not reachable.
@@ -176,6 +179,7 @@ impl Roster {
             began: None,
             first_rounds: FIRST_ROUNDS,
             waits_for_ring: false,
+            founding: Founding::default(),
         }
     }
 
@@ -266,6 +270,10 @@ impl Roster {
         peer.load = value(LOAD_KEY).and_then(|text| parse_load(&text));
         peer.table_digest = value(TABLE_KEY);
         peer.ring_id = value(RING_ID_KEY).and_then(|text| text.parse().ok());
+        if peer.ring_id.is_some() {
+            self.founding.ring_seen_at.get_or_insert_with(|| id.clone());
+        }
+        peer.birth = value(BIRTH_KEY).and_then(|text| text.parse().ok());
         if let Some(theirs) = value(PARAMS_KEY) {
             let works = |theirs: Params| self.params.works_with(&theirs);
             let differs = !theirs.parse().is_ok_and(works);
@@ -485,6 +493,15 @@ impl Roster {
                 absence.is_stopping = load.is_stopping;
             }
         }
+    }
+
+    /// Who may decide the first epoch.
+    pub(super) fn birth(&self) -> Birth {
+        let peers = self.peers.iter();
+        let peers = peers.filter(|(_, peer)| peer.reachable && peer.differs.is_none());
+        let mut reachable: Vec<_> = peers.map(|(id, peer)| (id, peer.birth)).collect();
+        reachable.push((&self.self_id, self.founding.hash()));
+        self.founding.birth(&reachable)
     }
 
     /// The nodes that could be in the ring, by name.

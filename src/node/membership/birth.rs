@@ -1,0 +1,128 @@
+//! Who decides the first epoch of a new ring. Pure: what peers have published comes in as arguments.
+//!
+//! Without the setting `birth`, all nodes that see each other decide it together. Groups that do not see each other then
+//! begin a ring each. With it, the nodes that it names are the voters, and a majority of them decides. Any two majorities
+//! have a voter in common, so there is one first epoch however the nodes are split.
+//!
+//! That needs the same list on all nodes, so each publishes a hash of its own. A node begins no ring while it sees another
+//! list, or after it has seen that a ring exists. A node without a list waits for those that have one.
+//!
+//! A voter with an empty data directory cannot know that it has voted. If most nodes of the list lose theirs, and then reach
+//! no node of the ring, they begin a second one.
+
+use std::collections::BTreeSet;
+
+use thiserror::Error;
+
+use crate::model::NodeId;
+
+/// Who may decide the first epoch now.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Birth {
+    /// All nodes that see each other, because none has a list.
+    Unlisted(Seeds),
+    /// Nodes of the list.
+    Listed {
+        /// Those that can be reached, and have the same list.
+        voters: Vec<NodeId>,
+        /// A majority of the whole list.
+        need: usize,
+    },
+    /// None of the nodes that this one sees.
+    Waits(BirthWait),
+}
+
+/// Which nodes the seeds of this one are.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Seeds {
+    /// It has no seeds.
+    #[default]
+    None,
+    /// Only this node itself.
+    Own,
+    /// Other nodes, or names that are not resolved yet.
+    Others,
+}
+
+/// Why the first epoch is not decided. Each text says what to do.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum BirthWait {
+    /// Too few voters can be reached.
+    #[error(
+        "a new ring needs {need} of the nodes in `birth`, and has {reached}: start {}, with the same `birth`",
+        listed(.missing)
+    )]
+    NoMajority {
+        /// How many can be reached.
+        reached: usize,
+        /// How many are a majority.
+        need: usize,
+        /// The others.
+        missing: Vec<NodeId>,
+    },
+    /// These nodes have another list.
+    #[error(
+        "no ring is begun, because `birth` is different on {}: set the same names on all nodes, and restart them",
+        listed(.0)
+    )]
+    OtherList(Vec<NodeId>),
+    /// This node has no list, but the named one has.
+    #[error("the nodes in the `birth` of {0} begin the ring: run `quorate doctor` there")]
+    NoList(NodeId),
+    /// The named node has published the ID of a ring.
+    #[error(
+        "{0} has a ring already, and this node waits to join it. If that ring is gone for good, restart this node"
+    )]
+    RingExists(NodeId),
+}
+
+/// What this node knows about the beginning of its ring.
+#[derive(Debug, Default)]
+pub(super) struct Founding {
+    /// The setting `birth`.
+    pub(super) list: BTreeSet<NodeId>,
+    pub(super) seeds: Seeds,
+    /// The first node that has published the ID of a ring. It is remembered after that node has become unreachable.
+    pub(super) ring_seen_at: Option<NodeId>,
+}
+
+impl Founding {
+    /// The hash of the list, in any order; `None` if there is no list.
+    pub(super) fn hash(&self) -> Option<u64> {
+        let tags = self.list.iter().map(|id| id.tag().0);
+        tags.reduce(u64::wrapping_add)
+    }
+
+    /// Who may decide. `reachable`: the nodes that can be reached, also this one, each with the hash of its list.
+    pub(super) fn birth(&self, reachable: &[(&NodeId, Option<u64>)]) -> Birth {
+        let with_list = reachable.iter().filter(|(_, hash)| hash.is_some());
+        let own = self.hash();
+        let other = with_list.filter(|(_, hash)| *hash != own);
+        let other: Vec<NodeId> = other.map(|&(id, _)| id.clone()).collect();
+        if self.list.is_empty() {
+            let wait = other.first().cloned().map(BirthWait::NoList);
+            return wait.map_or(Birth::Unlisted(self.seeds), Birth::Waits);
+        }
+        if let Some(id) = &self.ring_seen_at {
+            return Birth::Waits(BirthWait::RingExists(id.clone()));
+        }
+        if !other.is_empty() {
+            return Birth::Waits(BirthWait::OtherList(other));
+        }
+        let is_there = |id: &NodeId| reachable.contains(&(id, own));
+        let (voters, missing): (Vec<_>, Vec<_>) = self.list.iter().cloned().partition(is_there);
+        let (reached, need) = (voters.len(), self.list.len() / 2 + 1);
+        match reached >= need {
+            true => Birth::Listed { voters, need },
+            false => Birth::Waits(BirthWait::NoMajority {
+                reached,
+                need,
+                missing,
+            }),
+        }
+    }
+}
+
+fn listed(ids: &[NodeId]) -> String {
+    Vec::from_iter(ids.iter().map(NodeId::as_str)).join(", ")
+}

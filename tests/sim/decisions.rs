@@ -1,0 +1,283 @@
+//! Scripted runs with the real membership: who decides the first epoch of a ring, and who the next ones in a split.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate::model::{Level, Quorum};
+use quorate::node::coordinator::{Action, Outcome, Request};
+use quorate::node::ring_error::RingRequestError;
+use quorate::node::ring_requests::RingRequest;
+use tokio::time::sleep;
+
+use crate::cluster::{Cluster, Membership, Memory, Plan, now};
+use crate::gossip::Contacts;
+use crate::merging::plain_plan;
+use crate::run::run_seed;
+
+/// Regression test: it served without a ring, and lost the keys of the second node when the two began one.
+#[test]
+fn a_node_that_is_its_own_seed_keeps_its_keys_when_another_joins() {
+    run_seed(0, async {
+        let plan = Plan {
+            quorum: Quorum::majority(1).unwrap(),
+            partitions: 16,
+            ..plan()
+        };
+        let mut cluster = unstarted(2, plan, Contacts::new(&[0], &[]));
+        start(&mut cluster, 0..1);
+        let serves = |cluster: &Cluster| why_not_ready(cluster, 0).is_empty();
+        until(&mut cluster, "it serves", serves).await;
+        fill(&cluster, 0).await;
+        start(&mut cluster, 1..2);
+        agree(&mut cluster).await;
+        check_keys(&cluster, 1).await;
+    });
+}
+
+#[test]
+fn thirty_nodes_that_start_in_one_second_are_in_the_first_epoch() {
+    run_seed(0, async {
+        let mut cluster = unstarted(30, plan(), Contacts::new(&[0, 1], &[0, 1, 2]));
+        for node in 0..30 {
+            start(&mut cluster, node..node + 1);
+            sleep(Duration::from_millis(33)).await;
+        }
+        until(&mut cluster, "all agree", Cluster::has_agreed).await;
+        assert_eq!(sizes(&cluster), [30]);
+    });
+}
+
+#[test]
+fn a_split_at_birth_gives_one_ring() {
+    run_seed(0, async {
+        let mut cluster = unstarted(10, plan(), Contacts::new(&[0, 5], &[0, 8, 9]));
+        split(&cluster, &[0, 1, 2, 3, 4], true);
+        start(&mut cluster, 0..10);
+        let has_ring = |cluster: &Cluster| (5..10).all(|node| epoch(cluster, node).is_some());
+        until(&mut cluster, "one side has a ring", has_ring).await;
+        fill(&cluster, 5).await;
+        stays_unborn(&cluster, 0..5).await;
+        let why = why_not_ready(&cluster, 1);
+        assert!(why.contains("and has 1: start n8, n9"), "{why}");
+        split(&cluster, &[0, 1, 2, 3, 4], false);
+        agree(&mut cluster).await;
+        assert_eq!(cluster.view().members().len(), 10);
+        check_keys(&cluster, 0).await;
+    });
+}
+
+#[test]
+fn without_a_list_each_side_of_a_split_begins_a_ring() {
+    run_seed(0, async {
+        let mut cluster = unstarted(4, plan(), Contacts::new(&[0, 2], &[]));
+        split(&cluster, &[0, 1], true);
+        start(&mut cluster, 0..4);
+        let has_rings = |cluster: &Cluster| cluster.epochs.len() == 2;
+        until(&mut cluster, "both have a ring", has_rings).await;
+        assert_eq!(sizes(&cluster), [2, 2]);
+    });
+}
+
+#[test]
+fn nodes_with_different_lists_begin_no_ring() {
+    run_seed(0, async {
+        let mut cluster = unstarted(4, plan(), Contacts::new(&[1], &[]));
+        start(&mut cluster, 0..1);
+        cluster.contacts = Contacts::new(&[1], &[1, 2, 3]);
+        start(&mut cluster, 1..3);
+        cluster.contacts = Contacts::new(&[1], &[3]);
+        start(&mut cluster, 3..4);
+        stays_unborn(&cluster, 0..4).await;
+        for (node, expected) in [
+            (0, "the `birth` of n1"),
+            (1, "is different on n3:"),
+            (3, "is different on n1, n2:"),
+        ] {
+            let why = why_not_ready(&cluster, node);
+            assert!(why.contains(expected), "{why}");
+        }
+        cluster.kill(3);
+        cluster.contacts = Contacts::new(&[1], &[3, 2, 1]);
+        start(&mut cluster, 3..4);
+        agree(&mut cluster).await;
+    });
+}
+
+#[test]
+fn nodes_of_the_list_that_have_seen_a_ring_begin_no_second_one() {
+    run_seed(0, async {
+        let mut cluster = unstarted(3, plan(), Contacts::new(&[0, 1], &[1, 2]));
+        start(&mut cluster, 0..3);
+        agree(&mut cluster).await;
+        for node in 1..3 {
+            cluster.kill(node);
+            // Only gossip gets through, so they do not receive the ring.
+            cluster.network.cut(cluster.tag(0), cluster.tag(node), true);
+        }
+        start(&mut cluster, 1..3);
+        let has_seen = |cluster: &Cluster| {
+            (1..3).all(|node| why_not_ready(cluster, node).contains("has a ring already"))
+        };
+        until(&mut cluster, "they have seen it", has_seen).await;
+        split(&cluster, &[0], true);
+        stays_unborn(&cluster, 1..3).await;
+    });
+}
+
+#[test]
+fn three_of_five_change_the_ring_and_two_cannot() {
+    run_seed(0, async {
+        let plan = Plan {
+            partitions: 2,
+            ..plan()
+        };
+        let mut cluster = unstarted(5, plan, Contacts::new(&[0, 1], &[0, 1, 2]));
+        start(&mut cluster, 0..5);
+        agree(&mut cluster).await;
+        fill(&cluster, 0).await;
+        let two = home_and_stranger(&cluster);
+        let three: Vec<usize> = (0..5).filter(|node| !two.contains(node)).collect();
+        let before = epoch(&cluster, 0);
+        split(&cluster, &two, true);
+        let is_noticed = |cluster: &Cluster| {
+            (0..5).all(|node| reached(cluster, node) == if two.contains(&node) { 2 } else { 3 })
+        };
+        until(&mut cluster, "the split is noticed", is_noticed).await;
+        let remove = async |at: usize, node: usize| {
+            let request = RingRequest::Remove(format!("n{node}"));
+            cluster.status(at).unwrap().change_ring(request).await
+        };
+        let refusal = RingRequestError::NoMajority {
+            reached: 2,
+            voters: 5,
+            need: 3,
+        };
+        for node in two {
+            assert_eq!(remove(node, three[0]).await, Err(refusal.clone()));
+        }
+        assert_eq!(remove(three[0], two[0]).await, Ok(()));
+        let is_removed = |cluster: &Cluster| cluster.view().members().len() == 4;
+        until(&mut cluster, "the three have changed the ring", is_removed).await;
+        assert_eq!(two.map(|node| epoch(&cluster, node)), [before; 2]);
+        split(&cluster, &two, false);
+        agree(&mut cluster).await;
+        assert_eq!(cluster.view().members().len(), 4);
+        assert!(cluster.view().member(cluster.tag(two[0])).is_none());
+        check_keys(&cluster, two[1]).await;
+    });
+}
+
+fn plan() -> Plan {
+    Plan {
+        membership: Membership::Gossip,
+        ..plain_plan()
+    }
+}
+
+/// A cluster on a network that loses nothing.
+fn unstarted(nodes: u8, plan: Plan, contacts: Contacts) -> Cluster {
+    let mut cluster = Cluster::new(0, nodes, plan);
+    cluster.network.lock().weather.loss = 0.0;
+    cluster.contacts = contacts;
+    cluster
+}
+
+/// Starts nodes with empty disks.
+fn start(cluster: &mut Cluster, nodes: Range<usize>) {
+    nodes.for_each(|node| cluster.start_node(node, &Memory::Nothing));
+}
+
+/// Cuts these nodes off from all others, or connects them again.
+fn split(cluster: &Cluster, side: &[usize], is_cut: bool) {
+    for other in (0..cluster.nodes.len()).filter(|node| !side.contains(node)) {
+        for &node in side {
+            cluster.cut(node, other, is_cut);
+            cluster.cut(other, node, is_cut);
+        }
+    }
+}
+
+/// A home of a partition, and a node that has none in common with it. Without both, each partition keeps a majority.
+fn home_and_stranger(cluster: &Cluster) -> [usize; 2] {
+    let view = cluster.view();
+    let mut pairs = (0..5).flat_map(|home| (0..5).map(move |other| [home, other]));
+    let found = pairs.find(|pair| {
+        let tags = pair.map(|node| cluster.tag(node));
+        let has_both = |partition| tags.iter().all(|tag| view.homes(partition).contains(tag));
+        view.homes_held(tags[0]) > 0 && !view.params().partitions.all().any(has_both)
+    });
+    found.expect("two partitions have six of the ten pairs at most")
+}
+
+async fn until(cluster: &mut Cluster, what: &str, is_so: impl Fn(&Cluster) -> bool) {
+    let deadline = now() + Duration::from_secs(120);
+    loop {
+        sleep(Duration::from_millis(20)).await;
+        cluster.note_epochs();
+        if is_so(cluster) {
+            return;
+        }
+        assert!(now() < deadline, "not in time: {what}");
+    }
+}
+
+/// Waits until all nodes act by one epoch and are complete. No epoch may have had two values.
+async fn agree(cluster: &mut Cluster) {
+    let is_whole = |cluster: &Cluster| cluster.has_agreed() && cluster.is_complete();
+    until(cluster, "all agree", is_whole).await;
+}
+
+/// These nodes have no ring after the longest time that nodes wait for others that are down.
+async fn stays_unborn(cluster: &Cluster, mut nodes: Range<usize>) {
+    sleep(Duration::from_secs(40)).await;
+    assert_eq!(nodes.find(|node| epoch(cluster, *node).is_some()), None);
+}
+
+fn epoch(cluster: &Cluster, node: usize) -> Option<u64> {
+    cluster.status(node).unwrap().coordinator.view().epoch()
+}
+
+/// How many members a node reaches, with itself.
+fn reached(cluster: &Cluster, node: usize) -> usize {
+    let view = cluster.status(node).unwrap().coordinator.view();
+    view.members().iter().filter(|of| of.reachable).count()
+}
+
+/// The number of members in each epoch that a node has stored.
+fn sizes(cluster: &Cluster) -> Vec<usize> {
+    cluster.epochs.iter().map(|of| of.members.len()).collect()
+}
+
+/// The text of `/readyz`; empty if the node is ready.
+fn why_not_ready(cluster: &Cluster, node: usize) -> String {
+    let why = cluster.status(node).unwrap().readiness().err();
+    why.map(|why| why.to_string()).unwrap_or_default()
+}
+
+async fn fill(cluster: &Cluster, node: usize) {
+    let set = Action::Set {
+        value: Bytes::from_static(b"value"),
+        expires_at: None,
+    };
+    for outcome in on_all_keys(cluster, node, &set).await {
+        assert!(matches!(outcome, Outcome::Written), "{outcome:?}");
+    }
+}
+
+async fn check_keys(cluster: &Cluster, node: usize) {
+    for outcome in on_all_keys(cluster, node, &Action::Get).await {
+        assert!(matches!(outcome, Outcome::Value(Some(_))), "{outcome:?}");
+    }
+}
+
+async fn on_all_keys(cluster: &Cluster, node: usize, action: &Action) -> Vec<Outcome> {
+    let request = |key| Request {
+        key: Bytes::from(format!("key-{key}")),
+        action: action.clone(),
+        level: Level::Quorum,
+        is_sloppy: false,
+    };
+    let door = cluster.door(node).unwrap();
+    door.run_all((0..32).map(request).collect()).await.unwrap()
+}
