@@ -1,9 +1,10 @@
 //! Changes of the ring, as a part of runs that test something else.
 //!
-//! A quarter of the seeds have them. Here an oracle decides each phase, by the rules of the real nodes: from what a node
-//! that reaches a majority can see. Every node learns of it at some time of its own, and not at all while it is cut off
-//! or cannot write to its disk. That makes far more changes in a run than the nodes would, which decide them by themselves
-//! in runs with [`gossip`].
+//! A quarter of the seeds have them, or all with `QUORATE_SIM_RING_ALWAYS=1`.
+//!
+//! Here an oracle decides each phase, by the rules of the real nodes: from what a node that reaches a majority can see.
+//! Every node learns of it at some time of its own, and not at all while it is cut off or cannot write to its disk. That
+//! makes far more changes in a run than the nodes would, which decide them by themselves in runs with [`gossip`].
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -21,6 +22,7 @@ use crate::gossip;
 /// Whether the ring changes in the run of a seed. With a breakage, only if that is one of ring changes.
 pub(crate) fn changes_in(seed: u64, breakage: Option<Breakage>) -> bool {
     match breakage {
+        None if std::env::var_os("QUORATE_SIM_RING_ALWAYS").is_some() => true,
         None => {
             let rng = SeededRng::from_seed(seed ^ 0x7269_6e67);
             rng.next_u64().is_multiple_of(4)
