@@ -462,12 +462,16 @@ impl View {
     }
 
     /// Whether this node, as a home, may answer a read of a node that sees the ring of this version. If that node asks
-    /// other homes than present readers do, it could miss a write.
+    /// other homes than present readers do, it could miss a write. The same holds if that node is far ahead: this one may
+    /// have lost the partition and got it back meanwhile, and would reply that its old copy is complete.
     #[must_use]
     pub fn answers_reads_of(&self, version: u64, partition: PartitionId) -> bool {
-        self.compare(version, |theirs| {
-            is_same(theirs.placement.homes(partition), self.homes(partition))
-        })
+        let epochs = self.epoch().zip(epoch_of(version));
+        let is_far_ahead = epochs.is_some_and(|(ours, theirs)| theirs >= ours + RETURN_EPOCHS);
+        !is_far_ahead
+            && self.compare(version, |theirs| {
+                is_same(theirs.placement.homes(partition), self.homes(partition))
+            })
     }
 
     fn compare(&self, version: u64, is_fit: impl Fn(&Homes) -> bool) -> bool {
@@ -599,6 +603,9 @@ pub const fn epoch_of(version: u64) -> Option<u64> {
 
 /// Versions of rings that were not decided have this bit. Those of others are the numbers of their epochs.
 const UNDECIDED: u64 = 1 << 63;
+
+/// One epoch takes a partition from a home, the next lets it copy the partition again, and in the third reads ask it.
+const RETURN_EPOCHS: u64 = 3;
 
 /// A change has three phases. A placement takes about 100 kB at 4,096 partitions.
 const FORMER_MAX: usize = 8;

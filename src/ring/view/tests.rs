@@ -133,6 +133,8 @@ fn homes_refuse_nodes_whose_ring_differs_too_much() {
             for (caller, known) in (0..).zip(&views) {
                 let version = known.version();
                 let (writes, reads) = match (caller, now) {
+                    // By then this home may have missed the writes of a whole epoch.
+                    (3, 0) => (true, false),
                     _ if caller >= now || !is_moving(&partition) => (true, true),
                     // The next homes would miss writes.
                     (0, 1 | 2) => (false, now == 1),
