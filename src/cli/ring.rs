@@ -160,10 +160,7 @@ pub fn run(command: &RingCommand, out: &mut dyn Write) -> anyhow::Result<()> {
         RingCommand::Remove(args) => match args.force {
             true => {
                 if !args.change.admin.json && !args.nodes.is_empty() {
-                    writeln!(
-                        out,
-                        "this gives up what only these nodes hold, and what they accept if they still run"
-                    )?;
+                    write_loss(args, out)?;
                 }
                 let request = RingRequest::RemoveForced(args.nodes.clone());
                 change(&args.change, [request], &args.nodes, out)
@@ -185,6 +182,32 @@ pub fn run(command: &RingCommand, out: &mut dyn Write) -> anyhow::Result<()> {
         RingCommand::Plan(args) => plan(args, out),
         RingCommand::Abort(args) => change(args, [RingRequest::Abort], &[], out),
     }
+}
+
+/// Prints what a forced removal gives up.
+fn write_loss(args: &RemoveArgs, out: &mut dyn Write) -> std::io::Result<()> {
+    writeln!(
+        out,
+        "this gives up what only these nodes hold, and what they accept if they still run"
+    )?;
+    let request = AdminRequest::RingLoss(args.nodes.clone());
+    // Earlier versions do not know the request. Any other error is reported by the removal itself.
+    let Ok(AdminReply::RingLoss(loss)) = args.change.admin.request(&request) else {
+        return Ok(());
+    };
+    let count = loss.without_quorum.len();
+    let shown = loss.without_quorum.iter().take(PARTITIONS_SHOWN);
+    let shown: Vec<String> = shown.map(|partition| partition.0.to_string()).collect();
+    let which = match count {
+        0 => String::new(),
+        1..=PARTITIONS_SHOWN => format!(" ({})", shown.join(", ")),
+        _ => format!(" ({}, ...)", shown.join(", ")),
+    };
+    writeln!(
+        out,
+        "{count} of {} partitions may lose acknowledged writes{which}; {} lose all copies",
+        loss.partitions, loss.without_copy
+    )
 }
 
 /// Prints a report once, or every second. The first request must succeed; later, a node that stops
@@ -613,3 +636,5 @@ const WATCH_INTERVAL: Duration = Duration::from_secs(1);
 /// A change that does not get on for this long waits for something that may never happen.
 const NO_PROGRESS_MAX: Duration = Duration::from_secs(60);
 const CHANGE_INTERVAL: Duration = Duration::from_millis(200);
+/// How many partitions a forced removal names.
+const PARTITIONS_SHOWN: usize = 8;

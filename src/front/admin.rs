@@ -29,7 +29,7 @@ use crate::node::anti_entropy::RepairReport;
 use crate::node::coordinator::{Action, Outcome, Request};
 use crate::node::handoff::{Handoff, HintsReport};
 use crate::node::ring_progress::RingPlan;
-use crate::node::ring_requests::RingRequest;
+use crate::node::ring_requests::{RingLoss, RingRequest};
 use crate::node::staleness::StalenessReport;
 use crate::node::status::{KeyOwners, NodeStatus, RingStatus};
 
@@ -138,6 +138,8 @@ pub enum AdminRequest {
         #[serde(with = "serde_bytes")]
         key: Vec<u8>,
     },
+    /// What is given up if the nodes with these names are removed by force.
+    RingLoss(Vec<String>),
 }
 
 /// The answer to an [`AdminRequest`].
@@ -187,6 +189,8 @@ pub enum AdminReply {
     Deleted(bool),
     /// To a request that failed or cannot be decoded.
     Error(String),
+    /// To `RingLoss`.
+    RingLoss(RingLoss),
 }
 
 /// Starts the server; it runs until the tasks of the environment end.
@@ -326,10 +330,7 @@ async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
     } = desk;
     let (key, action) = match request {
         AdminRequest::Doctor => return AdminReply::Doctor(doctor.examine().await),
-        AdminRequest::Ready => {
-            let not_ready = status.readiness().err();
-            return AdminReply::Ready(not_ready.map(|why| why.to_string()));
-        }
+        AdminRequest::Ready => return readiness(status),
         AdminRequest::Drain { is_stopping } => {
             status.drain(is_stopping).await;
             return AdminReply::Drained;
@@ -362,6 +363,7 @@ async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
             let changed = status.change_ring(request).await;
             return or_error(changed, |()| AdminReply::RingRequested);
         }
+        AdminRequest::RingLoss(names) => return AdminReply::RingLoss(status.ring_loss(&names)),
         AdminRequest::TakeOver => return AdminReply::Error(TAKE_OVER_HERE.to_owned()),
         AdminRequest::RingPlan { joining, leaving } => {
             let planned = status.plan_ring(joining, leaving).await;
@@ -386,6 +388,10 @@ async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
         }
     };
     carry_out(key, action, status).await
+}
+
+fn readiness(status: &NodeStatus) -> AdminReply {
+    AdminReply::Ready(status.readiness().err().map(|why| why.to_string()))
 }
 
 fn or_error<T, E: ToString>(

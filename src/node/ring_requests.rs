@@ -1,13 +1,13 @@
 //! What an administrator can request of the ring: that a node joins or leaves it, or that a change is aborted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::membership::{Directory, Wanted};
 use super::ring_error::{RingRequestError, parse_name};
 use super::ring_progress::{RingChange, Stored};
-use crate::model::{NodeId, NodeTag, Quorum};
+use crate::model::{NodeId, NodeTag, PartitionId, Quorum};
 use crate::ring::{FORCED_AHEAD, Member, MemberState, Phase, Role, VOTERS_MAX, View};
 
 /// A request to change the ring.
@@ -25,6 +25,40 @@ pub enum RingRequest {
     Abort,
     /// The node that gets the request joins again, after it has left or its join was aborted.
     Join,
+}
+
+/// What is given up if nodes are removed by force.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RingLoss {
+    /// How many partitions there are.
+    pub partitions: u32,
+    /// The partitions of which these nodes are a write quorum: acknowledged writes may be on no other node.
+    pub without_quorum: Vec<PartitionId>,
+    /// How many of those have no other home at all.
+    pub without_copy: usize,
+}
+
+impl RingLoss {
+    /// The loss of the nodes with these names, if `w` homes acknowledge a write.
+    #[must_use]
+    pub fn of(view: &View, w: u8, names: &[String]) -> Self {
+        let members = view.members().iter();
+        let lost = members.filter(|member| names.iter().any(|name| name == member.id.as_str()));
+        let lost: BTreeSet<NodeTag> = lost.map(|member| member.tag).collect();
+        let partitions = view.params().partitions;
+        let losing = |least: usize| {
+            let is_hit = |partition: &PartitionId| {
+                let homes = view.homes(*partition);
+                homes.iter().filter(|home| lost.contains(home)).count() >= least.min(homes.len())
+            };
+            partitions.all().filter(is_hit).collect::<Vec<_>>()
+        };
+        Self {
+            partitions: partitions.count(),
+            without_quorum: losing(w.into()),
+            without_copy: losing(usize::MAX).len(),
+        }
+    }
 }
 
 /// What a node needs to start a change of the ring.
@@ -356,6 +390,21 @@ mod tests {
             n: 3,
         };
         View::new(params, members.clone()).turn(3, phase, members)
+    }
+
+    #[test]
+    fn a_loss_names_the_partitions_whose_writes_may_be_gone() {
+        let loss = |nodes: usize, w, names: &[&str]| {
+            let view = view(Phase::Stable, &vec![MemberState::Up; nodes]);
+            let names: Vec<_> = names.iter().map(ToString::to_string).collect();
+            let loss = RingLoss::of(&view, w, &names);
+            (loss.without_quorum.len(), loss.without_copy)
+        };
+        assert_eq!(loss(3, 2, &["n1"]), (0, 0));
+        assert_eq!(loss(3, 2, &["n1", "n2"]), (16, 0));
+        assert_eq!(loss(3, 3, &["n1", "n2"]), (0, 0));
+        let (without_quorum, without_copy) = loss(4, 2, &["n1", "n2", "n3"]);
+        assert!(without_quorum == 16 && (1..16).contains(&without_copy));
     }
 
     #[test]

@@ -22,7 +22,7 @@ use super::membership::{
 use super::replica::{Replica, Voting};
 use super::ring_error::RingRequestError;
 use super::ring_progress::{ChangeTimer, RingChange, RingPlan, Stored, SyncProgress};
-use super::ring_requests::{RingDesk, RingRequest};
+use super::ring_requests::{RingDesk, RingLoss, RingRequest};
 use super::transfers::Transfers;
 use crate::env::Env;
 use crate::model::{
@@ -487,6 +487,13 @@ impl NodeStatus {
             desk.submit(&request).inspect(|()| directory.save_wanted())
         };
         self.env.tasks.offload(submit).await?
+    }
+
+    /// What is given up if the nodes with these names are removed by force.
+    #[must_use]
+    pub fn ring_loss(&self, names: &[String]) -> RingLoss {
+        let w = self.coordinator.config().quorum.w();
+        RingLoss::of(&self.coordinator.view(), w, names)
     }
 
     /// What a change of the ring would move.

@@ -396,6 +396,7 @@ fn two_lost_nodes_of_five_are_removed_by_force() {
     assert!(!is_done && text.contains("--force node-"), "{text}");
     let (text, is_done) = cluster.ask(2, &["ring", "remove", "--force", "node-3", "node-4"]);
     assert!(is_done, "{text}");
+    assert!(text.contains("\n0 of 4096 partitions may lose"), "{text}");
     check(&cluster, &[0, 1, 2]);
 }
 
