@@ -9,7 +9,12 @@
 //! therefore finds no quorum, and learns of the present epoch.
 //!
 //! - *The two sides of a split*: an epoch needs the votes of a majority, so only one side can make one.
-//! - *A node restarted from an old disk* knows what it had stored, and no fence has counted it for more.
+//! - *A node restarted with the disk that it had*, however long ago, knows what it had stored, and no fence has counted it
+//!   for more. With an empty disk it is another voter, and waits for the present epoch before it serves.
+//! - *A disk restored from a backup or a snapshot* is **not safe**. The node is the same voter, but has forgotten later votes
+//!   and epochs. With a minority that has missed them, it can decide an epoch a second time, or form a quorum behind a
+//!   fence. It cannot notice this, because only the nodes that it does not reach know better. So a data directory must be
+//!   emptied, never restored.
 //! - *Two changes asked for at once*: a change begins only when the one before has ended. Nodes that come and go
 //!   meanwhile are in the next one together.
 //! - *The voters change too*: each epoch names those that decide the next one.
@@ -18,6 +23,26 @@
 //!   somewhere after all, clients there may read outdated values until they can be reached.
 //! - *Lost nodes that are removed* can be a quorum if r or w is less than a majority. After half a minute the change goes on
 //!   without them. It always waits for a majority of the homes: to remove so many at once takes `--force`.
+//!
+//! **What is left out, and why that is safe.**
+//!
+//! - *A home serves plain requests of a later epoch before it has stored that one.* A fence has to stop callers that are
+//!   behind, and it counts only stored epochs. A caller that is ahead has chosen its quorums by a decided epoch. The home
+//!   takes its write only if it is a home by its own epoch too, and reports to a read whether it is complete. That report
+//!   could be wrong only if it has lost the partition and got it back, which takes three epochs: so it refuses reads from
+//!   that far ahead. Votes on updates and copies of partitions need equal epochs.
+//! - *Requests do not carry the ID of the ring.* They go only to members of the caller's ring. Nodes publish the ID in
+//!   gossip, and send no requests to a node with another one. The gap: a node of a second ring that has the name of a
+//!   member gets requests until its first gossip has arrived. Epochs do carry the ID, so rings never merge.
+//! - *An epoch does not list the homes of its fence.* Each proposer checks the fence before it proposes a value of its own, and
+//!   a value that it finds at a voter was checked by its proposer. A fence stays complete, because stored epochs only grow.
+//!   The list would help only against members that lie.
+//! - *An epoch carries the last eight stable ones*, not all that a node may have missed. From these the node finds the
+//!   partitions that it had lost meanwhile. If it has missed more, it clears all partitions and copies them again. More
+//!   would only save copies, and each one is a whole list of members.
+//! - *`--force` keeps the ID of the ring*, and skips a million epochs. So lost nodes that come back take over the forced
+//!   epoch and drop what they are no home of. With a new ID they would go on as a second ring. The remaining homes stay
+//!   complete: the writes that they may lack are those that the command gives up, and it counts these partitions.
 
 use std::collections::BTreeMap;
 
