@@ -303,7 +303,10 @@ fn a_cluster_that_was_killed_as_a_whole_has_the_same_ring() {
 fn fill(cluster: &Cluster) {
     let mut pipeline = redis::pipe();
     (0..KEYS).for_each(|key| _ = pipeline.set(key, key).ignore());
-    let () = pipeline.query(&mut cluster.connect(0)).unwrap();
+    // With w = 3, one slow node makes it fail.
+    eventually("the keys are written", PATIENCE, || {
+        pipeline.exec(&mut cluster.connect(0)).is_ok()
+    });
 }
 
 /// Waits until the ring consists of these nodes, and reads what [`fill`] has written.
