@@ -165,7 +165,7 @@ pub struct RecordPages {
 ///
 /// To find the keys of a partition takes a pass through its whole group, so their list is kept until the last page. A copy
 /// must have everything that was written before it began. So a request for a first page always replaces the list: no
-/// later page comes from an older list than the first one, whoever requests it.
+/// later page comes from an older list than the first one, whichever node requests it.
 #[derive(Debug, Default)]
 pub struct PageReader {
     /// Locked while pages are read, so that no list replaces a newer one. Requests never wait for it.

@@ -114,7 +114,7 @@ impl Run {
         }
     }
 
-    /// Makes a change, and checks how it ends. Returns the number of kills during it, and whether it was taken back.
+    /// Makes a change, and checks how it ends. Returns the number of kills during it, and whether it was aborted.
     fn change(&mut self) -> (Victim, u64, bool) {
         let epoch = |ring: &Ring, node| ring.status(node).map_or(0, |status| status.ring_epoch);
         let before = epoch(&self.ring, 0);
@@ -344,7 +344,7 @@ fn a_change_ends_whole_or_is_taken_back_whichever_node_is_killed() {
     println!("{} kills during changes", kills());
     for (victim, of) in counts.lock().unwrap().iter() {
         println!(
-            "{victim:?}: {} kills; {} changes ended whole, {} were taken back",
+            "{victim:?}: {} kills; {} changes ended whole, {} were aborted",
             of.kills, of.whole, of.taken_back
         );
     }
