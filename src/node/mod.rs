@@ -9,6 +9,7 @@ pub mod clock_probe;
 pub mod clock_verdict;
 pub mod consensus;
 pub mod coordinator;
+#[cfg(feature = "server")]
 pub mod copy_sizes;
 pub mod evictor;
 mod flush_exchange;
