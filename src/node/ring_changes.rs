@@ -306,6 +306,8 @@ impl RingChanges {
             Birth::Listed { voters, need } => {
                 // Members that are down would have to vote on the next epoch. They join when they are back.
                 members.retain(is_known);
+                // Many nodes without data must not take all places.
+                members.sort_by_key(|member| member.role != Role::Member);
                 members.truncate(FIRST_MAX);
                 let has_data = members.iter().any(|member| member.role == Role::Member);
                 let voters = voters.iter().map(NodeId::tag).collect();
