@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use super::Shared;
 use super::plan::VALUES_BYTES_MAX;
 use crate::command::{CommandKind, Pattern, REDIS_VERSION};
-use crate::model::{Database, EvictionPolicy, MemoryUse};
+use crate::model::{Database, EvictionPolicy};
 use crate::node::pubsub::{MAILBOX_BYTES_MAX, MAILBOX_SOFT_BYTES, MAILBOX_SOFT_MAX};
 use crate::resp::Args;
 
@@ -150,22 +150,18 @@ fn clients(shared: &Shared, text: &mut String) {
 }
 
 fn memory(shared: &Shared, text: &mut String) {
-    let account = shared.memory_account();
+    let records = shared.facts.local().bytes;
     let limit = memory_limit(shared);
     // As in Redis, this is what is compared with the limit.
-    let used = shared.facts.memory_limit().used(shared.facts.local().bytes);
+    let used = shared.facts.memory_limit().used(records);
     line!(text, "used_memory:{used}");
     line!(text, "used_memory_human:{:.2}M", bytes_to_mib(used));
-    line!(text, "used_memory_rss:{}", account.resident);
-    line!(
-        text,
-        "used_memory_dataset:{}",
-        account.of(MemoryUse::Records)
-    );
+    line!(text, "used_memory_rss:{used}");
+    line!(text, "used_memory_dataset:{records}");
     line!(text, "maxmemory:{limit}");
     line!(text, "maxmemory_human:{:.2}M", bytes_to_mib(limit));
     line!(text, "maxmemory_policy:{}", memory_policy(shared));
-    for (of, bytes) in &account.uses {
+    for (of, bytes) in shared.recent_memory_account().uses {
         line!(text, "mem_quorate_{}:{bytes}", of.name());
     }
 }

@@ -1,12 +1,14 @@
 //! What this node uses its memory for: `quorate memory` and `MEMORY STATS`.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use super::executor::Executor;
 use super::info::load;
 use super::{Config, RespServer};
 use crate::env::resident_bytes;
-use crate::model::{MemoryAccount, MemoryPart, MemoryShare, MemoryUse};
+use crate::model::{MemoryAccount, MemoryPart, MemoryShare, MemoryUse, lock};
 use crate::net::LARGE_BYTES;
 use crate::store::{EvictionReport, HitEstimate};
 
@@ -64,7 +66,21 @@ impl super::Shared {
         part.bytes().max(longest + LARGE_BYTES)
     }
 
-    pub(super) fn memory_account(&self) -> MemoryAccount {
+    /// An account that may be a second old. To make one takes the lock of each group of records, and some clients send `INFO`
+    /// all the time.
+    pub(super) fn recent_memory_account(&self) -> MemoryAccount {
+        let now = self.env.clock.monotonic();
+        if let Some((made_at, account)) = &*lock(&self.last_account)
+            && now < *made_at + ACCOUNT_AGE_MAX
+        {
+            return account.clone();
+        }
+        let account = self.memory_account();
+        *lock(&self.last_account) = Some((now, account.clone()));
+        account
+    }
+
+    fn memory_account(&self) -> MemoryAccount {
         let mut uses = self.facts.memory_uses();
         let commands = self.inputs.held() + self.memory.of_commands();
         uses.extend([
@@ -104,3 +120,5 @@ impl Executor<'_> {
         }
     }
 }
+
+const ACCOUNT_AGE_MAX: Duration = Duration::from_secs(1);

@@ -74,8 +74,8 @@ use std::fmt;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use rustls::ServerConfig;
@@ -117,7 +117,7 @@ pub use self::unread::UNREAD_BYTES_MAX;
 use super::places::{Places, Source};
 use super::unix::bind_unix;
 use crate::env::{Env, Listeners, MovedConnection, RunsOn};
-use crate::model::{MemoryLimit, MemoryUse};
+use crate::model::{MemoryAccount, MemoryLimit, MemoryUse};
 use crate::node::coordinator::Coordinator;
 use crate::node::pubsub::Channels;
 use crate::resp::Limits;
@@ -243,6 +243,8 @@ struct Shared {
     listings: Listings,
     channels: Arc<Channels>,
     memory: Memory,
+    /// The account that `INFO` has shown last, and when it was made.
+    last_account: Mutex<Option<(Instant, MemoryAccount)>>,
     pause: Pause,
     closing: Arc<Closing>,
     moving: Moving,
@@ -300,6 +302,7 @@ impl RespServer {
             listings: Listings::default(),
             channels,
             memory: Memory::new(facts.memory_limit()),
+            last_account: Mutex::default(),
             facts,
             pause: Pause::default(),
             closing: Arc::default(),
