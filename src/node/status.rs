@@ -678,11 +678,17 @@ impl NodeStatus {
     fn own_state(&self) -> NodeState {
         if self.is_stopping.load(Ordering::Relaxed) {
             NodeState::Draining
-        } else if self.syncing_partitions() > 0 {
+        } else if self.syncing_partitions() > 0 || self.is_forming() {
             NodeState::Syncing
         } else {
             NodeState::Up
         }
+    }
+
+    /// Whether this node sees others, but knows no epoch of their ring. Until then it does not know its partitions.
+    fn is_forming(&self) -> bool {
+        let view = self.coordinator.view();
+        view.epoch().is_none() && view.members().len() > 1 && self.membership.keeper().is_some()
     }
 
     /// Whether this node is a voter on updates in every partition that is complete.
@@ -721,12 +727,10 @@ impl NodeStatus {
         if let Some(why) = self.birth_wait() {
             return Err(NotReady::Unborn(why));
         }
-        let view = self.coordinator.view();
-        // Until then, nodes may disagree about the homes of a key.
-        let is_forming = view.epoch().is_none() && view.members().len() > 1;
-        if is_forming && self.membership.keeper().is_some() {
+        if self.is_forming() {
             return Err(NotReady::Forming);
         }
+        let view = self.coordinator.view();
         let quorum = self.coordinator.config().quorum;
         let need = usize::from(quorum.r().max(quorum.w()));
         let members = view.members().iter();

@@ -303,7 +303,12 @@ impl Ring {
         let mut waiting = self.members.clone();
         // One at a time: to ask all of them all the time would slow down the requests that are measured.
         while let Some(&member) = waiting.last() {
-            if self.status(member).is_some_and(is_settled) {
+            // As in a rolling restart: a node that is complete may not be a voter yet.
+            let is_ready = || {
+                let readiness = self.cluster.request(member, &AdminRequest::Ready);
+                matches!(readiness, Some(AdminReply::Ready(None)))
+            };
+            if self.status(member).is_some_and(is_settled) && is_ready() {
                 waiting.pop();
                 continue;
             }
