@@ -355,28 +355,7 @@ impl Replica {
         }
         // Without a limit, it was decided by all homes together.
         let dropped = self.store.follow_eviction(eviction, memory > 0);
-        if memory > 0
-            && let Some(dropped @ 1..) = dropped
-        {
-            self.share_turn(eviction.group, dropped);
-        }
         dropped.map_or(Followed::Differs, Followed::Dropped)
-    }
-
-    /// If another home has evicted as much of a group as a turn here would, this node goes on behind that group. Otherwise
-    /// homes would have their turns in a group one right after the other, and evict records that had no time for a request.
-    fn share_turn(&self, group: u16, dropped: u64) {
-        let groups = self.store.groups().max(1);
-        if dropped * u64::from(groups) * TURN_PART < self.store.keys() {
-            return;
-        }
-        let behind = |next: u16| {
-            let ahead = (group % groups + groups - next % groups) % groups;
-            // A message that is late does not turn it back.
-            (ahead < groups / 2).then(|| next.wrapping_add(ahead + 1))
-        };
-        let next = &self.room.next;
-        let _unchanged = next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, behind);
     }
 
     /// Whether records may grow by this many bytes. Evicts others if necessary.
@@ -620,8 +599,6 @@ impl Replica {
 
 /// So many records are examined in a few milliseconds.
 const SEARCH_COST_MAX: usize = 32 * 1024;
-/// A turn evicts more than this part of the records of an average group, unless groups have several windows.
-const TURN_PART: u64 = 4;
 /// A turn in an empty group takes about as long as to examine so many.
 const TURN_COST: usize = 4;
 /// A record has at least 16 bytes, a turn evicts a quarter of what it examines, and half of that is credit.
@@ -648,41 +625,22 @@ mod tests {
     use crate::ring::Partitions;
     use crate::store::{Limits, Store};
 
-    /// With a limit of one megabyte.
-    fn replica(hasher: KeyHasher, partitions: Partitions) -> Replica {
+    #[test]
+    fn a_write_finds_its_victim_among_many_empty_groups() {
+        let (hasher, partitions) = (KeyHasher::new("test"), Partitions::new(4_096).unwrap());
         let limits = Limits {
             partitions: partitions.count(),
             tombstone_age: Duration::from_secs(3_600),
         };
         let memory = Arc::new(MemoryLimit::new(Some(1_000_000)));
         memory.set_policy(EvictionPolicy::All);
-        Replica::new(
+        let replica = Replica::new(
             Arc::new(Store::new(hasher, limits)),
             Arc::new(Hlc::new(Duration::from_secs(10))),
             1_000_000,
             memory,
             SyncState::complete(partitions),
-        )
-    }
-
-    #[test]
-    fn a_home_goes_on_behind_the_turn_of_another_one() {
-        let replica = replica(KeyHasher::new("test"), Partitions::new(4_096).unwrap());
-        let next_after = |group| {
-            replica.share_turn(group, 1);
-            replica.room.next.load(Ordering::Relaxed) % 256
-        };
-        // The second message is late.
-        assert_eq!(
-            [100, 99, 200, 255, 3].map(next_after),
-            [101, 101, 201, 0, 4]
         );
-    }
-
-    #[test]
-    fn a_write_finds_its_victim_among_many_empty_groups() {
-        let (hasher, partitions) = (KeyHasher::new("test"), Partitions::new(4_096).unwrap());
-        let replica = replica(hasher, partitions);
         let value = vec![b'v'; 100_000];
         for number in 1..100_u64 {
             let (bytes, version) = (
