@@ -32,6 +32,8 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 /// For tests of long values that are not about time. Nodes work on these with a low priority, so beside other tests that
 /// may take ten times as long as usual. A start takes twice this timeout.
 pub(crate) const LONG_TIMEOUT: &str = "request_timeout=6s";
+/// For tests in which no request may fail under load: other tests share the processors.
+pub(crate) const LOAD_TIMEOUT: &str = "request_timeout=3s";
 
 /// A cluster started by `quorate dev`, stopped when dropped.
 pub(crate) struct Cluster {

@@ -1,12 +1,12 @@
 //! Nodes that join a ring that already holds data.
 
-use crate::common::{Cluster, PATIENCE, eventually};
+use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually};
 
 /// Regression test: when all homes of a partition were new, the partition stayed empty, and the new nodes reported
 /// it as complete.
 #[test]
 fn no_key_is_lost_when_three_nodes_join_three_at_once() {
-    let mut cluster = Cluster::start_for_load(3, &[]);
+    let mut cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);
     let mut connection = cluster.connect(0);
     let mut pipeline = redis::pipe();
     (0..KEYS).for_each(|key| _ = pipeline.set(format!("key:{key}"), key).ignore());
@@ -15,7 +15,9 @@ fn no_key_is_lost_when_three_nodes_join_three_at_once() {
         (0..3).all(|node| cluster.metric(node, "quorate_store_keys") == Some(KEYS))
     });
     cluster.join(3);
-    eventually("all six are complete", 2 * PATIENCE, || cluster.settled());
+    eventually("all six are complete", 2 * PATIENCE, || {
+        cluster.settled() && (0..6).all(|node| cluster.ring_status(node)["change"].is_null())
+    });
     for node in 0..6 {
         let mut connection = cluster.connect(node);
         let mut pipeline = redis::pipe();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use redis::Commands;
 
-use crate::common::{Cluster, LONG_TIMEOUT, PATIENCE, eventually, signal};
+use crate::common::{Cluster, LOAD_TIMEOUT, LONG_TIMEOUT, PATIENCE, eventually, signal};
 
 /// Regression test: after a flush, the resident memory of a node did not shrink.
 #[test]
@@ -97,7 +97,7 @@ fn a_full_node_stays_within_its_limit_and_serves_on() {
 
 #[test]
 fn full_nodes_evict_the_same_keys_and_take_every_write() {
-    let cluster = Cluster::start_for_load(3, &["max_memory=96MiB"]);
+    let cluster = Cluster::start_for_load(3, &["max_memory=96MiB", LOAD_TIMEOUT]);
     let mut connection = cluster.connect(0);
     for key in 0..300 {
         let mut pipeline = redis::pipe();
@@ -129,6 +129,11 @@ fn full_nodes_evict_the_same_keys_and_take_every_write() {
     eventually("all nodes hold the same", RETURNED_WITHIN, || {
         keys(0) == keys(1) && keys(1) == keys(2)
     });
+    // Also a home that has only followed the others shows it.
+    for node in 0..3 {
+        let (findings, _is_well) = cluster.ask(node, &["doctor", "--all"]);
+        assert!(findings.contains("evict"), "{findings}");
+    }
     // The policy can change while the node runs.
     let policy = |name: &str| -> redis::RedisResult<String> {
         let mut set = redis::cmd("CONFIG");
@@ -148,13 +153,16 @@ fn full_nodes_evict_the_same_keys_and_take_every_write() {
 /// read their replies, and with hints for a node that is down.
 #[test]
 fn the_uses_of_memory_add_up_to_the_resident_size() {
-    let cluster = Cluster::start_for_load(4, &[]);
+    let cluster = Cluster::start_for_load(4, &[LOAD_TIMEOUT]);
     let used = |cluster: &Cluster, kind: &str| {
         let name = format!("quorate_memory_bytes{{kind=\"{kind}\"}}");
         cluster.metric(0, &name).unwrap()
     };
     let unexplained = used(&cluster, "other");
     cluster.kill(3);
+    eventually("it is seen as down", PATIENCE, || {
+        cluster.reachable(0) == [true, true, true, false]
+    });
     let mut connection = cluster.connect(0);
     for key in 0..8_000 {
         let value = vec![b'v'; LENGTHS[key % LENGTHS.len()]];
@@ -189,19 +197,19 @@ fn the_uses_of_memory_add_up_to_the_resident_size() {
         "messages",
         "peers",
     ];
-    let bytes = kinds.map(|kind| used(&cluster, kind));
-    let explained: u64 = bytes.iter().sum();
-    let resident = cluster
-        .metric(0, "quorate_process_resident_memory_bytes")
-        .unwrap();
-    assert!(used(&cluster, "records") > 100_000_000, "{bytes:?}");
-    assert!(used(&cluster, "hints") > 10_000_000, "{bytes:?}");
-    // The rest is what the empty node had, and what the allocator holds back.
-    let rest = resident.abs_diff(explained + unexplained);
-    assert!(
-        rest < resident / 8,
-        "{bytes:?}, {unexplained} at first, {resident} resident"
-    );
+    assert!(used(&cluster, "records") > 100_000_000);
+    // The figures are read one after the other, while replies may still be growing.
+    eventually("the uses add up", RETURNED_WITHIN, || {
+        let bytes = kinds.map(|kind| used(&cluster, kind));
+        let resident = cluster.metric(0, "quorate_process_resident_memory_bytes");
+        let resident = resident.unwrap();
+        println!("{bytes:?}, {unexplained} at first, {resident} resident");
+        // The rest is what the empty node had, and what the allocator holds back.
+        let rest = resident.abs_diff(bytes.iter().sum::<u64>() + unexplained);
+        used(&cluster, "replies") > lazy * 100_000
+            && used(&cluster, "hints") > 10_000_000
+            && rest < resident / 8
+    });
 }
 
 /// Regression test: each read of a long value whose copies differed held one of them in memory, without a limit. A few
@@ -254,7 +262,7 @@ fn clients_that_read_nothing_do_not_take_the_memory_of_a_node() {
 
 #[test]
 fn a_node_that_restarts_with_less_memory_keeps_the_useful_records() {
-    let mut cluster = Cluster::start_for_load(3, &[]);
+    let mut cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);
     let mut connection = cluster.connect(0);
     let is_useful = |key: &u32| key.is_multiple_of(20);
     for key in 0..6_000 {
@@ -268,7 +276,10 @@ fn a_node_that_restarts_with_less_memory_keeps_the_useful_records() {
     cluster.kill(2);
     cluster.restart_with(2, &[("QUORATE_MAX_MEMORY", "96MiB")]);
     eventually("it has copied", PATIENCE, || cluster.settled());
-    assert!(cluster.metric(2, "quorate_store_keys") < Some(5_000));
+    eventually("it holds less", RETURNED_WITHIN, || {
+        let keys = cluster.metric(2, "quorate_store_keys");
+        keys.is_some_and(|keys| keys < 5_000)
+    });
     let (findings, _is_well) = cluster.doctor(2);
     assert!(findings.contains("evicts alone"), "{findings}");
     cluster.kill(0);
@@ -304,7 +315,10 @@ fn deletions_of_missing_keys_do_not_exceed_the_limit() {
 
 #[test]
 fn short_commands_do_not_take_much_memory() {
-    let cluster = Cluster::start(1, &["max_memory=128MiB", "max_value_bytes=1MiB"]);
+    let cluster = Cluster::start(
+        1,
+        &["max_memory=128MiB", "max_value_bytes=1MiB", LONG_TIMEOUT],
+    );
     let mut connection = cluster.connect(0);
     let id: u64 = redis::cmd("CLIENT")
         .arg("ID")
@@ -386,7 +400,9 @@ fn a_limit_that_is_lowered_to_a_tenth_is_reached_while_writes_go_on() {
     assert!(shown("used_memory") > shown("used_memory_dataset"));
     assert_eq!(shown("maxmemory"), limit);
     assert!(cluster.ask(0, &["memory"]).0.contains("records"));
-    assert!(cluster.doctor(0).0.contains("keys are evicted"));
+    // It is only a warning if keys are evicted soon after they were written.
+    let (findings, _is_well) = cluster.ask(0, &["doctor", "--all"]);
+    assert!(findings.contains("keys are evicted"), "{findings}");
 
     reload(1 << 50);
     eventually("doctor finds it too high", PATIENCE, || {

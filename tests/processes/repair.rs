@@ -2,7 +2,7 @@
 
 use redis::Commands;
 
-use crate::common::{Cluster, PATIENCE, eventually, json, quorate, signal};
+use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually, json, quorate, signal};
 
 fn socket(cluster: &Cluster, node: usize) -> String {
     cluster.nodes[node].socket.to_str().unwrap().to_owned()
@@ -52,7 +52,7 @@ fn a_home_that_was_emptied_is_repaired_without_hints_and_reads() {
 }
 
 fn is_repaired(absence: Absence) {
-    let mut cluster = Cluster::start(3, &["hint_max_bytes=0"]);
+    let mut cluster = Cluster::start(3, &["hint_max_bytes=0", LOAD_TIMEOUT]);
     let mut writer = cluster.connect(0);
     let key = |number: u64| format!("key:{number}");
     for number in 0..1_000 {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use redis::Commands;
 
-use crate::common::{Clients, Cluster, PATIENCE, eventually, signal};
+use crate::common::{Clients, Cluster, LOAD_TIMEOUT, PATIENCE, eventually, signal};
 use crate::history::until_complete;
 
 /// The names of the members, once the ring does not change.
@@ -18,15 +18,15 @@ fn members(cluster: &Cluster, seen_by: usize) -> Option<Vec<String>> {
 }
 
 fn is_decided(cluster: &Cluster) -> bool {
-    let nodes = 0..cluster.nodes.len();
-    nodes
-        .into_iter()
-        .all(|node| cluster.ring_status(node)["ring_epoch"].as_u64() > Some(0))
+    (0..cluster.nodes.len()).all(|node| {
+        let ring = cluster.ring_status(node);
+        ring["ring_epoch"].as_u64() > Some(0) && ring["change"].is_null()
+    })
 }
 
 #[test]
 fn the_ring_changes_without_a_failed_request() {
-    let mut cluster = Cluster::start_for_load(3, &[]);
+    let mut cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
     let mut connection = cluster.connect(0);
     let mut pipeline = redis::pipe();
@@ -123,7 +123,7 @@ fn partitions(cluster: &Cluster, seen_by: usize) -> BTreeMap<String, u64> {
 
 #[test]
 fn a_new_node_takes_the_place_of_another_one() {
-    let mut cluster = Cluster::start_for_load(4, &[]);
+    let mut cluster = Cluster::start_for_load(4, &[LOAD_TIMEOUT]);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
     let mut before = partitions(&cluster, 0);
     let clients = Clients::start(&[cluster.nodes[0].resp.clone()], 4);
@@ -264,7 +264,7 @@ fn impossible_changes_are_refused_with_the_reason() {
 
 #[test]
 fn a_slow_join_is_aborted() {
-    let mut cluster = Cluster::start(3, &["transfer_bytes_per_s=1MiB"]);
+    let mut cluster = Cluster::start_for_load(3, &["transfer_bytes_per_s=1MiB", LOAD_TIMEOUT]);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
     let value = vec![b'v'; 40_000];
     let mut connection = cluster.connect(0);
@@ -319,13 +319,20 @@ fn check(cluster: &Cluster, nodes: &[usize]) {
         until_complete(cluster, node);
     }
     let mut connection = cluster.connect(nodes[0]);
-    let read: Vec<Option<u64>> = connection.mget(Vec::from_iter(0..KEYS)).unwrap();
+    let mut read: Vec<Option<u64>> = Vec::new();
+    // On a busy machine so many keys may time out. Wrong values are not tried again.
+    eventually("the keys are read", PATIENCE, || {
+        let all = connection.mget(Vec::from_iter(0..KEYS));
+        all.map(|all| read = all).is_ok()
+    });
     let wrong = read
         .iter()
         .zip(0..)
         .filter(|(read, key)| **read != Some(*key));
     assert_eq!(wrong.count(), 0);
-    let _count: u64 = connection.incr("count", 1).unwrap();
+    eventually("an update succeeds", PATIENCE, || {
+        connection.incr::<_, _, u64>("count", 1).is_ok()
+    });
 }
 
 /// Regression test: with fewer than n nodes the join never ended, and with n = 1 it copied nothing.

@@ -11,7 +11,7 @@ use std::thread::JoinHandle;
 
 use quorate::front::admin::{AdminReply, AdminRequest};
 
-use crate::common::{Cluster, PATIENCE, QUORATE, eventually, quorate, signal};
+use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, QUORATE, eventually, quorate, signal};
 
 /// A client that notices before a command that its connection has ended, as the pools of client libraries do. It never
 /// repeats a command.
@@ -156,16 +156,20 @@ pub(crate) fn take_over(cluster: &mut Cluster, node: usize) {
         log.matches("another process takes over").count()
     };
     let before = replaced(cluster);
+    let old = format!("/proc/{}/stat", cluster.nodes[node].pid);
+    // Nobody may have waited for it yet: then it is a zombie.
+    let has_ended = || std::fs::read_to_string(&old).map_or(true, |stat| stat.contains(") Z "));
     cluster.take_over(node);
     eventually("the old process has stopped", PATIENCE, || {
-        replaced(cluster) > before
+        has_ended()
+            && replaced(cluster) > before
             && cluster.request(node, &AdminRequest::Ready) == Some(AdminReply::Ready(None))
     });
 }
 
 #[test]
 fn a_process_is_replaced_without_a_failed_command() {
-    let mut cluster = Cluster::start_for_load(3, &[]);
+    let mut cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
     let clients = Counting::start(&cluster.nodes[0].resp, 8);
     // A process that cannot start leaves the old one running.
@@ -224,7 +228,7 @@ fn a_connection_survives_with_what_its_client_has_set() {
 
 #[test]
 fn a_client_waits_at_the_socket_that_systemd_holds() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &[LOAD_TIMEOUT]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
     let addr = cluster.nodes[1].resp.clone();
     let process = format!("/proc/{}", cluster.nodes[1].pid);
