@@ -15,6 +15,7 @@
 
 mod contended;
 mod floors;
+mod late;
 mod other_side;
 mod plan;
 mod replica;
@@ -316,6 +317,10 @@ impl ReadOp {
                 replica.is_fetch_late = true;
                 is_news = true;
             }
+            if replica.is_being_repaired() {
+                replica.is_repair_late = true;
+                is_news = true;
+            }
             if replica.is_waited_for() {
                 replica.is_late = true;
                 (is_news, is_missed) = (true, true);
@@ -478,6 +483,9 @@ impl ReadOp {
                     actions,
                 );
             }
+            if self.set_late_holders_aside() {
+                self.advance(actions);
+            }
             return;
         }
         if disagree && self.is_recent_update(newest) {
@@ -486,6 +494,9 @@ impl ReadOp {
             }
         } else if disagree {
             self.repair_stale(newest, is_over, actions);
+            if holders < self.plan.need && self.is_left_to_update() {
+                return self.fail(actions);
+            }
         }
         if (holders >= self.plan.need || (!disagree && barred == 0))
             && self.is_known_on_other_side(newest, is_over, actions)
@@ -667,7 +678,7 @@ impl ReadOp {
                 && !replica.agrees(newest, is_over)
                 && !replica.is_barred(newest);
             if is_stale && replica.repairing.is_none() {
-                replica.repairing = newest;
+                (replica.repairing, replica.is_repair_late) = (newest, false);
                 actions.push(ReadAction::Repair { replica: number });
             }
         }

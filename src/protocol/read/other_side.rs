@@ -25,22 +25,16 @@ impl ReadOp {
         let has_other_homes = self.refusal == Some(Refusal::OtherRing);
         let is_free = !self.plan.strict && self.plan.stand_ins != StandIns::Never;
         let may_reply = is_free && (self.is_late || !has_other_homes);
-        let may_agree = |is_patient: bool| {
-            move |replica: &Replica| {
-                let is_awaited = match is_patient {
-                    true => replica.is_waiting(),
-                    false => replica.is_waited_for(),
-                };
-                agrees(replica) || is_awaited || replica.repairing.is_some()
-            }
-        };
-        while self.on_other_side(may_agree(false)) < self.plan.need
+        let is_in_time = |r: &Replica| agrees(r) || r.is_waited_for() || r.is_being_repaired();
+        while self.on_other_side(is_in_time) < self.plan.need
             && let Some(next) = self.next_idle_other()
         {
             self.contact(next, actions);
         }
         let is_patient = !may_reply && !self.is_contended;
-        if self.on_other_side(may_agree(is_patient)) >= self.plan.need && !self.is_late {
+        let may_agree =
+            |r: &Replica| is_in_time(r) || r.repairing.is_some() || (is_patient && r.is_waiting());
+        if self.on_other_side(may_agree) >= self.plan.need && !self.is_late {
             return false;
         }
         if !may_reply {

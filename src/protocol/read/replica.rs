@@ -20,6 +20,8 @@ pub(super) struct Replica {
     pub(super) is_read_again: bool,
     /// Being repaired to this stamp.
     pub(super) repairing: Option<Stamp>,
+    /// It has not acknowledged the repair for so long that others are asked.
+    pub(super) is_repair_late: bool,
     /// It has evicted versions up to this one.
     pub(super) floor: Version,
 }
@@ -50,6 +52,10 @@ impl Replica {
 
     pub(super) const fn is_fetched_from(&self) -> bool {
         self.fetching && !self.is_fetch_late
+    }
+
+    pub(super) const fn is_being_repaired(&self) -> bool {
+        self.repairing.is_some() && !self.is_repair_late
     }
 
     pub(super) const fn has_replied(&self) -> bool {

@@ -18,7 +18,7 @@ fn by(hlc: u64) -> Prior {
     Prior::of(record(hlc).version)
 }
 
-fn plan(need: u8, want: Want) -> ReadPlan {
+pub(super) fn plan(need: u8, want: Want) -> ReadPlan {
     ReadPlan {
         need,
         voters: Voters::EVERYONE,
@@ -42,12 +42,12 @@ fn state_reply(held: Option<Summary>, record: Option<Record>) -> ReadReply {
     }
 }
 
-fn summary(hlc: u64) -> Option<Summary> {
+pub(super) fn summary(hlc: u64) -> Option<Summary> {
     (hlc > 0).then(|| Summary::of((&record(hlc)).into()))
 }
 
 /// Replica `replica` replies to the first request that it holds version `hlc` (0: nothing).
-fn reply(op: &mut ReadOp, replica: usize, hlc: u64) -> Vec<ReadAction> {
+pub(super) fn reply(op: &mut ReadOp, replica: usize, hlc: u64) -> Vec<ReadAction> {
     let whole = op.is_read_in_full(replica) && hlc > 0;
     let mut actions = Vec::new();
     let reply_state = state_reply(summary(hlc), whole.then(|| record(hlc)));
