@@ -72,7 +72,7 @@ fn print(report: &MemoryReport, style: TableStyle, out: &mut dyn Write) -> anyho
         "\nevicted: {} to make room, {} expired, {} because another home node had evicted them",
         evictions.evicted, evictions.expired, evictions.followed
     )?;
-    if evictions.evicted > 0 {
+    if evictions.evicted > 0 || evictions.age_ms > 0 {
         writeln!(
             out,
             "the youngest that left last was {} old; {} were written again soon afterwards",

@@ -348,13 +348,17 @@ impl Replica {
 
     /// Drops the records that another home has evicted, unless this node may use much more memory than that one.
     /// `memory`: the limit of the other home; 0: the records are dropped in any case.
-    pub fn follow_eviction(&self, eviction: &Eviction<'_>, memory: u64) -> Followed {
+    pub fn follow_eviction(&self, eviction: &Eviction<'_>, memory: u64, wall: Millis) -> Followed {
         let own = self.memory.bytes().unwrap_or(u64::MAX);
         if memory > 0 && own / 4 * 3 > memory {
             return Followed::Kept;
         }
         // Without a limit, it was decided by all homes together.
         let dropped = self.store.follow_eviction(eviction, memory > 0);
+        if memory > 0 && dropped > Some(0) {
+            // The home with the least room may take all turns. The others are just as short of memory.
+            self.store.note_evicted_age(eviction.up_to, wall);
+        }
         dropped.map_or(Followed::Differs, Followed::Dropped)
     }
 

@@ -386,7 +386,10 @@ impl ReplicaService {
                     sum,
                 }),
         };
-        match self.replica.follow_eviction(&followed, eviction.memory) {
+        match self
+            .replica
+            .follow_eviction(&followed, eviction.memory, self.clock.wall())
+        {
             Followed::Dropped(dropped) => Answer::Dropped(dropped),
             Followed::Kept => Answer::Kept,
             Followed::Differs => Answer::Differs,

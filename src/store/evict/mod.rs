@@ -10,8 +10,8 @@
 //! There are no queues here: they would need an order of all records, in memory and under locks. The table of
 //! a group has a count of requests and a mark *main* for each record, in bits that its place does not need. A turn
 //! looks at a window of some thousand records, takes the age of small ones from their versions, and lets a
-//! hand move through the main ones. It evicts a quarter of the window. On traces of real caches, its
-//! hit ratio was up to 0.7 points below that of the queues.
+//! hand move through the main ones. It evicts a quarter of the window. `benches/full.py hit-ratio` compares its hit
+//! ratio with that of the queues, on traces of real caches.
 //!
 //! Any home may take the next turn, so each needs the history of all turns. A home that follows an eviction notes the
 //! same ghosts, and makes main records of the small ones that were requested twice.
@@ -208,6 +208,7 @@ pub(super) struct EvictionStats {
     returned: AtomicU64,
     /// The age of the youngest record that was evicted last, in milliseconds.
     age_ms: AtomicU64,
+    has_age: AtomicBool,
 }
 
 impl EvictionStats {
@@ -379,10 +380,16 @@ impl Store {
         stats.expired.fetch_add(expired, Ordering::Relaxed);
         stats.evicted.fetch_add(count - expired, Ordering::Relaxed);
         if count > expired {
-            let age_ms = now.0.saturating_sub(evicted.up_to.hlc.millis().0);
-            stats.age_ms.store(age_ms, Ordering::Relaxed);
+            self.note_evicted_age(evicted.up_to, now);
         }
         evicted
+    }
+
+    /// Notes the newest version that a turn has evicted for lack of memory, here or at another home.
+    pub fn note_evicted_age(&self, newest: Version, now: Millis) {
+        let age_ms = now.0.saturating_sub(newest.hlc.millis().0);
+        self.evictions.age_ms.store(age_ms, Ordering::Relaxed);
+        self.evictions.has_age.store(true, Ordering::Relaxed);
     }
 
     /// The keys that stay, although they are not newer than the victims, if these are fewer.
@@ -656,7 +663,10 @@ impl Store {
     #[must_use]
     pub fn evicted_age(&self) -> Option<Duration> {
         let age = Duration::from_millis(self.evictions.age_ms.load(Ordering::Relaxed));
-        (self.evicted() > 0).then_some(age)
+        self.evictions
+            .has_age
+            .load(Ordering::Relaxed)
+            .then_some(age)
     }
 
     /// The rows about evictions in `/metrics`.
