@@ -16,8 +16,8 @@ use crate::cluster::{Cluster, Plan, now};
 use crate::faults::{Fault, Faults};
 use crate::merging::plain_plan;
 use crate::network::SimTransport;
-use crate::ring;
 use crate::run::{run_seed, spawn};
+use crate::{full, ring};
 
 /// The transport of a client. It counts the frames about keys.
 #[derive(Debug)]
@@ -295,8 +295,11 @@ fn increments_of_clients_are_exact_under_all_faults_and_ring_changes() {
     for seed in 0..crate::variable("QUORATE_SIM_NATIVE_SEEDS").unwrap_or(10) {
         println!("seed {seed}");
         run_seed(seed, async move {
+            // In every second run other keys are evicted all the time.
+            let memory = (seed % 2 == 1).then_some(6_000);
             let plan = Plan {
                 has_ring_changes: true,
+                memory,
                 ..plain_plan()
             };
             let cluster = start(seed, 5, plan).await;
@@ -307,10 +310,11 @@ fn increments_of_clients_are_exact_under_all_faults_and_ring_changes() {
             let mut clients = Vec::new();
             for number in 1..=3 {
                 let (client, _) = connect(&cluster, number, 0).await;
-                clients.push(spawn(count(client, "count", Arc::clone(&all), until)));
+                clients.push(spawn(count(client, "c0", Arc::clone(&all), until)));
             }
             cluster.network.cut(NodeTag(1), cluster.tag(2), true);
             let cluster = Arc::new(Mutex::new(cluster));
+            spawn(full::fill(Arc::clone(&cluster), memory, seed, until));
             spawn(ring::change(Arc::clone(&cluster), seed, until));
             Faults::new(seed, Fault::ALL.to_vec())
                 .run(&cluster, until)
