@@ -30,7 +30,9 @@
 //! | read repair | bringing a stale replica up to date because a read saw it |
 //! | digest | a fixed-size summary of what a replica holds of one partition |
 //! | anti-entropy | the background process that compares digests and repairs the partitions that differ |
-//! | tombstone, ghost | the mark that a key was deleted, or evicted, at a version |
+//! | tombstone | the mark that a key was deleted at a version |
+//! | eviction floor | the newest version that a replica has evicted from a partition; it takes no older record of a missing key |
+//! | ghost | the hash of a key that was evicted not long ago; if the key is written again, it is kept for longer |
 //! | ring epoch | the number of one agreed table of members; a change of the ring makes the next one |
 //! | syncing, complete | a replica that may lack something that it acknowledged; one that has caught up |
 //!

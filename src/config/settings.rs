@@ -249,7 +249,7 @@ settings! {
         pub max_value_bytes: ByteSize = "16MiB", like "1MiB", within "1B" to "512MiB";
 
         /// How much memory this node may use in total: in bytes, or as a part of what the machine or
-        /// the control group has. Close to the limit, records are evicted. 0: no limit.
+        /// the control group has. Close to the limit, records are evicted. At least 64MiB; 0: no limit.
         pub max_memory: MemorySize = "80%", like "4GiB";
 
         /// Which records are evicted when the memory is used up. "s3-fifo": those that were not requested

@@ -5,6 +5,9 @@
 //! that stay, and a check of what is dropped. So all homes of a key hold the same records, and their digests stay
 //! equal: an eviction counts from the digest epoch in which it was decided, whenever the message arrives.
 //!
+//! No home is appointed to decide: the one that runs out of memory first cannot wait for another. Two decisions about one
+//! key are harmless, as each names a version.
+//!
 //! A node with much less memory than another home evicts alone: the other one keeps its records. The digests of the
 //! small node then differ from those of the others for good, so it publishes none for a while. Meanwhile the homes
 //! compare tombstones, and keys that are never evicted, one by one (`anti_entropy::key_by_key`).

@@ -181,7 +181,8 @@ fn config_set(pairs: Args<'_>, shared: &Shared) -> Result<(), ConfigSetError> {
             let limit = redis_size(value).filter(|&bytes| bytes == 0 || bytes >= MEMORY_MIN);
             let Some(limit) = limit else {
                 let why = format!(
-                    "argument must be a memory value of at least {MEMORY_MIN} bytes, or 0 for no limit"
+                    "argument must be a memory value of at least {MEMORY_MIN} bytes, 1% to 100% if that is as much, \
+                     or 0 for no limit"
                 );
                 return Err(not_set(&shown, &why));
             };
