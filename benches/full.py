@@ -1,0 +1,363 @@
+"""Measures nodes that are at their memory limit. tests/README.md says what each command shows.
+
+Needs Linux and redis-py. `hit-ratio` also needs zstd, and uses redis-server, valkey-server and PyPI's libcachesim if
+they are there.
+"""
+
+import argparse
+import contextlib
+import importlib.util
+import json
+import os
+import random
+import re
+import shutil
+import signal
+import socket
+import statistics
+import subprocess
+import tempfile
+import time
+import urllib.request
+from pathlib import Path
+
+import redis
+
+MIB = 1 << 20
+NEW_KEYS = "--ratio 0:1 --keys 1000000000 --warmup 0s"
+# What a node with peers needs more than one without, measured as `other` in `quorate memory`.
+PEERS_MIB = 5
+
+
+def resident_mib(pid, field="VmRSS"):
+    return int(re.search(field + r":\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) / 1024
+
+
+class Load:
+    """A run of `quorate bench`."""
+
+    def __init__(self, program, addresses, options):
+        command = [program, "bench", "--json", "--target", ",".join(addresses), *options.split()]
+        self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL)
+
+    def is_running(self):
+        return self.process.poll() is None
+
+    def result(self):
+        result = json.loads(self.process.communicate()[0])["targets"][0]
+        kinds = result["get"], result["set"]
+        result["goodput"] = sum(kind["count"] for kind in kinds) / result["elapsed_s"]
+        result["p99_ms"] = max(kind["p99_us"] for kind in kinds) / 1000
+        return result
+
+    def __str__(self):
+        result = self.result()
+        return (
+            f"{result['goodput']:.0f}/s, p99 {result['p99_ms']:.1f} ms, "
+            f"longest {result['longest_us'] / 1000:.1f} ms, {result['failed']} failed"
+        )
+
+
+class Cluster:
+    """The nodes of a `quorate dev`."""
+
+    def __init__(self, program, nodes):
+        self.program, self.nodes = program, nodes
+        self.addresses = [node["resp"] for node in nodes]
+        self.clients = [redis.from_url("redis://" + address) for address in self.addresses]
+
+    def load(self, options, nodes=None):
+        return Load(self.program, self.addresses[:nodes], options)
+
+    def metric(self, name):
+        """For each node, the sum of the rows that begin with this name."""
+
+        def of(node):
+            with urllib.request.urlopen(f"http://{node['http']}/metrics") as page:
+                rows = page.read().decode().splitlines()
+            return round(sum(float(row.split()[-1]) for row in rows if re.match(f"quorate_{name}[ {{,}}]", row)))
+
+        return [of(node) for node in self.nodes]
+
+    def resident(self, field="VmRSS"):
+        return [round(resident_mib(node["pid"], field)) for node in self.nodes]
+
+    def repairs(self):
+        sessions, differing = self.metric("entropy_sessions_total"), self.metric("entropy_partitions_differing")
+        return f"repair sessions {sessions}, differing partitions {differing}"
+
+
+@contextlib.contextmanager
+def cluster(args, count, mib, port=0):
+    with tempfile.TemporaryDirectory() as directory:
+        options = f"dev --nodes {count} --dir {directory}/c --resp-port {args.port + port} --set max_memory={mib}MiB"
+        dev = subprocess.Popen([args.program, *options.split()], stdout=subprocess.PIPE, text=True)
+        try:
+            if "ready\n" not in dev.stdout:
+                raise SystemExit("the cluster did not start")
+            nodes = json.loads(Path(directory, "c", "cluster.json").read_text())["nodes"]
+            for node in nodes if args.cgroup else []:
+                limit_in_cgroup(args.cgroup / f"quorate-{args.port}-{node['id']}", node["pid"], mib * MIB * 11 // 10)
+            yield Cluster(args.program, nodes)
+        finally:
+            dev.terminate()
+            dev.wait()
+            for group in args.cgroup.glob(f"quorate-{args.port}-*") if args.cgroup else []:
+                group.rmdir()
+
+
+def limit_in_cgroup(group, pid, limit):
+    group.mkdir()
+    name = "memory.max" if (group / "memory.max").exists() else "memory.limit_in_bytes"
+    (group / name).write_text(str(limit))
+    (group / "cgroup.procs").write_text(str(pid))
+
+
+def bound(args):
+    writes = f"{NEW_KEYS} --value-size {args.value_size} --pipeline {16 if args.value_size < 1024 else 4}"
+    with cluster(args, 3, 256) as nodes:
+        result = nodes.load(f"{writes} --duration {args.seconds}s").result()
+        written = result["set"]["count"] * (16 + args.value_size)
+        share = sum(nodes.metric("eviction_sent_bytes_total")) / written
+        print(f"{written // MIB} MiB written, {result['goodput']:.0f}/s, {result['failed']} failed")
+        print(f"peak {nodes.resident('VmHWM')} MiB of 256; messages about evictions {share:.2%} of what was written")
+        time.sleep(10)
+        print("10 s later:", nodes.repairs())
+        load = nodes.load(f"{writes} --seed 2 --duration 15s")
+        time.sleep(2)
+        for client in nodes.clients:
+            client.config_set("maxmemory", 128 * MIB)
+        for second in range(1, 6):
+            time.sleep(1)
+            print(f"{second} s after the limit was halved: {nodes.resident()} MiB")
+        print(f"meanwhile {load}; peak {nodes.resident('VmHWM')} MiB")
+
+
+class Versions:
+    """Keys whose values begin with a number that grows, and the newest number that was acknowledged for each."""
+
+    def __init__(self, client, count):
+        self.client, self.newest, self.failed = client, [0] * count, 0
+        for first in range(0, count, 500):
+            self.write(range(first, first + 500))
+
+    def write(self, keys):
+        pipeline = self.client.pipeline(transaction=False)
+        for key in keys:
+            pipeline.set(f"checked:{key}", f"{self.newest[key] + 1}:" + "v" * 100)
+        for key, reply in zip(keys, pipeline.execute(raise_on_error=False), strict=True):
+            self.newest[key] += reply is True
+            self.failed += reply is not True
+
+    def read(self, client):
+        """The keys that are there, and those of them that are older than they were."""
+        held, older = set(), set()
+        for first in range(0, len(self.newest), 500):
+            for key, value in enumerate(client.mget(f"checked:{key}" for key in range(first, first + 500)), first):
+                if value:
+                    held.add(key)
+                    older |= {key} if int(value.split(b":")[0]) < self.newest[key] else set()
+        return held, older
+
+
+def lazy_clients(addresses):
+    """A thousand that do not read their replies, and 200 subscribers that do not read their messages."""
+    clients = []
+    for number in range(1200):
+        host, port = addresses[number % len(addresses)].split(":")
+        clients.append(socket.socket())
+        clients[-1].setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+        clients[-1].connect((host, int(port)))
+        clients[-1].sendall(b"GET long\r\n" * 200 if number < 1000 else b"SUBSCRIBE news\r\n")
+    return clients
+
+
+def load_without_a_home(args, nodes, versions):
+    client = nodes.clients[0]
+    _lazy = lazy_clients(nodes.addresses[:2])
+    short = nodes.load(f"{NEW_KEYS} --pipeline 16 --duration {args.seconds}s", 2)
+    long = nodes.load(f"{NEW_KEYS} --key-size 20 --value-size {MIB} --connections 2 --duration {args.seconds}s", 2)
+    cursor, repairs = 0, []
+    while short.is_running():
+        versions.write(random.sample(range(len(versions.newest)), 100))
+        client.publish("news", "m" * 10_000)
+        cursor, _keys = client.scan(cursor, count=100)
+        if not repairs or repairs[-1].poll() is not None and random.random() < 0.02:
+            command = [args.program, "repair", "run", "--socket", nodes.nodes[0]["socket"]]
+            repairs.append(subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
+        time.sleep(0.2)
+    print(f"100 B: {short}\n1 MiB: {long}\n{versions.failed} checked writes failed; {len(repairs)} repairs requested")
+
+
+def cut(args):
+    with cluster(args, 3, 256) as nodes:
+        # The home that is stopped holds only these keys, so only they could come back from it.
+        versions = Versions(nodes.clients[0], 200_000)
+        nodes.clients[0].set("long", "v" * 100_000)
+        time.sleep(1)
+        os.kill(nodes.nodes[2]["pid"], signal.SIGSTOP)
+        try:
+            load_without_a_home(args, nodes, versions)
+            before, older = versions.read(nodes.clients[0])
+            print(f"before healing: {len(before)} keys, {len(older)} older; peak {nodes.resident('VmHWM')} MiB of 256")
+        finally:
+            os.kill(nodes.nodes[2]["pid"], signal.SIGCONT)
+        for seconds in (2, 30, 60, 90):
+            time.sleep(seconds)
+            for node in (2, 0):
+                held, older = versions.read(nodes.clients[node])
+                back = held - before
+                print(f"{seconds} s later, node {node}: {len(held)} keys, {len(older)} older, {len(back)} back")
+            print(nodes.repairs())
+        print(f"peak {nodes.resident('VmHWM')} MiB of 256")
+
+
+def replay(load, sample):
+    """The hit ratio of a load, and the means of what `sample` returns whenever the server is full."""
+    samples = []
+    while load.is_running():
+        time.sleep(0.25)
+        samples.append(sample())
+    keys, mib = (statistics.mean(column) for column in zip(*filter(None, samples), strict=True))
+    result = load.result()
+    assert result["failed"] == 0
+    return result["hit_ratio"], round(keys), mib
+
+
+def replay_on_nodes(args, options, count, mib):
+    with cluster(args, count, mib) as nodes:
+
+        def sample():
+            is_full = nodes.metric("evictions_total")[0] > 0
+            return is_full and (nodes.metric("store_keys")[0], resident_mib(nodes.nodes[0]["pid"]))
+
+        return replay(nodes.load(options), sample)
+
+
+def replay_on_peer(args, options, server, policy, mib):
+    with tempfile.TemporaryDirectory() as directory:
+        command = [server, "--port", str(args.port), "--save", "", "--dir", directory, "--maxmemory-policy", policy]
+        process = subprocess.Popen([*command, "--maxmemory", f"{int(mib) - 20}mb"], stdout=subprocess.DEVNULL)
+        client = redis.Redis(port=args.port)
+        time.sleep(1)
+
+        def sample():
+            # Its limit is not one of the resident size, so it is raised until that is reached.
+            info, resident = client.info(), resident_mib(process.pid)
+            if resident < mib:
+                limit = info["used_memory"] + int((mib - resident) * MIB * 0.9)
+                client.config_set("maxmemory", max(limit, info["maxmemory"]))
+            return info["evicted_keys"] > 0 and (client.dbsize(), resident)
+
+        try:
+            sample()
+            return replay(Load(args.program, [f"127.0.0.1:{args.port}"], options), sample)
+        finally:
+            process.terminate()
+            process.wait()
+
+
+def simulated(path, keys):
+    if not importlib.util.find_spec("libcachesim"):
+        return ""
+    import libcachesim
+
+    reader = libcachesim.ReaderInitParam()
+    reader.ignore_obj_size = reader.obj_id_is_num = reader.obj_id_is_num_set = True
+    trace = libcachesim.TraceReader(path, libcachesim.TraceType.PLAIN_TXT_TRACE, reader)
+    return f"; S3FIFO with so many: {1 - libcachesim.S3FIFO(cache_size=keys).process_trace(trace)[0]:.4f}"
+
+
+def hit_ratio(args):
+    lines = subprocess.run(["zstd", "-dcf", args.trace], capture_output=True, check=True).stdout.split()
+    numbers = {}
+    with tempfile.NamedTemporaryFile("w") as trace:
+        # The least node has room for 90,000 keys, so copies of the trace with keys of their own are interleaved.
+        for line in lines[: args.requests]:
+            first = 10**8 + numbers.setdefault(line, len(numbers)) * args.copies
+            trace.writelines(f"{key}\n" for key in range(first, first + args.copies))
+        trace.flush()
+        options = f"--trace {trace.name} --value-size 256 --connections 9 --pipeline 64"
+
+        def show(name, ratio, keys, mib):
+            room = f"{keys} keys ({keys / len(numbers) / args.copies:.1%}), {mib:.1f} MiB resident"
+            print(f"{name}: {ratio:.4f} with {room}{simulated(trace.name, keys) if 'node' in name else ''}")
+
+        one = replay_on_nodes(args, options, 1, args.mib)
+        show(f"one node of {args.mib} MiB", *one)
+        for mib in args.three if args.three is not None else [args.mib + PEERS_MIB]:
+            show(f"three nodes of {mib} MiB", *replay_on_nodes(args, options, 3, mib))
+        for server, policy in [("redis", "lru"), ("redis", "lfu"), ("valkey", "lru"), ("valkey", "lfu")]:
+            if shutil.which(f"{server}-server"):
+                peer = replay_on_peer(args, options, f"{server}-server", f"allkeys-{policy}", one[2])
+                show(f"{server} {policy}", *peer)
+
+
+def speed(args):
+    with cluster(args, 3, 4096) as roomy, cluster(args, 3, 128, port=10) as full:
+        while not any(full.metric("evictions_total")):
+            for nodes in (roomy, full):
+                nodes.load(f"{NEW_KEYS} --pipeline 16 --seed {random.getrandbits(32)} --duration 4s").result()
+        for pipeline in (1, 16):
+            options = f"{NEW_KEYS} --pipeline {pipeline} --duration 1s --seed"
+            seeds = [random.getrandbits(32) for _ in range(21)]
+            rounds = [[nodes.load(f"{options} {seed}").result() for nodes in (roomy, full)] for seed in seeds]
+            goodput, p99 = (statistics.median(b[of] / a[of] for a, b in rounds) for of in ("goodput", "p99_ms"))
+            print(f"pipeline {pipeline}: full against room {goodput:.2f} x, p99 {p99:.2f} x")
+
+
+def stall(args):
+    short = f"{NEW_KEYS} --pipeline 16 --connections 1"
+    long = f"{NEW_KEYS} --key-size 20 --value-size {MIB} --connections 1"
+    reads = "--ratio 1:0 --keys 100000 --no-populate --connections 1 --duration 2s --warmup 0s"
+    for name, fill, writes in [
+        ("long values evict short ones", f"{short} --requests 1800000", f"{long} --rate 40"),
+        ("short values evict long ones", f"{long} --requests 260", f"{short} --rate 50000"),
+    ]:
+        for mib in (4096, 256):
+            with cluster(args, 1, mib) as node:
+                node.load(fill).result()
+                writer = node.load(f"{writes} --seed 2 --duration 2s")
+                print(f"{name if mib == 256 else 'with room'}: reads {node.load(reads)}; writes {writer}")
+
+
+def overload(args):
+    with cluster(args, 3, 256) as nodes:
+
+        def served():
+            return sum(nodes.metric('quorums_total{outcome="met"')), time.monotonic()
+
+        # Refused requests wait, so the goodput is taken from the nodes, in the middle of each load.
+        for connections, warm_up in [(50, 2), (5000, 3), (50, 0)]:
+            options = f"--ratio 0:1 --pipeline 16 --warmup 0s --connections {connections} --duration {warm_up + 5}s"
+            load = nodes.load(options)
+            time.sleep(warm_up)
+            before = served()
+            time.sleep(4)
+            count, seconds = (now - then for now, then in zip(served(), before, strict=True))
+            print(f"{connections} connections: {count / seconds:.0f}/s, {load.result()['failed']} refused")
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--program", default="target/release/quorate")
+    parser.add_argument("--port", type=int, default=18379, help="the first RESP port")
+    parser.add_argument("--seconds", type=int, default=600, help="of the load of `bound` and `cut`")
+    parser.add_argument("--cgroup", type=Path, help="limit each node to 110 %% in a control group below this one")
+    commands = parser.add_subparsers(required=True)
+    parsers = {}
+    for run in (bound, cut, hit_ratio, speed, stall, overload):
+        parsers[run] = commands.add_parser(run.__name__.replace("_", "-"))
+        parsers[run].set_defaults(run=run)
+    parsers[bound].add_argument("--value-size", type=int, default=100)
+    parsers[hit_ratio].add_argument("trace", help="one key per line; may be compressed with zstd")
+    parsers[hit_ratio].add_argument("--copies", type=int, default=1)
+    parsers[hit_ratio].add_argument("--requests", type=int, help="use only the first so many of the trace")
+    parsers[hit_ratio].add_argument("--mib", type=int, default=64, help="max_memory of the single node")
+    parsers[hit_ratio].add_argument("--three", type=int, nargs="*", help="of the three nodes, for each run")
+    args = parser.parse_args()
+    args.run(args)
+
+
+if __name__ == "__main__":
+    main()
