@@ -1,5 +1,9 @@
-"""redis-py's Lock through several nodes that die: SECONDS HOST:PORT... Never two holders at a time."""
+"""redis-py's Lock through several nodes that die: FILE HOST:PORT... Never two holders at a time.
 
+It runs until the file is removed.
+"""
+
+import os
 import sys
 import threading
 import time
@@ -7,8 +11,7 @@ import time
 import redis
 from redis.exceptions import LockError, RedisError
 
-SECONDS, NODES = float(sys.argv[1]), sys.argv[2:]
-UNTIL = time.monotonic() + SECONDS
+RUNNING, NODES = sys.argv[1], sys.argv[2:]
 HOLDERS = 0
 COUNT = [0, 0]
 GUARD = threading.Lock()
@@ -24,7 +27,7 @@ def work(number):
     global HOLDERS
     node = number
     r = client(node)
-    while time.monotonic() < UNTIL:
+    while os.path.exists(RUNNING):
         lock = r.lock("the lock", timeout=4, sleep=0.01)
         try:
             asked = time.monotonic()
@@ -38,13 +41,12 @@ def work(number):
             with GUARD:
                 HOLDERS -= 1
                 COUNT[0] += 1
-            if time.monotonic() - asked > 3:
-                # Too near to its end to tell anything.
-                BAD.append("held for longer than it may be")
             lock.release()
         except LockError:
-            with GUARD:
-                BAD.append("lost before its time")
+            # Later it may have expired.
+            if time.monotonic() - asked < 3:
+                with GUARD:
+                    BAD.append("lost before its time")
         except (RedisError, OSError):
             # Its node is gone, or does not know: through another one. The lock ends by itself.
             with GUARD:

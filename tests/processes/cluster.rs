@@ -3,13 +3,13 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use crate::common::{Cluster, PATIENCE, eventually, quorate};
+use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually, quorate};
 use quorate::env::{Clock, SystemClock};
 use redis::{Commands, RedisResult};
 
 #[test]
 fn a_value_written_through_one_node_is_read_through_the_others() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[LOAD_TIMEOUT]);
     let mut writer = cluster.connect(0);
     for batch in 0..100 {
         let mut pipe = redis::pipe();
@@ -36,8 +36,9 @@ fn a_value_written_through_one_node_is_read_through_the_others() {
             }
         }
     }
-    let keys: u64 = redis::cmd("DBSIZE").query(&mut cluster.connect(0)).unwrap();
-    assert_eq!(keys, 10_000);
+    eventually("all keys are counted", PATIENCE, || {
+        redis::cmd("DBSIZE").query(&mut cluster.connect(0)) == Ok(10_000)
+    });
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use redis::Commands;
 
-use crate::common::{Cluster, PATIENCE, eventually, signal};
+use crate::common::{Cluster, LOAD_TIMEOUT, LONG_TIMEOUT, PATIENCE, eventually, signal};
 
 /// All keys that a scan returns, and how often it returns each.
 fn scan(connection: &mut redis::Connection, options: &[&str]) -> BTreeMap<String, u32> {
@@ -26,7 +26,7 @@ fn scan(connection: &mut redis::Connection, options: &[&str]) -> BTreeMap<String
 
 #[test]
 fn a_scan_returns_every_key_through_any_node_and_when_a_node_dies() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[LOAD_TIMEOUT]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
     let mut connection = cluster.connect(0);
     let mut pipe = redis::pipe();
@@ -97,7 +97,7 @@ fn a_scan_returns_every_key_through_any_node_and_when_a_node_dies() {
 #[test]
 fn many_tombstones_and_long_keys_do_not_exceed_the_size_of_a_frame() {
     // The maximum frame is a few megabytes longer than the maximum value.
-    let cluster = Cluster::start(3, &["max_value_bytes=64KiB"]);
+    let cluster = Cluster::start_for_load(3, &["max_value_bytes=64KiB", LONG_TIMEOUT]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
     let mut connection = cluster.connect(0);
     // With few keys, a scan reads hundreds of partitions at once. These tombstones have 9 MB of keys.
@@ -157,13 +157,13 @@ fn fill(cluster: &Cluster, database: u8, keys: u64) {
 
 #[test]
 fn a_flush_empties_one_database_on_every_node_even_if_it_was_unreachable() {
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[LOAD_TIMEOUT]);
     fill(&cluster, 0, 1_000);
     fill(&cluster, 1, 100);
-    assert_eq!(
-        (sizes(&cluster, 0), sizes(&cluster, 1)),
-        (vec![1_000; 3], vec![100; 3])
-    );
+    // The home that counts a partition may not be among those that have acknowledged.
+    eventually("all are counted", PATIENCE, || {
+        (sizes(&cluster, 0), sizes(&cluster, 1)) == (vec![1_000; 3], vec![100; 3])
+    });
     let mut first = cluster.connect(0);
     let _: () = redis::cmd("FLUSHDB").query(&mut first).unwrap();
     assert_eq!(
@@ -171,7 +171,9 @@ fn a_flush_empties_one_database_on_every_node_even_if_it_was_unreachable() {
         (vec![0; 3], vec![100; 3])
     );
     fill(&cluster, 0, 50);
-    assert_eq!(sizes(&cluster, 0), vec![50; 3]);
+    eventually("they are counted", PATIENCE, || {
+        sizes(&cluster, 0) == [50; 3]
+    });
     // One node misses the flush. The hints for it must not bring the keys back.
     signal(cluster.nodes[2].pid, "-STOP");
     eventually("it is seen as unreachable", PATIENCE, || {

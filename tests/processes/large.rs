@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use redis::Commands;
 
-use crate::common::{Cluster, eventually};
+use crate::common::{Cluster, LONG_TIMEOUT, eventually};
 
 /// Regression test: all writes were started at once, so that each of them missed its deadline.
 #[test]
@@ -34,7 +34,7 @@ fn large_values_of_many_clients_are_all_written() {
 /// Regression test: after a restart, the port of the node's last start could be used, where nobody replies.
 #[test]
 fn large_values_have_a_connection_of_their_own_also_after_a_restart() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &[LONG_TIMEOUT]);
     let value = vec![b'a'; VALUE_BYTES];
     let are_open = |cluster: &Cluster| {
         let _: () = cluster.connect(0).set("large", &value).unwrap();

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use redis::{Commands, Connection, FromRedisValue, RedisResult};
 
-use crate::common::{Cluster, LONG_TIMEOUT, PATIENCE, eventually, signal};
+use crate::common::{Cluster, LOAD_TIMEOUT, LONG_TIMEOUT, PATIENCE, eventually, signal};
 
 pub(crate) const KEYSPACES: &str = "keyspace_conflict=cart:=siblings,views:=counter,tags:=set";
 
@@ -23,7 +23,7 @@ fn siblings(on: &mut Connection, key: &str) -> (String, Vec<String>) {
 
 #[test]
 fn siblings_stay_until_a_write_with_their_context_replaces_them() {
-    let cluster = Cluster::start(4, &[KEYSPACES, "siblings_max=3"]);
+    let cluster = Cluster::start(4, &[KEYSPACES, "siblings_max=3", LOAD_TIMEOUT]);
     let [a, b, c, d] = &mut [0, 1, 2, 3].map(|node| cluster.connect(node));
     run::<()>(a, "SET cart:1 milk").unwrap();
     let (milk, _) = siblings(b, "cart:1");

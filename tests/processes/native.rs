@@ -40,6 +40,7 @@ fn bytes(text: &'static str) -> Value {
 #[tokio::test]
 async fn it_shares_all_types_of_values_with_redis_clients() {
     let cluster = Cluster::start(4, &[KEYSPACES, "request_timeout=10s"]);
+    eventually("all nodes are ready", PATIENCE, || cluster.settled());
     let (cache, mut redis) = (connect(&cluster).await, cluster.connect(2));
     cache.set_for("name", "Ada", PATIENCE).await.unwrap();
     assert_eq!(
@@ -79,6 +80,7 @@ async fn it_shares_all_types_of_values_with_redis_clients() {
 #[tokio::test]
 async fn it_merges_siblings_and_refuses_bad_requests() {
     let cluster = Cluster::start(4, &[KEYSPACES, "request_timeout=10s"]);
+    eventually("all nodes are ready", PATIENCE, || cluster.settled());
     let (cache, mut redis) = (connect(&cluster).await, cluster.connect(2));
     assert_eq!(redis.hset("moved", "a", 1), Ok(1));
     for item in ["milk", "eggs"] {

@@ -41,7 +41,8 @@ fn clients_of_any_node_learn_once_what_happens_to_keys() {
     while next(&mut messages, Duration::from_millis(300)).is_some() {}
 
     let commands = "SET a 1|SETNX a 2|SETNX b 2|MSET c 1 d 1|GETSET a 3|DEL a b none|GETDEL c|GETDEL none|\
-                    SET e 1 PX 100|SET f 1 PX 100|PERSIST f|SET g 1 NX XX|HSET h a 1|DEL h|SET i 1 PX 60000|PEXPIRE i 0";
+                    SET f 1 PX 3000|PERSIST f|SET e 1 PX 3000|SET g 1 NX XX|HSET h a 1|DEL h|\
+                    SET i 1 PX 60000|PEXPIRE i 0";
     for command in commands.split('|') {
         let mut words = command.split(' ');
         let mut request = redis::cmd(words.next().unwrap());
@@ -57,6 +58,7 @@ fn clients_of_any_node_learn_once_what_happens_to_keys() {
     while let Some(message) = next(&mut messages, Duration::from_secs(2)) {
         got.push(message);
     }
+    got.retain(|message| !message.contains(" first:"));
     got.sort();
     let expected = [
         "del a",

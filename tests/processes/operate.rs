@@ -11,8 +11,8 @@ use std::time::Duration;
 use redis::Commands;
 
 use crate::common::{
-    Clients, Cluster, Mounted, PATIENCE, QUORATE, connect, eventually, faketime_library, http_get,
-    http_get_as, quorate, signal, skipped,
+    Clients, Cluster, LOAD_TIMEOUT, Mounted, PATIENCE, QUORATE, connect, eventually,
+    faketime_library, http_get, http_get_as, quorate, signal, skipped,
 };
 
 fn root(path: &str) -> String {
@@ -22,7 +22,7 @@ fn root(path: &str) -> String {
 
 #[test]
 fn nodes_are_restarted_in_turn_without_a_failed_request() {
-    let mut cluster = Cluster::start_for_load(3, &[]);
+    let mut cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
     for node in 0..3 {
         let others = (0..3).filter(|other| *other != node);
@@ -422,13 +422,13 @@ fn why_a_request_failed_can_be_found_out() {
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
     cluster.kill(2);
     let mut connection = cluster.connect(0);
-    let refused: redis::RedisResult<()> = connection.set("secret-key", "value");
-    assert!(refused.is_err());
-    let (text, _) = cluster.ask(0, &["slowlog", "--failed"]);
-    assert!(
-        text.contains("NOQUORUM 2 of 3") && text.contains("set"),
-        "{text}"
-    );
+    let mut text = String::new();
+    // On a busy machine the other home may be late too.
+    eventually("the failure is listed", PATIENCE, || {
+        assert!(connection.set::<_, _, ()>("secret-key", "value").is_err());
+        text = cluster.ask(0, &["slowlog", "--failed"]).0;
+        text.contains("NOQUORUM 2 of 3") && text.contains("set")
+    });
     assert!(
         !text.contains("secret-key"),
         "keys are shown on request only: {text}"

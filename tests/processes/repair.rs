@@ -128,7 +128,7 @@ fn each_was_repaired_once(before: [u64; 4], after: [u64; 4]) {
     if failed == 0 {
         assert_eq!(fixed, 2_000, "{since:?}");
     }
-    // If the first node needs more than six epochs, the others begin as well, and find some of the same differences.
+    // If the first node needs too many epochs, the others begin as well, and find some of the same differences.
     if failed == 0 && of_others == 0 {
         assert_eq!(differences, 2_000);
     }

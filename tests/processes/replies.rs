@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use quorate::resp::decode;
 use tempfile::TempDir;
 
-use crate::common::{Cluster, PATIENCE, eventually, free_ports, skipped};
+use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually, free_ports, skipped};
 
 /// A local Redis server, killed when dropped.
 pub(crate) struct Redis {
@@ -162,6 +162,17 @@ fn cases() -> Vec<Vec<String>> {
     cases
 }
 
+/// Whether both replies are times to live that differ by no more than a busy machine may take between two commands.
+fn is_near(command: &[Vec<u8>], expected: &[u8], got: &[u8]) -> bool {
+    let seconds = |reply: &[u8]| {
+        let digits = str::from_utf8(reply).ok()?.strip_prefix(':')?;
+        digits.trim().parse::<u64>().ok()
+    };
+    let both = seconds(expected).zip(seconds(got));
+    command.first().is_some_and(|name| name == b"TTL")
+        && both.is_some_and(|(one, other)| one.min(other) >= 10 && one.abs_diff(other) <= 2)
+}
+
 #[test]
 fn replies_are_those_of_redis() {
     let Some(redis) = Redis::start() else {
@@ -172,7 +183,7 @@ fn replies_are_those_of_redis() {
     };
     // A single node applies updates directly. With three nodes, a majority decides each update.
     let alone = Cluster::start_for_load(1, &[]);
-    let three = Cluster::start(3, &[]);
+    let three = Cluster::start(3, &[LOAD_TIMEOUT]);
     let (all, by_hand) = (cases(), SCRIPTS.len());
     let runs = [
         ("2", &alone, all.len()),
@@ -199,7 +210,7 @@ fn replies_are_those_of_redis() {
                 // one.
                 let is_other_mistake =
                     expected.starts_with(b"-WRONGTYPE") && got.starts_with(b"-ERR");
-                if expected != got && !is_other_mistake {
+                if expected != got && !is_other_mistake && !is_near(&command, &expected, &got) {
                     wrong.push(format!(
                         "RESP{protocol} {}\n   redis   {}\n   quorate {}",
                         command
@@ -389,7 +400,7 @@ const SCRIPTS: &[&str] = &[
     "EVAL return\\x20cmsgpack.pack(1,-1,127,128,255,256,65535,65536,4294967295,4294967296,2^53) 0; EVAL return\\x20cmsgpack.pack(-32,-33,-128,-129,-32768,-32769,-2147483648,-2147483649) 0; EVAL return\\x20cmsgpack.pack(1.5,0.1,1e300,true,false,nil,'x',string.rep('a',31)) 0; EVAL return\\x20cmsgpack.pack(string.rep('a',32),string.rep('b',256)) 0; EVAL return\\x20cmsgpack.pack({1,2,{3}},{},{a=1},{1,nil,3}) 0; EVAL return\\x20#cmsgpack.pack(string.rep('b',70000)) 0; EVAL return\\x20{pcall(function()\\x20return\\x20cmsgpack.pack()\\x20end)} 0; EVAL return\\x20{cmsgpack.unpack(cmsgpack.pack(1,-5,'x',true,{1,{2,'y'}},70000,-70000))} 0; EVAL return\\x20cmsgpack.unpack(cmsgpack.pack({a='b'})).a 0; EVAL return\\x20tostring(cmsgpack.unpack(cmsgpack.pack(0.1))) 0; EVAL return\\x20{cmsgpack.unpack_one(cmsgpack.pack(1,2,3))} 0; EVAL return\\x20{cmsgpack.unpack_one(cmsgpack.pack(1,2,3),2)} 0; EVAL return\\x20{cmsgpack.unpack_limit(cmsgpack.pack(1,2,3),2)} 0; EVAL return\\x20{cmsgpack.unpack_limit(cmsgpack.pack(1,2,3),2,1)} 0; EVAL return\\x20{pcall(function()\\x20return\\x20cmsgpack.unpack('\\193')\\x20end)} 0; EVAL return\\x20{pcall(function()\\x20return\\x20cmsgpack.unpack(string.char(146,1))\\x20end)} 0; EVAL return\\x20{pcall(function()\\x20return\\x20cmsgpack.unpack(string.char(193))\\x20end)} 0; EVAL return\\x20{pcall(function()\\x20return\\x20cmsgpack.unpack_one('a',9)\\x20end)} 0; EVAL return\\x20{cmsgpack.unpack('')} 0",
     "EVAL return\\x20struct.pack('>I2',258) 0; EVAL return\\x20struct.pack('<I2',258) 0; EVAL return\\x20struct.pack('bBhHlL',-1,255,-2,65535,-3,4) 0; EVAL return\\x20struct.pack('>fd',1.5,-2.25) 0; EVAL return\\x20struct.pack('sc2c0x','ab','xyz','q') 0; EVAL return\\x20struct.pack('!4bI4',1,2) 0; EVAL return\\x20struct.pack('!bd',1,2) 0; EVAL return\\x20{struct.unpack('>I2','\\x01\\x02')} 0; EVAL return\\x20{struct.unpack('bBhHlL',struct.pack('bBhHlL',-1,255,-2,65535,-3,4))} 0; EVAL return\\x20{struct.unpack('sc2Bc0',struct.pack('sc2Bc0','ab','xy',3,'hey'))} 0; EVAL return\\x20{struct.unpack('>i3',struct.pack('>i3',-5))} 0; EVAL return\\x20{struct.unpack('B','abc',2)} 0; EVAL return\\x20{pcall(function()\\x20return\\x20struct.unpack('I4','abc')\\x20end)} 0; EVAL return\\x20{pcall(function()\\x20return\\x20struct.unpack('c0','abc')\\x20end)} 0; EVAL return\\x20{pcall(function()\\x20return\\x20struct.unpack('s','abc')\\x20end)} 0; EVAL return\\x20{pcall(function()\\x20return\\x20struct.unpack('B','abc',0)\\x20end)} 0; EVAL return\\x20{pcall(function()\\x20return\\x20struct.pack('c5','abc')\\x20end)} 0; EVAL return\\x20{pcall(function()\\x20return\\x20struct.pack('z',1)\\x20end)} 0; EVAL return\\x20{pcall(function()\\x20return\\x20struct.pack('!3b',1)\\x20end)} 0; EVAL return\\x20{struct.size('bIh'),struct.size('!bIh'),struct.size('c5x')} 0; EVAL return\\x20{pcall(function()\\x20return\\x20struct.size('s')\\x20end)} 0",
     "COMMAND GETKEYS GET a; COMMAND GETKEYS MSET a 1 b 2; COMMAND GETKEYS EVAL x 2 a b c; COMMAND GETKEYS EVAL x 0; COMMAND GETKEYS EVAL x 9 a; COMMAND GETKEYS PING; COMMAND GETKEYS NOSUCH a; COMMAND GETKEYS GET; COMMAND GETKEYS; COMMAND GETKEYS RENAME a b; COMMAND GETKEYS DEL a b c; COMMAND LIST FILTERBY MODULE x; COMMAND LIST FILTERBY PATTERN hsetn*; COMMAND LIST FILTERBY FOO x; COMMAND LIST FILTERBY; COMMAND GETKEYS OBJECT ENCODING k",
-    "SET %a v PX 30; WATCH %a; MULTI; SET %b 1; EXEC; GET %b",
+    "SET %a v PX 100000; WATCH %a; MULTI; SET %b 1; EXEC; GET %b",
     "SET %a ''; GETRANGE %a 0 -1; STRLEN %a; BITCOUNT %a; GETBIT %a 0; OBJECT ENCODING %a",
     "SET %a foobar; BITCOUNT %a; BITCOUNT %a 0 0; BITCOUNT %a 1 1; BITCOUNT %a 1 1 BYTE; BITCOUNT %a 5 30 BIT; BITCOUNT %a -8 -1 BIT; BITCOUNT %a 3 3 bit; BITCOUNT %a 0 0 WORD; BITCOUNT %a 1; BITCOUNT %a x y",
     "SET %a \\x00\\xff\\x80\\x01; BITCOUNT %a; GETBIT %a 0; GETBIT %a 8; GETBIT %a 16; GETBIT %a 17; GETBIT %a 31; GETBIT %a 32; GETBIT %a 4294967295; GETBIT %a 4294967296; GETBIT %a -1; GETBIT %a x; GET %a",

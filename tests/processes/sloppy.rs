@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use redis::{Commands, RedisResult};
 
-use crate::common::{Cluster, PATIENCE, eventually, json, quorate, signal};
+use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually, json, quorate, signal};
 
 /// Five nodes, three copies, all of which must acknowledge a write.
 fn cluster() -> Cluster {
-    Cluster::start_for_load(5, &["n=3", "r=2", "w=3"])
+    Cluster::start_for_load(5, &["n=3", "r=2", "w=3", LOAD_TIMEOUT])
 }
 
 fn hints(cluster: &Cluster, node: usize) -> Option<u64> {

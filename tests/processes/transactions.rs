@@ -5,10 +5,10 @@ use std::thread;
 
 use redis::{Commands, ConnectionLike, RedisResult};
 
-use crate::common::{Cluster, LONG_TIMEOUT, PATIENCE, connect, eventually};
+use crate::common::{Cluster, LOAD_TIMEOUT, LONG_TIMEOUT, PATIENCE, connect, eventually};
 
 fn settled(nodes: u16) -> Cluster {
-    let cluster = Cluster::start(nodes, &[]);
+    let cluster = Cluster::start(nodes, &[LOAD_TIMEOUT]);
     eventually("the nodes are ready", PATIENCE, || cluster.settled());
     cluster
 }

@@ -5,7 +5,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::common::{Clients, Cluster, PATIENCE, QUORATE, eventually, quorate, signal, skipped};
+use crate::common::{
+    Clients, Cluster, LOAD_TIMEOUT, PATIENCE, QUORATE, eventually, quorate, signal, skipped,
+};
 
 fn issue(cluster: &Cluster, authority: &Path, node: usize) {
     let (authority, certs) = (authority.to_str().unwrap(), cluster.certs());
@@ -48,7 +50,7 @@ fn addresses(cluster: &Cluster, nodes: &[usize]) -> Vec<String> {
 
 #[test]
 fn certificates_and_authorities_change_without_a_failed_request() {
-    let cluster = Cluster::start_for_load(3, &[]);
+    let cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
     let clients = Clients::start(&addresses(&cluster, &[0, 1, 2]), 50);
     clients.go_on(2_000);
@@ -112,7 +114,7 @@ fn certificates_and_authorities_change_without_a_failed_request() {
 
 #[test]
 fn a_revoked_node_is_disconnected_and_unusable_files_change_nothing() {
-    let cluster = Cluster::start_for_load(3, &[]);
+    let cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
     let certs = cluster.certs();
     // Files that cannot be used change nothing, and are reported.

@@ -169,7 +169,8 @@ fn update(mut connection: redis::Connection, client: usize, stop: &AtomicBool) -
 /// A short pause of a process, machine or network must not cause failures.
 #[test]
 fn a_pause_of_half_a_second_fails_no_update_and_each_is_applied_once() {
-    let cluster = Cluster::start_for_load(3, &[]);
+    // With the usual timeout, half a second is left for each update. Other tests must not use that up.
+    let cluster = Cluster::start_for_all_load(3, &[]);
     // Updates need two complete homes. Until all are complete, a pause could leave only one.
     eventually("all homes are complete", PATIENCE, || cluster.settled());
     let stop = AtomicBool::new(false);
@@ -223,7 +224,8 @@ fn a_lock_has_one_holder_while_nodes_are_killed() {
         );
     };
     let mut cluster = Cluster::start(3, &[]);
-    let mut args = vec!["20".to_owned()];
+    let until_removed = tempfile::NamedTempFile::new().unwrap();
+    let mut args = vec![until_removed.path().display().to_string()];
     args.extend(cluster.nodes.iter().map(|node| node.resp.clone()));
     let running = clients::start(&python, "lock.py", &args);
     for node in [0, 2] {
@@ -243,6 +245,7 @@ fn a_lock_has_one_holder_while_nodes_are_killed() {
         cluster.restart(node);
         eventually("all nodes are back", PATIENCE, || cluster.settled());
     }
+    drop(until_removed);
     let output = running.wait_with_output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
     println!("{text}");

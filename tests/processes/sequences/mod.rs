@@ -15,7 +15,7 @@ use proptest::test_runner::{Config, RngAlgorithm, TestCaseError, TestError, Test
 
 use self::alike::{Outcome, reply_length};
 use self::grammar::{Step, Words};
-use crate::common::{Cluster, PATIENCE, eventually, skipped};
+use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually, skipped};
 use crate::replies::Redis;
 
 struct Connection {
@@ -253,7 +253,10 @@ fn random_sequences_of_commands_are_answered_as_by_redis() {
     let seed = variable("QUORATE_SEQUENCES_SEED").unwrap_or(SEED);
     println!("QUORATE_SEQUENCES_SEED={seed}");
     // A single node applies updates directly. With three nodes, a majority decides each update.
-    let clusters = [Cluster::start_for_load(1, &[]), Cluster::start(3, &[])];
+    let clusters = [
+        Cluster::start_for_load(1, &[]),
+        Cluster::start(3, &[LOAD_TIMEOUT]),
+    ];
     for cluster in &clusters {
         eventually("all nodes are complete", PATIENCE, || cluster.settled());
     }
