@@ -18,7 +18,7 @@ impl ReadOp {
         if self.outcome.is_some()
             || !is_backed
             || self.replicas.iter().any(Replica::is_fetched_from)
-            || (others < self.plan.need && !self.is_contended)
+            || others < self.plan.need
         {
             return false;
         }
@@ -35,7 +35,8 @@ impl ReadOp {
 
     /// Whether an update has prevented a repair, and only late homes could make up for that.
     pub(super) fn is_left_to_update(&self) -> bool {
-        let may_help = |r: &Replica| r.is_waited_for() || r.is_being_repaired();
+        let may_help =
+            |r: &Replica| r.is_waited_for() || r.is_being_repaired() || r.is_fetched_from();
         self.is_contended && self.outcome.is_none() && !self.replicas.iter().any(may_help)
     }
 }

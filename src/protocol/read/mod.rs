@@ -485,6 +485,8 @@ impl ReadOp {
             }
             if self.set_late_holders_aside() {
                 self.advance(actions);
+            } else if self.is_left_to_update() {
+                self.fail(actions);
             }
             return;
         }
