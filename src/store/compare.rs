@@ -48,7 +48,7 @@ impl Store {
     }
 
     /// Advances a group's digests to an epoch that has ended, and frees the records that have expired
-    /// at `now`.
+    /// a moment before `now`.
     pub fn roll(&self, number: u16, epoch: Epoch, now: Millis) -> Rolled {
         self.epoch.store(epoch.0, Ordering::Relaxed);
         let mut rolled = Rolled::default();
@@ -66,7 +66,8 @@ impl Store {
         group.promises.expire(now);
         // Freeing is not urgent: groups take turns, so that not all are scanned at once.
         let is_turn = (epoch.0 + u64::from(number)).is_multiple_of(FREE_EPOCHS);
-        let has_to_free = is_turn && group.due.free.is_some_and(|due| due <= now);
+        let expired_by = Millis(now.0.saturating_sub(EXPIRED_KEPT_MS));
+        let has_to_free = is_turn && group.due.free.is_some_and(|due| due <= expired_by);
         let has_to_leave_out = group.due.leave_out.is_some_and(|due| due <= epoch.end());
         if !has_to_free && !has_to_leave_out {
             return rolled;
@@ -105,7 +106,7 @@ impl Store {
                 rolled.freed += 1;
                 return true;
             }
-            if !record.covers && record.is_expired(now) && !share.is_counted(epoch) {
+            if !record.covers && record.is_expired(expired_by) && !share.is_counted(epoch) {
                 self.count(&mut group.total, Held::of(packed), Held::default());
                 group.promises.forget(record.stamp().newest());
                 if let Some(evictions) = &mut group.evictions {
@@ -446,3 +447,5 @@ impl Store {
 
 /// Expired records are freed after at most this many epochs, twelve seconds. They are never returned.
 const FREE_EPOCHS: u64 = 3;
+/// That time begins so long after the expiry: keyspace notifications are sent only for records that are still there.
+const EXPIRED_KEPT_MS: u64 = 1_500;

@@ -100,8 +100,10 @@ fn an_expired_record_is_never_returned_and_freed_by_the_sweep() {
     put(&store, b"k", &value(5, Some(2_000), "a"));
     assert!(held(&store, b"k", 1_999).is_some());
     assert_eq!(held(&store, b"k", 2_000), None);
-    assert_eq!(store.roll(0, Epoch(0), Millis(1_999)).freed, 0);
-    assert_eq!(store.roll(0, Epoch(0), Millis(2_000)).freed, 1);
+    assert_eq!(store.roll(0, Epoch(0), Millis(3_499)).freed, 0);
+    // Regression test: a sweep right after the expiry left nothing to send a notification about.
+    assert_eq!(store.expired(0, Millis(1_900), Millis(2_400)).len(), 1);
+    assert_eq!(store.roll(0, Epoch(0), Millis(3_500)).freed, 1);
     assert_eq!((store.keys(), store.bytes()), (0, 0));
     // It expired so soon after the write that digests never counted it.
     assert_eq!(store.digest(k.partition), Digest::default());
@@ -263,7 +265,7 @@ fn records_that_expire_soon_are_not_counted() {
         assert!(store.states(k.partition, Epoch(25)).is_empty());
     }
     // One frees expired records by a clock that is ahead.
-    assert_eq!(one.roll(0, Epoch(27), Millis(ends)).freed, 1);
+    assert_eq!(one.roll(0, Epoch(27), Millis(ends + 1_500)).freed, 1);
     assert_eq!(roll(&other, 27).freed, 0);
     assert_eq!(one.digest(k.partition), other.digest(k.partition));
     assert_eq!((one.keys(), other.keys()), (0, 1));
