@@ -4,12 +4,16 @@
 //! write may be the reason. If they differ in two epochs in succession, the partition is reconciled by
 //! the node with the lower name. If several homes agree with each other, only the lowest of them
 //! reconciles with the one that differs: not every pair has to.
+//!
+//! In a busy ring, writes and evictions overtake each other at the end of every epoch, so a few partitions differ by
+//! chance, and now and then the same one twice. But then it differs by other records. So a difference that changes
+//! must last for two more epochs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::digest::DigestSet;
-use crate::model::{Epoch, NodeTag, PartitionId};
+use crate::model::{Digest, Epoch, NodeTag, PartitionId};
 use crate::ring::View;
 
 /// What one node knows about agreement with its peers.
@@ -47,12 +51,29 @@ struct Peer {
 /// A partition whose digest differs from a peer's.
 #[derive(Debug, Clone, Copy, Default)]
 struct Differing {
-    /// Epochs in succession in which it did, since the last session.
+    /// Epochs in succession in which it did, since the last session, without those that are excused.
     rounds: u32,
     /// The same, since the digests last agreed.
     rounds_in_all: u32,
     /// Digests of epochs before this one do not show the effect of the last session.
     not_before: Epoch,
+    /// This node's digest minus the peer's, when they were last compared.
+    difference: Digest,
+    /// Epochs that are not among `rounds`, because the difference was another one than before.
+    excused: u32,
+}
+
+impl Differing {
+    fn count(&mut self, difference: Digest) {
+        let has_changed = self.rounds > 0 && difference != self.difference;
+        if has_changed && self.excused < EXCUSED_MAX {
+            self.excused += 1;
+        } else {
+            self.rounds += 1;
+        }
+        self.rounds_in_all += 1;
+        self.difference = difference;
+    }
 }
 
 /// The state of agreement with a peer.
@@ -145,8 +166,7 @@ impl Agreement {
                 if digest != other {
                     let differing = peer.differing.entry(partition).or_default();
                     if ours.epoch >= differing.not_before {
-                        differing.rounds += 1;
-                        differing.rounds_in_all += 1;
+                        differing.count(digest.minus(*other));
                     }
                 } else if let Some(ended) = peer.differing.remove(&partition) {
                     self.agreements += 1;
@@ -209,7 +229,7 @@ impl Agreement {
     pub fn on_session_end(&mut self, peer: NodeTag, partition: PartitionId, epoch: Epoch) {
         let peer = self.peers.get_mut(&peer);
         if let Some(differing) = peer.and_then(|peer| peer.differing.get_mut(&partition)) {
-            differing.rounds = 0;
+            (differing.rounds, differing.excused) = (0, 0);
             differing.not_before = epoch;
         }
     }
@@ -322,15 +342,17 @@ impl Agreement {
 const KEPT: usize = 4;
 /// A difference in a single epoch may be a late write.
 const ROUNDS_MIN: u32 = 2;
+/// With 20 of 4,096 partitions that differ by chance, one does so in four epochs in succession once in weeks.
+const EXCUSED_MAX: u32 = 2;
 /// Fifteen epochs, a minute: longer than the time for which digests leave out what expires soon.
 const STEADY: u64 = 15;
-/// After this many epochs, any node that sees the difference reconciles it.
+/// After this many epochs, and those that are excused, any node that sees the difference reconciles it.
 const ROUNDS_PATIENCE: u32 = 6;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{Digest, NodeId};
+    use crate::model::NodeId;
     use crate::ring::{Member, Partitions, RingParams};
 
     const P: PartitionId = PartitionId(0);
@@ -427,6 +449,21 @@ mod tests {
         agreement.compare(tag("a"), &all);
         assert!(partners(&agreement, "a", &all).is_empty());
         assert_eq!((agreement.agreements, agreement.agreement_rounds), (1, 4));
+    }
+
+    #[test]
+    fn a_difference_that_changes_must_last_longer() {
+        for held in [&[2, 2][..], &[2, 3, 3], &[2, 3, 4, 5]] {
+            let mut agreement = Agreement::default();
+            for (epoch, held) in (1..).zip(held) {
+                assert!(partners(&agreement, "a", &view(&[])).is_empty());
+                // Both take the same writes.
+                agreement.on_own(&digest_set(epoch, 100 * epoch));
+                agreement.on_peer(tag("b"), &digest_set(epoch, 100 * epoch + held));
+                agreement.compare(tag("a"), &view(&[]));
+            }
+            assert_eq!(partners(&agreement, "a", &view(&[])), [tag("b")]);
+        }
     }
 
     #[test]

@@ -397,7 +397,7 @@ fn name(key: usize) -> String {
 const KEYS: usize = 32;
 const TTL: Duration = Duration::from_secs(4);
 const ATTEMPTS: usize = 50;
-/// Two digest epochs, a repair session and one more epoch take half a minute.
+/// Up to four digest epochs, a repair session and one more epoch take less than 40 seconds.
 const AGREEMENT_MAX: Duration = Duration::from_secs(60);
 /// Homes must agree for a minute before they purge.
 const PURGE_MAX: Duration = Duration::from_secs(90);

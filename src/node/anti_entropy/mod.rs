@@ -2,9 +2,9 @@
 //!
 //! Every `digest_interval` a node publishes, through gossip, the digests of the partitions that it is a
 //! home node of, as of the end of a digest epoch ([`Epoch`]). If the digests of two homes differ in two
-//! successive epochs, one of them compares the partition with the other by rateless set reconciliation.
-//! Only the records that one of them lacks or holds in an older state are transferred. They are subject to
-//! the same rules as any write.
+//! successive epochs (up to four if the difference changes), one of them compares the partition with the other by
+//! rateless set reconciliation. Only the records that one of them lacks or holds in an older state are transferred.
+//! They are subject to the same rules as any write.
 //!
 //! # What gossip carries
 //!
