@@ -114,12 +114,15 @@ def limit_in_cgroup(group, pid, limit):
 
 
 def bound(args):
-    writes = f"{NEW_KEYS} --value-size {args.value_size} --pipeline {16 if args.value_size < 1024 else 4}"
+    keys = int(args.times * 256 * MIB) // (16 + args.value_size)
+    writes = f"--ratio 0:1 --keys {keys} --warmup 0s --value-size {args.value_size}"
+    writes += f" --pipeline {16 if args.value_size < 1024 else 4}"
     with cluster(args, 3, 256) as nodes:
         result = nodes.load(f"{writes} --duration {args.seconds}s").result()
         written = result["set"]["count"] * (16 + args.value_size)
         share = sum(nodes.metric("eviction_sent_bytes_total")) / written
-        print(f"{written // MIB} MiB written, {result['goodput']:.0f}/s, {result['failed']} failed")
+        print(f"{written // MIB} MiB written, {result['goodput']:.0f}/s, longest {result['longest_us']} us")
+        print(f"{result['failed']} failed {result['errors'] or ''}")
         print(f"peak {nodes.resident('VmHWM')} MiB of 256; messages about evictions {share:.2%} of what was written")
         time.sleep(10)
         print("10 s later:", nodes.repairs())
@@ -350,6 +353,7 @@ def main():
         parsers[run] = commands.add_parser(run.__name__.replace("_", "-"))
         parsers[run].set_defaults(run=run)
     parsers[bound].add_argument("--value-size", type=int, default=100)
+    parsers[bound].add_argument("--times", type=float, default=3, help="all keys together have so many times the limit")
     parsers[hit_ratio].add_argument("trace", help="one key per line; may be compressed with zstd")
     parsers[hit_ratio].add_argument("--copies", type=int, default=1)
     parsers[hit_ratio].add_argument("--requests", type=int, help="use only the first so many of the trace")

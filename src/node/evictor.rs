@@ -2,8 +2,9 @@
 //!
 //! Any home may decide an eviction, usually the one with the least room. It sends the keys to the other homes, which
 //! drop the same versions. While records are mostly written, it simply evicts the oldest: then it sends the few keys
-//! that stay, and a check of what is dropped. So all homes of a key hold the same records, and their digests stay
-//! equal: an eviction counts from the digest epoch in which it was decided, whenever the message arrives.
+//! that stay, and a check of what is dropped. If many stay, it sends a [`KeyFilter`]. Only a home that holds other records
+//! gets the whole list. So all homes of a key hold the same records, and their digests stay equal: an eviction counts
+//! from the digest epoch in which it was decided, whenever the message arrives.
 //!
 //! No home is appointed to decide: the one that runs out of memory first cannot wait for another. Two decisions about one
 //! key are harmless, as each names a version.
@@ -19,19 +20,21 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::sleep;
+use tracing::debug;
 
 use super::call::call;
 use super::pubsub::{Channels, KeyEvent};
 use super::replica::{Evicted, Replica};
 use crate::env::{Clock, Env};
-use crate::model::{Epoch, NodeTag, Version};
+use crate::model::{Epoch, NodeTag, PartitionId, Version};
 use crate::net::{CallError, Lane, Operations, Response, Transport};
 use crate::ring::View;
-use crate::store::EvictionCheck;
-use crate::wire::{Answer, Operation, WireEviction, to_wire};
+use crate::store::{EvictedRecords, EvictionCheck, KeyFilter};
+use crate::wire::{Answer, FILTERS_SINCE, Operation, WireEviction, to_wire};
 
 /// The task that evicts records of one node.
 #[derive(Debug)]
@@ -95,41 +98,33 @@ impl Evictor {
     /// Sends an eviction to the other homes of the records.
     fn send(&self, evicted: &Evicted, permits: &Permits) {
         let view = Arc::clone(&self.view.borrow());
-        let mut of_homes: BTreeMap<NodeTag, Keys> = BTreeMap::new();
-        let others = |partition| {
-            let homes = view.writers(partition).iter().copied();
-            homes.filter(|&home| home != self.self_tag)
-        };
+        let mut of_homes: BTreeMap<NodeTag, EvictionCheck> = BTreeMap::new();
         for &(partition, key) in &evicted.records.keys {
-            for home in others(partition) {
-                let keys = of_homes.entry(home).or_default();
-                keys.evicted.extend(key.to_le_bytes());
-                keys.check.add(partition, key);
+            let homes = view.writers(partition).iter();
+            for &home in homes.filter(|&&home| home != self.self_tag) {
+                of_homes.entry(home).or_default().add(partition, key);
             }
         }
-        for &(partition, key) in evicted.records.rest.iter().flatten() {
-            for home in others(partition) {
-                if let Some(keys) = of_homes.get_mut(&home) {
-                    keys.rest.extend(key.to_le_bytes());
-                }
-            }
-        }
+        let may_filter = self.replica.oldest_peer() >= FILTERS_SINCE;
+        // Homes of the same partitions get the same message.
+        let mut encoded: BTreeMap<u16, Keys> = BTreeMap::new();
         let message = Message {
             group: evicted.group,
             epoch: evicted.epoch,
             up_to: evicted.records.up_to,
-            has_rest: evicted.records.rest.is_some(),
             clock: Arc::clone(&self.env.clock),
             replica: Arc::clone(&self.replica),
             transport: Arc::clone(&self.transport),
             retrying: Arc::clone(&permits.retrying),
         };
-        for (home, keys) in of_homes {
+        for (home, check) in of_homes {
             // Without a permit, anti-entropy finds the difference.
             let Ok(permit) = Arc::clone(&permits.sending).try_acquire_owned() else {
                 return;
             };
-            let message = message.clone();
+            let keys = encoded.entry(check.partitions);
+            let keys = keys.or_insert_with(|| Keys::new(&evicted.records, check, may_filter));
+            let (message, keys) = (message.clone(), keys.clone());
             self.env.tasks.spawn(async move {
                 message.deliver(home, keys).await;
                 drop(permit);
@@ -146,12 +141,49 @@ struct Permits {
 }
 
 /// The keys of an eviction that concern one home.
-#[derive(Debug, Default)]
+#[derive(Debug, Clone)]
 struct Keys {
-    evicted: Vec<u8>,
-    /// The older keys that stay.
-    rest: Vec<u8>,
+    evicted: Bytes,
+    /// What is sent first, if it is shorter.
+    short: Option<Short>,
     check: EvictionCheck,
+}
+
+/// What only a home that holds the same records understands.
+#[derive(Debug, Clone)]
+enum Short {
+    /// The older keys that stay.
+    Rest(Bytes),
+    /// A [`KeyFilter`].
+    Filter(Bytes),
+}
+
+impl Keys {
+    fn new(records: &EvictedRecords, check: EvictionCheck, may_filter: bool) -> Self {
+        let of_home = |keys: &[(PartitionId, u32)]| -> Vec<u32> {
+            let covered = keys
+                .iter()
+                .filter(|(partition, _)| check.covers(*partition));
+            covered.map(|(_, key)| *key).collect()
+        };
+        let list = |keys: &[u32]| keys.iter().flat_map(|key| key.to_le_bytes()).collect();
+        let evicted = of_home(&records.keys);
+        let short = records.rest.as_deref().map(of_home).and_then(|rest| {
+            let list_bytes = size_of::<u32>() * evicted.len().min(rest.len());
+            let staying = [&rest[..], &of_home(&records.newest)].concat();
+            let is_shorter = KeyFilter::bytes_for(evicted.len() + staying.len()) < list_bytes;
+            let filter = (may_filter && is_shorter).then(|| KeyFilter::encode(&evicted, &staying));
+            match filter.flatten() {
+                Some(filter) => Some(Short::Filter(filter.into())),
+                None => (rest.len() < evicted.len() / 2).then(|| Short::Rest(list(&rest))),
+            }
+        });
+        Self {
+            evicted: list(&evicted),
+            short,
+            check,
+        }
+    }
 }
 
 /// An eviction on its way to the other homes.
@@ -160,7 +192,6 @@ struct Message {
     group: u16,
     epoch: Epoch,
     up_to: Version,
-    has_rest: bool,
     clock: Arc<dyn Clock>,
     replica: Arc<Replica>,
     transport: Arc<dyn Transport>,
@@ -180,12 +211,20 @@ enum Sent {
 }
 
 impl Message {
-    /// Sends the keys that stay, if they are known, and otherwise those that were evicted. If that fails, the latter are
+    /// Sends the short form, if there is one, and otherwise the keys that were evicted. If that fails, the latter are
     /// sent a few more times: it is harmless if they arrive twice, and much cheaper than a repair.
     async fn deliver(self, home: NodeTag, keys: Keys) {
-        let mut sent = self.send(home, &keys, self.has_rest).await;
-        if sent == Sent::Differs && self.has_rest {
-            sent = self.send(home, &keys, false).await;
+        let mut sent = self.send(home, &keys, keys.short.as_ref()).await;
+        if sent != Sent::Done {
+            debug!(
+                group = self.group,
+                ?home,
+                ?sent,
+                "an eviction needs a list of its keys"
+            );
+        }
+        if sent == Sent::Differs && keys.short.is_some() {
+            sent = self.send(home, &keys, None).await;
         }
         if sent != Sent::Failed {
             return;
@@ -196,21 +235,29 @@ impl Message {
         };
         for _ in 0..RETRIES_MAX {
             sleep(RETRY_PAUSE).await;
-            if self.send(home, &keys, false).await != Sent::Failed {
+            if self.send(home, &keys, None).await != Sent::Failed {
                 return;
             }
         }
     }
 
-    async fn send(&self, home: NodeTag, keys: &Keys, is_rest: bool) -> Sent {
+    async fn send(&self, home: NodeTag, keys: &Keys, short: Option<&Short>) -> Sent {
+        // An older node may have connected since.
+        let may_filter = self.replica.oldest_peer() >= FILTERS_SINCE;
+        let short = short.filter(|short| may_filter || matches!(short, Short::Rest(_)));
+        let bytes = match short {
+            Some(Short::Rest(bytes) | Short::Filter(bytes)) => bytes,
+            None => &keys.evicted,
+        };
         let (now, check) = (self.clock.now(), keys.check);
         let operation = Operation::Evict(WireEviction {
             group: self.group,
             epoch: self.epoch,
             up_to: to_wire(self.up_to),
             memory: self.replica.memory().bytes().unwrap_or(0),
-            keys: ByteSlice::new(if is_rest { &keys.rest } else { &keys.evicted }),
-            all_but: is_rest.then_some((check.partitions, check.count, check.sum)),
+            keys: ByteSlice::new(bytes),
+            all_but: short.map(|_| (check.partitions, check.count, check.sum)),
+            is_filter: matches!(short, Some(Short::Filter(_))),
         });
         let mut operations = Operations::new(self.replica.frame_context(now.wall));
         operations.push(&operation);

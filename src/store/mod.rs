@@ -49,7 +49,9 @@ pub use compare::{Rolled, Scrubbed, States};
 use digests::{Digests, GROUP, Share};
 use due::Due;
 use evict::{Estimate, EvictionStats, Evictions, Exempt, Followed};
-pub use evict::{EvictedRecords, Eviction, EvictionCheck, EvictionReport, Exemption, HitEstimate};
+pub use evict::{
+    EvictedRecords, Eviction, EvictionCheck, EvictionReport, Exemption, HitEstimate, KeyFilter,
+};
 pub use expiry::ExpiryChange;
 use flush::HeldFlushes;
 use held::Held;

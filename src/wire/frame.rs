@@ -432,6 +432,7 @@ mod tests {
                 memory: 2,
                 keys: key,
                 all_but: Some((3, 4, 5)),
+                is_filter: false,
             }),
         ];
         let answers = [

@@ -56,6 +56,9 @@ pub const USAGE_SINCE: u32 = 12;
 /// The first version whose nodes know [`Answer::SealedPage`].
 pub const SEALED_SINCE: u32 = 12;
 
+/// The first version whose nodes know [`WireEviction::is_filter`].
+pub const FILTERS_SINCE: u32 = 12;
+
 /// The first version whose programs name their versions in the handshake of a connection.
 pub const NEGOTIATED_SINCE: u32 = 12;
 
@@ -301,12 +304,15 @@ pub struct WireEviction<'a> {
     /// The memory limit of the sender in bytes. A home that may use much more memory keeps the records. 0: the
     /// records are dropped in any case.
     pub memory: u64,
-    /// The keys, four bytes each (little endian).
+    /// The keys, four bytes each (little endian), or a filter.
     #[serde(borrow)]
     pub keys: &'a Bytes,
     /// `Some`: these keys stay, and all others of some partitions are dropped. A bit for each partition of the group, the
     /// number of records that are dropped, and the sum of their keys.
     pub all_but: Option<(u16, u32, u64)>,
+    /// With `all_but`: `keys` is no list, but a filter (`store::KeyFilter`). Since [`FILTERS_SINCE`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_filter: bool,
 }
 
 /// The state that results from updates.

@@ -133,6 +133,7 @@ impl AntiEntropy {
             memory: 0,
             keys: ByteSlice::new(&key),
             all_but: None,
+            is_filter: false,
         });
         for &home in of.homes.iter().filter(|&&home| home != self.parts.self_tag) {
             to.push(self, home, &drop, number);

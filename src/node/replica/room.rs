@@ -359,7 +359,28 @@ impl Replica {
             // The home with the least room may take all turns. The others are just as short of memory.
             self.store.note_evicted_age(eviction.up_to, wall);
         }
+        let listed = eviction.keys.len() as u64;
+        let count = eviction.all_but.map_or(listed, |check| check.count.into());
+        // With less than half a turn, the other home has few partitions of this node.
+        let is_turn = count * u64::from(self.store.groups()) * 8 >= self.store.keys();
+        if memory > 0 && is_turn && count >= SHORT_LIST {
+            self.keep_away_from(eviction.group, wall);
+        }
         dropped.map_or(Followed::Differs, Followed::Dropped)
+    }
+
+    /// Skips some groups if another home has just had its turn close to the next one here. Homes that evict the same
+    /// records at once must list the keys. They would go on like that, because neither frees memory for the other.
+    fn keep_away_from(&self, group: u16, wall: Millis) {
+        let groups = self.store.groups().max(1);
+        let ahead = self.room.next.load(Ordering::Relaxed).wrapping_sub(group) % groups;
+        let near = groups / 8;
+        if ahead.min(groups - ahead) < near {
+            // The other home may skip too, at another time. Fibonacci hashing makes it land somewhere else.
+            let [.., random] = wall.0.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_le_bytes();
+            let skipped = 2 * near + u16::from(random) % (4 * near);
+            self.room.next.fetch_add(skipped, Ordering::Relaxed);
+        }
     }
 
     /// Whether records may grow by this many bytes. Evicts others if necessary.
@@ -603,6 +624,8 @@ impl Replica {
 
 /// So many records are examined in a few milliseconds.
 const SEARCH_COST_MAX: usize = 32 * 1024;
+/// Fewer keys cost little to list. And where victims are so rare, a search must not skip any group.
+const SHORT_LIST: u64 = 16;
 /// A turn in an empty group takes about as long as to examine so many.
 const TURN_COST: usize = 4;
 /// A record has at least 16 bytes, a turn evicts a quarter of what it examines, and half of that is credit.
@@ -629,22 +652,49 @@ mod tests {
     use crate::ring::Partitions;
     use crate::store::{Limits, Store};
 
-    #[test]
-    fn a_write_finds_its_victim_among_many_empty_groups() {
-        let (hasher, partitions) = (KeyHasher::new("test"), Partitions::new(4_096).unwrap());
+    /// With a limit of one megabyte.
+    fn replica(hasher: KeyHasher, partitions: Partitions) -> Replica {
         let limits = Limits {
             partitions: partitions.count(),
             tombstone_age: Duration::from_secs(3_600),
         };
         let memory = Arc::new(MemoryLimit::new(Some(1_000_000)));
         memory.set_policy(EvictionPolicy::All);
-        let replica = Replica::new(
+        Replica::new(
             Arc::new(Store::new(hasher, limits)),
             Arc::new(Hlc::new(Duration::from_secs(10))),
             1_000_000,
             memory,
             SyncState::complete(partitions),
-        );
+        )
+    }
+
+    #[test]
+    fn homes_that_have_their_turns_in_the_same_group_move_apart() {
+        let next_after = |group, wall| {
+            let replica = replica(KeyHasher::new("test"), Partitions::new(4_096).unwrap());
+            let eviction = Eviction {
+                group,
+                epoch: Epoch(0),
+                up_to: Version::default(),
+                keys: &[1; 16],
+                all_but: None,
+                filter: None,
+            };
+            replica.follow_eviction(&eviction, 1_000_000, Millis(wall));
+            replica.room.next.load(Ordering::Relaxed)
+        };
+        assert_eq!([32, 128, 224].map(|far| next_after(far, 1)), [0; 3]);
+        for near in [0, 31, 225] {
+            let (one, other) = (next_after(near, 1), next_after(near, 2));
+            assert!((64..192).contains(&one) && (64..192).contains(&other) && one != other);
+        }
+    }
+
+    #[test]
+    fn a_write_finds_its_victim_among_many_empty_groups() {
+        let (hasher, partitions) = (KeyHasher::new("test"), Partitions::new(4_096).unwrap());
+        let replica = replica(hasher, partitions);
         let value = vec![b'v'; 100_000];
         for number in 1..100_u64 {
             let (bytes, version) = (

@@ -18,7 +18,7 @@ use crate::node::handoff::{Handoff, HintReply, MissedRef, NewHint};
 use crate::protocol::{MissedExpiry, RingProgress};
 use crate::ring::{MemberState, Partitions, View};
 use crate::store::{
-    Accepted, Eviction, EvictionCheck, ExpiryChange, Promised, PromisedRecord, Proposal,
+    Accepted, Eviction, EvictionCheck, ExpiryChange, KeyFilter, Promised, PromisedRecord, Proposal,
 };
 use crate::wire::{
     Answer, Operation, Refusal, StateWanted, WireEviction, WireProposal, from_wire, to_wire,
@@ -371,7 +371,12 @@ impl ReplicaService {
     /// Drops the records that another home has evicted.
     #[must_use]
     pub fn evict(&self, eviction: &WireEviction<'_>) -> Answer<'static> {
-        let (keys, _rest) = eviction.keys.as_chunks();
+        let filter = eviction.is_filter.then(|| KeyFilter::decode(eviction.keys));
+        let (keys, _rest) = match filter {
+            None => eviction.keys.as_chunks(),
+            Some(Some(_)) => Default::default(),
+            Some(None) => return Answer::Differs,
+        };
         let keys: Vec<u32> = keys.iter().map(|key| u32::from_le_bytes(*key)).collect();
         let followed = Eviction {
             group: eviction.group,
@@ -385,6 +390,7 @@ impl ReplicaService {
                     count,
                     sum,
                 }),
+            filter: filter.flatten(),
         };
         match self
             .replica

@@ -74,15 +74,19 @@
 
 mod estimate;
 mod exempt;
+mod filter;
+mod follow;
 mod victims;
 
+use std::cmp::Reverse;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use self::victims::{Victims, WINDOW, choose, promote};
+use self::victims::choose;
 use super::cache_line::fetch;
 use super::digests::GROUP;
 use super::slab::{Arrival, Slot};
@@ -95,41 +99,8 @@ pub use estimate::HitEstimate;
 pub(super) use estimate::{Estimate, FACTORS, Followed};
 pub(super) use exempt::Exempt;
 pub use exempt::Exemption;
-
-/// An eviction that another home of the same partitions has decided.
-#[derive(Debug, Clone, Copy)]
-pub struct Eviction<'a> {
-    /// The group of the partitions.
-    pub group: u16,
-    /// When it was decided: from this digest epoch on, digests leave the records out.
-    pub epoch: Epoch,
-    /// Newer records of the same keys stay.
-    pub up_to: Version,
-    /// The keys: see [`EvictedRecords::keys`].
-    pub keys: &'a [u32],
-    /// `Some`: the keys are those that stay, and all others are dropped.
-    pub all_but: Option<EvictionCheck>,
-}
-
-/// Which records an [`Eviction`] drops that lists only those that stay.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct EvictionCheck {
-    /// Only records of these partitions: a bit for each of the group.
-    pub partitions: u16,
-    /// How many records are dropped. If the first so many that are found here are others, nothing is dropped.
-    pub count: u32,
-    /// The sum of their keys.
-    pub sum: u64,
-}
-
-impl EvictionCheck {
-    /// Adds a record that is dropped.
-    pub fn add(&mut self, partition: PartitionId, key: u32) {
-        self.partitions |= 1 << place_in_group(partition);
-        self.count += 1;
-        self.sum = self.sum.wrapping_add(u64::from(key));
-    }
-}
+pub use filter::KeyFilter;
+pub use follow::{Eviction, EvictionCheck};
 
 /// The records that were evicted from a group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -142,8 +113,10 @@ pub struct EvictedRecords {
     pub bytes: u64,
     /// How many records were examined to choose them: the cost of the turn.
     pub examined: usize,
-    /// The keys of the group that stay, although they are not newer. `None`: they are many, or not known.
+    /// The keys of the group that stay, although they are not newer. `None`: the group is too large to look at all of them.
     pub rest: Option<Vec<(PartitionId, u32)>>,
+    /// If many stay: also the keys that were written last. Another home may still hold an older record of them.
+    pub newest: Vec<(PartitionId, u32)>,
     /// The whole keys, if somebody wants to know them: see [`Store::set_names_wanted`].
     pub names: Vec<Bytes>,
 }
@@ -156,6 +129,7 @@ struct Leaving {
     hash: u64,
     /// It leaves a ghost.
     is_small: bool,
+    is_expired: bool,
 }
 
 impl Leaving {
@@ -165,6 +139,7 @@ impl Leaving {
             bucket,
             hash,
             is_small,
+            is_expired: false,
         }
     }
 }
@@ -346,36 +321,45 @@ impl Store {
         let victims = choose(group, now, &turn_of);
         let evictions = group.evictions.get_or_insert_default();
         evictions.size_ghosts(group.table.len());
-        let victims_expired = victims.expired.len();
-        let rest = self.rest_of(group, &victims);
-        let name = |bucket: &usize| {
-            let slot = group.table.get_bucket(*bucket)?;
+        let mut leaving = Vec::new();
+        let kinds = [
+            (&victims.small, false),
+            (&victims.main, false),
+            (&victims.expired, true),
+        ];
+        for (buckets, is_expired) in kinds {
+            let found = buckets
+                .iter()
+                .filter_map(|bucket| self.leaving(group, *bucket));
+            leaving.extend(found.map(|one| Leaving { is_expired, ..one }));
+        }
+        self.treat_twins_alike(group, &mut leaving, &turn_of);
+        let name = |one: &Leaving| {
+            let slot = group
+                .table
+                .get_bucket(one.bucket)
+                .filter(|_| !one.is_expired)?;
             Some(Bytes::copy_from_slice(group.slab.get(slot.place()).key()))
         };
         let names = match self.evictions.are_names_wanted.load(Ordering::Relaxed) {
-            true => victims
-                .small
-                .iter()
-                .chain(&victims.main)
-                .filter_map(name)
-                .collect(),
+            true => leaving.iter().filter_map(name).collect(),
             false => Vec::new(),
         };
-        let buckets = victims.small.into_iter().chain(victims.main);
-        let buckets = buckets.chain(victims.expired);
-        let mut leaving: Vec<_> = buckets
-            .filter_map(|bucket| self.leaving(group, bucket))
-            .collect();
-        // More memory would not have kept what has expired.
-        let of_expired = leaving.iter_mut().rev().take(victims_expired);
-        of_expired.for_each(|leaving| leaving.is_small = false);
+        let all = victims.all.as_deref();
+        let rest = all.and_then(|all| self.rest_of(group, all, &leaving));
+        let is_filtered = rest
+            .as_ref()
+            .is_some_and(|rest| rest.len() > leaving.len() / 32);
+        let newest = victims.all.filter(|_| is_filtered);
         let evicted = EvictedRecords {
             examined: victims.examined,
+            newest: newest.map_or_else(Vec::new, |all| self.newest_of(group, all, &leaving)),
             rest,
             names,
             ..self.remove(group, &leaving, Epoch::of(now))
         };
-        let (count, expired) = (evicted.keys.len() as u64, victims_expired as u64);
+        let count = evicted.keys.len() as u64;
+        let expired = leaving.iter().filter(|one| one.is_expired).count() as u64;
         let stats = &self.evictions;
         stats.expired.fetch_add(expired, Ordering::Relaxed);
         stats.evicted.fetch_add(count - expired, Ordering::Relaxed);
@@ -392,31 +376,91 @@ impl Store {
         self.evictions.has_age.store(true, Ordering::Relaxed);
     }
 
-    /// The keys that stay, although they are not newer than the victims, if these are fewer.
-    fn rest_of(&self, group: &Group, victims: &Victims) -> Option<Vec<(PartitionId, u32)>> {
-        let all = victims.all.as_ref()?;
-        let mut is_victim = vec![false; group.table.num_buckets()];
-        let (small, main) = (victims.small.iter(), victims.main.iter());
-        for &bucket in small.chain(main).chain(&victims.expired) {
-            is_victim[bucket] = true;
+    /// Other homes learn 32 bits of each key. About one turn in a thousand has a victim with a *twin*: a record that has
+    /// the same bits and is old enough, so that they would drop it too. Then it is evicted here as well. If it must not
+    /// be, the victim stays.
+    fn treat_twins_alike(
+        &self,
+        group: &Group,
+        leaving: &mut Vec<Leaving>,
+        turn_of: &impl Fn(&[u8], bool) -> EvictionTurn,
+    ) {
+        let record = |bucket| Some(group.slab.get(group.table.get_bucket(bucket)?.place()));
+        let newest = |one: &Leaving| Some(record(one.bucket)?.stamp().newest());
+        let mut all_twins = Vec::new();
+        for one in &*leaving {
+            let key = Self::key_in_group(one.hash);
+            let buckets = group.table.iter_hash_buckets(table_hash(one.hash));
+            let others = buckets.filter(|bucket| *bucket != one.bucket);
+            let readable =
+                others.filter(|bucket| record(*bucket).is_some_and(|it| !it.is_unreadable()));
+            let twins = readable.filter_map(|bucket| self.leaving(group, bucket));
+            all_twins.extend(
+                twins
+                    .filter(|twin| Self::key_in_group(twin.hash) == key)
+                    .take(TWINS_MAX),
+            );
         }
+        if all_twins.is_empty() {
+            return;
+        }
+        let up_to = leaving.iter().filter_map(newest).max();
+        all_twins.retain(|twin| newest(twin) <= up_to);
+        let must_stay = |twin: &&Leaving| {
+            let turn = record(twin.bucket).map(|it| turn_of(it.key(), it.expires_at().is_some()));
+            turn == Some(EvictionTurn::Never)
+        };
+        let key = |one: &Leaving| Self::key_in_group(one.hash);
+        let spared: BTreeSet<u32> = all_twins.iter().filter(must_stay).map(key).collect();
+        let mut seen = BTreeSet::new();
+        leaving.extend(all_twins);
+        leaving.retain(|one| !spared.contains(&key(one)) && seen.insert(one.bucket));
+    }
+
+    /// The keys that stay, although they are not newer than the victims.
+    fn rest_of(
+        &self,
+        group: &Group,
+        all: &[(u64, usize)],
+        leaving: &[Leaving],
+    ) -> Option<Vec<(PartitionId, u32)>> {
+        let mut is_victim = vec![false; group.table.num_buckets()];
+        leaving.iter().for_each(|one| is_victim[one.bucket] = true);
         let is_gone = |(_, bucket): &&(u64, usize)| is_victim[*bucket];
         let up_to = all
             .iter()
             .filter(is_gone)
             .map(|(written, _)| *written)
             .max()?;
-        let count = all.iter().filter(is_gone).count();
         let stays = |one: &&(u64, usize)| one.0 <= up_to && !is_gone(one);
-        if all.iter().filter(stays).count() >= count / 2 {
-            return None;
-        }
-        let rest = all.iter().filter(stays).filter_map(|(_, bucket)| {
-            let packed = group.slab.get(group.table.get_bucket(*bucket)?.place());
-            let hash = self.hasher.hash(packed.key());
-            Some((self.partition_of(hash), Self::key_in_group(hash)))
-        });
-        Some(rest.collect())
+        let rest = all.iter().filter(stays);
+        Some(
+            rest.filter_map(|(_, bucket)| self.key_at(group, *bucket))
+                .collect(),
+        )
+    }
+
+    /// The keys of the newest records that stay: about those of the last tenth of a second, at full speed.
+    fn newest_of(
+        &self,
+        group: &Group,
+        mut all: Vec<(u64, usize)>,
+        leaving: &[Leaving],
+    ) -> Vec<(PartitionId, u32)> {
+        let count = all.len() / NEWEST_PART;
+        all.select_nth_unstable_by_key(count, |(written, _)| Reverse(*written));
+        let stay = all[..count].iter().map(|(_, bucket)| *bucket);
+        let mut buckets: BTreeSet<usize> = stay.collect();
+        leaving
+            .iter()
+            .for_each(|one| _ = buckets.remove(&one.bucket));
+        let keys = buckets.into_iter().map(|bucket| self.key_at(group, bucket));
+        keys.flatten().collect()
+    }
+
+    fn key_at(&self, group: &Group, bucket: usize) -> Option<(PartitionId, u32)> {
+        let Leaving { hash, .. } = self.leaving(group, bucket)?;
+        Some((self.partition_of(hash), Self::key_in_group(hash)))
     }
 
     /// 32 bits of the hash of a key. All keys of a group share the bits above them. The table of a group needs no others.
@@ -424,95 +468,6 @@ impl Store {
     pub fn key_in_group(key_hash: u64) -> u32 {
         // The shift and the mask leave 32 bits.
         u32::try_from((key_hash >> KEY_SHIFT) & u64::from(u32::MAX)).unwrap_or(0)
-    }
-
-    /// Drops the records that another home has evicted. Returns how many there were. `None`: the records here differ from
-    /// those of the other home, so that it must list the keys.
-    ///
-    /// `is_turn`: that home has made room for itself. Then keys that are never evicted here stay.
-    pub fn follow_eviction(&self, eviction: &Eviction<'_>, is_turn: bool) -> Option<u64> {
-        let mut group = self.groups.get_mut(&eviction.group)?;
-        let group = &mut *group;
-        let is_large = eviction.all_but.is_some() && group.table.num_buckets() > FOLLOWED_MAX;
-        if is_large || eviction.keys.len() > FOLLOWED_MAX {
-            // No home sends this: it would hold the lock for too long.
-            return None;
-        }
-        let leaving = match eviction.all_but {
-            Some(check) => self.all_but(group, eviction, check)?,
-            None => self.listed(group, eviction, is_turn),
-        };
-        if is_turn && let Some(first) = leaving.first() {
-            promote(group, first.bucket);
-            let evictions = group.evictions.get_or_insert_default();
-            evictions.size_ghosts(group.table.len());
-        }
-        let evicted = self.remove(group, &leaving, eviction.epoch);
-        let count = evicted.keys.len() as u64;
-        self.evictions.followed.fetch_add(count, Ordering::Relaxed);
-        Some(count)
-    }
-
-    /// The records that are not newer, except for some keys.
-    fn all_but(
-        &self,
-        group: &Group,
-        eviction: &Eviction<'_>,
-        check: EvictionCheck,
-    ) -> Option<Vec<Leaving>> {
-        let mut stay = eviction.keys.to_vec();
-        stay.sort_unstable();
-        let mut found = EvictionCheck::default();
-        let mut places = Vec::new();
-        self.exempt.with(|is_exempt| {
-            for (place, packed) in group.slab.not_newer(eviction.up_to) {
-                let hash = self.hasher.hash(packed.key());
-                let (partition, key) = (self.partition_of(hash), Self::key_in_group(hash));
-                let is_of_these = check.partitions >> place_in_group(partition) & 1 == 1;
-                if is_of_these && stay.binary_search(&key).is_err() && !is_exempt(packed.key()) {
-                    found.add(partition, key);
-                    places.push((hash, place));
-                }
-                if found.count == check.count {
-                    break;
-                }
-            }
-        });
-        if found.count != check.count || found.sum != check.sum {
-            return None;
-        }
-        let leaving = places.into_iter().filter_map(|(hash, place)| {
-            let is_it = |slot: &Slot| slot.place() == place;
-            let bucket = group.table.find_bucket_index(table_hash(hash), is_it)?;
-            Some(Leaving::new(bucket, hash, group.table.get_bucket(bucket)?))
-        });
-        Some(leaving.collect())
-    }
-
-    /// The records with these keys that are not newer.
-    fn listed(&self, group: &Group, eviction: &Eviction<'_>, spares: bool) -> Vec<Leaving> {
-        let buckets_of = |key: u32| {
-            let hash = table_hash(u64::from(key) << KEY_SHIFT);
-            let buckets = group.table.iter_hash_buckets(hash);
-            buckets.filter_map(move |bucket| Some((key, bucket, group.table.get_bucket(bucket)?)))
-        };
-        let candidates: Vec<_> = eviction.keys.iter().copied().flat_map(buckets_of).collect();
-        let mut leaving = Vec::new();
-        self.exempt.with(|is_exempt| {
-            let records = group.slab.get_all(&candidates, |(_, _, slot)| slot.place());
-            for (&(key, bucket, slot), packed) in records {
-                let hash = self.hasher.hash(packed.key());
-                if !packed.is_unreadable()
-                    && Self::key_in_group(hash) == key
-                    && packed.stamp().newest() <= eviction.up_to
-                    // Its hash may be the same as that of the evicted key.
-                    && !(spares && is_exempt(packed.key()))
-                {
-                    leaving.push(Leaving::new(bucket, hash, slot));
-                }
-            }
-        });
-        leaving
     }
 
     /// The record in a bucket.
@@ -530,6 +485,7 @@ impl Store {
             up_to,
             keys: &[Self::key_in_group(key.hash)],
             all_but: None,
+            filter: None,
         };
         self.follow_eviction(&eviction, false) > Some(0)
     }
@@ -610,6 +566,7 @@ impl Store {
             bucket,
             hash,
             is_small,
+            is_expired,
         } in leaving
         {
             let Ok(entry) = group.table.get_bucket_entry(bucket) else {
@@ -626,7 +583,8 @@ impl Store {
             evicted.up_to = evicted.up_to.max(newest);
             evicted.bytes += packed.bytes();
             gone = gone.plus(Held::of(packed));
-            if is_small {
+            // More memory would not have kept what has expired.
+            if is_small && !is_expired {
                 evictions.note_ghost(hash);
             }
             group.slab.remove(place);
@@ -700,8 +658,10 @@ impl Store {
 
 /// The table tags entries with the seven bits above this one.
 const KEY_SHIFT: u32 = 25;
-/// Keys or buckets that are looked at for one eviction of another home. Its table may be half as large as this one.
-const FOLLOWED_MAX: usize = 2 * WINDOW;
+/// This part of a group counts as written last.
+const NEWEST_PART: usize = 64;
+/// More twins of one key do not occur by chance.
+const TWINS_MAX: usize = 4;
 /// A record that arrives so long after it was written is a copy.
 const LATE: Duration = Duration::from_secs(10);
 

@@ -1,6 +1,7 @@
 use bytes::Bytes;
 
 use super::super::{Limits, Promised};
+use super::follow::FOLLOWED_MAX;
 use super::*;
 use crate::env::SeededRng;
 use crate::model::{Expiry, HlcTime, KeyHasher, NodeTag, Prior, Record, Stamp};
@@ -127,6 +128,7 @@ fn homes_that_follow_an_eviction_have_equal_digests() {
             up_to: evicted.up_to,
             keys: &keys,
             all_but: None,
+            filter: None,
         };
         let dropped = other.follow_eviction(&eviction, true).unwrap();
         assert!(keys.len() as u64 - dropped <= 1, "{dropped}");
@@ -171,6 +173,7 @@ fn an_eviction_without_a_list_is_followed_only_by_equal_homes() {
         up_to: evicted.up_to,
         keys: &rest,
         all_but: Some(check),
+        filter: None,
     };
     assert_eq!(other.follow_eviction(&eviction, true), None);
     assert_eq!(other.keys(), 1_999);
@@ -179,6 +182,78 @@ fn an_eviction_without_a_list_is_followed_only_by_equal_homes() {
         Some(u64::from(check.count))
     );
     assert!(holds(&equal, 0) && equal.keys() == one.keys());
+    // A home that has evicted the same records needs no list.
+    assert_eq!(equal.follow_eviction(&eviction, true), Some(0));
+}
+
+#[test]
+fn a_filter_drops_exactly_what_was_evicted_and_not_written_again() {
+    let [one, equal, rewritten, other] = [(); 4].map(|()| store());
+    for number in 0..2_000 {
+        for store in [&one, &equal, &rewritten, &other] {
+            put(store, number, 1_000 + number);
+            // Every second one stays, although it is old.
+            (0..number % 2 * 2).for_each(|_| assert!(holds(store, number)));
+        }
+    }
+    // These writes have not reached the other homes yet.
+    (100..120).for_each(|number| _ = put(&one, number, 8_999));
+    let evicted = evict(&one, 9_000);
+    let keys = |keys: &[(PartitionId, u32)]| Vec::from_iter(keys.iter().map(|(_, key)| *key));
+    let staying = [evicted.rest.unwrap(), evicted.newest].concat();
+    let bytes = KeyFilter::encode(&keys(&evicted.keys), &keys(&staying)).unwrap();
+    assert!(bytes.len() < evicted.keys.len() / 2);
+    let mut check = EvictionCheck::default();
+    for (partition, key) in evicted.keys {
+        check.add(partition, key);
+    }
+    let eviction = Eviction {
+        group: 0,
+        epoch: Epoch::of(Millis(9_000)),
+        up_to: evicted.up_to,
+        keys: &[],
+        all_but: Some(check),
+        filter: KeyFilter::decode(&bytes),
+    };
+    for number in (0..30).chain(3_000..3_030) {
+        put(&rewritten, number, 9_001);
+    }
+    // The first home has missed these, so it must not evict them.
+    (3_000..3_030).for_each(|number| _ = put(&other, number, 1_001));
+    assert_eq!(other.follow_eviction(&eviction, true), None);
+    assert_eq!(other.keys(), 2_030);
+    for (store, is_rewritten) in [(&equal, false), (&rewritten, true)] {
+        assert!(store.follow_eviction(&eviction, true) > Some(400));
+        let stays = |number| holds(&one, number) || (is_rewritten && number < 30);
+        assert!((0..2_000).all(|number| holds(store, number) == stays(number)));
+    }
+}
+
+/// Regression test: other homes dropped both records, so that the digests differed.
+#[test]
+fn keys_with_the_same_short_hash_leave_together_or_not_at_all() {
+    let (hasher, mut numbers) = (store().hasher, std::collections::BTreeMap::new());
+    let short = |number| Store::key_in_group(hasher.hash(&name(number)));
+    let twins = (1_000..).find_map(|number| Some((numbers.insert(short(number), number)?, number)));
+    let (victim, twin) = twins.unwrap();
+    for turn in [EvictionTurn::Usual, EvictionTurn::Never] {
+        let store = store();
+        for (number, ms) in [victim, twin].into_iter().chain(0..100).zip(1_000..) {
+            put(&store, number, ms);
+        }
+        // It would stay, because it is requested twice.
+        (0..2).for_each(|_| assert!(holds(&store, twin)));
+        let turn_of = |key: &[u8], _| {
+            if key == name(twin) {
+                turn
+            } else {
+                EvictionTurn::Usual
+            }
+        };
+        assert!(store.evict(0, Millis(9_000), turn_of).keys.len() > 20);
+        let stay = turn == EvictionTurn::Never;
+        assert_eq!((holds(&store, victim), holds(&store, twin)), (stay, stay));
+    }
 }
 
 #[test]
@@ -202,6 +277,7 @@ fn a_follower_finds_old_records_in_any_segment() {
         up_to: evicted.up_to,
         keys: &[],
         all_but: Some(check),
+        filter: None,
     };
     let dropped = other.follow_eviction(&eviction, true);
     assert_eq!(dropped, Some(check.count.into()));
@@ -233,6 +309,7 @@ fn an_eviction_with_too_many_keys_is_refused() {
             up_to: version(9_000),
             keys: &vec![mine; count],
             all_but: None,
+            filter: None,
         };
         store.follow_eviction(&eviction, true)
     };
@@ -312,6 +389,7 @@ fn homes_that_take_turns_have_the_hit_ratio_of_a_single_store() {
                     up_to: evicted.up_to,
                     keys: &keys,
                     all_but: None,
+                    filter: None,
                 };
                 for store in &stores {
                     store.follow_eviction(&eviction, true);

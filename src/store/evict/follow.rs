@@ -1,0 +1,197 @@
+//! Evictions that another home has decided.
+
+use std::cmp::Reverse;
+use std::sync::atomic::Ordering;
+
+use super::super::slab::{Place, Slot};
+use super::super::{Group, Store, place_in_group, table_hash};
+use super::victims::{WINDOW, promote};
+use super::{KEY_SHIFT, KeyFilter, Leaving};
+use crate::model::{Epoch, PartitionId, Version};
+
+/// An eviction that another home of the same partitions has decided.
+#[derive(Debug, Clone, Copy)]
+pub struct Eviction<'a> {
+    /// The group of the partitions.
+    pub group: u16,
+    /// When it was decided: from this digest epoch on, digests leave the records out.
+    pub epoch: Epoch,
+    /// Newer records of the same keys stay.
+    pub up_to: Version,
+    /// The keys: see [`EvictedRecords::keys`](super::EvictedRecords::keys).
+    pub keys: &'a [u32],
+    /// `Some`: the keys are those that stay, and all others are dropped.
+    pub all_but: Option<EvictionCheck>,
+    /// Together with `all_but`: this tells which keys stay, instead of `keys`.
+    pub filter: Option<KeyFilter<'a>>,
+}
+
+/// Which records an [`Eviction`] drops that lists only those that stay.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct EvictionCheck {
+    /// Only records of these partitions: a bit for each of the group.
+    pub partitions: u16,
+    /// How many records are dropped. If the first so many that are found here are others, nothing is dropped.
+    pub count: u32,
+    /// The sum of their keys.
+    pub sum: u64,
+}
+
+impl EvictionCheck {
+    /// Adds a record that is dropped.
+    pub fn add(&mut self, partition: PartitionId, key: u32) {
+        self.partitions |= 1 << place_in_group(partition);
+        self.count += 1;
+        self.sum = self.sum.wrapping_add(u64::from(key));
+    }
+
+    /// Whether records of this partition are dropped.
+    #[must_use]
+    pub fn covers(&self, partition: PartitionId) -> bool {
+        self.partitions >> place_in_group(partition) & 1 == 1
+    }
+}
+
+impl Store {
+    /// Drops the records that another home has evicted. Returns how many there were. `None`: the records here differ from
+    /// those of the other home, so that it must list the keys.
+    ///
+    /// `is_turn`: that home has made room for itself. Then keys that are never evicted here stay.
+    pub fn follow_eviction(&self, eviction: &Eviction<'_>, is_turn: bool) -> Option<u64> {
+        let mut group = self.groups.get_mut(&eviction.group)?;
+        let group = &mut *group;
+        let is_large = eviction.all_but.is_some() && group.table.num_buckets() > FOLLOWED_MAX;
+        if is_large || eviction.keys.len() > FOLLOWED_MAX {
+            // No home sends this: it would hold the lock for too long.
+            return None;
+        }
+        let leaving = match (eviction.all_but, eviction.filter) {
+            (Some(check), Some(filter)) => self.filtered(group, eviction.up_to, check, filter)?,
+            (Some(check), None) => self.all_but(group, eviction, check)?,
+            (None, _) => self.listed(group, eviction, is_turn),
+        };
+        if is_turn && let Some(first) = leaving.first() {
+            promote(group, first.bucket);
+            let evictions = group.evictions.get_or_insert_default();
+            evictions.size_ghosts(group.table.len());
+        }
+        let evicted = self.remove(group, &leaving, eviction.epoch);
+        let count = evicted.keys.len() as u64;
+        self.evictions.followed.fetch_add(count, Ordering::Relaxed);
+        Some(count)
+    }
+
+    /// The records that are not newer, except for some keys.
+    fn all_but(
+        &self,
+        group: &Group,
+        eviction: &Eviction<'_>,
+        check: EvictionCheck,
+    ) -> Option<Vec<Leaving>> {
+        let mut stay = eviction.keys.to_vec();
+        stay.sort_unstable();
+        let mut found = EvictionCheck::default();
+        let mut places = Vec::new();
+        self.exempt.with(|is_exempt| {
+            for (place, packed) in group.slab.not_newer(eviction.up_to) {
+                let hash = self.hasher.hash(packed.key());
+                let (partition, key) = (self.partition_of(hash), Self::key_in_group(hash));
+                if check.covers(partition)
+                    && stay.binary_search(&key).is_err()
+                    && !is_exempt(packed.key())
+                {
+                    found.add(partition, key);
+                    places.push((hash, place));
+                }
+                if found.count == check.count {
+                    break;
+                }
+            }
+        });
+        // None is left if this store has evicted the same records meanwhile. A list would not find any either.
+        if found.count > 0 && (found.count != check.count || found.sum != check.sum) {
+            return None;
+        }
+        Some(leaving_at(group, places))
+    }
+
+    /// The records that are not newer, and that the filter selects.
+    fn filtered(
+        &self,
+        group: &Group,
+        up_to: Version,
+        check: EvictionCheck,
+        filter: KeyFilter<'_>,
+    ) -> Option<Vec<Leaving>> {
+        let hashed = |key: &[u8]| {
+            Some(self.hasher.hash(key)).filter(|hash| check.covers(self.partition_of(*hash)))
+        };
+        let mut places = Vec::new();
+        self.exempt.with(|is_exempt| {
+            for (place, packed) in group.slab.not_newer(up_to) {
+                if let Some(hash) = hashed(packed.key())
+                    && filter.contains(Self::key_in_group(hash))
+                    && !is_exempt(packed.key())
+                {
+                    places.push((hash, place));
+                }
+            }
+        });
+        let rewritten = || {
+            let readable = group.slab.iter().filter(|packed| !packed.is_unreadable());
+            let all = readable.map(|packed| (Reverse(packed.stamp().newest()), packed.key()));
+            let mut newer: Vec<_> = all.filter(|(version, _)| version.0 > up_to).collect();
+            if newer.len() > NEWEST_MAX {
+                newer.select_nth_unstable(NEWEST_MAX);
+                newer.truncate(NEWEST_MAX);
+            }
+            newer.sort_unstable();
+            let hashes = newer.into_iter().filter_map(|(_, key)| hashed(key));
+            hashes.map(Self::key_in_group)
+        };
+        let found = places.iter().map(|(hash, _)| Self::key_in_group(*hash));
+        let is_right = places.is_empty() || filter.confirms(found, rewritten);
+        is_right.then(|| leaving_at(group, places))
+    }
+
+    /// The records with these keys that are not newer.
+    fn listed(&self, group: &Group, eviction: &Eviction<'_>, spares: bool) -> Vec<Leaving> {
+        let buckets_of = |key: u32| {
+            let hash = table_hash(u64::from(key) << KEY_SHIFT);
+            let buckets = group.table.iter_hash_buckets(hash);
+            buckets.filter_map(move |bucket| Some((key, bucket, group.table.get_bucket(bucket)?)))
+        };
+        let candidates: Vec<_> = eviction.keys.iter().copied().flat_map(buckets_of).collect();
+        let mut leaving = Vec::new();
+        self.exempt.with(|is_exempt| {
+            let records = group.slab.get_all(&candidates, |(_, _, slot)| slot.place());
+            for (&(key, bucket, slot), packed) in records {
+                let hash = self.hasher.hash(packed.key());
+                if !packed.is_unreadable()
+                    && Self::key_in_group(hash) == key
+                    && packed.stamp().newest() <= eviction.up_to
+                    // Its hash may be the same as that of the evicted key.
+                    && !(spares && is_exempt(packed.key()))
+                {
+                    leaving.push(Leaving::new(bucket, hash, slot));
+                }
+            }
+        });
+        leaving
+    }
+}
+
+/// The records at these places, each with the hash of its key.
+fn leaving_at(group: &Group, places: Vec<(u64, Place)>) -> Vec<Leaving> {
+    let leaving = places.into_iter().filter_map(|(hash, place)| {
+        let is_it = |slot: &Slot| slot.place() == place;
+        let bucket = group.table.find_bucket_index(table_hash(hash), is_it)?;
+        Some(Leaving::new(bucket, hash, group.table.get_bucket(bucket)?))
+    });
+    leaving.collect()
+}
+
+/// Keys or buckets that are looked at for one eviction of another home. Its table may be half as large as this one.
+pub(super) const FOLLOWED_MAX: usize = 2 * WINDOW;
+/// So many of the newest records may be evicted keys that were written again.
+const NEWEST_MAX: usize = 256;
