@@ -132,7 +132,7 @@ settings! {
 
     "Background repair of replicas (anti-entropy)" {
         /// How often this node publishes digests of its partitions. If the digests of two home nodes differ
-        /// two to four times in a row, they compare and repair the partition. Rounded up to a multiple of 4.096 s.
+        /// two to four times in a row, they repair the partition. Rounded up to a multiple of 4.096 s.
         pub digest_interval: Duration = "4s", like "12s", within "1s" to "1h";
 
         /// How much traffic this repair may cause, in bytes per second, sent and received by this node.
