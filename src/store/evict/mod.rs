@@ -18,11 +18,11 @@
 //!
 //! # Young records
 //!
-//! A record that was written within the last 50 ms is evicted only if there is no other: its copies may still be on
-//! their way. That saves work, but nothing below depends on it. A write that arrives below a floor is retried with a newer
-//! version, and so is a ballot. To spare all that could still be in progress, twice `request_timeout`, a node would have
-//! to refuse writes as soon as two seconds of them fill its memory. No floor is ahead of the node's hybrid clock, which
-//! has passed each version that the node holds.
+//! A record that was written within the last 50 ms (a main record: 250 ms) is evicted only if there is no other: its
+//! copies may still be on their way. That saves work, but nothing below depends on it. A write that arrives below a floor
+//! is retried with a newer version, and so is a ballot. To spare all that could still be in progress, twice
+//! `request_timeout`, a node would have to refuse writes as soon as two seconds of them fill its memory. No floor is ahead
+//! of the node's hybrid clock, which has passed each version that the node holds.
 //!
 //! # What is remembered
 //!

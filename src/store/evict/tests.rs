@@ -50,6 +50,11 @@ fn holds(store: &Store, number: u64) -> bool {
         .is_some()
 }
 
+/// The same, but it does not count as a request.
+fn holds_unused(store: &Store, number: u64) -> bool {
+    store.usage(key(store, &name(number))).is_some()
+}
+
 fn evict(store: &Store, ms: u64) -> EvictedRecords {
     store.evict(0, Millis(ms), |_, _| EvictionTurn::Usual)
 }
@@ -359,6 +364,29 @@ fn a_record_that_returns_soon_is_kept_for_longer() {
         evict(&store, 20_000);
     }
     assert!(holds(&store, 0), "{}", gone.keys.len());
+}
+
+/// Regression test: it was evicted before its write had reached the other homes, which then kept it.
+#[test]
+fn a_record_that_has_just_returned_leaves_last() {
+    for returned in 0..20 {
+        let store = store();
+        (0..20).for_each(|number| _ = put(&store, number, 1_000 + number));
+        // All become main records, so only the hand finds victims.
+        (0..40).for_each(|number| assert!(holds(&store, number % 20)));
+        evict(&store, 2_000);
+        put(&store, 100 + returned, 3_000);
+        while holds_unused(&store, 100 + returned) {
+            evict(&store, 4_000);
+        }
+        put(&store, 100 + returned, 9_000);
+        while store.keys() > 1 {
+            evict(&store, 9_100);
+            assert!(holds_unused(&store, 100 + returned));
+        }
+        evict(&store, 9_100);
+        assert_eq!(store.keys(), 0);
+    }
 }
 
 /// Regression test: only the home that had evicted a record knew it when it returned.

@@ -55,6 +55,8 @@ struct Window {
     small: Vec<Candidate>,
     /// In the order of their buckets.
     main: Vec<Candidate>,
+    /// The oldest of the main records that are too young for the hand.
+    young_main: Option<Candidate>,
     small_bytes: u64,
     bytes: u64,
 }
@@ -125,7 +127,7 @@ pub(super) fn choose(
     turn_hand(group, number, first, &window.main, wanted, &mut victims);
     if victims.bytes == 0 {
         // Only young records are left.
-        if let Some(young) = small.remove_oldest() {
+        if let Some(young) = small.remove_oldest().or(window.young_main) {
             victims.small.push(young.bucket);
             victims.bytes += young.bytes;
         }
@@ -156,6 +158,7 @@ fn examine(
     turn_of: &impl Fn(&[u8], bool) -> EvictionTurn,
 ) -> Window {
     let mut window = Window::default();
+    let spared = Millis(now.0.saturating_sub(MAIN_SPARED_MS));
     let mut slots = Vec::with_capacity(buckets.len().min(group.table.len()));
     slots.extend(buckets.filter_map(|bucket| Some((bucket, group.table.get_bucket(bucket)?))));
     victims.examined += slots.len();
@@ -189,11 +192,13 @@ fn examine(
             bytes,
         };
         window.bytes += bytes;
-        if slot.is_main() && !is_first {
-            window.main.push(candidate);
-        } else {
+        if !slot.is_main() || is_first {
             window.small.push(candidate);
             window.small_bytes += bytes;
+        } else if HlcTime(written).millis() < spared {
+            window.main.push(candidate);
+        } else if window.young_main.is_none_or(|it| written < it.written) {
+            window.young_main = Some(candidate);
         }
     }
     window
@@ -242,3 +247,5 @@ const SMALL_PART: u64 = 50;
 const USES_OF_MAIN: u32 = 2;
 /// Nearly always, a write has reached all reachable homes within this time.
 const SPARED_MS: u64 = 50;
+/// The hand takes records of any age, so it loses nothing if it spares them for longer.
+const MAIN_SPARED_MS: u64 = 250;
