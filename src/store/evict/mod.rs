@@ -40,7 +40,8 @@
 //!
 //! - **Late messages and hints.** Writes, replayed hints, read repairs and records of anti-entropy are all checked
 //!   against the floor, under the lock that evictions take. A stand-in's hint is not evicted. A late eviction names a
-//!   version, drops nothing newer, and can only raise the floor; so it may arrive twice.
+//!   version, drops nothing newer, and can only raise the floor; so it may arrive twice. If it overtakes the write of a
+//!   record that it names, that write raises the floor when it arrives, and is refused.
 //! - **Repairs below the floor.** [`Store::restore`] takes a record that a majority holds, but only if the floor is still
 //!   the one that was seen together with that majority. Otherwise a newer version may have come and gone.
 //! - **Expiry.** The floor takes the newest version of a record, that of its last change of expiry included, and is
@@ -155,6 +156,15 @@ pub(super) struct Evictions {
     next: usize,
     /// For each window, where the hand stands: the offset of the next main record.
     hands: Vec<u16>,
+    overtaken: Overtaken,
+}
+
+/// Keys that another home has evicted, and that this store did not hold. Their writes may still be on their way.
+#[derive(Debug, Default)]
+struct Overtaken {
+    /// Newer records of them were not evicted.
+    up_to: Version,
+    keys: Vec<u32>,
 }
 
 /// What a store has evicted so far.
@@ -202,7 +212,9 @@ impl EvictionStats {
 impl Evictions {
     /// The memory that this takes.
     pub(super) const fn bytes(&self) -> usize {
-        size_of::<Self>() + 2 * (self.ghosts.capacity() + self.hands.capacity())
+        size_of::<Self>()
+            + size_of::<u16>() * (self.ghosts.capacity() + self.hands.capacity())
+            + size_of::<u32>() * self.overtaken.keys.capacity()
     }
 
     pub(super) const fn floor(&self, place: usize) -> Version {
@@ -226,6 +238,7 @@ impl Evictions {
         for floor in &mut self.floors {
             *floor = (*floor).min(last);
         }
+        self.overtaken.up_to = self.overtaken.up_to.min(last);
     }
 
     /// Checks a record of a key that the store does not hold: its version must be above the floor, which is returned
@@ -240,10 +253,12 @@ impl Evictions {
         now: Millis,
         stats: &EvictionStats,
     ) -> Result<Arrival, Version> {
-        let (version, floor) = (
-            arriving.record.version,
-            self.floor(place_in_group(key.partition)),
-        );
+        let (version, place) = (arriving.record.version, place_in_group(key.partition));
+        if version <= self.overtaken.up_to && self.overtaken.take(key.hash) {
+            // As if it had arrived in time, and had been evicted.
+            self.raise_floor(place, version);
+        }
+        let floor = self.floor(place);
         if version <= floor && arriving.confirmed_at != Some(floor) {
             let floor = floor_of(floor);
             if version <= floor && arriving.confirmed_at != Some(floor) {
@@ -301,6 +316,16 @@ impl Evictions {
         if !(records * 2 / 3..=records * 2).contains(&self.ghosts.len()) {
             self.ghosts = vec![0; records];
         }
+    }
+}
+
+impl Overtaken {
+    /// Whether a key with this hash is among them. Then it is removed.
+    #[cold]
+    fn take(&mut self, key_hash: u64) -> bool {
+        let key = Store::key_in_group(key_hash);
+        let place = self.keys.iter().position(|known| *known == key);
+        place.map(|place| self.keys.swap_remove(place)).is_some()
     }
 }
 

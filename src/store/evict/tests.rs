@@ -153,6 +153,29 @@ fn homes_that_follow_an_eviction_have_equal_digests() {
     assert_eq!(one.keys(), other.keys());
 }
 
+/// Regression test: the home kept the records, so that the digests differed.
+#[test]
+fn an_eviction_that_overtakes_writes_drops_them_when_they_arrive() {
+    let (one, late) = (store(), store());
+    (0..100).for_each(|number| _ = put(&one, number, 1_000 + number));
+    (0..10).for_each(|number| _ = put(&late, number, 1_000 + number));
+    let evicted = evict(&one, 9_000);
+    let keys: Vec<u32> = evicted.keys.iter().map(|(_, key)| *key).collect();
+    let eviction = Eviction {
+        group: 0,
+        epoch: Epoch::of(Millis(9_000)),
+        up_to: evicted.up_to,
+        keys: &keys,
+        all_but: None,
+        filter: None,
+    };
+    assert!(keys.len() > 20);
+    assert_eq!(late.follow_eviction(&eviction, true), Some(10));
+    (10..100).for_each(|number| _ = put(&late, number, 1_000 + number));
+    assert!((0..100).all(|number| holds(&late, number) == holds(&one, number)));
+    assert!(matches!(put(&late, 15, 9_001), Applied::Applied { .. }));
+}
+
 #[test]
 fn an_eviction_without_a_list_is_followed_only_by_equal_homes() {
     let (one, equal, other) = (store(), store(), store());
