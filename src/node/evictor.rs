@@ -63,6 +63,8 @@ impl Evictor {
         let mut pause = PAUSE_MIN;
         loop {
             self.replica.full().await;
+            let is_only_home = self.view.borrow().members().len() == 1;
+            self.replica.set_only_home(is_only_home);
             let mut fruitless = 0;
             while self.replica.is_full() && fruitless < self.replica.eviction_turns() {
                 match self.replica.evict(self.env.clock.wall()) {
@@ -168,12 +170,16 @@ impl Keys {
         };
         let list = |keys: &[u32]| keys.iter().flat_map(|key| key.to_le_bytes()).collect();
         let evicted = of_home(&records.keys);
-        let short = records.rest.as_deref().map(of_home).and_then(|rest| {
+        let short = records.staying.as_ref().and_then(|staying| {
+            let rest = of_home(&staying.rest);
             let list_bytes = size_of::<u32>() * evicted.len().min(rest.len());
-            let staying = [&rest[..], &of_home(&records.newest)].concat();
-            let is_shorter = KeyFilter::bytes_for(evicted.len() + staying.len()) < list_bytes;
-            let filter = (may_filter && is_shorter).then(|| KeyFilter::encode(&evicted, &staying));
-            match filter.flatten() {
+            let filtered = staying.filtered.as_ref().filter(|_| may_filter);
+            let filter = filtered.and_then(|(scope, keys)| {
+                let keys = of_home(keys);
+                let is_shorter = KeyFilter::bytes_for(evicted.len() + keys.len()) < list_bytes;
+                is_shorter.then(|| KeyFilter::encode(&evicted, &keys, *scope))?
+            });
+            match filter {
                 Some(filter) => Some(Short::Filter(filter.into())),
                 None => (rest.len() < evicted.len() / 2).then(|| Short::Rest(list(&rest))),
             }

@@ -51,6 +51,7 @@ use due::Due;
 use evict::{Estimate, EvictionStats, Evictions, Exempt, Followed};
 pub use evict::{
     EvictedRecords, Eviction, EvictionCheck, EvictionReport, Exemption, HitEstimate, KeyFilter,
+    Scope, Staying,
 };
 pub use expiry::ExpiryChange;
 use flush::HeldFlushes;

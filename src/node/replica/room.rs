@@ -319,6 +319,11 @@ impl Replica {
         Turn { bytes, cost }
     }
 
+    /// See [`Store::set_only_home`](crate::store::Store::set_only_home).
+    pub fn set_only_home(&self, is_only_home: bool) {
+        self.store.set_only_home(is_only_home);
+    }
+
     /// The evictions that the other homes do not know yet.
     #[must_use]
     pub fn unsent_evictions(&self) -> VecDeque<Evicted> {

@@ -132,7 +132,9 @@ impl Store {
         let mut places = Vec::new();
         self.exempt.with(|is_exempt| {
             for (place, packed) in group.slab.not_newer(up_to) {
+                let written = packed.stamp().newest().hlc;
                 if let Some(hash) = hashed(packed.key())
+                    && filter.scope.contains(written, Self::key_in_group(hash))
                     && filter.contains(Self::key_in_group(hash))
                     && !is_exempt(packed.key())
                 {

@@ -99,8 +99,9 @@ pub use estimate::HitEstimate;
 pub(super) use estimate::{Estimate, FACTORS, Followed};
 pub(super) use exempt::Exempt;
 pub use exempt::Exemption;
-pub use filter::KeyFilter;
+pub use filter::{KeyFilter, Scope};
 pub use follow::{Eviction, EvictionCheck};
+pub use staying::Staying;
 
 /// The records that were evicted from a group.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -113,10 +114,8 @@ pub struct EvictedRecords {
     pub bytes: u64,
     /// How many records were examined to choose them: the cost of the turn.
     pub examined: usize,
-    /// The keys of the group that stay, although they are not newer. `None`: the group is too large to look at all of them.
-    pub rest: Option<Vec<(PartitionId, u32)>>,
-    /// If many stay: also the keys that were written last. Another home may still hold an older record of them.
-    pub newest: Vec<(PartitionId, u32)>,
+    /// `None`: the group is too large to look at all of its records, or there are no other homes.
+    pub staying: Option<Staying>,
     /// The whole keys, if somebody wants to know them: see [`Store::set_names_wanted`].
     pub names: Vec<Bytes>,
 }
@@ -185,6 +184,7 @@ pub struct EvictionReport {
 #[derive(Debug, Default)]
 pub(super) struct EvictionStats {
     are_names_wanted: AtomicBool,
+    is_only_home: AtomicBool,
     evicted: AtomicU64,
     expired: AtomicU64,
     followed: AtomicU64,
@@ -369,16 +369,12 @@ impl Store {
             true => leaving.iter().filter_map(name).collect(),
             false => Vec::new(),
         };
-        let all = victims.all.as_deref();
-        let rest = all.and_then(|all| self.rest_of(group, all, &leaving));
-        let is_filtered = rest
-            .as_ref()
-            .is_some_and(|rest| rest.len() > leaving.len() / 32);
-        let newest = victims.all.filter(|_| is_filtered);
+        let all = victims
+            .all
+            .filter(|_| !self.evictions.is_only_home.load(Ordering::Relaxed));
         let evicted = EvictedRecords {
             examined: victims.examined,
-            newest: newest.map_or_else(Vec::new, |all| self.newest_of(group, all, &leaving)),
-            rest,
+            staying: all.and_then(|all| self.staying(group, all, &leaving)),
             names,
             ..self.remove(group, &leaving, Epoch::of(now))
         };
@@ -546,6 +542,12 @@ impl Store {
     pub fn set_names_wanted(&self, are_wanted: bool) {
         let wanted = &self.evictions.are_names_wanted;
         wanted.store(are_wanted, Ordering::Relaxed);
+    }
+
+    /// Sets whether there are no other homes. Then [`EvictedRecords`] do not say what stays.
+    pub fn set_only_home(&self, is_only_home: bool) {
+        let flag = &self.evictions.is_only_home;
+        flag.store(is_only_home, Ordering::Relaxed);
     }
 
     /// How many records this store has evicted by its own decision.

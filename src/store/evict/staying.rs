@@ -4,8 +4,17 @@ use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use super::super::{Group, Store, table_hash};
-use super::Leaving;
-use crate::model::{EvictionTurn, PartitionId};
+use super::{Leaving, Scope};
+use crate::model::{EvictionTurn, HlcTime, PartitionId};
+
+/// The records of a group that a turn has not evicted. Each is named by its partition and 32 bits of the hash of its key.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Staying {
+    /// Those that are not newer than all victims.
+    pub rest: Vec<(PartitionId, u32)>,
+    /// If these are many: the scope of the victims, and the keys that a filter must tell from them.
+    pub filtered: Option<(Scope, Vec<(PartitionId, u32)>)>,
+}
 
 impl Store {
     /// Other homes learn 32 bits of each key. About one turn in a thousand has a victim with a *twin*: a record that has
@@ -49,44 +58,57 @@ impl Store {
         leaving.retain(|one| !spared.contains(&key(one)) && seen.insert(one.bucket));
     }
 
-    /// The keys that stay, although they are not newer than the victims.
-    pub(super) fn rest_of(
-        &self,
-        group: &Group,
-        all: &[(u64, usize)],
-        leaving: &[Leaving],
-    ) -> Option<Vec<(PartitionId, u32)>> {
-        let mut is_victim = vec![false; group.table.num_buckets()];
-        leaving.iter().for_each(|one| is_victim[one.bucket] = true);
-        let is_gone = |(_, bucket): &&(u64, usize)| is_victim[*bucket];
-        let up_to = all
-            .iter()
-            .filter(is_gone)
-            .map(|(written, _)| *written)
-            .max()?;
-        let stays = |one: &&(u64, usize)| one.0 <= up_to && !is_gone(one);
-        let rest = all.iter().filter(stays);
-        Some(
-            rest.filter_map(|(_, bucket)| self.key_at(group, *bucket))
-                .collect(),
-        )
-    }
-
-    /// The keys of the newest records that stay: about those of the last tenth of a second, at full speed.
-    pub(super) fn newest_of(
+    /// `all`: when each record of the group was written, and its bucket. `None`: there are no victims.
+    pub(super) fn staying(
         &self,
         group: &Group,
         mut all: Vec<(u64, usize)>,
         leaving: &[Leaving],
-    ) -> Vec<(PartitionId, u32)> {
-        let count = all.len() / NEWEST_PART;
-        all.select_nth_unstable_by_key(count, |(written, _)| Reverse(*written));
-        let stay = all[..count].iter().map(|(_, bucket)| *bucket);
-        let mut buckets: BTreeSet<usize> = stay.collect();
+    ) -> Option<Staying> {
+        let mut victims = vec![None; group.table.num_buckets()];
         leaving
             .iter()
-            .for_each(|one| _ = buckets.remove(&one.bucket));
-        let keys = buckets.into_iter().map(|bucket| self.key_at(group, bucket));
+            .for_each(|one| victims[one.bucket] = Some(one));
+        let (mut young_from, mut up_to, mut of_main) = (u64::MAX, None, Vec::new());
+        all.retain(|&(written, bucket)| {
+            let Some(victim) = victims[bucket] else {
+                return true;
+            };
+            up_to = up_to.max(Some(written));
+            match victim.is_small {
+                true => young_from = young_from.min(written),
+                false => of_main.push((written, Self::key_in_group(victim.hash))),
+            }
+            false
+        });
+        let up_to = up_to?;
+        let old = all.iter().filter(|(written, _)| *written <= up_to);
+        let old = old.filter_map(|&(written, bucket)| Some((written, self.key_at(group, bucket)?)));
+        let old: Vec<_> = old.collect();
+        let filtered = (old.len() > leaving.len() / FEW_PART).then(|| {
+            let older = of_main.iter().filter(|(written, _)| *written < young_from);
+            let older = older.map(|(_, key)| *key);
+            let scope = Scope::around(HlcTime(young_from), older, victims.len());
+            let inside = old
+                .iter()
+                .filter(|(written, (_, key))| scope.contains(HlcTime(*written), *key));
+            let keys = inside
+                .map(|(_, key)| *key)
+                .chain(self.newest_of(group, all));
+            (scope, keys.collect())
+        });
+        let rest = old.into_iter().map(|(_, key)| key).collect();
+        Some(Staying { rest, filtered })
+    }
+
+    /// The keys of the newest of these records: about those of the last tenth of a second, at full speed. Another home may
+    /// still hold an older record of them.
+    fn newest_of(&self, group: &Group, mut all: Vec<(u64, usize)>) -> Vec<(PartitionId, u32)> {
+        let count = all.len() / NEWEST_PART;
+        all.select_nth_unstable_by_key(count, |(written, _)| Reverse(*written));
+        let keys = all[..count]
+            .iter()
+            .map(|(_, bucket)| self.key_at(group, *bucket));
         keys.flatten().collect()
     }
 
@@ -96,6 +118,8 @@ impl Store {
     }
 }
 
+/// A filter takes a bit for each victim, and a list of what stays 32 for each key.
+const FEW_PART: usize = 32;
 /// This part of a group counts as written last.
 const NEWEST_PART: usize = 64;
 /// More twins of one key do not occur by chance.

@@ -55,6 +55,10 @@ fn holds_unused(store: &Store, number: u64) -> bool {
     store.usage(key(store, &name(number))).is_some()
 }
 
+fn short_keys(keys: &[(PartitionId, u32)]) -> Vec<u32> {
+    keys.iter().map(|(_, key)| *key).collect()
+}
+
 fn evict(store: &Store, ms: u64) -> EvictedRecords {
     store.evict(0, Millis(ms), |_, _| EvictionTurn::Usual)
 }
@@ -126,7 +130,7 @@ fn homes_that_follow_an_eviction_have_equal_digests() {
     for turn in 0..5 {
         let evicted = evict(&one, 9_000 + turn);
         assert!(evicted.keys.len() > 50, "{turn}: {}", evicted.keys.len());
-        let keys: Vec<u32> = evicted.keys.iter().map(|(_, key)| *key).collect();
+        let keys: Vec<u32> = short_keys(&evicted.keys);
         let eviction = Eviction {
             group: 0,
             epoch: Epoch::of(Millis(9_000)),
@@ -160,7 +164,7 @@ fn an_eviction_that_overtakes_writes_drops_them_when_they_arrive() {
     (0..100).for_each(|number| _ = put(&one, number, 1_000 + number));
     (0..10).for_each(|number| _ = put(&late, number, 1_000 + number));
     let evicted = evict(&one, 9_000);
-    let keys: Vec<u32> = evicted.keys.iter().map(|(_, key)| *key).collect();
+    let keys: Vec<u32> = short_keys(&evicted.keys);
     let eviction = Eviction {
         group: 0,
         epoch: Epoch::of(Millis(9_000)),
@@ -189,7 +193,7 @@ fn an_eviction_without_a_list_is_followed_only_by_equal_homes() {
     // This one stays, although it is among the oldest: it is requested twice.
     (0..2).for_each(|_| assert!(holds(&one, 0)));
     let evicted = evict(&one, 9_000);
-    let rest: Vec<u32> = evicted.rest.unwrap().iter().map(|(_, key)| *key).collect();
+    let rest: Vec<u32> = short_keys(&evicted.staying.unwrap().rest);
     assert_eq!(rest.len(), 1);
     let mut check = EvictionCheck::default();
     for (partition, key) in evicted.keys {
@@ -227,9 +231,9 @@ fn a_filter_drops_exactly_what_was_evicted_and_not_written_again() {
     // These writes have not reached the other homes yet.
     (100..120).for_each(|number| _ = put(&one, number, 8_999));
     let evicted = evict(&one, 9_000);
-    let keys = |keys: &[(PartitionId, u32)]| Vec::from_iter(keys.iter().map(|(_, key)| *key));
-    let staying = [evicted.rest.unwrap(), evicted.newest].concat();
-    let bytes = KeyFilter::encode(&keys(&evicted.keys), &keys(&staying)).unwrap();
+    let (scope, staying) = evicted.staying.unwrap().filtered.unwrap();
+    let bytes =
+        KeyFilter::encode(&short_keys(&evicted.keys), &short_keys(&staying), scope).unwrap();
     assert!(bytes.len() < evicted.keys.len() / 2);
     let mut check = EvictionCheck::default();
     for (partition, key) in evicted.keys {
@@ -255,6 +259,44 @@ fn a_filter_drops_exactly_what_was_evicted_and_not_written_again() {
         let stays = |number| holds(&one, number) || (is_rewritten && number < 30);
         assert!((0..2_000).all(|number| holds(store, number) == stays(number)));
     }
+}
+
+/// 0.5 % of a write of 116 bytes are 2.3 bits for each of two other homes.
+#[test]
+fn keys_that_are_written_again_and_again_cost_two_bits_per_write() {
+    let stores = [(); 3].map(|()| store());
+    let (rng, mut turns, mut bits) = (SeededRng::from_seed(1), 0, 0);
+    for write in 0..150_000 {
+        let (number, now) = (rng.next_u64() % 27_000, 1_000 + 2 * write);
+        stores.iter().for_each(|store| _ = put(store, number, now));
+        if stores[0].keys() < 6_000 {
+            continue;
+        }
+        turns += 1;
+        let evicted = evict(&stores[turns % 3], now);
+        let (scope, staying) = evicted.staying.unwrap().filtered.unwrap();
+        let keys = short_keys(&evicted.keys);
+        let bytes = KeyFilter::encode(&keys, &short_keys(&staying), scope).unwrap();
+        // Main records take a while to fill their share.
+        bits += if write < 100_000 { 0 } else { 8 * bytes.len() };
+        let mut check = EvictionCheck::default();
+        (evicted.keys.iter()).for_each(|(partition, key)| check.add(*partition, *key));
+        let eviction = Eviction {
+            group: 0,
+            epoch: Epoch::of(Millis(now)),
+            up_to: evicted.up_to,
+            keys: &[],
+            all_but: Some(check),
+            filter: KeyFilter::decode(&bytes),
+        };
+        for other in [1, 2].map(|after| &stores[(turns + after) % 3]) {
+            assert_eq!(
+                other.follow_eviction(&eviction, true),
+                Some(keys.len() as u64)
+            );
+        }
+    }
+    assert!(bits < 50_000 * 23 / 10, "{bits}");
 }
 
 /// Regression test: other homes dropped both records, so that the digests differed.
@@ -294,7 +336,7 @@ fn a_follower_finds_old_records_in_any_segment() {
         put(&other, number, 1_000 + number);
     }
     let evicted = evict(&one, 9_000);
-    assert_eq!(evicted.rest, Some(Vec::new()));
+    assert_eq!(evicted.staying, Some(Staying::default()));
     let mut check = EvictionCheck::default();
     for (partition, key) in evicted.keys {
         check.add(partition, key);
@@ -433,7 +475,7 @@ fn homes_that_take_turns_have_the_hit_ratio_of_a_single_store() {
             if stores[0].keys() > 1_000 {
                 turns += 1;
                 let evicted = evict(&stores[turns % homes], now);
-                let keys: Vec<u32> = evicted.keys.iter().map(|(_, key)| *key).collect();
+                let keys: Vec<u32> = short_keys(&evicted.keys);
                 let eviction = Eviction {
                     group: 0,
                     epoch: Epoch::of(Millis(now)),
