@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use super::super::slab::{Place, Slot};
 use super::super::{Group, Store, place_in_group, table_hash};
 use super::victims::{WINDOW, promote};
-use super::{KEY_SHIFT, KeyFilter, Leaving, Overtaken};
+use super::{KEY_SHIFT, KeyFilter, Leaving};
 use crate::model::{Epoch, PartitionId, Version};
 
 /// An eviction that another home of the same partitions has decided.
@@ -70,6 +70,10 @@ impl Store {
             (Some(check), None) => self.all_but(group, eviction, check)?,
             (None, _) => self.listed(group, eviction, is_turn),
         };
+        if eviction.all_but.is_some() && leaving.is_empty() && !has_evicted(group, eviction.up_to) {
+            // None of the records has arrived yet.
+            return None;
+        }
         if is_turn && eviction.all_but.is_none() {
             expect_late_writes(group, eviction, &leaving);
         }
@@ -186,19 +190,21 @@ impl Store {
     }
 }
 
-/// Notes the listed keys that were not found, instead of those of the turn before.
+/// Whether a record as new as this was evicted from a group.
+fn has_evicted(group: &Group, version: Version) -> bool {
+    let floors = group.evictions.iter().flat_map(|past| past.floors);
+    floors.max() >= Some(version)
+}
+
+/// Notes the listed keys that were not found.
 fn expect_late_writes(group: &mut Group, eviction: &Eviction<'_>, leaving: &[Leaving]) {
     // Both are in the order of the list.
     let found = leaving.iter().map(|one| Store::key_in_group(one.hash));
     let mut found = found.peekable();
     let is_missing = |key: &u32| std::iter::from_fn(|| found.next_if_eq(key)).count() == 0;
     let missing = eviction.keys.iter().copied().filter(is_missing);
-    let keys = missing.take(OVERTAKEN_MAX).collect();
     let evictions = group.evictions.get_or_insert_default();
-    let up_to = eviction.up_to;
-    if up_to > evictions.overtaken.up_to {
-        evictions.overtaken = Overtaken { up_to, keys };
-    }
+    evictions.overtaken.add(eviction.up_to, missing);
 }
 
 /// The records at these places, each with the hash of its key.
@@ -213,7 +219,5 @@ fn leaving_at(group: &Group, places: Vec<(u64, Place)>) -> Vec<Leaving> {
 
 /// Keys or buckets that are looked at for one eviction of another home. Its table may be half as large as this one.
 pub(super) const FOLLOWED_MAX: usize = 2 * WINDOW;
-/// Writes to one group within half a second, at full speed.
-const OVERTAKEN_MAX: usize = 256;
 /// So many of the newest records may be evicted keys that were written again.
 const NEWEST_MAX: usize = 256;

@@ -77,6 +77,7 @@ mod estimate;
 mod exempt;
 mod filter;
 mod follow;
+mod overtaken;
 mod staying;
 mod victims;
 
@@ -86,6 +87,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use self::overtaken::Overtaken;
 use self::victims::choose;
 use super::cache_line::fetch;
 use super::digests::GROUP;
@@ -157,14 +159,6 @@ pub(super) struct Evictions {
     overtaken: Overtaken,
 }
 
-/// Keys that another home has evicted, and that this store did not hold. Their writes may still be on their way.
-#[derive(Debug, Default)]
-struct Overtaken {
-    /// Newer records of them were not evicted.
-    up_to: Version,
-    keys: Vec<u32>,
-}
-
 /// What a store has evicted so far.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EvictionReport {
@@ -210,10 +204,10 @@ impl EvictionStats {
 
 impl Evictions {
     /// The memory that this takes.
-    pub(super) const fn bytes(&self) -> usize {
+    pub(super) fn bytes(&self) -> usize {
         size_of::<Self>()
             + size_of::<u16>() * (self.ghosts.capacity() + self.hands.capacity())
-            + size_of::<u32>() * self.overtaken.keys.capacity()
+            + self.overtaken.bytes()
     }
 
     pub(super) const fn floor(&self, place: usize) -> Version {
@@ -237,7 +231,7 @@ impl Evictions {
         for floor in &mut self.floors {
             *floor = (*floor).min(last);
         }
-        self.overtaken.up_to = self.overtaken.up_to.min(last);
+        self.overtaken.forget_after(last);
     }
 
     /// Checks a record of a key that the store does not hold: its version must be above the floor, which is returned
@@ -253,7 +247,7 @@ impl Evictions {
         stats: &EvictionStats,
     ) -> Result<Arrival, Version> {
         let (version, place) = (arriving.record.version, place_in_group(key.partition));
-        if version <= self.overtaken.up_to && self.overtaken.take(key.hash) {
+        if self.overtaken.take(key.hash, version) {
             // As if it had arrived in time, and had been evicted.
             self.raise_floor(place, version);
         }
@@ -315,16 +309,6 @@ impl Evictions {
         if !(records * 2 / 3..=records * 2).contains(&self.ghosts.len()) {
             self.ghosts = vec![0; records];
         }
-    }
-}
-
-impl Overtaken {
-    /// Whether a key with this hash is among them. Then it is removed.
-    #[cold]
-    fn take(&mut self, key_hash: u64) -> bool {
-        let key = Store::key_in_group(key_hash);
-        let place = self.keys.iter().position(|known| *known == key);
-        place.map(|place| self.keys.swap_remove(place)).is_some()
     }
 }
 
@@ -523,6 +507,7 @@ impl Store {
             group.slab.remove(place);
             entry.remove();
         }
+        evictions.overtaken.on_evicted(evicted.up_to);
         self.count(&mut group.total, gone, Held::default());
         if !evicted.keys.is_empty() {
             self.evictions

@@ -209,6 +209,10 @@ fn an_eviction_without_a_list_is_followed_only_by_equal_homes() {
     };
     assert_eq!(other.follow_eviction(&eviction, true), None);
     assert_eq!(other.keys(), 1_999);
+    // All writes to this one are late.
+    let late = store();
+    put(&late, 1_999, 2_999);
+    assert_eq!(late.follow_eviction(&eviction, true), None);
     assert_eq!(
         equal.follow_eviction(&eviction, true),
         Some(u64::from(check.count))
