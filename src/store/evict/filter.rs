@@ -62,6 +62,23 @@ impl Scope {
             || bucket_of(key).wrapping_sub(self.first) & self.mask < self.buckets
     }
 
+    /// Its buckets in a table with so many, from the hand of that table on if it stands among them. None if the sender's table
+    /// has another size.
+    pub(super) fn passed(self, hand: u16, buckets: usize) -> impl Iterator<Item = u16> {
+        let count = if usize::from(self.mask) + 1 == buckets {
+            self.buckets
+        } else {
+            0
+        };
+        let ahead = hand.wrapping_sub(self.first) & self.mask;
+        let offsets = if ahead < count {
+            ahead..count
+        } else {
+            0..count
+        };
+        offsets.map(move |offset| self.first.wrapping_add(offset) & self.mask)
+    }
+
     fn encode(self) -> Vec<u8> {
         let range = [self.mask, self.first, self.buckets].map(u16::to_le_bytes);
         [&self.young_from.0.to_le_bytes()[..], range.as_flattened()].concat()

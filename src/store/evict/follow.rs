@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use super::super::slab::{Place, Slot};
 use super::super::{Group, Store, place_in_group, table_hash};
-use super::victims::{WINDOW, promote};
+use super::victims::{WINDOW, follow_hand, promote};
 use super::{KEY_SHIFT, KeyFilter, Leaving};
 use crate::model::{Epoch, PartitionId, Version};
 
@@ -78,6 +78,9 @@ impl Store {
             expect_late_writes(group, eviction, &leaving);
         }
         if is_turn && let Some(first) = leaving.first() {
+            if let Some(filter) = eviction.filter {
+                follow_hand(group, filter.scope);
+            }
             promote(group, first.bucket);
             let evictions = group.evictions.get_or_insert_default();
             evictions.size_ghosts(group.table.len());

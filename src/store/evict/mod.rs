@@ -14,7 +14,8 @@
 //! ratio with that of the queues, on traces of real caches.
 //!
 //! Any home may take the next turn, so each needs the history of all turns. A home that follows an eviction notes the
-//! same ghosts, and makes main records of the small ones that were requested twice.
+//! same ghosts, and makes main records of the small ones that were requested twice. If it gets a filter, it also moves its
+//! hand through the same buckets.
 //!
 //! # Young records
 //!
