@@ -13,6 +13,9 @@
 //! small node then differ from those of the others for good, so it publishes none for a while. Meanwhile the homes
 //! compare tombstones, and keys that are never evicted, one by one (`anti_entropy::key_by_key`).
 //!
+//! Writes and evictions overtake each other. A home that gets a write after the eviction of newer records refuses it, and asks
+//! the other homes a moment later whether they have kept it.
+//!
 //! A lost message is sent again a few times. If that fails too, or a home was down, the homes differ. Anti-entropy finds
 //! the difference and decides it.
 

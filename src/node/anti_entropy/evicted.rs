@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use serde_bytes::Bytes as ByteSlice;
-use tokio::time::sleep_until;
+use tokio::time::{sleep, sleep_until};
 
 use super::AntiEntropy;
 use super::session::{CALL_MAX, FRAME_BYTES};
@@ -41,6 +42,38 @@ pub(super) enum Reply {
 }
 
 impl AntiEntropy {
+    /// Settles the keys of writes that this node has refused below its floor, before digests show them.
+    pub(super) async fn settle_late_writes(self: Arc<Self>) {
+        let replica = &self.parts.replica;
+        loop {
+            replica.late_write().await;
+            let keys = replica.take_late_writes();
+            // Meanwhile the other homes get the write too, and it is retried if too few of them took it.
+            sleep(LATE_WRITES_PAUSE).await;
+            let view = Arc::clone(&self.parts.view.borrow());
+            let is_missing = |key: &Vec<u8>| {
+                let key = self.hashed(key, &view);
+                replica.is_complete(key.partition) && replica.summary(key).is_none()
+            };
+            let keys: Vec<_> = keys.into_iter().filter(is_missing).collect();
+            let fixed = self.settle_evicted(&keys).await;
+            self.stats
+                .late_writes
+                .fetch_add(keys.len() as u64, Ordering::Relaxed);
+            self.stats.fixed.fetch_add(fixed, Ordering::Relaxed);
+        }
+    }
+
+    fn hashed<'a>(&self, bytes: &'a [u8], view: &View) -> HashedKey<'a> {
+        let hash = self.parts.hasher.hash(bytes);
+        let partition = view.params().partitions.of(hash);
+        HashedKey {
+            bytes,
+            hash,
+            partition,
+        }
+    }
+
     /// Decides what becomes of these keys. Returns how many replicas were changed.
     pub(super) async fn settle_evicted(&self, keys: &[Vec<u8>]) -> u64 {
         let view = Arc::clone(&self.parts.view.borrow());
@@ -57,13 +90,8 @@ impl AntiEntropy {
         let mut doubtful = Vec::new();
         let mut frames = Frames::default();
         for (number, key) in keys.iter().enumerate() {
-            let hash = self.parts.hasher.hash(key);
-            let partition = view.params().partitions.of(hash);
-            let key = HashedKey {
-                bytes: key,
-                hash,
-                partition,
-            };
+            let key = self.hashed(key, view);
+            let partition = key.partition;
             let homes = view.homes(partition);
             let is_own = |home: NodeTag| {
                 home == self.parts.self_tag && self.parts.replica.is_complete(partition)
@@ -280,5 +308,6 @@ fn read_all(response: &mut Response<'_>) -> Result<(Vec<Reply>, usize), FrameErr
     Ok((replies, response.frame.len()))
 }
 
+const LATE_WRITES_PAUSE: Duration = Duration::from_millis(200);
 /// Their summaries and records fit into a few frames.
 pub(super) const KEYS_A_CALL: usize = 256;

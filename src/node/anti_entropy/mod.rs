@@ -171,6 +171,7 @@ counters! {
         failed = "entropy_sessions" { outcome: "failed" }, "Repair sessions begun by this node";
         differences = "entropy_differences", "Keys whose replicas differed";
         fixed = "entropy_fixed", "Records brought up to date by repairs";
+        late_writes = "entropy_late_writes", "Writes refused below an eviction floor and checked with the other homes";
         fallbacks = "entropy_fallbacks", "Repair sessions that compared complete lists";
         purged = "entropy_tombstones_purged", "Tombstones purged";
         damaged = "entropy_damaged_records", "Records found damaged in memory";
@@ -206,6 +207,7 @@ impl AntiEntropy {
         tasks.spawn(Arc::clone(self).watch());
         tasks.spawn(Arc::clone(self).repair());
         tasks.spawn(Arc::clone(self).check_key_by_key());
+        tasks.spawn(Arc::clone(self).settle_late_writes());
     }
 
     /// Compares partitions with peers now, whatever their digests say: one partition or all, with one peer or

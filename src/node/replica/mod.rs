@@ -2,6 +2,7 @@
 
 mod flushes;
 pub mod large;
+mod late_writes;
 mod merge;
 mod room;
 pub mod serve;
@@ -14,6 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
+use self::late_writes::LateWrites;
 pub use self::merge::Merging;
 use self::room::Room;
 pub use self::room::{Evicted, EvictionTurns, Followed};
@@ -43,6 +45,7 @@ pub struct Replica {
     peer_clocks: PeerClocks,
     drift_refusals: AtomicU64,
     room: Room,
+    late_writes: LateWrites,
     /// How often the clock was reset to the wall clock: resets started, and finished.
     clock_drops: AtomicU64,
     clock_drops_done: AtomicU64,
@@ -92,6 +95,7 @@ impl Replica {
             peer_clocks: PeerClocks::default(),
             drift_refusals: AtomicU64::new(0),
             room: Room::default(),
+            late_writes: LateWrites::default(),
             clock_drops: AtomicU64::new(0),
             clock_drops_done: AtomicU64::new(0),
             shared: AtomicU64::new(0),
@@ -361,7 +365,8 @@ impl Replica {
         self.admit(record, wall)?;
         self.check_room(key, record, 0, wall)?;
         let now = self.now(wall).millis();
-        Ok(written(self.store.apply(key, record, now)))
+        let applied = self.store.apply(key, record, now);
+        Ok(self.written(key, record.version, applied, wall))
     }
 
     /// The same for a large value, which is copied and checksummed before its partition is locked.
@@ -385,7 +390,8 @@ impl Replica {
             return Err(Refusal::OtherRing);
         }
         let now = self.now(wall).millis();
-        Ok(written(self.store.apply_ready(key, record, ready, now)))
+        let applied = self.store.apply_ready(key, record, ready, now);
+        Ok(self.written(key, record.version, applied, wall))
     }
 
     /// Applies a record only if the current one has the stamp `held` (compare and swap). Returns whether it did.
@@ -418,7 +424,22 @@ impl Replica {
         self.admit(record, wall)?;
         self.check_room(key, record, 0, wall)?;
         let now = self.now(wall).millis();
-        Ok(written(self.store.restore(key, record, floor, now)))
+        let applied = self.store.restore(key, record, floor, now);
+        Ok(self.written(key, record.version, applied, wall))
+    }
+
+    #[inline]
+    fn written(
+        &self,
+        key: HashedKey<'_>,
+        version: Version,
+        applied: Applied,
+        wall: Millis,
+    ) -> Written {
+        if matches!(applied, Applied::Superseded { .. }) {
+            self.note_superseded(key, version, wall);
+        }
+        written(applied)
     }
 
     /// How many live values it holds of a database, by partition.

@@ -1,0 +1,59 @@
+//! Writes that have arrived after this node had evicted newer records of their partition.
+//!
+//! It must refuse them, although the other homes may have taken them in time. Their digests would then differ, and a repair
+//! session would have to search for what is known already. So the keys are kept for anti-entropy, which queries the other
+//! homes for each.
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+
+use super::Replica;
+use crate::model::{HashedKey, Millis, Version, lock};
+
+/// The keys of such writes.
+#[derive(Debug, Default)]
+pub(super) struct LateWrites {
+    /// With the bytes that they take.
+    keys: Mutex<(BTreeSet<Vec<u8>>, usize)>,
+    added: Notify,
+}
+
+impl Replica {
+    /// The store has refused a record with this version.
+    #[cold]
+    pub(super) fn note_superseded(&self, key: HashedKey<'_>, version: Version, wall: Millis) {
+        let is_recent = version.hlc.millis().saturating_add(RECENT) >= wall;
+        let is_below_floor =
+            || self.summary(key).is_none() && version <= self.eviction_floor(key.partition);
+        // A node that evicts alone holds less than the others in any case.
+        if !is_recent || !is_below_floor() || self.evicts_alone(wall) {
+            return;
+        }
+        let (keys, bytes) = &mut *lock(&self.late_writes.keys);
+        if *bytes < BYTES_MAX && keys.insert(key.bytes.to_vec()) {
+            *bytes += key.bytes.len() + OVERHEAD_BYTES;
+            self.late_writes.added.notify_one();
+        }
+    }
+
+    /// Resolves when a write was refused below the eviction floor, or has been since the last call.
+    pub async fn late_write(&self) {
+        self.late_writes.added.notified().await;
+    }
+
+    /// Takes the keys of those writes.
+    #[must_use]
+    pub fn take_late_writes(&self) -> BTreeSet<Vec<u8>> {
+        std::mem::take(&mut *lock(&self.late_writes.keys)).0
+    }
+}
+
+/// Older records come from hints and repairs. It also ends the attempts for a key.
+const RECENT: Duration = Duration::from_secs(8);
+/// Some ten thousand keys: what a node refuses after it was silent for half a second. Digests find the others.
+const BYTES_MAX: usize = 1024 * 1024;
+/// Of a key in the set.
+const OVERHEAD_BYTES: usize = 48;
