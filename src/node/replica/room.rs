@@ -358,6 +358,15 @@ impl Replica {
         if memory > 0 && own / 4 * 3 > memory {
             return Followed::Kept;
         }
+        // No record here is newer than the clock, and no floor may be.
+        let now = Version {
+            hlc: self.now(wall),
+            node: NodeTag(u64::MAX),
+        };
+        let eviction = &Eviction {
+            up_to: eviction.up_to.min(now),
+            ..*eviction
+        };
         // Without a limit, it was decided by all homes together.
         let dropped = self.store.follow_eviction(eviction, memory > 0);
         if memory > 0 && dropped > Some(0) {

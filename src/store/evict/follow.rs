@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use super::super::slab::{Place, Slot};
 use super::super::{Group, Store, place_in_group, table_hash};
 use super::victims::{WINDOW, follow_hand, promote};
-use super::{KEY_SHIFT, KeyFilter, Leaving};
+use super::{KEY_SHIFT, KeyFilter, Leaving, raise_floors};
 use crate::model::{Epoch, PartitionId, Version};
 
 /// An eviction that another home of the same partitions has decided.
@@ -86,6 +86,9 @@ impl Store {
             evictions.size_ghosts(group.table.len());
         }
         let evicted = self.remove(group, &leaving, eviction.epoch);
+        if is_turn {
+            raise_floors(group, &evicted, eviction.up_to);
+        }
         let count = evicted.keys.len() as u64;
         self.evictions.followed.fetch_add(count, Ordering::Relaxed);
         Some(count)

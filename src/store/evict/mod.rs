@@ -27,8 +27,8 @@
 //!
 //! # What is remembered
 //!
-//! The *eviction floor* of a partition: the newest version that was ever evicted there. From then on, a record
-//! with a version up to the floor is not applied, unless the store holds its key. So this holds for every
+//! The *eviction floor* of a partition: the newest version that a turn which took records from it has evicted. From then on,
+//! a record with a version up to the floor is not applied, unless the store holds its key. So this holds for every
 //! replica, whatever it has evicted, and however late a message arrives:
 //!
 //! > Once a replica has acknowledged a version of a key, it never holds an older one.
@@ -313,6 +313,15 @@ impl Evictions {
     }
 }
 
+/// Homes drop any version of these keys up to that of the turn. So one of them must not take such a version later, although
+/// it is newer than the one that it has dropped itself.
+fn raise_floors(group: &mut Group, evicted: &EvictedRecords, up_to: Version) {
+    let evictions = group.evictions.get_or_insert_default();
+    for (partition, _) in &evicted.keys {
+        evictions.raise_floor(place_in_group(*partition), up_to);
+    }
+}
+
 impl Store {
     /// Evicts about a quarter of a window of this group: at most a few thousand records, in about a millisecond.
     /// Records that were written within the last fifty milliseconds stay if possible, as their other copies may still be on
@@ -363,6 +372,7 @@ impl Store {
             names,
             ..self.remove(group, &leaving, Epoch::of(now))
         };
+        raise_floors(group, &evicted, evicted.up_to);
         let count = evicted.keys.len() as u64;
         let expired = leaving.iter().filter(|one| one.is_expired).count() as u64;
         let stats = &self.evictions;

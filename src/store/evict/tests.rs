@@ -163,6 +163,8 @@ fn an_eviction_that_overtakes_writes_drops_them_when_they_arrive() {
     let (one, late) = (store(), store());
     (0..100).for_each(|number| _ = put(&one, number, 1_000 + number));
     (0..10).for_each(|number| _ = put(&late, number, 1_000 + number));
+    // Of this key it holds the version before.
+    put(&late, 20, 900);
     let evicted = evict(&one, 9_000);
     let keys: Vec<u32> = short_keys(&evicted.keys);
     let eviction = Eviction {
@@ -174,7 +176,7 @@ fn an_eviction_that_overtakes_writes_drops_them_when_they_arrive() {
         filter: None,
     };
     assert!(keys.len() > 20);
-    assert_eq!(late.follow_eviction(&eviction, true), Some(10));
+    assert_eq!(late.follow_eviction(&eviction, true), Some(11));
     (10..100).for_each(|number| _ = put(&late, number, 1_000 + number));
     assert!((0..100).all(|number| holds(&late, number) == holds(&one, number)));
     assert!(matches!(put(&late, 15, 9_001), Applied::Applied { .. }));
