@@ -266,9 +266,9 @@ const HEADER_BYTES: usize = 31;
 const HAS_SCOPE: u8 = 0x80;
 /// So that the number of buckets has 16 bits too.
 const MASK_MAX: u16 = 0x7fff;
-/// With a twelfth more bits than keys, the first seed nearly always has a solution.
-const SPARE_PART: usize = 12;
-const SEEDS: u8 = 3;
+/// With a twenty-fourth more bits than keys, most seeds have a solution.
+const SPARE_PART: usize = 24;
+const SEEDS: u8 = 8;
 /// Each takes one of the 128 bits of the check.
 const REWRITTEN_MAX: usize = 96;
 
