@@ -86,6 +86,8 @@ impl Replica {
         memory: Arc<MemoryLimit>,
         sync_state: SyncState,
     ) -> Self {
+        let is_complete = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
+        store.set_copying(!sync_state.is_complete.iter().all(is_complete));
         Self {
             store,
             clock,
@@ -222,8 +224,7 @@ impl Replica {
 
     /// Sets whether some partition that this node is a home of is not complete.
     pub fn set_copying(&self, is_copying: bool) {
-        let flag = &self.sync_state.is_copying;
-        flag.store(is_copying, Ordering::Relaxed);
+        self.store.set_copying(is_copying);
     }
 
     /// This node becomes a home of these partitions, in their order. What it still holds from an earlier time as their home

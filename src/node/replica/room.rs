@@ -282,7 +282,7 @@ impl Replica {
 
     /// Whether this node is still copying its records from others: then it does not know which of them are in use.
     fn is_copying(&self) -> bool {
-        self.sync_state.is_copying.load(Ordering::Relaxed)
+        self.store.is_copying()
     }
 
     fn evict_now(&self, wall: Millis) -> Turn {

@@ -24,8 +24,6 @@ pub struct SyncState {
     /// under this lock, so that no copy from before counts.
     begun: Box<[Mutex<u64>]>,
     pub(super) votes_from: Option<Instant>,
-    /// Some partition that this node is a home of is not complete.
-    pub(super) is_copying: AtomicBool,
 }
 
 impl SyncState {
@@ -48,7 +46,6 @@ impl SyncState {
             former_in: partitions.all().map(|_| AtomicU64::new(0)).collect(),
             begun: partitions.all().map(|_| Mutex::new(0)).collect(),
             votes_from: None,
-            is_copying: AtomicBool::new(!is_complete),
         }
     }
 

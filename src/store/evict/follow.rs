@@ -70,11 +70,17 @@ impl Store {
             (Some(check), None) => self.all_but(group, eviction, check)?,
             (None, _) => self.listed(group, eviction, is_turn),
         };
-        if eviction.all_but.is_some() && leaving.is_empty() && !has_evicted(group, eviction.up_to) {
+        // Otherwise the records that are missing here have not been copied yet.
+        let may_be_late = is_turn && !self.is_copying();
+        if may_be_late
+            && eviction.all_but.is_some()
+            && leaving.is_empty()
+            && !has_evicted(group, eviction.up_to)
+        {
             // None of the records has arrived yet.
             return None;
         }
-        if is_turn && eviction.all_but.is_none() {
+        if may_be_late && eviction.all_but.is_none() {
             expect_late_writes(group, eviction, &leaving);
         }
         if is_turn && let Some(first) = leaving.first() {
@@ -86,7 +92,7 @@ impl Store {
             evictions.size_ghosts(group.table.len());
         }
         let evicted = self.remove(group, &leaving, eviction.epoch);
-        if is_turn {
+        if may_be_late {
             raise_floors(group, &evicted, eviction.up_to);
         }
         let count = evicted.keys.len() as u64;

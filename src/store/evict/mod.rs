@@ -42,7 +42,7 @@
 //! - **Late messages and hints.** Writes, replayed hints, read repairs and records of anti-entropy are all checked
 //!   against the floor, under the lock that evictions take. A stand-in's hint is not evicted. A late eviction names a
 //!   version, drops nothing newer, and can only raise the floor; so it may arrive twice. If it overtakes the write of a
-//!   record that it names, that write raises the floor when it arrives, and is refused.
+//!   record that it names, the home remembers the key for a moment, and refuses the write.
 //! - **Repairs below the floor.** [`Store::restore`] takes a record that a majority holds, but only if the floor is still
 //!   the one that was seen together with that majority. Otherwise a newer version may have come and gone.
 //! - **Expiry.** The floor takes the newest version of a record, that of its last change of expiry included, and is
@@ -180,6 +180,7 @@ pub struct EvictionReport {
 pub(super) struct EvictionStats {
     are_names_wanted: AtomicBool,
     is_only_home: AtomicBool,
+    is_copying: AtomicBool,
     evicted: AtomicU64,
     expired: AtomicU64,
     followed: AtomicU64,
@@ -372,7 +373,9 @@ impl Store {
             names,
             ..self.remove(group, &leaving, Epoch::of(now))
         };
-        raise_floors(group, &evicted, evicted.up_to);
+        if !self.is_copying() {
+            raise_floors(group, &evicted, evicted.up_to);
+        }
         let count = evicted.keys.len() as u64;
         let expired = leaving.iter().filter(|one| one.is_expired).count() as u64;
         let stats = &self.evictions;
@@ -435,8 +438,8 @@ impl Store {
         self.apply_arriving(key, arriving, now)
     }
 
-    /// The newest version that was ever evicted from a partition: about absent keys with older versions, this store
-    /// knows nothing. The zero version if nothing was evicted.
+    /// No record that was ever evicted from a partition is newer than this: about absent keys with older versions, this
+    /// store knows nothing. The zero version if nothing was evicted.
     #[must_use]
     pub fn eviction_floor(&self, partition: PartitionId) -> Version {
         let group = self.groups.get(&Self::group(partition));
@@ -544,6 +547,19 @@ impl Store {
     pub fn set_only_home(&self, is_only_home: bool) {
         let flag = &self.evictions.is_only_home;
         flag.store(is_only_home, Ordering::Relaxed);
+    }
+
+    /// Sets whether records are being copied from other homes. Then old records are still to come, so no floor rises further
+    /// than it must.
+    pub fn set_copying(&self, is_copying: bool) {
+        let flag = &self.evictions.is_copying;
+        flag.store(is_copying, Ordering::Relaxed);
+    }
+
+    /// See [`Store::set_copying`].
+    #[must_use]
+    pub fn is_copying(&self) -> bool {
+        self.evictions.is_copying.load(Ordering::Relaxed)
     }
 
     /// How many records this store has evicted by its own decision.

@@ -180,6 +180,14 @@ fn an_eviction_that_overtakes_writes_drops_them_when_they_arrive() {
     (10..100).for_each(|number| _ = put(&late, number, 1_000 + number));
     assert!((0..100).all(|number| holds(&late, number) == holds(&one, number)));
     assert!(matches!(put(&late, 15, 9_001), Applied::Applied { .. }));
+    // A home that copies its records gets them in any order, and must take the old ones that stay.
+    let copying = store();
+    copying.set_copying(true);
+    assert_eq!(copying.follow_eviction(&eviction, true), Some(0));
+    (0..100)
+        .rev()
+        .for_each(|number| _ = put(&copying, number, 1_000 + number));
+    assert_eq!(copying.keys(), 100);
 }
 
 #[test]
