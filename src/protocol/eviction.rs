@@ -1,8 +1,8 @@
 //! What becomes of a key that some of its homes have evicted and others hold.
 //!
-//! Evictions are sent to all homes, so this is rare: a message was lost, or a home was down. If a majority holds the
-//! newest version, the others get it back. If a majority cannot hold it, because too many homes have evicted versions
-//! as new, no read returns it any more, and its holders drop it.
+//! Evictions are sent to all homes, so this is rare: a message was lost, a write was late, or a home was down. If a
+//! majority holds the newest version, the others get it back. If a majority cannot hold it, because too many homes have
+//! evicted versions as new, no read returns it any more, and its holders drop it.
 
 use crate::model::{Stamp, Version};
 
@@ -30,8 +30,9 @@ pub enum Fate {
 
 /// Decides what becomes of a key. `None`: the home did not reply.
 #[must_use]
-pub fn fate_of(states: &[Option<HomeState>], n: u8) -> Fate {
-    let majority = usize::from(n / 2 + 1);
+pub fn fate_of(states: &[Option<HomeState>]) -> Fate {
+    // A small ring has fewer than n homes.
+    let majority = states.len() / 2 + 1;
     let Some(newest) = states.iter().flatten().filter_map(|state| state.held).max() else {
         return Fate::Leave;
     };
@@ -94,7 +95,8 @@ mod tests {
             ([home(5, 0), home(5, 0), None], Fate::Restore(vec![])),
             ([home(0, 1), home(0, 2), home(0, 3)], Fate::Leave),
         ] {
-            assert_eq!(fate_of(&states, 3), fate, "{states:?}");
+            assert_eq!(fate_of(&states), fate, "{states:?}");
         }
+        assert_eq!(fate_of(&[home(5, 0)]), Fate::Restore(vec![]));
     }
 }

@@ -53,7 +53,9 @@ impl AntiEntropy {
             let view = Arc::clone(&self.parts.view.borrow());
             let is_missing = |key: &Vec<u8>| {
                 let key = self.hashed(key, &view);
-                replica.is_complete(key.partition) && replica.summary(key).is_none()
+                view.homes(key.partition).contains(&self.parts.self_tag)
+                    && replica.is_complete(key.partition)
+                    && replica.summary(key).is_none()
             };
             let keys: Vec<_> = keys.into_iter().filter(is_missing).collect();
             let fixed = self.settle_evicted(&keys).await;
@@ -80,7 +82,7 @@ impl AntiEntropy {
         let mut changed = 0;
         for keys in keys.chunks(KEYS_A_CALL) {
             let doubtful = self.query(keys, &view).await;
-            changed += self.decide(&doubtful, view.params().n).await;
+            changed += self.decide(&doubtful).await;
         }
         changed
     }
@@ -127,11 +129,11 @@ impl AntiEntropy {
         }
     }
 
-    async fn decide(&self, doubtful: &[Doubtful<'_>], n: u8) -> u64 {
+    async fn decide(&self, doubtful: &[Doubtful<'_>]) -> u64 {
         let mut frames = Frames::default();
         let mut changed = 0;
         for (number, of) in doubtful.iter().enumerate() {
-            match fate_of(&of.states, n) {
+            match fate_of(&of.states) {
                 Fate::Leave => {}
                 Fate::Drop(up_to) => changed += self.drop_all(of, up_to, number, &mut frames),
                 Fate::Restore(barred) => self.restore(of, &barred, number, &mut frames),
