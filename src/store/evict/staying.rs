@@ -75,7 +75,8 @@ impl Store {
                 return true;
             };
             up_to = up_to.max(Some(written));
-            match victim.is_small {
+            // Other homes take the range of buckets for the way of the hand.
+            match victim.is_small || victim.is_expired {
                 true => young_from = young_from.min(written),
                 false => of_main.push((written, Self::key_in_group(victim.hash))),
             }
