@@ -1,7 +1,7 @@
 //! Home nodes at their memory limit.
 
 use quorate::command::{Change, Reply};
-use quorate::model::{Epoch, EvictionPolicy};
+use quorate::model::{Epoch, EvictionPolicy, HlcTime, Version};
 use quorate::wire::Refusal;
 
 use super::*;
@@ -344,6 +344,32 @@ async fn a_key_is_found_until_a_majority_has_evicted_it() {
     for node in 0..3 {
         assert_eq!(ring.get(node).await, value("new"));
     }
+}
+
+/// The first home has evicted something newer, so it refuses a write that the other two take.
+#[tokio::test(start_paused = true)]
+async fn a_home_gets_a_write_back_that_it_has_refused_below_its_floor() {
+    let mut ring = Ring::new(3, 2, 2);
+    // Without the sweep there are no digest epochs, and so no repair sessions.
+    ring.works = &[Work::AntiEntropy];
+    let (id, disk) = (ring.nodes[0].id.clone(), Arc::clone(&ring.nodes[0].disk));
+    ring.nodes[0].tasks.stop();
+    ring.nodes[0] = ring.start(&id, Memory::Complete, 2, disk);
+    let (key, wall) = (ring.key(), ring.nodes[0].clock.wall());
+    let version = Version {
+        hlc: HlcTime::from_millis(wall),
+        node: NodeTag(1),
+    };
+    ring.nodes[0]
+        .replica
+        .merge_floor(key.partition, version, |_| true, wall);
+    let record = Record::value(version, None, Bytes::from_static(b"late"));
+    for node in &ring.nodes {
+        node.replica.write(key, (&record).into(), wall).unwrap();
+    }
+    assert_eq!(ring.held(0), None);
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    assert!(ring.held(0).is_some() && ring.held(0) == ring.held(1));
 }
 
 /// Otherwise a later update could continue from the counter that one home still holds.

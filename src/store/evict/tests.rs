@@ -183,6 +183,7 @@ fn an_eviction_that_overtakes_writes_drops_them_when_they_arrive() {
     // A home that copies its records gets them in any order, and must take the old ones that stay.
     let copying = store();
     copying.set_copying(true);
+    put(&copying, 99, 1_099);
     assert_eq!(copying.follow_eviction(&eviction, true), Some(0));
     (0..100)
         .rev()
@@ -288,7 +289,8 @@ fn keys_that_are_written_again_and_again_cost_two_bits_per_write() {
         }
         turns += 1;
         let evicted = evict(&stores[turns % 3], now);
-        let (scope, staying) = evicted.staying.unwrap().filtered.unwrap();
+        let Staying { rest, filtered } = evicted.staying.unwrap();
+        let (scope, staying) = filtered.unwrap_or_else(|| (Scope::default(), rest));
         let keys = short_keys(&evicted.keys);
         let bytes = KeyFilter::encode(&keys, &short_keys(&staying), scope).unwrap();
         // Main records take a while to fill their share.
