@@ -87,6 +87,14 @@ pub(crate) enum Breakage {
     EvictNewer,
     /// Each home evicts by the hits that it has counted itself, and ignores the evictions of the others.
     EvictByOwnHits,
+    /// A home compares its floor with the last change of expiry of a record, not with the version of its value.
+    FloorAgainstExpiry,
+    /// A home takes back a record that a majority held, although it has evicted more since that was seen.
+    RestoreAfterFloorRose,
+    /// With five copies, a read returns what two homes hold, if a third one has evicted the key.
+    OneVoucher,
+    /// An update takes a key for evicted, but the homes do not store that it is.
+    EvictionNotAccepted,
     /// New homes count as complete before they have copied their partitions.
     RingUncopied,
     /// A ring with other homes replaces the present one at once.
@@ -139,7 +147,9 @@ impl Breakage {
     ];
 
     /// Breakages of evictions.
-    pub(crate) const OF_EVICTIONS: [Self; 5] = [
+    pub(crate) const OF_EVICTIONS: [Self; 7] = [
+        Self::FloorAgainstExpiry,
+        Self::RestoreAfterFloorRose,
         Self::EvictionUnsaid,
         Self::EvictNewer,
         Self::TakeBelowFloor,
@@ -151,7 +161,7 @@ impl Breakage {
     pub(crate) const OF_RING: [Self; 2] = [Self::RingUncopied, Self::RingNotJoint];
 
     /// Breakages that have a [scenario](crate::scenario), and the family that runs it.
-    pub(crate) const WITH_SCENARIO: [(Self, Family); 13] = [
+    pub(crate) const WITH_SCENARIO: [(Self, Family); 15] = [
         (Self::HeldPromiseAfterWrite, Family::Updates),
         (Self::CountAmnesiac, Family::Updates),
         (Self::HintsUnsynced, Family::Levels),
@@ -160,6 +170,8 @@ impl Breakage {
         (Self::RingOlderServed, Family::Levels),
         (Self::RingFromOlder, Family::Levels),
         (Self::RingFloorUncopied, Family::Evictions),
+        (Self::OneVoucher, Family::Evictions),
+        (Self::EvictionNotAccepted, Family::Evictions),
         (Self::BatchFailureIsAccepted, Family::Mixed),
         (Self::PromisedIsTaken, Family::Mixed),
         (Self::OpenUnsaid, Family::Mixed),

@@ -23,6 +23,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use crate::breakage::Breakage;
 use crate::cluster::{Cluster, Membership, PARTITIONS, Plan, REQUEST_MAX, now};
 use crate::faults::{Fault, Faults};
 use crate::ring;
@@ -104,6 +105,11 @@ async fn simulate(seed: u64, variant: Variant) -> Result<Tally, String> {
     // With three copies, one home that confirms a record makes a quorum with its holder. With five it does not.
     let has_five =
         nodes == 5 && !has_ring_changes && variant == Variant::Usual && seed.is_multiple_of(2);
+    let has_five = has_five || variant.target() == Some(Breakage::OneVoucher);
+    let level = match variant.target() {
+        Some(Breakage::EvictionNotAccepted) => Level::Linearizable,
+        _ => Level::Quorum,
+    };
     let plan = Plan {
         quorum: Quorum::majority(if has_five { 5 } else { 3 }).expect("a majority"),
         breakage: variant.breakage(),
@@ -127,7 +133,7 @@ async fn simulate(seed: u64, variant: Variant) -> Result<Tally, String> {
     let (clients, mut faults) = match scenario {
         None => (world.start(seed, until), Faults::new(seed, faults_of(&rng))),
         Some(scenario) => (
-            world.start_in_stages(scenario, seed, until),
+            world.start_in_stages(scenario, level, seed, until),
             Faults::new(seed, scenario.faults.to_vec()).during(&scenario),
         ),
     };
@@ -247,6 +253,7 @@ impl World {
     fn start_in_stages(
         &self,
         scenario: Scenario,
+        level: Level,
         seed: u64,
         until: Instant,
     ) -> Vec<JoinHandle<()>> {
@@ -265,10 +272,10 @@ impl World {
                 let keys = (0..scenario.keys).map(|key| format!("plain-{client}-{key}"));
                 for key in keys.cycle() {
                     if now() < changes_from {
-                        world.write(node(), &key, Level::Quorum, &rng).await;
+                        world.write(node(), &key, level, &rng).await;
                     } else if now() < until {
                         sleep_until(reads_from).await;
-                        world.read(node(), &key, Level::Quorum).await;
+                        world.read(node(), &key, level).await;
                     } else {
                         return;
                     }
@@ -300,7 +307,7 @@ impl World {
                 Level::Quorum
             };
             let kind = if is_strict { "strict" } else { "plain" };
-            match below(10) {
+            match below(11) {
                 0..3 => {
                     // Each key has one writer.
                     let key = key / CLIENTS * CLIENTS + client;
@@ -309,6 +316,18 @@ impl World {
                 }
                 3..7 => self.read(node, &format!("{kind}-{key}"), level).await,
                 7 => self.count(node, client, &mut counter).await,
+                8 => {
+                    // The stamp of an old value becomes newer than floors.
+                    let wall = self.cluster().nodes[node].clock.wall();
+                    let at = Some(wall.saturating_add(Duration::from_secs(below(60) as u64)));
+                    self.request(
+                        node,
+                        &format!("plain-{key}"),
+                        Action::Expire { at },
+                        Level::Quorum,
+                    )
+                    .await;
+                }
                 _ => {
                     filler += 1;
                     let set = Action::Set {

@@ -379,6 +379,13 @@ impl Network {
         state.peers.get(&of).map(|peer| Arc::clone(&peer.service))
     }
 
+    /// The replicas of all nodes that are up.
+    pub(crate) fn services(&self) -> Vec<Arc<dyn PeerService>> {
+        let state = self.lock();
+        let up = state.peers.values().filter(|peer| peer.is_up);
+        up.map(|peer| Arc::clone(&peer.service)).collect()
+    }
+
     /// The reply of a home before its current one.
     pub(crate) fn older(&self, key: (NodeTag, Vec<u8>), now: Served) -> Served {
         self.lock().latest.older(key, now)

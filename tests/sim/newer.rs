@@ -55,6 +55,7 @@ fn count(store: &Store, than: Version) -> usize {
 }
 
 /// The writes of a request that a home must refuse: it holds nothing of their keys, and has evicted versions as new.
+/// Only a repair may name the floor at which a majority held its record.
 pub(crate) struct BelowFloor {
     store: Arc<Store>,
     keys: Vec<(Vec<u8>, Version)>,
@@ -64,11 +65,14 @@ impl BelowFloor {
     /// Finds them before the request is served.
     pub(crate) fn before(request: &Bytes, store: Arc<Store>) -> Self {
         let below = |operation| {
-            let Operation::Write(key, record) = operation else {
-                return None;
+            let (key, record, confirmed_at) = match operation {
+                Operation::Write(key, record) => (key, record, None),
+                Operation::Restore(key, record, floor) => (key, record, Some(from_wire(floor))),
+                _ => return None,
             };
             let (hashed, version) = (hashed(key), RecordRef::from(record).version);
-            let is_below = version <= store.eviction_floor(hashed.partition);
+            let floor = store.eviction_floor(hashed.partition);
+            let is_below = version <= floor && confirmed_at != Some(floor);
             (is_below && store.usage(hashed).is_none()).then(|| (key.to_vec(), version))
         };
         let keys = parse(request).1.into_iter().filter_map(below).collect();

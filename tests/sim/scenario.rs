@@ -166,6 +166,28 @@ impl Scenario {
                 memory: Some(16_000),
                 ..Self::MOVES
             },
+            // The small node evicts a write that other homes have missed, and a read gets no reply from those that hold it.
+            Breakage::OneVoucher => Self {
+                nodes: 5,
+                clients: 64,
+                keys: 4,
+                memory: Some(32_000),
+                weather: Weather::losing(0.25),
+                ..Self::CALM
+            },
+            // The same, and the next read gets no reply from the small node.
+            Breakage::EvictionNotAccepted => Self {
+                nodes: 4,
+                clients: 96,
+                keys: 3,
+                virtual_time: Duration::from_secs(12),
+                memory: Some(40_000),
+                weather: Weather {
+                    jitter_ms: 20,
+                    ..Weather::losing(0.2)
+                },
+                ..Self::CALM
+            },
             // A node that is cut off stores the only copy of a write as a hint, and restarts before its disk has synced
             // anything. The key is not written again.
             Breakage::HintsUnsynced => Self {

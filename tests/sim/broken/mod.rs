@@ -1,5 +1,6 @@
 //! What each deliberate breakage does to the messages between a node and the network.
 
+mod evictions;
 mod replies;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -291,7 +292,7 @@ fn serve_one(
     }
 }
 
-/// The breakages of updates, and of messages about evictions.
+/// The breakages of updates.
 fn serve_update(
     breakage: Breakage,
     network: &Network,
@@ -341,17 +342,11 @@ fn serve_update(
                 _ => served,
             }
         }
-        (Breakage::RepairUndoesEviction, _) if lane == Lane::Bulk => {
-            serve_copying(Breakage::TakeBelowFloor, to, header, operation, service)
+        _ if let Some(served) =
+            evictions::serve(breakage, network, lane, header, operation, service) =>
+        {
+            served
         }
-        (Breakage::EvictNewer, Operation::Evict(mut eviction)) => {
-            eviction.up_to = (u64::MAX, 0);
-            pass(Operation::Evict(eviction))
-        }
-        (Breakage::EvictByOwnHits, Operation::Evict(_)) => Served {
-            answer: encoded(&Answer::Dropped(0)),
-            ..Served::acknowledged(header)
-        },
         _ => serve_transaction(breakage, to, header, operation, service),
     }
 }
@@ -454,7 +449,7 @@ fn behind(record: RecordRef<'_>) -> (Option<&[u8]>, Kind) {
     behind.map_or((None, Kind::String), |(value, kind)| (Some(value), kind))
 }
 
-/// The breakages of evictions and of copied partitions.
+/// The breakages of copied partitions, and others that change an answer.
 fn serve_copying(
     breakage: Breakage,
     to: NodeTag,
@@ -502,19 +497,6 @@ fn serve_copying(
         (Breakage::FlushNotPastHeld, _, Ok(Answer::Held(_, complete))) => {
             served.header.clock = header.clock;
             encoded(&Answer::Held(HlcTime(0), complete))
-        }
-        (Breakage::EvictionUnsaid, _, Ok(Answer::Evicted(_))) => encoded(&Answer::Record(None)),
-        (Breakage::EvictionUnsaid, _, Ok(Answer::PromiseEvicted(floor, _))) => {
-            encoded(&Answer::Promise(None, None, floor))
-        }
-        (Breakage::TakeBelowFloor, Operation::Write(key, record), Ok(Answer::Superseded(_))) => {
-            let held = pass(Operation::Summary(key));
-            match FrameReader::new(&held.answer).read() {
-                Ok(Answer::Evicted(floor)) => {
-                    return pass(Operation::Restore(key, record, floor));
-                }
-                _ => return served,
-            }
         }
         _ => return served,
     };
