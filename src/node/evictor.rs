@@ -26,7 +26,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::sync::{Semaphore, watch};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tracing::debug;
 
 use super::call::call;
@@ -68,15 +68,14 @@ impl Evictor {
             self.replica.full().await;
             let is_only_home = self.view.borrow().members().len() == 1;
             self.replica.set_only_home(is_only_home);
-            let mut fruitless = 0;
+            let (mut fruitless, mut rested) = (0, self.env.clock.monotonic());
             while self.replica.is_full() && fruitless < self.replica.eviction_turns() {
                 match self.replica.evict(self.env.clock.wall()) {
                     0 => fruitless += 1,
                     _ => fruitless = 0,
                 }
                 self.send_all(&permits);
-                // Requests come first.
-                tokio::task::yield_now().await;
+                self.give_way(&mut rested).await;
             }
             self.send_all(&permits);
             let has_no_victims = fruitless >= self.replica.eviction_turns();
@@ -89,6 +88,17 @@ impl Evictor {
                 pause = PAUSE_MIN;
             }
         }
+    }
+
+    /// Requests come first. Unless the limit is exceeded, so do other threads and processes: a thread that never sleeps
+    /// keeps its processor for several milliseconds.
+    async fn give_way(&self, rested: &mut Instant) {
+        let clock = &self.env.clock;
+        if clock.monotonic() < *rested + WORK_MAX || !self.replica.has_room(1) {
+            return tokio::task::yield_now().await;
+        }
+        sleep(REST).await;
+        *rested = clock.monotonic();
     }
 
     fn send_all(&self, permits: &Permits) {
@@ -305,6 +315,10 @@ impl Message {
     }
 }
 
+/// About one turn.
+const WORK_MAX: Duration = Duration::from_millis(1);
+/// Timers round it up to their next millisecond.
+const REST: Duration = Duration::from_micros(100);
 /// Between two searches of all groups that find nothing. One takes about a tenth of a second of processor time.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(5);
