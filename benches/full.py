@@ -315,7 +315,7 @@ def stall(args):
     reads = "--ratio 1:0 --keys 100000 --no-populate --connections 1 --duration 2s --warmup 0s"
     for name, fill, writes in [
         ("long values evict short ones", f"{short} --requests 1800000", f"{long} --rate 40"),
-        ("short values evict long ones", f"{long} --requests 260", f"{short} --rate 50000"),
+        ("short values evict long ones", f"{long} --requests 260", f"{short} --rate 25000"),
     ]:
         for mib in (4096, 256):
             with cluster(args, 1, mib) as node:

@@ -496,5 +496,5 @@ async fn measure_memory(status: NodeStatus) {
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 /// The same close to the limit.
 const CLOSE_INTERVAL: Duration = Duration::from_millis(20);
-/// Returning less is not worth the time that it takes.
-const FREED_BYTES_MIN: u64 = 8 * 1024 * 1024;
+/// Returning less is not worth the time that it takes. Twice as much takes 5 ms, during which allocations may wait.
+const FREED_BYTES_MIN: u64 = 4 * 1024 * 1024;
