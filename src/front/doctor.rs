@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::certificates::{CertificateWatch, ending};
 use super::resp_server::RespServer;
 use crate::env::{LONG_DELAY, LongDelay, SchedulerWatch, available_bytes, resident_bytes};
-use crate::model::{EvictionPolicy, NodeTag, PartitionId};
+use crate::model::{NodeTag, PartitionId};
 use crate::net::Endpoint;
 use crate::node::membership::Load;
 use crate::node::ring_keeper::TWO_RINGS_ADVICE;
@@ -594,7 +594,8 @@ impl Doctor {
         let own = resident_bytes().unwrap_or(0);
         let records = size(self.status.store.bytes());
         let mut found = format!("{} in use, {records} of it by records", size(own));
-        let Some(limit) = self.status.replica.memory().bytes() else {
+        let replica = &self.status.replica;
+        let Some(limit) = replica.memory().bytes() else {
             let advice =
                 "set max_memory: otherwise the system ends this process when the memory is used up";
             return vec![Finding::warning(
@@ -610,16 +611,12 @@ impl Doctor {
                           manifest): otherwise the system ends this process before the limit is reached";
             return vec![Finding::problem(CHECK, found, advice)];
         }
-        if self
-            .status
-            .replica
-            .evicts_alone(self.status.env.clock.wall())
-        {
+        if replica.evicts_alone(self.status.env.clock.wall()) {
             found += "; it evicts alone: it holds fewer keys than the other home nodes";
-            let advice = "give all nodes the same max_memory";
+            let advice = "give all nodes the same max_memory; if it has just synced, wait a minute";
             return vec![Finding::warning(CHECK, found, advice)];
         }
-        if self.status.replica.memory().policy() != EvictionPolicy::None {
+        if replica.can_evict() {
             let Some(age) = self.status.store.evicted_age() else {
                 return vec![Finding::ok(CHECK, found)];
             };
@@ -633,8 +630,8 @@ impl Doctor {
             let advice = "raise max_memory or add nodes: keys leave before they can be of use";
             return vec![Finding::warning(CHECK, found, advice)];
         }
-        let advice = "set an expiry on keys (EX), add nodes, or raise max_memory: with eviction = \"none\", writes \
-                      that need more memory are refused at the limit";
+        let advice = "set an expiry on keys (EX), add nodes, or raise max_memory: no key may be evicted (eviction, \
+                      keyspace_evict), so writes that need more memory are refused at the limit";
         match own {
             own if own > limit / 20 * 19 => vec![Finding::problem(CHECK, found, advice)],
             own if own > limit / 5 * 4 => vec![Finding::warning(CHECK, found, advice)],

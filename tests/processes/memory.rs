@@ -410,6 +410,67 @@ fn a_limit_that_is_lowered_to_a_tenth_is_reached_while_writes_go_on() {
     });
 }
 
+/// Regression test: `doctor` found nothing wrong with a node that refused all writes.
+#[test]
+fn a_node_that_may_evict_nothing_says_so_until_its_policy_is_changed() {
+    let cluster =
+        Cluster::start_for_load(1, &["max_memory=96MiB", "eviction=volatile", LOAD_TIMEOUT]);
+    let mut connection = cluster.connect(0);
+    let mut set = |key: String| connection.set::<_, _, ()>(key, vec![b'v'; 30_000]);
+    let refused = (0..4_000).find_map(|key| {
+        set(format!(
+            "{}:{key}",
+            ["lock", "page"][usize::from(key >= 100)]
+        ))
+        .err()
+    });
+    assert_eq!(refused.unwrap().code(), Some("OOM"));
+    let has_finding = |text: &str| cluster.doctor(0).0.contains(text);
+    eventually("doctor names it", PATIENCE, || {
+        // It may have got some memory back meanwhile.
+        let _refused = (0..100)
+            .map(|key| set(format!("more:{key}")))
+            .find(Result::is_err);
+        has_finding("no key may be evicted")
+    });
+
+    let node = &cluster.nodes[0];
+    let config = std::fs::read_to_string(&node.config).unwrap();
+    let config = config.replace("\neviction =", "\n# eviction =");
+    std::fs::write(
+        &node.config,
+        config + "keyspace_evict = [\"lock:=never\"]\n",
+    )
+    .unwrap();
+    signal(node.pid, "-HUP");
+    // More keys than fit, so that each returns soon after its eviction.
+    let mut keys = (0..3_000).cycle();
+    let count = |name| cluster.metric(0, name).unwrap();
+    eventually("keys leave too soon", RETURNED_WITHIN, || {
+        let is_written = keys
+            .by_ref()
+            .take(3_000)
+            .all(|key| set(format!("page:{key}")).is_ok());
+        is_written
+            && has_finding("before they can be of use")
+            && count("quorate_evicted_records_returned_total") > 0
+    });
+    assert!(count("quorate_evictions_total{reason=\"memory\"}") > 0);
+    let mut connection = cluster.connect(0);
+    assert!((0..100).all(|key| connection.exists(format!("lock:{key}")).unwrap()));
+    for (limit, is_valid) in [
+        ("150%", false),
+        ("1mb", false),
+        ("much", false),
+        ("50%", true),
+    ] {
+        let set = redis::cmd("CONFIG")
+            .arg(&["SET", "maxmemory", limit])
+            .exec(&mut connection);
+        assert_eq!(set.is_ok(), is_valid, "{limit}: {set:?}");
+    }
+}
+
 /// Regression test: the value was read or computed before it was refused, and nearly all keys were evicted for that.
 #[test]
 fn nothing_is_evicted_for_a_value_that_is_larger_than_the_limit() {

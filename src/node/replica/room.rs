@@ -227,6 +227,13 @@ impl Replica {
         self.memory.policy() != EvictionPolicy::None && self.memory.is_to_evict(self.store.bytes())
     }
 
+    /// `false`: eviction is turned off, or this node is full of records that must stay.
+    #[must_use]
+    pub fn can_evict(&self) -> bool {
+        let has_no_victims = self.room.has_no_victims.load(Ordering::Relaxed) && self.is_full();
+        self.memory.policy() != EvictionPolicy::None && !has_no_victims
+    }
+
     /// The number of turns that it takes to look at every group.
     #[must_use]
     pub fn eviction_turns(&self) -> u16 {
