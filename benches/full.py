@@ -73,6 +73,8 @@ class Cluster:
         """For each node, the sum of the rows that begin with this name."""
 
         def of(node):
+            if "(stopped)" in Path(f"/proc/{node['pid']}/status").read_text():
+                return 0
             with urllib.request.urlopen(f"http://{node['http']}/metrics") as page:
                 rows = page.read().decode().splitlines()
             return round(sum(float(row.split()[-1]) for row in rows if re.match(f"quorate_{name}[ {{,}}]", row)))
@@ -193,7 +195,7 @@ def load_without_a_home(args, nodes, versions):
 
 
 def cut(args):
-    with cluster(args, 3, 256) as nodes:
+    with cluster(args, args.nodes, 256) as nodes:
         # The home that is stopped holds only these keys, so only they could come back from it.
         versions = Versions(nodes.clients[0], 200_000)
         nodes.clients[0].set("long", "v" * 100_000)
@@ -201,6 +203,7 @@ def cut(args):
         os.kill(nodes.nodes[2]["pid"], signal.SIGSTOP)
         try:
             load_without_a_home(args, nodes, versions)
+            print(f"hints: {[size // MIB for size in nodes.metric('hint_bytes')]} MiB")
             before, older = versions.read(nodes.clients[0])
             print(f"before healing: {len(before)} keys, {len(older)} older; peak {nodes.resident('VmHWM')} MiB of 256")
         finally:
@@ -324,6 +327,16 @@ def stall(args):
                 print(f"{name if mib == 256 else 'with room'}: reads {node.load(reads)}; writes {writer}")
 
 
+def records(args):
+    for count in (1_000_000, 10_000_000):
+        with cluster(args, 1, 4096) as node:
+            before = resident_mib(node.nodes[0]["pid"])
+            node.load(f"{NEW_KEYS} --pipeline 64 --connections 4 --requests {count}").result()
+            time.sleep(10)
+            growth, keys = (resident_mib(node.nodes[0]["pid"]) - before) * MIB, node.metric("store_keys")[0]
+            print(f"{keys} records: {growth / keys - 16 - 100:.1f} bytes each beyond key and value")
+
+
 def overload(args):
     with cluster(args, 3, 256) as nodes:
 
@@ -349,11 +362,12 @@ def main():
     parser.add_argument("--cgroup", type=Path, help="limit each node to 110 %% in a control group below this one")
     commands = parser.add_subparsers(required=True)
     parsers = {}
-    for run in (bound, cut, hit_ratio, speed, stall, overload):
+    for run in (bound, cut, hit_ratio, speed, stall, records, overload):
         parsers[run] = commands.add_parser(run.__name__.replace("_", "-"))
         parsers[run].set_defaults(run=run)
     parsers[bound].add_argument("--value-size", type=int, default=100)
     parsers[bound].add_argument("--times", type=float, default=3, help="all keys together have so many times the limit")
+    parsers[cut].add_argument("--nodes", type=int, default=3, help="with more than 3, stand-ins store hints")
     parsers[hit_ratio].add_argument("trace", help="one key per line; may be compressed with zstd")
     parsers[hit_ratio].add_argument("--copies", type=int, default=1)
     parsers[hit_ratio].add_argument("--requests", type=int, help="use only the first so many of the trace")
