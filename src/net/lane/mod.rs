@@ -68,6 +68,8 @@ struct Receiving {
     room: Option<(OwnedSemaphorePermit, Option<Announced>)>,
     /// Ends when the frame that has the room is overdue.
     overdue: Option<Pin<Box<Sleep>>>,
+    /// The empty buffer of an earlier frame: see [`Receiving::recycle`].
+    spare: Option<BytesMut>,
 }
 
 struct State {
@@ -253,6 +255,10 @@ impl LaneQueue {
             while let Some(frame) = next_frame(&mut input, self.frame_bytes_max)? {
                 receiving.room = None;
                 self.on_response(&frame)?;
+                if frame.len() >= LARGE_BYTES || receiving.spare.is_some() {
+                    let is_waiting = !self.lock().waiting.is_empty();
+                    receiving.recycle(frame, is_waiting);
+                }
             }
         }
         Ok(())
@@ -371,6 +377,32 @@ impl Receiving {
             frames,
             room: None,
             overdue: None,
+            spare: None,
+        }
+    }
+
+    /// Keeps the buffer of a response for the next large one, while more are expected. With a new buffer for each, the values
+    /// that are copied from them split the freed memory, and the process grows to twice what it uses.
+    fn recycle(&mut self, frame: Bytes, is_waiting: bool) {
+        if !is_waiting {
+            self.spare = None;
+        } else if (LARGE_BYTES..=SPARE_BYTES_MAX).contains(&frame.len())
+            && let Ok(mut buffer) = frame.try_into_mut()
+        {
+            buffer.clear();
+            self.spare = Some(buffer);
+        }
+    }
+
+    /// Moves the beginning of a frame of this size into the spare buffer, if it needs one and fits.
+    fn reuse(&mut self, input: &mut BytesMut, bytes: usize) {
+        let needed = LENGTH_BYTES + bytes + STREAM_WINDOW_BYTES as usize;
+        if bytes >= LARGE_BYTES
+            && input.capacity() < needed
+            && let Some(mut spare) = self.spare.take_if(|spare| spare.try_reclaim(needed))
+        {
+            spare.extend_from_slice(input);
+            *input = spare;
         }
     }
 
@@ -583,6 +615,7 @@ async fn read_more(
     };
     let chunks = &chunks[..count];
     let more = chunks.iter().map(Bytes::len).sum();
+    receiving.reuse(input, announced(input, frame_bytes_max));
     make_buffer_fit(input, more, frame_bytes_max);
     chunks
         .iter()
@@ -664,6 +697,8 @@ fn fail_all(sinks: impl IntoIterator<Item = Box<dyn ReplySink>>, error: CallErro
 /// The window of a connection is the sum of the windows of its lanes, so that no lane blocks
 /// another.
 pub(super) const STREAM_WINDOW_BYTES: u32 = 512 * 1024;
+/// A response with as many short values as it may have.
+const SPARE_BYTES_MAX: usize = wire::RESPONSE_VALUES_BYTES_MAX + 2 * LARGE_BYTES;
 /// The maximum size of the length prefix and header of a frame.
 const HEADER_BYTES_MAX: usize = 64 + crate::model::Flushes::BYTES_MAX;
 /// How much may be queued for one peer before calls are refused as `Busy`.
