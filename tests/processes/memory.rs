@@ -260,6 +260,40 @@ fn clients_that_read_nothing_do_not_take_the_memory_of_a_node() {
     assert!(most < limit / 4 * 5, "{most} of {limit}");
 }
 
+/// Regression test: values of peers were slices of their buffers, and each read kept its value until a silent home had
+/// timed out. An empty node with 256 MiB grew to 400 MiB within a second.
+#[test]
+fn values_from_other_homes_do_not_take_the_memory_of_a_node() {
+    let cluster = Cluster::start_for_load(4, &["max_memory=128MiB", LOAD_TIMEOUT]);
+    let () = cluster.connect(0).set("long", vec![b'v'; 100_000]).unwrap();
+    let is_home = |node: &usize| cluster.metric(*node, "quorate_store_keys") == Some(1);
+    eventually("all homes hold it", PATIENCE, || {
+        (0..4).filter(is_home).count() == 3
+    });
+    let outsider = (0..4).find(|node| !is_home(node)).unwrap();
+    let silent = cluster.nodes[(outsider + 1) % 4].pid;
+    let mut clients: Vec<_> = (0..600).map(|_| cluster.connect(outsider)).collect();
+    let gets = redis::cmd("GET")
+        .arg("long")
+        .get_packed_command()
+        .repeat(200);
+    signal(silent, "-STOP");
+    for client in &mut clients {
+        client.send_packed_command(&gets).unwrap();
+    }
+    let resident = |_| {
+        thread::sleep(Duration::from_millis(50));
+        cluster.metric(outsider, "quorate_process_resident_memory_bytes")
+    };
+    let most = (0..40).filter_map(resident).max();
+    signal(silent, "-CONT");
+    // Some more than promised, as above.
+    assert!(
+        most.is_some_and(|most| most < (128 << 20) / 4 * 5),
+        "{most:?}"
+    );
+}
+
 #[test]
 fn a_node_that_restarts_with_less_memory_keeps_the_useful_records() {
     let mut cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);

@@ -1,7 +1,7 @@
 //! One replica's answer to one operation.
 
 use crate::model::{Record, RecordRef, Summary, Version};
-use crate::net::Response;
+use crate::net::{LARGE_BYTES, Response};
 use crate::node::replica::Written;
 use crate::protocol::ReadReply;
 use crate::store::ExpiryChange;
@@ -19,10 +19,17 @@ pub(super) enum Reply {
 }
 
 impl Reply {
-    /// Reads the next answer of a response.
-    pub(super) fn read(response: &mut Response<'_>) -> Result<Self, FrameError> {
+    /// Reads the next answer of a response. A value that is not large is copied, if `has_room` for its length: as a slice,
+    /// it would keep a buffer with many others in memory, for as long as its client does not read it.
+    pub(super) fn read(
+        response: &mut Response<'_>,
+        has_room: impl FnOnce(usize) -> bool,
+    ) -> Result<Self, FrameError> {
         let answer = response.answers.read()?;
-        let keep = |record: RecordRef<'_>| Some(response.keep(record));
+        let keep = |record: RecordRef<'_>| match record.value_bytes() {
+            LARGE_BYTES.. => Some(response.keep(record)),
+            bytes => has_room(bytes).then(|| record.to_record()),
+        };
         Ok(Self::of(answer, response.is_complete, keep))
     }
 

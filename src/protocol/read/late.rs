@@ -4,8 +4,26 @@
 
 use super::ReadOp;
 use super::replica::{Replica, State};
+use crate::model::Record;
+
+/// A shorter value takes less memory than the read itself.
+const RELEASED_BYTES_MIN: usize = 1024;
 
 impl ReadOp {
+    /// The caller has taken the outcome. A long record is dropped, unless a repair needs it now. If a late home turns out to
+    /// be stale, it is fetched again.
+    pub fn release_record(&mut self) {
+        if self.can_release(self.record.as_ref().map_or(0, Record::value_bytes)) {
+            self.record = None;
+        }
+    }
+
+    /// Whether a value of this length is not worth keeping, because the outcome is known and nothing is being repaired.
+    #[must_use]
+    pub const fn can_release(&self, value_bytes: usize) -> bool {
+        value_bytes >= RELEASED_BYTES_MIN && self.outcome.is_some() && !self.has_disagreed
+    }
+
     /// If only late homes hold the newest state, goes on as if they had not replied yet: any r complete homes are a
     /// quorum. Returns whether there were any.
     pub(super) fn set_late_holders_aside(&mut self) -> bool {

@@ -10,7 +10,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
@@ -251,7 +250,7 @@ impl Batch {
         });
         batch.with_state(now, deadline, Self::start_all);
         batch.wait(deadline).await;
-        let state = batch.lock();
+        let mut state = batch.lock();
         // Later than the clock of any replica when it replied.
         let now = shared.clock.read(state.now.wall).millis();
         let is_sloppy_write = |item: &&Item| {
@@ -274,14 +273,23 @@ impl Batch {
             }
             false => Vec::new(),
         };
-        Tried {
+        let tried = Tried {
             outcomes: ran.outcomes,
             deferred: ran.deferred,
             prevented: ran.prevented,
             is_read,
             sloppy_writes: state.items.iter().filter(is_sloppy_write).count() as u64,
             again: again.collect(),
+        };
+        // The batch stays until the last home has replied. Only the memory of large values is counted meanwhile.
+        if !budget.takes_large {
+            state
+                .items
+                .iter_mut()
+                .filter_map(Item::read_mut)
+                .for_each(ReadOp::release_record);
         }
+        tried
     }
 
     async fn wait(self: &Arc<Self>, deadline: Instant) {
@@ -621,7 +629,12 @@ impl ReplySink for CallSink {
             }
             for expected in expected {
                 // After a malformed answer it is unknown where the next one begins.
-                let reply = match response.as_mut().map(Reply::read) {
+                let item = &state.items[expected.item];
+                let has_room = |bytes| match item.read() {
+                    Some(op) if op.can_release(bytes) => false,
+                    _ => !item.may_be_deferred() || state.room.fits(bytes),
+                };
+                let reply = match response.as_mut().map(|of| Reply::read(of, has_room)) {
                     Some(Ok(reply)) => reply,
                     Some(Err(error)) => {
                         (response, malformed) = (None, Err(error));
@@ -734,7 +747,7 @@ const fn value_bytes(outcome: &Outcome) -> usize {
 }
 
 /// Collects the outcomes, with as many values as there is room for. Further values that peers have
-/// sent are read again later, because holding them would hold their frames.
+/// sent are read again later.
 fn collect(items: &[Item], room: usize, now: Millis, ran: &mut Ran) {
     let mut room = Room::of(room);
     for item in items {
@@ -766,14 +779,6 @@ fn collect(items: &[Item], room: usize, now: Millis, ran: &mut Ran) {
             true => outcome,
             false => Outcome::Value(None),
         });
-    }
-    if room.is_full {
-        // A slice keeps its whole frame in memory. Much was left out, so copy the values that stay.
-        for outcome in &mut ran.outcomes {
-            if let Outcome::Value(Some(value)) | Outcome::Collection(_, value) = outcome {
-                *value = Bytes::copy_from_slice(value);
-            }
-        }
     }
 }
 
