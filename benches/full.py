@@ -54,7 +54,7 @@ class Load:
         result = self.result()
         return (
             f"{result['goodput']:.0f}/s, p99 {result['p99_ms']:.1f} ms, "
-            f"longest {result['longest_us'] / 1000:.1f} ms, {result['failed']} failed"
+            f"longest {result['longest_us'] / 1000:.1f} ms, {result['failed']} failed {result['errors'] or ''}"
         )
 
 
