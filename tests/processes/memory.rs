@@ -282,7 +282,7 @@ fn values_from_other_homes_do_not_take_the_memory_of_a_node() {
         client.send_packed_command(&gets).unwrap();
     }
     let resident = |_| {
-        thread::sleep(Duration::from_millis(50));
+        thread::park_timeout(Duration::from_millis(50));
         cluster.metric(outsider, "quorate_process_resident_memory_bytes")
     };
     let most = (0..40).filter_map(resident).max();

@@ -281,13 +281,8 @@ impl Batch {
             sloppy_writes: state.items.iter().filter(is_sloppy_write).count() as u64,
             again: again.collect(),
         };
-        // The batch stays until the last home has replied. Only the memory of large values is counted meanwhile.
         if !budget.takes_large {
-            state
-                .items
-                .iter_mut()
-                .filter_map(Item::read_mut)
-                .for_each(ReadOp::release_record);
+            state.release_records();
         }
         tried
     }

@@ -7,6 +7,14 @@ use crate::protocol::{ReadAction, ReadOp, WriteAction};
 use crate::wire::Refusal;
 
 impl State {
+    /// The outcomes were taken. The batch stays until the last home has replied, and meanwhile only the memory of large
+    /// values is counted.
+    pub(super) fn release_records(&mut self) {
+        for op in self.items.iter_mut().filter_map(|item| item.read_mut()) {
+            op.release_record();
+        }
+    }
+
     /// Defers a read whose value does not fit, or is large and must be admitted first.
     fn defer(&mut self, number: usize, deferred: Deferred) {
         let item = &mut self.items[number];
