@@ -2,6 +2,9 @@
 //!
 //! From outside, the kernel counts for each thread how long it ran, and how long it was ready to run but waited
 //! for a processor. From inside, the node measures its own threads: `quorate_scheduler_delay_seconds`.
+//!
+//! The kernel does not count two ways in which a thread lacks a processor: the host of a virtual machine takes it away, or
+//! the thread waits for a lock whose holder has none.
 
 use std::collections::VecDeque;
 use std::fmt::{self, Write as _};
@@ -33,10 +36,22 @@ struct Shared {
 struct Sample {
     at: Instant,
     /// In the order of the nodes.
-    nodes: Vec<Taken>,
+    nodes: Vec<Threads>,
     /// Of this process, which runs the canaries.
     own: Taken,
     idle: Duration,
+    /// For each processor, the total time for which the host has taken it away.
+    stolen: Vec<Duration>,
+}
+
+/// The threads of a node.
+struct Threads {
+    /// The single one that serves requests.
+    serving: Taken,
+    /// Whether that one sleeps until a lock is free.
+    is_at_lock: bool,
+    /// All together.
+    all: Taken,
 }
 
 /// The total processor time of a thread, as the kernel counts it.
@@ -104,9 +119,9 @@ impl Pulse {
         }
     }
 
-    /// The longest time that the thread of a node has waited for a processor in any window of length `within`
+    /// The longest time that the thread of a node has lacked a processor in any window of length `within`
     /// during the last `lately`.
-    pub(crate) fn waited_most(&self, node: usize, within: Duration, lately: Duration) -> Duration {
+    pub(crate) fn starved_most(&self, node: usize, within: Duration, lately: Duration) -> Duration {
         let samples = self.shared.samples.lock().unwrap();
         let Some(now) = samples.back().map(|sample| sample.at) else {
             return Duration::ZERO;
@@ -115,18 +130,29 @@ impl Pulse {
             .iter()
             .filter(|sample| now.saturating_duration_since(sample.at) <= lately)
             .collect();
-        let waited = |from: usize| {
-            let start = recent[from];
-            let end = recent[from..]
-                .iter()
-                .find(|sample| sample.at.saturating_duration_since(start.at) >= within);
-            let end = end.or_else(|| recent.last()).unwrap();
-            end.nodes[node]
-                .waited
-                .saturating_sub(start.nodes[node].waited)
+        let starved = |from: usize| {
+            let later = &recent[from..];
+            let is_over = |sample: &&Sample| sample.at >= later[0].at + within;
+            let end = later.iter().position(is_over).unwrap_or(later.len() - 1);
+            starved(node, &later[..=end])
         };
-        (0..recent.len()).map(waited).max().unwrap_or_default()
+        (0..recent.len()).map(starved).max().unwrap_or_default()
     }
+}
+
+/// How long the serving thread of a node has lacked a processor, from the first of these samples to the last.
+fn starved(node: usize, samples: &[&Sample]) -> Duration {
+    let (first, last) = (samples[0], samples[samples.len() - 1]);
+    let (before, after) = (&first.nodes[node], &last.nodes[node]);
+    let waited = after.serving.since(before.serving).waited;
+    let others_waited = after.all.since(before.all).waited.saturating_sub(waited);
+    let at_locks = samples
+        .windows(2)
+        .filter(|pair| pair.iter().all(|sample| sample.nodes[node].is_at_lock));
+    let at_locks: Duration = at_locks.map(|pair| pair[1].at - pair[0].at).sum();
+    let stolen = first.stolen.iter().zip(&last.stolen);
+    let stolen = stolen.map(|(before, after)| after.saturating_sub(*before));
+    waited + at_locks.min(others_waited) + stolen.max().unwrap_or_default()
 }
 
 impl Drop for Pulse {
@@ -140,11 +166,15 @@ impl Drop for Pulse {
 
 impl Shared {
     fn sample(&self) {
+        let processors = fs::read_to_string("/proc/stat").unwrap_or_default();
+        let mut rows = processors.lines().filter(|row| row.starts_with("cpu"));
+        let all = rows.next().unwrap_or_default();
         let sample = Sample {
             at: SystemClock.monotonic(),
-            nodes: self.pids.iter().map(|&pid| serving(pid)).collect(),
-            own: of_process(),
-            idle: idle(),
+            nodes: self.pids.iter().map(|&pid| threads(pid)).collect(),
+            own: of_process(std::process::id()),
+            idle: column(all, IDLE) + column(all, WAITING_FOR_DISK),
+            stolen: rows.map(|row| column(row, STOLEN)).collect(),
         };
         let mut samples = self.samples.lock().unwrap();
         samples.push_back(sample);
@@ -157,9 +187,10 @@ impl Shared {
 impl Spent {
     fn between(before: &Sample, after: &Sample) -> Self {
         let nodes = before.nodes.iter().zip(&after.nodes);
+        let nodes = nodes.map(|(before, after)| after.serving.since(before.serving));
         Self {
             passed: after.at.saturating_duration_since(before.at),
-            nodes: nodes.map(|(before, after)| after.since(*before)).collect(),
+            nodes: nodes.collect(),
             own: after.own.since(before.own),
             idle: after.idle.saturating_sub(before.idle),
         }
@@ -274,14 +305,19 @@ fn metrics(http: SocketAddr) -> Option<String> {
     Some(page)
 }
 
-/// The counters of the single thread of a node that serves requests, which is its first thread.
-fn serving(pid: u32) -> Taken {
-    schedstat(&format!("/proc/{pid}/task/{pid}/schedstat"))
+/// The thread that serves requests is the first one.
+fn threads(pid: u32) -> Threads {
+    let sleeps_in = fs::read_to_string(format!("/proc/{pid}/task/{pid}/wchan"));
+    Threads {
+        serving: schedstat(&format!("/proc/{pid}/task/{pid}/schedstat")),
+        is_at_lock: sleeps_in.is_ok_and(|function| function.contains("futex")),
+        all: of_process(pid),
+    }
 }
 
-/// The sum over all threads of this process.
-fn of_process() -> Taken {
-    let Ok(threads) = fs::read_dir("/proc/self/task") else {
+/// The sum over all threads of a process.
+fn of_process(pid: u32) -> Taken {
+    let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else {
         return Taken::default();
     };
     let paths = threads.filter_map(|thread| Some(thread.ok()?.path().join("schedstat")));
@@ -302,19 +338,16 @@ fn schedstat(path: &str) -> Taken {
     }
 }
 
-/// The total time in which processors were idle or waited for a disk. The kernel counts in hundredths of a
-/// second.
-fn idle() -> Duration {
-    let text = fs::read_to_string("/proc/stat").unwrap_or_default();
-    let line = text.lines().next().unwrap_or_default();
-    let mut numbers = line
-        .split_whitespace()
-        .skip(4)
-        .map_while(|w| w.parse::<u64>().ok());
-    let idle = numbers.by_ref().take(2).sum::<u64>();
-    Duration::from_millis(10 * idle)
+/// A time in a row of `/proc/stat`. The kernel counts in hundredths of a second.
+fn column(row: &str, number: usize) -> Duration {
+    let word = row.split_whitespace().nth(number);
+    Duration::from_millis(10 * word.and_then(|word| word.parse().ok()).unwrap_or(0))
 }
 
+/// Columns of `/proc/stat`.
+const IDLE: usize = 4;
+const WAITING_FOR_DISK: usize = 5;
+const STOLEN: usize = 8;
 /// A serving thread that has a processor but is delayed for this long was blocked by the node's own work: a single
 /// step may take at most a hundredth of it. This is also a bucket bound of the metric.
 pub(crate) const HELD_UP: Duration = Duration::from_millis(250);

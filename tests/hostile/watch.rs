@@ -216,12 +216,12 @@ impl Watch {
                 continue;
             }
             let lately = 3 * DELAYS;
-            let waited = self.pulse.waited_most(number, HELD_UP, lately);
+            let starved = self.pulse.starved_most(number, HELD_UP, lately);
             let text = format!(
-                "node {number}: {since}; within {HELD_UP:?} its thread has waited at most \
-                 {waited:.0?} for a processor"
+                "node {number}: {since}; within {HELD_UP:?} its thread has lacked a processor for at \
+                 most {starved:.0?}"
             );
-            if waited > HELD_UP / 2 {
+            if starved > HELD_UP / 2 {
                 println!("no processor: {text}");
                 continue;
             }
