@@ -2,25 +2,34 @@
 //!
 //! A node that was killed is silent until its connection times out, which takes longer than a request may.
 
-use super::ReadOp;
 use super::replica::{Replica, State};
+use super::{Answered, ReadOp};
 use crate::model::Record;
 
 /// A shorter value takes less memory than the read itself.
 const RELEASED_BYTES_MIN: usize = 1024;
 
 impl ReadOp {
-    /// The caller has taken the outcome. A long record is dropped, unless a repair needs it now. If a late home turns out to
-    /// be stale, it is fetched again.
+    /// The caller has taken the outcome. From now on a long record is kept only while a repair needs it. If a late home
+    /// turns out to be stale, it is fetched again.
     pub fn release_record(&mut self) {
-        if self.can_release(self.record.as_ref().map_or(0, Record::value_bytes)) {
+        self.answered = Answered::Released;
+        self.drop_unneeded_record();
+    }
+
+    pub(super) fn drop_unneeded_record(&mut self) {
+        if !matches!(self.answered, Answered::Released) {
+            return;
+        }
+        let is_long = self.record.as_ref().map_or(0, Record::value_bytes) >= RELEASED_BYTES_MIN;
+        if is_long && self.replicas.iter().all(|r| r.repairing.is_none()) {
             self.record = None;
         }
     }
 
-    /// Whether a value of this length is not worth keeping, because the outcome is known and nothing is being repaired.
+    /// Whether a value of this length is not worth keeping, because the outcome is known and the replies have agreed.
     #[must_use]
-    pub const fn can_release(&self, value_bytes: usize) -> bool {
+    pub const fn is_unneeded(&self, value_bytes: usize) -> bool {
         value_bytes >= RELEASED_BYTES_MIN && self.outcome.is_some() && !self.has_disagreed
     }
 
@@ -61,14 +70,44 @@ impl ReadOp {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{plan, reply, summary};
+    use super::super::tests::{plan, reply, state_reply, summary};
     use super::super::{OtherHomes, ReadAction, ReadOp, ReadPlan, Want};
+    use super::RELEASED_BYTES_MIN;
+    use crate::model::Record;
     use crate::protocol::Voters;
 
     fn late(op: &mut ReadOp, home: usize) -> Vec<ReadAction> {
         let mut actions = Vec::new();
         op.on_late(home, &mut actions);
         actions
+    }
+
+    /// Home 0 replies with a long record.
+    fn reply_long(op: &mut ReadOp) -> Vec<ReadAction> {
+        let version = summary(5).unwrap().stamp.value;
+        let record = Record::value(version, None, vec![0; RELEASED_BYTES_MIN].into());
+        let mut actions = Vec::new();
+        let state = state_reply(Some(record.summary()), Some(record));
+        op.on_reply(0, state, &mut actions);
+        actions
+    }
+
+    /// Regression test: if replies had differed, the record was kept until a silent home had timed out.
+    #[test]
+    fn after_the_reply_a_long_record_is_kept_only_for_repairs() {
+        let mut op = ReadOp::new(4, plan(2, Want::Record));
+        reply_long(&mut op);
+        assert_eq!(reply(&mut op, 1, 3), [ReadAction::Repair { replica: 1 }]);
+        op.on_repaired(1, &mut Vec::new());
+        assert!(op.outcome().is_some() && op.answered().is_some());
+        op.release_record();
+        assert_eq!(op.record(), None);
+        // Another home turns out to be stale; the last one stays silent.
+        assert_eq!(reply(&mut op, 2, 3), [ReadAction::Fetch { replica: 0 }]);
+        assert_eq!(reply_long(&mut op), [ReadAction::Repair { replica: 2 }]);
+        assert!(op.record().is_some());
+        op.on_repaired(2, &mut Vec::new());
+        assert_eq!(op.record(), None);
     }
 
     /// Regression test: such a read failed at its deadline, although all three homes had replied.

@@ -40,8 +40,7 @@ pub struct ReadOp {
     sought: u16,
     /// The newest whole record seen.
     record: Option<Record>,
-    /// The record of the reply, if a newer one was seen later.
-    answered: Option<Box<Record>>,
+    answered: Answered,
     refusal: Option<Refusal>,
     outcome: Option<Result<Option<Summary>, QuorumNotMet>>,
     /// The newest state when enough had replied: no write acknowledged before the read is newer.
@@ -55,6 +54,17 @@ pub struct ReadOp {
     /// What evictions mean for the reply.
     verdict: Verdict,
     fetches_left: u8,
+}
+
+/// Which record belongs to the reply.
+#[derive(Debug)]
+enum Answered {
+    /// The newest one seen.
+    Newest,
+    /// This one: a newer one was seen later.
+    Earlier(Box<Record>),
+    /// None any more: see [`ReadOp::release_record`].
+    Released,
 }
 
 /// What the reply is based on.
@@ -92,7 +102,7 @@ impl ReadOp {
             homes,
             sought: 0,
             record: None,
-            answered: None,
+            answered: Answered::Newest,
             refusal: None,
             outcome: None,
             at_first: None,
@@ -204,8 +214,8 @@ impl ReadOp {
     /// quorum.
     fn replace_record(&mut self, record: Option<Record>) {
         let before = std::mem::replace(&mut self.record, record);
-        if self.outcome.is_some() && self.answered.is_none() {
-            self.answered = before.map(Box::new);
+        if let (Some(_), Answered::Newest, Some(before)) = (&self.outcome, &self.answered, before) {
+            self.answered = Answered::Earlier(Box::new(before));
         }
     }
 
@@ -437,7 +447,11 @@ impl ReadOp {
     /// The record of the reply.
     #[must_use]
     pub fn answered(&self) -> Option<&Record> {
-        self.answered.as_deref().or(self.record.as_ref())
+        match &self.answered {
+            Answered::Newest => self.record.as_ref(),
+            Answered::Earlier(record) => Some(record),
+            Answered::Released => None,
+        }
     }
 
     /// The newest whole record seen: what repairs write.
@@ -447,6 +461,11 @@ impl ReadOp {
     }
 
     fn advance(&mut self, actions: &mut Vec<ReadAction>) {
+        self.act_on_replies(actions);
+        self.drop_unneeded_record();
+    }
+
+    fn act_on_replies(&mut self, actions: &mut Vec<ReadAction>) {
         if matches!(self.outcome, Some(Err(_))) || !self.has_quorum(actions) {
             return;
         }

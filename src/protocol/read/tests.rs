@@ -33,7 +33,7 @@ pub(super) fn plan(need: u8, want: Want) -> ReadPlan {
     }
 }
 
-fn state_reply(held: Option<Summary>, record: Option<Record>) -> ReadReply {
+pub(super) fn state_reply(held: Option<Summary>, record: Option<Record>) -> ReadReply {
     ReadReply {
         held,
         record,

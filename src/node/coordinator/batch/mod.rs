@@ -626,7 +626,7 @@ impl ReplySink for CallSink {
                 // After a malformed answer it is unknown where the next one begins.
                 let item = &state.items[expected.item];
                 let has_room = |bytes| match item.read() {
-                    Some(op) if op.can_release(bytes) => false,
+                    Some(op) if op.is_unneeded(bytes) => false,
                     _ => !item.may_be_deferred() || state.room.fits(bytes),
                 };
                 let reply = match response.as_mut().map(|of| Reply::read(of, has_room)) {
