@@ -145,6 +145,15 @@ impl MemoryLimit {
         self.used(records) <= self.bytes.load(Ordering::Relaxed)
     }
 
+    /// Whether a write that adds `growth` to these bytes of records is slowed: the process is above the limit, or the write
+    /// takes the last of the free memory. One that does not fit any more is refused or evicts, without a delay.
+    #[must_use]
+    pub fn slows(&self, records: u64, growth: u64) -> bool {
+        let limit = self.bytes.load(Ordering::Relaxed);
+        let free = limit.checked_sub(self.used(records).saturating_add(growth));
+        self.exceeded().is_some() || free.is_some_and(|free| free < limit / NEARLY_FULL_PART)
+    }
+
     /// Whether a value of this length is refused unless there is free memory for it. Too many others would have to be
     /// evicted.
     #[must_use]
@@ -318,6 +327,8 @@ impl MemoryPart {
 /// Eviction begins when less than this part of the limit is free: enough for what a node writes between two
 /// measurements of its memory.
 const SPARE_PART: u64 = 16;
+/// With less than this part of the limit free, eviction does not keep up with writes, or finds nothing.
+const NEARLY_FULL_PART: u64 = 64;
 /// Besides the request itself: the frame for the peers, their queues, and the record.
 const COPIES: u64 = 3;
 /// At most this part of the limit is freed for them.
@@ -348,6 +359,18 @@ mod tests {
             [1, 50, 1_000].map(|bytes| part.permits(bytes, 20)),
             [1, 10, 20]
         );
+    }
+
+    #[test]
+    fn writes_are_slowed_near_the_limit_and_above_it() {
+        let limit = MemoryLimit::new(Some(6_400));
+        limit.on_measured(6_000, 5_000);
+        let slowed = [300, 301, 400, 401].map(|growth| limit.slows(5_000, growth));
+        assert_eq!(slowed, [false, true, true, false]);
+        limit.on_measured(6_401, 5_000);
+        assert!(limit.slows(0, 1));
+        limit.set(None);
+        assert!(!limit.slows(5_000, 1));
     }
 
     #[test]

@@ -44,7 +44,7 @@ pub(super) struct Admission {
     small: Turns,
     small_updates: Turns,
     memory: Arc<MemoryLimit>,
-    /// Of writes, while the process is above its memory limit.
+    /// Of writes, while the memory is nearly used up.
     slowed: Pace,
     /// One permit.
     making_room: Semaphore,
@@ -156,8 +156,8 @@ impl Admission {
     /// [`Self::make_room_ahead`]. It never fails, and takes about a second at most.
     pub(super) async fn wait_for_memory(&self, bytes: usize, replica: &Replica, tasks: &Tasks) {
         // Boxed because they are rarely needed.
-        if let Some(until) = self.slowed_until(bytes) {
-            Box::pin(sleep_until(until)).await;
+        if Self::is_slowed(bytes, replica) {
+            Box::pin(sleep_until(self.slowed_until(bytes))).await;
         }
         if bytes >= LARGE_BYTES {
             let room = self.make_room_ahead(bytes, replica, tasks);
@@ -165,20 +165,18 @@ impl Admission {
         }
     }
 
-    /// Whether writes of so many bytes are slowed, because the process is above its memory limit.
-    pub(super) fn is_slowed(&self, bytes: usize) -> bool {
-        bytes >= SLOWED_BYTES_MIN && self.memory.exceeded().is_some()
+    /// Whether writes of so many bytes are slowed, because the memory is nearly used up.
+    pub(super) fn is_slowed(bytes: usize, replica: &Replica) -> bool {
+        bytes >= SLOWED_BYTES_MIN && replica.slows(bytes)
     }
 
-    /// Until when writes of so many bytes wait, if they are slowed. Their copies for a slow peer can grow faster than the
-    /// memory of evicted records is returned.
-    fn slowed_until(&self, bytes: usize) -> Option<Instant> {
-        if !self.is_slowed(bytes) {
-            return None;
-        }
-        self.slowed.set(self.memory.bytes()? / SLOWED_PART);
+    /// Until when slowed writes of so many bytes wait. Their copies for a slow peer can grow faster than the memory of
+    /// evicted records is returned.
+    fn slowed_until(&self, bytes: usize) -> Instant {
+        let limit = self.memory.bytes().unwrap_or(u64::MAX);
+        self.slowed.set(limit / SLOWED_PART);
         let now = self.clock.monotonic();
-        Some(self.slowed.take_within(bytes as u64, now, SLOWED_MAX))
+        self.slowed.take_within(bytes as u64, now, SLOWED_MAX)
     }
 
     /// Evicts records for the copies that are made of a large write, if the spare memory of a full node is too little
@@ -291,7 +289,7 @@ const UNITS: usize = UNDER_WAY_BYTES_MAX / 1024;
 /// a limit of its own.
 pub const WAITING_BYTES_MAX: usize = 1024 * 1024 * 1024;
 const TURNS_WAITED_MAX: u32 = 10;
-/// Above the memory limit, this part of it may be written in a second.
+/// While writes are slowed, this part of the memory limit may be written in a second.
 const SLOWED_PART: u64 = 16;
 /// Less is not worth a timer.
 const SLOWED_BYTES_MIN: usize = 1024;
@@ -438,15 +436,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn writes_are_slowed_above_the_memory_limit() {
+    async fn slowed_writes_share_a_rate_and_wait_for_a_limited_time() {
         let limit = Arc::new(MemoryLimit::new(Some(256 << 20)));
-        let (admission, clock) = (admission(&limit), crate::env::SystemClock);
-        limit.on_measured(256 << 20, 0);
-        assert_eq!(admission.slowed_until(MIB), None);
-        limit.on_measured(257 << 20, 0);
-        assert_eq!(admission.slowed_until(0), None, "reads go on");
-        let last = (0..20).filter_map(|_| admission.slowed_until(MIB)).max();
-        assert_eq!(last, Some(clock.monotonic() + SLOWED_MAX));
+        let (admission, now) = (admission(&limit), crate::env::SystemClock.monotonic());
+        assert_eq!(admission.slowed_until(MIB), now + SECOND / 16);
+        let last = (0..20).map(|_| admission.slowed_until(MIB)).max();
+        assert_eq!(last, Some(now + SLOWED_MAX));
     }
 
     #[tokio::test(start_paused = true)]

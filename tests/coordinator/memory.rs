@@ -229,6 +229,23 @@ async fn writes_search_again_once_a_record_was_evicted() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn writes_are_slowed_before_they_are_refused() {
+    let ring = Ring::new(1, 1, 1);
+    ring.limit(1_000_000);
+    let memory = ring.nodes[0].replica.memory();
+    memory.set_policy(EvictionPolicy::None);
+    let mut seen = Vec::new();
+    for key in 0..600 {
+        let begun = SystemClock.monotonic();
+        let is_written = ring.put(key, 2_000).await == Outcome::Written;
+        seen.push((is_written, begun.elapsed() >= Duration::from_millis(20)));
+    }
+    seen.dedup();
+    assert_eq!(seen.first_chunk(), Some(&[(true, false), (true, true)]));
+    assert_eq!(seen.last(), Some(&(false, false)));
+}
+
+#[tokio::test(start_paused = true)]
 async fn updates_are_slowed_above_the_limit() {
     let ring = Ring::new(1, 1, 1);
     ring.limit(160_000);

@@ -9,6 +9,7 @@ use crate::model::{
     Body, Database, Expiry, HashedKey, Kind, LargeCollection, Millis, Record, RecordRef, Summary,
     Version,
 };
+use crate::node::admission::Admission;
 use crate::node::replica::Written;
 use crate::resp::LookAhead;
 use crate::ring::View;
@@ -46,10 +47,10 @@ impl<'a> Local<'a> {
         self.database = database;
     }
 
-    /// Whether a command of so many bytes must take the usual path, which slows writes above the memory limit.
+    /// Whether a command of so many bytes must take the usual path, which slows writes near the memory limit.
     #[must_use]
     pub fn is_slowed(&self, bytes: usize) -> bool {
-        self.inner.admission.is_slowed(bytes)
+        Admission::is_slowed(bytes, &self.inner.replica)
     }
 
     /// See [`Store::prefetch`](crate::store::Store::prefetch).

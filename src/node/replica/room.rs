@@ -548,6 +548,12 @@ impl Replica {
                 .has_room(self.store.bytes().saturating_add(growth as u64))
     }
 
+    /// See [`MemoryLimit::slows`].
+    #[must_use]
+    pub fn slows(&self, growth: usize) -> bool {
+        self.memory.slows(self.store.bytes(), growth as u64)
+    }
+
     /// Whether there is enough memory to copy records from other nodes. A part of the limit is reserved for writes
     /// of clients, unless records may be evicted for them.
     #[must_use]
