@@ -353,10 +353,18 @@ async fn a_key_is_found_until_a_majority_has_evicted_it() {
     // The home that has evicted it does not take it back.
     settle().await;
     assert_eq!(ring.held(1), None);
+    let misses = || {
+        let stats = ring.nodes[0].coordinator.stats();
+        stats
+            .floor_misses
+            .load(std::sync::atomic::Ordering::Relaxed)
+    };
+    assert_eq!(misses(), 0);
     ring.evict(2);
     for node in 0..3 {
         assert_eq!(ring.get(node).await, None);
     }
+    assert_eq!(misses(), 1, "the first home still held it");
     assert_eq!(ring.set(1, "new").await, Outcome::Written);
     for node in 0..3 {
         assert_eq!(ring.get(node).await, value("new"));

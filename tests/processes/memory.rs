@@ -505,6 +505,38 @@ fn a_node_that_may_evict_nothing_says_so_until_its_policy_is_changed() {
     }
 }
 
+/// Keys that are requested at random, and of which about half fit.
+#[test]
+fn a_full_node_estimates_its_hit_ratio_with_other_limits() {
+    let cluster = Cluster::start_for_load(1, &["max_memory=96MiB", LOAD_TIMEOUT]);
+    let mut connection = cluster.connect(0);
+    let rng = quorate::env::SeededRng::from_seed(1);
+    eventually("more memory would give more hits", RETURNED_WITHIN, || {
+        for _ in 0..2_000 {
+            let key = rng.next_u64() % 4_000;
+            let value: Option<Vec<u8>> = connection.get(key).unwrap();
+            if value.is_none() {
+                let () = connection.set(key, vec![b'v'; 30_000]).unwrap();
+            }
+        }
+        let (report, _is_well) = cluster.ask(0, &["memory", "--json"]);
+        let report: serde_json::Value = serde_json::from_str(&report).unwrap();
+        let estimates = report["estimates"].as_array().unwrap().iter();
+        let ratios = estimates.map(|of| of["hit_ratio"].as_f64().unwrap());
+        let ratios: Vec<f64> = ratios.collect();
+        println!("{ratios:?}");
+        matches!(ratios[..], [half, now, twice, _] if half + 0.1 < now && now + 0.1 < twice)
+    });
+}
+
+#[test]
+fn a_limit_above_the_memory_of_the_machine_gives_a_warning() {
+    let cluster = Cluster::start(1, &["max_memory=1000000GiB"]);
+    let log = cluster.log(0);
+    let warning = "max_memory is more than this process can have";
+    assert!(log.contains(warning), "{log}");
+}
+
 /// Regression test: the value was read or computed before it was refused, and nearly all keys were evicted for that.
 #[test]
 fn nothing_is_evicted_for_a_value_that_is_larger_than_the_limit() {

@@ -87,6 +87,33 @@ fn a_large_frame_is_not_moved_while_it_comes() {
     }
 }
 
+#[test]
+fn the_buffer_of_a_large_response_is_kept_only_while_more_are_expected() {
+    let mut receiving = Receiving::new(&Arc::default());
+    let frame = || {
+        let mut buffer = BytesMut::with_capacity(2 * LARGE_BYTES + STREAM_WINDOW_BYTES as usize);
+        buffer.resize(LARGE_BYTES, 7);
+        buffer.freeze()
+    };
+    let first = frame();
+    let place = first.as_ptr();
+    receiving.recycle(first, true);
+    let mut input = BytesMut::from(&b"begun"[..]);
+    receiving.reuse(&mut input, LARGE_BYTES);
+    assert_eq!((&input[..], input.as_ptr()), (&b"begun"[..], place));
+
+    let in_use = frame();
+    receiving.recycle(in_use.clone(), true);
+    assert!(
+        receiving.spare.is_none(),
+        "{} bytes are in use",
+        in_use.len()
+    );
+    receiving.recycle(frame(), true);
+    receiving.recycle(frame(), false);
+    assert!(receiving.spare.is_none());
+}
+
 #[tokio::test(start_paused = true)]
 async fn what_waits_for_a_peer_is_bounded_in_bytes_large_or_small() {
     let lane = LaneQueue::new(64 * 1024 * 1024, Arc::default());
