@@ -5,14 +5,14 @@
 
 mod args;
 mod decode;
-mod look_ahead;
 mod parser;
 mod queue;
 mod reply;
+mod short;
 
 pub use args::{Args, KeptRequest};
 pub use decode::{Reply, ReplyError, decode};
-pub use look_ahead::LookAhead;
 pub use parser::{Limits, Parsed, Parser, ProtocolError, integer};
 pub use queue::{QueueReader, Received, RequestQueue};
 pub use reply::{Encoder, Protocol};
+pub use short::LookAhead;
