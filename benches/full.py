@@ -1,7 +1,7 @@
 """Measures nodes that are at their memory limit. tests/README.md says what each command shows.
 
 Needs Linux and redis-py. `hit-ratio` also needs zstd, and uses redis-server, valkey-server and PyPI's libcachesim if
-they are there.
+they are there. `hits` needs valgrind.
 """
 
 import argparse
@@ -90,10 +90,10 @@ class Cluster:
 
 
 @contextlib.contextmanager
-def cluster(args, count, mib, port=0):
+def cluster(args, count, mib, port=0, wrapper=()):
     with tempfile.TemporaryDirectory() as directory:
         options = f"dev --nodes {count} --dir {directory}/c --resp-port {args.port + port} --set max_memory={mib}MiB"
-        dev = subprocess.Popen([args.program, *options.split()], stdout=subprocess.PIPE, text=True)
+        dev = subprocess.Popen([*wrapper, args.program, *options.split()], stdout=subprocess.PIPE, text=True)
         try:
             if "ready\n" not in dev.stdout:
                 raise SystemExit("the cluster did not start")
@@ -312,6 +312,23 @@ def speed(args):
             print(f"pipeline {pipeline}: full against room {goodput:.2f} x, p99 {p99:.2f} x")
 
 
+def hits(args):
+    for program in [args.program, *args.others]:
+        with tempfile.TemporaryDirectory() as directory:
+            callgrind = f"valgrind -q --tool=callgrind --trace-children=yes --callgrind-out-file={directory}/%p"
+            of_program = argparse.Namespace(**{**vars(args), "program": program})
+            with cluster(of_program, 1, 256, wrapper=callgrind.split()) as node:
+                pid, reads = str(node.nodes[0]["pid"]), "--ratio 1:0 --keys 100000 --connections 1 --warmup 0s"
+                Load(args.program, node.addresses, f"{reads} --requests 20000 --pipeline 16").result()
+                for dump, (pipeline, count) in enumerate([(1, 50_000), (16, 400_000)], 1):
+                    subprocess.run(["callgrind_control", "--zero", pid], capture_output=True, check=True)
+                    options = f"{reads} --no-populate --requests {count} --pipeline {pipeline}"
+                    assert Load(args.program, node.addresses, options).result()["hit_ratio"] == 1
+                    subprocess.run(["callgrind_control", "--dump", pid], capture_output=True, check=True)
+                    total = int(re.search(r"^summary: (\d+)", Path(directory, f"{pid}.{dump}").read_text(), re.M)[1])
+                    print(f"{program}, pipeline {pipeline}: {total // count} instructions per GET")
+
+
 def stall(args):
     short = f"{NEW_KEYS} --pipeline 16 --connections 1"
     long = f"{NEW_KEYS} --key-size 20 --value-size {MIB} --connections 1"
@@ -362,7 +379,7 @@ def main():
     parser.add_argument("--cgroup", type=Path, help="limit each node to 110 %% in a control group below this one")
     commands = parser.add_subparsers(required=True)
     parsers = {}
-    for run in (bound, cut, hit_ratio, speed, stall, records, overload):
+    for run in (bound, cut, hit_ratio, speed, hits, stall, records, overload):
         parsers[run] = commands.add_parser(run.__name__.replace("_", "-"))
         parsers[run].set_defaults(run=run)
     parsers[bound].add_argument("--value-size", type=int, default=100)
@@ -373,6 +390,7 @@ def main():
     parsers[hit_ratio].add_argument("--requests", type=int, help="use only the first so many of the trace")
     parsers[hit_ratio].add_argument("--mib", type=int, default=64, help="max_memory of the single node")
     parsers[hit_ratio].add_argument("--three", type=int, nargs="*", help="of the three nodes, for each run")
+    parsers[hits].add_argument("others", nargs="*", help="other builds to compare with")
     args = parser.parse_args()
     args.run(args)
 
