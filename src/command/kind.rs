@@ -9,9 +9,10 @@ impl CommandKind {
     pub fn of(name: &[u8]) -> Option<Self> {
         let mut lower = [0; NAME_BYTES_MAX];
         let lower = lower.get_mut(..name.len())?;
-        lower.copy_from_slice(name);
-        lower.make_ascii_lowercase();
-        Self::of_lower(str::from_utf8(lower).ok()?)
+        for (lower, byte) in lower.iter_mut().zip(name) {
+            *lower = byte.to_ascii_lowercase();
+        }
+        Self::of_lower(lower)
     }
 
     /// Its properties.

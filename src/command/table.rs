@@ -97,8 +97,10 @@ macro_rules! commands {
             /// The number of commands.
             pub const COUNT: usize = [$($name,)*].len();
 
-            pub(super) fn of_lower(name: &str) -> Option<Self> {
-                match name { $($name => Some(Self::$kind),)* _ => None }
+            #[expect(non_upper_case_globals, reason = "a macro cannot make other names")]
+            pub(super) fn of_lower(name: &[u8]) -> Option<Self> {
+                $(const $kind: &[u8] = $name.as_bytes();)*
+                match name { $($kind => Some(Self::$kind),)* _ => None }
             }
         }
 

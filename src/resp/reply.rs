@@ -160,7 +160,17 @@ impl<'a> Encoder<'a> {
     }
 
     fn length(&mut self, kind: u8, length: usize) {
-        self.number(kind, false, length as u64);
+        let digit = |place: usize| b"0123456789"[length / place % 10];
+        let out = &mut *self.out;
+        // A copy of a fixed length needs no call.
+        match length {
+            0..10 => out.extend_from_slice(&[kind, digit(1), b'\r', b'\n']),
+            10..100 => out.extend_from_slice(&[kind, digit(10), digit(1), b'\r', b'\n']),
+            100..1_000 => {
+                out.extend_from_slice(&[kind, digit(100), digit(10), digit(1), b'\r', b'\n'])
+            }
+            _ => self.number(kind, false, length as u64),
+        }
     }
 
     fn number(&mut self, kind: u8, is_negative: bool, mut number: u64) {
@@ -206,6 +216,14 @@ mod tests {
         let mut out = Vec::new();
         encode(&mut Encoder::new(&mut out, protocol));
         String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn lengths_have_all_their_digits() {
+        for length in 0..1_100 {
+            let line = encoded(Protocol::Resp2, |reply| reply.bulk_start(length));
+            assert_eq!(line, format!("${length}\r\n"));
+        }
     }
 
     #[test]

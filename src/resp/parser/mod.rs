@@ -8,6 +8,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use thiserror::Error;
 
+use super::short::split_short;
 use super::{Args, KeptRequest};
 
 /// The limits for a request.
@@ -151,7 +152,29 @@ impl Parser {
 
     /// Parses the input. It must start with the first byte that was neither consumed nor discarded,
     /// and new bytes may only have been added at its end since the last call.
+    #[inline]
     pub fn parse(&mut self, input: &[u8]) -> Result<Parsed, ProtocolError> {
+        match self.short_request(input) {
+            Some(consumed) => Ok(Parsed::Request { consumed }),
+            None => self.parse_in_steps(input),
+        }
+    }
+
+    /// The length of the next request, if it is complete, and so short that it cannot exceed a limit.
+    fn short_request(&mut self, input: &[u8]) -> Option<usize> {
+        // After a long or an inline request, `start` has memory to free.
+        if !self.is_between_requests() || self.is_inline || self.many_args() > 0 {
+            return None;
+        }
+        self.ranges.clear();
+        let consumed = split_short(input, |word| self.ranges.push(word))?;
+        let limits = &self.limits;
+        let bytes_max = limits.value_bytes_max.min(limits.request_bytes_max);
+        let is_allowed = self.is_authenticated && self.ranges.len() <= limits.args_max;
+        (is_allowed && consumed <= bytes_max).then_some(consumed)
+    }
+
+    fn parse_in_steps(&mut self, input: &[u8]) -> Result<Parsed, ProtocolError> {
         loop {
             let step = match self.state {
                 State::Start => self.start(input)?,

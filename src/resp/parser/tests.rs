@@ -241,6 +241,27 @@ proptest! {
     }
 
     #[test]
+    fn the_shortcut_changes_no_result(
+        request in prop::collection::vec("[a0-9]{0,110}", 0..10),
+        place: prop::sample::Index,
+        replacement in "[-*$\r\n0-9:/]{0,2}",
+        is_authenticated: bool,
+    ) {
+        let words = request.iter().map(|word| ["$", &word.len().to_string(), "\r\n", word, "\r\n"].concat());
+        let valid = format!("*{}\r\n{}", request.len(), words.collect::<String>());
+        let lines: Vec<usize> = valid.match_indices(['*', '$']).map(|(at, _)| at).collect();
+        let line = *place.get(&lines);
+        let altered = (line..line + 4).map(|at| [&valid[..at], &replacement, &valid[at + 1..]].concat());
+        for input in altered.chain([valid.clone()]) {
+            let [mut quick, mut slow] = [Parser::new(LIMITS), Parser::new(LIMITS)];
+            quick.set_authenticated(is_authenticated);
+            slow.set_authenticated(is_authenticated);
+            prop_assert_eq!(quick.parse(input.as_bytes()), slow.parse_in_steps(input.as_bytes()));
+            prop_assert_eq!((quick.state, quick.ranges), (slow.state, slow.ranges));
+        }
+    }
+
+    #[test]
     fn any_input_gives_requests_or_an_error(bytes in prop::collection::vec(any::<u8>(), 0..300)) {
         feed(&[&bytes]);
     }
