@@ -35,6 +35,7 @@ impl Database {
 
     /// The key that the ring uses for a key of this database.
     #[must_use]
+    #[inline]
     pub fn key(self, key: &[u8]) -> Cow<'_, [u8]> {
         if self.0 == 0 && key.first() != Some(&MARKER) {
             return Cow::Borrowed(key);

@@ -12,9 +12,10 @@ pub(super) fn fetch<T: ?Sized>(value: &T) {
 /// The same for so many bytes from the beginning of `bytes`. They may reach beyond its end.
 #[inline]
 pub(super) fn fetch_bytes(bytes: &[u8], length: usize) {
-    for offset in (0..length).step_by(LINE_BYTES).chain([length - 1]) {
-        fetch_at(bytes.as_ptr().wrapping_add(offset));
+    for line in 0..length.div_ceil(LINE_BYTES) {
+        fetch_at(bytes.as_ptr().wrapping_add(line * LINE_BYTES));
     }
+    fetch_at(bytes.as_ptr().wrapping_add(length - 1));
 }
 
 #[cfg(target_arch = "x86_64")]

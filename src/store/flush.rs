@@ -257,11 +257,15 @@ impl Store {
     }
 
     /// The same, and eviction counts it as a use. A read does this once, and so does each round of an update.
-    #[inline]
+    #[inline(always)]
     pub(super) fn use_in<'a>(&self, group: &'a Group, key: HashedKey<'_>) -> Option<Packed<'a>> {
         let (slot, found) = group.find(key)?;
         slot.add_use();
-        (!self.flushes.covers(key.bytes, found.stamp())).then_some(found)
+        // Usually nothing was flushed, and the stamp need not be read.
+        let flush = self.flushes.of(key.bytes);
+        flush
+            .is_none_or(|by| found.stamp().value > by)
+            .then_some(found)
     }
 }
 

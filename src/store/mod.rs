@@ -59,7 +59,7 @@ use held::Held;
 pub use merge::Merge;
 use packed::Packed;
 pub use packed::ReadyRecord;
-pub use prefetch::PREFETCH_KEYS;
+pub use prefetch::{PREFETCH_KEYS, PrefetchedHashes};
 use promises::Promises;
 pub use scan::{KeyList, ListedRecord, ScanSlice, SizedRecord};
 use slab::{Place, Slab, Slot};
@@ -697,17 +697,15 @@ impl Group {
         evictions.map_or_else(Version::default, floor)
     }
 
+    #[inline(always)]
     fn find(&self, key: HashedKey<'_>) -> Option<(&Slot, Packed<'_>)> {
-        let mut found = None;
-        let is_key = |slot: &Slot| {
+        for slot in self.table.iter_hash(table_hash(key.hash)) {
             let packed = self.slab.get(slot.place());
-            let is_key = packed.key() == key.bytes;
-            if is_key {
-                found = Some(packed);
+            if packed.key() == key.bytes {
+                return Some((slot, packed));
             }
-            is_key
-        };
-        self.table.find(table_hash(key.hash), is_key).zip(found)
+        }
+        None
     }
 }
 

@@ -98,7 +98,7 @@ impl<'a> Packed<'a> {
     }
 
     /// The record, borrowed. The value of a large collection is empty here: see [`Packed::show`].
-    #[inline]
+    #[inline(always)]
     pub(super) fn record(self) -> RecordRef<'a> {
         let Stamp { value, expiry } = self.stamp();
         RecordRef {

@@ -13,21 +13,32 @@ use super::{Group, Store, group_of, place_in_group, table_hash};
 /// About as many loads as a processor has in flight.
 pub const PREFETCH_KEYS: usize = 16;
 
+/// So few records stay in the processor's cache.
+const CACHED_BYTES: u64 = 2 << 20;
+
+/// The result of [`Store::prefetch`].
+pub type PrefetchedHashes = Step<u64>;
+
 type Step<T> = SmallVec<[T; PREFETCH_KEYS]>;
 
 impl Store {
     /// Makes the next access to the first [`PREFETCH_KEYS`] of these keys faster. It changes nothing, and never waits for
-    /// a lock.
-    pub fn prefetch<K: AsRef<[u8]>>(&self, keys: impl Iterator<Item = K>) {
-        let (mut hashes, mut groups) = (Step::new(), Step::new());
-        hashes.extend(
-            keys.take(PREFETCH_KEYS)
-                .map(|key| self.hasher.hash(key.as_ref())),
-        );
-        if hashes.len() < 2 {
-            return;
+    /// a lock. Returns the hashes of as many keys as it has looked at.
+    pub fn prefetch<K: AsRef<[u8]>>(&self, keys: impl Iterator<Item = K>) -> PrefetchedHashes {
+        let mut hashes = Step::new();
+        if self.bytes() >= CACHED_BYTES {
+            let keys = keys.take(PREFETCH_KEYS);
+            hashes.extend(keys.map(|key| self.hasher.hash(key.as_ref())));
         }
-        for &hash in &hashes {
+        if hashes.len() > 1 {
+            self.prefetch_hashed(&hashes);
+        }
+        hashes
+    }
+
+    fn prefetch_hashed(&self, hashes: &[u64]) {
+        let mut groups = Step::new();
+        for &hash in hashes {
             let partition = self.partition_of(hash);
             if let Some(group) = self.groups.try_get(&group_of(partition)).try_unwrap() {
                 groups.push((group, hash, place_in_group(partition)));

@@ -20,6 +20,7 @@ use super::ending::Ending;
 use super::executor::Executor;
 use super::inputs::{EXPLAIN_MAX, HeldInput, OVER_INPUT};
 use super::levels::Door;
+use super::local::Measured;
 use super::moved::Moved;
 use super::output::{BYTES_PER_COMMAND, Closed};
 use super::reading::{HasRead, Reading, read};
@@ -31,7 +32,7 @@ use crate::front::places::{Place, Source};
 use crate::net::LARGE_BYTES;
 use crate::node::pubsub::Delivery;
 use crate::resp::{LookAhead, Parsed, Parser, Received};
-use crate::store::PREFETCH_KEYS;
+use crate::store::{PREFETCH_KEYS, PrefetchedHashes};
 
 /// A connection's state between two reads.
 pub(super) struct Connection<'a> {
@@ -314,10 +315,9 @@ impl<'a> Connection<'a> {
         let started = executor.begin().monotonic;
         let (mut at, mut next) = (0, Next::Go);
         let (mut has_logged_in_or_out, mut has_taken_large) = (false, false);
-        let mut requests = 0;
+        let mut ahead = Prefetched::default();
         while next == Next::Go && executor.output.closed().is_none() {
-            prefetch(executor, requests, &input[at..]);
-            requests += 1;
+            let hash = ahead.next_hash(executor, &input[at..]);
             match parser.parse(&input[at..]) {
                 Ok(Parsed::Request { consumed }) => {
                     let (large, kept);
@@ -346,11 +346,19 @@ impl<'a> Connection<'a> {
                         {
                             break;
                         }
-                        if executor.take_at_once(&command, consumed) {
+                        if executor.take_at_once(
+                            &command,
+                            Measured {
+                                bytes: consumed,
+                                hash,
+                            },
+                        ) {
                             if executor.plan.is_full() {
                                 executor.carry_out().await;
                             }
                         } else {
+                            // It may select another database.
+                            ahead.hashes.clear();
                             let request = Received {
                                 args,
                                 bytes: consumed,
@@ -358,7 +366,9 @@ impl<'a> Connection<'a> {
                             next = executor.take(command, request).await;
                         }
                     }
-                    executor.plan.lend(Bytes::new());
+                    if has_taken_large {
+                        executor.plan.lend(Bytes::new());
+                    }
                     has_logged_in_or_out |= apply_login(parser, executor);
                 }
                 Ok(Parsed::TooBig { consumed, bytes }) => {
@@ -456,13 +466,28 @@ fn allow_read_ahead(executor: &mut Executor<'_>) {
     executor.output.stream.read_ahead(memory);
 }
 
-/// Prefetches the records for the `rest` of a pipeline, every few `requests`. A client without a pipeline pays nothing.
-fn prefetch(executor: &Executor<'_>, requests: usize, rest: &[u8]) {
-    if let Some(local) = &executor.local
-        && requests % PREFETCH_KEYS == 1
-        && !rest.is_empty()
-    {
-        local.prefetch(LookAhead(rest));
+/// The next requests of a pipeline, whose records were prefetched.
+#[derive(Default)]
+struct Prefetched {
+    /// How many requests have begun.
+    requests: usize,
+    /// Of their first arguments, from the one that they were prefetched at.
+    hashes: PrefetchedHashes,
+}
+
+impl Prefetched {
+    /// The hash for the first request in the `rest` of a pipeline. Call it once for each request. It prefetches every few
+    /// requests; a client without a pipeline pays nothing.
+    #[inline]
+    fn next_hash(&mut self, executor: &Executor<'_>, rest: &[u8]) -> Option<u64> {
+        self.requests += 1;
+        let place = self.requests.checked_sub(2)? % PREFETCH_KEYS;
+        if place == 0 {
+            let local = executor.local.as_ref().filter(|_| !rest.is_empty());
+            let hashes = local.map(|local| local.prefetch(LookAhead(rest)));
+            self.hashes = hashes.unwrap_or_default();
+        }
+        self.hashes.get(place).copied()
     }
 }
 

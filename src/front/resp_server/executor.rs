@@ -13,7 +13,7 @@ use super::clients::Client;
 use super::counters::Counters;
 use super::levels::{Door, level_of};
 use super::listening::{self, Listening};
-use super::local::run_local;
+use super::local::{Measured, run_local};
 use super::output::{BYTES_PER_COMMAND, Closed, Output, Signals};
 use super::plan::{Plan, RunContext};
 use super::replies;
@@ -147,7 +147,7 @@ impl Executor<'_> {
     pub(super) fn take_at_once(
         &mut self,
         command: &Result<Command<'_>, CommandError>,
-        request_bytes: usize,
+        request: Measured,
     ) -> bool {
         let Ok(Command::Data(kind, command)) = command else {
             return false;
@@ -159,7 +159,7 @@ impl Executor<'_> {
         if self.shared.channels.is_monitored() {
             return false;
         }
-        if !self.run_here(*kind, &command, request_bytes) {
+        if !self.run_here(*kind, &command, request) {
             self.plan.push(*kind, command, self.now);
         }
         true
@@ -385,7 +385,7 @@ impl Executor<'_> {
         if command.plain().is_none() {
             self.output.spend(WORK_OF_UPDATES);
         }
-        if !self.run_here(kind, &command, bytes) {
+        if !self.run_here(kind, &command, Measured { bytes, hash: None }) {
             match Wide::of(&command) {
                 Some(wide) => Box::pin(self.plan_wide(kind, wide)).await,
                 None => self.plan_narrow(kind, command),
@@ -415,7 +415,12 @@ impl Executor<'_> {
     }
 
     /// Runs a short command directly if this node is the only one in its ring. Returns whether it did.
-    fn run_here(&mut self, kind: CommandKind, command: &DataCommand<'_>, bytes: usize) -> bool {
+    fn run_here(
+        &mut self,
+        kind: CommandKind,
+        command: &DataCommand<'_>,
+        request: Measured,
+    ) -> bool {
         let is_first = self.plan.is_empty();
         let events = self.shared.channels.key_events();
         // The plan notifies subscribers of what it changes.
@@ -425,7 +430,7 @@ impl Executor<'_> {
         };
         let stats = &self.shared.stats;
         let mut reply = self.output.encoder(self.session.protocol());
-        let ran = run_local(local, command, bytes, self.now, stats, &mut reply);
+        let ran = run_local(local, command, request, self.now, stats, &mut reply);
         let Some(is_ok) = ran else {
             return false;
         };

@@ -8,17 +8,25 @@ use super::stats::RespStats;
 use crate::command::{DataCommand, Held, Needs, State, Update, WRONG_TYPE};
 use crate::model::{Kind, LargeCollection, LockedValue, Millis};
 use crate::net::LARGE_BYTES;
-use crate::node::coordinator::{Local, Outcome, RequestError};
+use crate::node::coordinator::{Local, LocalKey, Outcome, RequestError};
 use crate::protocol::QuorumNotMet;
 use crate::resp::Encoder;
 use crate::wire::Refusal;
 
-/// Runs a command of so many bytes directly on the store. Returns whether it succeeded. `None`: it is too large for
+/// What is known of the request that a command came in.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Measured {
+    pub(super) bytes: usize,
+    /// Of its first argument: see [`LocalKey::hash`].
+    pub(super) hash: Option<u64>,
+}
+
+/// Runs a command directly on the store. Returns whether it succeeded. `None`: it is too large for
 /// that, and nothing was done.
 pub(super) fn run_local(
     local: &Local<'_>,
     command: &DataCommand<'_>,
-    bytes: usize,
+    Measured { bytes, hash }: Measured,
     now: Millis,
     stats: &RespStats,
     reply: &mut Encoder<'_>,
@@ -26,9 +34,12 @@ pub(super) fn run_local(
     if local.is_slowed(bytes) {
         return None;
     }
+    let first = |name| LocalKey { name, hash };
     let (outcomes, shape): (Outcomes, _) = match *command {
         // Values go straight from the store into the output.
-        DataCommand::Get { key } => return get(local, key, true, stats, reply).then_some(true),
+        DataCommand::Get { key } => {
+            return get(local, first(key), true, stats, reply).then_some(true);
+        }
         DataCommand::MGet { keys } => {
             let held = || keys.iter().filter_map(|key| local.look(key));
             let lengths = || held().filter_map(|held| held.value_bytes);
@@ -40,16 +51,16 @@ pub(super) fn run_local(
             }
             reply.array(keys.len());
             let keys = keys.iter();
-            keys.for_each(|key| _ = get(local, key, false, stats, reply));
+            keys.for_each(|key| _ = get(local, key.into(), false, stats, reply));
             return Some(true);
         }
         DataCommand::Set { key, value, expiry } if value.len() < LARGE_BYTES => {
             let expires_at = expiry.map(|expiry| expiry.moment(now));
-            (one(set(local, key, value, expires_at)), Shape::Ok)
+            (one(set(local, first(key), value, expires_at)), Shape::Ok)
         }
         DataCommand::MSet { pairs } if pairs.len() <= KEYS_MAX && bytes < LARGE_BYTES => {
             let pairs = pairs.iter();
-            let set = pairs.map(|(key, value)| set(local, key, value, None));
+            let set = pairs.map(|(key, value)| set(local, key.into(), value, None));
             (set.collect(), Shape::Ok)
         }
         DataCommand::Del { keys } if keys.len() <= KEYS_MAX => {
@@ -113,7 +124,7 @@ fn answer(
         encode_reply(&answer, reply);
         return Some(true);
     }
-    let read = local.get(key, |record| {
+    let read = local.get(key.into(), |record| {
         let Some((value, kind)) = record else {
             return Some(Err(None));
         };
@@ -155,7 +166,7 @@ fn summary(local: &Local<'_>, key: &[u8]) -> Option<Outcome> {
 /// value is long, so that it must be sent in parts, or locked.
 fn get(
     local: &Local<'_>,
-    key: &[u8],
+    key: LocalKey<'_>,
     is_strict: bool,
     stats: &RespStats,
     reply: &mut Encoder<'_>,
@@ -181,13 +192,13 @@ fn get(
     })
 }
 
-fn set(local: &Local<'_>, key: &[u8], value: &[u8], expires_at: Option<Millis>) -> Outcome {
+fn set(local: &Local<'_>, key: LocalKey<'_>, value: &[u8], expires_at: Option<Millis>) -> Outcome {
     let written = local.write(key, Some(value), expires_at);
     written.map_or_else(refused, |_| Outcome::Written)
 }
 
 fn delete(local: &Local<'_>, key: &[u8]) -> Outcome {
-    let deleted = local.write(key, None, None);
+    let deleted = local.write(key.into(), None, None);
     deleted.map_or_else(refused, Outcome::Deleted)
 }
 

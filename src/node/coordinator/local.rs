@@ -13,7 +13,7 @@ use crate::node::admission::Admission;
 use crate::node::replica::Written;
 use crate::resp::LookAhead;
 use crate::ring::View;
-use crate::store::ExpiryChange;
+use crate::store::{ExpiryChange, PrefetchedHashes};
 use crate::wire::Refusal;
 use std::sync::Arc;
 
@@ -24,6 +24,21 @@ pub struct Local<'a> {
     view: Arc<View>,
     wall: Millis,
     database: Database,
+}
+
+/// A key of a client.
+#[derive(Debug, Clone, Copy)]
+pub struct LocalKey<'a> {
+    /// Its name in the selected database.
+    pub name: &'a [u8],
+    /// Its hash, if [`Local::prefetch`] has returned that since the database was selected.
+    pub hash: Option<u64>,
+}
+
+impl<'a> From<&'a [u8]> for LocalKey<'a> {
+    fn from(name: &'a [u8]) -> Self {
+        Self { name, hash: None }
+    }
 }
 
 impl<'a> Local<'a> {
@@ -54,16 +69,27 @@ impl<'a> Local<'a> {
     }
 
     /// See [`Store::prefetch`](crate::store::Store::prefetch).
-    pub fn prefetch(&self, keys: LookAhead<'_>) {
-        self.inner
-            .replica
-            .prefetch(keys.map(|key| self.database.key(key)));
+    #[must_use]
+    pub fn prefetch(&self, keys: LookAhead<'_>) -> PrefetchedHashes {
+        let keys = keys.map(|key| self.database.key(key));
+        self.inner.replica.prefetch(keys)
+    }
+
+    fn hashed<'k>(&self, bytes: &'k [u8], known: Option<u64>) -> HashedKey<'k> {
+        let hasher = &self.inner.hasher;
+        debug_assert!(known.is_none_or(|hash| hash == hasher.hash(bytes)));
+        let hash = known.unwrap_or_else(|| hasher.hash(bytes));
+        HashedKey {
+            bytes,
+            hash,
+            partition: self.view.params().partitions.of(hash),
+        }
     }
 
     /// Reads a live value in place: `read` runs under a lock and must be short.
-    pub fn get<T>(&self, key: &[u8], read: impl FnOnce(Option<(&[u8], Kind)>) -> T) -> T {
-        let key = self.database.key(key);
-        let key = self.inner.hashed(&self.view, &key);
+    pub fn get<T>(&self, key: LocalKey<'_>, read: impl FnOnce(Option<(&[u8], Kind)>) -> T) -> T {
+        let bytes = self.database.key(key.name);
+        let key = self.hashed(&bytes, key.hash);
         let now = self.now();
         self.inner.replica.read(key, |record| {
             let live = record.filter(|record| !record.is_expired(now));
@@ -95,12 +121,12 @@ impl<'a> Local<'a> {
     /// Writes a value, or deletes it (`None`). Returns whether there was a live value.
     pub fn write(
         &self,
-        key: &[u8],
+        key: LocalKey<'_>,
         value: Option<&[u8]>,
         expires_at: Option<Millis>,
     ) -> Result<bool, Refusal> {
-        let key = self.database.key(key);
-        let key = self.inner.hashed(&self.view, &key);
+        let bytes = self.database.key(key.name);
+        let key = self.hashed(&bytes, key.hash);
         loop {
             let version = self.stamp();
             let expiry = Expiry {

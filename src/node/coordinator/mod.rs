@@ -35,7 +35,7 @@ pub use self::channels::ChannelNames;
 pub use self::errors::error_text;
 use self::item::Deferred;
 pub use self::keyspace::{KeyPage, PAGE_RECEIVED_BYTES_MAX};
-pub use self::local::Local;
+pub use self::local::{Local, LocalKey};
 use self::retries::Retries;
 pub use self::stream::{Stream, WINDOW_MAX};
 pub use self::together::Together;

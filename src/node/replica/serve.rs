@@ -18,7 +18,8 @@ use crate::node::handoff::{Handoff, HintReply, MissedRef, NewHint};
 use crate::protocol::{MissedExpiry, RingProgress};
 use crate::ring::{MemberState, Partitions, View};
 use crate::store::{
-    Accepted, Eviction, EvictionCheck, ExpiryChange, KeyFilter, Promised, PromisedRecord, Proposal,
+    Accepted, Eviction, EvictionCheck, ExpiryChange, KeyFilter, PrefetchedHashes, Promised,
+    PromisedRecord, Proposal,
 };
 use crate::wire::{
     Answer, Operation, Refusal, StateWanted, WireEviction, WireProposal, from_wire, to_wire,
@@ -104,8 +105,8 @@ pub struct CallerRing {
 
 impl Replica {
     /// See [`Store::prefetch`](crate::store::Store::prefetch).
-    pub fn prefetch<K: AsRef<[u8]>>(&self, keys: impl Iterator<Item = K>) {
-        self.store.prefetch(keys);
+    pub fn prefetch<K: AsRef<[u8]>>(&self, keys: impl Iterator<Item = K>) -> PrefetchedHashes {
+        self.store.prefetch(keys)
     }
 
     /// The same for the keys of operations.
