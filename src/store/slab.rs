@@ -55,10 +55,8 @@ impl Place {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Arrival {
     New,
-    /// The other homes have kept it.
-    Copy,
-    /// It was evicted not long ago, and a client has missed it.
-    Return,
+    /// The other homes have kept it, or a client has missed it soon after its eviction.
+    Useful,
 }
 
 /// An entry of the table: the place of a record, and what eviction needs to know of it.
@@ -70,8 +68,7 @@ impl Slot {
     pub(super) const fn new(place: Place, arrival: Arrival) -> Self {
         let marks = match arrival {
             Arrival::New => 0,
-            Arrival::Copy => IS_MAIN,
-            Arrival::Return => IS_MAIN | ONE_USE,
+            Arrival::Useful => IS_MAIN,
         };
         Self(AtomicU32::new(place.0 | marks))
     }

@@ -89,7 +89,7 @@ impl Store {
             }
             promote(group, first.bucket);
             let evictions = group.evictions.get_or_insert_default();
-            evictions.size_ghosts(group.table.len());
+            evictions.ghosts.resize(group.table.len());
         }
         let evicted = self.remove(group, &leaving, eviction.epoch);
         if may_be_late {

@@ -11,7 +11,8 @@
 //! a group has a count of requests and a mark *main* for each record, in bits that its place does not need. A turn
 //! looks at a window of some thousand records, takes the age of small ones from their versions, and lets a
 //! hand move through the main ones. It evicts a quarter of the window. `benches/full.py hit-ratio` compares its hit
-//! ratio with that of the queues, on traces of real caches.
+//! ratio with that of the queues, on traces of real caches. Unlike a queue, the hand may come to a new main record
+//! at once. To make up for that, main records leave a ghost too.
 //!
 //! Any home may take the next turn, so each needs the history of all turns. A home that follows an eviction notes the
 //! same ghosts, and makes main records of the small ones that were requested twice. If it gets a filter, it also moves its
@@ -78,6 +79,7 @@ mod estimate;
 mod exempt;
 mod filter;
 mod follow;
+mod ghosts;
 mod overtaken;
 mod staying;
 mod victims;
@@ -88,6 +90,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use self::ghosts::Ghosts;
 use self::overtaken::Overtaken;
 use self::victims::choose;
 use super::cache_line::fetch;
@@ -129,7 +132,6 @@ struct Leaving {
     bucket: usize,
     /// Of its key.
     hash: u64,
-    /// It leaves a ghost.
     is_small: bool,
     is_expired: bool,
 }
@@ -151,8 +153,7 @@ impl Leaving {
 pub(super) struct Evictions {
     /// For each partition of the group.
     floors: [Version; GROUP as usize],
-    /// Hashes of small records that were evicted not long ago, each at the place that its hash determines.
-    ghosts: Vec<u16>,
+    ghosts: Ghosts,
     /// The window whose turn is next.
     next: usize,
     /// For each window, where the hand stands: the offset of the next main record.
@@ -208,7 +209,8 @@ impl Evictions {
     /// The memory that this takes.
     pub(super) fn bytes(&self) -> usize {
         size_of::<Self>()
-            + size_of::<u16>() * (self.ghosts.capacity() + self.hands.capacity())
+            + self.ghosts.bytes()
+            + size_of::<u16>() * self.hands.capacity()
             + self.overtaken.bytes()
     }
 
@@ -261,13 +263,13 @@ impl Evictions {
             }
         }
         if version.hlc.millis().saturating_add(LATE) < now {
-            return Ok(Arrival::Copy);
+            return Ok(Arrival::Useful);
         }
-        if !self.take_ghost(key.hash) {
+        if !self.ghosts.take(key.hash) {
             return Ok(Arrival::New);
         }
         stats.returned.fetch_add(1, Ordering::Relaxed);
-        Ok(Arrival::Return)
+        Ok(Arrival::Useful)
     }
 
     /// Begins to load a floor into the processor's cache, and what [`Self::fetch_ghost`] reads.
@@ -278,39 +280,7 @@ impl Evictions {
 
     /// The same for the ghost of a key.
     pub(super) fn fetch_ghost(&self, key_hash: u64) {
-        self.ghosts.get(self.ghost(key_hash).0).map(fetch);
-    }
-
-    /// Whether a record with this hash was evicted not long ago.
-    fn take_ghost(&mut self, key_hash: u64) -> bool {
-        let (place, ghost) = self.ghost(key_hash);
-        let is_known = self.ghosts.get(place) == Some(&ghost);
-        if is_known {
-            self.ghosts[place] = 0;
-        }
-        is_known
-    }
-
-    fn note_ghost(&mut self, key_hash: u64) {
-        let (place, ghost) = self.ghost(key_hash);
-        if let Some(held) = self.ghosts.get_mut(place) {
-            *held = ghost;
-        }
-    }
-
-    fn ghost(&self, key_hash: u64) -> (usize, u16) {
-        let bytes = key_hash.to_le_bytes();
-        let place = usize::try_from(key_hash >> 16).unwrap_or(0);
-        // Zero stands for none.
-        let ghost = u16::from_le_bytes([bytes[0], bytes[1]]) | 1;
-        (place % self.ghosts.len().max(1), ghost)
-    }
-
-    /// About as many ghosts as records. All are lost when their number changes, so that must be rare.
-    fn size_ghosts(&mut self, records: usize) {
-        if !(records * 2 / 3..=records * 2).contains(&self.ghosts.len()) {
-            self.ghosts = vec![0; records];
-        }
+        self.ghosts.fetch(key_hash);
     }
 }
 
@@ -339,7 +309,7 @@ impl Store {
         let group = &mut *group;
         let victims = choose(group, now, &turn_of);
         let evictions = group.evictions.get_or_insert_default();
-        evictions.size_ghosts(group.table.len());
+        evictions.ghosts.resize(group.table.len());
         let mut leaving = Vec::new();
         let kinds = [
             (&victims.small, false),
@@ -496,8 +466,8 @@ impl Store {
         for &Leaving {
             bucket,
             hash,
-            is_small,
             is_expired,
+            ..
         } in leaving
         {
             let Ok(entry) = group.table.get_bucket_entry(bucket) else {
@@ -515,8 +485,8 @@ impl Store {
             evicted.bytes += packed.bytes();
             gone = gone.plus(Held::of(packed));
             // More memory would not have kept what has expired.
-            if is_small && !is_expired {
-                evictions.note_ghost(hash);
+            if !is_expired {
+                evictions.ghosts.note(hash);
             }
             group.slab.remove(place);
             entry.remove();
