@@ -480,7 +480,7 @@ async fn measure_memory(status: NodeStatus) {
         let others = limit.used(0);
         after_trim = others.min(after_trim);
         let bytes = limit.bytes().unwrap_or(u64::MAX);
-        let freed_min = (bytes / 32).min(FREED_BYTES_MIN);
+        let freed_min = (bytes / 64).min(FREED_BYTES_MIN);
         is_close = resident > bytes / 8 * 7;
         if resident > bytes / 10 * 9 && others - after_trim >= freed_min {
             // If there is no thread for it, the next round tries again.
@@ -496,5 +496,5 @@ async fn measure_memory(status: NodeStatus) {
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 /// The same close to the limit.
 const CLOSE_INTERVAL: Duration = Duration::from_millis(20);
-/// Returning less is not worth the time that it takes. Twice as much takes 5 ms, during which allocations may wait.
-const FREED_BYTES_MIN: u64 = 4 * 1024 * 1024;
+/// Returning less is not worth the time that it takes. Twice as much can take 4 ms, during which allocations may wait.
+const FREED_BYTES_MIN: u64 = 2 * 1024 * 1024;
