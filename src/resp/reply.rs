@@ -167,7 +167,7 @@ impl<'a> Encoder<'a> {
             0..10 => out.extend_from_slice(&[kind, digit(1), b'\r', b'\n']),
             10..100 => out.extend_from_slice(&[kind, digit(10), digit(1), b'\r', b'\n']),
             100..1_000 => {
-                out.extend_from_slice(&[kind, digit(100), digit(10), digit(1), b'\r', b'\n'])
+                out.extend_from_slice(&[kind, digit(100), digit(10), digit(1), b'\r', b'\n']);
             }
             _ => self.number(kind, false, length as u64),
         }

@@ -146,6 +146,31 @@ fn any_node_serves_keys_of_which_it_is_not_a_home() {
     assert_eq!(owners["stand_ins"].as_array().unwrap().len(), 2);
 }
 
+/// A single node hashes the keys of a pipeline ahead of time, once it holds some megabytes.
+#[test]
+fn a_pipeline_that_changes_its_database_finds_its_own_keys() {
+    let cluster = Cluster::start(1, &[]);
+    let mut connection = cluster.connect(0);
+    let () = connection.set("long", vec![b'v'; 3 << 20]).unwrap();
+    let (mut pipeline, mut expected) = (redis::pipe(), Vec::new());
+    for key in 0..500 {
+        if key % 7 == 0 {
+            pipeline.cmd("SELECT").arg(key / 7 % 3).ignore();
+        }
+        if key % 11 == 0 {
+            pipeline.cmd("PING").ignore();
+        }
+        pipeline.set(key, key).ignore().get(key);
+        expected.push(key);
+    }
+    assert_eq!(pipeline.query(&mut connection), Ok(expected));
+    for key in 0..500 {
+        let mut select = redis::cmd("SELECT");
+        select.arg(key / 7 % 3).exec(&mut connection).unwrap();
+        assert_eq!(connection.get(key), Ok(key));
+    }
+}
+
 #[test]
 fn pipelines_and_transactions_keep_the_order_of_each_key() {
     for nodes in [1, 3] {

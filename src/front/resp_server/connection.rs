@@ -20,7 +20,6 @@ use super::ending::Ending;
 use super::executor::Executor;
 use super::inputs::{EXPLAIN_MAX, HeldInput, OVER_INPUT};
 use super::levels::Door;
-use super::local::Measured;
 use super::moved::Moved;
 use super::output::{BYTES_PER_COMMAND, Closed};
 use super::reading::{HasRead, Reading, read};
@@ -31,8 +30,7 @@ use crate::env::{RunsOn, WhenWoken};
 use crate::front::places::{Place, Source};
 use crate::net::LARGE_BYTES;
 use crate::node::pubsub::Delivery;
-use crate::resp::{LookAhead, Parsed, Parser, Received};
-use crate::store::{PREFETCH_KEYS, PrefetchedHashes};
+use crate::resp::{Parsed, Parser, Received};
 
 /// A connection's state between two reads.
 pub(super) struct Connection<'a> {
@@ -315,9 +313,11 @@ impl<'a> Connection<'a> {
         let started = executor.begin().monotonic;
         let (mut at, mut next) = (0, Next::Go);
         let (mut has_logged_in_or_out, mut has_taken_large) = (false, false);
-        let mut ahead = Prefetched::default();
+        executor.prefetched.begin();
         while next == Next::Go && executor.output.closed().is_none() {
-            let hash = ahead.next_hash(executor, &input[at..]);
+            executor
+                .prefetched
+                .advance(executor.local.as_ref(), &input[at..]);
             match parser.parse(&input[at..]) {
                 Ok(Parsed::Request { consumed }) => {
                     let (large, kept);
@@ -327,7 +327,7 @@ impl<'a> Connection<'a> {
                         // Boxed because the future is large and rarely needed.
                         kept = Box::pin(executor.keep(parser.keep(&large))).await;
                         let Some(kept) = &kept else {
-                            executor.plan.lend(Bytes::new());
+                            executor.plan.end_loan();
                             continue;
                         };
                         kept.args()
@@ -346,19 +346,11 @@ impl<'a> Connection<'a> {
                         {
                             break;
                         }
-                        if executor.take_at_once(
-                            &command,
-                            Measured {
-                                bytes: consumed,
-                                hash,
-                            },
-                        ) {
+                        if executor.take_at_once(&command, consumed) {
                             if executor.plan.is_full() {
                                 executor.carry_out().await;
                             }
                         } else {
-                            // It may select another database.
-                            ahead.hashes.clear();
                             let request = Received {
                                 args,
                                 bytes: consumed,
@@ -366,9 +358,7 @@ impl<'a> Connection<'a> {
                             next = executor.take(command, request).await;
                         }
                     }
-                    if has_taken_large {
-                        executor.plan.lend(Bytes::new());
-                    }
+                    executor.plan.end_loan();
                     has_logged_in_or_out |= apply_login(parser, executor);
                 }
                 Ok(Parsed::TooBig { consumed, bytes }) => {
@@ -464,31 +454,6 @@ fn allow_read_ahead(executor: &mut Executor<'_>) {
     let is_allowed = executor.session.is_logged_in();
     let memory = is_allowed.then(|| Arc::clone(&executor.shared.memory.plans));
     executor.output.stream.read_ahead(memory);
-}
-
-/// The next requests of a pipeline, whose records were prefetched.
-#[derive(Default)]
-struct Prefetched {
-    /// How many requests have begun.
-    requests: usize,
-    /// Of their first arguments, from the one that they were prefetched at.
-    hashes: PrefetchedHashes,
-}
-
-impl Prefetched {
-    /// The hash for the first request in the `rest` of a pipeline. Call it once for each request. It prefetches every few
-    /// requests; a client without a pipeline pays nothing.
-    #[inline]
-    fn next_hash(&mut self, executor: &Executor<'_>, rest: &[u8]) -> Option<u64> {
-        self.requests += 1;
-        let place = self.requests.checked_sub(2)? % PREFETCH_KEYS;
-        if place == 0 {
-            let local = executor.local.as_ref().filter(|_| !rest.is_empty());
-            let hashes = local.map(|local| local.prefetch(LookAhead(rest)));
-            self.hashes = hashes.unwrap_or_default();
-        }
-        self.hashes.get(place).copied()
-    }
 }
 
 /// Takes a large request out of the input without copying it. Only the bytes after it are copied, which are few: see

@@ -16,6 +16,7 @@ use super::listening::{self, Listening};
 use super::local::{Measured, run_local};
 use super::output::{BYTES_PER_COMMAND, Closed, Output, Signals};
 use super::plan::{Plan, RunContext};
+use super::prefetched::Prefetched;
 use super::replies;
 
 use super::scripts::NotRun;
@@ -58,6 +59,7 @@ pub(super) struct Executor<'a> {
     pub(super) listening: Listening,
     /// Direct access to the store while the current input is processed, if this node is the only one in its ring.
     pub(super) local: Option<Local<'a>>,
+    pub(super) prefetched: Prefetched,
 }
 
 impl<'a> Executor<'a> {
@@ -100,6 +102,7 @@ impl<'a> Executor<'a> {
             begun: None,
             polled: 0,
             local: None,
+            prefetched: Prefetched::default(),
         }
     }
 }
@@ -137,6 +140,7 @@ impl Executor<'_> {
     pub(super) fn select(&mut self) {
         let database = self.session.database();
         self.plan.select(database);
+        self.prefetched.select(database);
         if let Some(local) = &mut self.local {
             local.select(database);
         }
@@ -147,7 +151,7 @@ impl Executor<'_> {
     pub(super) fn take_at_once(
         &mut self,
         command: &Result<Command<'_>, CommandError>,
-        request: Measured,
+        bytes: usize,
     ) -> bool {
         let Ok(Command::Data(kind, command)) = command else {
             return false;
@@ -159,7 +163,8 @@ impl Executor<'_> {
         if self.shared.channels.is_monitored() {
             return false;
         }
-        if !self.run_here(*kind, &command, request) {
+        let hash = self.prefetched.hash();
+        if !self.run_here(*kind, &command, Measured { bytes, hash }) {
             self.plan.push(*kind, command, self.now);
         }
         true

@@ -53,6 +53,7 @@ mod moved;
 mod output;
 mod pause;
 mod plan;
+mod prefetched;
 mod read_ahead;
 mod reading;
 mod replies;

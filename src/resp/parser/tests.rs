@@ -242,18 +242,21 @@ proptest! {
 
     #[test]
     fn the_shortcut_changes_no_result(
-        request in prop::collection::vec("[a0-9]{0,110}", 0..10),
+        lengths in prop::collection::vec(
+            prop_oneof![4 => 0..20_usize, 1 => prop::sample::select(&[99, 100, 999, 1_000, 9_999, 10_000])], 0..10),
+        bytes_max in prop::sample::select(&[100, 1 << 20, 1 << 20]),
         place: prop::sample::Index,
         replacement in "[-*$\r\n0-9:/]{0,2}",
-        is_authenticated: bool,
+        is_authenticated in prop::bool::weighted(0.9),
     ) {
-        let words = request.iter().map(|word| ["$", &word.len().to_string(), "\r\n", word, "\r\n"].concat());
-        let valid = format!("*{}\r\n{}", request.len(), words.collect::<String>());
+        let limits = Limits { value_bytes_max: bytes_max, request_bytes_max: 2 * bytes_max, ..LIMITS };
+        let words = lengths.iter().map(|&length| ["$", &length.to_string(), "\r\n", &"1".repeat(length), "\r\n"].concat());
+        let valid = format!("*{}\r\n{}", lengths.len(), words.collect::<String>());
         let lines: Vec<usize> = valid.match_indices(['*', '$']).map(|(at, _)| at).collect();
         let line = *place.get(&lines);
         let altered = (line..line + 4).map(|at| [&valid[..at], &replacement, &valid[at + 1..]].concat());
         for input in altered.chain([valid.clone()]) {
-            let [mut quick, mut slow] = [Parser::new(LIMITS), Parser::new(LIMITS)];
+            let [mut quick, mut slow] = [Parser::new(limits), Parser::new(limits)];
             quick.set_authenticated(is_authenticated);
             slow.set_authenticated(is_authenticated);
             prop_assert_eq!(quick.parse(input.as_bytes()), slow.parse_in_steps(input.as_bytes()));

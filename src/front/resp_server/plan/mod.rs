@@ -179,6 +179,13 @@ impl Plan {
         self.lent = request;
     }
 
+    /// The request has been taken.
+    pub(super) fn end_loan(&mut self) {
+        if !self.lent.is_empty() {
+            self.lent = Bytes::new();
+        }
+    }
+
     /// Returns these bytes, without a copy if they are a part of the lent request.
     pub(super) fn shared(&self, bytes: &[u8]) -> Bytes {
         match self.is_lent(bytes) {
