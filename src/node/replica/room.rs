@@ -655,7 +655,7 @@ const SEARCH_COST_MAX: usize = 32 * 1024;
 const SHORT_LIST: u64 = 16;
 /// A turn in an empty group takes about as long as to examine so many.
 const TURN_COST: usize = 4;
-/// A record has at least 16 bytes, a turn evicts a quarter of what it examines, and half of that is credit.
+/// A record has at least 16 bytes, a turn evicts at least a quarter of what it examines, and half of that is credit.
 const BYTES_PER_EXAMINED: usize = 2;
 /// A turn may only promote records, so a store with few groups needs more than one turn in each.
 const FRUITLESS_MIN: u16 = 8;

@@ -301,8 +301,7 @@ impl Cache {
             entry.place = match (place, is_used) {
                 _ if entry.value.bytes == 0 => continue,
                 (_, true) => Place::Main,
-                (Place::Small, false) => Place::Ghost,
-                (Place::Main | Place::Ghost, false) => continue,
+                (_, false) => Place::Ghost,
             };
             self.held.insert(key_hash, entry);
             self.queue(entry.place).push_back(key_hash);

@@ -10,9 +10,9 @@
 //! There are no queues here: they would need an order of all records, in memory and under locks. The table of
 //! a group has a count of requests and a mark *main* for each record, in bits that its place does not need. A turn
 //! looks at a window of some thousand records, takes the age of small ones from their versions, and lets a
-//! hand move through the main ones. It evicts a quarter of the window. `benches/full.py hit-ratio` compares its hit
-//! ratio with that of the queues, on traces of real caches. Unlike a queue, the hand may come to a new main record
-//! at once. To make up for that, main records leave a ghost too.
+//! hand move through the main ones. It evicts a third of the window, or a quarter on a single node.
+//! `benches/full.py hit-ratio` compares its hit ratio with that of the queues, on traces of real caches. Unlike a queue, the
+//! hand may come to a new main record at once. To make up for that, main records leave a ghost too.
 //!
 //! Any home may take the next turn, so each needs the history of all turns. A home that follows an eviction notes the
 //! same ghosts, and makes main records of the small ones that were requested twice. If it gets a filter, it also moves its
@@ -294,7 +294,7 @@ fn raise_floors(group: &mut Group, evicted: &EvictedRecords, up_to: Version) {
 }
 
 impl Store {
-    /// Evicts about a quarter of a window of this group: at most a few thousand records, in about a millisecond.
+    /// Evicts about a third of a window of this group: at most a few thousand records, in about a millisecond.
     /// Records that were written within the last fifty milliseconds stay if possible, as their other copies may still be on
     /// their way. `turn_of` gets a key, and whether it has an expiry.
     pub fn evict(
@@ -307,7 +307,8 @@ impl Store {
             return EvictedRecords::default();
         };
         let group = &mut *group;
-        let victims = choose(group, now, &turn_of);
+        let is_only_home = self.evictions.is_only_home.load(Ordering::Relaxed);
+        let victims = choose(group, is_only_home, now, &turn_of);
         let evictions = group.evictions.get_or_insert_default();
         evictions.ghosts.resize(group.table.len());
         let mut leaving = Vec::new();
@@ -334,9 +335,7 @@ impl Store {
             true => leaving.iter().filter_map(name).collect(),
             false => Vec::new(),
         };
-        let all = victims
-            .all
-            .filter(|_| !self.evictions.is_only_home.load(Ordering::Relaxed));
+        let all = victims.all.filter(|_| !is_only_home);
         let evicted = EvictedRecords {
             examined: victims.examined,
             staying: all.and_then(|all| self.staying(group, all, &leaving)),

@@ -22,7 +22,7 @@ impl Candidate {
     }
 }
 
-/// Candidates, the oldest first. Most turns need a quarter of them, so they are sorted a part at a time.
+/// Candidates, the oldest first. Most turns need a few of them, so they are sorted a part at a time.
 #[derive(Debug)]
 struct ByAge {
     /// The last `sorted` are the oldest ones, in ascending order.
@@ -77,6 +77,7 @@ pub(super) struct Victims {
 /// Chooses the records to evict from the window whose turn it is.
 pub(super) fn choose(
     group: &mut Group,
+    is_only_home: bool,
     now: Millis,
     turn_of: &impl Fn(&[u8], bool) -> EvictionTurn,
 ) -> Victims {
@@ -101,7 +102,8 @@ pub(super) fn choose(
         evictions.next = number + 1;
     }
     let first = number * WINDOW;
-    let wanted = (window.bytes + victims.bytes) / PART;
+    let part = if is_only_home { PART_ALONE } else { PART };
+    let wanted = (window.bytes + victims.bytes) / part;
     let spared = Millis(now.0.saturating_sub(SPARED_MS));
     let mut small_bytes = window.small_bytes;
     let mut small = ByAge {
@@ -259,7 +261,10 @@ fn turn_hand(
 /// Buckets: few enough for a turn of a millisecond. If the whole group fits, other homes need no list of its victims.
 pub(super) const WINDOW: usize = 16_384;
 /// A turn evicts this part of a window.
-const PART: u64 = 4;
+const PART: u64 = 3;
+/// The same if no other home must learn of it. The hit ratio is up to 0.2 points higher; messages would be a tenth longer
+/// per record.
+const PART_ALONE: u64 = 4;
 /// A turn leaves this part of a window to small records. Until the next turn, they also get all that it has freed.
 const SMALL_PART: u64 = 50;
 /// So many requests make a small record a main one.
