@@ -146,12 +146,16 @@ impl MemoryLimit {
     }
 
     /// Whether a write that adds `growth` to these bytes of records is slowed: the process is above the limit, or the write
-    /// takes the last of the free memory. One that does not fit any more is refused or evicts, without a delay.
+    /// takes the last of the free memory, or more. One that may be refused for that is not delayed.
     #[must_use]
     pub fn slows(&self, records: u64, growth: u64) -> bool {
         let limit = self.bytes.load(Ordering::Relaxed);
         let free = limit.checked_sub(self.used(records).saturating_add(growth));
-        self.exceeded().is_some() || free.is_some_and(|free| free < limit / NEARLY_FULL_PART)
+        let is_near = match free {
+            Some(free) => free < limit / NEARLY_FULL_PART,
+            None => self.policy() == EvictionPolicy::All,
+        };
+        is_near || self.exceeded().is_some()
     }
 
     /// Whether a value of this length is refused unless there is free memory for it. Too many others would have to be
@@ -367,6 +371,8 @@ mod tests {
         limit.on_measured(6_000, 5_000);
         let slowed = [300, 301, 400, 401].map(|growth| limit.slows(5_000, growth));
         assert_eq!(slowed, [false, true, true, false]);
+        limit.set_policy(EvictionPolicy::All);
+        assert!(limit.slows(5_000, 401));
         limit.on_measured(6_401, 5_000);
         assert!(limit.slows(0, 1));
         limit.set(None);
