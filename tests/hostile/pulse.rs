@@ -6,7 +6,7 @@
 //! The kernel does not count two ways in which a thread lacks a processor: the host of a virtual machine takes it away, or
 //! the thread waits for a lock whose holder has none.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt::{self, Write as _};
 use std::fs;
 use std::io::{Read, Write};
@@ -50,8 +50,8 @@ struct Threads {
     serving: Taken,
     /// Whether that one sleeps until a lock is free.
     is_at_lock: bool,
-    /// All together.
-    all: Taken,
+    /// By their ids.
+    others: BTreeMap<u32, Taken>,
 }
 
 /// The total processor time of a thread, as the kernel counts it.
@@ -145,7 +145,11 @@ fn starved(node: usize, samples: &[&Sample]) -> Duration {
     let (first, last) = (samples[0], samples[samples.len() - 1]);
     let (before, after) = (&first.nodes[node], &last.nodes[node]);
     let waited = after.serving.since(before.serving).waited;
-    let others_waited = after.all.since(before.all).waited.saturating_sub(waited);
+    let others = after.others.iter().map(|(id, taken)| {
+        let before = before.others.get(id).copied().unwrap_or_default();
+        taken.since(before).waited
+    });
+    let others_waited = others.max().unwrap_or_default();
     let at_locks = samples
         .windows(2)
         .filter(|pair| pair.iter().all(|sample| sample.nodes[node].is_at_lock));
@@ -172,7 +176,7 @@ impl Shared {
         let sample = Sample {
             at: SystemClock.monotonic(),
             nodes: self.pids.iter().map(|&pid| threads(pid)).collect(),
-            own: of_process(std::process::id()),
+            own: of_this_process(),
             idle: column(all, IDLE) + column(all, WAITING_FOR_DISK),
             stolen: rows.map(|row| column(row, STOLEN)).collect(),
         };
@@ -308,20 +312,25 @@ fn metrics(http: SocketAddr) -> Option<String> {
 /// The thread that serves requests is the first one.
 fn threads(pid: u32) -> Threads {
     let sleeps_in = fs::read_to_string(format!("/proc/{pid}/task/{pid}/wchan"));
+    let mut others = of_threads(pid);
     Threads {
-        serving: schedstat(&format!("/proc/{pid}/task/{pid}/schedstat")),
+        serving: others.remove(&pid).unwrap_or_default(),
         is_at_lock: sleeps_in.is_ok_and(|function| function.contains("futex")),
-        all: of_process(pid),
+        others,
     }
 }
 
-/// The sum over all threads of a process.
-fn of_process(pid: u32) -> Taken {
-    let Ok(threads) = fs::read_dir(format!("/proc/{pid}/task")) else {
-        return Taken::default();
-    };
-    let paths = threads.filter_map(|thread| Some(thread.ok()?.path().join("schedstat")));
-    let taken = paths.map(|path| schedstat(&path.to_string_lossy()));
+fn of_threads(pid: u32) -> BTreeMap<u32, Taken> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter();
+    let names = threads.flatten().flatten().map(|entry| entry.file_name());
+    let ids = names.filter_map(|name| name.to_str()?.parse().ok());
+    ids.map(|id| (id, schedstat(&format!("/proc/{pid}/task/{id}/schedstat"))))
+        .collect()
+}
+
+/// The sum over all its threads.
+fn of_this_process() -> Taken {
+    let taken = of_threads(std::process::id()).into_values();
     taken.fold(Taken::default(), |all, one| Taken {
         ran: all.ran + one.ran,
         waited: all.waited + one.waited,
