@@ -355,9 +355,7 @@ async fn a_key_is_found_until_a_majority_has_evicted_it() {
     assert_eq!(ring.held(1), None);
     let misses = || {
         let stats = ring.nodes[0].coordinator.stats();
-        stats
-            .floor_misses
-            .load(std::sync::atomic::Ordering::Relaxed)
+        stats.floor_misses.load(Ordering::Relaxed)
     };
     assert_eq!(misses(), 0);
     ring.evict(2);

@@ -254,12 +254,13 @@ proptest! {
         let valid = format!("*{}\r\n{}", lengths.len(), words.collect::<String>());
         let lines: Vec<usize> = valid.match_indices(['*', '$']).map(|(at, _)| at).collect();
         let line = *place.get(&lines);
-        let altered = (line..line + 4).map(|at| [&valid[..at], &replacement, &valid[at + 1..]].concat());
-        for input in altered.chain([valid.clone()]) {
+        let valid = valid.as_bytes();
+        let altered = (line..line + 4).map(|at| [&valid[..at], replacement.as_bytes(), &valid[at + 1..]].concat());
+        for input in altered.chain([valid.to_vec()]) {
             let [mut quick, mut slow] = [Parser::new(limits), Parser::new(limits)];
             quick.set_authenticated(is_authenticated);
             slow.set_authenticated(is_authenticated);
-            prop_assert_eq!(quick.parse(input.as_bytes()), slow.parse_in_steps(input.as_bytes()));
+            prop_assert_eq!(quick.parse(&input), slow.parse_in_steps(&input));
             prop_assert_eq!((quick.state, quick.ranges), (slow.state, slow.ranges));
         }
     }

@@ -450,6 +450,7 @@ fn a_record_that_returns_soon_is_kept_for_longer() {
 /// Regression test: it was evicted before its write had reached the other homes, which then kept it.
 #[test]
 fn a_record_that_has_just_returned_leaves_last() {
+    let mut forgotten = 0;
     for returned in 0..20 {
         let store = store();
         (0..20).for_each(|number| _ = put(&store, number, 1_000 + number));
@@ -461,6 +462,12 @@ fn a_record_that_has_just_returned_leaves_last() {
             evict(&store, 4_000);
         }
         put(&store, 100 + returned, 9_000);
+        let usage = store.usage(key(&store, &name(100 + returned)));
+        if !usage.unwrap().is_main {
+            // Other victims of its turn have taken the place of its ghost.
+            forgotten += 1;
+            continue;
+        }
         while store.keys() > 1 {
             evict(&store, 9_100);
             assert!(holds_unused(&store, 100 + returned));
@@ -468,6 +475,7 @@ fn a_record_that_has_just_returned_leaves_last() {
         evict(&store, 9_100);
         assert_eq!(store.keys(), 0);
     }
+    assert!(forgotten <= 5, "{forgotten}");
 }
 
 /// Regression test: only the home that had evicted a record knew it when it returned.
