@@ -40,10 +40,16 @@ impl Database {
         if self.0 == 0 && key.first() != Some(&MARKER) {
             return Cow::Borrowed(key);
         }
+        Cow::Owned(self.with_prefix(key))
+    }
+
+    /// A function of its own, so that the rest is short enough to be inlined.
+    #[inline(never)]
+    fn with_prefix(self, key: &[u8]) -> Vec<u8> {
         let mut longer = Vec::with_capacity(PREFIX_BYTES + key.len());
         longer.extend([MARKER, self.0]);
         longer.extend_from_slice(key);
-        Cow::Owned(longer)
+        longer
     }
 
     /// The database of a key that the ring uses, and the key in that database.

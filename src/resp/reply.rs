@@ -159,6 +159,7 @@ impl<'a> Encoder<'a> {
         }
     }
 
+    #[inline(always)]
     fn length(&mut self, kind: u8, length: usize) {
         let digit = |place: usize| b"0123456789"[length / place % 10];
         let out = &mut *self.out;

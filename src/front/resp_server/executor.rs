@@ -420,6 +420,7 @@ impl Executor<'_> {
     }
 
     /// Runs a short command directly if this node is the only one in its ring. Returns whether it did.
+    #[inline(always)]
     fn run_here(
         &mut self,
         kind: CommandKind,

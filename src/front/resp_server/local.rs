@@ -164,6 +164,7 @@ fn summary(local: &Local<'_>, key: &[u8]) -> Option<Outcome> {
 
 /// Encodes a value. A collection is null, or an error if `is_strict`. Returns false, without a reply, if `is_strict` and the
 /// value is long, so that it must be sent in parts, or locked.
+#[inline(always)]
 fn get(
     local: &Local<'_>,
     key: LocalKey<'_>,

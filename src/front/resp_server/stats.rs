@@ -63,6 +63,7 @@ pub(super) struct Tally(SmallVec<[(CommandKind, Option<Level>, u64); TALLIED_INL
 
 impl Tally {
     /// Counts one command.
+    #[inline]
     pub(super) fn add(&mut self, kind: CommandKind, level: Option<Level>) {
         // The last one is the most likely match.
         let same = |(k, l, _): &&mut (CommandKind, Option<Level>, u64)| (*k, *l) == (kind, level);
