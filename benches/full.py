@@ -325,7 +325,8 @@ def hits(args):
                     options = f"{reads} --no-populate --requests {count} --pipeline {pipeline}"
                     assert Load(args.program, node.addresses, options).result()["hit_ratio"] == 1
                     subprocess.run(["callgrind_control", "--dump", pid], capture_output=True, check=True)
-                    total = int(re.search(r"^summary: (\d+)", Path(directory, f"{pid}.{dump}").read_text(), re.M)[1])
+                    profile = Path(directory, f"{pid}.{dump}").read_text()
+                    total = int(re.search(r"\nsummary: (\d+)", profile)[1])
                     print(f"{program}, pipeline {pipeline}: {total // count} instructions per GET")
 
 
