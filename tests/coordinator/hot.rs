@@ -1,6 +1,7 @@
 //! Keys that are written or updated continuously.
 
 use quorate::command::{Change, Reply};
+use quorate::model::{HlcTime, Version};
 
 use super::*;
 
@@ -23,9 +24,33 @@ async fn storm(ring: &Ring, node: usize, pipeline: u64) {
             })
         };
         let requests = (0..pipeline).map(set).collect();
-        // A write that is superseded again and again may fail. This test is about reads.
+        // Beside writes without end, a write may fail at its deadline. This test is about reads.
         let _ran = ring.nodes[node].coordinator.run(requests).await;
     }
+}
+
+/// Regression test: a write failed after 32 versions, long before its deadline.
+#[tokio::test(start_paused = true)]
+async fn a_write_outlasts_a_burst_of_other_writes_while_a_home_is_down() {
+    let ring = Ring::new(3, 2, 2);
+    ring.isolate(2);
+    // The second home takes a newer write whenever one from the first home is on its way.
+    let burst = async {
+        for _ in 0..300 {
+            let wall = ring.nodes[1].clock.wall();
+            let version = Version {
+                hlc: HlcTime::from_millis(wall.saturating_add(Duration::from_secs(1))),
+                node: ring.nodes[1].tag,
+            };
+            let record = Record::value(version, None, Bytes::from_static(b"other"));
+            let store = &ring.nodes[1].store;
+            let _applied = store.apply(ring.key(), (&record).into(), wall);
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
+    };
+    let ((), outcome) = tokio::join!(burst, ring.set(0, "last"));
+    assert_eq!(outcome, Outcome::Written);
+    assert_eq!(ring.get(1).await, value("last"));
 }
 
 /// Regression test: each read repair was superseded by a newer write, until the read failed.

@@ -257,9 +257,18 @@ impl Item {
         }
     }
 
+    /// Whether it has stopped competing with other writes of its key.
+    fn has_backed_off(&self) -> bool {
+        match &self.operation {
+            Op::Read(_) => false,
+            Op::Write { op, .. } => op.is_contended(),
+            Op::Expire(op) => op.restamps_left == 0,
+        }
+    }
+
     /// The request, to be retried; `None` if that is of no use.
     pub(super) fn again(&self) -> Option<RetriedRequest> {
-        if !self.is_to_retry || !self.has_failed() {
+        if !self.has_failed() || !(self.is_to_retry || self.has_backed_off()) {
             return None;
         }
         let (action, earlier) = match &self.operation {

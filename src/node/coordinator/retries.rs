@@ -6,6 +6,8 @@
 //!
 //! While the ring changes, home nodes refuse requests of a node that does not know the new homes yet. It gets to know them
 //! within milliseconds, and retries at once.
+//!
+//! A write that other writes of its key supersede again and again is retried too: during the pause they can finish.
 
 use std::time::Duration;
 

@@ -4,6 +4,9 @@
 //! that holds a newer version reports it. Then the write is sent again with a version above that one:
 //! its caller wrote it later than what the replica holds, whatever the clocks say.
 //!
+//! Two homes that coordinate writes of one key can supersede each other for ever, as each applies its own first. So a
+//! write that was superseded a few times backs off: it fails, and its driver retries it after a pause.
+//!
 //! Sloppy quorum (*Dynamo*, SOSP 2007): a home that fails or is late is replaced by a
 //! stand-in. The stand-in stores the record as a hint for the home, and its acknowledgement counts for
 //! the home. A home and its stand-in count once.
@@ -64,6 +67,8 @@ pub struct WriteOp {
     refused_by: u32,
     outcome: Option<Result<Prior, QuorumNotMet>>,
     was_sloppy: bool,
+    /// How often a replica held something newer before there was an outcome.
+    superseded: u8,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -97,6 +102,7 @@ impl WriteOp {
             refused_by: 0,
             outcome: None,
             was_sloppy: false,
+            superseded: 0,
         }
     }
 
@@ -182,17 +188,16 @@ impl WriteOp {
             return;
         }
         let past = by.stamp.unwrap_or_default().newest();
+        self.superseded = (self.superseded).saturating_add(u8::from(self.outcome.is_none()));
         match self.outcome {
-            None if self.versions.len() < VERSIONS_MAX => {
-                actions.push(WriteAction::Restamp { replica, past });
-            }
+            None if self.is_contended() => self.fail(actions),
+            None => actions.push(WriteAction::Restamp { replica, past }),
             // Two majorities share a replica. So a write that was acknowledged before this one began
             // would have shown up among the acknowledgements of a majority. With fewer, it may only
             // show up now.
             Some(Ok(_)) if !self.is_majority() && self.versions.len() < VERSIONS_MAX => {
                 actions.push(WriteAction::Restamp { replica, past });
             }
-            None => self.on_failed(replica, version, None, actions),
             Some(_) => {}
         }
     }
@@ -318,10 +323,10 @@ impl WriteOp {
         self.outcome.as_ref()
     }
 
-    /// How often it was sent again with a newer version.
+    /// Whether others write or update this key all the time. If the write has failed, retry it after a pause.
     #[must_use]
-    pub fn restamps(&self) -> usize {
-        self.versions.len() - 1
+    pub fn is_contended(&self) -> bool {
+        self.superseded >= SUPERSEDED_MAX || self.versions.len() >= VERSIONS_MAX
     }
 
     /// Requests a stand-in if the home may have another one; returns whether it did.
@@ -426,8 +431,9 @@ impl WriteOp {
     }
 }
 
-/// Each new version costs a round trip. If it takes this many, others write this key all the time. The
-/// caller then learns that its write may or may not have taken effect.
+/// Each new version costs a round trip. After so many, the pause before a retry is the shorter wait.
+const SUPERSEDED_MAX: u8 = 8;
+/// The same for all reasons together. A promise is no rival that a pause would let finish.
 const VERSIONS_MAX: usize = 32;
 
 /// How many versions of earlier attempts are remembered: a write may have many more of its own.

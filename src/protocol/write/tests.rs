@@ -135,20 +135,25 @@ fn only_voters_count() {
     assert_eq!(actions, [WriteAction::Finished]);
 }
 
+/// Regression test: it waited for the third home, which was down, and was not retried.
 #[test]
-fn a_write_that_is_superseded_again_and_again_fails_in_the_end() {
-    let mut op = WriteOp::new(1, plan(1), version(1));
+fn a_write_that_is_superseded_again_and_again_backs_off_at_once() {
+    let mut op = WriteOp::new(3, plan(2), version(1));
     let mut actions = Vec::new();
-    let mut hlc = 1;
-    while op.outcome().is_none() {
+    for hlc in (1..).step_by(2).take(SUPERSEDED_MAX.into()) {
+        assert!(!op.is_contended());
         actions.clear();
-        op.on_superseded(0, version(hlc), held(hlc + 1), &mut actions);
-        if let Some(WriteAction::Restamp { .. }) = actions.first() {
-            hlc += 2;
-            op.on_restamped(version(hlc));
+        op.on_applied(0, version(hlc), Prior::default(), &mut actions);
+        op.on_superseded(1, version(hlc), held(hlc + 1), &mut actions);
+        if let [WriteAction::Restamp { .. }] = actions[..] {
+            op.on_restamped(version(hlc + 2));
         }
     }
-    assert_eq!(op.restamps(), VERSIONS_MAX - 1);
+    assert_eq!(actions, [WriteAction::Finished]);
+    assert!(op.is_contended() && matches!(op.outcome(), Some(Err(_))));
+    let mut retry = WriteOp::new(3, plan(2), version(100));
+    retry.follow(&op);
+    assert!(!retry.is_contended());
 }
 
 fn sloppy(need: u8) -> WritePlan {
