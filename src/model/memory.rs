@@ -146,7 +146,7 @@ impl MemoryLimit {
     }
 
     /// Whether a write that adds `growth` to these bytes of records is slowed: the process is above the limit, or the write
-    /// takes the last of the free memory, or more. One that may be refused for that is not delayed.
+    /// takes the last of the free memory. One that needs more than is free waits only if any record may be evicted for it.
     #[must_use]
     pub fn slows(&self, records: u64, growth: u64) -> bool {
         let limit = self.bytes.load(Ordering::Relaxed);

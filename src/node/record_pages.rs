@@ -344,7 +344,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::model::{HashedKey, Hlc, HlcTime, KeyHasher, Millis, NodeTag, Record};
+    use crate::model::{Epoch, HashedKey, Hlc, HlcTime, KeyHasher, Millis, NodeTag, Record};
     use crate::node::replica::SyncState;
     use crate::ring::Partitions;
     use crate::store::Limits;
@@ -395,6 +395,22 @@ mod tests {
             partition,
             after: None,
         }
+    }
+
+    /// Otherwise the receiver could take an older version of the second key from another home.
+    #[test]
+    fn the_last_page_has_the_floor_of_what_was_evicted_during_the_copy() {
+        let partitions = Partitions::new(1).unwrap();
+        let (replica, store) = replica(partitions);
+        let keys = ["a", "b"].map(|key| write(&replica, partitions, key, LONG));
+        let (reader, mut slice) = (PageReader::default(), first(PartitionId(0)));
+        let page = reader.read(&replica, &[slice], 1).pages.remove(0);
+        assert_eq!((page.count, page.floor), (1, Version::default()));
+        let unsent = keys.into_iter().max_by_key(|key| key.hash).unwrap();
+        assert!(store.evict_key(unsent, VERSION, Epoch::of(Millis(5))));
+        slice.after = page.next;
+        let page = reader.read(&replica, &[slice], 1).pages.remove(0);
+        assert_eq!((page.count, page.next, page.floor), (0, None, VERSION));
     }
 
     #[test]

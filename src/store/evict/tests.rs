@@ -102,6 +102,21 @@ fn an_older_version_is_never_applied_after_an_eviction() {
     assert!(matches!(put(&store, 1, 6_999), Applied::Superseded { .. }));
 }
 
+/// Otherwise the value that it has replaced could come back from a home that has missed it.
+#[test]
+fn an_expired_record_that_is_freed_raises_the_floor() {
+    let (store, bytes) = (store(), name(1));
+    put(&store, 1, 3_000);
+    evict(&store, 4_000);
+    let brief = Record::value(version(6_000), Some(Millis(6_100)), Bytes::new());
+    store.apply(key(&store, &bytes), (&brief).into(), Millis(6_000));
+    for now in (10_000..60_000).step_by(1_000).map(Millis) {
+        store.roll(0, Epoch::of(now), now);
+    }
+    assert!(!holds_unused(&store, 1));
+    assert!(matches!(put(&store, 1, 5_000), Applied::Superseded { .. }));
+}
+
 #[test]
 fn a_record_is_restored_only_at_the_floor_that_was_reported() {
     let store = store();
@@ -450,32 +465,31 @@ fn a_record_that_returns_soon_is_kept_for_longer() {
 /// Regression test: it was evicted before its write had reached the other homes, which then kept it.
 #[test]
 fn a_record_that_has_just_returned_leaves_last() {
-    let mut forgotten = 0;
-    for returned in 0..20 {
+    let after_return = |returned: u64| {
         let store = store();
         (0..20).for_each(|number| _ = put(&store, number, 1_000 + number));
         // All become main records, so only the hand finds victims.
         (0..40).for_each(|number| assert!(holds(&store, number % 20)));
         evict(&store, 2_000);
-        put(&store, 100 + returned, 3_000);
-        while holds_unused(&store, 100 + returned) {
+        put(&store, returned, 3_000);
+        while holds_unused(&store, returned) {
             evict(&store, 4_000);
         }
-        put(&store, 100 + returned, 9_000);
-        let usage = store.usage(key(&store, &name(100 + returned)));
-        if !usage.unwrap().is_main {
-            // Other victims of its turn have taken the place of its ghost.
-            forgotten += 1;
-            continue;
-        }
+        put(&store, returned, 9_000);
+        // Other victims of its turn may have replaced its ghost.
+        let is_main = store.usage(key(&store, &name(returned))).unwrap().is_main;
+        is_main.then_some((store, returned))
+    };
+    let cases = Vec::from_iter((100..130).filter_map(after_return));
+    assert!(cases.len() >= 20, "{}", cases.len());
+    for (store, returned) in cases {
         while store.keys() > 1 {
             evict(&store, 9_100);
-            assert!(holds_unused(&store, 100 + returned));
+            assert!(holds_unused(&store, returned));
         }
         evict(&store, 9_100);
         assert_eq!(store.keys(), 0);
     }
-    assert!(forgotten <= 5, "{forgotten}");
 }
 
 /// Regression test: only the home that had evicted a record knew it when it returned.
