@@ -85,6 +85,8 @@ pub(crate) enum Breakage {
     RepairUndoesEviction,
     /// A home that follows an eviction also drops newer versions of its keys.
     EvictNewer,
+    /// A home drops what a home with much less memory has evicted.
+    SmallDropsAtOthers,
     /// Each home evicts by the hits that it has counted itself, and ignores the evictions of the others.
     EvictByOwnHits,
     /// A home compares its floor with the last change of expiry of a record, not with the version of its value.
@@ -147,7 +149,8 @@ impl Breakage {
     ];
 
     /// Breakages of evictions.
-    pub(crate) const OF_EVICTIONS: [Self; 7] = [
+    pub(crate) const OF_EVICTIONS: [Self; 8] = [
+        Self::SmallDropsAtOthers,
         Self::FloorAgainstExpiry,
         Self::RestoreAfterFloorRose,
         Self::EvictionUnsaid,

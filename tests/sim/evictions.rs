@@ -3,7 +3,7 @@
 //! - **Never older.** At `quorum` a read returns the last acknowledged number or a greater one, or nothing. It never
 //!   returns an older one, whatever was evicted, deleted or has expired.
 //! - **An eviction happens once.** At `linearizable`, a number that was missing is never seen again.
-//! - **Never newer.** A home that follows an eviction keeps what was written since.
+//! - **Never newer.** A home that follows an eviction keeps what was written since. One with much more memory keeps all.
 //! - **Counters.** An increment continues from the last number, or begins again at 1.
 //! - **Agreement.** When the load and the faults end, all homes hold the same.
 //!
@@ -101,6 +101,7 @@ async fn simulate(seed: u64, variant: Variant) -> Result<Tally, String> {
         .and_then(|scenario| scenario.memory)
         .unwrap_or(memory);
     let has_small = rng.next_u64().is_multiple_of(4) || scenario.is_some();
+    let has_small = has_small || variant.target() == Some(Breakage::SmallDropsAtOthers);
     let has_ring_changes = ring::changes_in(seed, variant.target());
     // With three copies, one home that confirms a record makes a quorum with its holder. With five it does not.
     let has_five =
@@ -197,9 +198,10 @@ impl World {
         let mut differs = None;
         let dropped = self.cluster().network.lock().newer_dropped;
         if let Some(dropped @ 1..) = dropped {
-            return self
-                .history()
-                .is_wrong("", format!("evictions dropped {dropped} newer records"));
+            return self.history().is_wrong(
+                "",
+                format!("evictions dropped {dropped} records that must stay"),
+            );
         }
         let taken = self.cluster().network.lock().taken_below_floor;
         if let Some(taken @ 1..) = taken {

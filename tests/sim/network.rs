@@ -60,6 +60,8 @@ pub(crate) struct State {
 
 struct Peer {
     store: Arc<Store>,
+    /// Its limit, in bytes.
+    memory: Option<u64>,
     service: Arc<dyn PeerService>,
     client_service: Arc<dyn PeerService>,
     /// Increases with each start of the node. An instance with another epoch is dead.
@@ -140,6 +142,7 @@ impl Network {
             service: node.peer_server.clone(),
             client_service: node.client_server.clone(),
             store: Arc::clone(&node.status.store),
+            memory: node.status.replica.memory().bytes(),
             epoch,
             is_up: true,
             is_paused: false,
@@ -342,7 +345,8 @@ impl Network {
     fn newer(&self, at: NodeTag, lane: Lane, request: &Bytes) -> Option<Newer> {
         let state = self.lock();
         state.newer_dropped.filter(|_| lane == Lane::Bulk)?;
-        Newer::before(request, Arc::clone(&state.peers.get(&at)?.store))
+        let home = state.peers.get(&at)?;
+        Newer::before(request, Arc::clone(&home.store), home.memory?)
     }
 
     fn below_floor(&self, at: NodeTag, request: &Bytes) -> Option<BelowFloor> {

@@ -1,6 +1,7 @@
-//! Two rules of eviction that are checked at the homes. An eviction never drops a newer version than it names: clients
-//! cannot check this, because for them any value may be missing. And a home takes no write, hint or repair below its
-//! floor: clients notice that only if a second home holds the same old value, once in hundreds of seeds.
+//! Rules of eviction that are checked at the homes. An eviction never drops a newer version than it names, and nothing at a
+//! home with much more memory: clients cannot check this, because for them any value may be missing. And a home takes no
+//! write, hint or repair below its floor: clients notice that only if a second home holds the same old value, once in
+//! hundreds of seeds.
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use quorate::wire::{Operation, from_wire};
 use crate::broken::parse;
 use crate::cluster::PARTITIONS;
 
-/// The records of a home that are newer than all evictions in a request.
+/// The records of a home that are newer than all evictions in a request. Those of a much smaller home do not count.
 pub(crate) struct Newer {
     store: Arc<Store>,
     than: Version,
@@ -22,13 +23,16 @@ pub(crate) struct Newer {
 
 impl Newer {
     /// Counts them before the request is served. `None`: it has other operations too, which may change records.
-    pub(crate) fn before(request: &Bytes, store: Arc<Store>) -> Option<Self> {
+    /// `memory` is the limit of the home.
+    pub(crate) fn before(request: &Bytes, store: Arc<Store>, memory: u64) -> Option<Self> {
         let mut than = None;
         for operation in parse(request).1 {
             let Operation::Evict(eviction) = operation else {
                 return None;
             };
-            than = than.max(Some(from_wire(eviction.up_to)));
+            let is_of_smaller = (1..=memory / 2).contains(&eviction.memory);
+            let up_to = (!is_of_smaller).then(|| from_wire(eviction.up_to));
+            than = than.max(Some(up_to.unwrap_or_default()));
         }
         Some(Self {
             than: than?,

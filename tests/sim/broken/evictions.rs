@@ -37,6 +37,10 @@ pub(super) fn serve(
             eviction.up_to = (u64::MAX, 0);
             home.serve(Operation::Evict(eviction))
         }
+        (Breakage::SmallDropsAtOthers, Operation::Evict(mut eviction)) if eviction.memory > 0 => {
+            eviction.memory = u64::MAX;
+            home.serve(Operation::Evict(eviction))
+        }
         (Breakage::EvictByOwnHits, Operation::Evict(_)) => Served {
             answer: encoded(&Answer::Dropped(0)),
             ..Served::acknowledged(header)
