@@ -245,7 +245,8 @@ settings! {
     }
 
     "Limits" {
-        /// The maximum size of a value. Larger values are refused.
+        /// The maximum size of a value. Larger values are refused. So are those above an eighth of
+        /// what `max_memory` has beyond 32MiB.
         pub max_value_bytes: ByteSize = "16MiB", like "1MiB", within "1B" to "512MiB";
 
         /// How much memory this node may use in total: in bytes, or as a part of what the machine or

@@ -166,11 +166,12 @@ impl MemoryLimit {
     }
 
     /// The longest value that clients may write, if `max_value_bytes` is `configured`. A longer one is refused before it is
-    /// in memory: records would be evicted for it meanwhile.
+    /// in memory: its copies would exceed the limit, or take the place of nearly all records.
     #[must_use]
     pub fn longest_value(&self, configured: usize) -> usize {
-        let half = self.bytes.load(Ordering::Relaxed).max(MEMORY_MIN) / 2;
-        usize::try_from(half).map_or(configured, |half| half.min(configured))
+        let limit = self.bytes.load(Ordering::Relaxed).max(MEMORY_MIN);
+        let longest = (limit - EMPTY_NODE_BYTES) / VALUE_PART;
+        usize::try_from(longest).map_or(configured, |longest| longest.min(configured))
     }
 
     /// How many bytes should be free before a value of this length is written, for the copies that are made on the way.
@@ -331,6 +332,10 @@ impl MemoryPart {
 /// Eviction begins when less than this part of the limit is free: enough for what a node writes between two
 /// measurements of its memory.
 const SPARE_PART: u64 = 16;
+/// About what a node uses without records.
+const EMPTY_NODE_BYTES: u64 = MEMORY_MIN / 2;
+/// A value may have this part of the rest. It is in memory up to four times while it is written.
+const VALUE_PART: u64 = 8;
 /// With less than this part of the limit free, eviction does not keep up with writes, or finds nothing.
 const NEARLY_FULL_PART: u64 = 64;
 /// Besides the request itself: the frame for the peers, their queues, and the record.
@@ -363,6 +368,13 @@ mod tests {
             [1, 50, 1_000].map(|bytes| part.permits(bytes, 20)),
             [1, 10, 20]
         );
+    }
+
+    /// Regression test: a value of 15 MB took a node with 64 MiB to 100 MB, and was then evicted with all others.
+    #[test]
+    fn a_small_node_takes_only_values_whose_copies_fit() {
+        let longest = |mib: u64| MemoryLimit::new(Some(mib << 20)).longest_value(16 << 20) >> 20;
+        assert_eq!([1, 64, 128, 160, 4_096].map(longest), [4, 4, 12, 16, 16]);
     }
 
     #[test]

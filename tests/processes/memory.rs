@@ -555,7 +555,7 @@ fn nothing_is_evicted_for_a_value_that_is_larger_than_the_limit() {
     let grown = connection.setrange::<_, _, ()>("long", 150_000_000, "v");
     for refused in [set.unwrap_err(), grown.unwrap_err()] {
         assert_eq!(refused.code(), Some("TOOBIG"), "{refused}");
-        assert!(refused.to_string().contains("half of max_memory"));
+        assert!(refused.to_string().contains("limited by max_memory"));
     }
     assert_eq!(cluster.metric(0, "quorate_store_keys"), Some(200));
 }

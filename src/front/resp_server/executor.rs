@@ -593,7 +593,7 @@ impl Executor<'_> {
     pub(super) async fn too_big(&mut self, bytes: u64) {
         let limit = self.limits().value_bytes_max;
         let reason = match limit < self.config.value_bytes_max {
-            true => "half of max_memory",
+            true => "limited by max_memory",
             false => "max_value_bytes",
         };
         let text = format!(
