@@ -73,10 +73,13 @@ fn print(report: &MemoryReport, style: TableStyle, out: &mut dyn Write) -> anyho
         evictions.evicted, evictions.expired, evictions.followed
     )?;
     if evictions.evicted > 0 || evictions.age_ms > 0 {
+        let age = match evictions.age_ms {
+            ms @ ..1_000 => format!("{ms}ms"),
+            ms => duration(ms / 1_000),
+        };
         writeln!(
             out,
-            "the youngest that left last was {} old; {} were written again soon afterwards",
-            duration(evictions.age_ms / 1_000),
+            "the youngest that left last was {age} old; {} were written again soon afterwards",
             evictions.returned
         )?;
     }

@@ -621,8 +621,8 @@ impl Doctor {
                 return vec![Finding::ok(CHECK, found)];
             };
             found += &format!(
-                "; keys are evicted, the last ones {} s after they were written",
-                age.as_secs()
+                "; keys are evicted, the last ones {:.1} s after they were written",
+                age.as_secs_f64()
             );
             if age >= SHORT_STAY || own < limit / 5 * 4 {
                 return vec![Finding::ok(CHECK, found)];

@@ -76,8 +76,8 @@ pub enum UpdateError {
     NotApplied(QuorumNotMet),
     /// It may have been applied, or may still be.
     #[error(
-        "the home nodes stopped answering while the update was being made: it may have taken effect \
-         or not; read the key before you try again"
+        "home nodes stopped answering or had no memory left while the update was being made: it may have \
+         taken effect or not; read the key before you try again"
     )]
     Uncertain,
     /// It was applied, but its reply is lost.

@@ -39,7 +39,7 @@ pub fn error_text(error: RequestError) -> String {
             ..
         })) => OUT_OF_MEMORY.to_owned(),
         RequestError::Write(quorum) if quorum.refusal == Some(Refusal::OutOfMemory) => {
-            format!("OOM {error}")
+            format!("{OUT_OF_MEMORY} Not all home nodes are full: {error}")
         }
         RequestError::Update(UpdateError::Uncertain | UpdateError::AnswerLost) => {
             format!("UNCERTAIN {error}")
