@@ -237,6 +237,10 @@ pub struct UpdateOp {
     /// A bit for each home: one that refuses a promise refuses the result too.
     refused_for_good: u32,
     rounds: u32,
+    /// A home has refused this round because it knows another epoch of the ring.
+    is_between_rings: bool,
+    /// How many rounds have failed for that reason alone.
+    ring_waits: u32,
     /// A result that contains some of the updates was sent to homes, and may be decided later.
     has_proposed: bool,
     most: u8,
@@ -312,6 +316,8 @@ impl UpdateOp {
             refusal: None,
             refused_for_good: 0,
             rounds: 0,
+            is_between_rings: false,
+            ring_waits: 0,
             has_proposed: false,
             most: 0,
             outcomes: Vec::new(),
@@ -348,7 +354,7 @@ impl UpdateOp {
         debug_assert!(self.is_before(ballot), "a ballot is newer than its updates");
         (self.ballot, self.now) = (ballot, now);
         self.rounds += 1;
-        self.refused_for_good = 0;
+        (self.refused_for_good, self.is_between_rings) = (0, false);
         self.is_unused = true;
         self.phase = Phase::Preparing(none(self.plan.homes));
         UpdateAction::Promise
@@ -595,6 +601,7 @@ impl UpdateOp {
         refusal: Option<Refusal>,
     ) -> Option<UpdateAction> {
         self.refusal = refusal.or(self.refusal);
+        self.is_between_rings |= ballot == self.ballot && refusal == Some(Refusal::OtherRing);
         let is_final = refusal.is_some_and(Refusal::is_final);
         if is_final && ballot == self.ballot {
             // It would refuse the next ballot too.
@@ -716,8 +723,16 @@ impl UpdateOp {
 
     fn again(&mut self, pause: Duration) -> UpdateAction {
         self.phase = Phase::Idle;
+        // There is no rival to get out of step with: the homes are storing an epoch, and vote again as soon as they have.
+        let waits_for_ring =
+            self.is_between_rings && !self.is_preempted() && self.ring_waits < RING_WAITS_MAX;
+        self.ring_waits += u32::from(waits_for_ring);
+        let doublings = match waits_for_ring {
+            true => 1,
+            false => (self.rounds - self.ring_waits).min(DOUBLINGS_MAX),
+        };
         self.past = self.past.max(self.ballot);
-        let pause = pause * 2_u32.saturating_pow(self.rounds.min(DOUBLINGS_MAX));
+        let pause = pause * 2_u32.pow(doublings);
         UpdateAction::Retry {
             past: self.past,
             pause,
@@ -764,6 +779,8 @@ fn none<T>(homes: usize) -> Replicas<Option<T>> {
 /// Doubled with each round, so that competing proposers get out of step.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const DOUBLINGS_MAX: u32 = 5;
+/// About a tenth of a second. A home that takes longer is not about to follow.
+const RING_WAITS_MAX: u32 = 40;
 
 #[cfg(test)]
 mod tests;
