@@ -110,7 +110,7 @@ impl Hedging {
         self.known_slow_after(asked).unwrap_or(SLOW_MAX)
     }
 
-    /// The same, if any of them has ever been sent a request.
+    /// The same, if any of them has ever replied. One that has not does not prolong the wait for the others.
     pub(super) fn known_slow_after(
         &self,
         asked: impl Iterator<Item = NodeTag>,
@@ -123,8 +123,10 @@ impl Hedging {
             }
         }
         let peers = self.peers();
-        let latencies = distinct.iter().filter_map(|peer| peers.get(peer));
-        let p95 = latencies.map(|peer| peer.latency.p95());
+        let latencies = distinct
+            .iter()
+            .filter_map(|peer| Some(peers.get(peer)?.latency));
+        let p95 = latencies.filter(|of| of.samples > 0).map(Percentile::p95);
         Some(p95.max()?.clamp(SLOW_MIN, SLOW_MAX))
     }
 
@@ -270,6 +272,8 @@ mod tests {
         hedging.on_sent(new, now);
         let wait = |now| hedging.wait_for_rest([known, new].into_iter(), now);
         assert_eq!(wait(now), LATE_MIN);
+        let slow_after = hedging.slow_after([known, new].into_iter());
+        assert_eq!(slow_after, Duration::from_millis(2));
         assert_eq!(wait(now + 2 * LATE_MAX), Duration::from_millis(4));
         // It was only paused.
         hedging.on_answer(new, 2 * LATE_MAX);

@@ -761,8 +761,8 @@ const BEGUN_AHEAD_MAX: Duration = Duration::from_millis(5);
 /// How far ballots that are promised in advance can have moved the hybrid clock ahead.
 const BEGUN_BEHIND_MAX: u64 = HlcTime::from_millis(Millis(25)).0;
 /// A home that has not replied to any request for so long may be down. Then it is checked often whether it has.
-const SILENCE_MIN: Duration = Duration::from_millis(50);
-const SILENCE_CHECK: Duration = Duration::from_millis(10);
+const SILENCE_MIN: Duration = Duration::from_millis(30);
+const SILENCE_CHECK: Duration = Duration::from_millis(5);
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
