@@ -36,6 +36,8 @@ pub(super) fn change<C: Collected>(
     let bytes_max = context.value_bytes_max;
     // What is stored beside the fields of a hash does not grow.
     let bytes_max = bytes_max.saturating_sub(state.expiries_bytes());
+    // The limit falls with `max_memory`. What is above it now can still shrink.
+    let bytes_max = bytes_max.max(collection.bytes());
     // If the result may be too large, a copy is needed to undo the change. This is rare.
     let may_fit = collection.bytes().saturating_add(more) <= bytes_max;
     let before = (!may_fit).then(|| collection.clone());

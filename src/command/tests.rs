@@ -438,6 +438,24 @@ fn what_does_not_fit_into_the_target_stays_in_the_source() {
     }
 }
 
+#[test]
+fn a_collection_above_a_lowered_limit_can_shrink_but_not_grow() {
+    let mut state = State::default();
+    let mut run = |command, value_bytes_max| {
+        let context = Context {
+            now: NOW,
+            database: Database::default(),
+            value_bytes_max,
+            seed: 0,
+            limit: &Limit::at_once(),
+        };
+        Change::of(command).make(&mut state, context)
+    };
+    assert_eq!(run("SADD k first second third", 100), Reply::Integer(3));
+    assert_eq!(run("SREM k first", 5), Reply::Integer(1));
+    assert_eq!(run("SADD k first", 5), Reply::too_long(5));
+}
+
 /// Regression test: each command decoded and encoded all fields.
 #[test]
 fn commands_on_one_hash_decode_it_once() {
