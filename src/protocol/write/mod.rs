@@ -67,8 +67,8 @@ pub struct WriteOp {
     refused_by: u32,
     outcome: Option<Result<Prior, QuorumNotMet>>,
     was_sloppy: bool,
-    /// How often a replica held something newer before there was an outcome.
-    superseded: u8,
+    /// It backs off when it has been superseded so many more times.
+    patience: u8,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -102,7 +102,7 @@ impl WriteOp {
             refused_by: 0,
             outcome: None,
             was_sloppy: false,
-            superseded: 0,
+            patience: SUPERSEDED_MAX,
         }
     }
 
@@ -113,6 +113,8 @@ impl WriteOp {
         let known = &earlier.versions[earlier.versions.len() - known..];
         self.versions.insert_many(0, known.iter().copied());
         self.prior = earlier.prior;
+        // It outlasts a rival that has not waited yet. Otherwise it would lose to one after the other.
+        self.patience = 2 * SUPERSEDED_MAX;
     }
 
     /// How many homes are written to.
@@ -188,7 +190,9 @@ impl WriteOp {
             return;
         }
         let past = by.stamp.unwrap_or_default().newest();
-        self.superseded = (self.superseded).saturating_add(u8::from(self.outcome.is_none()));
+        if self.outcome.is_none() {
+            self.patience = self.patience.saturating_sub(1);
+        }
         match self.outcome {
             None if self.is_contended() => self.fail(actions),
             None => actions.push(WriteAction::Restamp { replica, past }),
@@ -326,7 +330,7 @@ impl WriteOp {
     /// Whether others write or update this key all the time. If the write has failed, retry it after a pause.
     #[must_use]
     pub fn is_contended(&self) -> bool {
-        self.superseded >= SUPERSEDED_MAX || self.versions.len() >= VERSIONS_MAX
+        self.patience == 0 || self.versions.len() >= VERSIONS_MAX
     }
 
     /// Requests a stand-in if the home may have another one; returns whether it did.

@@ -153,7 +153,11 @@ fn a_write_that_is_superseded_again_and_again_backs_off_at_once() {
     assert!(op.is_contended() && matches!(op.outcome(), Some(Err(_))));
     let mut retry = WriteOp::new(3, plan(2), version(100));
     retry.follow(&op);
-    assert!(!retry.is_contended());
+    for hlc in (100..).step_by(2).take(SUPERSEDED_MAX.into()) {
+        retry.on_superseded(1, version(hlc), held(hlc + 1), &mut actions);
+        retry.on_restamped(version(hlc + 2));
+    }
+    assert!(!retry.is_contended(), "a retry has more patience");
 }
 
 fn sloppy(need: u8) -> WritePlan {
