@@ -65,10 +65,12 @@ impl FieldsUpdate {
         let bytes = |state: &State| state.held_bytes() + state.expiries_bytes();
         // The name of a field that expires is stored once more, with the time.
         let most = bytes(state).saturating_add(self.bytes().saturating_mul(5) + HEADER_BYTES_MAX);
+        // The limit falls with `max_memory`. What is above it now can still shrink.
+        let bytes_max = context.value_bytes_max.max(bytes(state));
         // If the result may be too large, a copy is needed to undo the change. This is rare.
-        let before = (most > context.value_bytes_max).then(|| state.clone());
+        let before = (most > bytes_max).then(|| state.clone());
         let reply = self.make(state, context);
-        match before.filter(|_| state.is_changed() && bytes(state) > context.value_bytes_max) {
+        match before.filter(|_| state.is_changed() && bytes(state) > bytes_max) {
             Some(before) => {
                 *state = before;
                 Err(Reply::too_long(context.value_bytes_max))

@@ -151,7 +151,7 @@ impl Reply {
     /// The error for a value that would be too large.
     pub(super) fn too_long(value_bytes_max: usize) -> Self {
         Self::Error(format!(
-            "TOOBIG the value would have more than {value_bytes_max} bytes (max_value_bytes, and at most half of \
+            "TOOBIG the value would have more than {value_bytes_max} bytes (max_value_bytes, or limited by \
              max_memory); nothing was written"
         ))
     }

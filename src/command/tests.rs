@@ -451,9 +451,11 @@ fn a_collection_above_a_lowered_limit_can_shrink_but_not_grow() {
         };
         Change::of(command).make(&mut state, context)
     };
-    assert_eq!(run("SADD k first second third", 100), Reply::Integer(3));
-    assert_eq!(run("SREM k first", 5), Reply::Integer(1));
-    assert_eq!(run("SADD k first", 5), Reply::too_long(5));
+    assert_eq!(run("HSET k a 1 b 2 c 3 d 4", 100), Reply::Integer(4));
+    assert_eq!(run("HDEL k a", 5), Reply::Integer(1));
+    let deleted = Reply::Array(vec![Reply::Integer(2)]);
+    assert_eq!(run("HEXPIRE k 0 FIELDS 1 b", 5), deleted);
+    assert_eq!(run("HSET k a 1", 5), Reply::too_long(5));
 }
 
 /// Regression test: each command decoded and encoded all fields.

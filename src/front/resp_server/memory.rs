@@ -55,7 +55,7 @@ impl RespServer {
 
 impl super::Shared {
     /// How many bytes of incomplete commands all clients may hold: a part of the memory limit, but enough for the longest
-    /// command.
+    /// value.
     pub(super) fn input_bytes_max(&self, config: &Config) -> usize {
         let part = MemoryPart::new(
             self.facts.memory_limit(),
