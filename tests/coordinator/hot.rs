@@ -29,28 +29,34 @@ async fn storm(ring: &Ring, node: usize, pipeline: u64) {
     }
 }
 
-/// Regression test: a write failed after 32 versions, long before its deadline.
+/// For 300 ms, this home takes a newer write whenever one from another home is on its way.
+async fn burst(ring: &Ring, home: usize) {
+    let Node {
+        clock, store, tag, ..
+    } = &ring.nodes[home];
+    for _ in 0..300 {
+        let wall = clock.wall();
+        let hlc = HlcTime::from_millis(wall.saturating_add(Duration::from_secs(1)));
+        let other = Bytes::from_static(b"other");
+        let record = Record::value(Version { hlc, node: *tag }, None, other);
+        let _applied = store.apply(ring.key(), (&record).into(), wall);
+        tokio::time::sleep(Duration::from_millis(1)).await;
+    }
+}
+
+/// Regression test: it failed after 32 versions, or waited for the home that was down.
 #[tokio::test(start_paused = true)]
 async fn a_write_outlasts_a_burst_of_other_writes_while_a_home_is_down() {
     let ring = Ring::new(3, 2, 2);
     ring.isolate(2);
-    // The second home takes a newer write whenever one from the first home is on its way.
-    let burst = async {
-        for _ in 0..300 {
-            let wall = ring.nodes[1].clock.wall();
-            let version = Version {
-                hlc: HlcTime::from_millis(wall.saturating_add(Duration::from_secs(1))),
-                node: ring.nodes[1].tag,
-            };
-            let record = Record::value(version, None, Bytes::from_static(b"other"));
-            let store = &ring.nodes[1].store;
-            let _applied = store.apply(ring.key(), (&record).into(), wall);
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    let ((), outcome) = tokio::join!(burst, ring.set(0, "last"));
+    let ((), outcome) = tokio::join!(burst(&ring, 1), ring.set(0, "last"));
     assert_eq!(outcome, Outcome::Written);
     assert_eq!(ring.get(1).await, value("last"));
+    let wall = ring.nodes[0].clock.wall();
+    let at = Some(wall.saturating_add(Duration::from_secs(60)));
+    let ((), outcome) = tokio::join!(burst(&ring, 1), ring.run(0, Action::Expire { at }));
+    assert!(matches!(outcome, Outcome::Expiry { .. }), "{outcome:?}");
+    assert_eq!(ring.held(1).unwrap().expiry.at, at);
 }
 
 /// Regression test: each read repair was superseded by a newer write, until the read failed.

@@ -155,7 +155,11 @@ impl Batch {
             }
             stamped => {
                 let mut actions = Vec::new();
-                op.read.on_failed(replica, stamped.err(), &mut actions);
+                match stamped {
+                    // It backs off as a write does, without waiting for a home that may be down.
+                    Ok(_) => op.read.on_deadline(&mut actions),
+                    Err(refusal) => op.read.on_failed(replica, Some(refusal), &mut actions),
+                }
                 self.perform_read(state, item, actions);
             }
         }
