@@ -13,7 +13,7 @@ use super::clients::Client;
 use super::counters::Counters;
 use super::levels::{Door, level_of};
 use super::listening::{self, Listening};
-use super::local::{Measured, run_local};
+use super::local::{RequestFacts, run_local};
 use super::output::{BYTES_PER_COMMAND, Closed, Output, Signals};
 use super::plan::{Plan, RunContext};
 use super::prefetched::Prefetched;
@@ -164,7 +164,7 @@ impl Executor<'_> {
             return false;
         }
         let hash = self.prefetched.hash();
-        if !self.run_here(*kind, &command, Measured { bytes, hash }) {
+        if !self.run_here(*kind, &command, RequestFacts { bytes, hash }) {
             self.plan.push(*kind, command, self.now);
         }
         true
@@ -390,7 +390,7 @@ impl Executor<'_> {
         if command.plain().is_none() {
             self.output.spend(WORK_OF_UPDATES);
         }
-        if !self.run_here(kind, &command, Measured { bytes, hash: None }) {
+        if !self.run_here(kind, &command, RequestFacts { bytes, hash: None }) {
             match Wide::of(&command) {
                 Some(wide) => Box::pin(self.plan_wide(kind, wide)).await,
                 None => self.plan_narrow(kind, command),
@@ -425,7 +425,7 @@ impl Executor<'_> {
         &mut self,
         kind: CommandKind,
         command: &DataCommand<'_>,
-        request: Measured,
+        request: RequestFacts,
     ) -> bool {
         let is_first = self.plan.is_empty();
         let events = self.shared.channels.key_events();

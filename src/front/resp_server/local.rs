@@ -15,7 +15,7 @@ use crate::wire::Refusal;
 
 /// What is known of the request that a command came in.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Measured {
+pub(super) struct RequestFacts {
     pub(super) bytes: usize,
     /// Of its first argument: see [`LocalKey::hash`].
     pub(super) hash: Option<u64>,
@@ -26,7 +26,7 @@ pub(super) struct Measured {
 pub(super) fn run_local(
     local: &Local<'_>,
     command: &DataCommand<'_>,
-    Measured { bytes, hash }: Measured,
+    RequestFacts { bytes, hash }: RequestFacts,
     now: Millis,
     stats: &RespStats,
     reply: &mut Encoder<'_>,
