@@ -25,8 +25,8 @@ import redis
 
 MIB = 1 << 20
 NEW_KEYS = "--ratio 0:1 --keys 1000000000 --warmup 0s"
-# What a node with peers needs more than one without, measured as `other` in `quorate memory`.
-PEERS_MIB = 5
+# With so much more, a node with peers holds at least as many keys as one without.
+PEERS_MIB = 8
 
 
 def resident_mib(pid, field="VmRSS"):
