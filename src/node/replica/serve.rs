@@ -444,6 +444,7 @@ impl ReplicaService {
                 ring.is_refused(|now, theirs| {
                     now.accepts_writes_of(theirs, key.partition)
                         && (now.epoch().is_none() || is_home(now))
+                        && !now.may_lose_before(theirs, key.partition)
                 })
             }
             Operation::Read(_)

@@ -461,6 +461,19 @@ impl View {
         })
     }
 
+    /// Whether this node, as a home, may have lost a partition and got it back by the ring of this version. It clears the
+    /// partition when it learns that, so it must not acknowledge a write of that ring.
+    #[must_use]
+    pub fn may_lose_before(&self, version: u64, partition: PartitionId) -> bool {
+        // One epoch takes the partition away, and the next one returns it. If it is not moving, two others come first.
+        let least = match self.others(partition) {
+            Some(_) => 2,
+            None => 4,
+        };
+        let epochs = self.epoch().zip(epoch_of(version));
+        epochs.is_some_and(|(ours, theirs)| theirs >= ours + least)
+    }
+
     /// Whether this node, as a home, may answer a read of a node that sees the ring of this version. If that node asks
     /// other homes than present readers do, it could miss a write. The same holds if that node is far ahead: this one may
     /// have lost the partition and got it back meanwhile, and would reply that its old copy is complete.

@@ -123,6 +123,18 @@ fn a_weight_counts_after_the_change() {
     assert_eq!(change.new_copies(), switching.new_copies());
 }
 
+/// Regression test: a new home slept through an abort and the next change. It acknowledged a write, and then cleared it.
+#[test]
+fn a_home_that_is_far_behind_may_lose_a_partition() {
+    let views = replacement();
+    let (stable, copying) = (&views[0], &views[1]);
+    let mut partitions = stable.params().partitions.all();
+    let moving = partitions.find(|of| copying.others(*of).is_some()).unwrap();
+    let ahead = |view: &View, epochs| view.may_lose_before(view.version() + epochs, moving);
+    assert_eq!([1, 2].map(|epochs| ahead(copying, epochs)), [false, true]);
+    assert_eq!([3, 4].map(|epochs| ahead(stable, epochs)), [false, true]);
+}
+
 #[test]
 fn homes_refuse_nodes_whose_ring_differs_too_much() {
     let views = replacement();
