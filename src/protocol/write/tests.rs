@@ -160,6 +160,21 @@ fn a_write_that_is_superseded_again_and_again_backs_off_at_once() {
     assert!(!retry.is_contended(), "a retry has more patience");
 }
 
+#[test]
+fn a_write_that_meets_one_promise_after_the_other_fails_in_the_end() {
+    let mut op = WriteOp::new(1, plan(1), version(1));
+    let mut actions = Vec::new();
+    for hlc in (1..).step_by(2).take(VERSIONS_MAX) {
+        assert_eq!(op.outcome(), None);
+        actions.clear();
+        op.on_promised(0, version(hlc), version(hlc + 1), &mut actions);
+        if let [WriteAction::Restamp { .. }] = actions[..] {
+            op.on_restamped(version(hlc + 2));
+        }
+    }
+    assert!(op.is_contended() && matches!(op.outcome(), Some(Err(_))));
+}
+
 fn sloppy(need: u8) -> WritePlan {
     WritePlan {
         is_sloppy: true,

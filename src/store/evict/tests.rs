@@ -481,7 +481,7 @@ fn a_record_that_has_just_returned_leaves_last() {
         is_main.then_some((store, returned))
     };
     let cases = Vec::from_iter((100..130).filter_map(after_return));
-    assert!(cases.len() >= 20, "{}", cases.len());
+    assert!(cases.len() >= 23, "{}", cases.len());
     for (store, returned) in cases {
         while store.keys() > 1 {
             evict(&store, 9_100);
