@@ -346,10 +346,10 @@ impl RingChanges {
         let has_left =
             |id: &NodeId| entry(id).is_some_and(|node| node.entry.state == MemberState::Left);
         if record.phase != Phase::Stable {
+            let now = self.now();
             let is_over = |member: &RingMember| match member.state {
                 MemberState::Joining => {
-                    has_left(&member.id)
-                        || seen.is_unreachable(&member.id, self.now(), ABANDON_AFTER)
+                    has_left(&member.id) || seen.is_unreachable(&member.id, now, ABANDON_AFTER)
                 }
                 MemberState::Leaving => !has_left(&member.id),
                 // Its weight and zone were set back.
@@ -361,7 +361,6 @@ impl RingChanges {
                 }
                 MemberState::Left => false,
             };
-            let now = self.now();
             let is_lost = |tag| {
                 view.member(tag)
                     .is_some_and(|of| seen.is_unreachable(&of.id, now, ABANDON_AFTER))

@@ -21,6 +21,10 @@
 //! - *An aborted change* goes back through the same epochs, behind the same fence. But it would never end if new homes that
 //!   are lost had to know an epoch. So those that nobody has reached for half a minute are not waited for: if they run
 //!   somewhere after all, clients there may read outdated values until they can be reached.
+//! - *A new home that cannot be reached* holds up the change: without its copy, a write could be left on a single home. If
+//!   it is a node that joins, the change is aborted after half a minute. If it is a member already, the change goes on after
+//!   that time, or no dead node could be removed while another one is dead. The other homes have then repaired each other
+//!   for half a minute, and the missing one counts as restarted empty.
 //! - *Lost nodes that are removed* can be a quorum if r or w is less than a majority. After half a minute the change goes on
 //!   without them. It always waits for a majority of the homes: to remove so many at once takes `--force`.
 //!
@@ -82,7 +86,7 @@ pub fn may_advance(
     };
     let are_hints_delivered = || progress.values().all(|of| of.hints == 0);
     let is_copied = |partition| {
-        view.others(partition).is_none() || is_copied(view, partition, progress, quorum)
+        view.others(partition).is_none() || is_copied(view, partition, progress, quorum, &is_lost)
     };
     // This is called many times while partitions are copied. The first check then ends at once, unlike the others.
     (view.phase() != Phase::Copying
@@ -128,12 +132,13 @@ fn is_fenced(view: &View, fewest: u8, is_known: impl Fn(NodeTag) -> bool) -> boo
     })
 }
 
-/// Whether the next homes of a partition can serve its reads: all that are up have copied it, and these are enough.
+/// Whether the next homes of a partition can serve its reads: all new ones have copied it, and enough are complete.
 fn is_copied(
     view: &View,
     partition: PartitionId,
     progress: &RingProgresses,
     quorum: Quorum,
+    is_lost: impl Fn(NodeTag) -> bool,
 ) -> bool {
     let next = view.others(partition).unwrap_or_default();
     let is_complete = |tag: &&NodeTag| {
@@ -141,10 +146,13 @@ fn is_copied(
         progress.is_some_and(|of| of.epoch == view.version() && of.missing == 0)
     };
     let is_up = |tag: &NodeTag| view.member(*tag).is_some_and(|member| member.reachable);
+    // A write may be on the home that a new one replaces and on only one other. A home that stays keeps what it has.
+    let is_awaited =
+        |tag: &NodeTag| is_up(tag) || !(view.homes(partition).contains(tag) || is_lost(*tag));
     let complete = next.iter().filter(is_complete).count();
     let need = quorum.r().max(quorum.w()).max(quorum.n() / 2 + 1);
     let are_enough = complete >= usize::from(need).min(next.len());
-    are_enough && next.iter().all(|tag| !is_up(tag) || is_complete(&tag))
+    are_enough && next.iter().all(|tag| !is_awaited(tag) || is_complete(&tag))
 }
 
 #[cfg(test)]
@@ -206,6 +214,21 @@ mod tests {
             let hints = may(&|progress| progress.get_mut(&tag("c")).unwrap().hints = 1);
             assert_eq!(hints, !is_copying);
         }
+    }
+
+    #[test]
+    fn a_change_waits_for_a_new_home_that_cannot_be_reached() {
+        let quorum = Quorum::majority(3).unwrap();
+        let may = |down: &str, is_lost: bool| {
+            let (view, mut progress) = change(Phase::Copying);
+            let down: NodeId = down.parse().unwrap();
+            progress.remove(&down.tag());
+            let view = view.with_reachability(|id| *id != down);
+            may_advance(&view, &progress, quorum, |tag| is_lost && tag == down.tag())
+        };
+        assert!(!may("d", false));
+        assert!(may("d", true));
+        assert!(may("b", false), "it was a home before");
     }
 
     #[test]
