@@ -25,7 +25,8 @@
 //!   a result that another proposer has decided in between.
 //! - It is valid only at homes that still hold the exact state that it was promised with. So a flush or a change
 //!   of expiry in between is detected.
-//! - It is valid for one ring only: the homes of another ring have not promised it. It is used once.
+//! - It is valid for one ring only: the homes of another ring have not promised it. While the homes change, it needs a
+//!   majority on each side. It is used once.
 //!
 //! If the homes of a majority return different states, the newest one is not decided, even if it has expired.
 //! Before a reply that depends on it is sent, a majority must accept it, as a tombstone if it has expired.
@@ -513,8 +514,6 @@ impl UpdateOp {
             ..
         } = evaluated;
         self.has_proposed |= is_news;
-        // The homes that change would not promise it with the same state.
-        let next = || next().filter(|_| self.plan.voters.others.is_none());
         Some(match basis {
             Basis::Promised { is_decided: true } if !is_news => {
                 self.outcomes = outcomes;

@@ -681,17 +681,41 @@ fn while_homes_change_the_state_is_read_on_one_side_and_decided_on_both() {
     // Nothing changes, but a later read may ask the other side.
     let next = op.on_evaluated(evaluated, || Some(version(30)));
     assert_eq!(next, Some(UpdateAction::Accept));
-    assert_eq!(op.proposal().unwrap().next, None);
     for home in [0, 1, 3] {
-        assert_eq!(op.on_accepted(home, version(20), false), None);
+        assert_eq!(op.on_accepted(home, version(20), true), None);
     }
     assert_eq!(
         op.on_accepted(4, version(20), false),
         Some(UpdateAction::Finished)
     );
-    let (outcomes, _) = op.outcomes();
+    let (outcomes, held_promise) = op.outcomes();
     let value = Reply::Bulk(Bytes::from_static(b"old"));
     assert_eq!(outcomes[0].1, Updated::Applied(vec![value]));
+    assert!(held_promise.is_none(), "only one next home has promised");
+}
+
+#[test]
+fn while_homes_change_the_next_ballot_is_promised_by_a_majority_on_each_side() {
+    // Home 1 is replaced by home 3.
+    let plan = UpdatePlan {
+        homes: 4,
+        voters: JointVoters {
+            homes: Voters::those(4, |home| home < 3),
+            others: Some(Voters::those(4, |home| home != 1)),
+        },
+        ..PLAN
+    };
+    let mut op = UpdateOp::new(plan, vec![incr(1)]);
+    op.begin(version(20), Millis(0));
+    for home in [0, 2] {
+        promised(&mut op, home, version(20), holds(5, "5"), || {
+            Some(version(30))
+        });
+    }
+    for home in [0, 1, 3] {
+        op.on_accepted(home, version(20), true);
+    }
+    assert_eq!(op.outcomes().1.unwrap().ballot(), version(30));
 }
 
 /// Regression test: homes 0 and 3 had accepted a result. The next one was not built on it, and only home 2 accepted it. After
