@@ -15,7 +15,7 @@ use crate::protocol::{
     JointVoters, OtherHomes, QuorumNotMet, ReadOp, ReadPlan, StandIn, StandIns, Voters, Want,
     WriteOp, WritePlan,
 };
-use crate::ring::View;
+use crate::ring::{Member, MemberState, View};
 
 /// One request in progress.
 pub(super) struct Item {
@@ -458,6 +458,8 @@ struct BothSides {
     voters: JointVoters,
     near: SmallVec<[bool; 6]>,
     of_reads: OtherHomes,
+    /// Those that leave the ring and cannot be reached.
+    removed: Voters,
 }
 
 impl<'a> Homes<'a> {
@@ -474,11 +476,15 @@ impl<'a> Homes<'a> {
             is_sloppy: false,
             owed: Voters::NOBODY,
             others: view.others(partition).map(|_| {
-                let writers = view.writers(partition).iter();
+                let writers = view.writers(partition);
+                let is_removed = |of: &Member| of.state == MemberState::Leaving && !of.reachable;
                 BothSides {
                     voters: voters(view, partition),
-                    near: writers.map(is_near).collect(),
+                    near: writers.iter().map(is_near).collect(),
                     of_reads: other_homes(view, partition),
+                    removed: Voters::those(writers.len(), |home| {
+                        view.member(writers[home]).is_some_and(is_removed)
+                    }),
                 }
             }),
         }
@@ -520,8 +526,12 @@ impl<'a> Homes<'a> {
             voters,
             is_sloppy: self.is_sloppy,
         };
-        let homes = self.others.as_ref().map(|both| both.near.len());
-        WriteOp::new(homes.unwrap_or_else(|| self.count()), plan, version)
+        let Some(both) = &self.others else {
+            return WriteOp::new(self.count(), plan, version);
+        };
+        let mut op = WriteOp::new(both.near.len(), plan, version);
+        op.give_up_on(both.removed);
+        op
     }
 
     fn read_plan(&self, level: Level, need: u8, want: Want, now: Millis) -> ReadPlan {

@@ -11,7 +11,7 @@
 //! stand-in. The stand-in stores the record as a hint for the home, and its acknowledgement counts for
 //! the home. A home and its stand-in count once.
 
-use super::quorum::{JointVoters, QuorumNotMet, Replicas, StandIn, replica_bit};
+use super::quorum::{JointVoters, QuorumNotMet, Replicas, StandIn, Voters, replica_bit};
 use crate::model::{Prior, Version};
 use crate::wire::Refusal;
 
@@ -56,7 +56,7 @@ pub struct WriteOp {
     /// The homes, then the current and former stand-ins.
     replicas: Replicas<Replica>,
     homes: usize,
-    /// Homes for which no further stand-in is left.
+    /// Homes for which no further stand-in is left, or wanted.
     without_stand_in: u32,
     /// The versions that this write has had; the last is the current one.
     versions: smallvec::SmallVec<[Version; 1]>,
@@ -115,6 +115,25 @@ impl WriteOp {
         self.prior = earlier.prior;
         // It outlasts a rival that has not waited yet. Otherwise it would lose to one after the other.
         self.patience = 2 * SUPERSEDED_MAX;
+    }
+
+    /// These homes are down and about to be removed. They get no stand-ins if the others are enough: their hints would
+    /// only be passed on to homes that this write goes to anyway.
+    pub fn give_up_on(&mut self, removed: Voters) {
+        let stays = |home| !removed.contains(home);
+        if self.plan.voters.count(self.homes, stays) >= self.plan.need {
+            for home in (0..self.homes).filter(|home| !stays(*home)) {
+                self.without_stand_in |= replica_bit(home);
+            }
+        }
+    }
+
+    /// How many homes have, or would have, a stand-in.
+    #[must_use]
+    pub fn missed_by(&self) -> u32 {
+        let replaced = self.stand_ins().map(|(_, of)| replica_bit(of.home));
+        let missed = replaced.fold(self.without_stand_in, |all, home| all | home);
+        missed.count_ones()
     }
 
     /// How many homes are written to.

@@ -1,6 +1,5 @@
 use super::*;
 use crate::model::{HlcTime, NodeTag, Stamp};
-use crate::protocol::Voters;
 
 fn plan(need: u8) -> WritePlan {
     WritePlan {
@@ -39,6 +38,22 @@ fn done_at_w_acknowledgements() {
     );
     op.on_applied(1, version(5), held(3), &mut actions);
     assert_eq!(actions.len(), 1, "finished once");
+}
+
+#[test]
+fn a_home_that_is_removed_gets_a_stand_in_only_if_the_quorum_needs_it() {
+    let actions = |need| {
+        let plan = WritePlan {
+            is_sloppy: true,
+            ..plan(need)
+        };
+        let (mut op, mut actions) = (WriteOp::new(3, plan, version(5)), Vec::new());
+        op.give_up_on(Voters::those(3, |home| home == 2));
+        op.on_late(2, &mut actions);
+        (actions, op.missed_by())
+    };
+    assert_eq!(actions(2), (vec![], 1));
+    assert_eq!(actions(3), (vec![WriteAction::StandIn { home: 2 }], 0));
 }
 
 #[test]

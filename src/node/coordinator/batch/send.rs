@@ -1,6 +1,5 @@
 //! Sends requests to replicas: to peers through the outbox, to this node's own copy directly.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -13,7 +12,7 @@ use crate::net::LARGE_BYTES;
 use crate::node::coordinator::outbox::{Outbox, Own, ReplicaRequest};
 
 use crate::node::replica::serve::{Caller, CallerRing, Context, hint_answer, new_hint};
-use crate::protocol::{ReadOp, ReadReply, WriteOp};
+use crate::protocol::{ReadOp, ReadReply};
 use crate::store::PREFETCH_KEYS;
 use crate::wire::{Operation, Refusal, to_wire};
 
@@ -235,7 +234,7 @@ impl Batch {
             value: payload.value.as_deref(),
             kind: payload.kind,
             // A read may then ask only homes that miss it. When it expires, the hint must still hide what it has replaced.
-            covers: stood_in_for.is_some() && missed_by(op) >= usize::from(quorum.r()),
+            covers: stood_in_for.is_some() && op.missed_by() >= quorum.r().into(),
         };
         let key = ByteSlice::new(&state.items[item].key);
         let request = ReplicaRequest {
@@ -321,9 +320,3 @@ impl Batch {
 }
 
 static NO_VALUE: Bytes = Bytes::new();
-
-/// How many homes have been replaced by stand-ins.
-fn missed_by(op: &WriteOp) -> usize {
-    let homes = op.stand_ins().map(|(_, stand_in)| stand_in.home);
-    homes.collect::<BTreeSet<_>>().len()
-}
