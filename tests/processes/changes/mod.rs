@@ -158,6 +158,7 @@ impl Ring {
         Step {
             kind,
             before: quiet..from,
+            after: during.end..during.end + QUIET,
             during,
             members: self.members.len(),
         }
@@ -401,6 +402,7 @@ fn a_ring_that_changes_all_the_time_fails_no_request_and_loses_nothing() {
         while work.elapsed() < duration {
             steps.push(ring.step(&work));
         }
+        std::thread::park_timeout(QUIET);
         drop(stop);
         clients
             .into_iter()

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use super::clients::Own;
 
-/// A change, and the quiet time before it.
+/// A change, and the quiet times before and after it.
 pub(super) struct Step {
     pub(super) kind: String,
     pub(super) before: Range<Duration>,
     pub(super) during: Range<Duration>,
+    pub(super) after: Range<Duration>,
     /// The number of members afterwards.
     pub(super) members: usize,
 }
@@ -20,13 +21,14 @@ pub(super) fn print(clients: &[Own], steps: &[Step]) {
     let requests: usize = clients.iter().map(|own| own.latencies.len()).sum();
     println!("{requests} requests of {} clients", clients.len());
     println!(
-        "{:>8} {:>7} {:>10} {:>10} {:>10} {:>6} {:>14} {:>14}",
+        "{:>8} {:>7} {:>10} {:>10} {:>10} {:>6} {:>10} {:>14} {:>14}",
         "at",
         "members",
         "requests/s",
         "p99 before",
         "p99 during",
         "ratio",
+        "p99 after",
         "longest before",
         "longest during"
     );
@@ -47,6 +49,7 @@ pub(super) fn print(clients: &[Own], steps: &[Step]) {
 fn print_row(clients: &[Own], steps: &[&Step], first: &str, kind: &str) {
     let before = latencies(clients, steps.iter().map(|step| step.before.clone()));
     let during = latencies(clients, steps.iter().map(|step| step.during.clone()));
+    let after = latencies(clients, steps.iter().map(|step| step.after.clone()));
     let time: Duration = steps
         .iter()
         .map(|step| step.during.end - step.during.start)
@@ -60,8 +63,9 @@ fn print_row(clients: &[Own], steps: &[&Step], first: &str, kind: &str) {
     );
     let (usual, p99) = (ms(&before, 990), ms(&during, 990));
     println!(
-        "{first:>8} {members:>7} {rate:10.0} {usual:7.1} ms {p99:7.1} ms {:6.2} {:11.1} ms {:11.1} ms  {kind}",
+        "{first:>8} {members:>7} {rate:10.0} {usual:7.1} ms {p99:7.1} ms {:6.2} {:7.1} ms {:11.1} ms {:11.1} ms  {kind}",
         p99 / usual,
+        ms(&after, 990),
         ms(&before, 1_000),
         ms(&during, 1_000),
     );
