@@ -7,7 +7,7 @@
 //! A new ring begins when nodes have seen each other for a while. Until then keys have no homes, except on a node that is
 //! meant to be alone: see [`View::waits_for_ring`]. [`Birth`] says which nodes decide it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -82,6 +82,8 @@ struct Seen {
     calm_since: Option<Instant>,
     /// Since when members have been unreachable.
     unreachable_since: BTreeMap<NodeId, Instant>,
+    /// The present epoch, and since when this node has led in it.
+    epoch: Option<(u64, Instant)>,
 }
 
 /// The nodes that act by another epoch than this one, and from when they cannot lead.
@@ -169,7 +171,7 @@ impl RingChanges {
             *seen = Seen::default();
             return PAUSE;
         }
-        seen.note(&nodes, self.proposing.env.clock.monotonic());
+        seen.note(&nodes, record.as_deref(), self.now());
         self.request_progress(&nodes, record.as_deref(), seen).await;
         let next = match &record {
             None => self.first(&nodes, seen),
@@ -372,7 +374,8 @@ impl RingChanges {
                 warn!("the change of the ring is aborted");
                 return Some(record.abort());
             }
-            return may_advance(&view, &seen.progress, self.quorum, is_lost)
+            let lasted = seen.epoch.map_or(Duration::ZERO, |(_, since)| now - since);
+            return may_advance(&view, &seen.progress, self.quorum, lasted, is_lost)
                 .then(|| record.advance());
         }
         let is_up_to_date = |member: &RingMember| {
@@ -469,19 +472,23 @@ impl Electorate {
 }
 
 impl Seen {
-    fn note(&mut self, nodes: &[Candidate], now: Instant) {
+    fn note(&mut self, nodes: &[Candidate], record: Option<&RingRecord>, now: Instant) {
+        let epoch = record.map_or(0, |record| record.epoch);
+        self.epoch.take_if(|(known, _)| *known != epoch);
+        self.epoch.get_or_insert((epoch, now));
         let could_be = nodes.iter().filter(|node| node.is_reachable);
         let ids: Vec<NodeId> = could_be.map(|node| node.entry.id.clone()).collect();
         if self.calm_since.is_none() || ids != self.nodes {
             (self.nodes, self.calm_since) = (ids, Some(now));
         }
-        self.unreachable_since
-            .retain(|id, _| !self.nodes.contains(id));
-        for node in nodes.iter().filter(|node| !node.is_reachable) {
-            self.unreachable_since
-                .entry(node.entry.id.clone())
-                .or_insert(now);
-        }
+        // A member is no candidate if another node has taken over its address.
+        let members = record.into_iter().flat_map(|record| &record.members);
+        let all = nodes.iter().map(|node| &node.entry.id);
+        let all = all.chain(members.map(|member| &member.id));
+        let reachable: BTreeSet<&NodeId> = self.nodes.iter().collect();
+        let since = |id: &NodeId| self.unreachable_since.get(id).copied().unwrap_or(now);
+        let unreachable = all.filter(|id| !reachable.contains(id));
+        self.unreachable_since = unreachable.map(|id| (id.clone(), since(id))).collect();
     }
 
     /// Whether no node has become reachable or unreachable for so long.

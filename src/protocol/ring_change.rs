@@ -22,9 +22,9 @@
 //!   are lost had to know an epoch. So those that nobody has reached for half a minute are not waited for: if they run
 //!   somewhere after all, clients there may read outdated values until they can be reached.
 //! - *A new home that cannot be reached* holds up the change: without its copy, a write could be left on a single home. If
-//!   it is a node that joins, the change is aborted after half a minute. If it is a member already, the change goes on after
-//!   that time, or no dead node could be removed while another one is dead. The other homes have then repaired each other
-//!   for half a minute, and the missing one counts as restarted empty.
+//!   it is a node that joins, the change is aborted after half a minute. If it is a member already, the change goes on once
+//!   the copying has lasted that long, or no dead node could be removed while another one is dead. The present homes have
+//!   then repaired each other for half a minute, and the missing one counts as restarted empty.
 //! - *Lost nodes that are removed* can be a quorum if r or w is less than a majority. After half a minute the change goes on
 //!   without them. It always waits for a majority of the homes: to remove so many at once takes `--force`.
 //!
@@ -49,6 +49,7 @@
 //!   complete: the writes that they may lack are those that the command gives up, and it counts these partitions.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use crate::model::{NodeTag, PartitionId, Quorum};
 use crate::ring::{MemberState, Phase, View};
@@ -70,13 +71,14 @@ pub struct RingProgress {
 /// What the nodes have replied.
 pub type RingProgresses = BTreeMap<NodeTag, RingProgress>;
 
-/// Whether the next phase of a change may begin. `view` is the ring of the present epoch.
+/// Whether the next phase of a change may begin. `view` is the ring of the present epoch, which has `lasted` so long.
 /// `is_lost`: nobody has reached this node for a long time.
 #[must_use]
 pub fn may_advance(
     view: &View,
     progress: &RingProgresses,
     quorum: Quorum,
+    lasted: Duration,
     is_lost: impl Fn(NodeTag) -> bool,
 ) -> bool {
     let is_removed = |home| {
@@ -86,7 +88,7 @@ pub fn may_advance(
     };
     let are_hints_delivered = || progress.values().all(|of| of.hints == 0);
     let is_copied = |partition| {
-        view.others(partition).is_none() || is_copied(view, partition, progress, quorum, &is_lost)
+        view.others(partition).is_none() || is_copied(view, partition, progress, quorum, lasted)
     };
     // This is called many times while partitions are copied. The first check then ends at once, unlike the others.
     (view.phase() != Phase::Copying
@@ -138,22 +140,29 @@ fn is_copied(
     partition: PartitionId,
     progress: &RingProgresses,
     quorum: Quorum,
-    is_lost: impl Fn(NodeTag) -> bool,
+    lasted: Duration,
 ) -> bool {
     let next = view.others(partition).unwrap_or_default();
     let is_complete = |tag: &&NodeTag| {
         let progress = progress.get(tag);
         progress.is_some_and(|of| of.epoch == view.version() && of.missing == 0)
     };
-    let is_up = |tag: &NodeTag| view.member(*tag).is_some_and(|member| member.reachable);
-    // A write may be on the home that a new one replaces and on only one other. A home that stays keeps what it has.
-    let is_awaited =
-        |tag: &NodeTag| is_up(tag) || !(view.homes(partition).contains(tag) || is_lost(*tag));
+    let is_awaited = |tag: &NodeTag| {
+        view.member(*tag).is_some_and(|member| {
+            // A write may be on the home that a new one replaces and on only one other. A home that stays keeps what it has.
+            let is_new = !view.homes(partition).contains(tag);
+            let is_joining = member.state == MemberState::Joining;
+            member.reachable || is_joining || (is_new && lasted < REPAIRED_AFTER)
+        })
+    };
     let complete = next.iter().filter(is_complete).count();
     let need = quorum.r().max(quorum.w()).max(quorum.n() / 2 + 1);
     let are_enough = complete >= usize::from(need).min(next.len());
     are_enough && next.iter().all(|tag| !is_awaited(tag) || is_complete(&tag))
 }
+
+/// Several rounds of anti-entropy.
+const REPAIRED_AFTER: Duration = Duration::from_secs(30);
 
 #[cfg(test)]
 mod tests {
@@ -170,8 +179,13 @@ mod tests {
 
     /// `d` replaces `a`.
     fn change(phase: Phase) -> (View, RingProgresses) {
-        use MemberState::{Joining, Leaving, Up};
-        let members = [("a", Leaving), ("b", Up), ("c", Up), ("d", Joining)];
+        change_with(phase, MemberState::Joining)
+    }
+
+    /// `a` leaves, and `d` is in this state.
+    fn change_with(phase: Phase, of_d: MemberState) -> (View, RingProgresses) {
+        use MemberState::{Leaving, Up};
+        let members = [("a", Leaving), ("b", Up), ("c", Up), ("d", of_d)];
         let members: Vec<_> = members.map(|(name, state)| member(name, state)).to_vec();
         let params = RingParams {
             cluster: "blue".to_owned(),
@@ -199,7 +213,7 @@ mod tests {
             let may = |change: &dyn Fn(&mut RingProgresses)| {
                 let mut progress = all.clone();
                 change(&mut progress);
-                may_advance(&view, &progress, quorum, |_| false)
+                may_advance(&view, &progress, quorum, Duration::ZERO, |_| false)
             };
             assert!(may(&|_| {}));
             // With one home in an older epoch there is no quorum of those, with two there is.
@@ -219,16 +233,17 @@ mod tests {
     #[test]
     fn a_change_waits_for_a_new_home_that_cannot_be_reached() {
         let quorum = Quorum::majority(3).unwrap();
-        let may = |down: &str, is_lost: bool| {
-            let (view, mut progress) = change(Phase::Copying);
+        let may = |down: &str, state: MemberState, lasted: Duration| {
+            let (view, mut progress) = change_with(Phase::Copying, state);
             let down: NodeId = down.parse().unwrap();
             progress.remove(&down.tag());
             let view = view.with_reachability(|id| *id != down);
-            may_advance(&view, &progress, quorum, |tag| is_lost && tag == down.tag())
+            may_advance(&view, &progress, quorum, lasted, |_| true)
         };
-        assert!(!may("d", false));
-        assert!(may("d", true));
-        assert!(may("b", false), "it was a home before");
+        assert!(!may("d", MemberState::Joining, REPAIRED_AFTER));
+        assert!(may("b", MemberState::Joining, Duration::ZERO), "it stays");
+        assert!(!may("d", MemberState::Up, Duration::ZERO));
+        assert!(may("d", MemberState::Up, REPAIRED_AFTER));
     }
 
     #[test]
@@ -237,10 +252,28 @@ mod tests {
         let [a, b] = ["a", "b"].map(|name| name.parse::<NodeId>().unwrap().tag());
         let quorum = Quorum::new(3, 1, 3).unwrap();
         progress.remove(&a);
-        assert!(!may_advance(&view, &progress, quorum, |_| false));
-        assert!(may_advance(&view, &progress, quorum, |_| true));
+        assert!(!may_advance(
+            &view,
+            &progress,
+            quorum,
+            Duration::ZERO,
+            |_| false
+        ));
+        assert!(may_advance(
+            &view,
+            &progress,
+            quorum,
+            Duration::ZERO,
+            |_| true
+        ));
         progress.remove(&b);
-        assert!(!may_advance(&view, &progress, quorum, |_| true));
+        assert!(!may_advance(
+            &view,
+            &progress,
+            quorum,
+            Duration::ZERO,
+            |_| true
+        ));
     }
 
     #[test]

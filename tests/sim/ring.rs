@@ -227,7 +227,7 @@ impl Cluster {
         }
         match is_aborted {
             true => may_abort(&view, &progress, self.quorum(), |_| false),
-            false => may_advance(&view, &progress, self.quorum(), |_| false),
+            false => may_advance(&view, &progress, self.quorum(), Duration::ZERO, |_| false),
         }
     }
 
