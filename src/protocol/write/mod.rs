@@ -56,8 +56,10 @@ pub struct WriteOp {
     /// The homes, then the current and former stand-ins.
     replicas: Replicas<Replica>,
     homes: usize,
-    /// Homes for which no further stand-in is left, or wanted.
+    /// Homes for which no further stand-in is left.
     without_stand_in: u32,
+    /// See [`Self::give_up_on`].
+    given_up: u32,
     /// The versions that this write has had; the last is the current one.
     versions: smallvec::SmallVec<[Version; 1]>,
     /// The newest state that this write replaced, except for its own earlier versions.
@@ -96,6 +98,7 @@ impl WriteOp {
             replicas: Replicas::from_elem(Replica::default(), homes),
             homes,
             without_stand_in: 0,
+            given_up: 0,
             versions: smallvec::smallvec![version],
             prior: Prior::default(),
             refusal: None,
@@ -123,7 +126,7 @@ impl WriteOp {
         let stays = |home| !removed.contains(home);
         if self.plan.voters.count(self.homes, stays) >= self.plan.need {
             for home in (0..self.homes).filter(|home| !stays(*home)) {
-                self.without_stand_in |= replica_bit(home);
+                self.given_up |= replica_bit(home);
             }
         }
     }
@@ -132,7 +135,7 @@ impl WriteOp {
     #[must_use]
     pub fn missed_by(&self) -> u32 {
         let replaced = self.stand_ins().map(|(_, of)| replica_bit(of.home));
-        let missed = replaced.fold(self.without_stand_in, |all, home| all | home);
+        let missed = replaced.fold(self.given_up, |all, home| all | home);
         missed.count_ones()
     }
 
@@ -323,14 +326,28 @@ impl WriteOp {
             if refusal.is_some() {
                 self.refused_by |= replica_bit(replica);
             }
-            // No other node would accept it either, or the key has other homes now.
-            let is_final =
-                refusal.is_some_and(|refusal| refusal.is_final() || refusal == Refusal::OtherRing);
             let home = self.replicas[replica].stand_in.map_or(replica, |s| s.home);
-            if is_final || !self.seek(home, actions) {
+            let is_sought = match refusal {
+                // The key has other homes now.
+                Some(Refusal::OtherRing) => false,
+                // No other node would accept it in place of this one.
+                Some(refusal) if refusal.is_final() => self.seek_given_up(actions),
+                Some(_) | None => self.seek(home, actions),
+            };
+            if !is_sought {
                 self.advance(actions);
             }
         }
+    }
+
+    /// The homes that stay may not be enough after all. Returns whether a stand-in was requested for the others.
+    fn seek_given_up(&mut self, actions: &mut Vec<WriteAction>) -> bool {
+        if self.outcome.is_some() {
+            return false;
+        }
+        let given_up = std::mem::take(&mut self.given_up);
+        let homes = (0..self.homes).filter(|home| given_up & replica_bit(*home) != 0);
+        homes.filter(|home| self.seek(*home, actions)).count() > 0
     }
 
     /// The deadline has passed.
@@ -355,7 +372,7 @@ impl WriteOp {
     /// Requests a stand-in if the home may have another one; returns whether it did.
     fn seek(&self, home: usize, actions: &mut Vec<WriteAction>) -> bool {
         let may = self.plan.is_sloppy
-            && self.without_stand_in & replica_bit(home) == 0
+            && (self.without_stand_in | self.given_up) & replica_bit(home) == 0
             // The caller has the reply that the write failed: it must not spread further.
             && !matches!(self.outcome, Some(Err(_)))
             && !self.is_stood_in_for(home);

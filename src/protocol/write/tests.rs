@@ -42,7 +42,7 @@ fn done_at_w_acknowledgements() {
 
 #[test]
 fn a_home_that_is_removed_gets_a_stand_in_only_if_the_quorum_needs_it() {
-    let actions = |need| {
+    let actions = |need, refusal: Option<Refusal>| {
         let plan = WritePlan {
             is_sloppy: true,
             ..plan(need)
@@ -50,10 +50,15 @@ fn a_home_that_is_removed_gets_a_stand_in_only_if_the_quorum_needs_it() {
         let (mut op, mut actions) = (WriteOp::new(3, plan, version(5)), Vec::new());
         op.give_up_on(Voters::those(3, |home| home == 2));
         op.on_late(2, &mut actions);
-        (actions, op.missed_by())
+        if refusal.is_some() {
+            op.on_failed(0, version(5), refusal, &mut actions);
+        }
+        actions
     };
-    assert_eq!(actions(2), (vec![], 1));
-    assert_eq!(actions(3), (vec![WriteAction::StandIn { home: 2 }], 0));
+    let stand_in = [WriteAction::StandIn { home: 2 }];
+    assert_eq!(actions(2, None), []);
+    assert_eq!(actions(3, None), stand_in);
+    assert_eq!(actions(2, Some(Refusal::OutOfMemory)), stand_in);
 }
 
 #[test]
