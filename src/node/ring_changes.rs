@@ -2,7 +2,8 @@
 //!
 //! One node does this for all, the first member by name that it can reach. If several do at the same time, as on the two
 //! sides of a split, nothing goes wrong: what an epoch is like is decided by consensus. The steps are in
-//! [`RingRecord`], and [`may_advance`] has the conditions.
+//! [`RingRecord`], and [`may_advance`] has the conditions. That node sends each epoch to all others. If gossip shows that one
+//! has missed it, any node that reaches it sends it again.
 //!
 //! A new ring begins when nodes have seen each other for a while. Until then keys have no homes, except on a node that is
 //! meant to be alone: see [`View::waits_for_ring`]. [`Birth`] says which nodes decide it.
@@ -86,8 +87,15 @@ struct Seen {
     epoch: Option<(u64, Instant)>,
 }
 
-/// The nodes that act by another epoch than this one, and from when they cannot lead.
-type Lagging = BTreeMap<NodeId, Instant>;
+/// The nodes that act by another epoch than this one.
+type Lagging = BTreeMap<NodeId, Lag>;
+
+#[derive(Debug, Clone, Copy)]
+struct Lag {
+    /// The epoch that it has published.
+    epoch: u64,
+    since: Instant,
+}
 
 /// The nodes that decide an epoch.
 struct Electorate {
@@ -169,6 +177,9 @@ impl RingChanges {
         self.note_lagging(record.as_deref(), lagging);
         if !self.leads(record.as_deref(), &nodes, lagging) {
             *seen = Seen::default();
+            if let Some(record) = &record {
+                self.pass_on(record, nodes, lagging).await;
+            }
             return PAUSE;
         }
         seen.note(&nodes, record.as_deref(), self.now());
@@ -197,20 +208,39 @@ impl RingChanges {
         let others = loads.filter(|(_, load)| epoch > 0 && load.ring != epoch);
         let (before, now) = (std::mem::take(lagging), self.now());
         lagging.extend(others.map(|(id, load)| {
-            // An epoch that was forced is known only where that happened.
-            let from = match epoch.saturating_sub(load.ring) >= FORCED_AHEAD {
-                true => now,
-                false => before.get(&id).copied().unwrap_or(now + self.lag_max),
-            };
-            (id, from)
+            let since = before.get(&id).map_or(now, |lag| lag.since);
+            let epoch = load.ring;
+            (id, Lag { epoch, since })
         }));
+    }
+
+    /// Sends the epoch to nodes that have missed it: the one that leads may not reach them.
+    async fn pass_on(&self, record: &RingRecord, mut nodes: Vec<Candidate>, lagging: &Lagging) {
+        let now = self.now();
+        let has_missed = |lag: &Lag| now >= lag.since + MISSED_AFTER;
+        let senders = u64::try_from(nodes.len()).unwrap_or(u64::MAX);
+        nodes.retain(|node| lagging.get(&node.entry.id).is_some_and(has_missed));
+        // In a large ring, a few senders are enough.
+        if !nodes.is_empty() && self.proposing.env.rng.next_u64() % senders < SENDERS {
+            let mut unknown = Seen::default();
+            self.request_progress(&nodes, Some(record), &mut unknown)
+                .await;
+        }
     }
 
     /// Whether this node is the first member that it can reach. One that has acted by another epoch for a while does not
     /// count: it may have missed the news, and gets them only from a leader that has them.
     fn leads(&self, record: Option<&RingRecord>, nodes: &[Candidate], lagging: &Lagging) -> bool {
         let now = self.now();
-        let lags = |id: &NodeId| lagging.get(id).is_some_and(|from| now >= *from);
+        let epoch = record.map_or(0, |record| record.epoch);
+        // An epoch that was forced is known only where that happened.
+        let is_far = |lag: &Lag| epoch.saturating_sub(lag.epoch) >= FORCED_AHEAD;
+        let is_long = |lag: &Lag| now >= lag.since + self.lag_max;
+        let lags = |id: &NodeId| {
+            lagging
+                .get(id)
+                .is_some_and(|lag| is_far(lag) || is_long(lag))
+        };
         let birth = record.is_none().then(|| self.directory.birth());
         let is_member = |id: &NodeId| match record {
             None => match &birth {
@@ -580,6 +610,9 @@ impl fmt::Debug for RingChanges {
 
 /// Nodes publish a new epoch within a second.
 const LAG_MAX: Duration = Duration::from_secs(5);
+const MISSED_AFTER: Duration = Duration::from_secs(1);
+/// About so many nodes send an epoch to one that has missed it, in each round.
+const SENDERS: u64 = 5;
 const PAUSE: Duration = Duration::from_millis(300);
 const PAUSE_IN_CHANGE: Duration = Duration::from_millis(50);
 /// A node that does not reply delays a round by this much.

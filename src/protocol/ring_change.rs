@@ -35,6 +35,10 @@
 //!   takes its write only if it is a home by its own epoch too, and reports to a read whether it is complete. That report
 //!   could be wrong only if it has lost the partition and got it back, which takes three epochs: so it refuses reads from
 //!   that far ahead. Votes on updates and copies of partitions need equal epochs.
+//! - *A refusal does not contain the epoch.* The node that decided it sends it to all others at once, so the caller has it
+//!   within milliseconds and retries. Only one that this node cannot reach waits for gossip, for a second or two.
+//! - *Promises and lineages are not copied.* A new home promises no ballot from before its copy, and treats updates from
+//!   before a record's version as possibly applied. Of evicted keys it gets the floor.
 //! - *Requests do not carry the ID of the ring.* They go only to members of the caller's ring. Nodes publish the ID in
 //!   gossip, and send no requests to a node with another one. The gap: a node of a second ring that has the name of a
 //!   member gets requests until its first gossip has arrived. Epochs do carry the ID, so rings never merge.

@@ -168,6 +168,25 @@ fn three_of_five_change_the_ring_and_two_cannot() {
     });
 }
 
+#[test]
+fn a_node_that_the_first_one_cannot_reach_gets_the_epochs_from_others() {
+    run_seed(0, async {
+        let mut cluster = unstarted(5, plan(), Contacts::new(&[0, 1], &[0, 1, 2]));
+        start(&mut cluster, 0..4);
+        let has_ring =
+            |cluster: &Cluster| (0..4).all(|node| why_not_ready(cluster, node).is_empty());
+        until(&mut cluster, "four are ready", has_ring).await;
+        fill(&cluster, 0).await;
+        let before = epoch(&cluster, 0).unwrap();
+        cluster.cut(0, 3, true);
+        cluster.cut(3, 0, true);
+        start(&mut cluster, 4..5);
+        let has_joined = |cluster: &Cluster| epoch(cluster, 3) == Some(before + 3);
+        until(&mut cluster, "it knows of the join", has_joined).await;
+        check_keys(&cluster, 3).await;
+    });
+}
+
 fn plan() -> Plan {
     Plan {
         membership: Membership::Gossip,
