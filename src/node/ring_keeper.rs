@@ -106,11 +106,11 @@ impl RingKeeper {
         Ok(Arc::new(keeper))
     }
 
-    /// Checks that [`Self::open`] could read the file, if there is one.
-    pub(super) fn check_file(disk: &dyn Disk) -> Result<(), RingKeeperError> {
+    /// The epoch that [`Self::open`] would find. Nothing is written.
+    pub(super) fn stored(disk: &dyn Disk) -> Result<Option<RingRecord>, RingKeeperError> {
         match disk.read(FILE)? {
-            Some(bytes) if read(&bytes).is_none() => Err(RingKeeperError::Damaged),
-            Some(_) | None => Ok(()),
+            Some(bytes) => Ok(read(&bytes).ok_or(RingKeeperError::Damaged)?.2),
+            None => Ok(None),
         }
     }
 

@@ -142,11 +142,15 @@ fn the_doctor_reports_problems() {
     signal(cluster.nodes[2].pid, "-CONT");
     eventually("it is back", PATIENCE, || doctor(&cluster, 0).1);
 
-    // A node with another n is kept out of the ring. Both sides report it.
+    // A member with another n does not start. Without its data directory it is kept out, and both sides report it.
     cluster.kill(2);
     let config = cluster.nodes[2].config.clone();
     let as_it_was = fs::read_to_string(&config).unwrap();
     fs::write(&config, format!("{as_it_was}n = 2\n")).unwrap();
+    let refused = quorate(&["run", "--config", config.to_str().unwrap()]);
+    let why = String::from_utf8_lossy(&refused.stderr);
+    assert!(why.contains("is in a ring with n = 3"), "{why}");
+    cluster.empty(2);
     cluster.restart(2);
     for node in [0, 2] {
         eventually("another n is named", PATIENCE, || {

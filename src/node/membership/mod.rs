@@ -77,7 +77,8 @@ use self::refusals::Refusals;
 pub use self::roster::{Absence, Candidate, IncompatiblePeer, Wanted};
 use self::roster::{Gossiped, Refused, Roster, Todo};
 use self::socket::{GossipQueue, GossipTransport};
-use self::table_file::{TABLE_FILE, TableFile};
+pub use self::table_file::OtherCopies;
+use self::table_file::{TABLE_FILE, TableFile, check_copies, store_copies};
 #[doc(hidden)]
 pub use self::validation::is_trusted;
 use self::views::{gained, log_changes};
@@ -103,6 +104,9 @@ pub enum MembershipError {
     /// The file with the ring cannot be read.
     #[error(transparent)]
     Ring(#[from] RingKeeperError),
+    /// It would place keys differently than the other members.
+    #[error(transparent)]
+    Copies(#[from] OtherCopies),
     /// chitchat did not start.
     #[error("cannot start gossip: {0}")]
     Gossip(String),
@@ -158,6 +162,8 @@ impl Membership {
         roster.founding.list.extend(config.birth.iter().cloned());
         roster.founding.seeds = seeds::classify(&config, &BTreeSet::new());
         let keeper = RingKeeper::open(config.id.clone(), Arc::clone(&env.disk), &env.rng)?;
+        check_copies(&*env.disk, params.n, keeper.record().as_deref())?;
+        store_copies(&*env.disk, params.n);
         let view = match keeper.record() {
             None => View::new(params.clone(), roster.members()),
             Some(record) => {
@@ -206,7 +212,8 @@ impl Membership {
     /// Checks that the files in a data directory can be used with these parameters. Another process may be using them.
     pub fn check_files(disk: &dyn Disk, params: &RingParams) -> Result<(), MembershipError> {
         read_table(disk, params)?;
-        Ok(RingKeeper::check_file(disk)?)
+        let ring = RingKeeper::stored(disk)?;
+        Ok(check_copies(disk, params.n, ring.as_ref())?)
     }
 
     /// Stops gossiping. The node stays in the ring.

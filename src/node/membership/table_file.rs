@@ -1,10 +1,13 @@
-//! The member table in the data directory.
+//! The member table in the data directory, and the number of copies with which the node is in its ring.
 
 use std::sync::{Arc, Mutex};
 
+use thiserror::Error;
+use tracing::warn;
+
 use crate::env::{Disk, DiskError};
 use crate::model::lock;
-use crate::ring::{MemberTable, RingParams};
+use crate::ring::{MemberTable, RingParams, RingRecord};
 
 /// Writes the member table when it has changed.
 #[derive(Debug)]
@@ -39,5 +42,45 @@ impl TableFile {
     }
 }
 
+/// A member was started with another n than the one that its ring has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+#[error(
+    "this node is in a ring with n = {stored}, but is configured for n = {configured}: give it the same n as the other \
+     nodes. To change n, stop all nodes and empty their data_dir"
+)]
+pub struct OtherCopies {
+    stored: u8,
+    configured: u8,
+}
+
+/// Checks that n is what it was. Requests carry only the epoch, so other members would not notice another one at once.
+pub(super) fn check_copies(
+    disk: &dyn Disk,
+    configured: u8,
+    ring: Option<&RingRecord>,
+) -> Result<(), OtherCopies> {
+    let is_shared = ring.is_some_and(|ring| ring.members.len() > 1);
+    match stored_copies(disk) {
+        Some(stored) if stored != configured && is_shared => {
+            Err(OtherCopies { stored, configured })
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Stores n for [`check_copies`]. A node with a full disk must start too, so a failure is only logged.
+pub(super) fn store_copies(disk: &dyn Disk, n: u8) {
+    if stored_copies(disk) != Some(n)
+        && let Err(error) = disk.write(COPIES_FILE, &[n])
+    {
+        warn!(%error, "cannot store n in the data directory");
+    }
+}
+
+fn stored_copies(disk: &dyn Disk) -> Option<u8> {
+    disk.read(COPIES_FILE).ok()??.first().copied()
+}
+
+const COPIES_FILE: &str = "n";
 /// The member table's file in the data directory.
 pub(super) const TABLE_FILE: &str = "members";

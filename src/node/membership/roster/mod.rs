@@ -147,7 +147,7 @@ pub(super) struct Todo {
     pub(super) greet: Option<SocketAddr>,
     /// Nodes that were refused since the last call.
     pub(super) refused: Vec<Refused>,
-    /// All nodes that belong to another ring. One may have the name of a member of this one.
+    /// All nodes that belong to another ring, or have other parameters. One may have the name of a member of this one.
     pub(super) of_other_rings: Vec<NodeTag>,
 }
 
@@ -389,7 +389,9 @@ impl Roster {
         let is_early = now < began + self.first_rounds;
         self.merge_entries();
         for (id, peer) in &mut self.peers {
-            let is_of_other_ring = peer.other_ring(self.ring_id).is_some();
+            // With other parameters, it would place keys differently in the same epoch.
+            let is_of_other_ring =
+                peer.other_ring(self.ring_id).is_some() || peer.differs.is_some();
             todo.of_other_rings
                 .extend(is_of_other_ring.then(|| id.tag()));
             let is_presumed_live = is_early && (self.ring.is_empty() || self.ring.contains(id));
@@ -498,7 +500,7 @@ impl Roster {
     /// Who may decide the first epoch.
     pub(super) fn birth(&self) -> Birth {
         let peers = self.peers.iter();
-        let peers = peers.filter(|(_, peer)| peer.reachable && peer.differs.is_none());
+        let peers = peers.filter(|(_, peer)| peer.reachable);
         let mut reachable: Vec<_> = peers.map(|(id, peer)| (id, peer.birth)).collect();
         reachable.push((&self.self_id, self.founding.hash()));
         self.founding.birth(&reachable)

@@ -118,7 +118,14 @@ fn other_parameters_are_refused_and_reported_once() {
         "wire=1 partitions=128 n=3",
         true,
     );
-    assert_eq!(roster.conclude(now).refused.len(), 0);
+    let todo = roster.conclude(now);
+    assert_eq!(todo.refused.len(), 0);
+    assert_eq!(
+        todo.of_other_rings,
+        [id("odd").tag()],
+        "it gets no requests"
+    );
+    assert!(!roster.is_reachable(&id("odd")));
     assert_eq!(names(&roster), ["self"]);
 }
 
