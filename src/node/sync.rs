@@ -46,7 +46,7 @@ use super::flush_exchange::FlushExchange;
 use super::received_pages::{Copied, PageOutcome, Storing};
 use super::record_pages::RecordPage;
 use super::replica::Replica;
-use super::transfers::{CopyRounds, LONG_BYTES, Transfers};
+use super::transfers::{CopyRounds, LONG_BYTES, PagePatience, Transfers};
 use crate::env::Env;
 use crate::model::{HlcTime, KeyHasher, NodeTag, PartitionId};
 use crate::net::{CallError, Lane, Operations, Response, Transport, time_budget};
@@ -100,6 +100,7 @@ struct Progress {
     leaving: BTreeMap<NodeTag, Instant>,
     /// The last known homes of the partitions that this node is not a home of.
     of_others: BTreeMap<PartitionId, Vec<NodeTag>>,
+    patience: PagePatience,
 }
 
 impl Progress {
@@ -373,7 +374,11 @@ impl SyncTask {
                 });
                 for (home, partitions, reply) in Vec::from_iter(calls) {
                     // Resolves at the call's deadline at the latest.
-                    if let Ok(pages) = reply.await {
+                    let reply = reply.await;
+                    progress
+                        .patience
+                        .note(home, reply.as_ref().map(Pages::bytes));
+                    if let Ok(pages) = reply {
                         self.replica
                             .note_peer_clock(home, pages.clock, clock.monotonic());
                         rounds.on_response(home, pages.pages.len(), pages.bytes());
@@ -404,7 +409,8 @@ impl SyncTask {
             let after = at.and_then(|copied| copied.after);
             operations.push(&Operation::Scan(*partition, after, progress.ring));
         }
-        let deadline = self.env.clock.monotonic() + CALL_MAX;
+        let time = progress.patience.time(home, self.replica.value_bytes_max());
+        let deadline = self.env.clock.monotonic() + time;
         call(
             &self.transport,
             home,
@@ -503,8 +509,6 @@ fn read_pages(response: &mut Response<'_>) -> Result<Pages, FrameError> {
 
 /// After this time, nothing is expected any more from a node that is being removed.
 const LOST_AFTER: Duration = Duration::from_secs(30);
-/// A node that does not reply delays copying from the others by this much.
-const CALL_MAX: Duration = Duration::from_secs(1);
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(2);
 

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::pace::Pace;
 use crate::model::NodeTag;
+use crate::net::{CallError, LARGE_BYTES, time_budget};
 
 /// The limit for copied data, and a count of it.
 #[derive(Debug)]
@@ -107,6 +109,35 @@ impl CopyRounds {
     }
 }
 
+/// How long a request for pages may take.
+///
+/// A page has whole records, and the receiver does not know how large the next one is. So a source that was too slow gets
+/// twice the time for its next response, up to that of a write of the largest value.
+#[derive(Debug, Default)]
+pub(super) struct PagePatience {
+    doublings: BTreeMap<NodeTag, u32>,
+}
+
+impl PagePatience {
+    pub(super) fn time(&self, source: NodeTag, value_bytes_max: usize) -> Duration {
+        let doublings = self.doublings.get(&source).copied().unwrap_or(0);
+        let time = PAGES_TIME.saturating_mul(2_u32.saturating_pow(doublings));
+        time.min(time_budget(PAGES_TIME, value_bytes_max))
+    }
+
+    /// A request has ended: with so many bytes, or with an error.
+    pub(super) fn note(&mut self, source: NodeTag, outcome: Result<u64, &CallError>) {
+        match outcome {
+            Err(CallError::TimedOut) => *self.doublings.entry(source).or_default() += 1,
+            // More large values may follow.
+            Ok(bytes) if bytes >= LARGE_BYTES as u64 => {}
+            Ok(_) | Err(_) => _ = self.doublings.remove(&source),
+        }
+    }
+}
+
+/// A node that does not reply delays copying from the others by this much.
+const PAGES_TIME: Duration = Duration::from_secs(1);
 /// A response with so many bytes delays the requests behind it noticeably.
 pub(super) const LONG_BYTES: u64 = 64 * 1024;
 /// Gossip, digests and clock probes are far fewer frames.
@@ -118,10 +149,24 @@ const UNLIMITED_BYTES_PER_S: u64 = 50_000_000;
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
     use crate::env::{Clock, SystemClock};
+
+    #[test]
+    fn a_source_of_large_values_gets_as_much_time_as_their_writes() {
+        let (source, largest) = (NodeTag(1), 16 << 20);
+        let mut patience = PagePatience::default();
+        let mut after = |outcome| {
+            patience.note(source, outcome);
+            patience.time(source, largest)
+        };
+        assert_eq!(after(Err(&CallError::TimedOut)), 2 * PAGES_TIME);
+        assert_eq!(after(Err(&CallError::TimedOut)), 4 * PAGES_TIME);
+        let longest = time_budget(PAGES_TIME, largest);
+        assert_eq!(after(Err(&CallError::TimedOut)), longest);
+        assert_eq!(after(Ok(largest as u64)), longest);
+        assert_eq!(after(Ok(100)), PAGES_TIME);
+    }
 
     #[test]
     fn a_busy_node_copies_long_pages_from_one_source_at_a_time() {
