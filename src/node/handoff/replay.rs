@@ -24,7 +24,7 @@ use crate::net::{CallError, Lane, Operations, Response, Transport};
 use crate::node::call::call;
 use crate::node::replica::serve::{CallerRing, Context, ReplicaService};
 use crate::protocol::Missed;
-use crate::ring::{Member, MemberState, Phase, View};
+use crate::ring::{Member, MemberState, View};
 use crate::wire::{Answer, FrameError, Operation, Refusal, to_wire};
 
 /// The replay task of one node.
@@ -346,8 +346,8 @@ impl Replay {
         Ok((taken_count, bytes))
     }
 
-    /// While a partition gets other homes: addresses what a home has just received to the homes that may have copied the
-    /// partition from it before. Returns those that this node, as such a home, cannot apply now.
+    /// Addresses what a home has just received to the homes that may have copied the partition before: while it gets
+    /// other homes, or if that one is no home any more. Returns those that this node, as such a home, cannot apply now.
     fn share<'a>(
         &self,
         home: NodeTag,
@@ -355,18 +355,25 @@ impl Replay {
         taken: &[(&'a [u8], Stamp)],
     ) -> Vec<(&'a [u8], Stamp)> {
         let view = Arc::clone(&self.view.borrow());
-        if view.phase() == Phase::Stable {
-            return Vec::new();
-        }
-        let is_taken = |hint: &&(bytes::Bytes, Missed)| taken.contains(&key_and_stamp(hint));
-        let hints: Vec<_> = hints.iter().copied().filter(is_taken).cloned().collect();
+        let is_former = |partition| !view.writers(partition).contains(&home);
+        let is_shared = |hint: &&(bytes::Bytes, Missed)| {
+            let partition = view.params().partitions.of(self.hasher.hash(&hint.0));
+            (view.others(partition).is_some() || is_former(partition))
+                && taken.contains(&key_and_stamp(hint))
+        };
+        let hints: Vec<_> = hints.iter().copied().filter(is_shared).cloned().collect();
         let (moved, done) = self.addressed(&view, &hints, |partition, other| {
-            view.is_other(partition, other) && !view.is_other(partition, home)
+            let is_next = view.is_other(partition, other) && !view.is_other(partition, home);
+            is_next || is_former(partition)
         });
         if !moved.is_empty() {
             drop(self.handoff.readdress(home, &moved, &[]));
         }
-        let refused = taken.iter().filter(|hint| !done.contains(hint));
+        let is_shared = |hint: &&(&[u8], Stamp)| hints.iter().any(|of| key_and_stamp(of) == **hint);
+        let refused = taken
+            .iter()
+            .filter(is_shared)
+            .filter(|hint| !done.contains(hint));
         refused.copied().collect()
     }
 

@@ -345,6 +345,23 @@ async fn a_hint_that_the_own_replica_refuses_for_now_stays_and_reaches_the_other
     }
 }
 
+#[tokio::test]
+async fn a_hint_for_a_former_home_goes_to_the_present_ones_too() {
+    let members = ["a", "b", "c", "d"].map(|name| Member::new(name.parse().unwrap()));
+    let handoff = open(&MemoryDisk::default());
+    let replay = replay_of(&handoff, HOME, Phase::Stable, members.to_vec());
+    let view = Arc::clone(&replay.view.borrow());
+    let homes = view.homes(crate::model::PartitionId(0));
+    let former = members.iter().find(|of| !homes.contains(&of.tag)).unwrap();
+    let hint = (Bytes::from("k"), Missed::Write(record(5, 9)));
+    for (to, passed_on) in [(homes[0], 0), (former.tag, 3)] {
+        replay
+            .settle(to, &[&hint], &[replay::Ack::Taken], 0)
+            .unwrap();
+        assert_eq!(handoff.count(), passed_on);
+    }
+}
+
 /// They used to be copied all at once, under a lock that writes need.
 #[tokio::test(start_paused = true)]
 async fn the_hints_for_a_removed_node_are_readdressed_in_small_batches() {
