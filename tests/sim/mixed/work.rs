@@ -406,6 +406,8 @@ impl World {
                         what: What::Get,
                         level: Level::Linearizable,
                     };
+                    // Otherwise it would stand for a read that fails.
+                    let _earlier = self.history().last_read(&job);
                     let mut read = None;
                     for _ in 0..20 {
                         self.run(node, std::slice::from_ref(&job)).await;
