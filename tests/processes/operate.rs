@@ -123,6 +123,35 @@ fn a_service_manager_is_notified_of_the_state_of_the_node() {
     assert_eq!(node.wait().unwrap().code(), Some(0));
 }
 
+/// A member with another n does not start. Without its data directory it is kept out, and both sides report it.
+fn check_another_n(cluster: &mut Cluster) {
+    cluster.kill(2);
+    let config = cluster.nodes[2].config.clone();
+    let as_it_was = fs::read_to_string(&config).unwrap();
+    fs::write(&config, format!("{as_it_was}n = 2\n")).unwrap();
+    let refused = quorate(&["run", "--config", config.to_str().unwrap()]);
+    let why = String::from_utf8_lossy(&refused.stderr);
+    assert!(why.contains("is in a ring with n = 3"), "{why}");
+    cluster.empty(2);
+    cluster.restart(2);
+    for node in [0, 2] {
+        eventually("another n is named", PATIENCE, || {
+            let (text, is_well) = cluster.doctor(node);
+            !is_well
+                && text.contains("kept out of the ring")
+                && text.contains("n=2")
+                && text.contains("give it the same n")
+        });
+    }
+    let (status, _) = cluster.ask(0, &["ring", "status"]);
+    assert!(
+        status.contains("node-2 is kept out of the ring"),
+        "{status}"
+    );
+    cluster.kill(2);
+    fs::write(&config, &as_it_was).unwrap();
+}
+
 #[test]
 fn the_doctor_reports_problems() {
     let mut cluster = Cluster::start(3, &[]);
@@ -142,32 +171,8 @@ fn the_doctor_reports_problems() {
     signal(cluster.nodes[2].pid, "-CONT");
     eventually("it is back", PATIENCE, || doctor(&cluster, 0).1);
 
-    // A member with another n does not start. Without its data directory it is kept out, and both sides report it.
-    cluster.kill(2);
+    check_another_n(&mut cluster);
     let config = cluster.nodes[2].config.clone();
-    let as_it_was = fs::read_to_string(&config).unwrap();
-    fs::write(&config, format!("{as_it_was}n = 2\n")).unwrap();
-    let refused = quorate(&["run", "--config", config.to_str().unwrap()]);
-    let why = String::from_utf8_lossy(&refused.stderr);
-    assert!(why.contains("is in a ring with n = 3"), "{why}");
-    cluster.empty(2);
-    cluster.restart(2);
-    for node in [0, 2] {
-        eventually("another n is named", PATIENCE, || {
-            let (text, is_well) = doctor(&cluster, node);
-            !is_well
-                && text.contains("kept out of the ring")
-                && text.contains("n=2")
-                && text.contains("give it the same n")
-        });
-    }
-    let (status, _) = cluster.ask(0, &["ring", "status"]);
-    assert!(
-        status.contains("node-2 is kept out of the ring"),
-        "{status}"
-    );
-    cluster.kill(2);
-    fs::write(&config, &as_it_was).unwrap();
 
     // A clock that is a minute ahead.
     let library = faketime_library();
