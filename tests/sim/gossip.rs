@@ -111,6 +111,27 @@ impl Cluster {
             })
     }
 
+    /// The ring as each node sees it, a line for each.
+    pub(crate) fn rings_text(&self) -> String {
+        let line = |number: usize| {
+            let Some(status) = self.status(number) else {
+                return format!("\nn{number} is down");
+            };
+            let view = status.coordinator.view();
+            let members = view.members().iter();
+            let members = Vec::from_iter(members.map(|of| (of.id.as_str(), of.state, of.reachable)));
+            format!(
+                "\nn{number}: epoch {:?}, {:?}, {members:?}, stays: {}, ready: {:?}, stuck: {:?}",
+                view.epoch(),
+                view.phase(),
+                self.wants_to_stay(number),
+                status.readiness(),
+                status.stuck_change(),
+            )
+        };
+        (0..self.nodes.len()).map(line).collect()
+    }
+
     /// Whether each node knows the ring, and the ring knows its disk. If most voters lose theirs, only `--force` helps.
     pub(crate) fn has_all_votes(&self) -> bool {
         let all = (0..self.nodes.len()).filter_map(|number| self.status(number));

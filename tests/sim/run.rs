@@ -330,7 +330,7 @@ impl World {
             ));
         }
         if !self.cluster().is_whole() || !self.cluster().is_complete() {
-            return Err(NOT_CAUGHT_UP.to_owned());
+            return Err(format!("{NOT_CAUGHT_UP}{}", self.cluster().rings_text()));
         }
         sleep(Duration::from_secs(2)).await;
         let nodes = self.cluster().nodes.len();
