@@ -13,6 +13,9 @@ use quorate::node::consensus::UpdateError;
 use quorate::node::coordinator::{Action, Outcome, Request, RequestError};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
+use tracing::subscriber::DefaultGuard;
+use tracing_subscriber::fmt::format::Writer;
+use tracing_subscriber::fmt::time::FormatTime;
 
 use crate::checker::{
     ABSENT, Kind, NEVER, Operation, check_linearizable, check_regular, stale_reads,
@@ -377,12 +380,29 @@ pub(crate) fn run_seed<T: Send + 'static>(
         let mut builder = tokio::runtime::Builder::new_current_thread();
         builder.enable_time().start_paused(true);
         let runtime = builder.build().expect("a runtime without I/O");
-        runtime.block_on(simulation)
+        runtime.block_on(async {
+            let _log = std::env::var(LOG).ok().map(|level| log(&level));
+            simulation.await
+        })
     });
     let ended = running.expect("a thread for the seed").join();
     ended.unwrap_or_else(|_panic| {
         panic!("seed {seed} panicked: tests/README.md explains how to run it again")
     })
+}
+
+/// Prints the logs of all nodes, with the virtual time.
+fn log(level: &str) -> DefaultGuard {
+    struct Since(Instant);
+    impl FormatTime for Since {
+        fn format_time(&self, out: &mut Writer<'_>) -> std::fmt::Result {
+            write!(out, "{:>6} ms", self.0.elapsed().as_millis())
+        }
+    }
+    let level: tracing::Level = level.parse().expect("a log level, such as info");
+    let log = tracing_subscriber::fmt().with_max_level(level);
+    let log = log.with_timer(Since(now())).with_ansi(false);
+    tracing::subscriber::set_default(log.finish())
 }
 
 async fn simulate(seed: u64, setting: Setting) -> Result<Report, String> {
@@ -547,6 +567,7 @@ pub(crate) fn spawn(
 
 /// Clients from this number on read after all faults are healed.
 const FINAL_READERS: u32 = 100;
+const LOG: &str = "QUORATE_SIM_LOG";
 const CLIENTS: u32 = 4;
 const KEYS: usize = 2;
 /// With the others that are used if the ring changes.
