@@ -42,6 +42,8 @@ pub(crate) struct Cluster {
     dir: TempDir,
     pub(crate) nodes: Vec<Node>,
     restarted: Vec<Child>,
+    /// See [`Self::switch_version`].
+    is_previous_next: Option<bool>,
     /// See [`Self::start_for_load`].
     permits: Vec<Permit>,
 }
@@ -128,6 +130,7 @@ impl Cluster {
             dir,
             nodes,
             restarted: Vec::new(),
+            is_previous_next: None,
             permits: Vec::new(),
         })
     }
@@ -243,11 +246,26 @@ impl Cluster {
     }
 
     /// The program for a node that is started now. If there is one of the previous version, they take turns.
-    fn next_program(&self) -> Command {
+    fn next_program(&mut self) -> Command {
+        let is_its_turn = self.restarted.len().is_multiple_of(2);
+        let is_previous = self.is_previous_next.take().unwrap_or(is_its_turn);
         match std::env::var_os(PREVIOUS) {
-            Some(previous) if self.restarted.len().is_multiple_of(2) => without_settings(previous),
+            Some(previous) if is_previous => without_settings(previous),
             _ => program(),
         }
+    }
+
+    /// If there is a program of the previous version: the next process has the version that this node does not run now.
+    pub(crate) fn switch_version(&mut self, node: usize) {
+        self.is_previous_next = Some(!self.runs_previous(node));
+    }
+
+    /// Whether a node runs the program of the previous version.
+    pub(crate) fn runs_previous(&self, node: usize) -> bool {
+        std::env::var_os(PREVIOUS).is_some_and(|previous| {
+            let program = std::fs::read_link(format!("/proc/{}/exe", self.nodes[node].pid));
+            program.is_ok_and(|program| program == std::fs::canonicalize(previous).unwrap())
+        })
     }
 
     /// Starts another process of a node that runs, which takes over from it.

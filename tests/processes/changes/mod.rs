@@ -71,6 +71,32 @@ impl Change {
     }
 }
 
+/// A change that is to be made.
+#[derive(Debug, Clone, Copy)]
+struct Planned {
+    change: Change,
+    /// The node that leaves or gets another process. `None`: a random one.
+    node: Option<usize>,
+}
+
+impl Planned {
+    /// The steps in `QUORATE_CHANGES_STEPS`, such as `Restart:2,Join`.
+    fn listed() -> Option<Vec<Self>> {
+        let list = std::env::var("QUORATE_CHANGES_STEPS").ok()?;
+        Some(list.split_terminator(',').map(Self::parse).collect())
+    }
+
+    fn parse(step: &str) -> Self {
+        let (name, node) = match step.split_once(':') {
+            Some((name, node)) => (name, Some(node.parse().unwrap())),
+            None => (step, None),
+        };
+        let change = Change::ALL.into_iter().find(|of| format!("{of:?}") == name);
+        let change = change.unwrap_or_else(|| panic!("`{name}` is not in {:?}", Change::ALL));
+        Self { change, node }
+    }
+}
+
 /// The nodes, by their numbers in the cluster.
 struct Ring {
     cluster: Cluster,
@@ -115,7 +141,7 @@ impl Ring {
     }
 
     /// One of the possible changes that were made least often, so that a long run has all of them.
-    fn next(&self) -> Change {
+    fn next(&self) -> Planned {
         let only = std::env::var("QUORATE_CHANGES_ONLY").unwrap_or_default();
         let is_possible = |change: &Change| {
             let most = self.members.len() + change.joining();
@@ -124,16 +150,17 @@ impl Ring {
         };
         let count = |change: &Change| self.made.iter().filter(|made| *made == change).count();
         let possible = Change::ALL.into_iter().filter(is_possible);
-        possible
+        let change = possible
             .min_by_key(|change| (count(change), self.rng.next_u64()))
-            .unwrap()
+            .unwrap();
+        Planned { change, node: None }
     }
 
-    /// Makes the next change after a quiet time.
-    fn step(&mut self, work: &Work) -> Step {
+    /// Makes a change after a quiet time.
+    fn step(&mut self, work: &Work, planned: Planned) -> Step {
         let quiet = work.elapsed();
         std::thread::park_timeout(QUIET);
-        let change = self.next();
+        let change = planned.change;
         let is_disturbed =
             change.moves() && self.rng.next_u64() % 100 < variable("KILLS").unwrap_or(50);
         let mut kind = format!(
@@ -142,17 +169,17 @@ impl Ring {
         );
         let (from, previous) = (work.elapsed(), self.with_previous_version());
         println!("{:7.1} s: {kind}, {:?}", from.as_secs_f64(), self.members);
-        self.make(change, is_disturbed);
+        self.make(planned, is_disturbed);
         self.made.push(change);
         let during = from..work.elapsed();
         if is_disturbed {
             self.check_reports();
         }
-        if matches!(change, Change::Restart | Change::TakeOver) {
+        if matches!(change, Change::Restart | Change::TakeOver) && has_previous() {
             kind += match self.with_previous_version().cmp(&previous) {
-                Ordering::Less => ", an upgrade",
-                Ordering::Equal => "",
-                Ordering::Greater => ", a downgrade",
+                Ordering::Less => UPGRADE,
+                Ordering::Equal => panic!("{kind}: the node has the same version as before"),
+                Ordering::Greater => DOWNGRADE,
             };
         }
         Step {
@@ -166,20 +193,13 @@ impl Ring {
 
     /// How many members run the program of the previous version.
     fn with_previous_version(&self) -> usize {
-        let Some(previous) = std::env::var_os(PREVIOUS) else {
-            return 0;
-        };
-        let previous = std::fs::canonicalize(previous).unwrap();
-        let program = |member: &usize| {
-            std::fs::read_link(format!("/proc/{}/exe", self.cluster.nodes[*member].pid)).ok()
-        };
-        let programs = self.members.iter().filter_map(program);
-        programs.filter(|program| *program == previous).count()
+        let is_previous = |member: &&usize| self.cluster.runs_previous(**member);
+        self.members.iter().filter(is_previous).count()
     }
 
     /// Makes a change, and waits until it is complete. With `is_disturbed`, a node that takes part is killed meanwhile.
-    fn make(&mut self, change: Change, is_disturbed: bool) {
-        let leaving = self.any(&self.members);
+    fn make(&mut self, Planned { change, node }: Planned, is_disturbed: bool) {
+        let leaving = node.unwrap_or_else(|| self.any(&self.members));
         let name = format!("node-{leaving}");
         self.asker = match is_disturbed {
             // So that it may be the one that is killed.
@@ -211,11 +231,13 @@ impl Ring {
                 self.cluster.restart(leaving);
             }
             Change::Restart => {
+                self.cluster.switch_version(leaving);
                 self.cluster.end(leaving);
                 self.cluster.restart(leaving);
             }
             Change::TakeOver => {
-                let replaced = self.below(WITH_CLIENTS);
+                let replaced = node.unwrap_or_else(|| self.below(WITH_CLIENTS));
+                self.cluster.switch_version(replaced);
                 take_over(&mut self.cluster, replaced);
             }
             Change::Leave => {}
@@ -372,6 +394,10 @@ impl Ring {
     }
 }
 
+fn has_previous() -> bool {
+    std::env::var_os(PREVIOUS).is_some()
+}
+
 fn variable(name: &str) -> Option<u64> {
     std::env::var(format!("QUORATE_CHANGES_{name}"))
         .ok()?
@@ -389,6 +415,7 @@ fn a_ring_that_changes_all_the_time_fails_no_request_and_loses_nothing() {
         None => &["request_timeout=10s"],
         Some(_) => &[],
     };
+    let listed = Planned::listed();
     let mut ring = Ring::start(Cluster::start_for_load(3, settings), seed);
     let addresses = [0, 1].map(|node| ring.cluster.nodes[node].resp.clone());
     let work = Work::new(variable("RATE").unwrap_or(1_000), seed);
@@ -399,8 +426,12 @@ fn a_ring_that_changes_all_the_time_fails_no_request_and_loses_nothing() {
         if let Some(percent) = variable("LOAD") {
             work.set_load(percent);
         }
-        while work.elapsed() < duration {
-            steps.push(ring.step(&work));
+        if let Some(listed) = listed {
+            steps.extend(listed.into_iter().map(|planned| ring.step(&work, planned)));
+        } else {
+            while work.elapsed() < duration {
+                steps.push(ring.step(&work, ring.next()));
+            }
         }
         std::thread::park_timeout(QUIET);
         drop(stop);
@@ -422,8 +453,17 @@ fn a_ring_that_changes_all_the_time_fails_no_request_and_loses_nothing() {
         "{} failed: {failures:#?}",
         failures.len()
     );
+    if has_previous() {
+        let has = |end: &str| steps.iter().any(|step| step.kind.ends_with(end));
+        assert!(
+            has(UPGRADE) && has(DOWNGRADE),
+            "the run needs more restarts or take-overs: it must have an upgrade and a downgrade"
+        );
+    }
 }
 
+const UPGRADE: &str = ", an upgrade";
+const DOWNGRADE: &str = ", a downgrade";
 /// The first nodes have clients, which would notice if they were killed. Their processes are only replaced.
 const WITH_CLIENTS: usize = 2;
 const MEMBERS_MIN: usize = 3;
