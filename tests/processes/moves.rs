@@ -108,20 +108,14 @@ fn change(
     members: Range<usize>,
     begin: impl FnOnce(&mut Cluster),
 ) -> f64 {
-    let sum = |cluster: &Cluster, name: &str| -> u64 {
-        let running = members.clone().filter(|node| *node < cluster.nodes.len());
-        running
-            .map(|node| cluster.metric(node, name).unwrap())
-            .sum()
-    };
-    let (held, moved) = (partitions(cluster), sum(cluster, MOVED));
+    let (held, moved) = (partitions(cluster), moved_bytes(cluster));
     let begun = SystemClock.monotonic();
     begin(cluster);
     eventually("the ring has changed", 5 * PATIENCE, || {
         let ring = cluster.ring_status(0);
         ring["change"].is_null() && ring["nodes"].as_array().map(Vec::len) == Some(members.len())
     });
-    let (took, moved) = (begun.elapsed(), sum(cluster, MOVED) - moved);
+    let (took, moved) = (begun.elapsed(), moved_bytes(cluster) - moved);
     let gained = |(id, now): (String, u64)| now.saturating_sub(held.get(&id).copied().unwrap_or(0));
     let copies: u64 = partitions(cluster).into_iter().map(gained).sum();
     let least = copies * u64::from(records) * VALUE_BYTES / PARTITIONS;
@@ -141,9 +135,21 @@ fn change(
     for node in members.clone() {
         assert_eq!(missing(cluster, node, records), 0, "through node {node}");
     }
-    assert_eq!(sum(cluster, "quorate_read_repairs_total"), 0);
-    assert_eq!(sum(cluster, "quorate_entropy_differences_total"), 0);
+    for name in [
+        "quorate_read_repairs_total",
+        "quorate_entropy_differences_total",
+    ] {
+        for node in members.clone() {
+            assert_eq!(cluster.metric(node, name), Some(0), "{name} of node {node}");
+        }
+    }
     ratio
+}
+
+/// What all running nodes have copied. One that leaves copies too, if another one leaves in an earlier change.
+fn moved_bytes(cluster: &Cluster) -> u64 {
+    let nodes = 0..cluster.nodes.len();
+    nodes.filter_map(|node| cluster.metric(node, MOVED)).sum()
 }
 
 /// The number of partitions that each member holds.
