@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use quorate::env::{Clock, SystemClock};
 use redis::Commands;
 
 use crate::common::{Clients, Cluster, LOAD_TIMEOUT, PATIENCE, eventually, signal};
@@ -24,6 +25,58 @@ fn is_decided(cluster: &Cluster) -> bool {
     })
 }
 
+/// Keys in databases of their own that expire, are deleted or are flushed.
+struct Mortals {
+    /// In seconds since 1970.
+    expires_at: i64,
+}
+
+impl Mortals {
+    const DATABASES: [u8; 2] = [1, 2];
+    const FLUSHED: [u8; 2] = [3, 4];
+    const COUNT: usize = 50;
+
+    fn write(cluster: &Cluster) -> Self {
+        let expires_at = i64::try_from(SystemClock.wall().0 / 1_000).unwrap() + 3_600;
+        let mut pipeline = redis::pipe();
+        for database in [Self::DATABASES, Self::FLUSHED].concat() {
+            pipeline.cmd("SELECT").arg(database);
+            for key in 0..2 * Self::COUNT {
+                pipeline.set(key, "value").arg("EXAT").arg(expires_at);
+            }
+        }
+        pipeline.exec(&mut cluster.connect(0)).unwrap();
+        Self { expires_at }
+    }
+
+    /// Deletes the first half of the keys of one database, and flushes another one. There are two rounds.
+    fn remove(cluster: &Cluster, round: usize) {
+        let mut pipeline = redis::pipe();
+        pipeline.cmd("SELECT").arg(Self::DATABASES[round]);
+        (0..Self::COUNT).for_each(|key| _ = pipeline.del(key));
+        pipeline.cmd("SELECT").arg(Self::FLUSHED[round]);
+        pipeline.cmd("FLUSHDB");
+        pipeline.exec(&mut cluster.connect(0)).unwrap();
+    }
+
+    /// After both rounds: what was removed is still gone, and the other keys expire when they should.
+    fn check(&self, connection: &mut redis::Connection, node: usize) {
+        const NO_KEY: i64 = -2;
+        for database in [Self::DATABASES, Self::FLUSHED].concat() {
+            let mut pipeline = redis::pipe();
+            pipeline.cmd("SELECT").arg(database).ignore();
+            (0..2 * Self::COUNT).for_each(|key| _ = pipeline.cmd("EXPIRETIME").arg(key));
+            let found: Vec<i64> = pipeline.query(connection).unwrap();
+            let second_half = match Self::FLUSHED.contains(&database) {
+                true => NO_KEY,
+                false => self.expires_at,
+            };
+            let expected = [[NO_KEY; Self::COUNT], [second_half; Self::COUNT]].concat();
+            assert_eq!(found, expected, "database {database} through node {node}");
+        }
+    }
+}
+
 #[test]
 fn the_ring_changes_without_a_failed_request() {
     let mut cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);
@@ -32,6 +85,8 @@ fn the_ring_changes_without_a_failed_request() {
     let mut pipeline = redis::pipe();
     (0..KEYS).for_each(|key| _ = pipeline.set(format!("key:{key}"), key).ignore());
     let () = pipeline.query(&mut connection).unwrap();
+    let mortals = Mortals::write(&cluster);
+    Mortals::remove(&cluster, 0);
     let addresses = [cluster.nodes[0].resp.clone(), cluster.nodes[2].resp.clone()];
     let clients = Clients::start(&addresses, 8);
     clients.go_on(500);
@@ -41,6 +96,8 @@ fn the_ring_changes_without_a_failed_request() {
         members(&cluster, 0).is_some_and(|names| names == all)
     });
     clients.go_on(500);
+    // These keys have moved once already.
+    Mortals::remove(&cluster, 1);
 
     let (text, is_done) = cluster.ask(0, &["ring", "leave", "node-1"]);
     assert!(
@@ -75,6 +132,7 @@ fn the_ring_changes_without_a_failed_request() {
         let got: Vec<Option<u64>> = pipeline.query(&mut connection).unwrap();
         let wrong = got.iter().zip(0..).filter(|(got, key)| **got != Some(*key));
         assert_eq!(wrong.count(), 0, "missing through node {node}");
+        mortals.check(&mut connection, node);
     }
     // A node that was removed is back, and takes part again.
     cluster.restart(4);
