@@ -54,3 +54,124 @@ pub(super) fn log_changes(before: &View, after: &View) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::NodeId;
+    use crate::ring::{Difference, MemberState, Partitions, RingMember, RingParams, Role};
+
+    const PARTITIONS: u32 = 64;
+
+    fn id(name: &str) -> NodeId {
+        name.parse().unwrap()
+    }
+
+    fn member(name: &str) -> RingMember {
+        RingMember {
+            id: id(name),
+            disk: 1,
+            role: Role::Member,
+            zone: String::new(),
+            weight: 1,
+            state: MemberState::Up,
+            place: None,
+            next: None,
+        }
+    }
+
+    /// Epochs 1 to 7: `d` joins three nodes that hold everything, is a member in epoch 4, and leaves again.
+    fn epochs() -> [RingRecord; 7] {
+        let change = |stable: &RingRecord, difference| {
+            let copying = stable.begin(difference).unwrap();
+            let switching = copying.advance();
+            let stable = switching.advance();
+            [copying, switching, stable]
+        };
+        let join = Difference {
+            joining: vec![member("d")],
+            ..Difference::default()
+        };
+        let leave = Difference {
+            leaving: vec![id("d")],
+            ..Difference::default()
+        };
+        let one = RingRecord::first(7, ["a", "b", "c"].map(member).to_vec());
+        let [two, three, four] = change(&one, join);
+        let [five, six, seven] = change(&four, leave);
+        [one, two, three, four, five, six, seven]
+    }
+
+    fn view(record: &RingRecord) -> View {
+        let params = RingParams {
+            cluster: "blue".to_owned(),
+            partitions: Partitions::new(PARTITIONS).unwrap(),
+            n: 3,
+        };
+        let members = record.members.iter().map(|member| Member {
+            state: member.state,
+            ..Member::new(member.id.clone())
+        });
+        let members: Vec<Member> = members.collect();
+        View::new(params, members.clone()).turn(record.epoch, record.phase, members)
+    }
+
+    /// What a node gains if it knows one epoch and then learns of another one.
+    fn gained_by(name: &str, known: &RingRecord, next: &RingRecord) -> Vec<PartitionId> {
+        gained(&view(known), &view(next), next, id(name).tag()).collect()
+    }
+
+    /// The partitions of which a node is a home, and the others.
+    fn held_and_not(name: &str, record: &RingRecord) -> (Vec<PartitionId>, Vec<PartitionId>) {
+        let (view, tag) = (view(record), id(name).tag());
+        let all = view.params().partitions.all();
+        all.partition(|partition| view.homes(*partition).contains(&tag))
+    }
+
+    #[test]
+    fn a_node_gains_partitions_when_a_change_begins_and_not_again() {
+        let [one, two, three, four, five, six, seven] = epochs();
+        let (of_d, _) = held_and_not("d", &four);
+        let (_, lost_by_a) = held_and_not("a", &four);
+        assert!(!of_d.is_empty() && !lost_by_a.is_empty());
+        assert_eq!(gained_by("d", &one, &two), of_d);
+        assert_eq!(gained_by("a", &one, &two), []);
+        assert_eq!(gained_by("a", &four, &five), lost_by_a);
+        assert_eq!(gained_by("d", &four, &five), []);
+        for (known, next) in [
+            (&two, &three),
+            (&three, &four),
+            (&five, &six),
+            (&six, &seven),
+        ] {
+            assert_eq!(gained_by("a", known, next), []);
+            assert_eq!(gained_by("d", known, next), []);
+        }
+    }
+
+    #[test]
+    fn a_node_gains_what_it_had_lost_in_epochs_that_it_has_missed() {
+        let [one, two, _, four, five, _, seven] = epochs();
+        let (kept, lost) = held_and_not("a", &four);
+        assert!(!kept.is_empty() && !lost.is_empty());
+        // It is a home of everything in both epochs that it sees.
+        assert_eq!(gained_by("a", &one, &seven), lost);
+        assert_eq!(gained_by("a", &two, &five), lost);
+        // In a change that was aborted, it got every write.
+        assert_eq!(gained_by("a", &one, &two.abort()), []);
+    }
+
+    #[test]
+    fn a_node_that_has_missed_more_than_eight_stable_epochs_gains_all_its_partitions() {
+        let [one, _, _, four, _, _, mut last] = epochs();
+        for disk in 2..9 {
+            last = last.with_disk(&id("b"), disk);
+        }
+        assert_eq!(last.past.last().unwrap().0, four.epoch);
+        assert_eq!(gained_by("a", &one, &last), held_and_not("a", &four).1);
+        // Now the epoch in which it had lost partitions is forgotten.
+        last = last.with_disk(&id("b"), 9);
+        assert_eq!(gained_by("a", &one, &last), held_and_not("a", &one).0);
+        assert_eq!(gained_by("d", &one, &last), [], "it is not a member");
+    }
+}
