@@ -20,6 +20,23 @@ fn root(path: &str) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
+/// Drains a node and cancels that, while `clients` use the other nodes. Its own clients are served all the time.
+fn drain_and_undo(cluster: &Cluster, node: usize, clients: &Clients) {
+    let own = Clients::start(&[cluster.nodes[node].resp.clone()], 1);
+    for (args, state) in [(&["drain"][..], "draining"), (&["drain", "--undo"], "up")] {
+        let (text, is_done) = cluster.ask(node, args);
+        assert!(is_done, "{text}");
+        eventually(&format!("all see it as {state}"), PATIENCE, || {
+            let mut all = 0..cluster.nodes.len();
+            all.all(|seen_by| cluster.ring_status(seen_by)["nodes"][node]["state"] == state)
+        });
+        own.go_on(20);
+        clients.go_on(500);
+    }
+    eventually("it is ready again", PATIENCE, || cluster.settled());
+    assert_eq!(own.finish().1, Vec::<String>::new());
+}
+
 #[test]
 fn nodes_are_restarted_in_turn_without_a_failed_request() {
     let mut cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);
@@ -28,6 +45,9 @@ fn nodes_are_restarted_in_turn_without_a_failed_request() {
         let others = (0..3).filter(|other| *other != node);
         let others: Vec<_> = others.map(|n| cluster.nodes[n].resp.clone()).collect();
         let clients = Clients::start(&others, 50);
+        if node == 0 {
+            drain_and_undo(&cluster, node, &clients);
+        }
         // One client of the node itself always has a request in flight while the node stops.
         let own = Clients::start(&[cluster.nodes[node].resp.clone()], 1);
         own.go_on(100);

@@ -228,7 +228,7 @@ fn a_connection_survives_with_what_its_client_has_set() {
 
 #[test]
 fn a_client_waits_at_the_socket_that_systemd_holds() {
-    let mut cluster = Cluster::start(3, &[LOAD_TIMEOUT]);
+    let mut cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
     let addr = cluster.nodes[1].resp.clone();
     let process = format!("/proc/{}", cluster.nodes[1].pid);
@@ -237,15 +237,27 @@ fn a_client_waits_at_the_socket_that_systemd_holds() {
     let held = TcpListener::bind(&addr).unwrap();
     let mut client = Client::new(&addr, None);
     let waiting = std::thread::spawn(move || client.increment("count"));
-    // As systemd does: the socket is number 3, and the variables name the process.
+    activate(&mut cluster, 1, &held);
+    assert_eq!(waiting.join().unwrap(), Ok(1));
+
+    // As `systemctl restart` does.
+    let clients = Counting::start(&addr, 4);
+    clients.go_on(100);
+    cluster.end(1);
+    activate(&mut cluster, 1, &held);
+    clients.go_on(100);
+    assert_eq!(clients.finish(), Vec::<String>::new());
+}
+
+/// Starts a node as systemd does: the socket is number 3, and the variables name the process.
+fn activate(cluster: &mut Cluster, node: usize, held: &TcpListener) {
     let start = "exec 3<&0 </dev/null; LISTEN_FDS=1 LISTEN_PID=$$ exec \"$0\" run --config \"$1\"";
     let child = Command::new("sh")
         .args(["-c", start, QUORATE])
-        .arg(&cluster.nodes[1].config)
-        .stdin(Stdio::from(OwnedFd::from(held)))
+        .arg(&cluster.nodes[node].config)
+        .stdin(Stdio::from(OwnedFd::from(held.try_clone().unwrap())))
         .stderr(Stdio::null())
         .spawn()
         .unwrap();
-    cluster.follow(1, child);
-    assert_eq!(waiting.join().unwrap(), Ok(1));
+    cluster.follow(node, child);
 }
