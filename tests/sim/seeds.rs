@@ -179,8 +179,12 @@ impl Family {
 
     /// The command line that runs a seed again.
     fn replay(self, seed: u64) -> String {
+        let always = match std::env::var_os("QUORATE_SIM_RING_ALWAYS") {
+            Some(_) => "QUORATE_SIM_RING_ALWAYS=1 ",
+            None => "",
+        };
         format!(
-            "replay it with {FAMILY}={self:?} QUORATE_SIM_SEED={seed} cargo test --test sim one_seed \
+            "replay it with {always}{FAMILY}={self:?} QUORATE_SIM_SEED={seed} cargo test --test sim one_seed \
              -- --nocapture"
         )
     }
