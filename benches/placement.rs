@@ -101,10 +101,14 @@ fn measure(
         consistent_hashing(&members, partitions),
     );
     let new = members[count].tag;
+    // Not the one that has joined: that would only undo the join. Each trial takes another one, as far as there are any.
+    let mut rest = members.clone();
+    let gone = rest.remove(usize::try_from(trial)? % count).tag;
+    let after_leave = homes(&Placement::new(&rest, HOMES, partitions), partitions);
     Ok(Row {
         fullest: fullest(&few, &members[..count]),
         join: moved(&few, &more, new),
-        leave: moved(&more, &few, new),
+        leave: moved(&more, &after_leave, gone),
         millis,
         hashing: (
             fullest(&few_hashed, &members[..count]),
