@@ -10,8 +10,7 @@ use quorate::front::doctor::Severity;
 use quorate::node::ring_requests::RingRequest;
 
 use super::{MEMBERS_MIN, Ring, SETTLED_MAX, variable};
-use crate::common::Cluster;
-use crate::common::{connect, eventually};
+use crate::common::{Cluster, LOAD_TIMEOUT, connect, eventually};
 
 /// The part that the killed node has in a change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -331,10 +330,9 @@ fn a_change_ends_whole_or_is_taken_back_whichever_node_is_killed() {
         for member in &run.ring.members {
             run.check_keys(*member, "one");
         }
-        println!(
-            "{} pipelines of writes, {} failed",
-            run.writes, run.failed_writes
-        );
+        println!("{} pipelines of writes", run.writes);
+        // Only one node is down at a time, and never the one that gets the writes.
+        assert_eq!(run.failed_writes, 0, "pipelines of writes have failed");
     };
     std::thread::scope(|scope| {
         for number in 0..variable("CLUSTERS").unwrap_or(1) {
@@ -352,6 +350,7 @@ fn a_change_ends_whole_or_is_taken_back_whichever_node_is_killed() {
 
 /// Without large values, a node that restarts soon begins to copy. The copies of a change take about a second.
 const SETTINGS: &[&str] = &[
+    LOAD_TIMEOUT,
     "partitions=256",
     "max_value_bytes=64KiB",
     "transfer_bytes_per_s=1MiB",

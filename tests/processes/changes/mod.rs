@@ -471,5 +471,6 @@ const MEMBERS_MAX: usize = 7;
 const QUIET: Duration = Duration::from_secs(2);
 const DISTURBED_AFTER: Duration = Duration::from_secs(2);
 const DISTURBED_FOR: Duration = Duration::from_secs(1);
-const SETTLED_MAX: Duration = Duration::from_secs(60);
+/// A change may wait 30 s for a new home that is down, before the usual work.
+const SETTLED_MAX: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(250);
