@@ -488,10 +488,9 @@ fn a_zone_is_lost_and_removed() {
     eventually("they are seen as down", PATIENCE, || {
         cluster.reachable(0) == [true, true, true, false, false]
     });
-    for node in ["node-3", "node-4"] {
-        let (text, is_done) = cluster.ask(0, &["ring", "remove", node]);
-        assert!(is_done, "{text}");
-    }
+    // Both at once: the removal of one alone would wait 30 s for the other one, which gets its partitions.
+    let (text, is_done) = cluster.ask(0, &["ring", "remove", "node-3", "node-4"]);
+    assert!(is_done, "{text}");
     check(&cluster, &[0, 1, 2]);
     assert!(
         partitions(&cluster, 0).values().all(|held| *held == 4_096),
