@@ -45,6 +45,8 @@ mod ring_wait;
 pub mod staleness;
 #[cfg(feature = "server")]
 pub mod status;
+#[cfg(feature = "server")]
+mod status_metrics;
 pub mod sweeper;
 #[cfg(feature = "server")]
 pub mod sync;
