@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use super::{Doctor, Finding, seconds};
-use crate::model::{NodeTag, PartitionId};
+use crate::model::{NodeTag, PartitionId, Quorum};
 use crate::node::ring_keeper::TWO_RINGS_ADVICE;
-use crate::ring::Member;
+use crate::ring::{Member, View};
 
 impl Doctor {
     pub(super) fn members(&self) -> Vec<Finding> {
@@ -88,34 +88,19 @@ impl Doctor {
         findings
     }
 
-    pub(super) fn quorums(&self) -> Vec<Finding> {
-        const CHECK: &str = "quorums";
+    pub(super) fn quorums(&self) -> Option<Finding> {
         let view = self.status.coordinator.view();
-        let quorum = self.status.coordinator.config().quorum;
-        let need = usize::from(quorum.r().max(quorum.w()));
-        let is_up = |tag: &&NodeTag| view.member(**tag).is_some_and(|member| member.reachable);
-        let partitions = view.params().partitions.all();
-        let up = partitions.map(|partition| view.homes(partition).iter().filter(is_up).count());
-        let up: Vec<_> = up.collect();
-        let short = up.iter().filter(|&&up| up < need).count();
-        if short == 0 {
-            let least = up.iter().min().copied().unwrap_or(0);
-            let homes = view.homes(PartitionId(0)).len();
-            let found = format!(
-                "at least {least} of the {homes} home nodes of every key can be reached, {need} are needed"
-            );
-            return vec![Finding::ok(CHECK, found)];
-        }
-        let found = format!(
-            "{short} of {} partitions have fewer than the {need} reachable home nodes that r = {} \
-             and w = {} need",
-            view.params().partitions.count(),
-            quorum.r(),
-            quorum.w()
-        );
-        let advice = "start the nodes that are down, or add nodes; until then, stand-ins take writes \
-                      where there are any, and other requests fail with NOQUORUM";
-        vec![Finding::problem(CHECK, found, advice)]
+        Some(copies(&view, self.status.coordinator.config().quorum))
+    }
+
+    /// The other nodes that are still copying their data after a start.
+    pub(super) fn syncing_peers(&self) -> Option<Finding> {
+        let loads = self.status.membership.loads();
+        let is_syncing = |member: &Member| {
+            member.id != self.status.self_id
+                && loads.get(&member.id).is_some_and(|load| load.is_syncing)
+        };
+        incomplete_copies(&self.status.coordinator.view(), is_syncing)
     }
 
     pub(super) async fn ring(&self) -> Vec<Finding> {
@@ -272,8 +257,140 @@ impl Doctor {
     }
 }
 
+/// Whether every key has enough home nodes that can be reached: for requests, and for all of its copies.
+fn copies(view: &View, quorum: Quorum) -> Finding {
+    const CHECK: &str = "quorums";
+    let need = usize::from(quorum.r().max(quorum.w()));
+    let is_up = |tag: &&NodeTag| view.member(**tag).is_some_and(|member| member.reachable);
+    let partitions = view.params().partitions.all();
+    let up = partitions.map(|partition| view.homes(partition).iter().filter(is_up).count());
+    let up: Vec<_> = up.collect();
+    let below = |count: usize| up.iter().filter(|&&up| up < count).count();
+    if below(need) > 0 {
+        let found = format!(
+            "{} of {} partitions have fewer than the {need} reachable home nodes that r = {} \
+             and w = {} need",
+            below(need),
+            up.len(),
+            quorum.r(),
+            quorum.w()
+        );
+        let advice = "start the nodes that are down, or add nodes; until then, stand-ins take writes \
+                      where there are any, and other requests fail with NOQUORUM";
+        return Finding::problem(CHECK, found, advice);
+    }
+    let (n, homes) = (
+        usize::from(view.params().n),
+        view.homes(PartitionId(0)).len(),
+    );
+    let least = up.iter().min().copied().unwrap_or(0);
+    let reached = format!(
+        "at least {least} of the {homes} home nodes of every key can be reached, {need} are needed"
+    );
+    if below(n) == 0 {
+        return Finding::ok(CHECK, reached);
+    }
+    let found = format!(
+        "{} of {} partitions have fewer than n = {n} copies: {reached}",
+        below(n),
+        up.len()
+    );
+    let advice = match homes < n {
+        true => format!(
+            "add nodes until {n} hold data; until then, the ring survives the failure of fewer nodes"
+        ),
+        false => "bring back the nodes that cannot be reached, or take them out with `quorate ring remove`; \
+                  until then, restart no other node"
+            .to_owned(),
+    };
+    Finding::warning(CHECK, found, advice)
+}
+
+/// Names the reachable members that are syncing. They do not publish which of their partitions are complete already.
+fn incomplete_copies(view: &View, is_syncing: impl Fn(&Member) -> bool) -> Option<Finding> {
+    let members = view.members().iter();
+    let syncing = members.filter(|member| member.reachable && is_syncing(member));
+    let (tags, names): (Vec<_>, Vec<_>) = syncing
+        .map(|member| (member.tag, member.id.as_str()))
+        .unzip();
+    if tags.is_empty() {
+        return None;
+    }
+    let is_hit = |partition: &PartitionId| {
+        view.homes(*partition)
+            .iter()
+            .any(|home| tags.contains(home))
+    };
+    let partitions = view.params().partitions;
+    let found = format!(
+        "up to {} of {} partitions have an incomplete copy: still syncing on {}",
+        partitions.all().filter(is_hit).count(),
+        partitions.count(),
+        names.join(", ")
+    );
+    let advice = "wait, and restart no other node until it is done; if it does not finish, run \
+                  `quorate doctor` there";
+    Some(Finding::warning("replicas", found, advice))
+}
+
 /// Synchronised clocks differ by milliseconds.
 const OFFSET_WARN_MS: i64 = 500;
 /// Enough for some rounds of gossip.
 const NEWS_MAX: Duration = Duration::from_millis(1_500);
 const REFUSED_LATELY_MS: u64 = 60 * 1_000;
+
+#[cfg(test)]
+mod tests {
+    use super::super::Severity;
+    use super::*;
+    use crate::ring::{Partitions, RingParams};
+
+    fn ring(names: &[&str]) -> View {
+        let params = RingParams {
+            cluster: "blue".to_owned(),
+            partitions: Partitions::new(16).unwrap(),
+            n: 3,
+        };
+        let members = names.iter().map(|name| Member::new(name.parse().unwrap()));
+        View::new(params, members.collect())
+    }
+
+    #[test]
+    fn partitions_with_fewer_than_n_copies_are_named() {
+        let of = |view: &View| copies(view, Quorum::majority(3).unwrap());
+        let three = ring(&["a", "b", "c"]);
+        assert_eq!(of(&three).severity, Severity::Ok);
+        for (view, advice) in [
+            (ring(&["a", "b"]), "add nodes until 3 hold data"),
+            (
+                three.with_reachability(|id| id.as_str() != "c"),
+                "bring back",
+            ),
+        ] {
+            let finding = of(&view);
+            assert_eq!(finding.severity, Severity::Warning);
+            let found = "16 of 16 partitions have fewer than n = 3 copies";
+            assert!(finding.found.starts_with(found), "{finding:?}");
+            assert!(finding.advice.unwrap().starts_with(advice));
+        }
+        let alone = three.with_reachability(|id| id.as_str() == "a");
+        assert_eq!(of(&alone).severity, Severity::Problem);
+    }
+
+    #[test]
+    fn other_nodes_that_are_syncing_are_named() {
+        let three = ring(&["a", "b", "c"]);
+        let is_c = |member: &Member| member.id.as_str() == "c";
+        assert_eq!(
+            incomplete_copies(&three, is_c).unwrap().found,
+            "up to 16 of 16 partitions have an incomplete copy: still syncing on c"
+        );
+        assert_eq!(incomplete_copies(&three, |_| false), None);
+        let without_c = three.with_reachability(|id| id.as_str() != "c");
+        assert_eq!(
+            incomplete_copies(&without_c, is_c),
+            None,
+            "it is named as down"
+        );
+    }
+}

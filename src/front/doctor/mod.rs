@@ -232,6 +232,7 @@ impl Doctor {
                           other home nodes are down";
             findings.push(Finding::warning(CHECK, found, advice));
         }
+        findings.extend(self.syncing_peers());
         let differing = self.status.anti_entropy.differing();
         if differing > 0 {
             let found = format!("{differing} partitions differ from those of other home nodes");
