@@ -27,6 +27,10 @@ fn the_status_shows_why_a_node_is_unreachable() {
     assert!(cluster.ask(2, &["drain"]).1);
     await_state(&cluster, "draining");
     assert_eq!(cluster.ring_status(2)["nodes"][2]["state"], "draining");
+    eventually("doctor says that it is drained", PATIENCE, || {
+        let (text, _) = cluster.doctor(0);
+        text.contains("node-2 is drained") && text.contains("quorate drain --undo")
+    });
     let pid = cluster.nodes[2].pid;
     signal(pid, "-TERM");
     await_state(&cluster, "stopped");

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{Doctor, Finding, seconds};
 use crate::model::{NodeTag, PartitionId, Quorum};
+use crate::node::membership::Absence;
 use crate::node::ring_keeper::TWO_RINGS_ADVICE;
 use crate::ring::{Member, View};
 
@@ -15,10 +16,8 @@ impl Doctor {
         let mut findings = Vec::new();
         for member in others.iter().filter(|member| !member.reachable) {
             let absence = absences.get(&member.id);
-            if absence.is_some_and(|absence| absence.is_stopping) {
-                let found = format!("{} was shut down and is not back yet", member.id);
-                let advice = "start it again, or take it out of the ring with `quorate ring remove`; requests continue without it";
-                findings.push(Finding::problem(CHECK, found, advice));
+            if let Some(absence) = absence.filter(|absence| absence.is_stopping) {
+                findings.push(announced_stop(member, absence));
                 continue;
             }
             let found = format!("{} at {} cannot be reached", member.id, member.quic);
@@ -255,6 +254,21 @@ impl Doctor {
         }
         findings
     }
+}
+
+/// A member that has announced its stop. It runs for as long as there is a connection to it.
+fn announced_stop(member: &Member, absence: &Absence) -> Finding {
+    let (found, advice) = match absence.is_connected {
+        true => (
+            "is drained: it runs, but gets no requests from other nodes",
+            "restart it, or run `quorate drain --undo` there; requests continue without it",
+        ),
+        false => (
+            "was shut down and is not back yet",
+            "start it again, or take it out of the ring with `quorate ring remove`; requests continue without it",
+        ),
+    };
+    Finding::problem("nodes", format!("{} {found}", member.id), advice)
 }
 
 /// Whether every key has enough home nodes that can be reached: for requests, and for all of its copies.
