@@ -160,7 +160,9 @@ impl RingChanges {
             && logged.as_ref() != Some(&why)
         {
             match why {
-                BirthWait::OtherList(_) => warn!("{why}"),
+                BirthWait::OtherList(_) | BirthWait::NoSeedReached | BirthWait::OwnSeeds => {
+                    warn!("{why}");
+                }
                 BirthWait::NoMajority { .. } | BirthWait::NoList(_) | BirthWait::RingExists(_) => {
                     info!("{why}");
                 }

@@ -17,7 +17,7 @@ use super::copy_sizes::CopySizes;
 use super::handoff::{Handoff, HintsReport};
 pub use super::key_owners::KeyOwners;
 use super::membership::{
-    Absence, Birth, BirthWait, Directory, HINTS_FOR_MAX, IncompatiblePeer, Load, Shared,
+    Absence, BirthWait, Directory, HINTS_FOR_MAX, IncompatiblePeer, Load, Shared,
 };
 use super::replica::{Replica, Voting};
 use super::ring_error::RingRequestError;
@@ -517,14 +517,12 @@ impl NodeStatus {
         Ok(plan.at_pace(self.transfers.expected_pace()))
     }
 
-    /// What the first epoch of the ring waits for, by the setting `birth`.
+    /// What the first epoch of the ring waits for, by the settings `birth` and `seeds`.
     #[must_use]
     pub fn birth_wait(&self) -> Option<BirthWait> {
-        let is_undecided = self.coordinator.view().epoch().is_none();
-        match is_undecided.then(|| self.membership.birth())? {
-            Birth::Waits(why) => Some(why),
-            Birth::Unlisted(_) | Birth::Listed { .. } => None,
-        }
+        let view = self.coordinator.view();
+        let birth = view.epoch().is_none().then(|| self.membership.birth())?;
+        birth.wait(&view)
     }
 
     /// Why the ring does not change although it should; `None`: nothing holds it up.

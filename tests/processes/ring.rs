@@ -450,6 +450,17 @@ fn serves_no_keys_without_the_ring(n: &str) {
     eventually("it serves", PATIENCE, || run("SET k v").is_ok());
 }
 
+/// Regression test: `doctor` found the ring in order, and advised to start the nodes that are down.
+#[test]
+fn a_node_says_that_it_reaches_none_of_its_seeds() {
+    let mut cluster = Cluster::start(1, &["n=1", "r=1", "w=1"]);
+    cluster.join_with(1, &[("QUORATE_SEEDS", "127.0.0.1:1")]);
+    eventually("doctor names the seeds", PATIENCE, || {
+        let (text, _) = cluster.doctor(1);
+        text.contains("PROBLEM ring: none yet") && text.contains("reached none of its seeds")
+    });
+}
+
 /// Regression test: the change never ended, and `--force` was refused.
 #[test]
 fn two_lost_nodes_of_five_are_removed_by_force() {

@@ -48,7 +48,7 @@ impl Doctor {
         }
         if findings.is_empty() {
             let found = match others.len() {
-                0 => "this node is the only one in its ring".to_owned(),
+                0 => "this node knows no other one".to_owned(),
                 count => format!("all {count} other nodes can be reached"),
             };
             findings.push(Finding::ok(CHECK, found));
@@ -89,7 +89,9 @@ impl Doctor {
 
     pub(super) fn quorums(&self) -> Option<Finding> {
         let view = self.status.coordinator.view();
-        Some(copies(&view, self.status.coordinator.config().quorum))
+        let quorum = self.status.coordinator.config().quorum;
+        // Keys have no homes yet. The check of the ring says why.
+        (!view.waits_for_ring()).then(|| copies(&view, quorum))
     }
 
     /// The other nodes that are still copying their data after a start.
@@ -106,6 +108,11 @@ impl Doctor {
         const CHECK: &str = "ring";
         if let Some(why) = self.status.birth_wait() {
             return vec![Finding::problem(CHECK, "none yet", why.to_string())];
+        }
+        if self.status.coordinator.view().waits_for_ring() {
+            let advice = "it is being formed, which takes some seconds; if it takes longer, start the \
+                          nodes that are down";
+            return vec![Finding::problem(CHECK, "none yet", advice)];
         }
         let mut differing = self.other_rings();
         if !differing.is_empty() {

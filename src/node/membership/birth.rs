@@ -15,6 +15,7 @@ use std::collections::BTreeSet;
 use thiserror::Error;
 
 use crate::model::NodeId;
+use crate::ring::View;
 
 /// Who may decide the first epoch now.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,6 +75,38 @@ pub enum BirthWait {
         "{0} has a ring already, and this node waits to join it. If that ring is gone for good, restart this node"
     )]
     RingExists(NodeId),
+    /// The seeds name other nodes, but this one sees none.
+    #[error(
+        "this node has reached none of its seeds: start them, and check that `seeds` has their `quic_listen` \
+         addresses, that UDP gets through, and that their logs do not say that they refuse this node"
+    )]
+    NoSeedReached,
+    /// This node is its only seed, and sees no other one.
+    #[error(
+        "`seeds` names only this node, and no other node has contacted it: start another one with this node as its \
+         seed, or add a node of the cluster to `seeds` and restart this node"
+    )]
+    OwnSeeds,
+}
+
+impl Birth {
+    /// What a node with this view waits for; `None` if it has a ring, or will have one without help.
+    #[must_use]
+    pub fn wait(self, view: &View) -> Option<BirthWait> {
+        if view.epoch().is_some() {
+            return None;
+        }
+        let is_alone = view.members().iter().filter(|of| of.reachable).count() < 2;
+        match self {
+            Self::Waits(why) => Some(why),
+            Self::Unlisted(Seeds::Others) => is_alone.then_some(BirthWait::NoSeedReached),
+            // With one copy of each key it begins a ring alone.
+            Self::Unlisted(Seeds::Own) => {
+                (is_alone && view.params().n > 1).then_some(BirthWait::OwnSeeds)
+            }
+            Self::Unlisted(Seeds::None) | Self::Listed { .. } => None,
+        }
+    }
 }
 
 /// What this node knows about the beginning of its ring.
@@ -125,4 +158,32 @@ impl Founding {
 
 fn listed(ids: &[NodeId]) -> String {
     Vec::from_iter(ids.iter().map(NodeId::as_str)).join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ring::{Member, Partitions, Phase, RingParams};
+
+    #[test]
+    fn a_node_that_is_alone_waits_for_its_seeds() {
+        let view = |n, names: &[&str]| {
+            let params = RingParams {
+                cluster: "blue".to_owned(),
+                partitions: Partitions::new(16).unwrap(),
+                n,
+            };
+            let members = names.iter().map(|name| Member::new(name.parse().unwrap()));
+            View::new(params, members.collect())
+        };
+        let wait = |seeds, view: &View| Birth::Unlisted(seeds).wait(view);
+        let alone = view(3, &["a"]);
+        assert_eq!(wait(Seeds::Others, &alone), Some(BirthWait::NoSeedReached));
+        assert_eq!(wait(Seeds::Own, &alone), Some(BirthWait::OwnSeeds));
+        assert_eq!(wait(Seeds::None, &alone), None);
+        assert_eq!(wait(Seeds::Own, &view(1, &["a"])), None);
+        assert_eq!(wait(Seeds::Others, &view(3, &["a", "b"])), None);
+        let decided = alone.turn(1, Phase::Stable, alone.members().to_vec());
+        assert_eq!(wait(Seeds::Others, &decided), None);
+    }
 }

@@ -206,6 +206,7 @@ impl Membership {
         env.tasks.spawn(Arc::clone(&inner).run());
         env.tasks.spawn(Arc::clone(&inner).supervise());
         env.tasks.spawn(Arc::clone(&inner).follow_seeds());
+        env.tasks.spawn(Arc::clone(&inner).warn_without_ring());
         Ok(Self(inner))
     }
 

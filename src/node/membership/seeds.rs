@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::net::lookup_host;
 use tokio::time::timeout;
-use tracing::{debug, info};
+use tracing::{debug, info, warn};
 
 use super::{Config, Inner, Seeds};
 
@@ -51,6 +51,17 @@ impl Inner {
             known = found;
             let pause = if is_alone { ALONE_PAUSE } else { PAUSE };
             tokio::time::sleep(pause).await;
+        }
+    }
+
+    /// Warns once if this node still waits for its first ring after a while. Failed dials are not logged as warnings,
+    /// because they are normal while a cluster starts.
+    pub(super) async fn warn_without_ring(self: Arc<Self>) {
+        tokio::time::sleep(WARN_AFTER).await;
+        let view = Arc::clone(&self.view.borrow());
+        let birth = self.roster().birth();
+        if let Some(why) = birth.wait(&view) {
+            warn!("no ring yet: {why}");
         }
     }
 }
@@ -99,6 +110,8 @@ async fn resolve(names: &[String]) -> BTreeSet<SocketAddr> {
 
 const ALONE_PAUSE: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_secs(30);
+/// Nodes that are started together have their ring long before.
+const WARN_AFTER: Duration = Duration::from_secs(30);
 const LOOKUP_MAX: Duration = Duration::from_secs(5);
 /// In a large cluster a few seeds are enough: they know the other nodes.
 const ADDRESSES_MAX: usize = 16;
