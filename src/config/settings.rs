@@ -150,7 +150,9 @@ settings! {
         pub leave_timeout: Duration = "30s", like "10m", within "0s" to "1d";
 
         /// A node that cannot be reached for this long is removed from the ring. "0s": never. Only for
-        /// clusters whose nodes vanish for good: a removed node that is back copies all its data again.
+        /// clusters whose nodes vanish for good: a removed node stays outside the ring until it is restarted
+        /// or gets `quorate ring join`, and then copies all its data again. Set it on all nodes: only the
+        /// setting of the first reachable member by name counts.
         auto_remove_after: Duration = "0s", like "1h", within "0s" to "365d";
 
         /// How fast a node copies the data of partitions that it gets, in bytes per second.

@@ -316,6 +316,10 @@ fn impossible_changes_are_refused_with_the_reason() {
     eventually("it sees the ring without itself", PATIENCE, || {
         members(&cluster, 2).is_some_and(|names| names == ["node-0", "node-1"])
     });
+    eventually("doctor names what is missing", PATIENCE, || {
+        let (text, _) = cluster.doctor(2);
+        text.contains("run `quorate ring join` here") && text.contains("fewer than n = 3 copies")
+    });
     let (text, is_done) = cluster.ask(2, &["ring", "join"]);
     assert!(is_done && text.contains("the ring has 3 nodes"), "{text}");
 }

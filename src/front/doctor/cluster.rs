@@ -6,7 +6,7 @@ use super::{Doctor, Finding, seconds};
 use crate::model::{NodeTag, PartitionId, Quorum};
 use crate::node::membership::Absence;
 use crate::node::ring_keeper::TWO_RINGS_ADVICE;
-use crate::ring::{Member, View};
+use crate::ring::{Member, MemberState, View};
 
 impl Doctor {
     pub(super) fn members(&self) -> Vec<Finding> {
@@ -54,6 +54,31 @@ impl Doctor {
             findings.push(Finding::ok(CHECK, found));
         }
         findings
+    }
+
+    /// Whether this node is in the ring, once there is one.
+    pub(super) fn membership(&self) -> Option<Finding> {
+        const CHECK: &str = "membership";
+        let (view, own) = (self.status.coordinator.view(), &self.status.self_id);
+        view.epoch()?;
+        if view.member(own.tag()).is_some() {
+            return Some(Finding::ok(CHECK, "this node is a member of the ring"));
+        }
+        let mut nodes = self.status.membership.candidates().into_iter();
+        if nodes.any(|node| node.entry.id == *own && node.entry.state == MemberState::Left) {
+            let found = "this node is not a member of the ring: it has left, it was removed, or its \
+                         join was aborted";
+            let advice = "run `quorate ring join` here, or stop it; until then it serves its clients, \
+                          but holds no data";
+            return Some(Finding::problem(CHECK, found, advice));
+        }
+        let advice = "it joins by itself when no other change is in progress: `quorate ring status`; if it \
+                      does not, run `quorate doctor` on a member";
+        Some(Finding::warning(
+            CHECK,
+            "this node has not joined the ring yet",
+            advice,
+        ))
     }
 
     /// Connections that this node or its peers have refused lately.

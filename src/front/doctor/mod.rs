@@ -118,6 +118,7 @@ impl Doctor {
     pub async fn examine(&self) -> DoctorReport {
         self.status.clocks.probe_all().await;
         let mut findings = self.members();
+        findings.extend(self.membership());
         findings.extend(self.refusals());
         findings.extend(self.quorums());
         findings.extend(self.ring().await);
