@@ -7,11 +7,12 @@ use anyhow::bail;
 use clap::{Args, Subcommand};
 
 use super::admin::AdminArgs;
+use super::ring_text::change_text;
 use super::table::{Table, TableStyle, WideArgs, bytes, duration};
 use crate::env::{Clock, SystemClock};
 use crate::front::admin::{AdminReply, AdminRequest};
 use crate::front::certificates::WARN_DAYS;
-use crate::node::ring_progress::{PLANNED_MAX, RingChange};
+use crate::node::ring_progress::PLANNED_MAX;
 use crate::node::ring_requests::RingRequest;
 use crate::node::staleness::StalenessReport;
 use crate::node::status::{NodeRow, NodeState, RingStatus};
@@ -340,34 +341,6 @@ fn write_done(count: usize, is_json: bool, out: &mut dyn Write) -> anyhow::Resul
         false => writeln!(out, "done: the ring has {count} node{end}")?,
     }
     Ok(())
-}
-
-/// How far a change is, in one line.
-fn change_text(change: &RingChange) -> String {
-    let RingChange {
-        kind,
-        nodes,
-        phase,
-        moved_bytes: moved,
-        total_bytes: total,
-        eta_s,
-    } = change;
-    let percent = (moved * 100).checked_div(*total).unwrap_or(100).min(100);
-    let done = usize::try_from(percent / 5).unwrap_or(0);
-    let left = match eta_s {
-        Some(seconds) if phase == "copying" => {
-            let rate = bytes(total.saturating_sub(*moved) / seconds.max(&1));
-            format!(", {rate}/s, about {} left", duration(*seconds))
-        }
-        _ => String::new(),
-    };
-    format!(
-        "{kind} of {}: {phase} [{:-<20}] {} of {}{left}",
-        nodes.join(", "),
-        "#".repeat(done),
-        bytes(*moved),
-        bytes(*total),
-    )
 }
 
 /// Shows what a change of the ring would move.

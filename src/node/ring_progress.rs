@@ -28,6 +28,9 @@ pub struct RingChange {
     pub total_bytes: u64,
     /// The time until all are copied, in seconds; `null` if it is not known yet.
     pub eta_s: Option<u64>,
+    /// The bytes copied in a second, on average; `null` if it is not known yet, or all are copied.
+    #[serde(default)]
+    pub bytes_per_s: Option<u64>,
 }
 
 /// The data of the ring, as its nodes have published it.
@@ -88,8 +91,8 @@ struct Begun {
 }
 
 impl ChangeTimer {
-    /// Notes how many copies are missing in this version of the ring. Returns the seconds until there are none.
-    pub fn note(&self, version: u64, missing: u64, now: Instant) -> Option<u64> {
+    /// Notes how many copies are missing in this version of the ring. Returns the time until there are none.
+    pub fn note(&self, version: u64, missing: u64, now: Instant) -> Option<Duration> {
         let mut begun = lock(&self.0);
         let same = begun.filter(|begun| begun.version == version && begun.missing >= missing);
         let begun = begun.insert(same.unwrap_or(Begun {
@@ -102,9 +105,10 @@ impl ChangeTimer {
             begun.last = (missing, now);
         }
         let done = begun.missing - missing;
-        let took = now.saturating_duration_since(begun.at).as_millis();
-        let left = took * u128::from(missing) / u128::from(done).max(1) / 1_000;
-        (done > 0 || missing == 0).then(|| u64::try_from(left).unwrap_or(u64::MAX))
+        let took = now.saturating_duration_since(begun.at).as_micros();
+        let left = took * u128::from(missing) / u128::from(done).max(1);
+        let left = Duration::from_micros(u64::try_from(left).unwrap_or(u64::MAX));
+        (done > 0 || missing == 0).then_some(left)
     }
 
     /// Whether this version of the ring has lasted for a minute in which no partition was copied.
@@ -133,9 +137,9 @@ impl SyncProgress {
 }
 
 impl RingChange {
-    /// The change in a ring; `None` if it does not change.
+    /// The change in a ring; `None` if it does not change. `left`: the time until all copies are made.
     #[must_use]
-    pub fn of(view: &View, stored: Stored, eta_s: Option<u64>) -> Option<Self> {
+    pub fn of(view: &View, stored: Stored, left: Option<Duration>) -> Option<Self> {
         let in_state = |state| {
             let members = view.members().iter();
             let members = members.filter(move |member| member.state == state);
@@ -167,7 +171,10 @@ impl RingChange {
             phase: phase.to_owned(),
             moved_bytes: scaled(copies.saturating_sub(stored.missing), each),
             total_bytes: scaled(copies, each),
-            eta_s,
+            eta_s: left.map(|left| left.as_secs()),
+            bytes_per_s: left
+                .filter(|left| !left.is_zero())
+                .map(|left| scaled(stored.missing, each / left.as_secs_f64())),
         })
     }
 }
@@ -448,9 +455,28 @@ mod tests {
         let (timer, at) = (ChangeTimer::default(), SystemClock.monotonic());
         let after = |seconds| at + Duration::from_secs(seconds);
         assert_eq!(timer.note(2, 100, at), None);
-        assert_eq!(timer.note(2, 75, after(10)), Some(30));
-        assert_eq!(timer.note(2, 0, after(30)), Some(0));
+        assert_eq!(timer.note(2, 75, after(10)), Some(Duration::from_secs(30)));
+        assert_eq!(timer.note(2, 0, after(30)), Some(Duration::ZERO));
         assert_eq!(timer.note(3, 50, after(40)), None, "another change");
+    }
+
+    #[test]
+    fn the_rate_is_right_in_the_last_second() {
+        let three = ring(&["a", "b", "c"]);
+        let mut members = three.members().to_vec();
+        members.push(newcomer("d".parse().unwrap()));
+        let stored = Stored {
+            bytes: 1_000,
+            copies: 1,
+            missing: 10,
+        };
+        let view = three.turn(2, Phase::Copying, members);
+        let of = |left| RingChange::of(&view, stored, left).unwrap();
+        let change = of(Some(Duration::from_millis(250)));
+        assert_eq!(change.total_bytes - change.moved_bytes, 10_000);
+        assert_eq!((change.eta_s, change.bytes_per_s), (Some(0), Some(40_000)));
+        assert_eq!(of(None).bytes_per_s, None);
+        assert_eq!(of(Some(Duration::ZERO)).bytes_per_s, None);
     }
 
     #[test]

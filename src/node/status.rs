@@ -403,7 +403,7 @@ impl NodeStatus {
             }
         });
         let stored = self.stored(&view, &loads);
-        let eta_s = self
+        let left = self
             .change_timer
             .note(view.version(), stored.missing, monotonic);
         RingStatus {
@@ -415,7 +415,7 @@ impl NodeStatus {
             w: config.quorum.w(),
             ring_version: format!("{:016x}", view.version()),
             ring_epoch: view.epoch().unwrap_or(0),
-            change: RingChange::of(&view, stored, eta_s),
+            change: RingChange::of(&view, stored, left),
             balance: view.balance(),
             nodes: nodes.collect(),
             ready: self.readiness().is_ok(),

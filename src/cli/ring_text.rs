@@ -1,0 +1,65 @@
+//! Changes of the ring in words.
+
+use super::table::{bytes, duration};
+use crate::node::ring_progress::RingChange;
+
+/// How far a change is, in one line.
+pub(super) fn change_text(change: &RingChange) -> String {
+    let RingChange {
+        kind,
+        nodes,
+        phase,
+        moved_bytes: moved,
+        total_bytes: total,
+        eta_s,
+        bytes_per_s,
+    } = change;
+    let percent = (moved * 100).checked_div(*total).unwrap_or(100).min(100);
+    let done = usize::try_from(percent / 5).unwrap_or(0);
+    let rate = bytes_per_s.map_or_else(String::new, |rate| format!(", {}/s", bytes(rate)));
+    let left = match eta_s {
+        Some(seconds) if phase == "copying" => format!("{rate}, about {} left", duration(*seconds)),
+        _ => String::new(),
+    };
+    format!(
+        "{kind} of {}: {phase} [{:-<20}] {} of {}{left}",
+        nodes.join(", "),
+        "#".repeat(done),
+        bytes(*moved),
+        bytes(*total),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_change_is_shown_with_a_bar_its_rate_and_the_time_left() {
+        let mut change = RingChange {
+            kind: "join".to_owned(),
+            nodes: vec!["d".to_owned(), "e".to_owned()],
+            phase: "copying".to_owned(),
+            moved_bytes: 0,
+            total_bytes: 200 << 20,
+            eta_s: None,
+            bytes_per_s: None,
+        };
+        assert_eq!(
+            change_text(&change),
+            "join of d, e: copying [--------------------] 0 B of 200.0 MiB"
+        );
+        (change.moved_bytes, change.eta_s, change.bytes_per_s) =
+            (50 << 20, Some(75), Some(2 << 20));
+        assert_eq!(
+            change_text(&change),
+            "join of d, e: copying [#####---------------] 50.0 MiB of 200.0 MiB, 2.0 MiB/s, about 1m 15s left"
+        );
+        (change.moved_bytes, change.total_bytes) = (0, 0);
+        change.phase = "switching".to_owned();
+        assert_eq!(
+            change_text(&change),
+            "join of d, e: switching [####################] 0 B of 0 B"
+        );
+    }
+}
