@@ -393,6 +393,39 @@ mod tests {
     }
 
     #[test]
+    fn a_stuck_change_says_what_it_waits_for() {
+        use MemberState::{Joining, Up};
+        let own: NodeId = "n0".parse().unwrap();
+        let why = |down: &[&str], has_stalled| {
+            let view = view(Phase::Copying, &[Up, Up, Up, Joining]);
+            let view = view.with_reachability(|id| !down.contains(&id.as_str()));
+            let sender = watch::Sender::new(Arc::new(view.clone()));
+            let directory = MemoryDirectory::new(own.clone(), 1, sender, MemoryBoard::default());
+            let desk = RingDesk {
+                own: &own,
+                quorum: Quorum::majority(3).unwrap(),
+                view: &view,
+                directory: &directory,
+            };
+            desk.why_stuck(has_stalled)
+        };
+        assert_eq!(why(&[], false), None);
+        assert_eq!(
+            why(&[], true).unwrap(),
+            "the join of n3 has made no progress for a minute"
+        );
+        assert_eq!(
+            why(&["n1"], false).unwrap(),
+            "the join of n3 may wait for n1, which cannot be reached"
+        );
+        let split = why(&["n1", "n2"], false).unwrap();
+        assert!(
+            split.starts_with("the join of n3 cannot go on: only 1 of the 3"),
+            "{split}"
+        );
+    }
+
+    #[test]
     fn a_loss_names_the_partitions_whose_writes_may_be_gone() {
         let loss = |nodes: usize, w, names: &[&str]| {
             let view = view(Phase::Stable, &vec![MemberState::Up; nodes]);
