@@ -198,6 +198,7 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
         certificate_until: doors.certificate_until,
         is_stopping: Arc::default(),
         change_timer: Arc::default(),
+        change_watch: Arc::default(),
         sync_progress: Arc::default(),
         transfers: Arc::clone(&plan.transfers),
     };

@@ -582,6 +582,9 @@ fn write_head(ring: &RingStatus, out: &mut dyn Write) -> anyhow::Result<()> {
             epoch => format!("epoch {epoch}"),
         }
     )?;
+    if let Some(last) = &ring.last_change {
+        writeln!(out, "last change: {last}")?;
+    }
     if let Some(change) = change {
         writeln!(out, "the ring is changing: {}", change_text(change))?;
     }

@@ -149,12 +149,6 @@ impl RingChange {
         let leaving = in_state(MemberState::Leaving).count();
         let changed = view.members().iter().filter(|member| member.next.is_some());
         let changed = changed.map(|member| member.id.to_string());
-        let kind = match (joining, leaving) {
-            (0, 0) => "share",
-            (_, 0) => "join",
-            (0, _) => "leave",
-            _ => "replace",
-        };
         let phase = match view.phase() {
             Phase::Stable => return None,
             Phase::Copying => "copying",
@@ -163,7 +157,7 @@ impl RingChange {
         let each = stored.bytes_per_copy() * copied_from(view);
         let copies = view.new_copies();
         Some(Self {
-            kind: kind.to_owned(),
+            kind: change_kind(joining, leaving).to_owned(),
             nodes: in_state(MemberState::Joining)
                 .chain(in_state(MemberState::Leaving))
                 .chain(changed)
@@ -176,6 +170,16 @@ impl RingChange {
                 .filter(|left| !left.is_zero())
                 .map(|left| scaled(stored.missing, each / left.as_secs_f64())),
         })
+    }
+}
+
+/// The name of a change in which so many nodes join and leave.
+pub(super) const fn change_kind(joining: usize, leaving: usize) -> &'static str {
+    match (joining, leaving) {
+        (0, 0) => "share",
+        (_, 0) => "join",
+        (0, _) => "leave",
+        _ => "replace",
     }
 }
 

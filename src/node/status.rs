@@ -21,6 +21,7 @@ use super::membership::{
 };
 use super::replica::{Replica, Voting};
 use super::ring_error::RingRequestError;
+use super::ring_outcome::{ChangeWatch, EndedChange};
 use super::ring_progress::{ChangeTimer, RingChange, RingPlan, Stored, SyncProgress};
 use super::ring_requests::{RingDesk, RingLoss, RingRequest};
 use super::transfers::Transfers;
@@ -66,6 +67,8 @@ pub struct NodeStatus {
     pub is_stopping: Arc<AtomicBool>,
     /// How long the present change of the ring takes.
     pub change_timer: Arc<ChangeTimer>,
+    /// How the last change of the ring has ended.
+    pub change_watch: Arc<ChangeWatch>,
     /// When it has last copied a partition that it lacked.
     pub sync_progress: Arc<SyncProgress>,
     /// What it copies when it becomes a home of partitions.
@@ -96,6 +99,9 @@ pub struct RingStatus {
     /// The change of the ring in progress; `null` if there is none.
     #[serde(default)]
     pub change: Option<RingChange>,
+    /// The last change that has ended; `null` if this node has seen none end since its start.
+    #[serde(default)]
+    pub last_change: Option<EndedChange>,
     /// How much more than its share the fullest member holds.
     pub balance: f64,
     /// All nodes, by name.
@@ -416,11 +422,18 @@ impl NodeStatus {
             ring_version: format!("{:016x}", view.version()),
             ring_epoch: view.epoch().unwrap_or(0),
             change: RingChange::of(&view, stored, left),
+            last_change: self.last_change(),
             balance: view.balance(),
             nodes: nodes.collect(),
             ready: self.readiness().is_ok(),
             refused: self.refused(),
         }
+    }
+
+    /// Notes the newest epoch, and returns the last change that has ended.
+    fn last_change(&self) -> Option<EndedChange> {
+        let record = self.membership.keeper()?.record()?;
+        self.change_watch.note(&record)
     }
 
     /// The nodes that shall leave, and the names of those that take their places.
@@ -541,9 +554,10 @@ impl NodeStatus {
         )
     }
 
-    /// Notes how far the present change of the ring is, for the estimate of its end.
+    /// Notes how far the present change of the ring is, for the estimate of its end and for its outcome.
     pub fn note_change(&self) {
         self.stuck_for();
+        self.last_change();
         let view = self.coordinator.view();
         if view.phase() != Phase::Stable {
             let missing = self.stored(&view, &self.membership.loads()).missing;

@@ -310,6 +310,11 @@ fn impossible_changes_are_refused_with_the_reason() {
         is_done && text.contains("done: the ring has 2 nodes"),
         "{text}"
     );
+    let (text, _) = cluster.ask(2, &["ring", "status"]);
+    assert!(
+        text.contains("last change: leave of node-2: done"),
+        "{text}"
+    );
     refused(&["ring", "leave", "node-1"], "requests need 2");
     // It still serves its clients, without holding data.
     let () = cluster.connect(2).set("key", "value").unwrap();
@@ -342,6 +347,10 @@ fn a_slow_join_is_aborted() {
     });
     let (text, is_done) = cluster.ask(0, &["ring", "abort"]);
     assert!(is_done && text.contains("the ring has 3 nodes"), "{text}");
+    assert_eq!(
+        cluster.ring_status(0)["last_change"],
+        serde_json::json!({ "kind": "join", "nodes": ["node-3"], "outcome": "aborted" })
+    );
     assert!((0..1_000).all(|key| connection.get::<_, Vec<u8>>(key).unwrap() == value));
 }
 
