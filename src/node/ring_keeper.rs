@@ -59,8 +59,8 @@ pub enum RingKeeperError {
     Disk(#[from] DiskError),
     /// The file is damaged, or from a later version.
     #[error(
-        "file `ring` in the data directory is damaged or of a later version: restore it, or start with an empty data \
-         directory"
+        "file `ring` in the data directory is damaged or of a later version: start that version, or empty the data \
+         directory; never restore it from a backup"
     )]
     Damaged,
 }

@@ -58,7 +58,7 @@ pub struct MemberTable {
 #[derive(Debug, Error)]
 pub enum TableError {
     /// It is damaged or truncated.
-    #[error("the member table is damaged ({0}); restore the file, or delete it to join again")]
+    #[error("the member table is damaged ({0}); delete the file to join again")]
     Damaged(&'static str),
     /// It was written by a later version of this program.
     #[error("the member table has format {found}, this version knows {FORMAT}; do not downgrade")]
