@@ -16,6 +16,7 @@ pub mod memory;
 pub mod passwd;
 pub mod repair;
 pub mod ring;
+pub mod ring_plan;
 mod ring_text;
 pub mod run;
 pub mod slowlog;

@@ -7,12 +7,12 @@ use anyhow::bail;
 use clap::{Args, Subcommand};
 
 use super::admin::AdminArgs;
+use super::ring_plan::{PlanArgs, plan};
 use super::ring_text::change_text;
 use super::table::{Table, TableStyle, WideArgs, bytes, duration};
 use crate::env::{Clock, SystemClock};
 use crate::front::admin::{AdminReply, AdminRequest};
 use crate::front::certificates::WARN_DAYS;
-use crate::node::ring_progress::PLANNED_MAX;
 use crate::node::ring_requests::RingRequest;
 use crate::node::staleness::StalenessReport;
 use crate::node::status::{NodeRow, NodeState, RingStatus};
@@ -95,21 +95,6 @@ pub struct ReplaceArgs {
     new: String,
     #[command(flatten)]
     change: ChangeArgs,
-}
-
-/// Arguments of `ring plan`.
-#[derive(Debug, Args)]
-pub struct PlanArgs {
-    /// A node that joins; can be repeated. A number stands for that many new nodes.
-    #[arg(long, value_name = "NODE|NUMBER")]
-    join: Vec<String>,
-    /// A node that leaves; can be repeated.
-    #[arg(long, value_name = "NODE")]
-    leave: Vec<String>,
-    #[command(flatten)]
-    admin: AdminArgs,
-    #[command(flatten)]
-    wide: WideArgs,
 }
 
 /// Arguments of commands that change the ring.
@@ -339,59 +324,6 @@ fn write_done(count: usize, is_json: bool, out: &mut dyn Write) -> anyhow::Resul
             serde_json::json!({ "done": true, "nodes": count })
         )?,
         false => writeln!(out, "done: the ring has {count} node{end}")?,
-    }
-    Ok(())
-}
-
-/// Shows what a change of the ring would move.
-fn plan(args: &PlanArgs, out: &mut dyn Write) -> anyhow::Result<()> {
-    if args.join.is_empty() && args.leave.is_empty() {
-        bail!("name at least one node: --join NODE or --leave NODE");
-    }
-    let mut joining = Vec::new();
-    for node in &args.join {
-        match node.parse::<usize>() {
-            Ok(count) if count <= PLANNED_MAX => {
-                let first = joining.len();
-                joining.extend((first..first + count).map(|number| format!("new-{number}")));
-            }
-            Ok(_) => bail!("--join {node}: at most {PLANNED_MAX}"),
-            Err(_) => joining.push(node.clone()),
-        }
-    }
-    let request = AdminRequest::RingPlan {
-        joining,
-        leaving: args.leave.clone(),
-    };
-    let AdminReply::RingPlan(plan) = args.admin.request(&request)? else {
-        bail!("unexpected reply: the node runs another version of quorate");
-    };
-    if args.admin.json {
-        writeln!(out, "{}", serde_json::to_string(&plan)?)?;
-        return Ok(());
-    }
-    let mut table = Table::new(&["FROM", "TO", "PARTITIONS", "SIZE"]);
-    for moved in &plan.moves {
-        let cells = vec![
-            moved.from.clone(),
-            moved.to.clone(),
-            moved.partitions.to_string(),
-            bytes(moved.bytes),
-        ];
-        table.push(cells, false);
-    }
-    table.print(args.wide.style(), out)?;
-    writeln!(
-        out,
-        "{} copies of partitions, {} in total; then {} nodes with balance {:.2} (now {:.2})",
-        plan.partitions,
-        bytes(plan.bytes),
-        plan.members,
-        plan.balance_after,
-        plan.balance_before
-    )?;
-    if let Some(seconds @ 1..) = plan.eta_s {
-        writeln!(out, "copying takes about {}", duration(seconds))?;
     }
     Ok(())
 }

@@ -28,7 +28,7 @@ use crate::net::{AdminAnswer, AdminService};
 use crate::node::anti_entropy::RepairReport;
 use crate::node::coordinator::{Action, Outcome, Request};
 use crate::node::handoff::{Handoff, HintsReport};
-use crate::node::ring_progress::RingPlan;
+use crate::node::ring_plan::RingPlan;
 use crate::node::ring_requests::{RingLoss, RingRequest};
 use crate::node::staleness::StalenessReport;
 use crate::node::status::{KeyOwners, NodeStatus, RingStatus};

@@ -40,6 +40,8 @@ pub mod ring_keeper;
 #[cfg(feature = "server")]
 pub mod ring_outcome;
 #[cfg(feature = "server")]
+pub mod ring_plan;
+#[cfg(feature = "server")]
 pub mod ring_progress;
 #[cfg(feature = "server")]
 pub mod ring_requests;

@@ -22,7 +22,8 @@ use super::membership::{
 use super::replica::{Replica, Voting};
 use super::ring_error::RingRequestError;
 use super::ring_outcome::{ChangeWatch, EndedChange};
-use super::ring_progress::{ChangeTimer, RingChange, RingPlan, Stored, SyncProgress};
+use super::ring_plan::RingPlan;
+use super::ring_progress::{ChangeTimer, RingChange, Stored, SyncProgress};
 use super::ring_requests::{RingDesk, RingLoss, RingRequest};
 use super::transfers::Transfers;
 use crate::env::Env;
