@@ -56,6 +56,7 @@ pub enum RingCommand {
     Replace(ReplaceArgs),
     /// Show what would be copied if nodes joined or left, without doing it.
     #[command(after_help = "Examples:\n  quorate ring plan --join 2\n  \
+        quorate ring plan --join cache-4 --zone zone-a --weight 2\n  quorate ring plan --replace cache-1=cache-4\n  \
         quorate ring plan --join cache-4 --leave cache-1\n  quorate ring plan --leave cache-1 --json")]
     Plan(PlanArgs),
     /// Abort the change of the ring that is in progress.

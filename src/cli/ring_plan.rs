@@ -6,19 +6,31 @@ use anyhow::bail;
 use clap::Args;
 
 use super::admin::AdminArgs;
-use super::table::{Table, WideArgs, bytes, duration};
+use super::table::{Table, TableStyle, WideArgs, bytes, duration};
 use crate::front::admin::{AdminReply, AdminRequest};
-use crate::node::ring_plan::PLANNED_MAX;
+use crate::node::ring_plan::{PLANNED_MAX, PlanRequest, PlannedNode, Replacement, RingPlan};
 
 /// Arguments of `ring plan`.
 #[derive(Debug, Args)]
 pub struct PlanArgs {
-    /// A node that joins; can be repeated. A number stands for that many new nodes.
+    /// A node that joins; can be repeated. A number stands for that many new nodes with invented
+    /// names. Only the real names give exact rows, because placement depends on them.
     #[arg(long, value_name = "NODE|NUMBER")]
     join: Vec<String>,
     /// A node that leaves; can be repeated.
     #[arg(long, value_name = "NODE")]
     leave: Vec<String>,
+    /// A new node that takes the place of a member; can be repeated.
+    #[arg(long, value_name = "OLD=NEW", value_parser = parse_replacement)]
+    replace: Vec<Replacement>,
+    /// The zone of the new nodes. If it is repeated, they get these zones in turn, those of --join first
+    /// [default: that of the node if it is known, else that of the one it replaces]
+    #[arg(long, value_name = "ZONE")]
+    zone: Vec<String>,
+    /// The weight of each new node [default: that of the node if it is known, else that of the one it
+    /// replaces, else 1]
+    #[arg(long)]
+    weight: Option<u32>,
     #[command(flatten)]
     admin: AdminArgs,
     #[command(flatten)]
@@ -27,8 +39,8 @@ pub struct PlanArgs {
 
 /// Shows what a change of the ring would move.
 pub(super) fn plan(args: &PlanArgs, out: &mut dyn Write) -> anyhow::Result<()> {
-    if args.join.is_empty() && args.leave.is_empty() {
-        bail!("name at least one node: --join NODE or --leave NODE");
+    if args.join.is_empty() && args.leave.is_empty() && args.replace.is_empty() {
+        bail!("name at least one node: --join NODE, --leave NODE or --replace OLD=NEW");
     }
     let mut joining = Vec::new();
     for node in &args.join {
@@ -41,17 +53,40 @@ pub(super) fn plan(args: &PlanArgs, out: &mut dyn Write) -> anyhow::Result<()> {
             Err(_) => joining.push(node.clone()),
         }
     }
-    let request = AdminRequest::RingPlan {
+    let has_invented_names = joining.iter().any(|name| !args.join.contains(name));
+    let has_options = !args.zone.is_empty() || args.weight.is_some();
+    let needs_options = !args.replace.is_empty() || (has_options && !joining.is_empty());
+    let request = AdminRequest::RingPlan(PlanRequest {
         joining,
         leaving: args.leave.clone(),
-    };
+        replacing: args.replace.clone(),
+        zones: args.zone.clone(),
+        weight: args.weight,
+    });
     let AdminReply::RingPlan(plan) = args.admin.request(&request)? else {
         bail!("unexpected reply: the node runs another version of quorate");
     };
+    // An earlier version ignores the options, and plans another change.
+    if needs_options && plan.joining.is_empty() {
+        bail!(
+            "this node runs an earlier version of quorate, without --zone, --weight and --replace"
+        );
+    }
     if args.admin.json {
         writeln!(out, "{}", serde_json::to_string(&plan)?)?;
         return Ok(());
     }
+    write_plan(&plan, args.wide.style(), out)?;
+    if has_invented_names {
+        writeln!(
+            out,
+            "the new names are invented: for exact rows, use --join NAME"
+        )?;
+    }
+    Ok(())
+}
+
+fn write_plan(plan: &RingPlan, style: TableStyle, out: &mut dyn Write) -> anyhow::Result<()> {
     let mut table = Table::new(&["FROM", "TO", "PARTITIONS", "SIZE"]);
     for moved in &plan.moves {
         let cells = vec![
@@ -62,7 +97,13 @@ pub(super) fn plan(args: &PlanArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         ];
         table.push(cells, false);
     }
-    table.print(args.wide.style(), out)?;
+    table.print(style, out)?;
+    for PlannedNode { id, zone, weight } in &plan.joining {
+        match zone.as_str() {
+            "" => writeln!(out, "{id} joins with weight {weight}")?,
+            zone => writeln!(out, "{id} joins with weight {weight} in zone {zone}")?,
+        }
+    }
     writeln!(
         out,
         "{} copies of partitions, {} in total; then {} nodes with balance {:.2} (now {:.2})",
@@ -76,4 +117,12 @@ pub(super) fn plan(args: &PlanArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         writeln!(out, "copying takes about {}", duration(seconds))?;
     }
     Ok(())
+}
+
+fn parse_replacement(text: &str) -> Result<Replacement, &'static str> {
+    let (old, new) = text.split_once('=').ok_or("expected OLD=NEW")?;
+    Ok(Replacement {
+        old: old.to_owned(),
+        new: new.to_owned(),
+    })
 }

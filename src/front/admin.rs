@@ -28,7 +28,7 @@ use crate::net::{AdminAnswer, AdminService};
 use crate::node::anti_entropy::RepairReport;
 use crate::node::coordinator::{Action, Outcome, Request};
 use crate::node::handoff::{Handoff, HintsReport};
-use crate::node::ring_plan::RingPlan;
+use crate::node::ring_plan::{PlanRequest, RingPlan};
 use crate::node::ring_requests::{RingLoss, RingRequest};
 use crate::node::staleness::StalenessReport;
 use crate::node::status::{KeyOwners, NodeStatus, RingStatus};
@@ -104,12 +104,7 @@ pub enum AdminRequest {
     /// Another process of this node takes over. Only on the admin socket.
     TakeOver,
     /// What a change of the ring would move.
-    RingPlan {
-        /// The nodes that join.
-        joining: Vec<String>,
-        /// The nodes that leave.
-        leaving: Vec<String>,
-    },
+    RingPlan(PlanRequest),
     /// The home nodes of a key.
     RingOwners {
         /// The key.
@@ -365,8 +360,8 @@ async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
         }
         AdminRequest::RingLoss(names) => return AdminReply::RingLoss(status.ring_loss(&names)),
         AdminRequest::TakeOver => return AdminReply::Error(TAKE_OVER_HERE.to_owned()),
-        AdminRequest::RingPlan { joining, leaving } => {
-            let planned = status.plan_ring(joining, leaving).await;
+        AdminRequest::RingPlan(request) => {
+            let planned = status.plan_ring(request).await;
             return or_error(planned, AdminReply::RingPlan);
         }
         AdminRequest::RingOwners { key } => {
@@ -559,3 +554,31 @@ pub const fn messages_bytes_max(value_bytes_max: usize) -> usize {
 }
 
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_previous_version_and_this_one_read_each_others_plan_requests() {
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        enum Previous {
+            RingPlan {
+                joining: Vec<String>,
+                leaving: Vec<String>,
+            },
+        }
+        let previous = Previous::RingPlan {
+            joining: vec!["a".to_owned()],
+            leaving: Vec::new(),
+        };
+        let present = AdminRequest::RingPlan(PlanRequest {
+            joining: vec!["a".to_owned()],
+            ..PlanRequest::default()
+        });
+        let read: AdminRequest = decode(&encode_body(&previous).unwrap()).unwrap();
+        assert_eq!(read, present);
+        let read: Previous = decode(&encode_body(&present).unwrap()).unwrap();
+        assert_eq!(read, previous);
+    }
+}

@@ -63,6 +63,12 @@ pub enum RingRequestError {
     /// A plan with more new nodes than this.
     #[error("at most {0} nodes can join in one plan")]
     TooManyJoin(usize),
+    /// A plan for a ring with zones does not know the zone of this new node.
+    #[error("the ring has zones, and what moves depends on the zone of `{0}`: add --zone ZONE")]
+    NoZone(NodeId),
+    /// A plan with a weight that no node can have.
+    #[error("the weight must be 1 to {0}")]
+    InvalidWeight(u32),
     /// No node can have this name.
     #[error("`{name}`: {why}")]
     InvalidName {

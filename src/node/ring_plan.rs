@@ -5,13 +5,42 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::copy_sizes::CopySizes;
+use super::membership::Candidate;
 use super::ring_error::{RingRequestError, parse_name};
 use super::ring_progress::{Stored, scaled, sources};
-use crate::model::{NodeId, NodeTag};
-use crate::ring::{Member, MemberState, Phase, Role, View};
+use crate::model::NodeTag;
+use crate::ring::{Member, MemberState, Phase, Role, View, free_place};
 
 /// The most nodes that can join in one plan: placement takes longer the more there are.
 pub const PLANNED_MAX: usize = 100;
+
+/// The limit of the setting `weight`.
+const WEIGHT_MAX: u32 = 1_000;
+
+/// The change to plan. Earlier versions send and read only `joining` and `leaving`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct PlanRequest {
+    /// The nodes that join.
+    pub joining: Vec<String>,
+    /// The nodes that leave.
+    pub leaving: Vec<String>,
+    /// The nodes that take the places of others.
+    pub replacing: Vec<Replacement>,
+    /// The zones of the new nodes, in turn: first of those that join, then of those that replace others.
+    pub zones: Vec<String>,
+    /// The weight of each new node.
+    pub weight: Option<u32>,
+}
+
+/// A new node takes the place of a member.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Replacement {
+    /// The member.
+    pub old: String,
+    /// The new node.
+    pub new: String,
+}
 
 /// What a change of the ring would move. Field names are part of the JSON output: do not change them.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -31,6 +60,20 @@ pub struct RingPlan {
     /// About how many seconds it takes; `null` if that is not known.
     #[serde(default)]
     pub eta_s: Option<u64>,
+    /// The new nodes, as they were planned; empty from earlier versions.
+    #[serde(default)]
+    pub joining: Vec<PlannedNode>,
+}
+
+/// A new node in a plan.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlannedNode {
+    /// Its name.
+    pub id: String,
+    /// Its zone.
+    pub zone: String,
+    /// Its weight.
+    pub weight: u32,
 }
 
 /// What one node copies from another.
@@ -61,7 +104,7 @@ impl RingPlan {
         }
     }
 
-    /// Plans that some nodes join and others leave.
+    /// Plans that some nodes join and others leave. `known`: the nodes that gossip has reported.
     ///
     /// # Errors
     /// Says why this is not possible.
@@ -69,28 +112,15 @@ impl RingPlan {
         view: &View,
         stored: Stored,
         sizes: &CopySizes,
-        joining: &[String],
-        leaving: &[String],
+        request: &PlanRequest,
+        known: &[Candidate],
     ) -> Result<Self, RingRequestError> {
         if view.phase() != Phase::Stable {
             return Err(RingRequestError::Changing);
         }
-        if joining.len() > PLANNED_MAX {
-            return Err(RingRequestError::TooManyJoin(PLANNED_MAX));
-        }
-        let mut members = view.members().to_vec();
-        for name in leaving {
-            let member = members.iter_mut().find(|member| member.id.as_str() == name);
-            let member = member.ok_or_else(|| RingRequestError::NoMember(name.clone()))?;
-            member.state = MemberState::Leaving;
-        }
-        for name in joining {
-            let id = parse_name(name)?;
-            if members.iter().any(|member| member.id == id) {
-                return Err(RingRequestError::IsMember(id));
-            }
-            members.push(newcomer(id));
-        }
+        let members = request.members(view, known)?;
+        let joining = members.iter().skip(view.members().len());
+        let joining = joining.map(PlannedNode::of).collect();
         let is_staying = |member: &&Member| member.state != MemberState::Leaving;
         let after: Vec<_> = members.iter().filter(is_staying).cloned().collect();
         if !after.iter().any(|member| member.role == Role::Member) {
@@ -128,6 +158,7 @@ impl RingPlan {
             partitions: copies,
             bytes: moves.values().map(|(_, bytes)| scaled(1, *bytes)).sum(),
             eta_s: None,
+            joining,
             moves: moves
                 .into_iter()
                 .map(|((from, to), (partitions, bytes))| PlannedMove {
@@ -141,31 +172,230 @@ impl RingPlan {
     }
 }
 
-/// A node that could join, like the usual member: in no zone, with weight 1.
-fn newcomer(id: NodeId) -> Member {
-    Member {
-        state: MemberState::Joining,
-        ..Member::new(id)
+impl PlannedNode {
+    fn of(member: &Member) -> Self {
+        Self {
+            id: member.id.to_string(),
+            zone: member.zone.clone(),
+            weight: member.weight,
+        }
     }
+}
+
+impl PlanRequest {
+    /// The members during the change: the present ones, then the new ones.
+    fn members(&self, view: &View, known: &[Candidate]) -> Result<Vec<Member>, RingRequestError> {
+        if self.joining.len() + self.replacing.len() > PLANNED_MAX {
+            return Err(RingRequestError::TooManyJoin(PLANNED_MAX));
+        }
+        if !(1..=WEIGHT_MAX).contains(&self.weight.unwrap_or(1)) {
+            return Err(RingRequestError::InvalidWeight(WEIGHT_MAX));
+        }
+        let mut members = view.members().to_vec();
+        let mut leave = |name: &String| {
+            let member = members.iter_mut().find(|member| member.id.as_str() == name);
+            let member = member.ok_or_else(|| RingRequestError::NoMember(name.clone()))?;
+            member.state = MemberState::Leaving;
+            Ok::<_, RingRequestError>(member.clone())
+        };
+        for name in &self.leaving {
+            leave(name)?;
+        }
+        let mut new: Vec<_> = self.joining.iter().map(|name| (name, None)).collect();
+        for replacement in &self.replacing {
+            new.push((&replacement.new, Some(leave(&replacement.old)?)));
+        }
+        let has_zones = members.iter().any(|member| !member.zone.is_empty());
+        let mut zones = self.zones.iter().cycle();
+        for (name, old) in new {
+            let id = parse_name(name)?;
+            if members.iter().any(|member| member.id == id) {
+                return Err(RingRequestError::IsMember(id));
+            }
+            let entry = known.iter().find(|node| node.entry.id == id);
+            let seen = entry.map(|node| node.entry.to_member(true));
+            let like = seen.as_ref().or(old.as_ref());
+            let zone = zones.next().or_else(|| like.map(|like| &like.zone));
+            if has_zones && zone.is_none() {
+                return Err(RingRequestError::NoZone(id));
+            }
+            let stay = members.iter().filter(|of| of.state != MemberState::Leaving);
+            let taken: Vec<_> = stay.map(place_of).collect();
+            let place = old.as_ref().map_or_else(|| id.tag(), place_of);
+            members.push(Member {
+                state: MemberState::Joining,
+                zone: zone.cloned().unwrap_or_default(),
+                weight: self.weight.or_else(|| Some(like?.weight)).unwrap_or(1),
+                role: like.map_or(Role::Member, |like| like.role),
+                place: Some(free_place(place, &taken)),
+                ..Member::new(id)
+            });
+        }
+        Ok(members)
+    }
+}
+
+fn place_of(member: &Member) -> NodeTag {
+    member.place.unwrap_or(member.tag)
 }
 
 #[cfg(test)]
 mod tests {
     use super::super::membership::Load;
     use super::*;
-    use crate::ring::{Partitions, RingParams};
+    use crate::model::NodeId;
+    use crate::ring::{Difference, MemberEntry, Partitions, RingMember, RingParams, RingRecord};
 
     fn ring(names: &[&str]) -> View {
-        let member = |name: &&str| Member {
-            state: MemberState::Up,
-            ..newcomer(name.parse().unwrap())
-        };
+        let member = |name: &&str| Member::new(name.parse().unwrap());
         let params = RingParams {
             cluster: "blue".to_owned(),
             partitions: Partitions::new(256).unwrap(),
             n: 3,
         };
         View::new(params, names.iter().map(member).collect())
+    }
+
+    fn strings(texts: &[&str]) -> Vec<String> {
+        texts.iter().map(ToString::to_string).collect()
+    }
+
+    fn request(joining: &[&str], leaving: &[&str]) -> PlanRequest {
+        PlanRequest {
+            joining: strings(joining),
+            leaving: strings(leaving),
+            ..PlanRequest::default()
+        }
+    }
+
+    fn member(name: &str, zone: &str, weight: u32) -> RingMember {
+        RingMember {
+            id: name.parse().unwrap(),
+            disk: 1,
+            role: Role::Member,
+            zone: zone.to_owned(),
+            weight,
+            state: MemberState::Up,
+            place: None,
+            next: None,
+        }
+    }
+
+    /// Five members in three zones.
+    fn zoned() -> RingRecord {
+        let members = vec![
+            member("a", "x", 2),
+            member("b", "x", 1),
+            member("c", "y", 1),
+            member("d", "y", 3),
+            member("e", "z", 1),
+        ];
+        RingRecord::first(7, members)
+    }
+
+    fn view_of(record: &RingRecord) -> View {
+        let members = record.members.iter().map(|member| Member {
+            zone: member.zone.clone(),
+            weight: member.weight,
+            state: member.state,
+            place: member.place,
+            ..Member::new(member.id.clone())
+        });
+        ring(&["a"]).turn(record.epoch, record.phase, members.collect())
+    }
+
+    fn plan_in(
+        record: &RingRecord,
+        request: &PlanRequest,
+        known: &[Candidate],
+    ) -> Result<RingPlan, RingRequestError> {
+        let sizes = CopySizes::default();
+        RingPlan::new(&view_of(record), Stored::default(), &sizes, request, known)
+    }
+
+    /// Carries out a change, and compares it with its plan. Returns the ring after it.
+    fn carry_out(record: &RingRecord, difference: Difference, plan: &RingPlan) -> RingRecord {
+        let begun = record.begin(difference).unwrap();
+        let change = view_of(&begun);
+        let mut real = BTreeMap::new();
+        for partition in change.params().partitions.all() {
+            for &to in change.others(partition).unwrap_or_default() {
+                if let Some(from) = change.replaced_by(partition, to) {
+                    *real.entry((from, to)).or_insert(0) += 1;
+                }
+            }
+        }
+        let tag = |name: &str| name.parse::<NodeId>().unwrap().tag();
+        let row = |of: &PlannedMove| ((tag(&of.from), tag(&of.to)), of.partitions);
+        assert_eq!(plan.moves.iter().map(row).collect::<BTreeMap<_, _>>(), real);
+        assert_eq!(plan.partitions, change.new_copies());
+        let done = begun.advance().advance();
+        assert!((plan.balance_after - view_of(&done).balance()).abs() < 1e-9);
+        done
+    }
+
+    #[test]
+    fn a_plan_has_the_zones_and_the_weight_of_new_nodes() {
+        let mut request = request(&["f", "g", "h"], &["b"]);
+        let refused = plan_in(&zoned(), &request, &[]).unwrap_err();
+        assert!(refused.to_string().contains("--zone"), "{refused}");
+        (request.zones, request.weight) = (strings(&["z", "x"]), Some(0));
+        let refused = plan_in(&zoned(), &request, &[]).unwrap_err();
+        assert_eq!(refused, RingRequestError::InvalidWeight(WEIGHT_MAX));
+        request.weight = Some(4);
+        let difference = Difference {
+            joining: vec![
+                member("f", "z", 4),
+                member("g", "x", 4),
+                member("h", "z", 4),
+            ],
+            leaving: vec!["b".parse().unwrap()],
+            ..Difference::default()
+        };
+        let plan = plan_in(&zoned(), &request, &[]).unwrap();
+        carry_out(&zoned(), difference, &plan);
+    }
+
+    #[test]
+    fn a_replacement_is_planned_with_its_place_and_a_known_node_as_it_is() {
+        let (first, mut replace) = (zoned(), PlanRequest::default());
+        replace.replacing.push(Replacement {
+            old: "a".to_owned(),
+            new: "f".to_owned(),
+        });
+        let difference = Difference {
+            joining: vec![RingMember {
+                place: Some(first.members[0].place()),
+                ..member("f", "x", 2)
+            }],
+            leaving: vec!["a".parse().unwrap()],
+            ..Difference::default()
+        };
+        let plan = plan_in(&first, &replace, &[]).unwrap();
+        let replaced = carry_out(&first, difference, &plan);
+        // `a` comes back in another zone, and finds its place taken.
+        let known = Candidate {
+            entry: MemberEntry {
+                id: "a".parse().unwrap(),
+                incarnation: 2,
+                revision: 1,
+                state: MemberState::Left,
+                role: Role::Member,
+                zone: "z".to_owned(),
+                weight: 3,
+                quic: ([127, 0, 0, 1], 1).into(),
+                resp: String::new(),
+                http: String::new(),
+                successor: None,
+            },
+            is_reachable: true,
+        };
+        let difference = Difference {
+            joining: vec![member("a", "z", 3)],
+            ..Difference::default()
+        };
+        let plan = plan_in(&replaced, &request(&["a"], &[]), &[known]).unwrap();
+        carry_out(&replaced, difference, &plan);
     }
 
     #[test]
@@ -176,10 +406,9 @@ mod tests {
             copies: 3 * 256,
             missing: 0,
         };
+        let sizes = CopySizes::default();
         let plan = |joining: &[&str], leaving: &[&str]| {
-            let names = |names: &[&str]| names.iter().map(|&name| name.to_owned()).collect();
-            let (joining, leaving): (Vec<_>, Vec<_>) = (names(joining), names(leaving));
-            RingPlan::new(&ring, stored, &CopySizes::default(), &joining, &leaving)
+            RingPlan::new(&ring, stored, &sizes, &request(joining, leaving), &[])
         };
         let joined = plan(&["e"], &[]).unwrap();
         assert_eq!(joined.members, 5);
@@ -199,8 +428,7 @@ mod tests {
         assert!(left.moves.iter().all(|moved| moved.from == "a"));
         // A dead node cannot be copied from: each partition comes from the two others that have it.
         let ring = ring.with_reachability(|id| id.as_str() != "a");
-        let removed =
-            RingPlan::new(&ring, stored, &CopySizes::default(), &[], &["a".to_owned()]).unwrap();
+        let removed = RingPlan::new(&ring, stored, &sizes, &request(&[], &["a"]), &[]).unwrap();
         assert_eq!(removed.partitions, left.partitions);
         assert_eq!(removed.bytes, left.bytes * 2);
         assert!(removed.moves.iter().all(|moved| moved.from != "a"));
@@ -237,8 +465,14 @@ mod tests {
             "d" => Some(&restarted),
             _ => None,
         });
-        let plan =
-            RingPlan::new(&ring, stored, &CopySizes::default(), &["f".to_owned()], &[]).unwrap();
+        let plan = RingPlan::new(
+            &ring,
+            stored,
+            &CopySizes::default(),
+            &request(&["f"], &[]),
+            &[],
+        )
+        .unwrap();
         assert_eq!(plan.bytes, plan.partitions * 1_000);
     }
 }

@@ -22,7 +22,7 @@ use super::membership::{
 use super::replica::{Replica, Voting};
 use super::ring_error::RingRequestError;
 use super::ring_outcome::{ChangeWatch, EndedChange};
-use super::ring_plan::RingPlan;
+use super::ring_plan::{PlanRequest, RingPlan};
 use super::ring_progress::{ChangeTimer, RingChange, Stored, SyncProgress};
 use super::ring_requests::{RingDesk, RingLoss, RingRequest};
 use super::transfers::Transfers;
@@ -514,18 +514,14 @@ impl NodeStatus {
     ///
     /// # Errors
     /// Says why it is not possible.
-    pub async fn plan_ring(
-        &self,
-        joining: Vec<String>,
-        leaving: Vec<String>,
-    ) -> Result<RingPlan, RingRequestError> {
-        let view = self.coordinator.view();
+    pub async fn plan_ring(&self, request: PlanRequest) -> Result<RingPlan, RingRequestError> {
+        let (view, known) = (self.coordinator.view(), self.membership.candidates());
         let stored = self.stored(&view, &self.membership.loads());
         let (store, replica) = (Arc::clone(&self.store), Arc::clone(&self.replica));
         // It goes through the records, and places a large ring several times.
         let plan = move || {
             let sizes = CopySizes::measure(&store, |partition| replica.is_complete(partition));
-            RingPlan::new(&view, stored, &sizes, &joining, &leaving)
+            RingPlan::new(&view, stored, &sizes, &request, &known)
         };
         let plan = self.env.tasks.compute(plan).await??;
         Ok(plan.at_pace(self.transfers.expected_pace()))

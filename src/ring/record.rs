@@ -263,7 +263,8 @@ impl RingMember {
 
 /// A place that no member has: two in one place would be homes of the same partitions. A node finds its own one taken if
 /// it was replaced, and joins again.
-fn free_place(mut place: NodeTag, taken: &[NodeTag]) -> NodeTag {
+#[must_use]
+pub fn free_place(mut place: NodeTag, taken: &[NodeTag]) -> NodeTag {
     while taken.contains(&place) {
         place.0 = place.0.wrapping_add(1);
     }
