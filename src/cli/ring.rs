@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use clap::{Args, Subcommand};
+use serde_json::{Map, Value, json};
 
 use super::admin::AdminArgs;
 use super::ring_plan::{PlanArgs, plan};
@@ -13,7 +14,7 @@ use super::table::{Table, TableStyle, WideArgs, bytes, duration};
 use crate::env::{Clock, SystemClock};
 use crate::front::admin::{AdminReply, AdminRequest};
 use crate::front::certificates::WARN_DAYS;
-use crate::node::ring_requests::RingRequest;
+use crate::node::ring_requests::{RingLoss, RingRequest};
 use crate::node::staleness::StalenessReport;
 use crate::node::status::{NodeRow, NodeState, RingStatus};
 
@@ -60,7 +61,8 @@ pub enum RingCommand {
         quorate ring plan --join cache-4 --leave cache-1\n  quorate ring plan --leave cache-1 --json")]
     Plan(PlanArgs),
     /// Abort the change of the ring that is in progress.
-    #[command(after_help = "Examples:\n  quorate ring abort")]
+    #[command(after_help = "Examples:\n  quorate ring abort\n\n\
+        To take back another weight or zone, set the old value in the configuration of that node, and reload it.")]
     Abort(ChangeArgs),
 }
 
@@ -135,51 +137,84 @@ pub fn run(command: &RingCommand, out: &mut dyn Write) -> anyhow::Result<()> {
         RingCommand::Status(args) => repeat(args.watch, out, |out| status(args, out)),
         RingCommand::Owners(args) => owners(args, out),
         RingCommand::Staleness(args) => repeat(args.watch, out, |out| staleness(args, out)),
-        RingCommand::Join(args) => change(args, [RingRequest::Join], &[], out),
+        RingCommand::Join(args) => {
+            let awaited = Awaited {
+                joining: vec![ring(args)?.self_id],
+                ..Awaited::default()
+            };
+            submit(args, RingRequest::Join)?;
+            finish(args, &awaited, out)
+        }
         RingCommand::Leave(args) => {
             let leaving = match &args.node {
                 Some(node) => node.clone(),
                 None => ring(&args.change)?.self_id,
             };
-            let request = RingRequest::Leave(args.node.clone());
-            change(&args.change, [request], &[leaving], out)
+            submit(&args.change, RingRequest::Leave(args.node.clone()))?;
+            finish(&args.change, &Awaited::without(vec![leaving]), out)
         }
-        RingCommand::Remove(args) => match args.force {
-            true => {
-                if !args.change.admin.json && !args.nodes.is_empty() {
-                    write_loss(args, out)?;
-                }
-                let request = RingRequest::RemoveForced(args.nodes.clone());
-                change(&args.change, [request], &args.nodes, out)
-            }
-            false => {
-                let requests = args.nodes.iter().cloned().map(RingRequest::Remove);
-                change(&args.change, requests, &args.nodes, out)
-            }
-        },
-        RingCommand::Replace(args) => {
-            let ReplaceArgs {
-                old,
-                new,
-                change: args,
-            } = args;
-            let request = RingRequest::Replace(old.clone(), new.clone());
-            change(args, [request], std::slice::from_ref(old), out)
-        }
+        RingCommand::Remove(args) => remove(args, out),
+        RingCommand::Replace(args) => replace(args, out),
         RingCommand::Plan(args) => plan(args, out),
-        RingCommand::Abort(args) => change(args, [RingRequest::Abort], &[], out),
+        RingCommand::Abort(args) => abort(args, out),
     }
 }
 
+/// The end of a change that was requested.
+#[derive(Debug, Default)]
+struct Awaited {
+    /// These nodes are members then.
+    joining: Vec<String>,
+    /// These are not.
+    leaving: Vec<String>,
+    /// Further fields of the JSON output.
+    fields: Map<String, Value>,
+}
+
+impl Awaited {
+    fn without(leaving: Vec<String>) -> Self {
+        Self {
+            leaving,
+            ..Self::default()
+        }
+    }
+}
+
+fn remove(args: &RemoveArgs, out: &mut dyn Write) -> anyhow::Result<()> {
+    let RemoveArgs {
+        nodes,
+        force,
+        change,
+    } = args;
+    let mut awaited = Awaited::without(nodes.clone());
+    if !force {
+        for node in nodes {
+            submit(change, RingRequest::Remove(node.clone()))?;
+        }
+        return finish(change, &awaited, out);
+    }
+    if !nodes.is_empty() {
+        // Earlier versions do not know the request. Any other error is reported by the removal itself.
+        let loss = match change.admin.request(&AdminRequest::RingLoss(nodes.clone())) {
+            Ok(AdminReply::RingLoss(loss)) => Some(loss),
+            Ok(_) | Err(_) => None,
+        };
+        if !change.admin.json {
+            write_loss(loss.as_ref(), out)?;
+        }
+        awaited.fields.insert("loss".to_owned(), json!(loss));
+    }
+    submit(change, RingRequest::RemoveForced(nodes.clone()))?;
+    finish(change, &awaited, out)
+}
+
 /// Prints what a forced removal gives up.
-fn write_loss(args: &RemoveArgs, out: &mut dyn Write) -> std::io::Result<()> {
+fn write_loss(loss: Option<&RingLoss>, out: &mut dyn Write) -> std::io::Result<()> {
     writeln!(
         out,
         "this gives up what only these nodes hold, and what they accept if they still run"
     )?;
-    let request = AdminRequest::RingLoss(args.nodes.clone());
-    // Earlier versions do not know the request. Any other error is reported by the removal itself.
-    let Ok(AdminReply::RingLoss(loss)) = args.change.admin.request(&request) else {
+    let Some(loss) = loss else {
         return Ok(());
     };
     let count = loss.without_quorum.len();
@@ -195,6 +230,40 @@ fn write_loss(args: &RemoveArgs, out: &mut dyn Write) -> std::io::Result<()> {
         "{count} of {} partitions may lose acknowledged writes{which}; {} lose all copies",
         loss.partitions, loss.without_copy
     )
+}
+
+fn replace(args: &ReplaceArgs, out: &mut dyn Write) -> anyhow::Result<()> {
+    let ReplaceArgs { old, new, change } = args;
+    let before = ring(change)?.nodes;
+    submit(change, RingRequest::Replace(old.clone(), new.clone()))?;
+    // If the command is only repeated, the new node is joining in the place of the old one.
+    let is_repeated = |node: &NodeRow| node.id == *old && node.replaced_by.as_ref() == Some(new);
+    let takes_place = before.iter().all(|node| node.id != *new) || before.iter().any(is_repeated);
+    if !takes_place && !change.admin.json {
+        writeln!(
+            out,
+            "`{new}` has joined already and keeps its own place, so `{old}` just leaves: more data may move than \
+             in a replacement"
+        )?;
+    }
+    let mut awaited = Awaited::without(vec![old.clone()]);
+    let fields = &mut awaited.fields;
+    fields.insert("takes_place".to_owned(), takes_place.into());
+    finish(change, &awaited, out)
+}
+
+/// A change that is nearly done may end first, and is then undone by a second one. So the ring is not back as soon as it
+/// is stable, but when the nodes that joined are out, and those that left are in.
+fn abort(args: &ChangeArgs, out: &mut dyn Write) -> anyhow::Result<()> {
+    let shall_leave = |node: &NodeRow| node.leaves == Some(true);
+    let before = ring(args)?.nodes.into_iter().filter(shall_leave);
+    submit(args, RingRequest::Abort)?;
+    let after = ring(args)?.nodes.into_iter().filter(shall_leave);
+    let mut awaited = Awaited::without(after.map(|node| node.id).collect());
+    // A node that is down cannot join again.
+    let back = before.filter(|node| node.reachable && !awaited.leaving.contains(&node.id));
+    awaited.joining = back.map(|node| node.id).collect();
+    finish(args, &awaited, out)
 }
 
 /// Prints a report once, or every second. The first request must succeed; later, a node that stops
@@ -253,31 +322,43 @@ fn ring(args: &ChangeArgs) -> anyhow::Result<RingStatus> {
     }
 }
 
-/// Requests a change of the ring, and waits until it is done: these nodes have left, and a node that joins is a member.
-fn change(
-    args: &ChangeArgs,
-    requests: impl IntoIterator<Item = RingRequest>,
-    leaving: &[String],
-    out: &mut dyn Write,
-) -> anyhow::Result<()> {
-    let mut joins = false;
-    for request in requests {
-        joins |= request == RingRequest::Join;
-        let AdminReply::RingRequested = args.admin.request(&AdminRequest::Ring(request))? else {
-            bail!("unexpected reply: the node runs another version of quorate");
-        };
+fn submit(args: &ChangeArgs, request: RingRequest) -> anyhow::Result<()> {
+    match args.admin.request(&AdminRequest::Ring(request))? {
+        AdminReply::RingRequested => Ok(()),
+        _ => bail!("unexpected reply: the node runs another version of quorate"),
     }
-    if args.no_wait {
+}
+
+/// Waits for the end of a change unless `--no-wait` is given, and prints the result.
+fn finish(args: &ChangeArgs, awaited: &Awaited, out: &mut dyn Write) -> anyhow::Result<()> {
+    let mut fields = awaited.fields.clone();
+    if args.no_wait && (fields.is_empty() || !args.admin.json) {
         return Ok(());
     }
-    let (mut shown, mut since) = (String::new(), SystemClock.monotonic());
+    fields.insert("done".to_owned(), (!args.no_wait).into());
+    if !args.no_wait {
+        let count = wait(args, awaited, out)?;
+        if !args.admin.json {
+            let end = if count == 1 { "" } else { "s" };
+            return Ok(writeln!(out, "done: the ring has {count} node{end}")?);
+        }
+        fields.insert("nodes".to_owned(), count.into());
+    }
+    Ok(writeln!(out, "{}", Value::Object(fields))?)
+}
 
+/// Prints the progress of a change until it has ended. Returns how many nodes the ring has then.
+fn wait(args: &ChangeArgs, awaited: &Awaited, out: &mut dyn Write) -> anyhow::Result<usize> {
+    let Awaited {
+        joining, leaving, ..
+    } = awaited;
+    let (mut shown, mut since) = (String::new(), SystemClock.monotonic());
     loop {
         let ring = ring(args)?;
         let staying = ring.nodes.iter().find(|node| leaving.contains(&node.id));
-        let is_member = ring.nodes.iter().any(|node| node.id == ring.self_id);
-        if ring.change.is_none() && staying.is_none() && (is_member || !joins) {
-            return write_done(ring.nodes.len(), args.admin.json, out);
+        let is_member = |id: &String| ring.nodes.iter().any(|node| node.id == *id);
+        if ring.change.is_none() && staying.is_none() && joining.iter().all(is_member) {
+            return Ok(ring.nodes.len());
         }
         if let Some(node) =
             staying.filter(|node| ring.change.is_none() && node.leaves == Some(false))
@@ -314,19 +395,6 @@ fn change(
         )]
         std::thread::sleep(CHANGE_INTERVAL);
     }
-}
-
-fn write_done(count: usize, is_json: bool, out: &mut dyn Write) -> anyhow::Result<()> {
-    let end = if count == 1 { "" } else { "s" };
-    match is_json {
-        true => writeln!(
-            out,
-            "{}",
-            serde_json::json!({ "done": true, "nodes": count })
-        )?,
-        false => writeln!(out, "done: the ring has {count} node{end}")?,
-    }
-    Ok(())
 }
 
 fn status(args: &StatusArgs, out: &mut dyn Write) -> anyhow::Result<()> {

@@ -92,6 +92,12 @@ pub enum RingRequestError {
     /// A node that is down cannot leave.
     #[error("`{0}` is down: use `quorate ring remove {0}`")]
     IsDown(NodeId),
+    /// A node that has announced its stop gets no requests from this one.
+    #[error(
+        "`{0}` is draining: run `quorate drain --undo` on it and try again, or use `quorate ring remove {0}`, \
+         which copies its data from the other nodes"
+    )]
+    IsDraining(NodeId),
     /// A node that is up is not removed.
     #[error("`{0}` is up: use `quorate ring leave {0}`")]
     IsUp(NodeId),
@@ -99,7 +105,10 @@ pub enum RingRequestError {
     #[error("start `{0}` with an empty data directory: it takes its own place again")]
     SameNode(NodeId),
     /// Only the configuration of this node can abort the change.
-    #[error("`{0}` gets another weight or zone: set them back in its configuration, and reload it")]
+    #[error(
+        "`{0}` gets another weight or zone, and only its configuration can take that back: set `weight` and `zone` \
+         to the old values there, and reload it (`systemctl reload quorate`, or SIGHUP)"
+    )]
     ShareChanges(NodeId),
     /// A removal is possible without force.
     #[error("most nodes can be reached, so nothing has to be forced: leave out --force")]

@@ -95,6 +95,7 @@ impl RingDesk<'_> {
                 let (id, is_up) = self.find(name)?;
                 match is_up {
                     true => self.set_wanted(&id, Wanted::Leaves),
+                    false if self.is_draining(&id) => Err(RingRequestError::IsDraining(id)),
                     false => Err(RingRequestError::IsDown(id)),
                 }
             }
@@ -292,6 +293,11 @@ impl RingDesk<'_> {
         let member = members.find(|member| member.id.as_str() == name);
         let member = member.ok_or_else(|| RingRequestError::NoMember(name.to_owned()))?;
         Ok((member.id.clone(), member.reachable))
+    }
+
+    fn is_draining(&self, id: &NodeId) -> bool {
+        let absence = self.directory.absences().remove(id);
+        absence.is_some_and(|absence| absence.is_stopping && absence.is_connected)
     }
 
     fn set_wanted(&self, id: &NodeId, wanted: Wanted) -> Result<(), RingRequestError> {

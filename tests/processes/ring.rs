@@ -246,8 +246,14 @@ fn the_rest_of_a_ring_goes_on_by_force() {
         "remove them too: node-2",
     );
     refused(&["ring", "remove", "--force", "node-0"], "only lost nodes");
-    let (text, is_done) = cluster.ask(0, &["ring", "remove", "--force", "node-1", "node-2"]);
-    assert!(is_done && text.contains("the ring has 1 node"), "{text}");
+    let force = ["ring", "remove", "--force", "node-1", "node-2", "--json"];
+    let (text, is_done) = cluster.ask(0, &force);
+    let done: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
+    assert!(is_done && done["nodes"] == 1, "{text}");
+    assert_eq!(
+        done["loss"]["without_quorum"].as_array().unwrap().len(),
+        4_096
+    );
     cluster.join(2);
     eventually("the ring is whole again", PATIENCE, || {
         members(&cluster, 0).is_some_and(|names| names == ["node-0", "node-3", "node-4"])
@@ -287,8 +293,8 @@ fn the_smaller_side_of_a_split_cannot_change_the_ring() {
             is_same && members(&cluster, seen_by).is_some_and(|names| names == all)
         }) && cluster.settled()
     });
-    let (text, is_done) = cluster.ask(0, &["ring", "leave", "node-1"]);
-    assert!(is_done, "{text}");
+    let (text, is_done) = cluster.ask(0, &["ring", "replace", "node-1", "node-2"]);
+    assert!(is_done && text.contains("`node-1` just leaves"), "{text}");
 }
 
 #[test]
