@@ -298,9 +298,15 @@ fn add(args: &AddArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     let before = read_cluster_file(&dir).with_context(none)?.nodes;
     let first = before.first().with_context(none)?;
     let authority = CertificateAuthority::load(&dir.join(CERTS_DIR))?;
+    // Any of them may be down.
+    let seeds: Vec<_> = before
+        .iter()
+        .map(|node| format!("\"{}\"", node.quic))
+        .collect();
+    let seeds = seeds.join(", ");
     let next = u16::try_from(before.len())?;
-    let planned =
-        (next..next.saturating_add(args.count)).map(|number| plan_more(&dir, first, number));
+    let planned = (next..next.saturating_add(args.count))
+        .map(|number| plan_more(&dir, first, &seeds, number));
     let planned: Vec<_> = planned.collect::<anyhow::Result<_>>()?;
     for planned in &planned {
         prepare_node(&dir.join(CERTS_DIR), &authority, planned)?;
@@ -312,6 +318,7 @@ fn add(args: &AddArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     loop {
         let mut replies = before.iter().filter_map(|node| {
             let stream = std::os::unix::net::UnixStream::connect(&node.socket).ok()?;
+            stream.set_read_timeout(Some(ANSWER_MAX)).ok()?;
             ask(stream, &AdminRequest::RingStatus).ok()
         });
         if let Some(AdminReply::RingStatus(ring)) = replies.next() {
@@ -344,8 +351,8 @@ fn add(args: &AddArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     }
 }
 
-/// One more node, with the settings of the first one.
-fn plan_more(dir: &Path, first: &ClusterNode, number: u16) -> anyhow::Result<Planned> {
+/// One more node, with the settings of the first one. `seeds`: the items of a TOML list.
+fn plan_more(dir: &Path, first: &ClusterNode, seeds: &str, number: u16) -> anyhow::Result<Planned> {
     let id: NodeId = format!("node-{number}").parse()?;
     let node_dir = dir.join(id.as_str());
     let cert = |name: String| dir.join(CERTS_DIR).join(name).display().to_string();
@@ -367,7 +374,7 @@ fn plan_more(dir: &Path, first: &ClusterNode, number: u16) -> anyhow::Result<Pla
             format!("quic_listen={}", address(&first.quic)?),
             format!("http_listen={}", address(&first.http)?),
             format!("admin_socket={}", node_dir.join(SOCKET_FILE).display()),
-            format!("seeds=[\"{}\"]", first.quic),
+            format!("seeds=[{seeds}]"),
         ],
     })?;
     Ok(Planned {
