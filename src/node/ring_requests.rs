@@ -164,7 +164,7 @@ impl RingDesk<'_> {
                 && node.successor.is_none()
                 && self.view.member(node.id.tag()).is_some()
         })?;
-        self.check_rest(&waits.id, 0).err()
+        self.check_rest(&waits.id, 0, &self.going()).err()
     }
 
     /// The members whose data directory is not the one that the ring names, and its number.
@@ -304,20 +304,40 @@ impl RingDesk<'_> {
         if let Some(why) = why_immovable(self.view, Some(id)) {
             return Err(why);
         }
-        self.check_rest(id, usize::from(matches!(wanted, Wanted::ReplacedBy(_))))?;
+        let mut going = self.going();
+        if id == self.own && matches!(wanted, Wanted::Leaves) {
+            // Nodes that are stopped together request this in any order. If the last ones were refused, these would be the
+            // members that stay, and they would stop while the others copy to them. So all wait, and
+            // `RingRecord::keeping` chooses.
+            going.retain(|member| !member.reachable);
+        }
+        let joins = usize::from(matches!(wanted, Wanted::ReplacedBy(_)));
+        self.check_rest(id, joins, &going)?;
         match self.directory.set_wanted(id, wanted) {
             true => Ok(()),
             false => Err(RingRequestError::Unknown(id.clone())),
         }
     }
 
-    /// Checks that enough nodes stay for requests if this one leaves, and so many join.
-    fn check_rest(&self, id: &NodeId, joins: usize) -> Result<(), RingRequestError> {
-        let going = self.directory.candidates().into_iter();
-        let going = going.filter(|node| node.entry.state == MemberState::Left);
-        let going: Vec<NodeId> = going.map(|node| node.entry.id).collect();
+    /// The members that are leaving, or shall leave.
+    fn going(&self) -> Vec<&Member> {
+        let waiting = self.directory.candidates().into_iter();
+        let waiting = waiting.filter(|node| node.entry.state == MemberState::Left);
+        let waiting: Vec<NodeId> = waiting.map(|node| node.entry.id).collect();
+        let is_going =
+            |member: &&Member| member.state == MemberState::Leaving || waiting.contains(&member.id);
+        self.view.members().iter().filter(is_going).collect()
+    }
+
+    /// Checks that enough nodes stay for requests if this one leaves with those that are `going`, and so many join.
+    fn check_rest(
+        &self,
+        id: &NodeId,
+        joins: usize,
+        going: &[&Member],
+    ) -> Result<(), RingRequestError> {
         let stays = self.view.members().iter().filter(|member| {
-            let is_going = member.state == MemberState::Leaving || going.contains(&member.id);
+            let is_going = going.iter().any(|going| going.tag == member.tag);
             member.role == Role::Member && !is_going && member.id != *id
         });
         let (rest, need) = (
@@ -448,7 +468,7 @@ mod tests {
 
     #[test]
     fn the_last_nodes_stay() {
-        use MemberState::Up;
+        use MemberState::{Leaving, Up};
         let id = |name: &str| name.parse::<NodeId>().unwrap();
         let own = id("n0");
         let remove = |view: &View, name: &str| {
@@ -468,6 +488,13 @@ mod tests {
         assert!(remove(&three, "n1").contains("is not known"));
         let two = view(Phase::Stable, &[Up, Up]);
         assert!(remove(&two, "n1").contains("need 2"));
+        assert!(remove(&two, "n0").contains("need 2"));
+        // A node's own leave waits for other leaves, unless these are of nodes that are down.
+        let shrinking = view(Phase::Copying, &[Up, Up, Leaving]);
+        assert!(remove(&shrinking, "n1").contains("need 2"));
+        assert!(remove(&shrinking, "n0").contains("is not known"));
+        let removing = shrinking.with_reachability(|node| *node != id("n2"));
+        assert!(remove(&removing, "n0").contains("need 2"));
         assert_eq!(why_undecidable(&three), None);
         let split = three.with_reachability(|node| *node == own);
         assert!(

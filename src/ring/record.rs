@@ -75,8 +75,8 @@ impl RingRecord {
         }
     }
 
-    /// Postpones leaves after which fewer than `least` members would hold data. Each node checks this when it is asked, but
-    /// several may be asked at the same time.
+    /// Postpones leaves after which fewer than `least` members would hold data. Those with the lowest numbers stay:
+    /// if they are stopped anyway, they are the first that a `StatefulSet` starts again.
     #[must_use]
     pub fn keeping(&self, least: usize, mut difference: Difference) -> Difference {
         let all = self.members.iter().chain(&difference.joining);
@@ -84,6 +84,9 @@ impl RingRecord {
             .filter(|member| member.holds_data())
             .count()
             .saturating_sub(least);
+        difference
+            .leaving
+            .sort_by(|a, b| by_number(b).cmp(&by_number(a)));
         difference.leaving.retain(|id| {
             let takes = usize::from(self.member(id).is_some_and(RingMember::holds_data));
             spare
@@ -91,6 +94,7 @@ impl RingRecord {
                 .inspect(|rest| spare = *rest)
                 .is_some()
         });
+        difference.leaving.sort();
         difference
     }
 
@@ -271,6 +275,13 @@ pub fn free_place(mut place: NodeTag, taken: &[NodeTag]) -> NodeTag {
     place
 }
 
+/// Orders names by the number at their end: `app-2` comes before `app-10`.
+fn by_number(id: &NodeId) -> (&str, usize, &str) {
+    let name = id.as_str();
+    let stem = name.trim_end_matches(|letter: char| letter.is_ascii_digit());
+    (stem, name.len(), name)
+}
+
 /// The members when a change is complete.
 fn changed(members: &[RingMember]) -> Vec<RingMember> {
     let stay = members
@@ -365,10 +376,22 @@ mod tests {
         let ring = RingRecord::first(7, ["a", "b", "c"].map(member).to_vec());
         assert_eq!(
             ring.keeping(2, difference(&[], &["a", "b"])),
-            difference(&[], &["a"])
+            difference(&[], &["b"])
         );
         let with_join = difference(&["d"], &["a", "b"]);
         assert_eq!(ring.keeping(2, with_join.clone()), with_join);
+    }
+
+    #[test]
+    fn the_members_with_the_lowest_numbers_stay() {
+        let all = ["app-0", "app-10", "app-11", "app-2", "app-3"];
+        let ring = RingRecord::first(7, all.map(member).to_vec());
+        for leaving in [&all[..], &all[1..]] {
+            assert_eq!(
+                ring.keeping(2, difference(&[], leaving)),
+                difference(&[], &["app-10", "app-11", "app-3"])
+            );
+        }
     }
 
     #[test]
