@@ -119,7 +119,8 @@ impl Cluster {
             };
             let view = status.coordinator.view();
             let members = view.members().iter();
-            let members = Vec::from_iter(members.map(|of| (of.id.as_str(), of.state, of.reachable)));
+            let members =
+                Vec::from_iter(members.map(|of| (of.id.as_str(), of.state, of.reachable)));
             format!(
                 "\nn{number}: epoch {:?}, {:?}, {members:?}, stays: {}, ready: {:?}, stuck: {:?}",
                 view.epoch(),

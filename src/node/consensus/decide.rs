@@ -133,12 +133,14 @@ impl Proposing {
             // No flush is as new.
             from: (0, self.ballot()),
         };
+        let begun = self.clock.tick(self.env.clock.wall());
         Updates {
             id: UpdateId {
-                coordinator: self.writer,
-                sequence: self.env.rng.next_u64(),
+                coordinator: self.replica.writer(self.writer),
+                // It must grow: if voters hold the value of an attempt that was interrupted, an earlier number is refused.
+                sequence: begun.0,
             },
-            begun: self.clock.tick(self.env.clock.wall()),
+            begun,
             is_open: false,
             changes: vec![Change::Put(copied), Change::Read],
         }
@@ -268,6 +270,19 @@ mod tests {
         assert!(is_noticed);
     }
 
+    /// Regression test: attempts had random numbers, and those below that of the stored one failed.
+    #[tokio::test(start_paused = true)]
+    async fn a_proposer_finds_the_value_of_its_earlier_attempts() {
+        let (cluster, ids) = Cluster::of(0, 1, false);
+        let node = cluster.node(&ids[0]);
+        for _attempt in 0..20 {
+            let voters = [node.self_tag];
+            let decided = node.decide(1, &voters, 1, Bytes::from("first")).await;
+            assert_eq!(decided, Some(Bytes::from("first")));
+        }
+        cluster.tasks.stop();
+    }
+
     /// What proposers have taken for decided, by epoch.
     type Decided = BTreeMap<u64, Vec<RingRecord>>;
 
@@ -290,21 +305,7 @@ mod tests {
     }
 
     async fn run(seed: u64, forgets_promises: bool) -> Decided {
-        let tasks = Tasks::inline();
-        let cluster = Arc::new(Cluster {
-            rng: SeededRng::from_seed(seed),
-            network: MemoryNetwork::new(tasks.clone(), Duration::ZERO),
-            tasks: tasks.clone(),
-            begun: SystemClock.monotonic(),
-            forgets_promises,
-            nodes: Mutex::default(),
-            decided: Mutex::default(),
-        });
-        let ids = (0..3 + seed % 3).map(|number| format!("n{number}").parse().unwrap());
-        let ids: Vec<NodeId> = ids.collect();
-        for id in &ids {
-            cluster.start(id, Arc::new(MemoryDisk::default()));
-        }
+        let (cluster, ids) = Cluster::of(seed, 3 + seed % 3, forgets_promises);
         let first = RingRecord::first(7, cluster.members());
         cluster.node(&ids[0]).keeper.receive(first);
         let faults = async {
@@ -329,11 +330,31 @@ mod tests {
             }
         };
         drop(timeout(Duration::from_secs(60), faults).await);
-        tasks.stop();
+        cluster.tasks.stop();
         lock(&cluster.decided).clone()
     }
 
     impl Cluster {
+        /// So many running nodes without a ring, and their names.
+        fn of(seed: u64, nodes: u64, forgets_promises: bool) -> (Arc<Self>, Vec<NodeId>) {
+            let tasks = Tasks::inline();
+            let cluster = Arc::new(Self {
+                rng: SeededRng::from_seed(seed),
+                network: MemoryNetwork::new(tasks.clone(), Duration::ZERO),
+                tasks,
+                begun: SystemClock.monotonic(),
+                forgets_promises,
+                nodes: Mutex::default(),
+                decided: Mutex::default(),
+            });
+            let ids = (0..nodes).map(|number| format!("n{number}").parse().unwrap());
+            let ids: Vec<NodeId> = ids.collect();
+            for id in &ids {
+                cluster.start(id, Arc::new(MemoryDisk::default()));
+            }
+            (cluster, ids)
+        }
+
         /// Starts a node, and ends its previous start wherever that is.
         fn start(self: &Arc<Self>, id: &NodeId, disk: Arc<dyn Disk>) {
             let clock = Arc::new(Hlc::new(Duration::from_secs(10)));
