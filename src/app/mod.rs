@@ -299,6 +299,7 @@ impl Plan<'_> {
         SyncTask {
             self_tag: self.self_tag,
             n: self.settings.quorum().n(),
+            w: self.settings.quorum().w(),
             env: self.env.clone(),
             view: self.directory.view(),
             replica: Arc::clone(&self.held.replica),

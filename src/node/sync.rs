@@ -24,7 +24,8 @@
 //! When a change of the ring makes this node a new home, it replaces one of the present homes. If it copies from that one
 //! after both have learned of the change, it holds what that one has acknowledged. So as many homes know each write as
 //! before, and only the least possible data moves. If that home is down, or if there is none because the ring has fewer
-//! than n nodes, the rule above applies, and copies of all present homes are enough too.
+//! than n nodes, the rule above applies, and copies of all present homes are enough too. If w is less than a majority, it
+//! takes n - w + 1 of them.
 //!
 //! Nothing is missed on the way: see [`record_pages`](super::record_pages) for how a copy is verified.
 //!
@@ -60,6 +61,8 @@ pub struct SyncTask {
     pub self_tag: NodeTag,
     /// The number of copies of each key.
     pub n: u8,
+    /// How many of them acknowledge a write.
+    pub w: u8,
     /// The clock and the tasks.
     pub env: Env,
     /// The ring, as it changes.
@@ -167,10 +170,11 @@ impl Copying {
     /// If several nodes join at once, all homes of a partition may be new, and only former homes hold its data.
     /// So this requires either enough complete sources, which may be former homes, or a copy of all homes
     /// and all other nodes.
-    fn is_done(&self, n: u8, holders: &BTreeSet<NodeTag>) -> bool {
+    fn is_done(&self, n: u8, w: u8, holders: &BTreeSet<NodeTag>) -> bool {
         let has_all = self.has_all_homes() && holders.is_subset(&self.copied);
-        // Even with a single copy of each key, a new home has a source.
-        let needed = sources_needed(n).max(usize::from(self.is_next));
+        // The home that is replaced will delete its copy. So a new one needs a source among any w of the present ones.
+        let of_change = usize::from(n.saturating_sub(w) + 1) * usize::from(self.is_next);
+        let needed = sources_needed(n).max(of_change);
         let is_known = self.is_agreed || self.others.len() + self.lost >= needed;
         let has_replaced = self
             .replaced
@@ -345,7 +349,7 @@ impl SyncTask {
     fn conclude(&self, progress: &mut Progress, partitions: BTreeSet<PartitionId>) {
         for partition in partitions {
             if let Some(copying) = progress.homes.get(&partition)
-                && copying.is_done(self.n, &progress.holders)
+                && copying.is_done(self.n, self.w, &progress.holders)
                 // During one round a change may have been aborted, and the next one may have cleared the partition.
                 && self.replica.set_copied(partition, copying.begun, self.env.clock.wall())
             {
@@ -545,6 +549,7 @@ mod tests {
         SyncTask {
             self_tag,
             n: view.params().n,
+            w: view.params().n,
             env: Env {
                 clock: Arc::new(SystemClock),
                 rng: SeededRng::from_seed(1),
@@ -644,17 +649,17 @@ mod tests {
             copied: tags(&[5, 6]),
             ..Copying::default()
         };
-        assert!(!copying.is_done(3, &holders));
+        assert!(!copying.is_done(3, 2, &holders));
         assert_eq!(
             copying.missing(&holders).collect::<BTreeSet<_>>(),
             tags(&[1, 2, 3])
         );
         copying.copied.insert(NodeTag(1));
         copying.complete.insert(NodeTag(1));
-        assert!(!copying.is_done(3, &holders));
+        assert!(!copying.is_done(3, 2, &holders));
         copying.copied.insert(NodeTag(3));
         copying.complete.insert(NodeTag(3));
-        assert!(copying.is_done(3, &holders));
+        assert!(copying.is_done(3, 2, &holders));
         // A ring of one node gets more: that one holds everything.
         let mut copying = Copying {
             others: tags(&[1]),
@@ -662,18 +667,31 @@ mod tests {
             complete: tags(&[1]),
             ..Copying::default()
         };
-        assert!(!copying.is_done(3, &holders), "there may be others");
+        assert!(!copying.is_done(3, 2, &holders), "there may be others");
         copying.is_next = true;
-        assert!(copying.is_done(3, &holders));
+        assert!(copying.is_done(3, 2, &holders));
         copying.complete.clear();
-        assert!(!copying.is_done(3, &holders));
+        assert!(!copying.is_done(3, 2, &holders));
         // No node holds data: a new cluster.
         let copying = Copying {
             others: tags(&[5, 6]),
             copied: tags(&[1, 2, 3, 5, 6]),
             ..Copying::default()
         };
-        assert!(copying.is_done(3, &holders));
+        assert!(copying.is_done(3, 2, &holders));
+    }
+
+    #[test]
+    fn with_one_acknowledgement_a_new_home_needs_the_one_that_it_replaces() {
+        let copying = Copying {
+            others: tags(&[1, 2, 3]),
+            copied: tags(&[2, 3]),
+            complete: tags(&[2, 3]),
+            is_next: true,
+            ..Copying::default()
+        };
+        assert!(copying.is_done(3, 2, &tags(&[2, 3])));
+        assert!(!copying.is_done(3, 1, &tags(&[2, 3])));
     }
 
     /// While a node copies its records, the other homes evict, and it follows them.
