@@ -20,7 +20,7 @@ use super::super::flush_exchange::FlushExchange;
 use super::Handoff;
 use crate::env::Env;
 use crate::model::{KeyHasher, Millis, NodeTag, PartitionId, RecordRef, Stamp};
-use crate::net::{CallError, Lane, Operations, Response, Transport};
+use crate::net::{CallError, FrameContext, Lane, Operations, Response, Transport};
 use crate::node::call::call;
 use crate::node::replica::serve::{CallerRing, Context, ReplicaService};
 use crate::protocol::Missed;
@@ -284,7 +284,11 @@ impl Replay {
         if hints.is_empty() {
             return Ok((0, 0));
         }
-        let mut operations = Operations::new(self.handoff.replica.frame_context(wall));
+        let mut operations = Operations::new(FrameContext {
+            // If the home has lost the partition in a later epoch, it refuses: see `share`.
+            ring: self.view.borrow().epoch(),
+            ..self.handoff.replica.frame_context(wall)
+        });
         let mut counts = Vec::with_capacity(hints.len());
         for (key, missed) in &hints {
             let before = operations.count();
