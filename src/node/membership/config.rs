@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::model::NodeId;
-use crate::ring::{RingParams, Role};
+use crate::ring::{MemberEntry, MemberState, RingParams, Role};
 
 /// Settings of membership: the properties of this node, and its seeds.
 #[derive(Debug, Clone)]
@@ -31,4 +31,21 @@ pub struct Config {
     pub birth: Vec<NodeId>,
     /// The time between two gossip rounds.
     pub gossip_interval: Duration,
+}
+
+/// The entry with which a start of this node begins.
+pub(super) fn own_entry(config: &Config, incarnation: u64) -> MemberEntry {
+    MemberEntry {
+        id: config.id.clone(),
+        incarnation,
+        revision: 0,
+        state: MemberState::Up,
+        role: config.role,
+        zone: config.zone.clone(),
+        weight: config.weight,
+        quic: config.quic,
+        resp: config.resp.clone(),
+        http: config.http.clone(),
+        successor: None,
+    }
 }

@@ -63,6 +63,7 @@ use tracing::{error, info, warn};
 
 pub use self::birth::{Birth, BirthWait, Seeds};
 pub use self::config::Config;
+use self::config::own_entry;
 pub use self::directory::{Directory, Published};
 use self::gossip_id::GossipId;
 use self::known_ids::{KnownIds, Members};
@@ -89,7 +90,7 @@ use crate::env::{Disk, DiskError, Env};
 use crate::model::{NodeId, NodeTag, lock};
 use crate::net::GossipNet;
 use crate::ring::{
-    Member, MemberEntry, MemberState, MemberTable, RingParams, RingRecord, Share, TableError, View,
+    Member, MemberEntry, MemberTable, RingParams, RingRecord, Share, TableError, View,
 };
 
 /// Why a node cannot take part.
@@ -433,7 +434,7 @@ impl Inner {
                 Ended::Failed(error) => error!(error, "gossip has failed and is being restarted"),
                 Ended::Impersonated => warn!(
                     incarnation = gossip.incarnation,
-                    "another node has sent gossip in this node's name: gossip is being restarted"
+                    "another node or start has sent gossip in this node's name: gossip is being restarted"
                 ),
             }
             gossip.chitchat.abort();
@@ -449,9 +450,10 @@ impl Inner {
 
     async fn start_again(&self) -> Result<(), MembershipError> {
         let first = {
+            let before = self.gossip().incarnation;
             let mut roster = self.roster();
             let incarnation = next_incarnation(&self.env, &self.config.id, roster.table());
-            let own = roster.on_restart(own_entry(&self.config, incarnation));
+            let own = roster.on_restart(before, own_entry(&self.config, incarnation));
             First::new(&self.config, &own, &roster)
         };
         let gossip = Gossip::start(first, &self.net, &self.queue, &self.refusals).await?;
@@ -482,7 +484,7 @@ impl Inner {
                 _ = ticks.tick() => {}
             }
             let gossip = self.gossip();
-            let read = |chitchat: &mut Chitchat| self.read_gossip(chitchat, &gossip.known_ids);
+            let read = |chitchat: &mut Chitchat| self.read_gossip(chitchat, &gossip);
             gossip.chitchat.with_chitchat(read).await;
             let peers = Arc::clone(&connected.borrow_and_update());
             let todo = {
@@ -527,7 +529,7 @@ impl Inner {
     }
 
     /// Passes the received state of all nodes to the roster.
-    fn read_gossip(&self, chitchat: &Chitchat, known_ids: &KnownIds) {
+    fn read_gossip(&self, chitchat: &Chitchat, gossip: &Gossip) {
         let now = self.env.clock.monotonic();
         let live: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
         let mut roster = self.roster();
@@ -558,7 +560,16 @@ impl Inner {
             self.net.on_background_port(peer, port);
         }
         roster.retain(now);
-        known_ids.refresh(ids.into_iter());
+        gossip.known_ids.refresh(ids.into_iter());
+        // Peers know a start with a greater number and ignore this one: the disk was emptied and the clock is behind, or a
+        // second node had this name. While that one runs, the two must not outbid each other.
+        let is_later = |incarnation: u64| (gossip.incarnation + 1..u64::MAX).contains(&incarnation);
+        let mut live = live.into_iter().filter_map(GossipId::from_chitchat);
+        if roster.own().is_some_and(|own| is_later(own.incarnation))
+            && !live.any(|id| id.tag == self.config.id.tag() && is_later(id.incarnation))
+        {
+            gossip.known_ids.set_impersonated();
+        }
     }
 
     fn perform(self: &Arc<Self>, todo: Todo) {
@@ -711,23 +722,7 @@ impl fmt::Debug for Inner {
 /// Greater than the previous incarnation, even if the wall clock was set back.
 fn next_incarnation(env: &Env, id: &NodeId, table: &MemberTable) -> u64 {
     let before = table.get(id).map_or(0, |entry| entry.incarnation);
-    env.clock.wall().0.max(before + 1)
-}
-
-fn own_entry(config: &Config, incarnation: u64) -> MemberEntry {
-    MemberEntry {
-        id: config.id.clone(),
-        incarnation,
-        revision: 0,
-        state: MemberState::Up,
-        role: config.role,
-        zone: config.zone.clone(),
-        weight: config.weight,
-        quic: config.quic,
-        resp: config.resp.clone(),
-        http: config.http.clone(),
-        successor: None,
-    }
+    env.clock.wall().0.max(before.saturating_add(1))
 }
 
 /// The stored member table; `None` if there is none.

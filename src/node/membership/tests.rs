@@ -13,7 +13,7 @@ use crate::env::{Clock, Disk, Found, Journal, MemoryDisk, SeededRng, SystemClock
 use crate::model::Epoch;
 use crate::model::{Digest, Millis, PartitionId};
 use crate::net::{MemoryGossip, MemoryGossipEnd};
-use crate::ring::{Partitions, Role};
+use crate::ring::{MemberState, Partitions, Role};
 
 pub(super) struct Node {
     pub(super) id: NodeId,
@@ -450,6 +450,26 @@ async fn gossip_in_another_nodes_name_is_invalidated() {
         assert!(incarnation_of(&first, node) > before);
         assert_eq!(node.sees(), "n0 n1 n2");
     }
+}
+
+/// Each start of a node here has the same wall clock.
+#[tokio::test(start_paused = true)]
+async fn a_node_with_an_empty_disk_and_a_clock_that_is_behind_is_seen() {
+    let network = MemoryGossip::default();
+    let [first, _second, mut third] = three(&network).await;
+    for keeps_disk in [true, true, false] {
+        let disk = third.kill(&network).await;
+        network.hang_up(&name(2));
+        sleep(Duration::from_secs(20)).await;
+        third = Node::start(&network, 2, if keeps_disk { disk } else { new_disk() }).await;
+        first.until_sees("n0 n1 n2", Duration::from_secs(10)).await;
+        sleep(Duration::from_secs(10)).await;
+    }
+    assert_eq!(
+        incarnation_of(&third, &first),
+        third.membership.0.gossip().incarnation
+    );
+    assert_eq!(first.sees(), "n0 n1 n2");
 }
 
 #[tokio::test(start_paused = true)]

@@ -340,10 +340,11 @@ impl Roster {
     }
 
     /// This node has restarted its gossip under a new incarnation. Returns its entry, which keeps what was changed since
-    /// the start: a node that has left must not join again.
-    pub(super) fn on_restart(&mut self, fresh: MemberEntry) -> MemberEntry {
+    /// the start of the incarnation `before`: a node that has left must not join again.
+    pub(super) fn on_restart(&mut self, before: u64, fresh: MemberEntry) -> MemberEntry {
         let incarnation = fresh.incarnation;
-        let mut own = self.own().cloned().unwrap_or(fresh);
+        let kept = self.own().filter(|own| own.incarnation == before);
+        let mut own = kept.cloned().unwrap_or(fresh);
         own.incarnation = incarnation;
         self.merge_entry(own.clone());
         own
