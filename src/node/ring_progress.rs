@@ -223,6 +223,7 @@ mod tests {
 
     use super::*;
     use crate::env::{Clock, SystemClock};
+    use crate::ring::{Partitions, RingParams};
 
     #[test]
     fn the_remaining_time_follows_from_what_is_done() {
@@ -236,15 +237,19 @@ mod tests {
 
     #[test]
     fn the_rate_is_right_in_the_last_second() {
-        let three = ring(&["a", "b", "c"]);
-        let mut members = three.members().to_vec();
-        members.push(newcomer("d".parse().unwrap()));
+        let mut members = ["a", "b", "c", "d"].map(|name| Member::new(name.parse().unwrap()));
+        members[3].state = MemberState::Joining;
+        let params = RingParams {
+            cluster: "blue".to_owned(),
+            partitions: Partitions::new(256).unwrap(),
+            n: 3,
+        };
         let stored = Stored {
             bytes: 1_000,
             copies: 1,
             missing: 10,
         };
-        let view = three.turn(2, Phase::Copying, members);
+        let view = View::new(params, Vec::new()).turn(2, Phase::Copying, members.to_vec());
         let of = |left| RingChange::of(&view, stored, left).unwrap();
         let change = of(Some(Duration::from_millis(250)));
         assert_eq!(change.total_bytes - change.moved_bytes, 10_000);

@@ -10,7 +10,7 @@ use super::tests::{Node, addr, digest_set, known_to_chitchat, name, new_disk, sy
 use super::*;
 use crate::env::SeededRng;
 use crate::net::{CallError, GossipMessage, MemoryGossip, MemoryGossipEnd};
-use crate::ring::{RingMember, Role};
+use crate::ring::{MemberState, RingMember, Role};
 
 /// A node's network, which remembers the longest message.
 #[derive(Debug)]
