@@ -83,8 +83,9 @@ struct Seen {
     calm_since: Option<Instant>,
     /// Since when members have been unreachable.
     unreachable_since: BTreeMap<NodeId, Instant>,
-    /// The present epoch, and since when this node has led in it.
-    epoch: Option<(u64, Instant)>,
+    /// The nodes that have replied that they are complete, and in which epoch; and when the last one was added.
+    complete: BTreeSet<(NodeTag, u64)>,
+    complete_since: Option<Instant>,
 }
 
 /// The nodes that act by another epoch than this one.
@@ -186,6 +187,7 @@ impl RingChanges {
         }
         seen.note(&nodes, record.as_deref(), self.now());
         self.request_progress(&nodes, record.as_deref(), seen).await;
+        seen.note_complete(self.now());
         let next = match &record {
             None => self.first(&nodes, seen),
             Some(record) => {
@@ -406,8 +408,8 @@ impl RingChanges {
                 warn!("the change of the ring is aborted");
                 return Some(record.abort());
             }
-            let lasted = seen.epoch.map_or(Duration::ZERO, |(_, since)| now - since);
-            return may_advance(&view, &seen.progress, self.quorum, lasted, is_lost)
+            let complete_for = now - seen.complete_since.unwrap_or(now);
+            return may_advance(&view, &seen.progress, self.quorum, complete_for, is_lost)
                 .then(|| record.advance());
         }
         let is_up_to_date = |member: &RingMember| {
@@ -505,9 +507,6 @@ impl Electorate {
 
 impl Seen {
     fn note(&mut self, nodes: &[Candidate], record: Option<&RingRecord>, now: Instant) {
-        let epoch = record.map_or(0, |record| record.epoch);
-        self.epoch.take_if(|(known, _)| *known != epoch);
-        self.epoch.get_or_insert((epoch, now));
         let could_be = nodes.iter().filter(|node| node.is_reachable);
         let ids: Vec<NodeId> = could_be.map(|node| node.entry.id.clone()).collect();
         if self.calm_since.is_none() || ids != self.nodes {
@@ -523,7 +522,16 @@ impl Seen {
         self.unreachable_since = unreachable.map(|id| (id.clone(), since(id))).collect();
     }
 
-    /// Whether no node has become reachable or unreachable for so long.
+    fn note_complete(&mut self, now: Instant) {
+        let complete = self.progress.iter().filter(|(_, of)| of.missing == 0);
+        let complete: BTreeSet<_> = complete.map(|(tag, of)| (*tag, of.epoch)).collect();
+        if !complete.is_subset(&self.complete) {
+            self.complete_since = Some(now);
+        }
+        self.complete = complete;
+    }
+
+    /// Whether no node has become reachable or unreachable, or was told to leave, for so long.
     fn is_calm(&self, now: Instant, min: Duration) -> bool {
         self.calm_since.is_some_and(|since| now >= since + min)
     }

@@ -22,9 +22,9 @@
 //!   are lost had to know an epoch. So those that nobody has reached for half a minute are not waited for: if they run
 //!   somewhere after all, clients there may read outdated values until they can be reached.
 //! - *A new home that cannot be reached* holds up the change: without its copy, a write could be left on a single home. If
-//!   it is a node that joins, the change is aborted after half a minute. If it is a member already, the change goes on once
-//!   the copying has lasted that long, or no dead node could be removed while another one is dead. The present homes have
-//!   then repaired each other for half a minute, and the missing one counts as restarted empty.
+//!   it is a node that joins, the change is aborted after half a minute. If it is a member already, the change goes on when all
+//!   others have been complete for that long, or no dead node could be removed while another one is dead. Anti-entropy has
+//!   then had time to give the homes that stay what they had missed, and the missing one counts as restarted empty.
 //! - *Lost nodes that are removed* can be a quorum if r or w is less than a majority. After half a minute the change goes on
 //!   without them. It always waits for a majority of the homes: to remove so many at once takes `--force`.
 //!
@@ -75,14 +75,15 @@ pub struct RingProgress {
 /// What the nodes have replied.
 pub type RingProgresses = BTreeMap<NodeTag, RingProgress>;
 
-/// Whether the next phase of a change may begin. `view` is the ring of the present epoch, which has `lasted` so long.
+/// Whether the next phase of a change may begin. `view` is the ring of the present epoch.
+/// `complete_for`: for how long the nodes that are complete in it have been so.
 /// `is_lost`: nobody has reached this node for a long time.
 #[must_use]
 pub fn may_advance(
     view: &View,
     progress: &RingProgresses,
     quorum: Quorum,
-    lasted: Duration,
+    complete_for: Duration,
     is_lost: impl Fn(NodeTag) -> bool,
 ) -> bool {
     let is_removed = |home| {
@@ -92,7 +93,8 @@ pub fn may_advance(
     };
     let are_hints_delivered = || progress.values().all(|of| of.hints == 0);
     let is_copied = |partition| {
-        view.others(partition).is_none() || is_copied(view, partition, progress, quorum, lasted)
+        view.others(partition).is_none()
+            || is_copied(view, partition, progress, quorum, complete_for)
     };
     // This is called many times while partitions are copied. The first check then ends at once, unlike the others.
     (view.phase() != Phase::Copying
@@ -144,7 +146,7 @@ fn is_copied(
     partition: PartitionId,
     progress: &RingProgresses,
     quorum: Quorum,
-    lasted: Duration,
+    complete_for: Duration,
 ) -> bool {
     let next = view.others(partition).unwrap_or_default();
     let is_complete = |tag: &&NodeTag| {
@@ -156,7 +158,7 @@ fn is_copied(
             // A write may be on the home that a new one replaces and on only one other. A home that stays keeps what it has.
             let is_new = !view.homes(partition).contains(tag);
             let is_joining = member.state == MemberState::Joining;
-            member.reachable || is_joining || (is_new && lasted < REPAIRED_AFTER)
+            member.reachable || is_joining || (is_new && complete_for < REPAIRED_AFTER)
         })
     };
     let complete = next.iter().filter(is_complete).count();
@@ -237,12 +239,12 @@ mod tests {
     #[test]
     fn a_change_waits_for_a_new_home_that_cannot_be_reached() {
         let quorum = Quorum::majority(3).unwrap();
-        let may = |down: &str, state: MemberState, lasted: Duration| {
+        let may = |down: &str, state: MemberState, complete_for: Duration| {
             let (view, mut progress) = change_with(Phase::Copying, state);
             let down: NodeId = down.parse().unwrap();
             progress.remove(&down.tag());
             let view = view.with_reachability(|id| *id != down);
-            may_advance(&view, &progress, quorum, lasted, |_| true)
+            may_advance(&view, &progress, quorum, complete_for, |_| true)
         };
         assert!(!may("d", MemberState::Joining, REPAIRED_AFTER));
         assert!(may("b", MemberState::Joining, Duration::ZERO), "it stays");
