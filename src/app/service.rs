@@ -33,7 +33,7 @@ use crate::node::pubsub::Channels;
 use crate::node::ring_requests::RingRequest;
 use crate::node::status::NodeStatus;
 use crate::protocol::ClientSettings;
-use crate::ring::Share;
+use crate::ring::{Phase, Role, Share, View};
 use crate::store::{EvictionReport, HitEstimate, Store};
 
 /// A running node with its servers: QUIC, RESP, HTTP and the admin socket.
@@ -319,9 +319,19 @@ pub(super) async fn leave(status: &NodeStatus, wait_max: Duration) {
         return warn!(%why, "this node stays in the ring (on_shutdown)");
     }
     let mut view = status.membership.view();
-    let has_left = view.wait_for(|view| view.member(status.self_id.tag()).is_none());
-    match timeout(wait_max, has_left).await {
-        Ok(_) => info!("this node has left the ring"),
+    let quorum = status.coordinator.config().quorum;
+    let has_left = |view: &View| view.member(status.self_id.tag()).is_none();
+    // Of nodes that are stopped together, some must stay.
+    let is_needed = |view: &View| {
+        let members = view.members().iter();
+        let with_data = members.filter(|member| member.role == Role::Member).count();
+        let has_data = view.homes_held(status.self_id.tag()) > 0;
+        view.phase() == Phase::Stable && has_data && with_data <= quorum.r().max(quorum.w()).into()
+    };
+    let ended = view.wait_for(|view| has_left(view) || is_needed(view));
+    match timeout(wait_max, ended).await {
+        Ok(Ok(view)) if has_left(&view) => info!("this node has left the ring"),
+        Ok(_) => warn!("this node stays in the ring: too few would be left (on_shutdown)"),
         Err(_) => warn!("stopped before the other nodes had copied all data (leave_timeout)"),
     }
 }

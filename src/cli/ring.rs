@@ -368,6 +368,15 @@ fn wait(args: &ChangeArgs, awaited: &Awaited, out: &mut dyn Write) -> anyhow::Re
                 node.id
             );
         }
+        let is_least = ring.change.is_none() && ring.nodes.len() <= ring.r.max(ring.w).into();
+        if let Some(node) =
+            staying.filter(|node| is_least && node.reachable && node.replaced_by.is_none())
+        {
+            bail!(
+                "`{}` stays in the ring until more nodes join: others have left, and r and w need it",
+                node.id
+            );
+        }
         let now = match &ring.change {
             Some(change) => change_text(change),
             None => match staying.and_then(|node| node.replaced_by.as_deref()) {

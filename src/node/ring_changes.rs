@@ -81,6 +81,8 @@ struct Seen {
     /// The nodes that could be in the ring, and since when these are the ones.
     nodes: Vec<NodeId>,
     calm_since: Option<Instant>,
+    /// How many nodes shall not be in the ring.
+    left: usize,
     /// Since when members have been unreachable.
     unreachable_since: BTreeMap<NodeId, Instant>,
     /// The nodes that have replied that they are complete, and in which epoch; and when the last one was added.
@@ -509,9 +511,12 @@ impl Seen {
     fn note(&mut self, nodes: &[Candidate], record: Option<&RingRecord>, now: Instant) {
         let could_be = nodes.iter().filter(|node| node.is_reachable);
         let ids: Vec<NodeId> = could_be.map(|node| node.entry.id.clone()).collect();
-        if self.calm_since.is_none() || ids != self.nodes {
+        let has_left = |node: &&Candidate| node.entry.state == MemberState::Left;
+        let left = nodes.iter().filter(has_left).count();
+        if self.calm_since.is_none() || ids != self.nodes || left > self.left {
             (self.nodes, self.calm_since) = (ids, Some(now));
         }
+        self.left = left;
         // A member is no candidate if another node has taken over its address.
         let members = record.into_iter().flat_map(|record| &record.members);
         let all = nodes.iter().map(|node| &node.entry.id);
