@@ -228,9 +228,10 @@ impl RingChanges {
         nodes.retain(|node| lagging.get(&node.entry.id).is_some_and(has_missed));
         // In a large ring, a few senders are enough.
         if !nodes.is_empty() && self.proposing.env.rng.next_u64() % senders < SENDERS {
-            let mut unknown = Seen::default();
-            self.request_progress(&nodes, Some(record), &mut unknown)
-                .await;
+            // Gossip may be outdated, and the epoch of a large ring is long. So they are asked first.
+            let mut seen = Seen::default();
+            self.request_progress(&nodes, None, &mut seen).await;
+            self.request_progress(&nodes, Some(record), &mut seen).await;
         }
     }
 

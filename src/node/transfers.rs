@@ -136,7 +136,7 @@ impl PagePatience {
     }
 }
 
-/// A node that does not reply delays copying from the others by this much.
+/// A node that does not reply delays copying from the others by this much at first.
 const PAGES_TIME: Duration = Duration::from_secs(1);
 /// A response with so many bytes delays the requests behind it noticeably.
 pub(super) const LONG_BYTES: u64 = 64 * 1024;
