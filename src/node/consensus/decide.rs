@@ -86,7 +86,12 @@ impl Proposing {
                 UpdateAction::Retry { past, pause } => {
                     sleep(pause.mul_f64(1.0 + self.env.rng.fraction())).await;
                     self.clock.observe(past.hlc, clock.wall()).ok()?;
-                    op.begin(self.ballot(), now())
+                    let ballot = self.ballot();
+                    // No other voter would promise it, and this node's promise would keep out all later ballots.
+                    if !self.replica.may_keep(ballot, clock.monotonic()) {
+                        return None;
+                    }
+                    op.begin(ballot, now())
                 }
                 UpdateAction::Evaluate => {
                     let evaluation = op.evaluation(now(), Flushes::default())?;
@@ -133,10 +138,11 @@ impl Proposing {
             // No flush is as new.
             from: (0, self.ballot()),
         };
+        let coordinator = self.replica.writer(self.writer);
         let begun = self.clock.tick(self.env.clock.wall());
         Updates {
             id: UpdateId {
-                coordinator: self.replica.writer(self.writer),
+                coordinator,
                 // It must grow: if voters hold the value of an attempt that was interrupted, an earlier number is refused.
                 sequence: begun.0,
             },
