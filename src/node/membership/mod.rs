@@ -450,10 +450,9 @@ impl Inner {
 
     async fn start_again(&self) -> Result<(), MembershipError> {
         let first = {
-            let before = self.gossip().incarnation;
             let mut roster = self.roster();
             let incarnation = next_incarnation(&self.env, &self.config.id, roster.table());
-            let own = roster.on_restart(before, own_entry(&self.config, incarnation));
+            let own = roster.on_restart(own_entry(&self.config, incarnation));
             First::new(&self.config, &own, &roster)
         };
         let gossip = Gossip::start(first, &self.net, &self.queue, &self.refusals).await?;
@@ -561,13 +560,8 @@ impl Inner {
         }
         roster.retain(now);
         gossip.known_ids.refresh(ids.into_iter());
-        // Peers know a start with a greater number and ignore this one: the disk was emptied and the clock is behind, or a
-        // second node had this name. While that one runs, the two must not outbid each other.
-        let is_later = |incarnation: u64| (gossip.incarnation + 1..u64::MAX).contains(&incarnation);
-        let mut live = live.into_iter().filter_map(GossipId::from_chitchat);
-        if roster.own().is_some_and(|own| is_later(own.incarnation))
-            && !live.any(|id| id.tag == self.config.id.tag() && is_later(id.incarnation))
-        {
+        let live = live.into_iter().filter_map(GossipId::from_chitchat);
+        if roster.is_outbid(now, live) {
             gossip.known_ids.set_impersonated();
         }
     }

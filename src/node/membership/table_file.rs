@@ -46,7 +46,8 @@ impl TableFile {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error(
     "this node is in a ring with n = {stored}, but is configured for n = {configured}: give it the same n as the other \
-     nodes. To change n, stop all nodes and empty their data_dir"
+     nodes. If they have n = {configured}, delete the file `n` in its data_dir. To change n, stop all nodes and empty \
+     their data_dir"
 )]
 pub struct OtherCopies {
     stored: u8,

@@ -35,6 +35,10 @@ use crate::ring::{
 #[derive(Debug)]
 pub(super) struct Roster {
     self_id: NodeId,
+    /// That of this node's gossip.
+    incarnation: u64,
+    /// See [`Self::is_outbid`].
+    outbid_since: Option<Instant>,
     params: Params,
     table: MemberTable,
     /// A hash of the table. Peers with another one have other news.
@@ -166,6 +170,8 @@ impl Roster {
     pub(super) fn new(self_id: NodeId, params: &RingParams, table: MemberTable) -> Self {
         let params = Params::of(params);
         Self {
+            incarnation: table.get(&self_id).map_or(0, |own| own.incarnation),
+            outbid_since: None,
             self_id,
             params,
             digest: digest_text(&table),
@@ -340,14 +346,32 @@ impl Roster {
     }
 
     /// This node has restarted its gossip under a new incarnation. Returns its entry, which keeps what was changed since
-    /// the start of the incarnation `before`: a node that has left must not join again.
-    pub(super) fn on_restart(&mut self, before: u64, fresh: MemberEntry) -> MemberEntry {
+    /// the start: a node that has left must not join again.
+    pub(super) fn on_restart(&mut self, fresh: MemberEntry) -> MemberEntry {
         let incarnation = fresh.incarnation;
+        let before = std::mem::replace(&mut self.incarnation, incarnation);
         let kept = self.own().filter(|own| own.incarnation == before);
         let mut own = kept.cloned().unwrap_or(fresh);
         own.incarnation = incarnation;
         self.merge_entry(own.clone());
         own
+    }
+
+    /// Whether peers ignore this node, because they know a start of it with a greater number: the disk was emptied and the
+    /// clock is behind, or a second node had this name. While that one runs, the two must not outbid each other. So gossip
+    /// gets the time to find out whether it is among those that are `live`.
+    pub(super) fn is_outbid(
+        &mut self,
+        now: Instant,
+        mut live: impl Iterator<Item = GossipId>,
+    ) -> bool {
+        // The greatest number cannot be exceeded.
+        let is_later = |other: u64| other > self.incarnation && other < u64::MAX;
+        let is_ignored = self.own().is_some_and(|own| is_later(own.incarnation))
+            && !live.any(|id| id.tag == self.self_id.tag() && is_later(id.incarnation));
+        self.outbid_since = is_ignored.then(|| self.outbid_since.unwrap_or(now));
+        self.outbid_since
+            .is_some_and(|since| now >= since + self.first_rounds)
     }
 
     /// Merges the member table of a ring member.
