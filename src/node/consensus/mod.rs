@@ -80,8 +80,8 @@ pub enum UpdateError {
          taken effect or not; read the key before you try again"
     )]
     Uncertain,
-    /// It was applied, but its reply is lost.
-    #[error("the update has taken effect, but what it answered is lost; read the key")]
+    /// It was run, but its reply is lost. If it has a condition, it may have changed nothing.
+    #[error("the update was run, but its reply is lost; read the key")]
     AnswerLost,
     /// Too many updates are waiting already.
     #[error("too many updates of this key are waiting; nothing was changed")]

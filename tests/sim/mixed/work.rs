@@ -228,8 +228,17 @@ impl World {
             self.cluster().network.note((call, end, &note));
             let is_denied = self.cluster().is_broken(Breakage::UncertainIsNotMade)
                 && outcome == Some(&Outcome::Failed(UpdateError::Uncertain.into()));
+            let is_lost = outcome == Some(&Outcome::Failed(UpdateError::AnswerLost.into()));
             let seen = if is_denied {
                 Seen::Fate(Fate::NotApplied)
+            } else if is_lost
+                && matches!(
+                    job.what,
+                    What::Tag(_, Action::Update(Change::Transaction(..)))
+                )
+            {
+                // Its key may have changed since `WATCH`.
+                Seen::Fate(Fate::Unknown)
             } else {
                 seen(outcome)
             };
