@@ -151,10 +151,10 @@ impl Swarm {
             timeout: self.timeout,
             partitions: self.partitions,
             // Breakages are searched for without a limit: evictions would explain what they lose.
-            // Its hashes grow to some 30 kB, and are never evicted.
+            // Its hashes grow to some 30 kB, or to 200 kB if clients hardly pause, and are never evicted.
             memory: full::memory_of_seed(seed)
                 .filter(|_| variant == Variant::Usual)
-                .map(|memory| 64 * memory),
+                .map(|memory| memory * if self.think_ms < 16 { 256 } else { 64 }),
             has_small: false,
             has_ring_changes: ring::changes_in(seed, variant.target()),
         }
