@@ -401,38 +401,17 @@ impl World {
 
     /// Reads all keys through every node, after the faults ended.
     pub(super) async fn read_all(&self) -> Result<(), String> {
-        let nodes = self.cluster().nodes.len();
         for work in self.works.iter().copied() {
             for key in 0..self.keys {
-                let mut seen = Vec::new();
-                for node in 0..nodes {
-                    if self.cluster().is_astray(node) {
-                        continue;
-                    }
-                    let job = Job {
-                        work,
-                        key,
-                        what: What::Get,
-                        level: Level::Linearizable,
-                    };
-                    // Otherwise it would stand for a read that fails.
-                    let _earlier = self.history().last_read(&job);
-                    let mut read = None;
-                    for _ in 0..20 {
-                        self.run(node, std::slice::from_ref(&job)).await;
-                        read = self.history().last_read(&job);
-                        if read.is_some() {
-                            break;
-                        }
-                        sleep(Duration::from_millis(100)).await;
-                    }
-                    seen.push(read.ok_or_else(|| format!("{job:?} cannot be read after the end"))?);
+                let mut seen = self.read_everywhere(work, key).await?;
+                seen.dedup();
+                // A plain write that has failed may be on one home. It takes effect when a read asks that one.
+                if work == Work::Flush && seen.len() == 2 {
+                    seen.remove(0);
+                    seen.extend(self.read_everywhere(work, key).await?);
+                    seen.dedup();
                 }
-                // Nodes may still evict meanwhile.
-                if self.history().is_full && work != Work::Tag {
-                    seen.retain(Option::is_some);
-                }
-                if work != Work::Expire && seen.windows(2).any(|pair| pair[0] != pair[1]) {
+                if work != Work::Expire && seen.len() > 1 {
                     return Err(format!(
                         "{work:?} {key} did not converge: nodes see {seen:?}"
                     ));
@@ -440,6 +419,39 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// Reads a key through one node after the other.
+    async fn read_everywhere(&self, work: Work, key: usize) -> Result<Vec<Option<Bytes>>, String> {
+        let job = Job {
+            work,
+            key,
+            what: What::Get,
+            level: Level::Linearizable,
+        };
+        let (nodes, mut seen) = (self.cluster().nodes.len(), Vec::new());
+        for node in 0..nodes {
+            if self.cluster().is_astray(node) {
+                continue;
+            }
+            // Otherwise it would stand for a read that fails.
+            let _earlier = self.history().last_read(&job);
+            let mut read = None;
+            for _ in 0..20 {
+                self.run(node, std::slice::from_ref(&job)).await;
+                read = self.history().last_read(&job);
+                if read.is_some() {
+                    break;
+                }
+                sleep(Duration::from_millis(100)).await;
+            }
+            seen.push(read.ok_or_else(|| format!("{job:?} cannot be read after the end"))?);
+        }
+        // Nodes may still evict meanwhile.
+        if self.history().is_full && work != Work::Tag {
+            seen.retain(Option::is_some);
+        }
+        Ok(seen)
     }
 }
 
