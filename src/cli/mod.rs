@@ -31,6 +31,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use crate::app::Unusable;
 use crate::config::ConfigErrors;
 use crate::env::{Clock, SystemClock};
+use crate::node::membership::MembershipError;
 
 /// A leaderless peer-to-peer cache that speaks the Redis protocol.
 #[derive(Debug, Parser)]
@@ -172,7 +173,9 @@ pub fn main() -> ExitCode {
     }
     // Tells a service manager that a restart does not help until the configuration is changed.
     let unusable = error.downcast_ref::<Unusable>();
-    if error.is::<ConfigErrors>() || unusable.is_some_and(|files| !files.may_pass()) {
+    let has_other_n = matches!(error.downcast_ref(), Some(MembershipError::Copies(_)));
+    if error.is::<ConfigErrors>() || has_other_n || unusable.is_some_and(|files| !files.may_pass())
+    {
         return ExitCode::from(WRONG_CONFIGURATION);
     }
     ExitCode::FAILURE

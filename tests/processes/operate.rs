@@ -152,6 +152,7 @@ fn check_another_n(cluster: &mut Cluster) {
     let refused = quorate(&["run", "--config", config.to_str().unwrap()]);
     let why = String::from_utf8_lossy(&refused.stderr);
     assert!(why.contains("is in a ring with n = 3"), "{why}");
+    assert_eq!(refused.status.code(), Some(78), "a restart does not help");
     cluster.empty(2);
     cluster.restart(2);
     for node in [0, 2] {
