@@ -537,7 +537,7 @@ impl Seen {
         self.complete = complete;
     }
 
-    /// Whether no node has become reachable or unreachable, or was told to leave, for so long.
+    /// Whether no node has become reachable or unreachable, and no leave was requested, for so long.
     fn is_calm(&self, now: Instant, min: Duration) -> bool {
         self.calm_since.is_some_and(|since| now >= since + min)
     }

@@ -47,7 +47,7 @@ pub enum RingRequestError {
     HomesDown(Vec<NodeId>),
     /// Requests would have no quorum afterwards.
     #[error(
-        "without `{id}` there would be {rest} nodes with data, and requests need {need}: add a node first"
+        "without `{id}` too few nodes would hold data: {rest}, and requests need {need}; add a node first"
     )]
     TooFewRemain {
         /// The node that would leave.

@@ -434,7 +434,7 @@ impl Inner {
                 Ended::Failed(error) => error!(error, "gossip has failed and is being restarted"),
                 Ended::Impersonated => warn!(
                     incarnation = gossip.incarnation,
-                    "another node or start has sent gossip in this node's name: gossip is being restarted"
+                    "peers have gossip in this node's name that this process did not send: gossip is being restarted"
                 ),
             }
             gossip.chitchat.abort();
