@@ -79,7 +79,7 @@ pub use self::roster::{Absence, Candidate, IncompatiblePeer, Wanted};
 use self::roster::{Gossiped, Refused, Roster, Todo};
 use self::socket::{GossipQueue, GossipTransport};
 pub use self::table_file::OtherCopies;
-use self::table_file::{TABLE_FILE, TableFile, check_copies, store_copies};
+use self::table_file::{TABLE_FILE, TableFile, check_copies};
 #[doc(hidden)]
 pub use self::validation::is_trusted;
 use self::views::{gained, log_changes};
@@ -164,7 +164,6 @@ impl Membership {
         roster.founding.seeds = seeds::classify(&config, &BTreeSet::new());
         let keeper = RingKeeper::open(config.id.clone(), Arc::clone(&env.disk), &env.rng)?;
         check_copies(&*env.disk, params.n, keeper.record().as_deref())?;
-        store_copies(&*env.disk, params.n);
         let view = match keeper.record() {
             None => View::new(params.clone(), roster.members()),
             Some(record) => {

@@ -37,6 +37,11 @@ impl TableFile {
             let bytes = table.to_bytes(&self.params.cluster, self.params.partitions.count());
             self.disk.write(TABLE_FILE, &bytes)?;
             *saved = digest;
+            // Only nodes with the same n enter the table. A node that has met none may have the wrong one, although it
+            // knows the ring: an epoch can arrive before the parameters of its sender.
+            if table.entries().nth(1).is_some() {
+                store_copies(&*self.disk, self.params.n);
+            }
         }
         Ok(())
     }
@@ -69,8 +74,8 @@ pub(super) fn check_copies(
     }
 }
 
-/// Stores n for [`check_copies`]. A node with a full disk must start too, so a failure is only logged.
-pub(super) fn store_copies(disk: &dyn Disk, n: u8) {
+/// Stores n for [`check_copies`]. That check is only a help, so a failure is only logged.
+fn store_copies(disk: &dyn Disk, n: u8) {
     if stored_copies(disk) != Some(n)
         && let Err(error) = disk.write(COPIES_FILE, &[n])
     {
@@ -85,3 +90,39 @@ fn stored_copies(disk: &dyn Disk) -> Option<u8> {
 const COPIES_FILE: &str = "n";
 /// The member table's file in the data directory.
 pub(super) const TABLE_FILE: &str = "members";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::MemoryDisk;
+    use crate::ring::{MemberEntry, MemberState, Partitions, Role};
+
+    #[test]
+    fn n_is_stored_once_another_node_has_the_same() {
+        let disk = Arc::new(MemoryDisk::default());
+        let params = RingParams {
+            cluster: "blue".to_owned(),
+            partitions: Partitions::new(64).unwrap(),
+            n: 2,
+        };
+        let file = TableFile::new(Arc::clone(&disk) as Arc<dyn Disk>, params);
+        let mut table = MemberTable::default();
+        for (name, stored) in [("a", None), ("b", Some(2))] {
+            table.merge_entry(MemberEntry {
+                id: name.parse().unwrap(),
+                incarnation: 1,
+                revision: 0,
+                state: MemberState::Up,
+                role: Role::Member,
+                zone: String::new(),
+                weight: 1,
+                quic: ([127, 0, 0, 1], 7479).into(),
+                resp: String::new(),
+                http: String::new(),
+                successor: None,
+            });
+            file.save(|| table.clone()).unwrap();
+            assert_eq!(stored_copies(&*disk), stored);
+        }
+    }
+}
