@@ -56,16 +56,19 @@ impl Work {
         }
     }
 
-    /// Measures how many requests per second the clients can make, and goes on with this percentage of them.
-    pub(super) fn set_load(&self, percent: u64) {
-        self.rate.store(u64::MAX, Ordering::Relaxed);
+    /// Measures how many requests per second the clients can make.
+    pub(super) fn saturation(&self) -> u64 {
+        let rate = self.rate.swap(u64::MAX, Ordering::Relaxed);
         let (from, before) = (self.elapsed(), self.done.load(Ordering::Relaxed));
         std::thread::park_timeout(SATURATED_FOR);
         let done = u128::from(self.done.load(Ordering::Relaxed) - before);
-        let most = u64::try_from(done * 1_000 / (self.elapsed() - from).as_millis()).unwrap();
-        let rate = (most * percent / 100).max(1);
-        println!("saturation is at {most} requests per second, {percent} % are {rate}");
-        self.rate.store(rate, Ordering::Relaxed);
+        self.set_rate(rate);
+        u64::try_from(done * 1_000 / (self.elapsed() - from).as_millis()).unwrap()
+    }
+
+    /// Sets the requests per second of all clients together.
+    pub(super) fn set_rate(&self, rate: u64) {
+        self.rate.store(rate.max(1), Ordering::Relaxed);
     }
 
     /// Between two requests of one client.

@@ -6,6 +6,7 @@ mod kills;
 mod report;
 
 use std::cmp::Ordering;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate::env::{Clock, SeededRng, SystemClock};
@@ -108,6 +109,8 @@ struct Ring {
     asker: usize,
     request: Vec<String>,
     made: Vec<Change>,
+    /// The requests per second, by the number of nodes that run. Empty: the rate does not depend on it.
+    rates: BTreeMap<usize, u64>,
 }
 
 impl Ring {
@@ -121,9 +124,25 @@ impl Ring {
             asker: 0,
             request: Vec::new(),
             made: Vec::new(),
+            rates: BTreeMap::new(),
         };
         ring.settle();
         ring
+    }
+
+    /// Grows to the largest ring, and measures what each size can serve: all nodes share the processors of one machine,
+    /// so more nodes serve less. From then on the clients send this percentage of it.
+    fn set_load(&mut self, work: &Work, percent: u64) {
+        loop {
+            let (nodes, most) = (self.members.len(), work.saturation());
+            println!("{nodes} nodes are saturated at {most} requests per second");
+            self.rates.insert(nodes, most * percent / 100);
+            if nodes == MEMBERS_MAX {
+                return;
+            }
+            self.join(1);
+            self.settle();
+        }
     }
 
     fn below(&self, end: usize) -> usize {
@@ -158,9 +177,12 @@ impl Ring {
 
     /// Makes a change after a quiet time.
     fn step(&mut self, work: &Work, planned: Planned) -> Step {
+        let change = planned.change;
+        if let Some(rate) = self.rates.get(&(self.members.len() + change.joining())) {
+            work.set_rate(*rate);
+        }
         let quiet = work.elapsed();
         std::thread::park_timeout(QUIET);
-        let change = planned.change;
         let is_disturbed =
             change.moves() && self.rng.next_u64() % 100 < variable("KILLS").unwrap_or(50);
         let mut kind = format!(
@@ -424,12 +446,13 @@ fn a_ring_that_changes_all_the_time_fails_no_request_and_loses_nothing() {
         let clients = work.start(scope, &addresses);
         let stop = work.stop_on_drop();
         if let Some(percent) = variable("LOAD") {
-            work.set_load(percent);
+            ring.set_load(&work, percent);
         }
+        let end = work.elapsed() + duration;
         if let Some(listed) = listed {
             steps.extend(listed.into_iter().map(|planned| ring.step(&work, planned)));
         } else {
-            while work.elapsed() < duration {
+            while work.elapsed() < end {
                 steps.push(ring.step(&work, ring.next()));
             }
         }
