@@ -62,8 +62,8 @@ pub(super) struct CopyRounds {
     begun: Instant,
     has_long_response: bool,
     is_yielding: bool,
-    /// How many pages fitted into the last response of each source.
-    pages: BTreeMap<NodeTag, usize>,
+    /// How many partitions to request next from each source.
+    partitions: BTreeMap<NodeTag, usize>,
 }
 
 impl CopyRounds {
@@ -73,18 +73,22 @@ impl CopyRounds {
             begun: now,
             has_long_response: false,
             is_yielding: false,
-            pages: BTreeMap::new(),
+            partitions: BTreeMap::new(),
         }
     }
 
     /// A source has sent so many pages, with so many bytes together.
     pub(super) fn on_response(&mut self, source: NodeTag, pages: usize, bytes: u64) {
-        if bytes >= LONG_BYTES {
+        let next = if bytes >= LONG_BYTES {
             self.has_long_response = true;
-            self.pages.insert(source, pages);
+            // A source of an earlier version sorts the records of all partitions, also of those that do not fit.
+            (2 * pages).clamp(1, PARTITIONS_USUAL)
         } else {
-            self.pages.remove(&source);
-        }
+            // All partitions hold about as much. On a busy machine a round takes long, however little it carries.
+            let times = usize::try_from(LONG_BYTES / bytes.max(1)).unwrap_or(usize::MAX);
+            pages.saturating_mul(times).clamp(PARTITIONS_USUAL, PARTITIONS_MAX)
+        };
+        self.partitions.insert(source, next);
     }
 
     /// A round has ended, and this node has served so many frames since its start.
@@ -101,11 +105,10 @@ impl CopyRounds {
         if self.is_yielding { 1 } else { usize::MAX }
     }
 
-    /// How many partitions to request from a source. One of an earlier version sorts the records of all of them, also of
-    /// those that do not fit into its response.
+    /// How many partitions to request from a source.
     pub(super) fn partitions_max(&self, source: NodeTag) -> usize {
-        let fitted = self.pages.get(&source);
-        fitted.map_or(PARTITIONS_MAX, |pages| (2 * pages).clamp(1, PARTITIONS_MAX))
+        let known = self.partitions.get(&source);
+        known.copied().unwrap_or(PARTITIONS_USUAL)
     }
 }
 
@@ -142,8 +145,10 @@ const PAGES_TIME: Duration = Duration::from_secs(1);
 pub(super) const LONG_BYTES: u64 = 64 * 1024;
 /// Gossip, digests and clock probes are far fewer frames.
 const BUSY_FRAMES_PER_S: u128 = 300;
-/// Enough to get through 4,096 empty partitions quickly.
-const PARTITIONS_MAX: usize = 32;
+/// The partitions in a request, unless the last response was short, or had no room for half of them.
+const PARTITIONS_USUAL: usize = 32;
+/// With so many, 4,096 empty partitions are copied in nine rounds.
+const PARTITIONS_MAX: usize = 512;
 /// Measured with records of 1 KiB, and five nodes on two cores.
 const UNLIMITED_BYTES_PER_S: u64 = 50_000_000;
 
@@ -180,6 +185,8 @@ mod tests {
         };
         assert_eq!(round(1, LONG_BYTES), (usize::MAX, 4), "it is idle");
         assert_eq!(round(50, LONG_BYTES), (1, 4));
-        assert_eq!(round(100, 1_000), (usize::MAX, PARTITIONS_MAX));
+        assert_eq!(round(100, LONG_BYTES / 4), (usize::MAX, PARTITIONS_USUAL));
+        assert_eq!(round(150, LONG_BYTES / 64), (usize::MAX, 128));
+        assert_eq!(round(200, 0), (usize::MAX, PARTITIONS_MAX));
     }
 }

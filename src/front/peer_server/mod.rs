@@ -762,4 +762,4 @@ async fn encoded(updated: Updated, tasks: &Tasks) -> Vec<u8> {
 /// Twice as many partitions as a coordinator asks for at once.
 const KEYS_WANTED_MAX: usize = 1_024;
 /// More partitions than a node copies at once from one other.
-const PAGES_WANTED_MAX: usize = 64;
+const PAGES_WANTED_MAX: usize = 1_024;
