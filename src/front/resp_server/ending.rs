@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until};
 
 use super::Shared;
 use super::moved::Moving;
@@ -26,6 +26,8 @@ pub(super) struct Ending<'a> {
     last_requests: LastRequests,
     rounds_left: usize,
     closes_at: Option<Instant>,
+    /// When the client will have sent nothing for [`DRAIN_GRACE`] during the shutdown.
+    idle_at: Option<Instant>,
 }
 
 impl<'a> Ending<'a> {
@@ -42,6 +44,7 @@ impl<'a> Ending<'a> {
             last_requests: LastRequests::default(),
             rounds_left: DRAIN_ROUNDS,
             closes_at: None,
+            idle_at: None,
         }
     }
 
@@ -61,14 +64,17 @@ impl<'a> Ending<'a> {
             shutdown.await;
             self.until_shutdown = None;
         }
+        let now = self.clock.monotonic();
+        let idle_at = *self.idle_at.get_or_insert(now + DRAIN_GRACE);
         match self.closes_at {
             _ if self.rounds_left < DRAIN_ROUNDS => {}
-            Some(closes_at) => sleep_until(closes_at).await,
+            // The clients that have moved wait for this one. It may be a subscriber, which never sends anything.
+            Some(closes_at) => sleep_until(closes_at.min(idle_at)).await,
             None if self.is_moving() => {
                 drop(self.draining.wait_for(|is_draining| *is_draining).await);
                 return false;
             }
-            None => sleep(DRAIN_GRACE).await,
+            None => sleep_until(idle_at).await,
         }
         true
     }
@@ -89,6 +95,7 @@ impl<'a> Ending<'a> {
     /// Whether the connection should end with the reply to the request that has just arrived.
     pub(super) fn on_request(&mut self) -> bool {
         self.note_draining();
+        self.idle_at = None;
         let closes_soon = *self.closes_soon.borrow();
         closes_soon.is_some_and(|from| {
             let is_over =
@@ -131,6 +138,8 @@ const DRAIN_ROUNDS: usize = 8;
 
 #[cfg(test)]
 mod tests {
+    use tokio::time::{sleep, timeout};
+
     use super::*;
     use crate::env::SystemClock;
 
@@ -144,23 +153,49 @@ mod tests {
         CLOSES_AFTER.saturating_sub(later.nth(1).unwrap())
     }
 
+    fn movable<'a>(
+        closes_soon: &watch::Sender<Option<Instant>>,
+        draining: &watch::Sender<bool>,
+        moving: &'a Moving,
+    ) -> Ending<'a> {
+        moving.begin();
+        Ending {
+            until_shutdown: None,
+            closes_soon: closes_soon.subscribe(),
+            draining: draining.subscribe(),
+            moving: Some(moving),
+            clock: Arc::new(SystemClock),
+            last_requests: LastRequests::default(),
+            rounds_left: DRAIN_ROUNDS,
+            closes_at: None,
+            idle_at: None,
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_client_that_cannot_move_does_not_delay_a_take_over() {
+        for (has_sent, expected) in [(false, Duration::ZERO), (true, DRAIN_GRACE)] {
+            let closes_soon = watch::Sender::new(Some(SystemClock.monotonic()));
+            let (draining, moving) = (watch::Sender::new(false), Moving::default());
+            let mut ending = movable(&closes_soon, &draining, &moving);
+            timeout(CLOSES_AFTER, ending.begins()).await.unwrap_err();
+            if has_sent {
+                assert!(!ending.on_request());
+            }
+            draining.send_replace(true);
+            let begun = SystemClock.monotonic();
+            assert!(ending.begins().await);
+            assert_eq!(begun.elapsed(), expected, "in virtual time");
+        }
+    }
+
     #[tokio::test(start_paused = true)]
     async fn a_client_that_never_pauses_does_not_delay_a_shutdown() {
         let clock = SystemClock;
         let draining = watch::Sender::new(false);
         let closes_soon = watch::Sender::new(None);
         let moving = Moving::default();
-        moving.begin();
-        let mut ending = Ending {
-            until_shutdown: None,
-            closes_soon: closes_soon.subscribe(),
-            draining: draining.subscribe(),
-            moving: Some(&moving),
-            clock: Arc::new(clock),
-            last_requests: LastRequests::default(),
-            rounds_left: DRAIN_ROUNDS,
-            closes_at: None,
-        };
+        let mut ending = movable(&closes_soon, &draining, &moving);
         assert!(!ending.on_request() && !ending.is_overdue());
         closes_soon.send_replace(Some(clock.monotonic()));
         draining.send_replace(true);
