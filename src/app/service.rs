@@ -16,8 +16,8 @@ use super::parts;
 use super::trust::TrustFiles;
 use crate::config::{MemorySize, OnShutdown, Settings};
 use crate::env::{
-    Disk, Env, Listeners, SchedulerWatch, available_bytes, resident_bytes, trim_after_growth,
-    trim_memory,
+    Disk, Env, Listeners, SchedulerWatch, available_bytes, hurry_background, resident_bytes,
+    trim_after_growth, trim_memory,
 };
 use crate::front::admin::{self, AdminDesk};
 use crate::front::certificates::CertificateWatch;
@@ -271,6 +271,8 @@ impl Service {
         if has_successor {
             // Now, while no client waits. Later hints are synced when the journal is closed.
             drop(timeout(wait_max, status.handoff.compact()).await);
+            // Their tasks must end before the ports are free.
+            hurry_background();
         }
         self.disconnect_clients(wait_max).await;
         if !has_successor {

@@ -5,6 +5,7 @@
 
 use std::cell::Cell;
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use rustix::process::setpriority_process;
@@ -17,16 +18,49 @@ thread_local! {
     static GAVE_WAY_AT: Cell<Option<Instant>> = const { Cell::new(None) };
 }
 
+/// See [`hurry_background`].
+static IS_HURRIED: AtomicBool = AtomicBool::new(false);
+
 /// Makes the calling thread one for background work.
 ///
 /// # Errors
 /// When the system does not allow it. Then requests may have to wait longer.
 pub fn become_background() -> io::Result<()> {
+    if IS_HURRIED.load(Ordering::Relaxed) {
+        return Ok(());
+    }
     GAVE_WAY_AT.set(Some(SystemClock.monotonic()));
     // On Linux, this concerns only the calling thread.
     setpriority_process(None, NICE)?;
     #[cfg(target_os = "linux")]
-    ask_for_long_slices()?;
+    set_slices(0, LONG_SLICE_NANOS)?;
+    Ok(())
+}
+
+/// From now on, the threads for background work run soon after they wake up, as far as the system allows it. This is for a
+/// process whose end clients wait for: on a busy machine, these threads would be the last to get a processor.
+pub fn hurry_background() {
+    IS_HURRIED.store(true, Ordering::Relaxed);
+    #[cfg(target_os = "linux")]
+    if let Err(error) = hurry_threads() {
+        tracing::debug!(%error, "background work may delay the end of this process");
+    }
+}
+
+#[cfg(target_os = "linux")]
+fn hurry_threads() -> io::Result<()> {
+    use rustix::process::{Pid, getpriority_process};
+    let usual = getpriority_process(None)?;
+    let threads = std::fs::read_dir("/proc/self/task")?.flatten();
+    for number in threads.filter_map(|thread| thread.file_name().to_str()?.parse().ok()) {
+        let thread = Pid::from_raw(number);
+        if getpriority_process(thread) == Ok(NICE) {
+            // It may have ended just now.
+            let _ended = set_slices(number, SHORT_SLICE_NANOS);
+            // Unlike shorter slices, this needs a privilege.
+            let _refused = setpriority_process(thread, usual);
+        }
+    }
     Ok(())
 }
 
@@ -40,22 +74,22 @@ pub fn give_way() {
 }
 
 /// Since Linux 6.12, a thread that wakes up interrupts one with longer time slices. Earlier versions ignore this.
+/// Thread 0 is the calling one.
 #[cfg(target_os = "linux")]
 #[expect(unsafe_code, reason = "there is no safe wrapper of sched_setattr(2)")]
-fn ask_for_long_slices() -> io::Result<()> {
-    const SLICE_NANOS: u64 = 20_000_000;
+fn set_slices(thread: libc::pid_t, nanos: u64) -> io::Result<()> {
     let attributes = libc::sched_attr {
         size: 0,
         sched_policy: 0,
         sched_flags: 0,
         sched_nice: NICE,
         sched_priority: 0,
-        sched_runtime: SLICE_NANOS,
+        sched_runtime: nanos,
         sched_deadline: 0,
         sched_period: 0,
     };
     // SAFETY: the size 0 stands for the first version of the struct, which has these fields. The kernel only reads them.
-    match unsafe { libc::syscall(libc::SYS_sched_setattr, 0, &raw const attributes, 0) } {
+    match unsafe { libc::syscall(libc::SYS_sched_setattr, thread, &raw const attributes, 0) } {
         0 => Ok(()),
         _ => Err(io::Error::last_os_error()),
     }
@@ -63,5 +97,10 @@ fn ask_for_long_slices() -> io::Result<()> {
 
 /// With this niceness, a thread gets about a tenth of a processor that others want too.
 const NICE: i32 = 10;
+#[cfg(target_os = "linux")]
+const LONG_SLICE_NANOS: u64 = 20_000_000;
+/// The shortest that Linux accepts.
+#[cfg(target_os = "linux")]
+const SHORT_SLICE_NANOS: u64 = 100_000;
 /// The shortest pause takes an eighth of this.
 const RUN_MAX: Duration = Duration::from_micros(400);

@@ -25,7 +25,7 @@ mod when_woken;
 
 #[cfg(feature = "server")]
 pub use allocator::Allocator;
-pub use background::{become_background, give_way};
+pub use background::{become_background, give_way, hurry_background};
 pub use clock::{Clock, Now, SystemClock};
 pub use disk::{Disk, DiskError};
 pub use journal::MemoryJournal;
