@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 pub use self::parts::{Unusable, admin_socket, check_files, check_files_of_service, tombstone_age};
-pub use self::service::{Service, Stopped};
+pub use self::service::{Preloaded, Service, Stopped};
 use self::versions::PeerVersions;
 use crate::config::Settings;
 use crate::env::{Clock, DiskError, Env};

@@ -54,6 +54,26 @@ pub struct Service {
     takeover: Arc<Takeover>,
 }
 
+/// What a node reads before it starts. Another process may still be serving its clients meanwhile.
+#[derive(Debug)]
+pub struct Preloaded {
+    trust: TrustFiles,
+    credentials: Credentials,
+    configured_memory: Option<u64>,
+}
+
+impl Preloaded {
+    /// Reads the certificates and the memory limit.
+    pub fn read(settings: &Settings, now: Millis) -> anyhow::Result<Self> {
+        Ok(Self {
+            // Recorded before the files are read, so that later changes are noticed.
+            trust: TrustFiles::new(settings)?,
+            credentials: parts::credentials(settings, now)?,
+            configured_memory: memory_limit(settings),
+        })
+    }
+}
+
 /// A node that has stopped. Its records are freed when this is dropped, which takes long if there are many.
 #[derive(Debug)]
 pub struct Stopped {
@@ -80,11 +100,14 @@ impl Service {
     pub async fn start(
         settings: &Settings,
         env: &Env,
+        preloaded: Preloaded,
         listeners: Arc<Listeners>,
     ) -> anyhow::Result<Self> {
-        let trust = TrustFiles::new(settings)?;
-        let credentials = parts::credentials(settings, env.clock.wall())?;
-        let configured_memory = memory_limit(settings);
+        let Preloaded {
+            trust,
+            credentials,
+            configured_memory,
+        } = preloaded;
         let memory = Arc::new(MemoryLimit::new(configured_memory));
         let Joined {
             node,

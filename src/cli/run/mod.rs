@@ -18,7 +18,7 @@ use tracing::{Level, debug, error, info, warn};
 
 use self::log::Log;
 use self::takeover::{release, take_over};
-use crate::app::{Service, Stopped, admin_socket, check_files};
+use crate::app::{Preloaded, Service, Stopped, admin_socket, check_files};
 use crate::config::{Checked, LogFormat, OnShutdown, Settings, Sources};
 use crate::env::{
     Clock, Env, Listeners, RealDisk, SeededRng, SystemClock, Tasks, become_background, limit_arenas,
@@ -67,9 +67,10 @@ pub fn run(args: &RunArgs) -> anyhow::Result<()> {
     // Another process may pass thousands of connections.
     raise_file_limit();
     let served = prepare(&settings).and_then(|process| {
+        let preloaded = Preloaded::read(&settings, SystemClock.wall())?;
         // Only now, so that the old process goes on if this one cannot start.
         let listeners = listeners(args, &settings)?;
-        let serving = serve(args, &settings, &log, &process, listeners);
+        let serving = serve(args, &settings, &log, &process, preloaded, listeners);
         let stopped = process.runtime.block_on(serving);
         // Nobody waits for the results of computations that still run.
         let wait_max = match &stopped {
@@ -148,6 +149,7 @@ async fn serve(
     settings: &Settings,
     log: &Log,
     process: &Process,
+    preloaded: Preloaded,
     listeners: Listeners,
 ) -> anyhow::Result<Stopped> {
     let mut terminate = signal(SignalKind::terminate())?;
@@ -156,7 +158,7 @@ async fn serve(
     let env = &process.env;
     env.tasks
         .set_background(process.background.handle().clone());
-    let mut node = Service::start(settings, env, Arc::new(listeners)).await?;
+    let mut node = Service::start(settings, env, preloaded, Arc::new(listeners)).await?;
     log.report_suppressed(&env.tasks);
     notify::ready(&node.summary());
     notify::feed_watchdog(node.admin_socket(), &env.tasks);
