@@ -16,8 +16,8 @@ use super::parts;
 use super::trust::TrustFiles;
 use crate::config::{MemorySize, OnShutdown, Settings};
 use crate::env::{
-    Disk, Env, Listeners, SchedulerWatch, available_bytes, hurry_background, resident_bytes,
-    trim_after_growth, trim_memory,
+    Disk, Env, Listeners, MovedConnection, SchedulerWatch, available_bytes, hurry_background,
+    resident_bytes, trim_after_growth, trim_memory,
 };
 use crate::front::admin::{self, AdminDesk};
 use crate::front::certificates::CertificateWatch;
@@ -25,7 +25,7 @@ use crate::front::doctor::Doctor;
 use crate::front::http;
 use crate::front::metrics::Metrics;
 use crate::front::resp_server::{self, LocalFacts, NodeFacts, RespServer};
-use crate::front::takeover::Takeover;
+use crate::front::takeover::{Handover, Takeover};
 use crate::model::{MemoryLimit, MemoryUse, Millis};
 use crate::net::{Credentials, Endpoint, utc_text};
 use crate::node::membership::Membership;
@@ -78,14 +78,20 @@ impl Preloaded {
 #[derive(Debug)]
 pub struct Stopped {
     _records: Arc<Store>,
-    has_successor: bool,
+    /// `None`: no other process takes over.
+    handover: Option<Handover>,
 }
 
 impl Stopped {
     /// Whether another process waits to take over.
     #[must_use]
     pub const fn has_successor(&self) -> bool {
-        self.has_successor
+        self.handover.is_some()
+    }
+
+    /// What that process is to get; returned once.
+    pub const fn take_handover(&mut self) -> Option<Handover> {
+        self.handover.take()
     }
 }
 
@@ -297,12 +303,13 @@ impl Service {
             // Their tasks must end before the ports are free.
             hurry_background();
         }
-        self.disconnect_clients(wait_max).await;
+        let connections = self.disconnect_clients(wait_max).await;
         if !has_successor {
             drop(timeout(wait_max, status.handoff.flush()).await);
         }
         self.membership.stop();
-        if !status.env.tasks.shutdown(wait_max).await {
+        let have_ended = status.env.tasks.shutdown(wait_max).await;
+        if !have_ended {
             warn!("stopped before all background tasks had ended (shutdown_timeout)");
         }
         debug!("all tasks have ended");
@@ -311,30 +318,34 @@ impl Service {
             true => self.endpoint.close_soon().await,
             false => self.endpoint.close().await,
         }
+        // The request may have come while this node was stopping.
+        let handover = self.takeover.is_requested().then(|| {
+            // A task that still runs could change them.
+            let hints = have_ended.then(|| status.handoff.journal_entries(SENT_HINT_BYTES_MAX));
+            Handover {
+                connections,
+                hints: hints.flatten(),
+            }
+        });
         Stopped {
             _records: Arc::clone(&status.store),
-            has_successor,
+            handover,
         }
     }
 
-    /// Finishes running requests, and closes the connections of clients or hands them to the next process.
-    async fn disconnect_clients(&self, wait_max: Duration) {
+    /// Finishes running requests, and closes the connections of clients or returns them for the next process.
+    async fn disconnect_clients(&self, wait_max: Duration) -> Vec<MovedConnection> {
         debug!("disconnecting the clients");
         self.takeover.close_listeners();
-        let is_drained = match self.takeover.is_requested() {
-            true => {
-                let (is_drained, moved) = self.resp.move_clients(wait_max).await;
-                let send = move || Takeover::send_connections(moved);
-                // If there is no thread for it, the connections are closed.
-                let _ended = self.status.env.tasks.offload(send).await;
-                is_drained
-            }
-            false => self.resp.drain(wait_max).await,
+        let (is_drained, moved) = match self.takeover.is_requested() {
+            true => self.resp.move_clients(wait_max).await,
+            false => (self.resp.drain(wait_max).await, Vec::new()),
         };
         if !is_drained {
             warn!("stopped before all requests were finished (shutdown_timeout)");
         }
         debug!("all clients are disconnected");
+        moved
     }
 }
 
@@ -527,6 +538,8 @@ async fn measure_memory(status: NodeStatus) {
     }
 }
 
+/// A process that takes over reads more hints than this from disk: to send them needs several copies, and memory may be full.
+const SENT_HINT_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Within this time, clients can fill some megabytes with anything but records.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 /// The same close to the limit.

@@ -1,8 +1,10 @@
 //! Files in a directory of the real file system.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::io::{self, Write};
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
@@ -18,6 +20,8 @@ use crate::model::{lock, read_lock};
 pub struct RealDisk {
     dir: PathBuf,
     journals: Mutex<Vec<JournalThread>>,
+    /// By name: see [`Self::inherit_journal`].
+    inherited: Mutex<BTreeMap<String, (Found, UnixStream)>>,
     /// Each write of a file holds it for reading.
     writing: RwLock<()>,
     is_closed: AtomicBool,
@@ -31,6 +35,7 @@ impl RealDisk {
         let disk = Self {
             dir: dir.to_owned(),
             journals: Mutex::default(),
+            inherited: Mutex::default(),
             writing: RwLock::default(),
             is_closed: AtomicBool::new(false),
         };
@@ -49,13 +54,24 @@ impl RealDisk {
         Ok(disk)
     }
 
+    /// Takes over a journal with these entries from another process, which ends `until_closed` when it has closed the journal.
+    /// [`Disk::journal`] then waits neither for that process nor for the disk.
+    pub fn inherit_journal(&self, name: &str, found: Found, until_closed: UnixStream) {
+        lock(&self.inherited).insert(name.to_owned(), (found, until_closed));
+    }
+
+    /// Refuses further writes of files. Returns whether none is in progress. Journals may still be open.
+    #[must_use]
+    pub fn close_files(&self) -> bool {
+        self.is_closed.store(true, Ordering::SeqCst);
+        self.writing.try_write().is_ok()
+    }
+
     /// Refuses further writes of files. Returns whether another process can use the directory: no write is in progress, and
     /// the journals are closed, which each is a moment after it was dropped. Call it until then.
     #[must_use]
     pub fn close(&self) -> bool {
-        self.is_closed.store(true, Ordering::SeqCst);
-        self.writing.try_write().is_ok()
-            && lock(&self.journals).iter().all(JournalThread::has_ended)
+        self.close_files() && lock(&self.journals).iter().all(JournalThread::has_ended)
     }
 
     /// The file that a new content is written to, before it gets the name of the old one.
@@ -108,7 +124,16 @@ impl Disk for RealDisk {
     }
 
     fn journal(&self, name: &str) -> Result<(Arc<dyn Journal>, Found), DiskError> {
-        let (journal, found) = LsmJournal::open(self.dir.join(name))?;
+        let dir = self.dir.join(name);
+        let inherited = lock(&self.inherited).remove(name);
+        let (journal, found) = match inherited {
+            Some((found, mut until_closed)) => {
+                // After an error, the lock of the database still keeps this process out for as long as necessary.
+                let wait = move || drop(io::copy(&mut until_closed, &mut io::sink()));
+                (LsmJournal::open_later(dir, wait)?, found)
+            }
+            None => LsmJournal::open(dir)?,
+        };
         lock(&self.journals).push(journal.thread());
         Ok((Arc::new(journal), found))
     }

@@ -192,6 +192,7 @@ fn a_process_is_replaced_without_a_failed_command() {
     }
     let log = cluster.log(0);
     assert!(log.contains("the new process can begin"), "{log}");
+    assert!(log.contains("received the hints of the old"), "{log}");
     assert_eq!(clients.finish(), Vec::<String>::new());
 }
 

@@ -69,7 +69,7 @@ pub fn run(args: &RunArgs) -> anyhow::Result<()> {
     let served = prepare(&settings).and_then(|process| {
         let preloaded = Preloaded::read(&settings, SystemClock.wall())?;
         // Only now, so that the old process goes on if this one cannot start.
-        let listeners = listeners(args, &settings)?;
+        let listeners = listeners(args, &settings, &process.disk)?;
         let serving = serve(args, &settings, &log, &process, preloaded, listeners);
         let stopped = process.runtime.block_on(serving);
         // Nobody waits for the results of computations that still run.
@@ -81,9 +81,9 @@ pub fn run(args: &RunArgs) -> anyhow::Result<()> {
         process.runtime.shutdown_timeout(wait_max);
         process.background.shutdown_timeout(wait_max);
         drop(process.env);
-        let stopped = stopped?;
-        if stopped.has_successor() {
-            release(&settings, &process.disk);
+        let mut stopped = stopped?;
+        if let Some(handover) = stopped.take_handover() {
+            release(&settings, &process.disk, handover);
         }
         Ok(())
     });
@@ -125,14 +125,14 @@ fn load(args: &RunArgs) -> anyhow::Result<Checked> {
 }
 
 /// The listening sockets that other processes hold for this one.
-fn listeners(args: &RunArgs, settings: &Settings) -> anyhow::Result<Listeners> {
+fn listeners(args: &RunArgs, settings: &Settings, disk: &RealDisk) -> anyhow::Result<Listeners> {
     if !args.take_over {
         return Ok(Listeners::from_systemd());
     }
     let socket = admin_socket(settings);
     // A stop waits for several things, each for up to `shutdown_timeout`.
     let wait_max = settings.shutdown_timeout * 6;
-    let taken = take_over(&socket, wait_max);
+    let taken = take_over(&socket, disk, wait_max);
     let taken = taken
         .with_context(|| format!("cannot take over from the process at {}", socket.display()))?;
     Ok(match taken {

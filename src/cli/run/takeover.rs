@@ -6,19 +6,25 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
+use tokio::time::Instant;
 use tracing::{info, warn};
 
 use crate::config::Settings;
 use crate::env::{Clock, Listeners, RealDisk, SystemClock};
 use crate::front::admin::{self, AdminReply, AdminRequest};
-use crate::front::takeover::{Takeover, receive_connections, receive_sockets};
+use crate::front::takeover::{Handover, Takeover, receive_handover, receive_sockets};
+use crate::node::handoff::JOURNAL;
 
 /// Takes over from the process that serves this admin socket, and waits until it has stopped. Blocks the thread. `None`:
-/// there is no such process.
+/// there is no such process. Its journal of hints may still be open: then `disk` gets the entries.
 ///
 /// # Errors
 /// When the process does not hand over, or does not end within `wait_max`.
-pub(super) fn take_over(socket: &Path, wait_max: Duration) -> io::Result<Option<Listeners>> {
+pub(super) fn take_over(
+    socket: &Path,
+    disk: &RealDisk,
+    wait_max: Duration,
+) -> io::Result<Option<Listeners>> {
     let mut stream = match UnixStream::connect(socket) {
         Ok(stream) => stream,
         Err(error) => {
@@ -39,9 +45,9 @@ pub(super) fn take_over(socket: &Path, wait_max: Duration) -> io::Result<Option<
         }
     }
     let sockets = receive_sockets(&stream)?;
-    let mut connections = Vec::new();
+    let mut handover = Handover::default();
     // It ends when the other process has stopped.
-    if let Err(error) = receive_connections(&stream, &mut connections) {
+    if let Err(error) = receive_handover(&stream, &mut handover) {
         if error.kind() == io::ErrorKind::WouldBlock {
             // It has not ended in time.
             return Err(error);
@@ -49,12 +55,19 @@ pub(super) fn take_over(socket: &Path, wait_max: Duration) -> io::Result<Option<
         warn!(%error, "some clients of the old process are disconnected");
         stream.read_to_end(&mut Vec::new())?;
     }
-    Ok(Some(Listeners::inherited(sockets).with_moved(connections)))
+    if let Some(hints) = handover.hints {
+        info!("received the hints of the old process");
+        disk.inherit_journal(JOURNAL, hints, stream);
+    }
+    Ok(Some(
+        Listeners::inherited(sockets).with_moved(handover.connections),
+    ))
 }
 
 /// The old process's side, after its node has stopped: lets the new one begin as soon as the ports and files are free.
 /// Otherwise clients would also wait until the memory of this process is freed, which takes long if it has much.
-pub(super) fn release(settings: &Settings, disk: &RealDisk) {
+pub(super) fn release(settings: &Settings, disk: &RealDisk, handover: Handover) {
+    let are_sent = Takeover::send_connections(handover.connections);
     let background = u16::try_from(settings.quic_background_port).unwrap_or(0);
     let addresses = [
         settings.quic_listen,
@@ -62,13 +75,29 @@ pub(super) fn release(settings: &Settings, disk: &RealDisk) {
     ];
     let is_free = |addr: &SocketAddr| addr.port() == 0 || UdpSocket::bind(addr).is_ok();
     let deadline = SystemClock.monotonic() + RELEASE_MAX;
-    while SystemClock.monotonic() < deadline {
-        if disk.close() && addresses.iter().all(is_free) {
-            Takeover::release();
-            return info!("the new process can begin");
+    if !wait_until(deadline, || {
+        disk.close_files() && addresses.iter().all(is_free)
+    }) {
+        return;
+    }
+    if let Some(hints) = handover.hints.filter(|_| are_sent) {
+        Takeover::send_hints(hints);
+    }
+    if wait_until(deadline, || disk.close()) {
+        Takeover::release();
+        info!("the new process can begin to write hints");
+    }
+}
+
+/// Returns whether the condition was met in time.
+fn wait_until(deadline: Instant, is_met: impl Fn() -> bool) -> bool {
+    while !is_met() {
+        if SystemClock.monotonic() >= deadline {
+            return false;
         }
         std::thread::park_timeout(RELEASE_POLL);
     }
+    true
 }
 
 /// After this time, the end of the process frees what is still in use. That loses the hints that are still queued for the

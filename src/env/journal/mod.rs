@@ -100,7 +100,7 @@ pub struct JournalHealth {
     pub failures: u64,
     /// The number of entries that were ignored because their checksum is wrong.
     pub damaged: u64,
-    /// Incremented when the journal was reopened after a failure and may be empty. Its user must
+    /// Incremented when the journal was reopened after a failure or a take-over, and may lack entries. Its user must
     /// then write all entries again.
     pub generation: u64,
 }

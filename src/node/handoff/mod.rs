@@ -25,7 +25,7 @@ pub use self::report::{HintsReport, HomeHints};
 use super::pace::Pace;
 use super::replica::{Replica, Written};
 use crate::env::{
-    Changes, Clock, Disk, DiskError, Durability, Journal, JournalFailed, JournalHealth,
+    Changes, Clock, Disk, DiskError, Durability, Found, Journal, JournalFailed, JournalHealth,
 };
 use crate::model::{
     Database, Flushes, MemoryShare, Metric, Millis, NodeTag, Prior, Record, RecordRef, Stamp,
@@ -56,6 +56,8 @@ pub struct Handoff {
     /// Checks hints by the same rules as any write.
     replica: Arc<Replica>,
     journal: Arc<dyn Journal>,
+    /// Whether the journal has entries in an unknown format, which are not in memory.
+    has_unreadable: bool,
     /// Held while both the queues and the journal are changed, so that both see the same order of changes.
     order: Mutex<()>,
     queues: Mutex<HintQueues>,
@@ -181,6 +183,7 @@ impl Handoff {
             clock,
             replica,
             journal,
+            has_unreadable: unreadable > 0,
             order: Mutex::default(),
             queues: Mutex::new(queues),
             progress: Mutex::default(),
@@ -447,6 +450,20 @@ impl Handoff {
         self.flush().await;
     }
 
+    /// The entries of the journal, from memory, for a process that takes over. `None`: that process must read them from disk,
+    /// because the hints take more than `bytes_max`, or the disk may have entries that are unknown here.
+    #[must_use]
+    pub fn journal_entries(&self, bytes_max: u64) -> Option<Found> {
+        let _order = lock(&self.order);
+        if self.has_unreadable || self.journal.health().error.is_some() || self.bytes() > bytes_max
+        {
+            return None;
+        }
+        let mut entries = self.flushes_entry().puts;
+        entries.extend(self.hint_entries());
+        Some(Found { entries })
+    }
+
     /// Waits until the first hint is stored or the last one is removed.
     pub async fn changed(&self) {
         self.changed.notified().await;
@@ -563,11 +580,7 @@ impl Handoff {
     /// Writes all hints to a journal that was created again.
     fn rewrite(&self) {
         let order = lock(&self.order);
-        let entries: Vec<(Vec<u8>, Vec<u8>)> = self
-            .queues()
-            .iter()
-            .map(|(home, key, hint)| (entry::journal_key(home, key), entry::journal_value(hint)))
-            .collect();
+        let entries = self.hint_entries();
         let hints = entries.chunks(REWRITE_HINTS).map(|some| Changes {
             puts: some.to_vec(),
             removes: Vec::new(),
@@ -584,6 +597,13 @@ impl Handoff {
             }
         }
         drop(order);
+    }
+
+    fn hint_entries(&self) -> Vec<(Vec<u8>, Vec<u8>)> {
+        self.queues()
+            .iter()
+            .map(|(home, key, hint)| (entry::journal_key(home, key), entry::journal_value(hint)))
+            .collect()
     }
 
     fn notify(&self) {
@@ -616,7 +636,7 @@ fn summary(record: Option<&Record>) -> Option<Summary> {
 }
 
 /// The name of the journal in the data directory.
-const JOURNAL: &str = "hints";
+pub const JOURNAL: &str = "hints";
 const REWRITE_HINTS: usize = 1_000;
 
 #[cfg(test)]

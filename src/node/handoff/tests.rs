@@ -394,3 +394,33 @@ async fn the_hints_for_a_removed_node_are_readdressed_in_small_batches() {
     assert_eq!(moved(&open_with(&disk, 1_000_000)), (0, [250, 250]));
     tasks.stop();
 }
+
+#[tokio::test]
+async fn the_entries_for_another_process_are_those_of_the_journal() {
+    let disk = MemoryDisk::default();
+    let handoff = open(&disk);
+    let flushed = handoff
+        .replica
+        .flush(Database::default(), version(1), Millis(0));
+    assert_eq!(flushed, Ok(true));
+    assert!(handoff.keep_flushes().await);
+    keep(&handoff, b"key", &record(5, 10)).await;
+    assert_eq!(handoff.journal_entries(0), None, "too many");
+    let mut entries = handoff.journal_entries(10_000).unwrap().entries;
+    entries.sort();
+    drop(handoff);
+    let (journal, mut found) = disk.journal(JOURNAL).unwrap();
+    found.entries.sort();
+    assert_eq!(entries, found.entries);
+    assert!(entries.len() >= 2, "a flush and a hint");
+
+    let unknown = Changes {
+        puts: vec![(b"new".to_vec(), Vec::new())],
+        removes: Vec::new(),
+    };
+    journal
+        .commit(unknown, Durability::Synced, Box::new(|_| {}))
+        .unwrap();
+    drop(journal);
+    assert_eq!(open(&disk).journal_entries(10_000), None);
+}

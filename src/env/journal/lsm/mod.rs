@@ -102,29 +102,51 @@ impl LsmJournal {
     /// # Errors
     /// If another process has it open.
     pub(in crate::env) fn open(dir: PathBuf) -> Result<(Self, Found), DiskError> {
-        let shared = Arc::<Shared>::default();
-        let mut worker = Worker {
-            dir,
-            tree: None,
-            shared: Arc::clone(&shared),
-            unsynced_since: None,
-            written_bytes: 0,
-            retry_at: SystemClock.monotonic(),
-            retry_after: RETRY_MIN,
-        };
+        let mut worker = Worker::new(dir);
         let found = worker.start()?;
+        Ok((Self::spawn(worker, |_| {})?, found))
+    }
+
+    /// The same for a user who knows the entries already. It returns at once: the journal's thread calls `until_closed`, which
+    /// waits for another process to close the database, and then opens it. Commits wait in the queue meanwhile.
+    ///
+    /// # Errors
+    /// If there is no thread for it.
+    pub(in crate::env) fn open_later(
+        dir: PathBuf,
+        until_closed: impl FnOnce() + Send + 'static,
+    ) -> Result<Self, DiskError> {
+        Self::spawn(Worker::new(dir), |worker| {
+            until_closed();
+            match worker.start() {
+                // The other process may have ended before it had written everything.
+                Ok(_found) => worker.shared.health().generation += 1,
+                Err(error) => worker.fail(&error.to_string()),
+            }
+        })
+    }
+
+    /// Starts the thread, which calls `first` before any commit.
+    fn spawn(
+        mut worker: Worker,
+        first: impl FnOnce(&mut Worker) + Send + 'static,
+    ) -> Result<Self, DiskError> {
+        let shared = Arc::clone(&worker.shared);
         let (queue, jobs) = channel();
         let name = "journal".to_owned();
         let dir = worker.dir.clone();
         thread::Builder::new()
             .name(name)
-            .spawn(move || worker.run(&jobs))
+            .spawn(move || {
+                first(&mut worker);
+                worker.run(&jobs);
+            })
             .map_err(|cause| DiskError {
                 action: "start a thread for",
                 path: dir,
                 cause,
             })?;
-        Ok((Self { queue, shared }, found))
+        Ok(Self { queue, shared })
     }
 
     pub(in crate::env) fn thread(&self) -> JournalThread {
@@ -178,6 +200,18 @@ impl Shared {
 }
 
 impl Worker {
+    fn new(dir: PathBuf) -> Self {
+        Self {
+            dir,
+            tree: None,
+            shared: Arc::default(),
+            unsynced_since: None,
+            written_bytes: 0,
+            retry_at: SystemClock.monotonic(),
+            retry_after: RETRY_MIN,
+        }
+    }
+
     /// Opens the existing database, and repairs it if it is damaged.
     fn start(&mut self) -> Result<Found, DiskError> {
         let mut found = Found::default();

@@ -114,6 +114,44 @@ fn committed_entries_survive_a_restart() {
 }
 
 #[test]
+fn commits_wait_until_another_process_has_closed_the_journal() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path().join("hints");
+    let (old, _) = reopen(&dir);
+    let old_thread = old.thread();
+    let until_closed = move || {
+        while !old_thread.has_ended() {
+            thread::park_timeout(Duration::from_millis(1));
+        }
+    };
+    let new = LsmJournal::open_later(dir.clone(), until_closed).unwrap();
+    let (sender, receiver) = sync_channel(1);
+    let done = Box::new(move |result| sender.send(result).unwrap());
+    let changes = Changes {
+        puts: vec![entry(10)],
+        removes: vec![entry(0).0],
+    };
+    new.commit(changes, Durability::Synced, done).unwrap();
+    commit(&old, puts(0..10)).unwrap();
+    receiver.try_recv().unwrap_err();
+    drop(old);
+    assert_eq!(receiver.recv_timeout(Duration::from_secs(30)), Ok(Ok(())));
+    assert_eq!(new.health().generation, 1);
+    drop(new);
+    assert_eq!(reopen(&dir).1.entries, puts(1..11).puts);
+}
+
+#[test]
+fn a_journal_that_another_process_does_not_close_is_not_written() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path().join("hints");
+    let (_old, _) = reopen(&dir);
+    let new = LsmJournal::open_later(dir, || {}).unwrap();
+    assert_eq!(commit(&new, puts(0..1)), Err(JournalFailed));
+    assert!(new.health().error.is_some());
+}
+
+#[test]
 fn the_queue_follows_the_memory_limit() {
     let dir = tempfile::tempdir().unwrap();
     let (journal, _) = reopen(dir.path());
