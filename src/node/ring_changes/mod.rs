@@ -2,13 +2,17 @@
 //!
 //! One node does this for all, the first member by name that it can reach. If several do at the same time, as on the two
 //! sides of a split, nothing goes wrong: what an epoch is like is decided by consensus. The steps are in
-//! [`RingRecord`], and [`may_advance`] has the conditions. That node sends each epoch to all others. If gossip shows that one
+//! [`RingRecord`], and [`may_advance`](crate::protocol::may_advance) has the conditions. That node sends each epoch to all others. If gossip shows that one
 //! has missed it, any node that reaches it sends it again.
 //!
 //! A new ring begins when nodes have seen each other for a while. Until then keys have no homes, except on a node that is
 //! meant to be alone: see [`View::waits_for_ring`]. [`Birth`] says which nodes decide it.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod seen;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +23,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
+use self::seen::{ABANDON_AFTER, Seen, Step, UNKNOWN};
 use super::call::call;
 use super::consensus::Proposing;
 use super::membership::{Birth, BirthWait, Candidate, Directory, Seeds};
@@ -28,11 +33,8 @@ use super::ring_requests::{RingDesk, RingRequest};
 use crate::env::Env;
 use crate::model::{Hlc, NodeId, NodeTag, Quorum};
 use crate::net::{Lane, Operations, Transport};
-use crate::protocol::{RingProgress, RingProgresses, may_abort, may_advance};
-use crate::ring::{
-    Difference, FORCED_AHEAD, MemberEntry, MemberState, Phase, RingMember, RingRecord, Role, Share,
-    View,
-};
+use crate::protocol::RingProgress;
+use crate::ring::{FORCED_AHEAD, MemberState, Phase, RingMember, RingRecord, Role, View};
 use crate::wire::{Answer, Operation};
 
 /// What the task needs from its node.
@@ -72,22 +74,6 @@ pub struct RingChanges {
     directory: Arc<dyn Directory>,
     service: Arc<ReplicaService>,
     proposing: Proposing,
-}
-
-/// What the task remembers between two rounds.
-#[derive(Debug, Default)]
-struct Seen {
-    progress: RingProgresses,
-    /// The nodes that could be in the ring, and since when these are the ones.
-    nodes: Vec<NodeId>,
-    calm_since: Option<Instant>,
-    /// How many nodes shall not be in the ring.
-    left: usize,
-    /// Since when members have been unreachable.
-    unreachable_since: BTreeMap<NodeId, Instant>,
-    /// The nodes that have replied that they are complete, and in which epoch; and when the last one was added.
-    complete: BTreeSet<(NodeTag, u64)>,
-    complete_since: Option<Instant>,
 }
 
 /// The nodes that act by another epoch than this one.
@@ -381,39 +367,15 @@ impl RingChanges {
             // This node is about to act by it.
             return None;
         }
-        let entry = |id: &NodeId| nodes.iter().find(|node| node.entry.id == *id);
-        let has_left =
-            |id: &NodeId| entry(id).is_some_and(|node| node.entry.state == MemberState::Left);
         if record.phase != Phase::Stable {
-            let now = self.now();
-            let is_over = |member: &RingMember| match member.state {
-                MemberState::Joining => {
-                    has_left(&member.id) || seen.is_unreachable(&member.id, now, ABANDON_AFTER)
+            let step = seen.next_step(record, &view, nodes, self.quorum, self.now())?;
+            return Some(match step {
+                Step::Advance => record.advance(),
+                Step::Abort => {
+                    warn!("the change of the ring is aborted");
+                    record.abort()
                 }
-                MemberState::Leaving => !has_left(&member.id),
-                // Its weight and zone were set back.
-                MemberState::Up => {
-                    member.next.is_some()
-                        && entry(&member.id).is_some_and(|node| {
-                            member.has_share(&Share::of(&node.entry.zone, node.entry.weight))
-                        })
-                }
-                MemberState::Left => false,
-            };
-            let is_lost = |tag| {
-                view.member(tag)
-                    .is_some_and(|of| seen.is_unreachable(&of.id, now, ABANDON_AFTER))
-            };
-            if record.members.iter().any(is_over) {
-                if !may_abort(&view, &seen.progress, self.quorum, is_lost) {
-                    return None;
-                }
-                warn!("the change of the ring is aborted");
-                return Some(record.abort());
-            }
-            let complete_for = now - seen.complete_since.unwrap_or(now);
-            return may_advance(&view, &seen.progress, self.quorum, complete_for, is_lost)
-                .then(|| record.advance());
+            });
         }
         let is_up_to_date = |member: &RingMember| {
             let progress = seen.progress.get(&member.id.tag());
@@ -431,11 +393,7 @@ impl RingChanges {
             return Some(record.with_disk(&member.id, disk(member)?));
         }
         self.remove_lost(record, &view, seen);
-        let least = self.quorum.r().max(self.quorum.w()).into();
-        match seen.is_calm(self.now(), CALM) {
-            true => record.begin(record.keeping(least, seen.difference(record, nodes))),
-            false => None,
-        }
+        seen.next_change(record, nodes, self.quorum, self.now())
     }
 
     /// Removes members that could not be reached for too long. They leave with the next change.
@@ -508,114 +466,6 @@ impl Electorate {
     }
 }
 
-impl Seen {
-    fn note(&mut self, nodes: &[Candidate], record: Option<&RingRecord>, now: Instant) {
-        let could_be = nodes.iter().filter(|node| node.is_reachable);
-        let ids: Vec<NodeId> = could_be.map(|node| node.entry.id.clone()).collect();
-        let has_left = |node: &&Candidate| node.entry.state == MemberState::Left;
-        let left = nodes.iter().filter(has_left).count();
-        if self.calm_since.is_none() || ids != self.nodes || left > self.left {
-            (self.nodes, self.calm_since) = (ids, Some(now));
-        }
-        self.left = left;
-        // A member is no candidate if another node has taken over its address.
-        let members = record.into_iter().flat_map(|record| &record.members);
-        let all = nodes.iter().map(|node| &node.entry.id);
-        let all = all.chain(members.map(|member| &member.id));
-        let reachable: BTreeSet<&NodeId> = self.nodes.iter().collect();
-        let since = |id: &NodeId| self.unreachable_since.get(id).copied().unwrap_or(now);
-        let unreachable = all.filter(|id| !reachable.contains(id));
-        self.unreachable_since = unreachable.map(|id| (id.clone(), since(id))).collect();
-    }
-
-    fn note_complete(&mut self, now: Instant) {
-        let complete = self.progress.iter().filter(|(_, of)| of.missing == 0);
-        let complete: BTreeSet<_> = complete.map(|(tag, of)| (*tag, of.epoch)).collect();
-        if !complete.is_subset(&self.complete) {
-            self.complete_since = Some(now);
-        }
-        self.complete = complete;
-    }
-
-    /// Whether no node has become reachable or unreachable, and no leave was requested, for so long.
-    fn is_calm(&self, now: Instant, min: Duration) -> bool {
-        self.calm_since.is_some_and(|since| now >= since + min)
-    }
-
-    fn is_unreachable(&self, id: &NodeId, now: Instant, min: Duration) -> bool {
-        self.unreachable_since
-            .get(id)
-            .is_some_and(|since| now >= *since + min)
-    }
-
-    /// What the members should be, other than they are.
-    fn difference(&self, record: &RingRecord, nodes: &[Candidate]) -> Difference {
-        // Until it votes, updates would wait for it.
-        let is_ready = |node: &&Candidate| {
-            let progress = self.progress.get(&node.entry.id.tag());
-            node.is_reachable && progress.is_some_and(|of| of.missing == 0)
-        };
-        let is_new = |node: &&Candidate| {
-            record.member(&node.entry.id).is_none() && node.entry.state != MemberState::Left
-        };
-        let joining = nodes.iter().filter(is_ready).filter(is_new);
-        let mut difference = Difference {
-            joining: joining.map(|node| self.member(node)).collect(),
-            ..Difference::default()
-        };
-        for MemberEntry {
-            id,
-            state,
-            zone,
-            weight,
-            successor,
-            ..
-        } in nodes.iter().map(|node| &node.entry)
-        {
-            let Some(member) = record.member(id) else {
-                continue;
-            };
-            if *state != MemberState::Left {
-                difference
-                    .shares
-                    .insert(id.clone(), Share::of(zone, *weight));
-                continue;
-            }
-            if let Some(successor) = successor
-                && record.member(successor).is_none()
-            {
-                let mut joining = difference.joining.iter_mut();
-                let Some(new) = joining.find(|new| new.id == *successor) else {
-                    // It stays until the new node is up.
-                    continue;
-                };
-                new.place = Some(member.place());
-            }
-            difference.leaving.push(id.clone());
-        }
-        difference
-    }
-
-    /// A node as a member. Its data directory is [`UNKNOWN`] if it has not replied.
-    fn member(&self, node: &Candidate) -> RingMember {
-        let entry = &node.entry;
-        let progress = self.progress.get(&entry.id.tag());
-        RingMember {
-            id: entry.id.clone(),
-            disk: progress.map_or(UNKNOWN, |progress| progress.disk),
-            role: entry.role,
-            zone: entry.zone.clone(),
-            weight: entry.weight,
-            state: MemberState::Up,
-            place: None,
-            next: None,
-        }
-    }
-}
-
-/// The number of no data directory.
-const UNKNOWN: u64 = 0;
-
 impl fmt::Debug for RingChanges {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RingChanges")
@@ -638,9 +488,5 @@ const CALM_AT_FIRST: Duration = Duration::from_secs(2);
 /// A node that sees no other one may be a member that has lost its data. The others take two seconds to notice that their
 /// connections have ended, and up to two more to dial it.
 const CALM_ALONE: Duration = Duration::from_secs(8);
-/// Nodes that come and go within this time do so in one change.
-const CALM: Duration = Duration::from_secs(1);
-/// A node that joins and is unreachable for so long may never come back.
-const ABANDON_AFTER: Duration = Duration::from_secs(30);
 /// How many nodes begin a ring together. Further ones join it afterwards.
 const FIRST_MAX: usize = 30;

@@ -1,0 +1,198 @@
+//! What the leading node has seen of the others, and the steps that follow from it. Pure: time is an argument.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::model::{NodeId, NodeTag, Quorum};
+use crate::node::membership::Candidate;
+use crate::protocol::{RingProgresses, may_abort, may_advance};
+use crate::ring::{Difference, MemberEntry, MemberState, RingMember, RingRecord, Share, View};
+
+/// What the task remembers between two rounds.
+#[derive(Debug, Default)]
+pub(super) struct Seen {
+    pub(super) progress: RingProgresses,
+    /// The nodes that could be in the ring, and since when these are the ones.
+    nodes: Vec<NodeId>,
+    calm_since: Option<Instant>,
+    /// How many nodes shall not be in the ring.
+    left: usize,
+    /// Since when members have been unreachable.
+    unreachable_since: BTreeMap<NodeId, Instant>,
+    /// The nodes that have replied that they are complete, and in which epoch; and when the last one was added.
+    complete: BTreeSet<(NodeTag, u64)>,
+    complete_since: Option<Instant>,
+}
+
+/// Where a change goes with its next epoch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Step {
+    Advance,
+    Abort,
+}
+
+impl Seen {
+    pub(super) fn note(&mut self, nodes: &[Candidate], record: Option<&RingRecord>, now: Instant) {
+        let could_be = nodes.iter().filter(|node| node.is_reachable);
+        let ids: Vec<NodeId> = could_be.map(|node| node.entry.id.clone()).collect();
+        let has_left = |node: &&Candidate| node.entry.state == MemberState::Left;
+        let left = nodes.iter().filter(has_left).count();
+        if self.calm_since.is_none() || ids != self.nodes || left > self.left {
+            (self.nodes, self.calm_since) = (ids, Some(now));
+        }
+        self.left = left;
+        // A member is no candidate if another node has taken over its address.
+        let members = record.into_iter().flat_map(|record| &record.members);
+        let all = nodes.iter().map(|node| &node.entry.id);
+        let all = all.chain(members.map(|member| &member.id));
+        let reachable: BTreeSet<&NodeId> = self.nodes.iter().collect();
+        let since = |id: &NodeId| self.unreachable_since.get(id).copied().unwrap_or(now);
+        let unreachable = all.filter(|id| !reachable.contains(id));
+        self.unreachable_since = unreachable.map(|id| (id.clone(), since(id))).collect();
+    }
+
+    pub(super) fn note_complete(&mut self, now: Instant) {
+        let complete = self.progress.iter().filter(|(_, of)| of.missing == 0);
+        let complete: BTreeSet<_> = complete.map(|(tag, of)| (*tag, of.epoch)).collect();
+        if !complete.is_subset(&self.complete) {
+            self.complete_since = Some(now);
+        }
+        self.complete = complete;
+    }
+
+    /// The next step of the change in progress, if it is time for it. `view` is the ring of `record`.
+    pub(super) fn next_step(
+        &self,
+        record: &RingRecord,
+        view: &View,
+        nodes: &[Candidate],
+        quorum: Quorum,
+        now: Instant,
+    ) -> Option<Step> {
+        let entry = |id: &NodeId| nodes.iter().find(|node| node.entry.id == *id);
+        let has_left =
+            |id: &NodeId| entry(id).is_some_and(|node| node.entry.state == MemberState::Left);
+        let is_over = |member: &RingMember| match member.state {
+            MemberState::Joining => {
+                has_left(&member.id) || self.is_unreachable(&member.id, now, ABANDON_AFTER)
+            }
+            MemberState::Leaving => !has_left(&member.id),
+            // Its weight and zone were set back.
+            MemberState::Up => {
+                member.next.is_some()
+                    && entry(&member.id).is_some_and(|node| {
+                        member.has_share(&Share::of(&node.entry.zone, node.entry.weight))
+                    })
+            }
+            MemberState::Left => false,
+        };
+        let is_lost = |tag| {
+            view.member(tag)
+                .is_some_and(|of| self.is_unreachable(&of.id, now, ABANDON_AFTER))
+        };
+        if record.members.iter().any(is_over) {
+            return may_abort(view, &self.progress, quorum, is_lost).then_some(Step::Abort);
+        }
+        let complete_for = now - self.complete_since.unwrap_or(now);
+        may_advance(view, &self.progress, quorum, complete_for, is_lost).then_some(Step::Advance)
+    }
+
+    /// The epoch that begins one change for all nodes that wait, if it is time for it.
+    pub(super) fn next_change(
+        &self,
+        record: &RingRecord,
+        nodes: &[Candidate],
+        quorum: Quorum,
+        now: Instant,
+    ) -> Option<RingRecord> {
+        let least = quorum.r().max(quorum.w()).into();
+        match self.is_calm(now, CALM) {
+            true => record.begin(record.keeping(least, self.difference(record, nodes))),
+            false => None,
+        }
+    }
+
+    /// Whether no node has become reachable or unreachable, and no leave was requested, for so long.
+    pub(super) fn is_calm(&self, now: Instant, min: Duration) -> bool {
+        self.calm_since.is_some_and(|since| now >= since + min)
+    }
+
+    pub(super) fn is_unreachable(&self, id: &NodeId, now: Instant, min: Duration) -> bool {
+        self.unreachable_since
+            .get(id)
+            .is_some_and(|since| now >= *since + min)
+    }
+
+    /// What the members should be, other than they are.
+    fn difference(&self, record: &RingRecord, nodes: &[Candidate]) -> Difference {
+        // Until it votes, updates would wait for it.
+        let is_ready = |node: &&Candidate| {
+            let progress = self.progress.get(&node.entry.id.tag());
+            node.is_reachable && progress.is_some_and(|of| of.missing == 0)
+        };
+        let is_new = |node: &&Candidate| {
+            record.member(&node.entry.id).is_none() && node.entry.state != MemberState::Left
+        };
+        let joining = nodes.iter().filter(is_ready).filter(is_new);
+        let mut difference = Difference {
+            joining: joining.map(|node| self.member(node)).collect(),
+            ..Difference::default()
+        };
+        for MemberEntry {
+            id,
+            state,
+            zone,
+            weight,
+            successor,
+            ..
+        } in nodes.iter().map(|node| &node.entry)
+        {
+            let Some(member) = record.member(id) else {
+                continue;
+            };
+            if *state != MemberState::Left {
+                difference
+                    .shares
+                    .insert(id.clone(), Share::of(zone, *weight));
+                continue;
+            }
+            if let Some(successor) = successor
+                && record.member(successor).is_none()
+            {
+                let mut joining = difference.joining.iter_mut();
+                let Some(new) = joining.find(|new| new.id == *successor) else {
+                    // It stays until the new node is up.
+                    continue;
+                };
+                new.place = Some(member.place());
+            }
+            difference.leaving.push(id.clone());
+        }
+        difference
+    }
+
+    /// A node as a member. Its data directory is [`UNKNOWN`] if it has not replied.
+    pub(super) fn member(&self, node: &Candidate) -> RingMember {
+        let entry = &node.entry;
+        let progress = self.progress.get(&entry.id.tag());
+        RingMember {
+            id: entry.id.clone(),
+            disk: progress.map_or(UNKNOWN, |progress| progress.disk),
+            role: entry.role,
+            zone: entry.zone.clone(),
+            weight: entry.weight,
+            state: MemberState::Up,
+            place: None,
+            next: None,
+        }
+    }
+}
+
+/// The number of no data directory.
+pub(super) const UNKNOWN: u64 = 0;
+/// Nodes that come and go within this time do so in one change.
+const CALM: Duration = Duration::from_secs(1);
+/// A node that joins and is unreachable for so long may never come back.
+pub(super) const ABANDON_AFTER: Duration = Duration::from_secs(30);

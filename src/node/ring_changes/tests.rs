@@ -1,0 +1,161 @@
+//! The steps of the leading node, without a network and a clock.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::seen::{ABANDON_AFTER, Seen, Step};
+use crate::env::{Clock, SystemClock};
+use crate::model::Quorum;
+use crate::node::membership::Candidate;
+use crate::protocol::RingProgress;
+use crate::ring::{
+    Member, MemberEntry, MemberState, Partitions, RingParams, RingRecord, Role, View,
+};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+struct Leader {
+    seen: Seen,
+    record: RingRecord,
+    nodes: Vec<Candidate>,
+    now: Instant,
+}
+
+impl Leader {
+    /// Of a stable ring with these members.
+    fn of(names: &[&str]) -> Self {
+        let nodes: Vec<_> = names.iter().copied().map(candidate).collect();
+        let seen = Seen::default();
+        let members = nodes.iter().map(|node| seen.member(node)).collect();
+        Self {
+            seen,
+            record: RingRecord::first(7, members),
+            nodes,
+            now: SystemClock.monotonic(),
+        }
+    }
+
+    fn node(&mut self, name: &str) -> &mut Candidate {
+        let mut nodes = self.nodes.iter_mut();
+        nodes.find(|node| node.entry.id.as_str() == name).unwrap()
+    }
+
+    /// After this time, all reachable nodes reply that they are complete in the present epoch.
+    fn observe(&mut self, after: Duration) {
+        self.now += after;
+        self.seen.note(&self.nodes, Some(&self.record), self.now);
+        let progress = RingProgress {
+            epoch: self.record.epoch,
+            ..RingProgress::default()
+        };
+        let up = self.nodes.iter().filter(|node| node.is_reachable);
+        self.seen.progress = up.map(|node| (node.entry.id.tag(), progress)).collect();
+        self.seen.note_complete(self.now);
+    }
+
+    /// Begins a change after this time, if one is due. Returns the members that join or leave.
+    fn begin(&mut self, after: Duration) -> Vec<String> {
+        self.observe(after);
+        let next = self
+            .seen
+            .next_change(&self.record, &self.nodes, quorum(), self.now);
+        if let Some(next) = next {
+            self.record = next;
+        }
+        let members = self.record.members.iter();
+        let moving = members.filter(|member| member.state != MemberState::Up);
+        moving.map(|member| member.id.to_string()).collect()
+    }
+
+    /// The step that is due after this time.
+    fn step(&mut self, after: Duration) -> Option<Step> {
+        self.observe(after);
+        let members = self.record.members.iter().map(|member| Member {
+            state: member.state,
+            reachable: self
+                .nodes
+                .iter()
+                .any(|node| node.entry.id == member.id && node.is_reachable),
+            ..Member::new(member.id.clone())
+        });
+        let params = RingParams {
+            cluster: "blue".to_owned(),
+            partitions: Partitions::new(64).unwrap(),
+            n: 3,
+        };
+        let none = View::new(params, Vec::new());
+        let view = none.turn(self.record.epoch, self.record.phase, members.collect());
+        self.seen
+            .next_step(&self.record, &view, &self.nodes, quorum(), self.now)
+    }
+}
+
+fn quorum() -> Quorum {
+    Quorum::majority(3).unwrap()
+}
+
+fn candidate(name: &str) -> Candidate {
+    Candidate {
+        entry: MemberEntry {
+            id: name.parse().unwrap(),
+            incarnation: 1,
+            revision: 0,
+            state: MemberState::Up,
+            role: Role::Member,
+            zone: String::new(),
+            weight: 1,
+            quic: ([127, 0, 0, 1], 1).into(),
+            resp: String::new(),
+            http: String::new(),
+            successor: None,
+        },
+        is_reachable: true,
+    }
+}
+
+/// `d` has begun to join three members.
+fn joining() -> Leader {
+    let mut leader = Leader::of(&["a", "b", "c"]);
+    leader.nodes.push(candidate("d"));
+    assert!(leader.begin(Duration::ZERO).is_empty());
+    assert_eq!(leader.begin(SECOND), ["d"]);
+    leader
+}
+
+#[test]
+fn leaves_that_follow_each_other_closely_are_one_change() {
+    let mut leader = Leader::of(&["a", "b", "c", "d", "e", "f"]);
+    leader.observe(Duration::ZERO);
+    for name in ["d", "e", "f"] {
+        leader.node(name).entry.state = MemberState::Left;
+        assert!(leader.begin(SECOND * 3 / 4).is_empty(), "{name}");
+    }
+    assert_eq!(leader.begin(SECOND), ["d", "e", "f"]);
+}
+
+#[test]
+fn a_change_goes_on_without_a_member_that_has_been_down_for_half_a_minute() {
+    let mut leader = Leader::of(&["a", "b", "c", "d"]);
+    leader.node("d").entry.state = MemberState::Left;
+    leader.observe(Duration::ZERO);
+    assert_eq!(leader.begin(SECOND), ["d"]);
+    leader.node("c").is_reachable = false;
+    assert_eq!(leader.step(SECOND), None);
+    // The time counts from when the last of the others was complete.
+    leader.node("b").is_reachable = false;
+    assert_eq!(leader.step(SECOND * 10), None);
+    leader.node("b").is_reachable = true;
+    assert_eq!(leader.step(SECOND), None);
+    assert_eq!(leader.step(SECOND * 29), None);
+    assert_eq!(leader.step(SECOND), Some(Step::Advance));
+}
+
+#[test]
+fn a_join_is_aborted_when_the_node_has_been_down_for_half_a_minute() {
+    let mut leader = joining();
+    leader.node("d").is_reachable = false;
+    assert_eq!(leader.step(SECOND), None);
+    assert_eq!(leader.step(ABANDON_AFTER - SECOND), None);
+    assert_eq!(leader.step(SECOND), Some(Step::Abort));
+}
