@@ -22,9 +22,10 @@
 //!   are lost had to know an epoch. So those that nobody has reached for half a minute are not waited for: if they run
 //!   somewhere after all, clients there may read outdated values until they can be reached.
 //! - *A new home that cannot be reached* holds up the change: without its copy, a write could be left on a single home. If
-//!   it is a node that joins, the change is aborted after half a minute. If it is a member already, the change goes on when all
-//!   others have been complete for that long, or no dead node could be removed while another one is dead. Anti-entropy has
-//!   then had time to give the homes that stay what they had missed, and the missing one counts as restarted empty.
+//!   it is a node that joins, the change is aborted after half a minute, or when it has restarted several times. If it is a
+//!   member already, the change goes on when all others have been complete for half a minute, or no dead node could be
+//!   removed while another one is dead. Anti-entropy has then had time to give the homes that stay what they had missed,
+//!   and the missing one counts as restarted empty.
 //! - *Lost nodes that are removed* can be a quorum if r or w is less than a majority. After half a minute the change goes on
 //!   without them. It always waits for a majority of the homes: to remove so many at once takes `--force`.
 //!

@@ -72,8 +72,8 @@ impl Doctor {
                           but holds no data";
             return Some(Finding::problem(CHECK, found, advice));
         }
-        let advice = "it joins by itself when no other change is in progress: `quorate ring status`; if it \
-                      does not, run `quorate doctor` on a member";
+        let advice = "it joins by itself when no other change is in progress: `quorate ring status`; after many \
+                      restarts it waits 30 s first. If it does not join, run `quorate doctor` on a member";
         Some(Finding::warning(
             CHECK,
             "this node has not joined the ring yet",

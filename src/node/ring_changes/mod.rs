@@ -174,6 +174,11 @@ impl RingChanges {
             return PAUSE;
         }
         seen.note(&nodes, record.as_deref(), self.now());
+        if let Some(record) = &record {
+            for id in seen.note_restarts(&nodes, record, self.now()) {
+                warn!(node = %id, "a joining node restarts again and again, so its join is given up for now: see its log");
+            }
+        }
         self.request_progress(&nodes, record.as_deref(), seen).await;
         seen.note_complete(self.now());
         let next = match &record {

@@ -24,6 +24,17 @@ pub(super) struct Seen {
     /// The nodes that have replied that they are complete, and in which epoch; and when the last one was added.
     complete: BTreeSet<(NodeTag, u64)>,
     complete_since: Option<Instant>,
+    /// The nodes that are joining, and those that must wait because their join was aborted after many restarts.
+    joiners: BTreeMap<NodeId, Joiner>,
+}
+
+#[derive(Debug)]
+struct Joiner {
+    incarnation: u64,
+    /// How often it has restarted since its join began.
+    restarts: u32,
+    /// When it was last seen to be joining, or to have restarted.
+    active_at: Instant,
 }
 
 /// Where a change goes with its next epoch.
@@ -53,6 +64,49 @@ impl Seen {
         self.unreachable_since = unreachable.map(|id| (id.clone(), since(id))).collect();
     }
 
+    /// Counts the restarts of nodes that join. Returns those that have just restarted once too often.
+    pub(super) fn note_restarts(
+        &mut self,
+        nodes: &[Candidate],
+        record: &RingRecord,
+        now: Instant,
+    ) -> Vec<NodeId> {
+        let members = record.members.iter();
+        let joining = members.filter(|member| member.state == MemberState::Joining);
+        let joining: BTreeSet<&NodeId> = joining.map(|member| &member.id).collect();
+        let mut crashing = Vec::new();
+        for entry in nodes.iter().map(|node| &node.entry) {
+            if joining.contains(&entry.id) {
+                let first = Joiner {
+                    incarnation: entry.incarnation,
+                    restarts: 0,
+                    active_at: now,
+                };
+                self.joiners
+                    .entry(entry.id.clone())
+                    .or_insert(first)
+                    .active_at = now;
+            }
+            if let Some(joiner) = self.joiners.get_mut(&entry.id)
+                && entry.incarnation > joiner.incarnation
+            {
+                if joiner.restarts == RESTARTS_MAX {
+                    crashing.push(entry.id.clone());
+                }
+                *joiner = Joiner {
+                    incarnation: entry.incarnation,
+                    restarts: joiner.restarts.saturating_add(1),
+                    active_at: now,
+                };
+            }
+        }
+        self.joiners.retain(|id, joiner| match record.member(id) {
+            Some(member) => member.state == MemberState::Joining,
+            None => joiner.restarts > RESTARTS_MAX && now < joiner.active_at + REJOIN_AFTER,
+        });
+        crashing
+    }
+
     pub(super) fn note_complete(&mut self, now: Instant) {
         let complete = self.progress.iter().filter(|(_, of)| of.missing == 0);
         let complete: BTreeSet<_> = complete.map(|(tag, of)| (*tag, of.epoch)).collect();
@@ -76,7 +130,9 @@ impl Seen {
             |id: &NodeId| entry(id).is_some_and(|node| node.entry.state == MemberState::Left);
         let is_over = |member: &RingMember| match member.state {
             MemberState::Joining => {
-                has_left(&member.id) || self.is_unreachable(&member.id, now, ABANDON_AFTER)
+                has_left(&member.id)
+                    || self.is_crashing(&member.id)
+                    || self.is_unreachable(&member.id, now, ABANDON_AFTER)
             }
             MemberState::Leaving => !has_left(&member.id),
             // Its weight and zone were set back.
@@ -125,12 +181,21 @@ impl Seen {
             .is_some_and(|since| now >= *since + min)
     }
 
+    /// Whether a node has restarted too often while it joined. It copies everything again each time, so it may never finish.
+    fn is_crashing(&self, id: &NodeId) -> bool {
+        self.joiners
+            .get(id)
+            .is_some_and(|joiner| joiner.restarts > RESTARTS_MAX)
+    }
+
     /// What the members should be, other than they are.
     fn difference(&self, record: &RingRecord, nodes: &[Candidate]) -> Difference {
         // Until it votes, updates would wait for it.
         let is_ready = |node: &&Candidate| {
             let progress = self.progress.get(&node.entry.id.tag());
-            node.is_reachable && progress.is_some_and(|of| of.missing == 0)
+            node.is_reachable
+                && !self.is_crashing(&node.entry.id)
+                && progress.is_some_and(|of| of.missing == 0)
         };
         let is_new = |node: &&Candidate| {
             record.member(&node.entry.id).is_none() && node.entry.state != MemberState::Left
@@ -196,3 +261,7 @@ pub(super) const UNKNOWN: u64 = 0;
 const CALM: Duration = Duration::from_secs(1);
 /// A node that joins and is unreachable for so long may never come back.
 pub(super) const ABANDON_AFTER: Duration = Duration::from_secs(30);
+/// With one more restart of a node that joins, the change is aborted: all other changes wait for it.
+const RESTARTS_MAX: u32 = 3;
+/// That node must then run for so long before it may join again. Changes that have waited begin meanwhile.
+const REJOIN_AFTER: Duration = Duration::from_secs(30);

@@ -45,6 +45,7 @@ impl Leader {
     fn observe(&mut self, after: Duration) {
         self.now += after;
         self.seen.note(&self.nodes, Some(&self.record), self.now);
+        self.seen.note_restarts(&self.nodes, &self.record, self.now);
         let progress = RingProgress {
             epoch: self.record.epoch,
             ..RingProgress::default()
@@ -158,4 +159,42 @@ fn a_join_is_aborted_when_the_node_has_been_down_for_half_a_minute() {
     assert_eq!(leader.step(SECOND), None);
     assert_eq!(leader.step(ABANDON_AFTER - SECOND), None);
     assert_eq!(leader.step(SECOND), Some(Step::Abort));
+}
+
+/// `d` has restarted too often, and its join is aborted.
+fn aborted() -> Leader {
+    let mut leader = joining();
+    leader.observe(Duration::ZERO);
+    for _restart in 0..3 {
+        leader.node("d").entry.incarnation += 1_000;
+        assert_eq!(leader.step(SECOND), Some(Step::Advance));
+    }
+    leader.node("d").entry.incarnation += 1_000;
+    assert_eq!(leader.step(SECOND), Some(Step::Abort));
+    // The wait of `d` does not begin before the change has ended.
+    assert_eq!(leader.step(SECOND * 60), Some(Step::Abort));
+    leader.record = leader.record.abort();
+    leader
+}
+
+#[test]
+fn others_go_first_after_a_join_with_many_restarts() {
+    let mut leader = aborted();
+    leader.node("c").entry.state = MemberState::Left;
+    leader.nodes.push(candidate("e"));
+    assert!(leader.begin(SECOND).is_empty());
+    assert_eq!(leader.begin(SECOND), ["c", "e"]);
+}
+
+#[test]
+fn a_node_joins_again_once_it_has_stopped_restarting() {
+    let mut leader = aborted();
+    for _restart in 0..5 {
+        leader.node("d").entry.incarnation += 1_000;
+        assert!(leader.begin(SECOND * 20).is_empty());
+    }
+    assert!(leader.begin(SECOND * 29).is_empty());
+    assert_eq!(leader.begin(SECOND), ["d"]);
+    // Its earlier restarts do not count.
+    assert_eq!(leader.step(SECOND), Some(Step::Advance));
 }
