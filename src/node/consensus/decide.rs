@@ -54,16 +54,18 @@ impl VoteRequest {
 
 impl Proposing {
     /// Proposes a value for an epoch. Returns the one that is decided, which may be that of another proposer; `None` if it is
-    /// not known within a few seconds.
+    /// not known in time. The more attempts have failed in a row (`failures`), the longer it waits for votes.
     pub(in crate::node) async fn decide(
         &self,
         epoch: u64,
         voters: &[NodeTag],
         need: u8,
         value: Bytes,
+        failures: u32,
     ) -> Option<Bytes> {
         let clock = &self.env.clock;
         let deadline = clock.monotonic() + DECIDE_MAX;
+        let round = round_max(failures);
         let plan = UpdatePlan {
             homes: voters.len(),
             need,
@@ -103,8 +105,8 @@ impl Proposing {
                         ballot: op.ballot(),
                         proposal: None,
                     };
-                    self.request_votes(request, voters, &replies).await;
-                    self.wait(&mut op, &replies).await
+                    self.request_votes(request, voters, &replies, round).await;
+                    self.wait(&mut op, &replies, round).await
                 }
                 UpdateAction::Accept => {
                     let proposed = op.proposal()?;
@@ -114,8 +116,8 @@ impl Proposing {
                         ballot: op.ballot(),
                         proposal,
                     };
-                    self.request_votes(request, voters, &replies).await;
-                    self.wait(&mut op, &replies).await
+                    self.request_votes(request, voters, &replies, round).await;
+                    self.wait(&mut op, &replies, round).await
                 }
             };
         }
@@ -159,9 +161,15 @@ impl Proposing {
         }
     }
 
-    async fn request_votes(&self, request: VoteRequest, voters: &[NodeTag], replies: &ReplyQueue) {
+    async fn request_votes(
+        &self,
+        request: VoteRequest,
+        voters: &[NodeTag],
+        replies: &ReplyQueue,
+        round: Duration,
+    ) {
         let (ballot, wall) = (request.ballot, self.env.clock.wall());
-        let deadline = self.env.clock.monotonic() + ROUND_MAX;
+        let deadline = self.env.clock.monotonic() + round;
         for (home, &to) in voters
             .iter()
             .enumerate()
@@ -205,8 +213,8 @@ impl Proposing {
         replies.push(voted.unwrap_or_else(|_ended| failed(own, ballot, None)));
     }
 
-    async fn wait(&self, op: &mut UpdateOp, replies: &ReplyQueue) -> UpdateAction {
-        let end: Instant = self.env.clock.monotonic() + ROUND_MAX;
+    async fn wait(&self, op: &mut UpdateOp, replies: &ReplyQueue, round: Duration) -> UpdateAction {
+        let end: Instant = self.env.clock.monotonic() + round;
         loop {
             let next = match replies.next(end).await {
                 Some(HomeReply::Promised {
@@ -235,8 +243,17 @@ impl Proposing {
     }
 }
 
-/// A vote waits for a disk.
-const ROUND_MAX: Duration = Duration::from_secs(1);
+/// How long a round waits for votes. A vote waits for a disk, and that of a slow one must count at last.
+fn round_max(failures: u32) -> Duration {
+    FIRST_ROUND_MAX
+        .saturating_mul(2_u32.saturating_pow(failures))
+        .min(LAST_ROUND_MAX)
+}
+
+const FIRST_ROUND_MAX: Duration = Duration::from_secs(1);
+/// A lost message delays a decision by up to this much, and the proposer does nothing else meanwhile.
+const LAST_ROUND_MAX: Duration = Duration::from_secs(8);
+/// No further ballot is tried after this time.
 const DECIDE_MAX: Duration = Duration::from_secs(5);
 
 /// Whole decisions by real keepers, on virtual time. A seed determines delays, lost messages, restarts and emptied disks.
@@ -283,9 +300,45 @@ mod tests {
         let node = cluster.node(&ids[0]);
         for _attempt in 0..20 {
             let voters = [node.self_tag];
-            let decided = node.decide(1, &voters, 1, Bytes::from("first")).await;
+            let decided = node.decide(1, &voters, 1, Bytes::from("first"), 0).await;
             assert_eq!(decided, Some(Bytes::from("first")));
         }
+        cluster.tasks.stop();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_vote_counts_after_failed_attempts() {
+        let (cluster, ids) = Cluster::of(0, 2, false);
+        let slow = SlowVoter(Arc::clone(&cluster), ids[1].clone());
+        cluster.network.connect(ids[1].tag(), Arc::new(slow));
+        let (node, value) = (cluster.node(&ids[0]), Bytes::from("first"));
+        let voters = [ids[0].tag(), ids[1].tag()];
+        for failures in 0..3 {
+            let decided = node.decide(1, &voters, 2, value.clone(), failures).await;
+            assert_eq!(decided, (failures == 2).then(|| value.clone()));
+        }
+        assert_eq!(round_max(u32::MAX), LAST_ROUND_MAX);
+        cluster.tasks.stop();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_whose_clock_is_far_ahead_does_not_propose() {
+        let (cluster, ids) = Cluster::of(0, 1, false);
+        let (node, value) = (cluster.node(&ids[0]), Bytes::from("first"));
+        let (voters, clock) = ([node.self_tag], &node.env.clock);
+        let note_peer = |wall| {
+            let theirs = HlcTime::from_millis(wall);
+            node.replica
+                .note_peer_clock(NodeTag(1), theirs, clock.monotonic());
+        };
+        let stored = || node.env.disk.read("ring").unwrap();
+        let before = stored();
+        note_peer(Millis(clock.wall().0 - 60_000));
+        assert_eq!(node.decide(1, &voters, 1, value.clone(), 0).await, None);
+        assert_eq!(stored(), before, "it has promised nothing");
+        note_peer(clock.wall());
+        let decided = node.decide(1, &voters, 1, value.clone(), 0).await;
+        assert_eq!(decided, Some(value));
         cluster.tasks.stop();
     }
 
@@ -420,7 +473,7 @@ mod tests {
                 let voters = Vec::from_iter(known.voters().into_iter().map(|(tag, _)| tag));
                 let need = u8::try_from(voters.len() / 2 + 1).unwrap();
                 let value = node
-                    .decide(next.epoch, &voters, need, next.to_bytes().into())
+                    .decide(next.epoch, &voters, need, next.to_bytes().into(), 0)
                     .await;
                 if let Some(record) = value.and_then(|value| RingRecord::from_bytes(&value)) {
                     lock(&self.decided)
@@ -512,6 +565,24 @@ mod tests {
                 cluster.carry().await;
                 let response = cluster.vote(&id, &frame);
                 cluster.carry().await;
+                response
+            })))
+        }
+    }
+
+    /// The server of a node whose disk takes three seconds for a vote.
+    #[derive(Debug)]
+    struct SlowVoter(Arc<Cluster>, NodeId);
+
+    impl PeerService for SlowVoter {
+        fn serve(
+            &self,
+            frame: &Bytes,
+            _out: &mut Vec<u8>,
+        ) -> Result<Option<LateResponse>, FrameError> {
+            let response = self.0.vote(&self.1, frame);
+            Ok(Some(Box::pin(async move {
+                sleep(Duration::from_secs(3)).await;
                 response
             })))
         }

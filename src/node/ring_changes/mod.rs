@@ -429,7 +429,10 @@ impl RingChanges {
         let Electorate { voters, need } = electorate;
         let need = u8::try_from(need).unwrap_or(u8::MAX);
         let value = Bytes::from(next.to_bytes());
-        let decided = self.proposing.decide(epoch, &voters, need, value).await;
+        let decided = self
+            .proposing
+            .decide(epoch, &voters, need, value, seen.failures)
+            .await;
         let decided = decided.and_then(|bytes| RingRecord::from_bytes(&bytes));
         let Some(decided) = decided else {
             info!(
@@ -437,10 +440,12 @@ impl RingChanges {
                 ?phase,
                 "the next epoch of the ring could not be decided: too few members voted"
             );
+            seen.failures = seen.failures.saturating_add(1);
             // Another node may be proposing as well.
             let pause = PAUSE.mul_f64(1.0 + self.proposing.env.rng.fraction());
             return sleep(pause).await;
         };
+        seen.failures = 0;
         let nodes = self.directory.candidates();
         let keeper = Arc::clone(&self.proposing.keeper);
         let own = decided.clone();

@@ -14,6 +14,8 @@ use crate::ring::{Difference, MemberEntry, MemberState, RingMember, RingRecord, 
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     pub(super) progress: RingProgresses,
+    /// Proposals in a row that were not decided.
+    pub(super) failures: u32,
     /// The nodes that could be in the ring, and since when these are the ones.
     nodes: Vec<NodeId>,
     calm_since: Option<Instant>,
