@@ -30,6 +30,7 @@ mod birth;
 mod config;
 mod directory;
 mod gossip_id;
+mod incarnation;
 mod known_ids;
 #[cfg(test)]
 mod many;
@@ -66,6 +67,7 @@ pub use self::config::Config;
 use self::config::own_entry;
 pub use self::directory::{Directory, Published};
 use self::gossip_id::GossipId;
+use self::incarnation::{incarnation_max, next_incarnation, plausible};
 use self::known_ids::{KnownIds, Members};
 #[cfg(any(test, feature = "testing"))]
 pub use self::memory::{DigestSets, MemoryBoard, MemoryDirectory};
@@ -154,7 +156,7 @@ impl Membership {
         let params = &config.params;
         let remembered = read_table(&*env.disk, params)?;
         let is_first_start = remembered.is_none();
-        let mut table = remembered.unwrap_or_default();
+        let mut table = plausible(&remembered.unwrap_or_default(), env.clock.wall());
         let own = own_entry(&config, next_incarnation(env, &config.id, &table));
         table.merge_entry(own.clone());
         let mut roster = Roster::new(config.id.clone(), params, table);
@@ -529,6 +531,7 @@ impl Inner {
     /// Passes the received state of all nodes to the roster.
     fn read_gossip(&self, chitchat: &Chitchat, gossip: &Gossip) {
         let now = self.env.clock.monotonic();
+        let incarnation_max = incarnation_max(self.env.clock.wall());
         let live: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
         let mut roster = self.roster();
         let mut ids = Vec::with_capacity(live.len());
@@ -539,13 +542,16 @@ impl Inner {
             let Some(id) = GossipId::from_chitchat(chitchat_id) else {
                 continue;
             };
+            ids.push(id);
+            if id.incarnation > incarnation_max {
+                continue;
+            }
             if let Some(port) = state.get(BACKGROUND_KEY)
                 && let Ok(port) = port.parse()
             {
                 let newest = ports.entry(id.tag).or_default();
                 *newest = (*newest).max((id.incarnation, port));
             }
-            ids.push(id);
             let gossiped = Gossiped {
                 id,
                 version: state.max_version(),
@@ -609,7 +615,10 @@ impl Inner {
         match self.net.fetch_table(peer).await {
             Ok(bytes) => {
                 match MemberTable::from_bytes(&bytes, &params.cluster, params.partitions.count()) {
-                    Ok(table) => self.roster().on_table(&table),
+                    Ok(table) => {
+                        let table = plausible(&table, self.env.clock.wall());
+                        self.roster().on_table(&table);
+                    }
                     Err(error) => warn!(%peer, %error, "received an invalid member table"),
                 }
             }
@@ -710,12 +719,6 @@ impl fmt::Debug for Inner {
             .field("config", &self.config)
             .finish_non_exhaustive()
     }
-}
-
-/// Greater than the previous incarnation, even if the wall clock was set back.
-fn next_incarnation(env: &Env, id: &NodeId, table: &MemberTable) -> u64 {
-    let before = table.get(id).map_or(0, |entry| entry.incarnation);
-    env.clock.wall().0.max(before.saturating_add(1))
 }
 
 /// The stored member table; `None` if there is none.

@@ -452,6 +452,45 @@ async fn gossip_in_another_nodes_name_is_invalidated() {
     }
 }
 
+/// Puts another incarnation of a node into the table of a member, and returns the false entry.
+fn forge(node: &Node, liar: &Node, incarnation: u64) -> MemberEntry {
+    let mut roster = liar.membership.0.roster();
+    let mut entry = roster.table().get(&node.id).unwrap().clone();
+    entry.incarnation = incarnation;
+    let mut table = MemberTable::default();
+    table.merge_entry(entry.clone());
+    roster.on_table(&table);
+    entry
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_incarnation_that_could_not_be_exceeded_is_ignored() {
+    let network = MemoryGossip::default();
+    let [first, second, third] = three(&network).await;
+    let before = incarnation_of(&first, &third);
+    let entry = entry_text(&forge(&first, &second, u64::MAX));
+    let (end, own) = malicious_node(&network);
+    let forged = GossipId::new(&first.id, u64::MAX, first.addr).to_chitchat();
+    end.send_gossip(third.addr, syn_ack(&[own, forged], RING_KEY, &entry));
+    sleep(Duration::from_secs(30)).await;
+    for node in [&first, &third] {
+        assert_eq!(incarnation_of(&first, node), before);
+        assert_eq!(node.sees(), "n0 n1 n2");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_greatest_incarnation_that_is_accepted_can_be_exceeded() {
+    let [first, second, third] = three(&MemoryGossip::default()).await;
+    let greatest = incarnation_max(first.env.clock.wall());
+    forge(&first, &second, greatest);
+    sleep(Duration::from_secs(30)).await;
+    for node in [&first, &second, &third] {
+        assert!(incarnation_of(&first, node) > greatest);
+        assert_eq!(node.sees(), "n0 n1 n2");
+    }
+}
+
 /// Each start of a node here has the same wall clock.
 #[tokio::test(start_paused = true)]
 async fn a_node_with_an_empty_disk_and_a_clock_that_is_behind_is_seen() {
