@@ -299,6 +299,15 @@ pub struct TlsFiles<'a> {
 }
 
 impl Settings {
+    /// The greatest `weight` that a node can have.
+    #[must_use]
+    pub fn weight_max() -> u32 {
+        let mut keys = SECTIONS.iter().flat_map(|section| section.keys);
+        let weight = keys.find(|key| key.name == "weight");
+        let most = weight.and_then(|key| key.limits?.1.parse().ok());
+        most.unwrap_or(u32::MAX)
+    }
+
     /// n, r and w: the number of copies, of replies to a read, and of acknowledgements for a write.
     #[must_use]
     pub const fn quorum(&self) -> Quorum {

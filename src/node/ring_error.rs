@@ -3,7 +3,7 @@
 use thiserror::Error;
 
 use crate::env::ComputeError;
-use crate::model::NodeId;
+use crate::model::{NODE_NAME_BYTES_MAX, NodeId};
 
 /// Why a request about the ring is refused. Each text says what to do.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -69,6 +69,9 @@ pub enum RingRequestError {
     /// A plan with a weight that no node can have.
     #[error("the weight must be 1 to {0}")]
     InvalidWeight(u32),
+    /// A plan with a zone that no node can have.
+    #[error("a zone must have at most {NODE_NAME_BYTES_MAX} of the characters a-z A-Z 0-9 . _ -")]
+    InvalidZone,
     /// No node can have this name.
     #[error("`{name}`: {why}")]
     InvalidName {

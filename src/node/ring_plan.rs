@@ -8,14 +8,12 @@ use super::copy_sizes::CopySizes;
 use super::membership::Candidate;
 use super::ring_error::{RingRequestError, parse_name};
 use super::ring_progress::{Stored, scaled, sources};
-use crate::model::NodeTag;
+use crate::config::Settings;
+use crate::model::{NodeId, NodeTag};
 use crate::ring::{Member, MemberState, Phase, Role, View, free_place};
 
 /// The most nodes that can join in one plan: placement takes longer the more there are.
 pub const PLANNED_MAX: usize = 100;
-
-/// The limit of the setting `weight`.
-const WEIGHT_MAX: u32 = 1_000;
 
 /// The change to plan. Earlier versions send and read only `joining` and `leaving`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -188,8 +186,14 @@ impl PlanRequest {
         if self.joining.len() + self.replacing.len() > PLANNED_MAX {
             return Err(RingRequestError::TooManyJoin(PLANNED_MAX));
         }
-        if !(1..=WEIGHT_MAX).contains(&self.weight.unwrap_or(1)) {
-            return Err(RingRequestError::InvalidWeight(WEIGHT_MAX));
+        let weight_max = Settings::weight_max();
+        if !(1..=weight_max).contains(&self.weight.unwrap_or(1)) {
+            return Err(RingRequestError::InvalidWeight(weight_max));
+        }
+        // As in the configuration, a zone is empty or has the form of a node's name.
+        let is_valid = |zone: &String| zone.is_empty() || zone.parse::<NodeId>().is_ok();
+        if !self.zones.iter().all(is_valid) {
+            return Err(RingRequestError::InvalidZone);
         }
         let mut members = view.members().to_vec();
         let mut leave = |name: &String| {
@@ -243,7 +247,6 @@ fn place_of(member: &Member) -> NodeTag {
 mod tests {
     use super::super::membership::Load;
     use super::*;
-    use crate::model::NodeId;
     use crate::ring::{Difference, MemberEntry, Partitions, RingMember, RingParams, RingRecord};
 
     fn ring(names: &[&str]) -> View {
@@ -341,7 +344,7 @@ mod tests {
         assert!(refused.to_string().contains("--zone"), "{refused}");
         (request.zones, request.weight) = (strings(&["z", "x"]), Some(0));
         let refused = plan_in(&zoned(), &request, &[]).unwrap_err();
-        assert_eq!(refused, RingRequestError::InvalidWeight(WEIGHT_MAX));
+        assert_eq!(refused, RingRequestError::InvalidWeight(1_000));
         request.weight = Some(4);
         let difference = Difference {
             joining: vec![
@@ -354,6 +357,22 @@ mod tests {
         };
         let plan = plan_in(&zoned(), &request, &[]).unwrap();
         carry_out(&zoned(), difference, &plan);
+    }
+
+    #[test]
+    fn a_plan_has_only_zones_that_a_node_can_have() {
+        let refusal = |zone: &str| {
+            let mut request = request(&["f"], &[]);
+            request.zones = strings(&[zone]);
+            plan_in(&zoned(), &request, &[]).err()
+        };
+        assert_eq!(refusal(""), None);
+        assert_eq!(refusal(&"z".repeat(63)), None);
+        assert_eq!(
+            refusal(&"z".repeat(64)),
+            Some(RingRequestError::InvalidZone)
+        );
+        assert_eq!(refusal("a b"), Some(RingRequestError::InvalidZone));
     }
 
     #[test]
