@@ -266,7 +266,7 @@ impl Replay {
     }
 
     /// Sends one batch. Returns how many hints and bytes the home acknowledged.
-    async fn send_batch(
+    pub(super) async fn send_batch(
         &self,
         home: NodeTag,
         hints: &[(bytes::Bytes, Missed)],
@@ -357,9 +357,10 @@ impl Replay {
         home: NodeTag,
         hints: &[&(bytes::Bytes, Missed)],
         taken: &[(&'a [u8], Stamp)],
-    ) -> Vec<(&'a [u8], Stamp)> {
+    ) -> HintSet<'a> {
         let view = Arc::clone(&self.view.borrow());
         let is_former = |partition| !view.writers(partition).contains(&home);
+        let taken: HintSet<'a> = taken.iter().copied().collect();
         let is_shared = |hint: &&(bytes::Bytes, Missed)| {
             let partition = view.params().partitions.of(self.hasher.hash(&hint.0));
             (view.others(partition).is_some() || is_former(partition))
@@ -373,12 +374,13 @@ impl Replay {
         if !moved.is_empty() {
             drop(self.handoff.readdress(home, &moved, &[]));
         }
-        let is_shared = |hint: &&(&[u8], Stamp)| hints.iter().any(|of| key_and_stamp(of) == **hint);
-        let refused = taken
-            .iter()
-            .filter(is_shared)
-            .filter(|hint| !done.contains(hint));
-        refused.copied().collect()
+        let done: HintSet<'_> = done.into_iter().collect();
+        let shared = hints.iter().map(key_and_stamp);
+        let refused: HintSet<'_> = shared.filter(|hint| !done.contains(hint)).collect();
+        taken
+            .into_iter()
+            .filter(|hint| refused.contains(hint))
+            .collect()
     }
 
     /// Readdresses hints for a node that is no longer in the ring to the present homes of their keys. Returns how many it
@@ -393,6 +395,7 @@ impl Replay {
         let stays = |_, home| home != removed && !is_removed(view.member(home));
         let (moved, done) = self.addressed(&view, hints, stays);
         if done.len() < hints.len() {
+            let done: HintSet<'_> = done.iter().copied().collect();
             let mut queues = self.handoff.queues();
             let is_left = |hint: &&(bytes::Bytes, Missed)| !done.contains(&key_and_stamp(hint));
             let left = hints.iter().filter(is_left);
@@ -474,6 +477,9 @@ impl Replay {
         )
     }
 }
+
+/// Hints by key and stamp. A batch has many, and each one is looked up.
+type HintSet<'a> = BTreeSet<(&'a [u8], Stamp)>;
 
 /// A hint for a home.
 type Addressed<'a> = (NodeTag, &'a bytes::Bytes, &'a Missed);

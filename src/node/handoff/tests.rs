@@ -8,11 +8,12 @@ use tokio::sync::watch;
 use super::*;
 use crate::env::{Committed, Env, Found, JournalBusy, MemoryDisk, SeededRng, SystemClock, Tasks};
 use crate::model::{Conflicts, Expiry, Hlc, HlcTime, KeyHasher, Version};
-use crate::net::MemoryNetwork;
+use crate::net::{LateResponse, MemoryNetwork, PeerService};
 use crate::node::replica::serve::ReplicaService;
 use crate::node::replica::{Merging, SyncState};
 use crate::ring::{Member, MemberState, Partitions, Phase, RingParams};
 use crate::store::{Limits, Store};
+use crate::wire::{FrameError, FrameReader};
 
 const HOME: NodeTag = NodeTag(5);
 
@@ -360,6 +361,53 @@ async fn a_hint_for_a_former_home_goes_to_the_present_ones_too() {
             .unwrap();
         assert_eq!(handoff.count(), passed_on);
     }
+}
+
+#[tokio::test]
+async fn of_a_batch_only_hints_that_the_own_replica_refuses_stay() {
+    let [other, mut own] = ["a", "b"].map(|name| Member::new(name.parse().unwrap()));
+    own.state = MemberState::Joining;
+    let (home, handoff) = (other.tag, open(&MemoryDisk::default()));
+    // The second one is too far ahead of this node's clock.
+    let hints = [("x", 5), ("y", u64::MAX / 2), ("z", 6)]
+        .map(|(key, hlc)| (Bytes::from(key), Missed::Write(record(hlc, 9))));
+    for (key, missed) in &hints {
+        let (missed, since) = (missed.clone(), SystemClock.wall());
+        handoff.queues().restore(home, key, Hint { missed, since });
+    }
+    let replay = replay_of(&handoff, own.tag, Phase::Copying, vec![other, own]);
+    let settled = replay.settle(home, &hints.each_ref(), &[replay::Ack::Taken; 3], 0);
+    assert_eq!(settled, Ok((2, 0)));
+    assert_eq!(handoff.count(), 1);
+    assert!(handoff.queues().get(home, b"y").is_some());
+}
+
+/// A home that notes the epoch of each request, and does not reply.
+#[derive(Debug, Default)]
+struct EpochLog(Mutex<Vec<Option<u64>>>);
+
+impl PeerService for EpochLog {
+    fn serve(&self, frame: &Bytes, _out: &mut Vec<u8>) -> Result<Option<LateResponse>, FrameError> {
+        let epoch = FrameReader::new(frame).read_request()?.ring;
+        lock(&self.0).push(epoch);
+        Ok(None)
+    }
+}
+
+/// Without it, a home that has lost the partition would acknowledge the hints, and the present homes would not get them.
+#[tokio::test(start_paused = true)]
+async fn a_replay_carries_the_epoch_of_its_sender() {
+    let home = Member::new("a".parse().unwrap());
+    let handoff = open(&MemoryDisk::default());
+    let mut replay = replay_of(&handoff, HOME, Phase::Stable, vec![home.clone()]);
+    let network = MemoryNetwork::new(replay.env.tasks.clone(), Duration::ZERO);
+    let log = Arc::new(EpochLog::default());
+    network.connect(home.tag, Arc::<EpochLog>::clone(&log));
+    replay.transport = Arc::new(network.transport(HOME));
+    let hints = [(Bytes::from("k"), Missed::Write(record(5, 9)))];
+    assert!(replay.send_batch(home.tag, &hints).await.is_err());
+    assert_eq!(*lock(&log.0), [Some(1)]);
+    replay.env.tasks.stop();
 }
 
 /// They used to be copied all at once, under a lock that writes need.
