@@ -86,7 +86,9 @@ impl CopyRounds {
         } else {
             // All partitions hold about as much. On a busy machine a round takes long, however little it carries.
             let times = usize::try_from(LONG_BYTES / bytes.max(1)).unwrap_or(usize::MAX);
-            pages.saturating_mul(times).clamp(PARTITIONS_USUAL, PARTITIONS_MAX)
+            pages
+                .saturating_mul(times)
+                .clamp(PARTITIONS_USUAL, PARTITIONS_MAX)
         };
         self.partitions.insert(source, next);
     }

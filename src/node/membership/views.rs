@@ -49,7 +49,8 @@ pub(super) fn log_changes(before: &View, after: &View) {
         }
     }
     for member in before.members() {
-        if after.member(member.tag).is_none() {
+        // Before the first epoch that it receives, a node does not know who is a member. It may be about to join.
+        if before.epoch().is_some() && after.member(member.tag).is_none() {
             info!(node = %member.id, "left the ring");
         }
     }
