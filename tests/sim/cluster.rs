@@ -23,12 +23,13 @@ use quorate::node::membership::{
 use quorate::node::status::NodeStatus;
 use quorate::node::transactions::Work as Transaction;
 use quorate::protocol::RingProgress;
-use quorate::ring::{Member, Partitions, Phase, RingParams, RingRecord, View};
+use quorate::ring::{Member, Partitions, Phase, RingParams, RingRecord, Share, View};
 use quorate::store::{Limits, Store};
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::breakage::Breakage;
+use crate::changes::{Choices, NO_ZONES};
 use crate::directory;
 use crate::disk::SimDisk;
 use crate::full;
@@ -110,6 +111,10 @@ pub(crate) struct Node {
     pub(crate) id: NodeId,
     pub(crate) clock: Arc<SimClock>,
     pub(crate) epoch: u64,
+    /// The zone and weight in its settings.
+    pub(crate) share: Share,
+    /// It is never started again.
+    pub(crate) is_dead: bool,
     running: Option<Running>,
     pub(crate) disk: Arc<SimDisk>,
     /// The last ring that it knows, as a position in [`Cluster::rings`].
@@ -201,6 +206,7 @@ pub(crate) struct Cluster {
     gossip: Option<MemoryGossip>,
     /// With gossip: the settings of the nodes that are started from now on.
     pub(crate) contacts: Contacts,
+    pub(crate) choices: Choices,
     board: MemoryBoard,
     plan: Plan,
 }
@@ -222,6 +228,8 @@ pub(crate) struct Plan {
     pub(crate) has_small: bool,
     /// Nodes join and leave.
     pub(crate) has_ring_changes: bool,
+    /// If they do, they also replace each other, and get other weights and zones: see [`changes`](crate::changes).
+    pub(crate) has_all_changes: bool,
 }
 
 impl Plan {
@@ -294,23 +302,33 @@ impl Cluster {
             n: quorum.n(),
         };
         let has_changes = plan.has_ring_changes;
-        let ids: Vec<NodeId> = (0..ring::all_nodes(nodes, has_changes))
-            .map(|i| format!("n{i}").parse().unwrap())
+        let choices = Choices::new(seed);
+        let zones = match has_changes && plan.has_all_changes {
+            true => choices.zones(),
+            false => NO_ZONES,
+        };
+        let all = (0..ring::all_nodes(nodes, has_changes)).zip(zones.iter().cycle());
+        let all: Vec<Member> = all
+            .map(|(i, zone)| Member {
+                zone: (*zone).to_owned(),
+                ..Member::new(format!("n{i}").parse().unwrap())
+            })
             .collect();
         let some_join = has_changes && membership == Membership::Oracle;
-        let first = ring::first_members(ids.len(), usize::from(quorum.n()), some_join);
-        let first = ids[..first].iter().map(member).collect();
-        let view = View::new(params, first);
+        let first = ring::first_members(all.len(), usize::from(quorum.n()), some_join);
+        let view = View::new(params, all[..first].to_vec());
         let view = Arc::new(view.turn(0, Phase::Stable, view.members().to_vec()));
         let started = SystemClock.monotonic();
         Self {
             network: Network::new(seed, breakage),
-            nodes: ids
+            nodes: all
                 .into_iter()
-                .map(|id| Node {
-                    id,
+                .map(|member| Node {
+                    share: Share::of(&member.zone, member.weight),
+                    id: member.id,
                     clock: Arc::new(SimClock::new(started)),
                     epoch: 0,
+                    is_dead: false,
                     running: None,
                     disk: Arc::default(),
                     ring: 0,
@@ -325,6 +343,7 @@ impl Cluster {
             breakage,
             epochs: Vec::new(),
             gossip: (membership == Membership::Gossip).then(MemoryGossip::default),
+            choices,
             board: MemoryBoard::default(),
             contacts: Contacts::new(&gossip::SEEDS, &[]),
             plan,
@@ -410,7 +429,7 @@ impl Cluster {
         let is_failing = node.disk.is_failing();
         node.disk.set_failing(false);
         let params = self.view().params().clone();
-        let membership = gossip::start(gossip, number, &node.id, params, &self.contacts, env);
+        let membership = gossip::start(gossip, number, node, params, &self.contacts, env);
         node.disk.set_failing(is_failing);
         Some(membership)
     }
@@ -449,6 +468,10 @@ impl Cluster {
 
     pub(crate) fn has_ring_changes(&self) -> bool {
         self.plan.has_ring_changes
+    }
+
+    pub(crate) fn has_all_changes(&self) -> bool {
+        self.plan.has_ring_changes && self.plan.has_all_changes
     }
 
     pub(crate) fn has_gossip(&self) -> bool {
@@ -526,7 +549,8 @@ impl Cluster {
         self.nodes[number].running.is_some()
     }
 
-    /// Whether every node is up and complete in every partition that it is a home of.
+    /// Whether every node is up and complete in every partition that it is a home of. A dead one counts until it is
+    /// removed, so no other node loses its memory meanwhile.
     pub(crate) fn is_complete(&self) -> bool {
         self.incomplete().next().is_none() && self.has_all_votes()
     }
@@ -534,14 +558,16 @@ impl Cluster {
     /// The nodes that are not.
     pub(crate) fn incomplete(&self) -> impl Iterator<Item = usize> {
         let partitions = self.view().params().partitions;
-        (0..self.nodes.len()).filter(move |number| {
-            let node = &self.nodes[*number];
-            !node.running.as_ref().is_some_and(|running| {
-                let is_home = |p: &_| self.view().homes(*p).contains(&node.id.tag());
-                let mut homes = partitions.all().filter(is_home);
-                homes.all(|partition| running.node.status.replica.is_complete(partition))
+        self.living()
+            .chain(self.dead_member())
+            .filter(move |number| {
+                let node = &self.nodes[*number];
+                !node.running.as_ref().is_some_and(|running| {
+                    let is_home = |p: &_| self.view().homes(*p).contains(&node.id.tag());
+                    let mut homes = partitions.all().filter(is_home);
+                    homes.all(|partition| running.node.status.replica.is_complete(partition))
+                })
             })
-        })
     }
 
     /// The first partition in which homes differ, and how many values each home holds in it. Tombstones are
@@ -684,10 +710,6 @@ impl Cluster {
             });
         }
     }
-}
-
-pub(crate) fn member(id: &NodeId) -> Member {
-    Member::new(id.clone())
 }
 
 /// Few, so that keys share partitions, and a sync of one key also moves others.

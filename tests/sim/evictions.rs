@@ -24,8 +24,9 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::breakage::Breakage;
-use crate::cluster::{Cluster, Membership, PARTITIONS, Plan, REQUEST_MAX, now};
+use crate::cluster::{Cluster, PARTITIONS, Plan, REQUEST_MAX, now};
 use crate::faults::{Fault, Faults};
+use crate::merging::plain_plan;
 use crate::ring;
 use crate::run::{run_seed, spawn};
 use crate::scenario::{Scenario, Variant};
@@ -114,13 +115,13 @@ async fn simulate(seed: u64, variant: Variant) -> Result<Tally, String> {
     let plan = Plan {
         quorum: Quorum::majority(if has_five { 5 } else { 3 }).expect("a majority"),
         breakage: variant.breakage(),
-        membership: Membership::Oracle,
         hint_window: Duration::from_secs(3_600),
         timeout: REQUEST_MAX,
         partitions: PARTITIONS,
         memory: Some(memory),
         has_small,
         has_ring_changes,
+        ..plain_plan()
     };
     let world = World {
         cluster: Arc::new(Mutex::new(Cluster::start(seed, nodes, plan))),

@@ -1,6 +1,7 @@
 //! What goes wrong, when and for how long.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -130,6 +131,8 @@ pub(crate) struct Faults {
     weather: Weather,
     /// How many more times a node may lose its memory.
     pub(crate) losses_left: u64,
+    /// A member dies for good at the first of these milliseconds at which the ring can bear it. That is one of the losses.
+    pub(crate) death_ms: Option<Range<u64>>,
 }
 
 impl Faults {
@@ -145,6 +148,7 @@ impl Faults {
             pace: Pace::USUAL,
             weather: Weather::USUAL,
             losses_left: u64::MAX,
+            death_ms: None,
         }
     }
 
@@ -186,6 +190,15 @@ impl Faults {
         let due: Vec<Cure> = due;
         for cure in due {
             Self::undo(cure.undo, cluster);
+        }
+        if self.death_ms.as_ref().is_some_and(|ms| ms.contains(&now))
+            && self.losses_left > 0
+            && let Some(node) = cluster.lose_member()
+        {
+            self.death_ms = None;
+            self.losses_left -= 1;
+            self.log.push((now, format!("n{node} dies for good")));
+            cluster.network.note((now, node));
         }
         if self.next_ms <= now && !self.kinds.is_empty() {
             self.next_ms = now + self.pace.gap_ms / 10 + self.below(self.pace.gap_ms);

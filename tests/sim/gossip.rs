@@ -13,10 +13,10 @@ use quorate::model::NodeId;
 use quorate::net::MemoryGossip;
 use quorate::node::membership::{Config, Directory, Membership};
 use quorate::node::ring_requests::{RingDesk, RingRequest};
-use quorate::ring::{MemberState, Phase, RingParams, Role};
+use quorate::ring::{MemberEntry, MemberState, Phase, RingParams, Role, View};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::{Cluster, now};
+use crate::cluster::{Cluster, Node, now};
 
 /// The settings by which nodes find each other and begin a ring.
 pub(crate) struct Contacts {
@@ -39,17 +39,18 @@ impl Contacts {
 pub(crate) fn start(
     gossip: &MemoryGossip,
     number: usize,
-    id: &NodeId,
+    node: &Node,
     params: RingParams,
     contacts: &Contacts,
     env: &Env,
 ) -> Membership {
+    let id = &node.id;
     let config = Config {
         params,
         id: id.clone(),
         role: Role::Member,
-        zone: String::new(),
-        weight: 1,
+        zone: node.share.zone.clone(),
+        weight: node.share.weight,
         quic: addr(number),
         resp: String::new(),
         http: String::new(),
@@ -79,14 +80,15 @@ pub(crate) async fn administer(cluster: Arc<Mutex<Cluster>>, seed: u64, until: I
         let mut cluster = cluster.lock().unwrap_or_else(PoisonError::into_inner);
         cluster.note_epochs();
         let is_due = rng.next_u64().is_multiple_of(ROUNDS_BETWEEN_REQUESTS);
-        if is_due && now() < until && cluster.has_ring_changes() {
+        if is_due && !cluster.request_next_step() && now() < until && cluster.has_ring_changes() {
             cluster.request_change(&rng);
         }
     }
 }
 
 impl Cluster {
-    /// Whether all nodes act by the same epoch, in which those are members that want to be.
+    /// Whether all nodes act by the same epoch, in which those are members that want to be, with the share that they
+    /// want. A dead one must have been removed.
     pub(crate) fn has_agreed(&self) -> bool {
         for (number, one) in self.epochs.iter().enumerate() {
             let mut others = self.epochs[..number].iter();
@@ -96,19 +98,29 @@ impl Cluster {
                 "one epoch has two values: {one:?}, {other:?}"
             );
         }
-        let all = 0..self.nodes.len();
         let view = |number| Some(self.status(number)?.coordinator.view());
         let epoch = view(0).and_then(|view| view.epoch());
         epoch.is_some()
-            && all.into_iter().all(|number| {
+            && self.dead_member().is_none()
+            && self.living().all(|number| {
                 view(number).is_some_and(|view| {
-                    let is_member = view.member(self.tag(number)).is_some();
+                    let own = self.own_entry(number);
                     view.epoch() == epoch
                         && view.phase() == Phase::Stable
                         && view.is_whole()
-                        && is_member == self.wants_to_stay(number)
+                        && own.map_or_else(
+                            || view.member(self.tag(number)).is_none(),
+                            |own| is_carried_out(&own, &view),
+                        )
                 })
             })
+    }
+
+    /// Whether no node knows of a request that would change the ring.
+    pub(crate) fn has_no_requests(&self) -> bool {
+        let all = self.living().filter_map(|number| self.status(number));
+        let mut known = all.flat_map(|status| status.membership.candidates());
+        known.all(|of| is_carried_out(&of.entry, self.view()))
     }
 
     /// The ring as each node sees it, a line for each.
@@ -162,21 +174,82 @@ impl Cluster {
     }
 
     /// Requests something of a node. It may refuse, as on the smaller side of a split.
-    fn request_change(&self, rng: &SeededRng) {
+    fn request_change(&mut self, rng: &SeededRng) {
         let number = usize::try_from(rng.next_u64() % self.nodes.len() as u64).unwrap();
-        let Some(status) = self.status(number) else {
+        if !self.is_up(number) {
             return;
-        };
-        let stays = |number: &usize| {
-            let member = self.view().member(self.tag(*number));
-            member.is_some_and(|of| of.state == MemberState::Up) && self.wants_to_stay(*number)
-        };
-        let staying = (0..self.nodes.len()).filter(stays).count();
+        }
+        if self.has_all_changes() && self.stays(number) {
+            match self.choices.below(6) {
+                0 => return self.request_other_share(number),
+                1 | 2 if self.request_replacement(number) => return,
+                _ => {}
+            }
+        }
         let request = match self.wants_to_stay(number) {
             false => RingRequest::Join,
-            true if staying > usize::from(self.quorum().n()) => RingRequest::Leave(None),
+            true if self.staying() > usize::from(self.quorum().n()) => RingRequest::Leave(None),
             true if rng.next_u64().is_multiple_of(3) => RingRequest::Abort,
             true => return,
+        };
+        self.submit(number, &request);
+    }
+
+    /// Gives a node another weight or zone, as a reload of its settings does.
+    fn request_other_share(&mut self, number: usize) {
+        let share = &self.nodes[number].share;
+        let share = self.choices.other_share(&share.zone, share.weight);
+        self.network.note((number, &share.zone, share.weight));
+        if let Some(status) = self.status(number) {
+            status.membership.set_share(share.clone());
+        }
+        self.nodes[number].share = share;
+    }
+
+    /// Requests that a node that has left takes the place of this one. Returns whether there is such a node.
+    fn request_replacement(&self, old: usize) -> bool {
+        let has_left = |number: &usize| {
+            self.is_up(*number) && !self.is_member(*number) && !self.wants_to_stay(*number)
+        };
+        // If two members had the same successor, too few could stay.
+        let is_safe = self.staying() >= usize::from(self.quorum().n())
+            && self.awaited_successors().next().is_none();
+        let new = self.choices.one_of(self.living().filter(has_left));
+        let Some(new) = new.filter(|_| is_safe) else {
+            return false;
+        };
+        let name = |number: usize| self.nodes[number].id.to_string();
+        self.submit(old, &RingRequest::Replace(name(old), name(new)));
+        true
+    }
+
+    /// Removes a dead member, or lets the node join that a member waits for. Returns whether there was such a thing to do.
+    /// The ring does not come to rest without it, so it is repeated until it has worked, also after the faults have ended.
+    fn request_next_step(&self) -> bool {
+        if let Some(dead) = self.dead_member() {
+            let at = self.choices.below(self.nodes.len());
+            self.submit(at, &RingRequest::Remove(self.nodes[dead].id.to_string()));
+            return true;
+        }
+        let mut successors = self.awaited_successors();
+        let Some(new) = successors.find(|new| !self.wants_to_stay(*new)) else {
+            return false;
+        };
+        self.submit(new, &RingRequest::Join);
+        true
+    }
+
+    /// The nodes that shall take the place of a member.
+    fn awaited_successors(&self) -> impl Iterator<Item = usize> {
+        let members = self.living().filter(|number| self.is_member(*number));
+        let successors = members.filter_map(|number| self.own_entry(number)?.successor);
+        successors.filter_map(|id| self.nodes.iter().position(|node| node.id == id))
+    }
+
+    /// Hands a request to a node, if it is up.
+    fn submit(&self, number: usize, request: &RingRequest) {
+        let Some(status) = self.status(number) else {
+            return;
         };
         let desk = RingDesk {
             own: &status.self_id,
@@ -184,15 +257,41 @@ impl Cluster {
             view: &status.coordinator.view(),
             directory: &*status.membership,
         };
-        self.network.note((number, desk.submit(&request).is_ok()));
+        self.network.note((number, desk.submit(request).is_ok()));
+    }
+
+    /// How many members stay.
+    fn staying(&self) -> usize {
+        self.living().filter(|number| self.stays(*number)).count()
+    }
+
+    fn stays(&self, number: usize) -> bool {
+        let member = self.view().member(self.tag(number));
+        member.is_some_and(|of| of.state == MemberState::Up) && self.wants_to_stay(number)
     }
 
     fn wants_to_stay(&self, number: usize) -> bool {
-        self.status(number).is_some_and(|status| {
-            let mut known = status.membership.candidates().into_iter();
-            known.any(|of| of.entry.id == status.self_id && of.entry.state != MemberState::Left)
-        })
+        let own = self.own_entry(number);
+        own.is_some_and(|own| own.state != MemberState::Left)
     }
+
+    /// What a node that is up publishes about itself.
+    fn own_entry(&self, number: usize) -> Option<MemberEntry> {
+        let status = self.status(number)?;
+        let known = status.membership.candidates().into_iter();
+        known
+            .map(|of| of.entry)
+            .find(|entry| entry.id == status.self_id)
+    }
+}
+
+/// Whether a ring is as this entry of the member table wants it.
+fn is_carried_out(entry: &MemberEntry, view: &View) -> bool {
+    let member = view.member(entry.id.tag());
+    if entry.state == MemberState::Left {
+        return member.is_none();
+    }
+    member.is_some_and(|member| member.zone == entry.zone && member.weight == entry.weight)
 }
 
 fn addr(number: usize) -> SocketAddr {

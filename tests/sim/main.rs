@@ -8,6 +8,7 @@
 mod breakage;
 mod broken;
 mod chains;
+mod changes;
 mod checker;
 mod cluster;
 mod decisions;
@@ -36,6 +37,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use self::breakage::Breakage;
+use self::changes::Change;
 use self::faults::Fault;
 use self::run::{Report, Setting, run};
 use self::scenario::Variant;
@@ -92,6 +94,25 @@ fn every_seed_keeps_what_its_level_promises() {
         assert!(faults.contains_key(&fault), "{fault:?} never happened");
     }
     assert!(all >= 50 * per_ten_minutes, "too few faults: {all}");
+    check_ring_changes(&reports);
+}
+
+/// Prints how often each kind of change was completed. Each must have been, with the oracle and with gossip.
+fn check_ring_changes(reports: &[Report]) {
+    for (name, has_gossip) in [("the oracle", false), ("gossip", true)] {
+        let of_mode = reports.iter().filter(|of| of.has_gossip == has_gossip);
+        let mut changes: BTreeMap<Change, u64> = BTreeMap::new();
+        for (change, count) in of_mode.flat_map(|report| &report.changes) {
+            *changes.entry(*change).or_default() += count;
+        }
+        println!("changes of the ring with {name}: {changes:?}");
+        // Only one seed in ten has gossip, so a shorter series could miss a kind by chance.
+        if reports.len() as u64 >= SEEDS {
+            for change in Change::ALL {
+                assert!(changes.contains_key(&change), "no {change:?} with {name}");
+            }
+        }
+    }
 }
 
 #[test]

@@ -38,6 +38,8 @@ pub(crate) struct State {
     cut_links: BTreeSet<(NodeTag, NodeTag)>,
     /// From, to: the sender believes that there is no connection.
     believed_away: BTreeSet<(NodeTag, NodeTag)>,
+    /// Nodes that are dead for good: nobody has a connection to them.
+    dead: BTreeSet<NodeTag>,
     pub(crate) weather: Weather,
     pub(crate) breakage: Option<Breakage>,
     /// Versions by the node that sent them first, for breakages of repairs.
@@ -117,6 +119,7 @@ impl Network {
             clients: BTreeSet::new(),
             cut_links: BTreeSet::new(),
             believed_away: BTreeSet::new(),
+            dead: BTreeSet::new(),
             weather: Weather::USUAL,
             breakage,
             first_sent: BTreeMap::new(),
@@ -169,6 +172,11 @@ impl Network {
     /// Marks a node as dead: messages it has sent may still arrive, messages sent to it do not.
     pub(crate) fn kill(&self, tag: NodeTag) {
         self.with(tag, |peer| peer.is_up = false);
+    }
+
+    /// From now on calls to a node fail at once, also after [`Self::heal`].
+    pub(crate) fn refuse_calls_to(&self, tag: NodeTag) {
+        self.lock().dead.insert(tag);
     }
 
     /// From now on each request arrives at most once.
@@ -486,7 +494,7 @@ impl Transport for SimTransport {
         } = self.clone();
         let (to, is_duplicated, is_connection_lost) = {
             let state = network.lock();
-            if state.believed_away.contains(&(from, to)) {
+            if state.believed_away.contains(&(from, to)) || state.dead.contains(&to) {
                 return Err(CallError::Unreachable);
             }
             let everyone: Vec<NodeTag> = state.peers.keys().copied().collect();

@@ -6,17 +6,18 @@
 //! Every node learns of it at some time of its own, and not at all while it is cut off or cannot write to its disk. That
 //! makes far more changes in a run than the nodes would, which decide them by themselves in runs with [`gossip`].
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate::env::SeededRng;
 use quorate::model::NodeId;
 use quorate::protocol::{RingProgresses, may_abort, may_advance};
-use quorate::ring::{Member, MemberState, Phase, View};
+use quorate::ring::{Difference, Member, MemberState, Phase, RingMember, RingRecord, Role, View};
 use tokio::time::{Instant, sleep};
 
 use crate::breakage::Breakage;
-use crate::cluster::{Cluster, member, now};
+use crate::cluster::{Cluster, Node, now};
 use crate::gossip;
 
 /// Whether the ring changes in the run of a seed. With a breakage, only if that is one of ring changes.
@@ -108,6 +109,8 @@ pub(crate) async fn change_at(pace: Pace, cluster: Arc<Mutex<Cluster>>, seed: u6
         let is_stable = cluster.view().phase() == Phase::Stable;
         // Also changes that cannot go on: an administrator or the nodes themselves give them up.
         is_aborted = !is_stable && (is_aborted || rng.next_u64().is_multiple_of(pace.tries));
+        // A run cannot end before a dead node is removed.
+        is_aborted &= !(is_over && cluster.dead_member().is_some());
         let rings = cluster.rings.len();
         if cluster.may_turn(leader, is_aborted) {
             cluster.turn_ring(&rng, is_over, is_aborted);
@@ -119,11 +122,14 @@ pub(crate) async fn change_at(pace: Pace, cluster: Arc<Mutex<Cluster>>, seed: u6
 }
 
 impl Cluster {
-    /// Whether the ring does not change, and all nodes that are up know it.
+    /// Whether the ring does not change and has no dead member, and all other nodes know it.
     pub(crate) fn is_settled(&self) -> bool {
         let newest = self.rings.len() - 1;
         let is_stable = self.view().phase() == Phase::Stable;
-        is_stable && self.nodes.iter().all(|node| node.ring == newest)
+        let is_known = self
+            .living()
+            .all(|number| self.nodes[number].ring == newest);
+        is_stable && is_known && self.dead_member().is_none()
     }
 
     /// Some of the nodes that can reach another one learn a ring that they do not know: mostly the next one.
@@ -238,37 +244,32 @@ impl Cluster {
             true => self.older_ring(rng),
             false => Arc::clone(&newest),
         };
-        let ended = |gone: MemberState| {
-            let left = view.members().iter().filter(|member| member.state != gone);
-            let up = |member: &Member| Member {
-                state: MemberState::Up,
-                ..member.clone()
-            };
-            left.map(up).collect()
-        };
-        let (phase, members) = match view.phase() {
-            Phase::Stable if is_over => return,
-            Phase::Stable => match self.next_members(&view, rng) {
-                Some(members) if self.is_broken(Breakage::RingNotJoint) => {
-                    let is_left = |member: &Member| member.state != MemberState::Leaving;
-                    let members = members.into_iter().filter(is_left).map(|member| Member {
-                        state: MemberState::Up,
-                        ..member
-                    });
-                    (Phase::Stable, members.collect())
-                }
-                Some(members) => (Phase::Copying, members),
+        let record = record_of(&view);
+        let next = match record.phase {
+            Phase::Stable if is_over && self.dead_member().is_none() => return,
+            Phase::Stable => match record.begin(self.next_difference(&record, rng)) {
+                Some(begun) if self.is_broken(Breakage::RingNotJoint) => begun.advance().advance(),
+                Some(begun) => begun,
                 None => return,
             },
-            Phase::Copying if is_aborted => (Phase::Stable, ended(MemberState::Joining)),
-            Phase::Copying => (Phase::Switching, view.members().to_vec()),
-            Phase::Switching if is_aborted => (Phase::Copying, view.members().to_vec()),
-            Phase::Switching => (Phase::Stable, ended(MemberState::Leaving)),
+            Phase::Copying | Phase::Switching if is_aborted => record.abort(),
+            Phase::Copying | Phase::Switching => record.advance(),
         };
+        let is_dead = |id: &NodeId| self.nodes.iter().any(|of| of.id == *id && of.is_dead);
+        let members = next.members.into_iter().map(|member| Member {
+            // Nodes copy from a home that leaves, and keep their hints for it, unless they see that it is down.
+            reachable: !is_dead(&member.id),
+            zone: member.zone,
+            weight: member.weight,
+            state: member.state,
+            place: member.place,
+            next: member.next,
+            ..Member::new(member.id)
+        });
         let version = self.rings.len() as u64;
-        self.network.note((version, phase));
-        self.rings
-            .push(Arc::new(newest.turn(version, phase, members)));
+        self.network.note((version, next.phase));
+        let next = newest.turn(version, next.phase, members.collect());
+        self.rings.push(Arc::new(next));
     }
 
     /// A phase has just been decided. Some nodes learn of it late.
@@ -310,29 +311,122 @@ impl Cluster {
         Arc::clone(&self.rings[(self.rings.len() - 1).saturating_sub(back)])
     }
 
-    /// The members in the next change: several may come and go at once, but enough stay.
-    fn next_members(&self, view: &View, rng: &SeededRng) -> Option<Vec<Member>> {
-        let copies = usize::from(self.quorum().n());
-        let mut members = view.members().to_vec();
-        for node in &self.nodes {
-            if view.member(node.id.tag()).is_none() && !rng.next_u64().is_multiple_of(3) {
-                members.push(Member {
-                    state: MemberState::Joining,
-                    ..member(&node.id)
-                });
-            }
+    /// The next change. It may be empty.
+    fn next_difference(&self, record: &RingRecord, rng: &SeededRng) -> Difference {
+        if let Some(dead) = self.dead_member() {
+            return self.removal(record, &self.nodes[dead].id);
         }
+        if !self.has_all_changes() {
+            return self.joins_and_leaves(record, rng);
+        }
+        match self.choices.below(6) {
+            0 => {
+                let old = &record.members[self.choices.below(record.members.len())];
+                self.exchange(record, old, true)
+            }
+            1 => self.with_other_share(record, Difference::default()),
+            2 => self.with_other_share(record, self.joins_and_leaves(record, rng)),
+            _ => self.joins_and_leaves(record, rng),
+        }
+    }
+
+    /// Several may come and go at once, but enough stay.
+    fn joins_and_leaves(&self, record: &RingRecord, rng: &SeededRng) -> Difference {
+        let copies = usize::from(self.quorum().n());
+        let joining = self.outsiders(record);
+        let joining = joining.filter(|_| !rng.next_u64().is_multiple_of(3));
+        let mut difference = Difference {
+            joining: joining.collect(),
+            ..Difference::default()
+        };
         let first = usize::try_from(rng.next_u64()).unwrap_or(0);
-        let mut staying = members.len();
-        for number in 0..view.members().len() {
-            let leaving = first.wrapping_add(number) % view.members().len();
+        let mut staying = record.members.len() + difference.joining.len();
+        for number in 0..record.members.len() {
+            let leaving = &record.members[first.wrapping_add(number) % record.members.len()];
             if staying > copies && !rng.next_u64().is_multiple_of(3) {
-                members[leaving].state = MemberState::Leaving;
+                difference.leaving.push(leaving.id.clone());
                 staying -= 1;
             }
         }
-        let is_change = members.iter().any(|member| member.state != MemberState::Up);
-        is_change.then_some(members)
+        difference
+    }
+
+    /// A dead member goes. Another node joins if too few would stay, and may take its place.
+    fn removal(&self, record: &RingRecord, dead: &NodeId) -> Difference {
+        if record.members.len() > usize::from(self.quorum().n()) {
+            return Difference {
+                leaving: vec![dead.clone()],
+                ..Difference::default()
+            };
+        }
+        let dead = record.member(dead).expect("it is not removed yet");
+        self.exchange(record, dead, self.choices.below(2) == 0)
+    }
+
+    /// A member leaves, and another node joins. Nothing changes if there is none.
+    fn exchange(&self, record: &RingRecord, old: &RingMember, takes_place: bool) -> Difference {
+        let Some(mut new) = self.choices.one_of(self.outsiders(record)) else {
+            return Difference::default();
+        };
+        new.place = takes_place.then(|| old.place());
+        Difference {
+            joining: vec![new],
+            leaving: vec![old.id.clone()],
+            ..Difference::default()
+        }
+    }
+
+    /// The same change, in which a member that stays also gets another weight or zone.
+    fn with_other_share(&self, record: &RingRecord, difference: Difference) -> Difference {
+        let members = record.members.iter();
+        let staying = members.filter(|member| !difference.leaving.contains(&member.id));
+        let share = self.choices.one_of(staying).map(|member| {
+            let share = self.choices.other_share(&member.zone, member.weight);
+            (member.id.clone(), share)
+        });
+        Difference {
+            shares: BTreeMap::from_iter(share),
+            ..difference
+        }
+    }
+
+    /// The nodes that could join.
+    fn outsiders(&self, record: &RingRecord) -> impl Iterator<Item = RingMember> {
+        let living = self.living().map(|number| &self.nodes[number]);
+        living
+            .filter(|node| record.member(&node.id).is_none())
+            .map(newcomer)
+    }
+}
+
+/// A ring as the real nodes store it. The oracle needs neither disks nor earlier epochs.
+fn record_of(view: &View) -> RingRecord {
+    let members = view.members().iter().map(|member| RingMember {
+        id: member.id.clone(),
+        disk: 0,
+        role: member.role,
+        zone: member.zone.clone(),
+        weight: member.weight,
+        state: member.state,
+        place: member.place,
+        next: member.next.clone(),
+    });
+    RingRecord {
+        phase: view.phase(),
+        ..RingRecord::first(0, members.collect())
+    }
+}
+
+fn newcomer(node: &Node) -> RingMember {
+    RingMember {
+        id: node.id.clone(),
+        disk: 0,
+        role: Role::Member,
+        zone: node.share.zone.clone(),
+        weight: node.share.weight,
+        state: MemberState::Up,
+        place: None,
+        next: None,
     }
 }
 

@@ -17,6 +17,7 @@ use tracing::subscriber::DefaultGuard;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 
+use crate::changes::{self, Change};
 use crate::checker::{
     ABSENT, Kind, NEVER, Operation, check_linearizable, check_regular, stale_reads,
 };
@@ -116,6 +117,7 @@ impl Setting {
             has_small: false,
             has_ring_changes: self.membership == Membership::Gossip
                 || ring::changes_in(seed, self.variant.target()),
+            has_all_changes: self.variant == Variant::Usual,
         }
     }
 
@@ -146,6 +148,9 @@ pub(crate) struct Report {
     pub(crate) evicted: u64,
     /// Epochs of the ring that the nodes have decided by themselves.
     pub(crate) epochs: u64,
+    pub(crate) has_gossip: bool,
+    /// The changes of the ring that were completed.
+    pub(crate) changes: BTreeMap<Change, u64>,
     pub(crate) trace: u64,
 }
 
@@ -408,9 +413,7 @@ fn log(level: &str) -> DefaultGuard {
 async fn simulate(seed: u64, setting: Setting) -> Result<Report, String> {
     let (is_of_hints, scenario) = (setting.is_of_hints(), setting.scenario(seed));
     let plan = setting.plan(seed);
-    let quorum = plan.quorum;
     let cluster = Cluster::start(seed, scenario.nodes, plan);
-    let network = cluster.network.clone();
     let started = now();
     let world = World {
         cluster: Arc::new(Mutex::new(cluster)),
@@ -419,7 +422,7 @@ async fn simulate(seed: u64, setting: Setting) -> Result<Report, String> {
         level: setting.level,
         is_sloppy: setting.is_sloppy,
         is_full: setting.memory.is_some(),
-        grain: setting.grain(quorum),
+        grain: setting.grain(plan.quorum),
         keys: scenario.keys,
         started,
     };
@@ -437,7 +440,7 @@ async fn simulate(seed: u64, setting: Setting) -> Result<Report, String> {
     clients.push(spawn(filling));
     let cluster = Arc::clone(&world.cluster);
     spawn(ring::change_at(scenario.ring_pace, cluster, seed, until));
-    let mut faults = faults_of(seed, &setting, quorum);
+    let mut faults = faults_of(seed, &setting, &plan);
     faults.run(&world.cluster, until).await;
     for client in clients {
         client.await.expect("the client does not panic");
@@ -454,8 +457,8 @@ async fn simulate(seed: u64, setting: Setting) -> Result<Report, String> {
     if let Some(violation) = violation {
         return Err(violation);
     }
-    let messages = network.lock().messages;
     let cluster = world.cluster();
+    let messages = cluster.network.lock().messages;
     Ok(Report {
         operations: history
             .of_key
@@ -474,7 +477,9 @@ async fn simulate(seed: u64, setting: Setting) -> Result<Report, String> {
         hints: cluster.hints_handled(),
         evicted: cluster.evicted(),
         epochs: cluster.epochs.len() as u64,
-        trace: network.trace(),
+        has_gossip: cluster.has_gossip(),
+        changes: cluster.completed_changes(),
+        trace: cluster.network.trace(),
     })
 }
 
@@ -483,7 +488,7 @@ pub(crate) const NOT_CAUGHT_UP: &str =
     "some node did not complete its sync within 30 s after the faults ended";
 
 /// The faults that may occur in a run.
-fn faults_of(seed: u64, setting: &Setting, quorum: Quorum) -> Faults {
+fn faults_of(seed: u64, setting: &Setting, plan: &Plan) -> Faults {
     // `quorum` guarantees nothing while replicas have lost their data.
     let may_forget = setting.level == Level::Linearizable;
     let is_of_hints = setting.is_of_hints();
@@ -494,11 +499,17 @@ fn faults_of(seed: u64, setting: &Setting, quorum: Quorum) -> Faults {
         true => !fault.is_of_clocks() && (!fault.loses_memory() || fault.keeps_disk()),
         false => may_forget || !fault.loses_memory(),
     });
+    // A node may die at `quorum` too: unlike one that is back without its data, it answers no read.
+    let may_die = plan.has_ring_changes && plan.has_all_changes;
+    let death_ms = changes::time_of_death(seed).filter(|_| may_die);
+    // The writes of a node whose clock was an hour ahead are refused for an hour. With a dead node too, no quorum is left.
+    let kinds = kinds.filter(|fault| death_ms.is_none() || *fault != Fault::ClockHour);
     let mut faults = Faults::new(seed, kinds.collect()).during(&scenario);
+    faults.death_ms = death_ms;
     if is_of_hints {
         // A write that two nodes acknowledged (homes in memory, or stand-ins on disk) survives if one node
         // loses its memory. A write that only one node acknowledged does not.
-        faults.losses_left = u64::from(quorum.w() > 1);
+        faults.losses_left = u64::from(plan.quorum.w() > 1);
     }
     faults
 }

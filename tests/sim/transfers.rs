@@ -475,6 +475,7 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
         memory,
         has_small: false,
         has_ring_changes: ring::changes_in(seed, breakage),
+        has_all_changes: false,
     };
     let cluster = Cluster::start(seed, nodes, plan);
     let network = cluster.network.clone();

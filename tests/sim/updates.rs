@@ -566,6 +566,7 @@ fn plan(seed: u64, variant: Variant) -> Plan {
         memory: full::memory_of_seed(seed).filter(|_| variant == Variant::Usual),
         has_small: false,
         has_ring_changes: ring::changes_in(seed, variant.target()),
+        has_all_changes: variant == Variant::Usual,
     }
 }
 

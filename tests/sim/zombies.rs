@@ -16,6 +16,7 @@ use tokio::time::sleep;
 use crate::breakage::Breakage;
 use crate::cluster::{Cluster, Membership, Memory, PARTITIONS, Plan, REQUEST_MAX, now};
 use crate::full;
+use crate::merging::plain_plan;
 use crate::network::Weather;
 use crate::run::{run_seed, spawn};
 
@@ -85,7 +86,6 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
     let plan = Plan {
         quorum: Quorum::majority(3).expect("two of three"),
         breakage,
-        membership: Membership::Oracle,
         hint_window: Duration::from_secs(5),
         timeout: REQUEST_MAX,
         partitions: PARTITIONS,
@@ -93,6 +93,7 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
         memory: full::memory_of_seed(seed).filter(|_| breakage.is_none()),
         has_small: false,
         has_ring_changes: false,
+        ..plain_plan()
     };
     let cluster = Cluster::start(seed, nodes, plan);
     let victim = usize::try_from(rng.next_u64() % u64::from(nodes)).unwrap_or(0);
@@ -345,6 +346,7 @@ async fn simulate_damage(seed: u64) -> Result<(), String> {
         memory: None,
         has_small: false,
         has_ring_changes: false,
+        has_all_changes: false,
     };
     let world = World {
         cluster: Arc::new(Mutex::new(Cluster::start(seed, 3, plan))),

@@ -85,6 +85,7 @@ pub(crate) fn plain_plan() -> Plan {
         memory: None,
         has_small: false,
         has_ring_changes: false,
+        has_all_changes: false,
     }
 }
 

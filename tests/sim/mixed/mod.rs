@@ -157,6 +157,7 @@ impl Swarm {
                 .map(|memory| memory * if self.think_ms < 16 { 256 } else { 64 }),
             has_small: false,
             has_ring_changes: ring::changes_in(seed, variant.target()),
+            has_all_changes: variant == Variant::Usual,
         }
     }
 }
