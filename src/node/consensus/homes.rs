@@ -52,8 +52,10 @@ impl<'a> Homes<'a> {
         self.homes.len()
     }
 
-    pub(super) fn tags(&self) -> impl Iterator<Item = NodeTag> {
-        self.homes.iter().copied()
+    /// All homes but the one with this number.
+    pub(super) fn tags_except(&self, home: usize) -> impl Iterator<Item = NodeTag> {
+        let homes = self.homes.iter().enumerate();
+        homes.filter_map(move |(number, tag)| (number != home).then_some(*tag))
     }
 
     /// The database of the key.

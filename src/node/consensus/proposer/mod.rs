@@ -590,14 +590,15 @@ impl Proposer {
 
     /// If a home has refused, the others may all be needed. One that is down must not hold up the next round.
     fn end_soon(&self, op: &UpdateOp, answer: &HomeReply, round: &mut Round<'_>) {
-        let is_refusal = matches!(
-            answer,
-            HomeReply::Preempted { .. } | HomeReply::Failed { .. }
-        );
-        if is_refusal && answer.ballot() == op.ballot() && !op.proposal().is_some_and(is_large) {
+        let (HomeReply::Preempted { home, .. } | HomeReply::Failed { home, .. }) = *answer else {
+            return;
+        };
+        if answer.ballot() == op.ballot() && !op.proposal().is_some_and(is_large) {
             let parts = &self.0.parts;
             let now = parts.env.clock.monotonic();
-            round.end_soon(now + parts.hedging.wait_for_rest(round.homes.tags(), now));
+            // If that home is the one that is down, the others need their usual time.
+            let rest = round.homes.tags_except(home);
+            round.end_soon(now + parts.hedging.wait_for_rest(rest, now));
         }
     }
 
