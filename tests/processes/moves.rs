@@ -1,6 +1,7 @@
 //! How much data a change of the ring moves, and how long that takes. The large tests are run by hand: see tests/README.md.
 
 use std::collections::BTreeMap;
+use std::fs::read_to_string;
 use std::ops::Range;
 
 use quorate::env::{Clock, SeededRng, SystemClock};
@@ -10,7 +11,7 @@ use crate::common::{Cluster, PATIENCE, eventually, json};
 #[test]
 #[ignore = "a measurement that needs 6 GB of memory"]
 fn three_nodes_become_five_and_three_again() {
-    let (mut cluster, records) = filled(3, 1_000_000);
+    let (mut cluster, records) = filled(3, 1_000_000, random_value);
     let ratio = change(&mut cluster, records, 0..5, |cluster| cluster.join(2));
     assert!(ratio <= BYTES_RATIO_MAX);
     let ratio = change(&mut cluster, records, 0..3, |cluster| {
@@ -25,7 +26,7 @@ fn three_nodes_become_five_and_three_again() {
 #[test]
 #[ignore = "a measurement"]
 fn a_dead_node_of_five_is_removed() {
-    let (mut cluster, records) = filled(5, 200_000);
+    let (mut cluster, records) = filled(5, 200_000, random_value);
     cluster.kill(4);
     eventually("it is seen as down", PATIENCE, || {
         cluster.reachable(0).contains(&false)
@@ -36,6 +37,41 @@ fn a_dead_node_of_five_is_removed() {
         assert!(is_done, "{text}");
     });
     assert!(ratio <= 2.0 * BYTES_RATIO_MAX);
+}
+
+#[test]
+#[ignore = "a measurement; nothing else may use the loopback interface"]
+fn records_are_compressed_where_that_pays() {
+    let (random, text) = (sent_percent(random_value), sent_percent(json_value));
+    assert!(random <= 110 && text <= 50);
+}
+
+/// The bytes on the network during a join, in percent of those of the records that it moves.
+fn sent_percent(value: fn(&SeededRng) -> Vec<u8>) -> u64 {
+    let number = |text: &str| text.trim().parse::<u64>().unwrap();
+    let sent = || number(&read_to_string("/sys/class/net/lo/statistics/tx_bytes").unwrap());
+    let ticks = |cluster: &Cluster| -> u64 {
+        let stat = |pid| read_to_string(format!("/proc/{pid}/stat")).unwrap();
+        // The time in user mode and in the kernel: see proc_pid_stat(5).
+        let used = |stat: String| stat.split(' ').skip(13).take(2).map(number).sum::<u64>();
+        cluster.nodes.iter().map(|node| used(stat(node.pid))).sum()
+    };
+    let (mut cluster, _) = filled(3, 400_000, value);
+    let (begun, sent_before, ticks_before) = (SystemClock.monotonic(), sent(), ticks(&cluster));
+    cluster.join(1);
+    until_changed(&cluster, 4);
+    let (took, moved) = (begun.elapsed(), moved_bytes(&cluster));
+    let percent = (sent() - sent_before) * 100 / moved;
+    let busy_ms = (ticks(&cluster) - ticks_before) * 10;
+    println!("{moved} bytes in {took:.1?}, {busy_ms} ms of processor time; {percent} % were sent");
+    percent
+}
+
+fn until_changed(cluster: &Cluster, members: usize) {
+    eventually("the ring has changed", 5 * PATIENCE, || {
+        let ring = cluster.ring_status(0);
+        ring["change"].is_null() && ring["nodes"].as_array().map(Vec::len) == Some(members)
+    });
 }
 
 #[test]
@@ -76,8 +112,24 @@ fn planned_and_moved() -> (u64, u64) {
     (planned, moved)
 }
 
-/// A cluster with records that cannot be compressed, and their number.
-fn filled(nodes: u16, records: u32) -> (Cluster, u32) {
+/// A value that cannot be compressed.
+fn random_value(rng: &SeededRng) -> Vec<u8> {
+    let words = (0..VALUE_BYTES / 8).flat_map(|_| rng.next_u64().to_le_bytes());
+    words.collect()
+}
+
+/// A list of JSON objects with random numbers, cut to the length of a value.
+fn json_value(rng: &SeededRng) -> Vec<u8> {
+    let item = || {
+        let (id, cents) = (rng.next_u64() % 100_000_000, rng.next_u64() % 10_000);
+        format!(r#"{{"id":{id},"price_cents":{cents},"currency":"EUR","in_stock":true}},"#)
+    };
+    let text = std::iter::repeat_with(item).flat_map(String::into_bytes);
+    text.take(usize::try_from(VALUE_BYTES).unwrap()).collect()
+}
+
+/// A cluster with records, and their number.
+fn filled(nodes: u16, records: u32, value: fn(&SeededRng) -> Vec<u8>) -> (Cluster, u32) {
     let wanted = std::env::var("QUORATE_MOVES_RECORDS").ok();
     let records = wanted.map_or(records, |records| records.parse().unwrap());
     let cluster = Cluster::start(nodes, &["transfer_bytes_per_s=10GiB", "request_timeout=1s"]);
@@ -91,8 +143,7 @@ fn filled(nodes: u16, records: u32) -> (Cluster, u32) {
     for keys in batches(records) {
         let mut pipeline = redis::pipe();
         for key in keys {
-            let words = (0..VALUE_BYTES / 8).flat_map(|_| rng.next_u64().to_le_bytes());
-            pipeline.set(key, Vec::from_iter(words)).ignore();
+            pipeline.set(key, value(&rng)).ignore();
         }
         pipeline.exec(&mut connection).unwrap();
     }
@@ -111,10 +162,7 @@ fn change(
     let (held, moved) = (partitions(cluster), moved_bytes(cluster));
     let begun = SystemClock.monotonic();
     begin(cluster);
-    eventually("the ring has changed", 5 * PATIENCE, || {
-        let ring = cluster.ring_status(0);
-        ring["change"].is_null() && ring["nodes"].as_array().map(Vec::len) == Some(members.len())
-    });
+    until_changed(cluster, members.len());
     let (took, moved) = (begun.elapsed(), moved_bytes(cluster) - moved);
     let gained = |(id, now): (String, u64)| now.saturating_sub(held.get(&id).copied().unwrap_or(0));
     let copies: u64 = partitions(cluster).into_iter().map(gained).sum();
