@@ -13,7 +13,8 @@ use quorate::model::{NodeTag, RecordRef};
 use quorate::net::{CallError, Lane, Operations, PeerService, ReplySink, Response, Transport};
 use quorate::store::Store;
 use quorate::wire::{
-    FrameReader, LENGTH_BYTES, ResponseHeader, WireRecord, finish_frame, split_frame, start_frame,
+    Answer, FrameReader, LENGTH_BYTES, Operation, ResponseHeader, WireRecord, finish_frame,
+    split_frame, start_frame,
 };
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -344,6 +345,11 @@ impl Network {
             }
         }
         let response = split_frame(&mut BytesMut::from(&out[..]), usize::MAX).ok()??;
+        tracing::trace!(
+            "{} ms, {from:?} to {to:?}: {}",
+            self.lock().started.elapsed().as_millis(),
+            exchange(request, &response).unwrap_or_default()
+        );
         Some(match breakage {
             Some(breakage) => broken_response(breakage, response),
             None => response,
@@ -540,6 +546,19 @@ impl Transport for SimTransport {
         });
         Ok(())
     }
+}
+
+/// The operations of a request with their answers, for the log.
+fn exchange(request: &Bytes, response: &Bytes) -> Option<String> {
+    let (mut operations, mut answers) = (FrameReader::new(request), FrameReader::new(response));
+    let count = operations.read_request().ok()?.count;
+    answers.read::<ResponseHeader<'_>>().ok()?;
+    let pairs = (0..count).map(|_| {
+        let operation: Operation<'_> = operations.read().ok()?;
+        let answer: Answer<'_> = answers.read().ok()?;
+        Some(format!("{operation:?} -> {answer:?}; "))
+    });
+    pairs.collect()
 }
 
 fn answer(frame: &Bytes, sink: Box<dyn ReplySink>) {
