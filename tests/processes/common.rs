@@ -59,10 +59,14 @@ pub(crate) struct Node {
 }
 
 impl Cluster {
-    /// Starts this number of nodes with additional settings.
+    /// Starts this number of nodes with additional settings. If there are several, it waits until they are ready.
     pub(crate) fn start(nodes: u16, settings: &[&str]) -> Self {
         for _attempt in 0..5 {
             if let Some(cluster) = Self::try_start(nodes, settings) {
+                // `dev` waits only for a limited time, and on a busy machine the first sync may take longer.
+                eventually("the new ring is ready", PATIENCE, || {
+                    nodes == 1 || cluster.settled()
+                });
                 return cluster;
             }
         }
