@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use redis::Commands;
 
-use crate::common::{Cluster, PATIENCE, eventually, faketime_library, skipped};
+use crate::common::{
+    Cluster, FEW_PARTITIONS, PATIENCE, QUICK_RESTART, eventually, faketime_library, skipped,
+};
 
 /// Regression test: such a node treated live keys as expired. After its clock was corrected, its writes failed until
 /// the true time had reached the wrong one.
@@ -17,7 +19,7 @@ fn a_node_works_at_once_after_its_clock_was_corrected() {
             "libfaketime is not installed",
         );
     };
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &[FEW_PARTITIONS, QUICK_RESTART]);
     let dir = tempfile::tempdir().unwrap();
     let offset = dir.path().join("offset");
     fs::write(&offset, "+0s").unwrap();

@@ -34,6 +34,12 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 pub(crate) const LONG_TIMEOUT: &str = "request_timeout=6s";
 /// For tests in which no request may fail under load: other tests share the processors.
 pub(crate) const LOAD_TIMEOUT: &str = "request_timeout=3s";
+/// For tests that wait for a repair or a copy. Nodes do these in batches of partitions with a low priority, so on a busy
+/// machine each batch takes long, however few records it has.
+pub(crate) const FEW_PARTITIONS: &str = "partitions=256";
+/// For tests with few keys and the default timeout that wait for a restarted node. Before it syncs, it waits as long as a
+/// write of the largest value may take: with this 2 s, not 5 s. It also limits the time for each page of a sync to that.
+pub(crate) const QUICK_RESTART: &str = "max_value_bytes=4MiB";
 
 /// A cluster started by `quorate dev`, stopped when dropped.
 pub(crate) struct Cluster {

@@ -12,7 +12,10 @@ use tokio::runtime::Runtime;
 use crate::checker::{
     ABSENT, Kind, NEVER, Operation, Violation, check_linearizable, check_regular,
 };
-use crate::common::{Cluster, PATIENCE, connect, eventually, faketime_library, signal, skipped};
+use crate::common::{
+    Cluster, FEW_PARTITIONS, PATIENCE, QUICK_RESTART, connect, eventually, faketime_library,
+    signal, skipped,
+};
 use crate::native;
 
 /// A check of the history of one key.
@@ -206,7 +209,8 @@ impl Drop for StopOnDrop<'_> {
 }
 
 fn holds_under_faults(level: &str, check: Check) {
-    let mut cluster = Cluster::start_for_load(3, &[&format!("resp_level={level}")]);
+    let resp_level = format!("resp_level={level}");
+    let mut cluster = Cluster::start_for_load(3, &[&resp_level, FEW_PARTITIONS, QUICK_RESTART]);
     (0..3).for_each(|node| until_complete(&cluster, node));
     let history = History::default();
     let stop = AtomicBool::new(false);

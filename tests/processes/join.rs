@@ -1,12 +1,12 @@
 //! Nodes that join a ring that already holds data.
 
-use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually};
+use crate::common::{Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, eventually};
 
 /// Regression test: when all homes of a partition were new, the partition stayed empty, and the new nodes reported
 /// it as complete.
 #[test]
 fn no_key_is_lost_when_three_nodes_join_three_at_once() {
-    let mut cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);
+    let mut cluster = Cluster::start_for_load(3, &[FEW_PARTITIONS, LOAD_TIMEOUT]);
     let mut connection = cluster.connect(0);
     let mut pipeline = redis::pipe();
     (0..KEYS).for_each(|key| _ = pipeline.set(format!("key:{key}"), key).ignore());

@@ -19,7 +19,9 @@ use serde_bytes::Bytes as ByteSlice;
 use tokio::runtime::Runtime;
 use tokio::time::sleep;
 
-use crate::common::{Cluster, OTHER, PATIENCE, certificates, eventually, quorate, signal};
+use crate::common::{
+    Cluster, FEW_PARTITIONS, OTHER, PATIENCE, certificates, eventually, quorate, signal,
+};
 use crate::history::until_complete;
 use crate::merging::KEYSPACES;
 use crate::takeover::take_over;
@@ -362,7 +364,8 @@ impl Seen {
 fn no_request_fails_when_a_node_dies_stops_joins_leaves_or_is_replaced() {
     // Other tests run at the same time, so that an unoptimised program may take seconds.
     let timeout = std::env::var_os(OTHER).map_or("request_timeout=5s", |_| "request_timeout=1s");
-    let mut cluster = Cluster::start(3, &[KEYSPACES, timeout, "max_value_bytes=1MiB"]);
+    let settings = [KEYSPACES, FEW_PARTITIONS, timeout, "max_value_bytes=1MiB"];
+    let mut cluster = Cluster::start(3, &settings);
     let (runtime, seen) = (Runtime::new().unwrap(), Arc::<Seen>::default());
     for name in 0..20 {
         runtime.spawn(Arc::clone(&seen).work(runtime.block_on(connect(&cluster)), name));

@@ -2,7 +2,9 @@
 
 use redis::Commands;
 
-use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually, json, quorate, signal};
+use crate::common::{
+    Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, eventually, json, quorate, signal,
+};
 
 fn socket(cluster: &Cluster, node: usize) -> String {
     cluster.nodes[node].socket.to_str().unwrap().to_owned()
@@ -22,7 +24,7 @@ fn status(cluster: &Cluster, node: usize) -> Option<serde_json::Value> {
 fn is_agreed(cluster: &Cluster) -> bool {
     (0..3).all(|node| {
         status(cluster, node).is_some_and(|status| {
-            status["total"] == 2 * 4_096 && status["in_agreement"] == status["total"]
+            status["total"] == 2 * 256 && status["in_agreement"] == status["total"]
         })
     })
 }
@@ -52,7 +54,7 @@ fn a_home_that_was_emptied_is_repaired_without_hints_and_reads() {
 }
 
 fn is_repaired(absence: Absence) {
-    let mut cluster = Cluster::start(3, &["hint_max_bytes=0", LOAD_TIMEOUT]);
+    let mut cluster = Cluster::start(3, &["hint_max_bytes=0", FEW_PARTITIONS, LOAD_TIMEOUT]);
     let mut writer = cluster.connect(0);
     let key = |number: u64| format!("key:{number}");
     for number in 0..1_000 {
@@ -136,7 +138,7 @@ fn each_was_repaired_once(before: [u64; 4], after: [u64; 4]) {
 
 #[test]
 fn repairs_can_be_watched_and_requested() {
-    let cluster = Cluster::start(4, &["partitions=256"]);
+    let cluster = Cluster::start(4, &[FEW_PARTITIONS]);
     let at = |node: usize| socket(&cluster, node);
     let mut writer = cluster.connect(0);
     for number in 0..100 {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use quorate::env::{Clock, SystemClock};
 use redis::Commands;
 
-use crate::common::{Clients, Cluster, LOAD_TIMEOUT, PATIENCE, eventually, signal};
+use crate::common::{Clients, Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, eventually, signal};
 use crate::history::until_complete;
 
 /// The names of the members, once the ring does not change.
@@ -181,7 +181,7 @@ fn partitions(cluster: &Cluster, seen_by: usize) -> BTreeMap<String, u64> {
 
 #[test]
 fn a_new_node_takes_the_place_of_another_one() {
-    let mut cluster = Cluster::start_for_load(4, &[LOAD_TIMEOUT]);
+    let mut cluster = Cluster::start_for_load(4, &[FEW_PARTITIONS, LOAD_TIMEOUT]);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
     let mut before = partitions(&cluster, 0);
     let clients = Clients::start(&[cluster.nodes[0].resp.clone()], 4);

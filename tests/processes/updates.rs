@@ -7,7 +7,9 @@ use std::time::Duration;
 use redis::{Commands, RedisResult};
 
 use crate::clients;
-use crate::common::{Cluster, PATIENCE, eventually, signal, skipped};
+use crate::common::{
+    Cluster, FEW_PARTITIONS, PATIENCE, QUICK_RESTART, eventually, signal, skipped,
+};
 
 /// A connection to any node that accepts one.
 fn connect_to_any(addresses: &[String], first: usize) -> redis::Connection {
@@ -75,7 +77,7 @@ fn count(
 
 #[test]
 fn counters_are_exact_while_nodes_are_killed() {
-    let mut cluster = Cluster::start_for_load(3, &[]);
+    let mut cluster = Cluster::start_for_load(3, &[FEW_PARTITIONS, QUICK_RESTART]);
     let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.resp.clone()).collect();
     let of_keys: [Counted; KEYS] = Default::default();
     let (done, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
@@ -223,7 +225,7 @@ fn a_lock_has_one_holder_while_nodes_are_killed() {
             "no Python libraries: run tests/clients/install",
         );
     };
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &[FEW_PARTITIONS, QUICK_RESTART]);
     let until_removed = tempfile::NamedTempFile::new().unwrap();
     let mut args = vec![until_removed.path().display().to_string()];
     args.extend(cluster.nodes.iter().map(|node| node.resp.clone()));
