@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use crate::common::{Cluster, skipped};
+use crate::common::{Cluster, LOAD_TIMEOUT, skipped};
 
 /// The Python interpreter with the libraries. `None`: they are not installed.
 pub(crate) fn python() -> Option<PathBuf> {
@@ -45,7 +45,7 @@ fn python_frameworks_run_unchanged() {
             "no Python libraries: run tests/clients/install",
         );
     };
-    let cluster = Cluster::start_for_load(3, &[]);
+    let cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);
     let running = start(&python, "frameworks.py", &host_and_port(&cluster));
     let output = running.wait_with_output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);

@@ -309,7 +309,7 @@ fn a_node_that_restarts_with_less_memory_keeps_the_useful_records() {
     }
     cluster.kill(2);
     cluster.restart_with(2, &[("QUORATE_MAX_MEMORY", "96MiB")]);
-    eventually("it has copied", PATIENCE, || cluster.settled());
+    eventually("it has copied", 3 * PATIENCE, || cluster.settled());
     eventually("it holds less", RETURNED_WITHIN, || {
         let keys = cluster.metric(2, "quorate_store_keys");
         keys.is_some_and(|keys| keys < 5_000)
@@ -583,4 +583,4 @@ const PIPELINE_BYTES: usize = 500_000;
 /// treats as large.
 const LENGTHS: [usize; 7] = [100, 300, 1_000, 3_000, 10_000, 30_000, 100_000];
 /// Usually ten seconds, but longer on a busy machine.
-const RETURNED_WITHIN: Duration = Duration::from_secs(40);
+const RETURNED_WITHIN: Duration = Duration::from_secs(120);

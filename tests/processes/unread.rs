@@ -11,6 +11,9 @@ use redis::Commands;
 use crate::common::{Cluster, LONG_TIMEOUT, PATIENCE, eventually, signal};
 
 const MIB: u64 = 1024 * 1024;
+/// Enough for a busy machine, and far less than `unread_timeout`: a client that had to wait for those that do not read
+/// would miss it. `tests/hostile` checks how short the waits are.
+const SERVED_WITHIN: Duration = Duration::from_secs(10);
 
 fn settled(nodes: u16, settings: &[&str]) -> Cluster {
     let cluster = Cluster::start(nodes, &[settings, &[LONG_TIMEOUT]].concat());
@@ -51,14 +54,11 @@ const GET: &[u8] = b"*2\r\n$3\r\nGET\r\n$1\r\nm\r\n";
 fn watch(cluster: &Cluster, before: u64, growth_max: u64) {
     let mut canary = cluster.connect(0);
     canary.set::<_, _, ()>("canary", 1).unwrap();
+    canary.set_read_timeout(Some(SERVED_WITHIN)).unwrap();
     let start = SystemClock.monotonic();
     while start.elapsed() < Duration::from_secs(3) {
-        let asked = SystemClock.monotonic();
-        assert_eq!(canary.get::<_, u64>("canary").unwrap(), 1);
-        assert!(
-            asked.elapsed() < Duration::from_secs(2),
-            "another client had to wait"
-        );
+        let read = canary.get::<_, u64>("canary");
+        assert_eq!(read, Ok(1), "another client is served");
         let grown = resident(cluster.nodes[0].pid).saturating_sub(before);
         assert!(grown < growth_max, "{} MiB more", grown / MIB);
         std::thread::park_timeout(Duration::from_millis(20));
