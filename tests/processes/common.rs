@@ -503,6 +503,15 @@ pub(crate) fn signal(pid: u32, which: &str) {
         .unwrap();
 }
 
+/// Sends `SIGSTOP`, and waits until it has taken effect: the process runs on until its main thread gets a processor.
+pub(crate) fn suspend(pid: u32) {
+    signal(pid, "-STOP");
+    eventually("it is suspended", PATIENCE, || {
+        let stat = std::fs::read_to_string(format!("/proc/{pid}/stat"));
+        stat.is_ok_and(|stat| stat.contains(") T "))
+    });
+}
+
 /// Waits until a condition holds. Panics with `what` if that takes too long. Returns how long it took.
 pub(crate) fn eventually(
     what: &str,

@@ -193,6 +193,8 @@ fn a_flush_empties_one_database_on_every_node_even_if_it_was_unreachable() {
             .sum();
         keys == 0 && cluster.metric(0, "quorate_hints_held") == Some(0)
     });
+    // It may not have connected to both others yet.
+    eventually("all nodes are ready again", PATIENCE, || cluster.settled());
     assert_eq!(
         (sizes(&cluster, 0), sizes(&cluster, 1)),
         (vec![0; 3], vec![100; 3])

@@ -20,7 +20,7 @@ use tokio::runtime::Runtime;
 use tokio::time::sleep;
 
 use crate::common::{
-    Cluster, FEW_PARTITIONS, OTHER, PATIENCE, certificates, eventually, quorate, signal,
+    Cluster, FEW_PARTITIONS, OTHER, PATIENCE, certificates, eventually, quorate, signal, suspend,
 };
 use crate::history::until_complete;
 use crate::merging::KEYSPACES;
@@ -159,7 +159,7 @@ async fn concurrent_callers_compute_once_and_are_bounded() {
         (49, 2)
     );
     // So that none of them ends before the last one begins.
-    signal(cluster.nodes[0].pid, "-STOP");
+    suspend(cluster.nodes[0].pid);
     let hasty = cache.within(Duration::from_millis(500));
     let reads = join_all((0..60).map(|_| hasty.get("page"))).await;
     signal(cluster.nodes[0].pid, "-CONT");

@@ -12,7 +12,7 @@ use redis::Commands;
 
 use crate::common::{
     Clients, Cluster, LOAD_TIMEOUT, Mounted, PATIENCE, QUORATE, connect, eventually,
-    faketime_library, http_get, http_get_as, quorate, signal, skipped,
+    faketime_library, http_get, http_get_as, quorate, signal, skipped, suspend,
 };
 
 fn root(path: &str) -> String {
@@ -123,7 +123,7 @@ fn a_service_manager_is_notified_of_the_state_of_the_node() {
     assert!(reloading.contains("MONOTONIC_USEC="), "{reloading}");
     wait_for("READY=1");
     // A stopped process sends no more watchdog messages.
-    signal(node.id(), "-STOP");
+    suspend(node.id());
     socket
         .set_read_timeout(Some(Duration::from_millis(100)))
         .unwrap();
@@ -309,7 +309,9 @@ fn a_node_with_a_full_disk_follows_the_ring() {
     });
     let (text, is_done) = cluster.ask(0, &["ring", "leave"]);
     assert!(is_done, "{text}");
-    assert_eq!(members(&cluster, 1), Some(3));
+    eventually("another node sees it too", PATIENCE, || {
+        members(&cluster, 1) == Some(3)
+    });
 }
 
 #[test]

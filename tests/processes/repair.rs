@@ -144,8 +144,12 @@ fn repairs_can_be_watched_and_requested() {
     for number in 0..100 {
         let () = writer.set(format!("key:{number}"), number).unwrap();
     }
-    let table = quorate(&["repair", "status", "--socket", &at(0)]);
-    let table = String::from_utf8_lossy(&table.stdout).into_owned();
+    // A write is acknowledged before its third home has it, and a comparison would find that difference.
+    eventually("all homes hold their keys", PATIENCE, || {
+        let keys = (0..4).map(|node| cluster.metric(node, "quorate_store_keys"));
+        keys.sum::<Option<u64>>() == Some(300)
+    });
+    let (table, _) = cluster.ask(0, &["repair", "status"]);
     assert!(table.starts_with("node-0 agrees in "), "{table}");
     assert!(table.contains("node-3"), "{table}");
     let owners = json(&["ring", "owners", "key:1", "--json", "--socket", &at(0)]).unwrap();

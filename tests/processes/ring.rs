@@ -321,6 +321,9 @@ fn impossible_changes_are_refused_with_the_reason() {
         text.contains("last change: leave of node-2: done"),
         "{text}"
     );
+    eventually("the first node sees it too", PATIENCE, || {
+        members(&cluster, 0).is_some_and(|names| names == ["node-0", "node-1"])
+    });
     refused(&["ring", "leave", "node-1"], "requests need 2");
     // It still serves its clients, without holding data.
     let () = cluster.connect(2).set("key", "value").unwrap();
