@@ -178,7 +178,7 @@ fn clients_that_have_not_logged_in_have_strict_limits() {
     assert_eq!(text(&talk(addr, &many.concat())), "+OK\r\n+OK\r\n+OK\r\n");
     // Sending a byte from time to time does not extend the time for an unfinished request.
     let mut slow = TcpStream::connect(addr).unwrap();
-    slow.write_all(b"*2\r\n$4\r\nAUTH\r\n$9\r\n").unwrap();
+    slow.write_all(b"*2\r\n$4\r\nAUTH\r\n$1000\r\n").unwrap();
     slow.set_read_timeout(Some(Duration::from_millis(100)))
         .unwrap();
     let mut bytes = 0;
