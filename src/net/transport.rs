@@ -205,6 +205,9 @@ pub trait Transport: Debug + Send + Sync + 'static {
     ///
     /// If and only if this returns `Ok`, `sink` is called exactly once, with the response or an
     /// error, at `deadline` at the latest. It is never called from within this function.
+    ///
+    /// The peer gets the operations at most once. Updates rely on that: a home's reply that it has not applied them would
+    /// not hold for a second copy.
     fn call(
         &self,
         to: NodeTag,

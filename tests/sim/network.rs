@@ -513,6 +513,9 @@ impl Transport for SimTransport {
             (to, is_duplicated, state.chance(0.3))
         };
         let request = frame(operations, deadline);
+        // QUIC delivers a call once, and coordinators rely on that: "not applied" would say nothing about the other copy.
+        // So updates arrive twice only if their coordinator gets no reply, as before a retry.
+        let is_reply_lost = is_duplicated && is_update(&request);
         if is_duplicated {
             let (network, request) = (network.clone(), request.clone());
             spawn(async move {
@@ -537,6 +540,7 @@ impl Transport for SimTransport {
                 return;
             }
             match reply {
+                Ok(_) if is_reply_lost => drop(sink.on_reply(Err(CallError::ConnectionLost))),
                 Ok(frame) => answer(&frame, sink),
                 Err(_) if is_connection_lost => {
                     drop(sink.on_reply(Err(CallError::ConnectionLost)));
@@ -546,6 +550,12 @@ impl Transport for SimTransport {
         });
         Ok(())
     }
+}
+
+fn is_update(request: &Bytes) -> bool {
+    let mut operations = FrameReader::new(request);
+    let first = operations.read_request().and_then(|_| operations.read());
+    matches!(first, Ok(Operation::Update(..)))
 }
 
 /// The operations of a request with their answers, for the log.
