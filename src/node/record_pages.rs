@@ -210,7 +210,10 @@ fn read_pages(
     let is_same_group =
         |a: &ScanSlice, b: &ScanSlice| Store::group(a.partition) == Store::group(b.partition);
     let groups = wanted.chunk_by(is_same_group);
-    for some in groups.flat_map(|of_group| of_group.chunks(SLICES_MAX)) {
+    // Short pages can be much work too: for partitions that this node does not hold, all keys of their group are read.
+    let listings_max = (READ_KEYS_MAX / replica.records_per_group().max(1)).max(1);
+    let parts = groups.flat_map(|of_group| of_group.chunks(SLICES_MAX));
+    for some in parts.take(usize::try_from(listings_max).unwrap_or(usize::MAX)) {
         for (&slice, listing) in some.iter().zip(listings(replica, some, ring, unfinished)) {
             let (page, has_gaps) = read_page(replica, slice, &listing.keys, &mut room);
             if has_gaps && !read.pages.is_empty() {
@@ -326,6 +329,8 @@ fn add_uses(replica: &Replica, page: &mut RecordPage) {
 
 /// The most key hashes that are kept between responses: 2 MiB, or all groups that several nodes copy at a time.
 const LISTED_MAX: usize = 256 * 1024;
+/// About so many keys are read for one response, but at least those of one group: ten milliseconds of work.
+const READ_KEYS_MAX: u64 = 100_000;
 /// The number of partitions in a group. Each record is compared with each slice.
 const SLICES_MAX: usize = 16;
 /// The length of all pages of a response, except for the last record. What clients write to the receiver waits behind them

@@ -294,6 +294,12 @@ impl Replica {
         self.store.scan_group(slices, show, end)
     }
 
+    /// How many values and tombstones a group of partitions holds on average.
+    #[must_use]
+    pub fn records_per_group(&self) -> u64 {
+        (self.store.keys() + self.store.tombstones()) / u64::from(self.store.groups().max(1))
+    }
+
     /// See [`Store::list`].
     #[must_use]
     pub fn list(&self, partitions: &[PartitionId]) -> Vec<KeyList> {
