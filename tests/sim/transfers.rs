@@ -281,6 +281,26 @@ impl World {
         }
     }
 
+    /// Reads single accounts at level `quorum`. Such reads repair homes, also while the accounts are locked.
+    async fn reader(self, seed: u64, until: Instant) {
+        let rng = SeededRng::from_seed(seed ^ 0x7265_6164_6572);
+        let below = |bound: usize| usize::try_from(rng.next_u64() % bound as u64).unwrap_or(0);
+        let nodes = self.cluster().nodes.len();
+        while now() < until {
+            sleep(Duration::from_millis(1 + below(20) as u64)).await;
+            let request = Request {
+                key: Bytes::from(format!("b{}", below(ACCOUNTS))),
+                action: Action::Get,
+                level: Level::Quorum,
+                is_sloppy: false,
+            };
+            if let Some(door) = self.open(below(nodes)) {
+                // At this level a read may be stale, so the value proves nothing.
+                drop(door.run(request).await);
+            }
+        }
+    }
+
     /// After all faults are healed: reads all accounts through each node.
     async fn settle(&self) -> Result<(), String> {
         for _ in 0..600 {
@@ -496,6 +516,7 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
     let until = now() + VIRTUAL_TIME;
     let clients: Vec<_> = (0..CLIENTS)
         .map(|client| spawn(world.clone().client(client, seed, until)))
+        .chain([spawn(world.clone().reader(seed, until))])
         .collect();
     spawn(full::fill(Arc::clone(&world.cluster), memory, seed, until));
     spawn(ring::change(Arc::clone(&world.cluster), seed, until));
