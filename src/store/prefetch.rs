@@ -36,6 +36,16 @@ impl Store {
         hashes
     }
 
+    /// The same for keys whose updates this node votes on next.
+    pub fn prefetch_for_votes<K: AsRef<[u8]>>(&self, keys: impl Iterator<Item = K>) {
+        for hash in self.prefetch(keys) {
+            let group = self.groups.try_get(&group_of(self.partition_of(hash)));
+            if let Some(group) = group.try_unwrap() {
+                group.promises.lineages.fetch(hash);
+            }
+        }
+    }
+
     fn prefetch_hashed(&self, hashes: &[u64]) {
         let mut groups = Step::new();
         for &hash in hashes {
