@@ -5,12 +5,12 @@ mod flushes;
 mod large;
 mod load;
 
-use std::collections::VecDeque;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use serde_bytes::Bytes as ByteSlice;
+use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
@@ -558,14 +558,15 @@ impl PeerServer {
         &self,
         operations: &mut FrameReader<'a>,
         left: u32,
-        ahead: &mut VecDeque<Operation<'a>>,
+        ahead: &mut Ahead<'a>,
     ) -> Result<(), FrameError> {
-        let count = PREFETCH_KEYS.min(left as usize);
-        ahead.reserve(count);
-        for _ in 0..count {
-            ahead.push_back(operations.read()?);
+        ahead.clear();
+        for _ in 0..PREFETCH_KEYS.min(left as usize) {
+            ahead.push(operations.read()?);
         }
-        self.service.replica.prefetch_for(ahead.iter().copied());
+        if ahead.len() > 1 {
+            self.service.replica.prefetch_for(ahead);
+        }
         Ok(())
     }
 
@@ -594,17 +595,18 @@ impl PeerServer {
         let ring = CallerRing::of(request.ring, &self.service.view);
         let started = ResponseFrame::start(&header, out);
         let mut is_complete = true;
-        let mut ahead = VecDeque::new();
+        let mut ahead = Ahead::new();
         for number in 0..count {
-            if number > 0 && ahead.is_empty() {
+            let place = number as usize % PREFETCH_KEYS;
+            if place == 0 {
                 self.read_ahead(&mut operations, count - number, &mut ahead)?;
             }
-            let operation = ahead.pop_front().map_or_else(|| operations.read(), Ok)?;
-            if !is_allowed(&operation) {
+            let operation = &ahead[place];
+            if !is_allowed(operation) {
                 return Err(FrameError::Forbidden);
             }
             if number == 0 {
-                let late = self.serve_late(frame, &operation, &ring, header, wall);
+                let late = self.serve_late(frame, operation, &ring, header, wall);
                 match late? {
                     Late::Response(late) => {
                         started.cancel(out);
@@ -623,7 +625,7 @@ impl PeerServer {
                 room: RESPONSE_VALUES_BYTES_MAX.saturating_sub(started.bytes(out)),
                 is_own: false,
             };
-            is_complete &= match operation {
+            is_complete &= match *operation {
                 Operation::Publish(channel, message) => {
                     encode(
                         &self.deliver(ChannelKind::Channel, channel, share(frame, message)),
@@ -640,7 +642,7 @@ impl PeerServer {
                 }
                 // Each may take a millisecond.
                 Operation::State(..) if count > 1 => return Err(FrameError::Mixed),
-                operation => self.answer(&operation, &context, out),
+                _ => self.answer(operation, &context, out),
             };
         }
         finish(started, replica, is_complete, out);
@@ -656,8 +658,9 @@ impl PeerService for PeerServer {
 
     /// Clients without a pipeline cause a frame for each request.
     fn prefetch(&self, frames: &[Bytes]) {
-        let first = frames.iter().filter_map(first_operation);
-        self.service.replica.prefetch_for(first);
+        let mut first = Ahead::new();
+        first.extend(frames.iter().filter_map(first_operation));
+        self.service.replica.prefetch_for(&first);
     }
 
     fn is_bulk(&self, frame: &Bytes) -> bool {
@@ -716,6 +719,9 @@ fn share(frame: &Bytes, part: &[u8]) -> Bytes {
         _ => Bytes::copy_from_slice(part),
     }
 }
+
+/// Operations that are decoded, and are served next.
+type Ahead<'a> = SmallVec<[Operation<'a>; PREFETCH_KEYS]>;
 
 /// Whether the response to a frame is sent later.
 enum Late {

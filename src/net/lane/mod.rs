@@ -338,7 +338,11 @@ impl Frames {
     }
 
     /// Sends responses. Returns whether the caller has taken them in time.
-    async fn send(&self, stream: &mut SendStream, responses: Vec<u8>) -> bool {
+    async fn send(&self, stream: &mut SendStream, mut responses: Vec<u8>) -> bool {
+        // QUIC keeps the whole buffer until it is acknowledged, but its window limits only what is in it.
+        if responses.len() < responses.capacity() / 4 {
+            responses.shrink_to_fit();
+        }
         let sending = stream.write_chunk(responses.into());
         match self.transfer_max {
             Some(transfer_max) => matches!(timeout(transfer_max, sending).await, Ok(Ok(()))),
@@ -568,6 +572,9 @@ pub(super) async fn serve_lane(
         }
         while let Some(frame) = next_request(&mut input, frame_bytes_max, &mut ahead, service)? {
             receiving.room = None;
+            if out.is_empty() {
+                out.reserve(RESPONSES_BYTES_USUAL);
+            }
             if let Some(response) = service.serve(&frame, &mut out)? {
                 if service.is_bulk(&frame) {
                     bulk.push_back(response);
@@ -713,6 +720,8 @@ pub const RECEIVED_BYTES_MAX: usize = RECEIVED_KIB_MAX as usize * 1024;
 const WAITING_MAX: usize = 65_536;
 /// A new buffer has the size of the last one, up to this limit.
 const BUFFER_BYTES_KEPT: usize = 64 * 1024;
+/// The responses to what clients without a pipeline have sent at one time.
+const RESPONSES_BYTES_USUAL: usize = 1_024;
 /// Large responses that are made for a peer at the same time. A node that copies records asks for a few.
 const BULK_AT_ONCE: usize = 16;
 /// While so many further ones wait, the lane is not read.

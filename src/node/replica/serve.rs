@@ -109,10 +109,19 @@ impl Replica {
         self.store.prefetch(keys)
     }
 
-    /// The same for the keys of operations.
-    pub fn prefetch_for<'a, I: Iterator<Item = Operation<'a>>>(&self, operations: I) {
-        let keys = operations.filter_map(|operation| key_of(&operation));
-        self.prefetch(keys.filter(|key| check_key(key).is_ok()));
+    /// See [`Store::prefetch_for_votes`](crate::store::Store::prefetch_for_votes).
+    pub fn prefetch_for_votes<K: AsRef<[u8]>>(&self, keys: impl Iterator<Item = K>) {
+        self.store.prefetch_for_votes(keys);
+    }
+
+    /// Prefetches for operations. Those that come together are mostly of one kind.
+    pub fn prefetch_for(&self, operations: &[Operation<'_>]) {
+        let keys = operations.iter().filter_map(key_of);
+        let keys = keys.filter(|key| check_key(key).is_ok());
+        match operations.first() {
+            Some(Operation::Promise(..) | Operation::Accept(..)) => self.prefetch_for_votes(keys),
+            _ => drop(self.prefetch(keys)),
+        }
     }
 
     /// What eviction knows of a key.
