@@ -437,11 +437,11 @@ impl Coordinator {
             let refused = std::iter::repeat_n(refused, requests.len());
             return ran.outcomes.extend(refused);
         };
-        let (mut all_pending, mut others) = (Vec::new(), Vec::new());
+        let (mut all_pending, mut others) = (Vec::with_capacity(requests.len()), Vec::new());
         for request in requests {
             if is_update(&request) {
                 let (change, shape) = change(request.action);
-                let script = script_of(&request.key, &change);
+                let script = script_of(&request.key, &change).map(Box::new);
                 let pending = self.0.updater.submit(&request.key, change);
                 all_pending.push(Some((pending, shape, script)));
             } else {
@@ -451,7 +451,8 @@ impl Coordinator {
         }
         let mut of_others = Ran::new(others.len());
         if !others.is_empty() {
-            self.run_plain(others, room, &mut of_others).await;
+            // Boxed: its state would be most of this one, which is copied for each update.
+            Box::pin(self.run_plain(others, room, &mut of_others)).await;
         }
         ran.sloppy_writes += of_others.sloppy_writes;
         let mut deferred = of_others.deferred.into_iter().peekable();
@@ -459,8 +460,11 @@ impl Coordinator {
         for pending in all_pending {
             match pending {
                 Some((pending, shape, script)) => {
-                    let reply = self.wait_for_update(pending).await;
-                    let reply = self.with_other_keys(reply, script).await;
+                    let mut reply = self.wait_for_update(pending).await;
+                    if let Some(script) = script {
+                        // Boxed: its state is that of a whole transaction.
+                        reply = Box::pin(self.with_other_keys(reply, *script)).await;
+                    }
                     ran.outcomes.push(shape.outcome(reply));
                 }
                 // There is one outcome for each request that is not an update.

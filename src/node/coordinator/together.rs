@@ -84,9 +84,9 @@ impl Coordinator {
     pub(super) async fn with_other_keys(
         &self,
         reply: Result<Reply, UpdateError>,
-        script: Option<(Bytes, Script)>,
+        KeyScript { key, script }: KeyScript,
     ) -> Result<Reply, UpdateError> {
-        let (Ok(Reply::Error(text)), Some((key, script))) = (&reply, script) else {
+        let Ok(Reply::Error(text)) = &reply else {
             return reply;
         };
         if !uses_other_keys(text) {
@@ -251,10 +251,19 @@ fn work(together: &Arc<Together>, listings: &Arc<Listings>) -> (Work, Arc<Mutex<
     (work, noted)
 }
 
-/// The script that a change runs, and its key.
-pub(super) fn script_of(key: &Bytes, change: &Change) -> Option<(Bytes, Script)> {
+/// A script, and the key that it has named.
+pub(super) struct KeyScript {
+    key: Bytes,
+    script: Script,
+}
+
+/// The script that a change runs.
+pub(super) fn script_of(key: &Bytes, change: &Change) -> Option<KeyScript> {
     match change {
-        Change::Update(Update::Script(script)) => Some((key.clone(), script.clone())),
+        Change::Update(Update::Script(script)) => Some(KeyScript {
+            key: key.clone(),
+            script: script.clone(),
+        }),
         _ => None,
     }
 }
