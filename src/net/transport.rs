@@ -87,6 +87,12 @@ impl Operations {
         self.count += 1;
     }
 
+    /// Adds one operation that is encoded already.
+    pub fn push_encoded(&mut self, operation: &[u8]) {
+        self.encoded.extend_from_slice(operation);
+        self.count += 1;
+    }
+
     /// Adds one operation that contains `value`. A large value is shared, not copied.
     pub fn push_sharing(&mut self, operation: &impl Serialize, value: &Bytes) {
         if value.len() < LARGE_BYTES {

@@ -54,6 +54,11 @@ impl Hedging {
         self.peers().entry(peer).or_default().silent_since = None;
     }
 
+    /// A peer has refused to vote on an update, or has failed to.
+    pub(super) fn on_no_vote(&self, peer: NodeTag, now: Instant) {
+        self.peers().entry(peer).or_default().votes_from = Some(now + NO_VOTE_FOR);
+    }
+
     /// A request could not be sent because there is no connection to the peer. Returns whether this is
     /// recent, so that a new connection is likely within the time of a request.
     pub(super) fn on_unreachable(&self, peer: NodeTag, now: Instant) -> bool {
@@ -130,6 +135,25 @@ impl Hedging {
         Some(p95.max()?.clamp(SLOW_MIN, SLOW_MAX))
     }
 
+    /// So many of these peers with the lowest latency, and how long to wait for them before they count as slow. `None`:
+    /// too few of them are known to vote.
+    pub(super) fn fastest(
+        &self,
+        of: impl Iterator<Item = NodeTag>,
+        count: usize,
+        now: Instant,
+    ) -> Option<(SmallVec<[NodeTag; 2]>, Duration)> {
+        let peers = self.peers();
+        let known = of.filter_map(|tag| Some((peers.get(&tag)?, tag)));
+        let voting = known.filter(|(peer, _)| peer.is_voting(now));
+        let mut by_latency: SmallVec<[(Percentile, NodeTag); 4]> =
+            voting.map(|(peer, tag)| (peer.latency, tag)).collect();
+        by_latency.sort_unstable_by(|a, b| a.0.micros.total_cmp(&b.0.micros));
+        let fastest = by_latency.get(..count)?;
+        let slow_after = fastest.last()?.0.p95().clamp(SLOW_MIN, SLOW_MAX);
+        Some((fastest.iter().map(|(_, tag)| *tag).collect(), slow_after))
+    }
+
     /// Reads have begun: each adds a little to the budget.
     pub(super) fn earn(&self, reads: usize) {
         let earned = u32::try_from(reads).unwrap_or(CREDIT_MAX).min(CREDIT_MAX);
@@ -164,9 +188,16 @@ struct Peer {
     /// When the first request after its last reply was sent.
     silent_since: Option<Instant>,
     unreachable: Option<Unreachable>,
+    /// Until then it is not expected to vote.
+    votes_from: Option<Instant>,
 }
 
 impl Peer {
+    fn is_voting(&self, now: Instant) -> bool {
+        let has_refused = self.votes_from.is_some_and(|from| from > now);
+        self.latency.samples > 0 && !has_refused && !self.is_silent(now)
+    }
+
     fn is_silent(&self, now: Instant) -> bool {
         let silent = self
             .silent_since
@@ -233,6 +264,8 @@ const STEP: f64 = 1.0 / 16.0;
 const FIRST_SAMPLES: u8 = 20;
 /// A node that restarts or resumes is connected again well within this time.
 const UNREACHABLE_NEWS: Duration = Duration::from_secs(5);
+/// A node that has started does not vote for some seconds.
+const NO_VOTE_FOR: Duration = Duration::from_secs(1);
 const LATE_FACTOR: u32 = 4;
 const LATE_MIN: Duration = Duration::from_millis(25);
 const LATE_MAX: Duration = Duration::from_millis(200);
@@ -278,6 +311,29 @@ mod tests {
         // It was only paused.
         hedging.on_answer(new, 2 * LATE_MAX);
         assert_eq!(wait(now + 2 * LATE_MAX), LATE_MAX);
+    }
+
+    #[test]
+    fn the_fastest_peers_are_known_to_vote() {
+        use crate::env::{Clock, SystemClock};
+        let (hedging, now) = (Hedging::default(), SystemClock.monotonic());
+        let [slow, fast, new] = [1, 2, 3].map(NodeTag);
+        let millis = Duration::from_millis;
+        hedging.on_answer(slow, millis(9));
+        hedging.on_answer(fast, millis(2));
+        hedging.on_sent(new, now);
+        let fastest = |count, now| {
+            let (peers, slow_after) = hedging.fastest([slow, fast, new].into_iter(), count, now)?;
+            Some((peers.to_vec(), slow_after))
+        };
+        assert_eq!(fastest(1, now), Some((vec![fast], millis(2))));
+        assert_eq!(fastest(2, now), Some((vec![fast, slow], millis(9))));
+        assert_eq!(fastest(3, now), None);
+        hedging.on_no_vote(fast, now);
+        assert_eq!(fastest(1, now), Some((vec![slow], millis(9))));
+        assert_eq!(fastest(1, now + NO_VOTE_FOR), Some((vec![fast], millis(2))));
+        hedging.on_sent(fast, now);
+        assert_eq!(fastest(1, now + NO_VOTE_FOR), Some((vec![slow], millis(9))));
     }
 
     #[test]

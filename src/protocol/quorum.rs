@@ -41,6 +41,12 @@ impl Voters {
         self.0 & Self::bit(replica) != 0
     }
 
+    /// All that are not among these.
+    #[must_use]
+    pub const fn others(self) -> Self {
+        Self(!self.0)
+    }
+
     const fn bit(replica: usize) -> u32 {
         replica_bit(replica)
     }

@@ -15,6 +15,7 @@ mod reach;
 mod sloppy;
 #[cfg(feature = "scripts")]
 mod slow;
+mod thrifty;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};

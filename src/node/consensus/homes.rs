@@ -1,6 +1,7 @@
 //! Requests of a proposer to the home nodes of a key.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde_bytes::Bytes as ByteSlice;
@@ -14,9 +15,8 @@ use super::reply_queue::{ReplyQueue, Waiting};
 use crate::model::{Body, Database, HashedKey, NodeTag, RecordRef, Stamp, Version};
 use crate::net::LARGE_BYTES;
 use crate::node::joint::voters;
-
 use crate::node::replica::serve::{Caller, CallerRing, Context, accept_answer};
-use crate::protocol::{JointVoters, Proposed};
+use crate::protocol::{JointVoters, Proposed, Voters};
 use crate::ring::View;
 use crate::wire::{CHANGES_SINCE, Operation, WireProposal, to_wire};
 
@@ -58,6 +58,14 @@ impl<'a> Homes<'a> {
         homes.filter_map(move |(number, tag)| (number != home).then_some(*tag))
     }
 
+    /// The home with this number has not voted, and probably will not for a while.
+    pub(super) fn on_no_vote(&self, home: usize) {
+        if let Some(&tag) = self.homes.get(home).filter(|_| !self.is_own(home)) {
+            let now = self.parts.env.clock.monotonic();
+            self.parts.hedging.on_no_vote(tag, now);
+        }
+    }
+
     /// The database of the key.
     pub(super) fn database(&self) -> Database {
         Database::split(self.key.bytes).0
@@ -67,17 +75,41 @@ impl<'a> Homes<'a> {
         self.voters
     }
 
-    /// Asks all homes to promise a ballot. Returns the reply of this node's own copy, if it is a home.
+    /// A majority that is likely to reply soon, with this node if it is a home, and after how long it counts as slow.
+    /// `None`: all homes have to be asked.
+    pub(super) fn fastest(
+        &self,
+        view: &View,
+        need: u8,
+        now: Instant,
+    ) -> Option<(Voters, Duration)> {
+        if self.voters.others.is_some() || usize::from(need) >= self.homes.len() {
+            return None;
+        }
+        let is_reachable = |home: &NodeTag| view.member(*home).is_some_and(|of| of.reachable);
+        let peers = self.peers(Voters::EVERYONE).map(|(_, tag)| tag);
+        let count = usize::from(need) - usize::from(self.own().is_some());
+        let (peers, slow_after) =
+            self.parts
+                .hedging
+                .fastest(peers.filter(is_reachable), count, now)?;
+        let is_asked = |home| self.is_own(home) || peers.contains(&self.homes[home]);
+        Some((Voters::those(self.homes.len(), is_asked), slow_after))
+    }
+
+    /// Asks these homes to promise a ballot. Returns the reply of this node's own copy, if it is one of them.
     pub(super) fn send_prepare(
         &self,
+        asked: Voters,
         ballot: Version,
         deadline: Instant,
         queue: &ReplyQueue,
     ) -> Option<HomeReply> {
         let key = ByteSlice::new(self.key.bytes);
         let request = Operation::Promise(key, to_wire(ballot), self.ring);
-        self.send(&request, &NO_VALUE, ballot, deadline, queue);
-        let home = self.own()?;
+        let to = self.waiting_for(asked, ballot, queue);
+        self.outbox.send(to, &request, &NO_VALUE, deadline);
+        let home = self.own().filter(|home| asked.contains(*home))?;
         Some(self.serve(&request, home, ballot))
     }
 
@@ -160,26 +192,29 @@ impl<'a> Homes<'a> {
     }
 
     /// Sends a result to the other homes, to be accepted. If it is long, they get only what has changed.
-    pub(super) fn send_accept(&self, proposed: &Proposed, deadline: Instant, queue: &ReplyQueue) {
-        let lineage = proposed.lineage.encode();
+    pub(super) fn send_accept(
+        &self,
+        proposed: &Proposed,
+        lineage: &[u8],
+        deadline: Instant,
+        queue: &ReplyQueue,
+    ) {
+        let to = self.waiting_for(Voters::EVERYONE, proposed.record.version, queue);
         if let Some((base, change)) = self.change(proposed) {
             let record = RecordRef {
                 value: Some(change),
                 ..proposed.record.header()
             };
-            let proposal = WireProposal::new(record, &lineage, proposed.next).on(proposed.base);
+            let proposal = WireProposal::new(record, lineage, proposed.next).on(proposed.base);
             let key = ByteSlice::new(self.key.bytes);
             let accept = Operation::AcceptChange(key, proposal, base, self.ring);
-            for (home, &tag) in self.homes.iter().enumerate() {
-                if tag != self.parts.self_tag {
-                    let waiting = self.waiting(home, proposed.record.version, queue);
-                    Outbox::send_alone(self.parts, tag, &accept, deadline, waiting);
-                }
+            for (tag, waiting) in to {
+                Outbox::send_alone(self.parts, tag, &accept, deadline, waiting);
             }
             return;
         }
-        let (accept, value) = self.accept(proposed, &lineage);
-        self.send(&accept, value, proposed.record.version, deadline, queue);
+        let (accept, value) = self.accept(proposed, lineage);
+        self.outbox.send(to, &accept, value, deadline);
     }
 
     /// What the other homes get instead of the whole value, and of which state they must hold that.
@@ -213,7 +248,12 @@ impl<'a> Homes<'a> {
     }
 
     /// The same for this node's own copy. Returns its reply, unless that comes later.
-    pub(super) fn accept_here(&self, proposed: &Proposed, queue: &ReplyQueue) -> Option<HomeReply> {
+    pub(super) fn accept_here(
+        &self,
+        proposed: &Proposed,
+        lineage: &[u8],
+        queue: &ReplyQueue,
+    ) -> Option<HomeReply> {
         let (home, ballot) = (self.own()?, proposed.record.version);
         if let Body::Large(large) = &proposed.record.body {
             let service = &self.parts.service;
@@ -226,8 +266,7 @@ impl<'a> Homes<'a> {
                 |record| record.to_record(),
             ));
         }
-        let lineage = proposed.lineage.encode();
-        let (accept, value) = self.accept(proposed, &lineage);
+        let (accept, value) = self.accept(proposed, lineage);
         if is_large(proposed) {
             self.serve_large(&accept, value, home, ballot, queue);
             return None;
@@ -248,13 +287,16 @@ impl<'a> Homes<'a> {
         (Operation::Accept(key, proposal, self.ring), value)
     }
 
-    /// Informs all homes that a ballot they may have promised will not be used.
-    pub(super) fn release(&self, ballot: Version) {
+    /// Informs the homes that were asked for a ballot that it will not be used.
+    pub(super) fn release(&self, asked: Voters, ballot: Version) {
         let key = ByteSlice::new(self.key.bytes);
         let release = Operation::Release(key, to_wire(ballot));
-        for &tag in self.homes.iter().filter(|&&tag| tag != self.parts.self_tag) {
-            self.outbox.send_along(tag, &release, self.parts);
-        }
+        let to = self.peers(asked).map(|(_, tag)| tag);
+        self.outbox.send_along(to, &release, self.parts);
+        // For the others too the key was used. They would evict a lock that clients keep trying to get.
+        let others = self.peers(asked.others()).map(|(_, tag)| tag);
+        self.outbox
+            .send_along(others, &Operation::Summary(key), self.parts);
         self.parts.replica.release(self.key, ballot);
     }
 
@@ -283,24 +325,21 @@ impl<'a> Homes<'a> {
         self.homes.get(home) == Some(&self.parts.self_tag)
     }
 
-    fn send(
+    /// The numbers and tags of these homes, without this node.
+    fn peers(&self, of: Voters) -> impl Iterator<Item = (usize, NodeTag)> {
+        let homes = self.homes.iter().copied().enumerate();
+        homes.filter(move |(home, tag)| of.contains(*home) && *tag != self.parts.self_tag)
+    }
+
+    /// The same, with where their replies go.
+    fn waiting_for(
         &self,
-        operation: &Operation<'_>,
-        value: &Bytes,
+        of: Voters,
         ballot: Version,
-        deadline: Instant,
         queue: &ReplyQueue,
-    ) {
-        for (home, &tag) in self.homes.iter().enumerate() {
-            if tag != self.parts.self_tag {
-                let waiting = Waiting {
-                    home,
-                    ballot,
-                    queue: queue.clone(),
-                };
-                self.outbox.send(tag, operation, value, deadline, waiting);
-            }
-        }
+    ) -> impl Iterator<Item = (NodeTag, Waiting)> {
+        self.peers(of)
+            .map(move |(home, tag)| (tag, self.waiting(home, ballot, queue)))
     }
 }
 

@@ -12,13 +12,20 @@ use super::parts::Parts;
 use super::reply_queue::Waiting;
 use crate::model::{NodeTag, RecordRef, lock};
 use crate::net::{CallError, LARGE_BYTES, Lane, Operations, ReplySink, Response};
-use crate::wire::{FrameError, Operation};
+use crate::wire::{FrameError, Operation, encode};
 
 /// Requests that wait to be sent.
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
-    batches: Mutex<BTreeMap<NodeTag, Vec<PeerBatch>>>,
+    waiting: Mutex<Batches>,
     wake: Notify,
+}
+
+#[derive(Debug, Default)]
+struct Batches {
+    of_peers: BTreeMap<NodeTag, Vec<PeerBatch>>,
+    /// The last small request. It is encoded once for all peers.
+    encoded: Vec<u8>,
 }
 
 /// Requests to one peer.
@@ -31,16 +38,15 @@ struct PeerBatch {
 }
 
 impl Outbox {
-    /// Sends a request, with the value in it, in the next frame. `waiting` gets exactly one reply.
+    /// Sends a request, with the value in it, to these peers in the next frames. Each `Waiting` gets exactly one reply.
     pub(super) fn send(
         &self,
-        to: NodeTag,
+        to: impl Iterator<Item = (NodeTag, Waiting)>,
         operation: &Operation<'_>,
         value: &Bytes,
         deadline: Instant,
-        waiting: Waiting,
     ) {
-        self.add(to, operation, value, deadline, waiting);
+        self.batches().add(to, operation, value, deadline);
         self.wake.notify_one();
     }
 
@@ -64,42 +70,17 @@ impl Outbox {
 
     /// Sends a request whose reply is not needed, along with the next frame. A frame is sent for
     /// these alone when there are many.
-    pub(super) fn send_along(&self, to: NodeTag, operation: &Operation<'_>, parts: &Parts) {
+    pub(super) fn send_along(
+        &self,
+        to: impl Iterator<Item = NodeTag>,
+        operation: &Operation<'_>,
+        parts: &Parts,
+    ) {
         let deadline = parts.env.clock.monotonic() + parts.timeout;
-        if self.add(to, operation, &Bytes::new(), deadline, Waiting::default()) >= ALONG_MAX {
+        let to = to.map(|peer| (peer, Waiting::default()));
+        if self.batches().add(to, operation, &Bytes::new(), deadline) >= ALONG_MAX {
             self.wake.notify_one();
         }
-    }
-
-    /// Adds a request to the last batch for a peer. Returns how many that batch then holds.
-    fn add(
-        &self,
-        to: NodeTag,
-        operation: &Operation<'_>,
-        value: &Bytes,
-        deadline: Instant,
-        waiting: Waiting,
-    ) -> usize {
-        let mut batches = self.batches();
-        let batches = batches.entry(to).or_default();
-        let bytes = bytes(operation);
-        // Large requests are sent alone. Small ones must not wait for them or fail with them, and
-        // all together may not fit into a frame.
-        let fits = |batch: &PeerBatch| batch.operations.bytes() + bytes <= BATCH_BYTES_MAX;
-        if !batches.last().is_some_and(fits) {
-            batches.push(PeerBatch {
-                operations: Operations::default(),
-                deadline,
-                waiting: Vec::new(),
-            });
-        }
-        let Some(batch) = batches.last_mut() else {
-            return 0;
-        };
-        batch.operations.push_sharing(operation, value);
-        batch.deadline = batch.deadline.max(deadline);
-        batch.waiting.push(waiting);
-        batch.waiting.len()
     }
 
     /// Sends the batches, for as long as the tasks of the node run.
@@ -114,7 +95,7 @@ impl Outbox {
 
     /// Sends all batches now.
     pub(super) fn flush(&self, parts: &Arc<Parts>) {
-        let batches = std::mem::take(&mut *self.batches());
+        let batches = std::mem::take(&mut self.batches().of_peers);
         for (to, batches) in batches {
             for batch in batches {
                 let lane = match batch.operations.bytes() {
@@ -126,9 +107,57 @@ impl Outbox {
         }
     }
 
-    fn batches(&self) -> MutexGuard<'_, BTreeMap<NodeTag, Vec<PeerBatch>>> {
+    fn batches(&self) -> MutexGuard<'_, Batches> {
         // std Mutex: never held across an await. Each proposer has one round of requests in progress.
-        lock(&self.batches)
+        lock(&self.waiting)
+    }
+}
+
+impl Batches {
+    /// Adds a request to the last batch for each of these peers. Returns how many the fullest of these then holds.
+    fn add(
+        &mut self,
+        to: impl Iterator<Item = (NodeTag, Waiting)>,
+        operation: &Operation<'_>,
+        value: &Bytes,
+        deadline: Instant,
+    ) -> usize {
+        let (bytes, mut most) = (bytes(operation), 0);
+        self.encoded.clear();
+        for (peer, waiting) in to {
+            let batches = self.of_peers.entry(peer).or_default();
+            // Large requests are sent alone. Small ones must not wait for them or fail with them, and
+            // all together may not fit into a frame.
+            let fits = |batch: &&mut PeerBatch| batch.operations.bytes() + bytes <= BATCH_BYTES_MAX;
+            let batch = match batches.last_mut().filter(fits) {
+                Some(batch) => batch,
+                None => batches.push_mut(PeerBatch::new(deadline)),
+            };
+            if bytes > USUAL_BYTES {
+                batch.operations.push_sharing(operation, value);
+            } else {
+                if self.encoded.is_empty() {
+                    encode(operation, &mut self.encoded);
+                }
+                batch.operations.push_encoded(&self.encoded);
+            }
+            batch.deadline = batch.deadline.max(deadline);
+            batch.waiting.push(waiting);
+            most = most.max(batch.waiting.len());
+        }
+        most
+    }
+}
+
+impl PeerBatch {
+    fn new(deadline: Instant) -> Self {
+        let mut operations = Operations::default();
+        operations.reserve(USUAL_BYTES);
+        Self {
+            operations,
+            deadline,
+            waiting: Vec::with_capacity(USUAL_BYTES / OVERHEAD_BYTES),
+        }
     }
 }
 
@@ -141,7 +170,9 @@ fn bytes(operation: &Operation<'_>) -> usize {
                 .map_or(0, <[u8]>::len);
             key.len() + value + proposal.lineage.len() + OVERHEAD_BYTES
         }
-        Operation::Promise(key, ..) | Operation::Release(key, ..) => key.len() + OVERHEAD_BYTES,
+        Operation::Promise(key, ..) | Operation::Release(key, ..) | Operation::Summary(key) => {
+            key.len() + OVERHEAD_BYTES
+        }
         // Proposers send nothing else.
         _ => OVERHEAD_BYTES,
     }
@@ -149,6 +180,8 @@ fn bytes(operation: &Operation<'_>) -> usize {
 
 /// The maximum size of a frame with more than one request.
 const BATCH_BYTES_MAX: usize = LARGE_BYTES / 2;
+/// The requests of some clients without a pipeline.
+const USUAL_BYTES: usize = 1_536;
 const OVERHEAD_BYTES: usize = 128;
 /// This many requests whose replies are not needed are sent in a frame of their own.
 const ALONG_MAX: usize = 32;

@@ -22,6 +22,14 @@ struct Inner {
 }
 
 impl ReplyQueue {
+    /// A queue with room for so many replies.
+    pub(super) fn with_capacity(replies: usize) -> Self {
+        Self(Arc::new(Inner {
+            replies: Mutex::new(VecDeque::with_capacity(replies)),
+            wake: Notify::new(),
+        }))
+    }
+
     pub(super) fn push(&self, reply: HomeReply) {
         let mut replies = self.replies();
         replies.push_back(reply);
@@ -44,14 +52,13 @@ impl ReplyQueue {
         }
     }
 
-    /// All replies that have arrived, at least one; `None` if there were none until this time.
-    pub(super) async fn next_all(&self, until: Instant) -> Option<VecDeque<HomeReply>> {
+    /// Moves all replies that have arrived into `arrived`, which must be empty. Waits for one until this time.
+    pub(super) async fn take_all(&self, arrived: &mut VecDeque<HomeReply>, until: Instant) {
         loop {
-            let replies = std::mem::take(&mut *self.replies());
-            if !replies.is_empty() {
-                return Some(replies);
+            std::mem::swap(&mut *self.replies(), arrived);
+            if !arrived.is_empty() || timeout_at(until, self.0.wake.notified()).await.is_err() {
+                return;
             }
-            timeout_at(until, self.0.wake.notified()).await.ok()?;
         }
     }
 

@@ -4,12 +4,18 @@
 //! This is for keys that nobody else updates at the moment. Each key is decided for itself, so that none waits for another.
 //! One round is tried: what it does not decide goes to the first home of its key, which puts the updates of all nodes in
 //! one order.
+//!
+//! Only a majority is asked for its promises at first: this node and its fastest peers (a *thrifty* proposer: Moraru,
+//! Andersen, Kaminsky, *There Is More Consensus in Egalitarian Parliaments*, 2013). The other homes are asked as soon as one
+//! of these refuses or is slow, or if their promises leave a doubt. The result always goes to all homes.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::answer::HomeReply;
 use super::budget::Budget;
@@ -21,7 +27,8 @@ use super::reply_queue::ReplyQueue;
 use super::round::Round;
 use crate::model::Version;
 use crate::net::LARGE_BYTES;
-use crate::protocol::{UpdateAction, UpdateOp, Updated, Updates};
+use crate::protocol::{UpdateAction, UpdateOp, Updated, Updates, Voters};
+use crate::ring::View;
 use crate::store::PREFETCH_KEYS;
 
 /// How the attempt to decide updates of a key has ended.
@@ -43,6 +50,26 @@ struct Item<'a> {
     place: usize,
     op: UpdateOp,
     round: Round<'a>,
+    /// The homes that were asked for their promises.
+    asked: Voters,
+    /// How many of those that were asked first have not replied.
+    awaited: u8,
+}
+
+/// The keys that are decided together, and what is the same for all of them.
+struct Batch<'a, R> {
+    /// Boxed: an item takes most of a kilobyte. `None`: it has ended.
+    items: Vec<Option<Box<Item<'a>>>>,
+    /// Each item has a ballot of its own, in rising order.
+    ballots: Vec<Version>,
+    /// How many items have not ended.
+    left: usize,
+    replies: ReplyQueue,
+    view: Arc<View>,
+    begun: Instant,
+    /// When the homes that were asked first count as slow; `None`: all were asked.
+    slow_at: Option<Instant>,
+    report: R,
 }
 
 /// What an item does next.
@@ -59,74 +86,97 @@ impl Proposer {
     pub(super) async fn try_together(
         &self,
         batch: Vec<(Bytes, Updates)>,
-        mut report: impl FnMut(usize, Tried) + Send,
+        report: impl FnMut(usize, Tried) + Send,
     ) {
-        let replies = ReplyQueue::default();
+        let (parts, count) = (self.parts().0, batch.len());
         let (keys, all_updates): (Vec<Bytes>, Vec<Updates>) = batch.into_iter().unzip();
-        // Boxed: an item takes most of a kilobyte.
-        let mut items: Vec<Option<Box<Item<'_>>>> = Vec::with_capacity(keys.len());
-        // Each has a ballot of its own, in rising order.
-        let mut ballots: Vec<Version> = Vec::with_capacity(keys.len());
-        let mut left = 0;
+        let mut batch = Batch {
+            items: Vec::with_capacity(count),
+            ballots: Vec::with_capacity(count),
+            left: 0,
+            replies: ReplyQueue::with_capacity(count),
+            view: Arc::clone(&parts.view.borrow()),
+            begun: parts.env.clock.monotonic(),
+            slow_at: None,
+            report,
+        };
         for (place, (key, updates)) in keys.iter().zip(all_updates).enumerate() {
             if place % PREFETCH_KEYS == 0 {
-                self.parts().0.replica.prefetch(keys[place..].iter());
+                parts.replica.prefetch_for_votes(keys[place..].iter());
             }
-            match self.begin_together(place, key, updates, &replies) {
-                Ok((item, Step::Waits)) => {
-                    left += 1;
-                    ballots.push(item.op.ballot());
-                    items.push(Some(item));
-                }
-                Ok((item, Step::Ended)) => report(place, self.end_together(*item)),
-                Err(updates) => {
-                    let left = Tried::Left {
-                        updates,
-                        is_preempted: false,
-                    };
-                    report(place, left);
-                }
+            if let Err(updates) = self.begin_together(place, key, updates, &mut batch) {
+                let left = Tried::Left {
+                    updates,
+                    is_preempted: false,
+                };
+                (batch.report)(place, left);
             }
         }
         self.flush();
-        while left > 0 {
-            let ends = items.iter().flatten().map(|item| item.round.end);
-            let Some(end) = ends.min() else {
+        let mut arrived = VecDeque::with_capacity(count);
+        while batch.left > 0 {
+            let ends = batch.items.iter().flatten().map(|item| item.round.end);
+            let Some(end) = ends.chain(batch.slow_at).min() else {
                 return;
             };
-            let Some(arrived) = replies.next_all(end).await else {
-                for item in &mut items {
-                    let is_late = |item: &mut Box<Item<'_>>| item.round.end <= end;
-                    if let Some(mut late) = item.take_if(is_late) {
-                        let action = late.op.on_slow();
-                        match action.map_or(Step::Ended, |next| self.advance(&mut late, next)) {
-                            Step::Waits => *item = Some(late),
-                            Step::Ended => {
-                                left -= 1;
-                                report(late.place, self.end_together(*late));
-                            }
-                        }
-                    }
-                }
-                self.flush();
-                continue;
-            };
-            for reply in arrived {
-                let Ok(number) = ballots.binary_search(&reply.ballot()) else {
-                    continue;
-                };
-                let Some(item) = &mut items[number] else {
-                    continue;
-                };
-                let step = self.on_reply_together(item, reply);
-                if step == Step::Ended
-                    && let Some(item) = items[number].take()
-                {
-                    left -= 1;
-                    report(item.place, self.end_together(*item));
-                }
+            batch.replies.take_all(&mut arrived, end).await;
+            match arrived.is_empty() {
+                true => self.on_slow_together(end, &mut batch),
+                false => self.on_replies_together(&mut arrived, &mut batch),
             }
             self.flush();
+        }
+    }
+
+    fn on_replies_together(
+        &self,
+        arrived: &mut VecDeque<HomeReply>,
+        batch: &mut Batch<'_, impl FnMut(usize, Tried)>,
+    ) {
+        for number in 0.. {
+            if number % PREFETCH_KEYS == 0 {
+                // After a promise, this node's own copy accepts the result.
+                let next = arrived.iter().take(PREFETCH_KEYS);
+                let promises = next.filter(|reply| matches!(reply, HomeReply::Promised { .. }));
+                let items =
+                    promises.filter_map(|reply| batch.items[batch.number_of(reply)?].as_ref());
+                let keys = items.map(|item| item.round.key);
+                self.parts().0.replica.prefetch_for_votes(keys);
+            }
+            let Some(reply) = arrived.pop_front() else {
+                return;
+            };
+            if let Some(number) = batch.number_of(&reply)
+                && let Some(item) = &mut batch.items[number]
+                && self.on_reply_together(item, reply) == Step::Ended
+            {
+                self.end_item(number, batch);
+            }
+        }
+    }
+
+    /// No reply has come until this time.
+    fn on_slow_together(&self, now: Instant, batch: &mut Batch<'_, impl FnMut(usize, Tried)>) {
+        let are_first_slow = batch.slow_at.take_if(|at| *at <= now).is_some();
+        for number in 0..batch.items.len() {
+            let Some(item) = &mut batch.items[number] else {
+                continue;
+            };
+            if item.round.end <= now {
+                let action = item.op.on_slow();
+                if action.is_none_or(|next| self.advance(item, next) == Step::Ended) {
+                    self.end_item(number, batch);
+                }
+            } else if are_first_slow {
+                self.ask_rest(item);
+            }
+        }
+    }
+
+    fn end_item(&self, number: usize, batch: &mut Batch<'_, impl FnMut(usize, Tried)>) {
+        if let Some(item) = batch.items[number].take() {
+            batch.left -= 1;
+            (batch.report)(item.place, self.end_together(*item));
         }
     }
 
@@ -136,12 +186,12 @@ impl Proposer {
         place: usize,
         key: &'a Bytes,
         updates: Updates,
-        replies: &ReplyQueue,
-    ) -> Result<(Box<Item<'a>>, Step), Updates> {
+        batch: &mut Batch<'a, impl FnMut(usize, Tried)>,
+    ) -> Result<(), Updates> {
         let (parts, outbox) = self.parts();
-        let view = Arc::clone(&parts.view.borrow());
-        let hashed = self.hashed(key, &view);
-        let reach = reach(&view, hashed.hash, parts.self_tag);
+        let (view, begun, replies) = (&batch.view, batch.begun, &batch.replies);
+        let hashed = self.hashed(key, view);
+        let reach = reach(view, hashed.hash, parts.self_tag);
         if reach.got < reach.need {
             return Err(updates);
         }
@@ -151,8 +201,8 @@ impl Proposer {
         }) else {
             return Err(updates);
         };
-        let homes = Homes::new(parts, outbox, &view, hashed);
-        let begun = parts.env.clock.monotonic();
+        let homes = Homes::new(parts, outbox, view, hashed);
+        let fastest = homes.fastest(view, reach.need, begun);
         let mut op = UpdateOp::new(self.plan(&homes, reach.need), vec![updates]);
         let mut round = Round {
             key,
@@ -170,20 +220,63 @@ impl Proposer {
         };
         op.begin(ballot, self.now());
         round.begin_request(begun, 0);
+        let asked = fastest.map_or(Voters::EVERYONE, |(homes, _)| homes);
+        // The others get at least half of the round.
+        let wait_max = round.end.saturating_duration_since(begun) / 2;
+        let wait = fastest.map(|(_, slow_after)| wait_max.min(SLOW_FACTOR * slow_after));
+        batch.slow_at = batch.slow_at.max(wait.map(|wait| begun + wait));
         self.stats().prepares.fetch_add(1, Ordering::Relaxed);
-        let own = round.homes.send_prepare(ballot, round.end, replies);
-        let mut item = Box::new(Item { place, op, round });
+        let own = round.homes.send_prepare(asked, ballot, round.end, replies);
+        let mut item = Box::new(Item {
+            place,
+            op,
+            round,
+            asked,
+            awaited: reach.need,
+        });
         let step = own.map_or(Step::Waits, |own| self.on_reply_together(&mut item, own));
-        Ok((item, step))
+        batch.ballots.push(ballot);
+        batch.items.push(Some(item));
+        batch.left += 1;
+        if step == Step::Ended {
+            self.end_item(batch.items.len() - 1, batch);
+        }
+        Ok(())
     }
 
     fn on_reply_together(&self, item: &mut Item<'_>, reply: HomeReply) -> Step {
-        if matches!(reply, HomeReply::PromisedLarge { .. }) {
+        item.awaited = match reply {
             // Only a home knows how long the value is, and how much time it takes.
-            return Step::Ended;
-        }
+            HomeReply::PromisedLarge { .. } => return Step::Ended,
+            HomeReply::Promised { .. } => item.awaited.saturating_sub(1),
+            HomeReply::Failed { home, .. } => {
+                item.round.homes.on_no_vote(home);
+                0
+            }
+            HomeReply::Preempted { .. }
+            | HomeReply::Accepted { .. }
+            | HomeReply::Fetched { .. } => 0,
+        };
         let action = self.on_reply(&mut item.op, reply, &mut item.round);
+        if action.is_none() && item.awaited == 0 {
+            self.ask_rest(item);
+        }
         action.map_or(Step::Waits, |action| self.advance(item, action))
+    }
+
+    /// Requests the promises of the homes that were not asked yet, if they are still needed.
+    fn ask_rest(&self, item: &mut Item<'_>) {
+        let Item {
+            op, round, asked, ..
+        } = item;
+        if op.is_preparing() && *asked != Voters::EVERYONE {
+            let rest = std::mem::replace(asked, Voters::EVERYONE).others();
+            self.stats().prepares.fetch_add(1, Ordering::Relaxed);
+            let own = round
+                .homes
+                .send_prepare(rest, op.ballot(), round.end, &round.replies);
+            debug_assert!(own.is_none(), "this node is among the first");
+        }
     }
 
     /// Performs actions until the item has to wait.
@@ -207,12 +300,18 @@ impl Proposer {
         }
     }
 
-    fn end_together(&self, Item { mut op, round, .. }: Item<'_>) -> Tried {
+    fn end_together(&self, item: Item<'_>) -> Tried {
+        let Item {
+            mut op,
+            round,
+            asked,
+            ..
+        } = item;
         // This has no effect if it has finished.
         op.on_deadline();
         let is_preempted = op.is_preempted();
         if let Some(ballot) = op.unused() {
-            round.homes.release(ballot);
+            round.homes.release(asked, ballot);
         }
         let (mut outcomes, _) = op.outcomes();
         let Some((mut updates, updated)) = outcomes.pop() else {
@@ -235,6 +334,15 @@ impl Proposer {
     }
 }
 
+impl<R> Batch<'_, R> {
+    /// The item that a reply is for.
+    fn number_of(&self, reply: &HomeReply) -> Option<usize> {
+        self.ballots.binary_search(&reply.ballot()).ok()
+    }
+}
+
+/// Homes count as slow after so many times their 95th percentile, which one batch in twenty would exceed.
+const SLOW_FACTOR: u32 = 2;
 /// A round takes up to a third of the timeout. After a second, others have to be asked, however long the client waits.
 const TIMEOUT_MAX: Duration = Duration::from_secs(3);
 /// Keys whose updates one task decides together: about a millisecond of work at a time.

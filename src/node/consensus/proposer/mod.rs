@@ -34,7 +34,7 @@ use crate::env::ComputeError;
 use crate::model::{HashedKey, HlcTime, Record, Version, lock};
 use crate::protocol::{
     Evaluated, HeldPromise, Lineage, Promise, Proposed, UpdateAction, UpdateOp, UpdatePlan,
-    Updated, Updates,
+    Updated, Updates, Voters,
 };
 use crate::ring::View;
 use crate::wire::{Refusal, first_version_with};
@@ -186,7 +186,7 @@ impl Proposer {
         let parts = &self.0.parts;
         let view = Arc::clone(&parts.view.borrow());
         let homes = Homes::new(parts, &self.0.outbox, &view, self.hashed(key, &view));
-        homes.release(held_promise.ballot());
+        homes.release(Voters::EVERYONE, held_promise.ballot());
     }
 
     pub(super) fn hashed<'a>(&self, key: &'a Bytes, view: &View) -> HashedKey<'a> {
@@ -281,7 +281,7 @@ impl Proposer {
         let mut op = UpdateOp::new(plan, updates);
         self.drive(&mut op, &mut round, held_promise).await;
         for ballot in op.unused().into_iter().chain(op.unused_held()) {
-            round.homes.release(ballot);
+            round.homes.release(Voters::EVERYONE, ballot);
         }
         let (outcomes, held_promise) = op.outcomes();
         for (reply_to, (updates, updated)) in senders.into_iter().zip(outcomes) {
@@ -332,7 +332,7 @@ impl Proposer {
             }
             Some(held_promise) => {
                 // An unused promise must not block other proposers.
-                round.homes.release(held_promise.ballot());
+                round.homes.release(Voters::EVERYONE, held_promise.ballot());
                 again
             }
             None => again,
@@ -379,7 +379,7 @@ impl Proposer {
                         end,
                         ..
                     } = &*round;
-                    homes.send_prepare(op.ballot(), *end, replies)
+                    homes.send_prepare(Voters::EVERYONE, op.ballot(), *end, replies)
                 }
                 UpdateAction::Accept => self.send_accept(op, round),
             };
@@ -409,12 +409,15 @@ impl Proposer {
         let bytes = change.map_or(whole, |(_, change)| change.len());
         let has_change = change.is_some();
         round.begin_request(self.0.parts.env.clock.monotonic(), bytes);
-        round.homes.send_accept(proposed, round.end, &round.replies);
+        let lineage = proposed.lineage.encode();
+        round
+            .homes
+            .send_accept(proposed, &lineage, round.end, &round.replies);
         round.own_waits = is_large(proposed) && !has_change && round.need > 1;
         if round.own_waits {
             return None;
         }
-        round.homes.accept_here(proposed, &round.replies)
+        round.homes.accept_here(proposed, &lineage, &round.replies)
     }
 
     /// Applies the updates to the current state: directly if that is fast, otherwise on the pool
@@ -574,7 +577,8 @@ impl Proposer {
             && let Some(proposed) = op.proposal()
         {
             round.own_waits = false;
-            let own = round.homes.accept_here(proposed, &round.replies);
+            let lineage = proposed.lineage.encode();
+            let own = round.homes.accept_here(proposed, &lineage, &round.replies);
             debug_assert!(own.is_none(), "a large result is stored in the background");
         }
     }
