@@ -1,5 +1,6 @@
 //! Atomic updates through real nodes, while nodes are killed and restarted.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use redis::{Commands, RedisResult};
 
 use crate::clients;
 use crate::common::{
-    Cluster, FEW_PARTITIONS, PATIENCE, QUICK_RESTART, eventually, signal, skipped,
+    Cluster, FEW_PARTITIONS, PATIENCE, QUICK_RESTART, eventually, signal, skipped, suspend,
 };
 
 /// A connection to any node that accepts one.
@@ -127,6 +128,111 @@ fn counters_are_exact_while_nodes_are_killed() {
         all.0, all.1, all.2
     );
     assert_eq!(all.0 + all.1, done.load(Ordering::Relaxed));
+}
+
+/// Increments a new field each time, so that an increment that is applied twice shows. Returns for each of them whether it
+/// was acknowledged; otherwise its outcome is unknown.
+fn tag(
+    client: usize,
+    addresses: &[String],
+    least: usize,
+    done: &AtomicU64,
+    is_over: &AtomicBool,
+) -> Vec<bool> {
+    let mut connection = connect_to_any(addresses, client);
+    let mut acknowledged = Vec::new();
+    while acknowledged.len() < least || !is_over.load(Ordering::Relaxed) {
+        let number = acknowledged.len();
+        let (key, field) = tagged(client, number);
+        let result: RedisResult<u64> = connection.hincr(key, &field, 1);
+        match result {
+            Ok(count) => {
+                assert_eq!(count, 1, "{field}");
+                acknowledged.push(true);
+            }
+            Err(error) if error.to_string().contains("nothing was changed") => continue,
+            Err(error) => {
+                if !error.to_string().contains("UNCERTAIN") {
+                    connection = connect_to_any(addresses, client + number);
+                }
+                acknowledged.push(false);
+            }
+        }
+        done.fetch_add(1, Ordering::Relaxed);
+    }
+    acknowledged
+}
+
+/// The hash and the field of an increment. Half of the clients share few hashes, the others seldom meet.
+fn tagged(client: usize, number: usize) -> (String, String) {
+    let key = match client % 2 {
+        0 => format!("busy:{}", number / 50),
+        _ => format!("quiet:{}", (client * 997 + number) % 1_000),
+    };
+    (key, format!("{client}:{number}"))
+}
+
+#[test]
+fn no_increment_is_applied_twice_while_nodes_are_killed_and_paused() {
+    let least = std::env::var("QUORATE_TAGGED_INCREMENTS");
+    let least = least.map_or(100, |least| least.parse().unwrap());
+    let mut cluster = Cluster::start_for_load(3, &[FEW_PARTITIONS, QUICK_RESTART]);
+    let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.resp.clone()).collect();
+    let (done, is_over) = (AtomicU64::new(0), AtomicBool::new(false));
+    let go_on = || {
+        let goal = done.load(Ordering::Relaxed) + (CLIENTS * least / 20) as u64;
+        eventually("increments go on", PATIENCE, || {
+            done.load(Ordering::Relaxed) >= goal
+        });
+    };
+    let of_clients: Vec<Vec<bool>> = thread::scope(|scope| {
+        let over = Over(&is_over);
+        let (addresses, done, is_over) = (&addresses, &done, &is_over);
+        let mut clients = Vec::new();
+        for client in 0..CLIENTS {
+            clients.push(scope.spawn(move || tag(client, addresses, least, done, is_over)));
+        }
+        let killed = if least < 1_000 { 1 } else { 3 };
+        for node in 0..killed {
+            for paused in &cluster.nodes {
+                go_on();
+                suspend(paused.pid);
+                go_on();
+                signal(paused.pid, "-CONT");
+            }
+            cluster.kill(node);
+            go_on();
+            cluster.restart(node);
+            eventually("all nodes are back", PATIENCE, || cluster.settled());
+        }
+        drop(over);
+        clients
+            .into_iter()
+            .map(|client| client.join().unwrap())
+            .collect()
+    });
+    let (mut connection, mut hashes) = (cluster.connect(0), BTreeMap::new());
+    let (mut uncertain, mut applied) = (0, 0);
+    for (client, acknowledged) in of_clients.iter().enumerate() {
+        for (number, is_acknowledged) in acknowledged.iter().enumerate() {
+            let (key, field) = tagged(client, number);
+            let hash: &mut BTreeMap<String, u64> = hashes
+                .entry(key)
+                .or_insert_with_key(|key| connection.hgetall(key).unwrap());
+            let count = hash.get(&field).copied().unwrap_or(0);
+            assert!(
+                (u64::from(*is_acknowledged)..=1).contains(&count),
+                "{field} is {count}"
+            );
+            if !is_acknowledged {
+                (uncertain, applied) = (uncertain + 1, applied + count);
+            }
+        }
+    }
+    let all = done.load(Ordering::Relaxed);
+    println!(
+        "{all} increments; {uncertain} had no certain reply, and {applied} of these were applied"
+    );
 }
 
 /// The results of the updates of one client.
