@@ -467,11 +467,40 @@ impl ReplicaService {
                 ring.is_refused(|now, theirs| now.accepts_writes_of(theirs, key.partition))
             }
             // These carry their own ring version.
-Operation::Promise(..) | Operation::Accept(..) | Operation::AcceptChange(..) | Operation::Scan(..)
-// These count in no quorum of homes.
-| Operation::HintedRead(_) | Operation::HintedReadLarge(_) | Operation::HintedSummary(_) | Operation::Release(..) | Operation::Usage(_) | Operation::Issue(..) | Operation::Update(..)
-// These are not about one key.
-| Operation::Members | Operation::Clock | Operation::Keys(..) | Operation::Compare(..) | Operation::Symbols(..) | Operation::States(..) | Operation::Fetch(..) | Operation::Hold(..) | Operation::Flush(..) | Operation::Count(_) | Operation::Publish(..) | Operation::PublishSharded(..) | Operation::Channels(..) | Operation::Subscribers(..) | Operation::Evict(_) | Operation::Ring(_) | Operation::RingPromise(..) | Operation::RingAccept(..) | Operation::Describe(_) | Operation::Changes(..) | Operation::Relay(_) => false,
+            Operation::Promise(..)
+            | Operation::Accept(..)
+            | Operation::AcceptChange(..)
+            | Operation::Scan(..) => false,
+            // These count in no quorum of homes.
+            Operation::HintedRead(_)
+            | Operation::HintedReadLarge(_)
+            | Operation::HintedSummary(_)
+            | Operation::Release(..)
+            | Operation::Usage(_)
+            | Operation::Issue(..)
+            | Operation::Update(..) => false,
+            // These are not about one key.
+            Operation::Members
+            | Operation::Clock
+            | Operation::Keys(..)
+            | Operation::Compare(..)
+            | Operation::Symbols(..)
+            | Operation::States(..)
+            | Operation::Fetch(..)
+            | Operation::Hold(..)
+            | Operation::Flush(..)
+            | Operation::Count(_)
+            | Operation::Publish(..)
+            | Operation::PublishSharded(..)
+            | Operation::Channels(..)
+            | Operation::Subscribers(..)
+            | Operation::Evict(_)
+            | Operation::Ring(_)
+            | Operation::RingPromise(..)
+            | Operation::RingAccept(..)
+            | Operation::Describe(_)
+            | Operation::Changes(..)
+            | Operation::Relay(_) => false,
         }
     }
 

@@ -176,8 +176,13 @@ impl ReadOp {
         let stamp = held.map(|summary| summary.stamp);
         // Replies can overtake each other: a replica never holds an older state than it reported
         // before. But it may have evicted that state.
-        if !matches!(self.replicas[replica].state, State::Holds { held: Some(h), .. } if Some(h.stamp) > stamp && h.stamp.value > floor)
-        {
+        let is_overtaken = match self.replicas[replica].state {
+            State::Holds {
+                held: Some(before), ..
+            } => Some(before.stamp) > stamp && before.stamp.value > floor,
+            _ => false,
+        };
+        if !is_overtaken {
             self.replicas[replica].state = State::Holds { held, is_complete };
         }
         if let Some(record) = record
