@@ -5,11 +5,15 @@ use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::Args;
 
+use super::sockets::{
+    DEV_DIR, NoReply, SOCKET_VARIABLE, default_sockets, first_live, socket_of_config,
+};
 use crate::client::{Certificates, Client};
 use crate::env::{Clock, SystemClock};
 use crate::front::admin::{self, AdminReply, AdminRequest};
@@ -20,8 +24,8 @@ use crate::node::status::KeyOwners;
 /// How to reach the node and how to print.
 #[derive(Debug, Clone, Args)]
 pub struct AdminArgs {
-    /// The node's admin socket [default: environment variable `QUORATE_SOCKET`; else the first of
-    /// ./quorate-dev/node-0/admin.sock, /run/quorate/admin.sock and /var/lib/quorate/admin.sock]
+    /// The node's admin socket [default: environment variable `QUORATE_SOCKET`; else the first with a
+    /// running node of ./quorate-dev/*/admin.sock, /run/quorate/admin.sock and /var/lib/quorate/admin.sock]
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
     /// QUIC address of a node on another machine; needs an admin certificate, or that of a client for `get`,
@@ -47,13 +51,25 @@ pub struct AdminArgs {
     /// Print the result as one JSON document
     #[arg(long)]
     pub(super) json: bool,
+    /// The socket that the first request has found.
+    #[arg(skip)]
+    found: OnceLock<PathBuf>,
 }
 
 impl AdminArgs {
     /// Sends a request to the node. A refusal is returned as an error.
     pub(super) fn request(&self, request: &AdminRequest) -> anyhow::Result<AdminReply> {
+        self.request_with(None, request)
+    }
+
+    /// The same, to the node with this configuration file, unless the arguments name another one.
+    pub(super) fn request_with(
+        &self,
+        config: Option<&Path>,
+        request: &AdminRequest,
+    ) -> anyhow::Result<AdminReply> {
         match &self.connect {
-            None => send_to_socket(&self.socket()?, request),
+            None => send_to_socket(&self.socket(config)?, request),
             Some(address) => checked(self.send_to_address(address, request)?),
         }
     }
@@ -63,24 +79,21 @@ impl AdminArgs {
         self.connect.is_some()
     }
 
-    /// The one socket to use. No other is tried if its node does not reply: a command that is meant
-    /// for one cluster must not change another.
-    fn socket(&self) -> anyhow::Result<PathBuf> {
-        if let Some(given) = &self.socket {
+    /// The one socket to use. It stays the same if its node ends: a command that has begun with one
+    /// cluster must not go on with another.
+    fn socket(&self, config: Option<&Path>) -> Result<PathBuf, NoReply> {
+        if let Some(given) = self.socket.as_ref().or_else(|| self.found.get()) {
             return Ok(given.clone());
         }
         let named = std::env::var_os(SOCKET_VARIABLE).filter(|path| !path.is_empty());
         if let Some(named) = named {
             return Ok(named.into());
         }
-        let found = SOCKETS.into_iter().find(|path| Path::new(path).exists());
-        found.map(PathBuf::from).with_context(|| {
-            format!(
-                "cannot reach a node: there is no socket at {}; is the node running? If its socket \
-                 has another path, set --socket or {SOCKET_VARIABLE}",
-                SOCKETS.join(" or ")
-            )
-        })
+        let found = match config {
+            Some(config) => socket_of_config(config)?,
+            None => first_live(default_sockets(&Path::new(".").join(DEV_DIR)))?,
+        };
+        Ok(self.found.get_or_init(|| found).clone())
     }
 
     fn send_to_address(&self, address: &str, request: &AdminRequest) -> anyhow::Result<AdminReply> {
@@ -134,33 +147,23 @@ async fn send_to_homes(
 
 /// Sends a request to a node through its admin socket.
 fn send_to_socket(socket: &Path, request: &AdminRequest) -> anyhow::Result<AdminReply> {
-    let path = socket.display();
     let stream = UnixStream::connect(socket).map_err(|error| {
-        let advice = match error.kind() {
-            io::ErrorKind::PermissionDenied => format!(
-                "this user may not administer the node at {path}: use sudo, or join the group of the node (`quorate`)"
-            ),
-            _ => format!(
-                "cannot reach a node at {path}; is it running? If its socket has another path, set --socket or \
-                 {SOCKET_VARIABLE}"
-            ),
+        let why = match error.kind() {
+            io::ErrorKind::PermissionDenied => NoReply::Forbidden(socket.to_owned()),
+            _ => NoReply::NotRunning(vec![socket.to_owned()]),
         };
-        anyhow::Error::from(error).context(advice)
+        anyhow::Error::from(error).context(why)
     })?;
-    // The doctor waits for replies from other nodes.
-    let wait_max = match request {
-        AdminRequest::Doctor => EXAMINATION_MAX,
-        _ => ANSWER_MAX,
+    let ask = |request: &AdminRequest, wait_max: Duration| {
+        stream.set_read_timeout(Some(wait_max))?;
+        admin::ask(&stream, request).with_context(|| NoReply::Silent(socket.to_owned()))
     };
-    stream.set_read_timeout(Some(wait_max))?;
-    let answer = admin::ask(&stream, request);
-    let answer = answer.with_context(|| {
-        format!(
-            "the node at {path} does not reply: its process may be suspended (SIGSTOP) or \
-             overloaded; see `systemctl status quorate` and its log"
-        )
-    })?;
-    checked(answer)
+    if *request != AdminRequest::Doctor {
+        return checked(ask(request, ANSWER_MAX)?);
+    }
+    // The doctor waits for replies from other nodes. That long wait is only for a node that replies at all.
+    ask(&AdminRequest::Ready, ANSWER_MAX)?;
+    checked(ask(request, EXAMINATION_MAX)?)
 }
 
 fn checked(reply: AdminReply) -> anyhow::Result<AdminReply> {
@@ -181,14 +184,5 @@ fn resolve(address: &str) -> anyhow::Result<SocketAddr> {
     first.with_context(|| format!("`{address}` resolves to no address"))
 }
 
-/// The environment variable with the path of a node's admin socket.
-const SOCKET_VARIABLE: &str = "QUORATE_SOCKET";
-/// The default paths: of the first node of `quorate dev`, of a node that runs as a service, and of one
-/// that was started by hand.
-const SOCKETS: [&str; 3] = [
-    "./quorate-dev/node-0/admin.sock",
-    "/run/quorate/admin.sock",
-    "/var/lib/quorate/admin.sock",
-];
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 const EXAMINATION_MAX: Duration = Duration::from_secs(30);

@@ -16,6 +16,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::ring::print_ring;
+use super::sockets::{DEV_DIR, LOCK_FILE, SOCKET_FILE};
 use crate::config::{Checked, Settings, Sources};
 use crate::env::{Clock, SystemClock};
 use crate::front::admin::{AdminReply, AdminRequest, ask, ask_async};
@@ -39,7 +40,7 @@ pub struct DevArgs {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
     nodes: u16,
     /// Directory for certificates, configurations, sockets and logs.
-    #[arg(long, default_value = "quorate-dev")]
+    #[arg(long, default_value = DEV_DIR)]
     dir: PathBuf,
     /// The RESP port of the first node.
     #[arg(long, default_value_t = 7379, value_parser = clap::value_parser!(u16).range(1..=65_000))]
@@ -67,7 +68,7 @@ struct AddArgs {
     #[arg(value_parser = clap::value_parser!(u16).range(1..=100))]
     count: u16,
     /// The directory of the cluster.
-    #[arg(long, default_value = "quorate-dev")]
+    #[arg(long, default_value = DEV_DIR)]
     dir: PathBuf,
 }
 
@@ -678,15 +679,13 @@ fn last_line(log: &Path) -> String {
 
 const CLUSTER: &str = "dev";
 const CLUSTER_FILE: &str = "cluster.json";
-const LOCK_FILE: &str = "dev.lock";
 /// The names of nodes to start, one in each line.
 const ADDED_FILE: &str = "added";
 const CERTS_DIR: &str = "certs";
-/// This and the next three are in the directory of a node.
+/// This and the next two are in the directory of a node.
 const CONFIG_FILE: &str = "quorate.toml";
 const DATA_DIR: &str = "data";
 const LOG_FILE: &str = "log";
-const SOCKET_FILE: &str = "admin.sock";
 /// How many nodes the setting `birth` names.
 const FOUNDERS_MAX: usize = 3;
 const CERTIFICATE_DAYS: u32 = 365;

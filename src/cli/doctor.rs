@@ -7,6 +7,7 @@ use anyhow::bail;
 use clap::Args;
 
 use super::admin::AdminArgs;
+use super::sockets::{NoReply, SERVICE_CONFIG};
 use crate::app::check_files;
 use crate::config::{Checked, Settings, Sources};
 use crate::env::{Clock, SystemClock};
@@ -29,19 +30,21 @@ pub struct DoctorArgs {
     /// Also show the checks that found no problem
     #[arg(long)]
     all: bool,
-    /// The configuration to check if no node replies
-    #[arg(long, value_name = "FILE", default_value = "/etc/quorate/quorate.toml")]
-    config: PathBuf,
+    /// The configuration of the node: it says where the admin socket is, and is checked if the node does not reply
+    /// [default: only check /etc/quorate/quorate.toml]
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
 }
 
 /// Runs the subcommand.
 pub fn run(args: &DoctorArgs, out: &mut dyn Write) -> anyhow::Result<()> {
-    let report = match args.admin.request(&AdminRequest::Doctor) {
+    let config = args.config.as_deref();
+    let report = match args.admin.request_with(config, &AdminRequest::Doctor) {
         Ok(AdminReply::Doctor(report)) => report,
         Ok(_) => bail!("unexpected reply: the node runs another version of quorate"),
         // The configuration on this machine is not that of a node on another one.
         Err(error) if args.admin.is_elsewhere() => return Err(error),
-        Err(error) => without_node(&error, &args.config),
+        Err(error) => without_node(&error, config),
     };
     if args.admin.json {
         writeln!(out, "{}", serde_json::to_string(&report)?)?;
@@ -57,13 +60,12 @@ pub fn run(args: &DoctorArgs, out: &mut dyn Write) -> anyhow::Result<()> {
 }
 
 /// The report if no node replies: that is the first finding, the others are about the configuration.
-fn without_node(error: &anyhow::Error, config: &Path) -> DoctorReport {
-    let mut findings = vec![Finding::problem(
-        "node",
-        format!("{error:#}"),
-        "`systemctl status quorate` and `journalctl -u quorate` show why it is not running",
-    )];
-    if config.exists() {
+fn without_node(error: &anyhow::Error, config: Option<&Path>) -> DoctorReport {
+    let why = error.downcast_ref::<NoReply>();
+    let advice = why.map_or("see the log of the node", NoReply::advice);
+    let mut findings = vec![Finding::problem("node", format!("{error:#}"), advice)];
+    let of_service = Some(Path::new(SERVICE_CONFIG)).filter(|path| path.exists());
+    if let Some(config) = config.or(of_service) {
         findings.extend(without_node_from(config));
     }
     DoctorReport {

@@ -20,6 +20,7 @@ pub mod ring_plan;
 mod ring_text;
 pub mod run;
 pub mod slowlog;
+mod sockets;
 mod table;
 
 use std::io::{self, Write};

@@ -237,10 +237,24 @@ fn commands_find_the_socket() {
     let refused = by_variable("elsewhere.sock");
     assert!(text(&refused.stderr).contains("elsewhere.sock"));
     assert_eq!(refused.status.code(), Some(1));
+    let doctor = [
+        "doctor",
+        "--json",
+        "--config",
+        "quorate-dev/node-1/quorate.toml",
+    ];
+    assert!(text(&dev.ask(&doctor).stdout).contains(r#":"node-1""#));
+
+    // A killed node leaves its socket behind.
+    signal(dev.pid(0), "-KILL");
+    eventually("it has ended", PATIENCE, || {
+        dev.errors().contains("node-0 ended")
+    });
+    assert_eq!(found(&dev.ask(&status)), "node-1");
 
     signal(dev.child.id(), "-TERM");
     assert_eq!(dev.child.wait().unwrap().code(), Some(0));
-    // A stopped node removes its socket, so that commands find other nodes.
+    // No socket is left behind.
     let socket = dev.dir.path().join("quorate-dev/node-0/admin.sock");
     assert!(!socket.exists());
 }

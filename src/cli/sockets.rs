@@ -1,0 +1,179 @@
+//! Finds the admin socket of a node on this machine, and explains why a node does not reply.
+
+use std::fs::{self, File, TryLockError};
+use std::io::ErrorKind;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+
+use thiserror::Error;
+
+use crate::config::{Settings, Sources};
+
+/// Why there is no reply from a node on this machine.
+#[derive(Debug, PartialEq, Eq, Error)]
+pub(super) enum NoReply {
+    /// No process listens on any of these sockets.
+    #[error(
+        "cannot reach a node at {}; is it running? If its socket has another path, set --socket or \
+         {SOCKET_VARIABLE}",
+        any_of(.0)
+    )]
+    NotRunning(Vec<PathBuf>),
+    /// The permissions of this socket keep the user out.
+    #[error(
+        "this user may not administer the node at {0}: use sudo, or join the group of the node (`quorate`)"
+    )]
+    Forbidden(PathBuf),
+    /// A process listens on this socket, but sends nothing.
+    #[error("the node at {0} does not reply: its process may be suspended (SIGSTOP) or overloaded")]
+    Silent(PathBuf),
+    /// This configuration file cannot be loaded.
+    #[error("the socket of the node is not known, because {0} cannot be used")]
+    UnknownSocket(PathBuf),
+}
+
+impl NoReply {
+    /// What `quorate doctor` advises.
+    pub(super) fn advice(&self) -> &'static str {
+        match self {
+            Self::NotRunning(sockets) if sockets.iter().all(|socket| is_of_dev(socket)) => {
+                "the file `log` beside the socket shows why it has ended; start it with the command that \
+                 `quorate dev` has printed, or start `quorate dev` again"
+            }
+            Self::NotRunning(_) => {
+                "start a node, or a test cluster with `quorate dev`; if it is a service, `systemctl status \
+                 quorate` and `journalctl -u quorate` show why it is not running"
+            }
+            Self::Forbidden(_) => "run `sudo quorate doctor`",
+            Self::Silent(_) => {
+                "if `ps -C quorate -o pid,stat,args` shows the state T, continue the process with \
+                 `kill -CONT PID`; otherwise see its log, and the load of this machine"
+            }
+            Self::UnknownSocket(_) => "correct the file, or set --socket",
+        }
+    }
+}
+
+/// The first of these sockets on which a process listens. A killed node leaves its socket behind.
+pub(super) fn first_live(sockets: Vec<PathBuf>) -> Result<PathBuf, NoReply> {
+    let is_live = |socket: &&PathBuf| match UnixStream::connect(socket) {
+        Ok(_) => true,
+        // A node may listen there: the user must learn that, and not get another node instead.
+        Err(error) => error.kind() == ErrorKind::PermissionDenied,
+    };
+    let live = sockets.iter().find(is_live).cloned();
+    live.ok_or(NoReply::NotRunning(sockets))
+}
+
+/// The sockets to try if none is named: those of the test cluster in `dev_dir`, that of a service, and that of a node
+/// that was started by hand.
+pub(super) fn default_sockets(dev_dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dev_dir).into_iter().flatten().flatten();
+    let sockets = entries.map(|entry| entry.path().join(SOCKET_FILE));
+    let mut sockets: Vec<_> = sockets.filter(|socket| socket.exists()).collect();
+    // `node-2` comes before `node-10`.
+    sockets.sort_by_key(|socket| (socket.as_os_str().len(), socket.clone()));
+    if sockets.is_empty() {
+        sockets.push(dev_dir.join("node-0").join(SOCKET_FILE));
+    }
+    // Also if all its nodes are down: a command that is meant for a test cluster must not change a real one.
+    if !is_dev_running(dev_dir) {
+        sockets.extend([SERVICE_DIR, DEFAULT_DATA_DIR].map(|dir| Path::new(dir).join(SOCKET_FILE)));
+    }
+    sockets
+}
+
+/// The socket of the running node that has this configuration file.
+pub(super) fn socket_of_config(config: &Path) -> Result<PathBuf, NoReply> {
+    let loaded = Sources::read(Some(config), Vec::new()).and_then(|from| Settings::load(&from));
+    let mut sockets = Vec::from_iter(loaded.ok().map(|it| it.settings.admin_socket(None)));
+    // The service has its socket in a directory that systemd chooses, not the file.
+    if std::path::absolute(config).is_ok_and(|path| path == Path::new(SERVICE_CONFIG)) {
+        sockets.push(Path::new(SERVICE_DIR).join(SOCKET_FILE));
+    }
+    if sockets.is_empty() {
+        return Err(NoReply::UnknownSocket(config.to_owned()));
+    }
+    first_live(sockets)
+}
+
+fn is_dev_running(dev_dir: &Path) -> bool {
+    let lock = File::open(dev_dir.join(LOCK_FILE));
+    lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
+fn is_of_dev(socket: &Path) -> bool {
+    let dev_dir = socket.parent().and_then(Path::parent);
+    dev_dir.is_some_and(|dir| dir.join(LOCK_FILE).exists())
+}
+
+fn any_of(sockets: &[PathBuf]) -> String {
+    Vec::from_iter(sockets.iter().map(|socket| socket.display().to_string())).join(" or ")
+}
+
+/// The environment variable with the path of a node's admin socket.
+pub(super) const SOCKET_VARIABLE: &str = "QUORATE_SOCKET";
+/// The name of an admin socket in its directory.
+pub(super) const SOCKET_FILE: &str = "admin.sock";
+/// The default directory of `quorate dev`.
+pub(super) const DEV_DIR: &str = "quorate-dev";
+/// The file in its directory that `quorate dev` keeps locked while it runs.
+pub(super) const LOCK_FILE: &str = "dev.lock";
+/// The configuration of a node that runs as a service.
+pub(super) const SERVICE_CONFIG: &str = "/etc/quorate/quorate.toml";
+const SERVICE_DIR: &str = "/run/quorate";
+const DEFAULT_DATA_DIR: &str = "/var/lib/quorate";
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::{UnixDatagram, UnixListener};
+
+    use super::*;
+
+    fn socket_in(dir: &Path, node: &str) -> PathBuf {
+        fs::create_dir(dir.join(node)).unwrap();
+        dir.join(node).join(SOCKET_FILE)
+    }
+
+    #[test]
+    fn dead_sockets_are_skipped() {
+        let dir = tempfile::tempdir().unwrap();
+        let [dead, second, tenth] =
+            ["node-0", "node-2", "node-10"].map(|node| socket_in(dir.path(), node));
+        // Not a listener: a child process of another test could keep that open for a moment.
+        drop(UnixDatagram::bind(&dead).unwrap());
+        let _live = [&second, &tenth].map(|socket| UnixListener::bind(socket).unwrap());
+        assert_eq!(first_live(default_sockets(dir.path())), Ok(second));
+    }
+
+    #[test]
+    fn a_real_node_is_tried_only_if_no_test_cluster_runs() {
+        let dir = tempfile::tempdir().unwrap();
+        let lock = File::create(dir.path().join(LOCK_FILE)).unwrap();
+        lock.lock().unwrap();
+        let none = first_live(default_sockets(dir.path())).unwrap_err();
+        let first = dir.path().join("node-0/admin.sock");
+        assert_eq!(none, NoReply::NotRunning(vec![first]));
+        assert!(!none.advice().contains("systemctl"));
+        lock.unlock().unwrap();
+        let sockets = default_sockets(dir.path());
+        assert!(sockets.contains(&PathBuf::from("/var/lib/quorate/admin.sock")));
+        assert!(NoReply::NotRunning(sockets).advice().contains("systemctl"));
+    }
+
+    #[test]
+    fn a_configuration_names_its_socket() {
+        let dir = tempfile::tempdir().unwrap();
+        let config = dir.path().join("quorate.toml");
+        let unknown = NoReply::UnknownSocket(config.clone());
+        assert_eq!(socket_of_config(&config), Err(unknown));
+        let text = format!(
+            "node = \"a\"\nca_file = \"a\"\ncert_file = \"a\"\nkey_file = \"a\"\ndata_dir = \"{}\"\n",
+            dir.path().display()
+        );
+        fs::write(&config, text).unwrap();
+        let socket = dir.path().join(SOCKET_FILE);
+        let _live = UnixListener::bind(&socket).unwrap();
+        assert_eq!(socket_of_config(&config), Ok(socket));
+    }
+}
