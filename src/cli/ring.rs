@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::admin::AdminArgs;
 use super::ring_plan::{PlanArgs, plan};
-use super::ring_text::change_text;
+use super::ring_text::{change_text, nodes_text, shortage_text};
 use super::table::{Table, TableStyle, WideArgs, bytes, duration};
 use crate::env::{Clock, SystemClock};
 use crate::front::admin::{AdminReply, AdminRequest};
@@ -17,6 +17,7 @@ use crate::front::certificates::WARN_DAYS;
 use crate::node::ring_requests::{RingLoss, RingRequest};
 use crate::node::staleness::StalenessReport;
 use crate::node::status::{NodeRow, NodeState, RingStatus};
+use crate::ring::Role;
 
 /// Show the nodes of the ring, the home nodes of a key, or how fresh reads are.
 #[derive(Debug, Subcommand)]
@@ -48,7 +49,8 @@ pub enum RingCommand {
     #[command(
         after_help = "Examples:\n  quorate ring remove cache-3\n  quorate ring remove --force cache-3 cache-4\n\n\
         --force is for when most nodes are lost for good. What only they held is lost too, and so is what they\n\
-        accept from clients if they still run somewhere."
+        accept from clients if they still run somewhere. The epoch of the ring jumps by more than a million,\n\
+        so that the new ring wins against any that the lost nodes decide."
     )]
     Remove(RemoveArgs),
     /// Let a new node take the place of another one. Only the data of that one moves.
@@ -199,13 +201,28 @@ fn remove(args: &RemoveArgs, out: &mut dyn Write) -> anyhow::Result<()> {
             Ok(AdminReply::RingLoss(loss)) => Some(loss),
             Ok(_) | Err(_) => None,
         };
+        let shortage = shortage_without(&ring(change)?, nodes);
         if !change.admin.json {
             write_loss(loss.as_ref(), out)?;
+            if let Some(shortage) = &shortage {
+                writeln!(out, "warning: {shortage}")?;
+            }
         }
+        awaited.fields.insert("warning".to_owned(), json!(shortage));
         awaited.fields.insert("loss".to_owned(), json!(loss));
     }
     submit(change, RingRequest::RemoveForced(nodes.clone()))?;
     finish(change, &awaited, out)
+}
+
+/// A warning if too few nodes for r and w are left without the lost ones.
+fn shortage_without(ring: &RingStatus, lost: &[String]) -> Option<String> {
+    let with_data = Role::Member.to_string();
+    let stays = |node: &&NodeRow| node.role == with_data && !lost.contains(&node.id);
+    shortage_text(
+        ring.nodes.iter().filter(stays).count(),
+        ring.r.max(ring.w).into(),
+    )
 }
 
 /// Prints what a forced removal gives up.
@@ -339,8 +356,7 @@ fn finish(args: &ChangeArgs, awaited: &Awaited, out: &mut dyn Write) -> anyhow::
     if !args.no_wait {
         let count = wait(args, awaited, out)?;
         if !args.admin.json {
-            let end = if count == 1 { "" } else { "s" };
-            return Ok(writeln!(out, "done: the ring has {count} node{end}")?);
+            return Ok(writeln!(out, "done: the ring has {}", nodes_text(count))?);
         }
         fields.insert("nodes".to_owned(), count.into());
     }

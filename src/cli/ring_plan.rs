@@ -6,6 +6,7 @@ use anyhow::bail;
 use clap::Args;
 
 use super::admin::AdminArgs;
+use super::ring_text::nodes_text;
 use super::table::{Table, TableStyle, WideArgs, bytes, duration};
 use crate::front::admin::{AdminReply, AdminRequest};
 use crate::node::ring_plan::{PLANNED_MAX, PlanRequest, PlannedNode, Replacement, RingPlan};
@@ -106,10 +107,10 @@ fn write_plan(plan: &RingPlan, style: TableStyle, out: &mut dyn Write) -> anyhow
     }
     writeln!(
         out,
-        "{} copies of partitions, {} in total; then {} nodes with balance {:.2} (now {:.2})",
+        "{} copies of partitions, {} in total; then {} with balance {:.2} (now {:.2})",
         plan.partitions,
         bytes(plan.bytes),
-        plan.members,
+        nodes_text(plan.members),
         plan.balance_after,
         plan.balance_before
     )?;

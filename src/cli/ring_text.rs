@@ -30,9 +30,37 @@ pub(super) fn change_text(change: &RingChange) -> String {
     )
 }
 
+/// A number of nodes.
+pub(super) fn nodes_text(count: usize) -> String {
+    match count {
+        1 => "1 node".to_owned(),
+        _ => format!("{count} nodes"),
+    }
+}
+
+/// What follows if only `rest` nodes hold data, and requests need `need`; `None` if they are enough.
+pub(super) fn shortage_text(rest: usize, need: usize) -> Option<String> {
+    (rest < need).then(|| {
+        format!(
+            "only {} will hold data, and r and w need {need}: requests fail with NOQUORUM until you add {}",
+            nodes_text(rest),
+            nodes_text(need - rest)
+        )
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn too_few_nodes_are_a_warning() {
+        assert_eq!(shortage_text(2, 2), None);
+        assert_eq!(
+            shortage_text(1, 3).unwrap(),
+            "only 1 node will hold data, and r and w need 3: requests fail with NOQUORUM until you add 2 nodes"
+        );
+    }
 
     #[test]
     fn a_change_is_shown_with_a_bar_its_rate_and_the_time_left() {

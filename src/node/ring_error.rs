@@ -47,11 +47,23 @@ pub enum RingRequestError {
     HomesDown(Vec<NodeId>),
     /// Requests would have no quorum afterwards.
     #[error(
-        "without `{id}` too few nodes would hold data: {rest}, and requests need {need}; add a node first"
+        "without `{id}` too few nodes would hold data: {rest}, and requests need {need}; add a node first. \
+         {END_OF_CLUSTER}"
     )]
     TooFewRemain {
         /// The node that would leave.
         id: NodeId,
+        /// How many nodes with data would remain.
+        rest: usize,
+        /// How many r and w need.
+        need: usize,
+    },
+    /// A plan after which requests would have no quorum.
+    #[error(
+        "this change would be refused: too few nodes would hold data: {rest}, and requests need {need}; add a node \
+         first. {END_OF_CLUSTER}"
+    )]
+    TooFewPlanned {
         /// How many nodes with data would remain.
         rest: usize,
         /// How many r and w need.
@@ -148,3 +160,7 @@ pub(super) fn parse_name(name: &str) -> Result<NodeId, RingRequestError> {
 fn listed(ids: &[NodeId], separator: &str) -> String {
     Vec::from_iter(ids.iter().map(NodeId::as_str)).join(separator)
 }
+
+/// The last nodes cannot leave, so an operator who takes a cluster apart needs another way.
+const END_OF_CLUSTER: &str =
+    "To end the cluster, stop the remaining nodes and delete their data_dir";

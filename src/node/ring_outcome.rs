@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::ring_progress::change_kind;
 use crate::model::{NodeId, lock};
-use crate::ring::{MemberState, RingMember, RingRecord, Share};
+use crate::ring::{FORCED_AHEAD, MemberState, RingMember, RingRecord, Share};
 
 /// A change of the ring that has ended. Field names are part of the JSON output: do not change them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +22,9 @@ pub struct EndedChange {
     pub nodes: Vec<String>,
     /// How it has ended.
     pub outcome: ChangeOutcome,
+    /// Whether it was a removal by force. Its `kind` is `leave`.
+    #[serde(default)]
+    pub forced: bool,
 }
 
 /// How a change of the ring has ended.
@@ -86,11 +89,10 @@ impl Followed {
         }
         let next = Self::new(epoch, members);
         let last = if next.before != self.before {
-            Some(EndedChange::between(
-                &self.before,
-                &next.before,
-                ChangeOutcome::Done,
-            ))
+            let done = EndedChange::between(&self.before, &next.before, ChangeOutcome::Done);
+            // Nothing else skips so many epochs.
+            let forced = done.kind == "leave" && epoch - self.epoch >= FORCED_AHEAD;
+            Some(EndedChange { forced, ..done })
         } else if self.after != self.before && next.after != self.after {
             Some(EndedChange::between(
                 &self.before,
@@ -119,6 +121,7 @@ impl EndedChange {
                 .map(NodeId::to_string)
                 .collect(),
             outcome,
+            forced: false,
         }
     }
 }
@@ -129,14 +132,19 @@ impl fmt::Display for EndedChange {
             ChangeOutcome::Done => "done",
             ChangeOutcome::Aborted => "aborted",
         };
-        write!(f, "{} of {}: {outcome}", self.kind, self.nodes.join(", "))
+        let kind = if self.forced {
+            "forced removal"
+        } else {
+            &self.kind
+        };
+        write!(f, "{kind} of {}: {outcome}", self.nodes.join(", "))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ring::{Difference, FORCED_AHEAD, Role};
+    use crate::ring::{Difference, Role};
 
     fn id(name: &str) -> NodeId {
         name.parse().unwrap()
@@ -223,6 +231,6 @@ mod tests {
         let again = begin(&joining.abort(), &["d"], &[]);
         assert_eq!(last(&[&joining, &again]), "join of d: aborted");
         let forced = joining.without(&[id("b"), id("c")], FORCED_AHEAD);
-        assert_eq!(last(&[&joining, &forced]), "leave of b, c: done");
+        assert_eq!(last(&[&joining, &forced]), "forced removal of b, c: done");
     }
 }

@@ -9,7 +9,7 @@ use super::membership::Candidate;
 use super::ring_error::{RingRequestError, parse_name};
 use super::ring_progress::{Stored, scaled, sources};
 use crate::config::Settings;
-use crate::model::{NodeId, NodeTag};
+use crate::model::{NodeId, NodeTag, Quorum};
 use crate::ring::{Member, MemberState, Phase, Role, View, free_place};
 
 /// The most nodes that can join in one plan: placement takes longer the more there are.
@@ -181,6 +181,28 @@ impl PlannedNode {
 }
 
 impl PlanRequest {
+    /// Checks that enough nodes with data would stay for requests, as a real leave does.
+    ///
+    /// # Errors
+    /// Says why the change would be refused.
+    pub fn check_rest(
+        &self,
+        view: &View,
+        known: &[Candidate],
+        quorum: Quorum,
+    ) -> Result<(), RingRequestError> {
+        let members = self.members(view, known)?;
+        let is_leaving = |member: &Member| member.state == MemberState::Leaving;
+        let stay = members
+            .iter()
+            .filter(|member| member.role == Role::Member && !is_leaving(member));
+        let (rest, need) = (stay.count(), usize::from(quorum.r().max(quorum.w())));
+        if rest < need && members.iter().any(is_leaving) {
+            return Err(RingRequestError::TooFewPlanned { rest, need });
+        }
+        Ok(())
+    }
+
     /// The members during the change: the present ones, then the new ones.
     fn members(&self, view: &View, known: &[Candidate]) -> Result<Vec<Member>, RingRequestError> {
         if self.joining.len() + self.replacing.len() > PLANNED_MAX {
@@ -464,6 +486,24 @@ mod tests {
                 .contains("no node `x`")
         );
         assert!(plan(&[], &["a", "b", "c", "d"]).is_err());
+    }
+
+    #[test]
+    fn a_plan_says_that_a_leave_would_be_refused() {
+        let check = |joining: &[&str], leaving: &[&str]| {
+            request(joining, leaving).check_rest(
+                &ring(&["a", "b"]),
+                &[],
+                Quorum::majority(3).unwrap(),
+            )
+        };
+        let refused = check(&[], &["b"]).unwrap_err();
+        assert_eq!(
+            refused,
+            RingRequestError::TooFewPlanned { rest: 1, need: 2 }
+        );
+        assert!(refused.to_string().contains("To end the cluster"));
+        assert_eq!(check(&["c"], &["b"]), Ok(()));
     }
 
     #[test]

@@ -518,10 +518,12 @@ impl NodeStatus {
         let (view, known) = (self.coordinator.view(), self.membership.candidates());
         let stored = self.stored(&view, &self.membership.loads());
         let (store, replica) = (Arc::clone(&self.store), Arc::clone(&self.replica));
+        let quorum = self.coordinator.config().quorum;
         // It goes through the records, and places a large ring several times.
         let plan = move || {
             let sizes = CopySizes::measure(&store, |partition| replica.is_complete(partition));
-            RingPlan::new(&view, stored, &sizes, &request, &known)
+            let plan = RingPlan::new(&view, stored, &sizes, &request, &known)?;
+            request.check_rest(&view, &known, quorum).map(|()| plan)
         };
         let plan = self.env.tasks.compute(plan).await??;
         Ok(plan.at_pace(self.transfers.expected_pace()))

@@ -250,6 +250,7 @@ fn the_rest_of_a_ring_goes_on_by_force() {
     let (text, is_done) = cluster.ask(0, &force);
     let done: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
     assert!(is_done && done["nodes"] == 1, "{text}");
+    assert!(text.contains("NOQUORUM until you add 1 node"), "{text}");
     assert_eq!(
         done["loss"]["without_quorum"].as_array().unwrap().len(),
         4_096
