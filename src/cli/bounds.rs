@@ -6,8 +6,9 @@
 
 use std::fmt;
 
+use super::table;
 use crate::command::script_bytes_max;
-use crate::config::{ByteSize, Settings};
+use crate::config::Settings;
 use crate::env::{JOURNAL_BYTES_MAX, JOURNAL_QUEUE_BYTES_MAX, pool_threads};
 use crate::front::admin::messages_bytes_max;
 use crate::front::http::HTTP_BYTES_MAX;
@@ -197,9 +198,14 @@ fn password_bytes(settings: &Settings) -> u64 {
 
 impl fmt::Display for Bounds {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(f, "at most {} besides the data:", ByteSize(self.sum()))?;
+        writeln!(
+            f,
+            "at most {} besides the data, if all these limits are reached at once; what is used counts \
+             towards max_memory, and is not added to it:",
+            table::bytes(self.sum())
+        )?;
         for Bound { what, bytes } in &self.0 {
-            writeln!(f, "  {:>8}  {what}", ByteSize(*bytes).to_string())?;
+            writeln!(f, "  {:>10}  {what}", table::bytes(*bytes))?;
         }
         Ok(())
     }
@@ -240,11 +246,11 @@ mod tests {
         let text = bounds.to_string();
         assert!(text.starts_with("at most "), "{text}");
         for line in [
-            "256MiB  incomplete commands",
-            "256MiB  long replies",
-            "32MiB  large requests of clients in progress",
-            "256MiB  large records being received",
-            "512MiB  frames for other nodes",
+            "256.0 MiB  incomplete commands",
+            "256.0 MiB  long replies",
+            "32.0 MiB  large requests of clients in progress",
+            "256.0 MiB  large records being received",
+            "512.0 MiB  frames for other nodes",
         ] {
             assert!(text.contains(line), "{line} is not in\n{text}");
         }

@@ -599,7 +599,7 @@ fn report_ended(running: &mut Vec<Running>) {
         };
         let Planned { id, dir, .. } = &node.planned;
         let report = format!(
-            "{id} ended ({status}); its log is {}; start it again with:\n  {}",
+            "{id} ended ({status}); its log is {}\nthis starts it again; Ctrl-C here will not stop it, so stop it yourself:\n  {}",
             shell_word(&dir.join(LOG_FILE)),
             restart_command(dir)
         );

@@ -510,9 +510,18 @@ fn owners(args: &OwnersArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     writeln!(out, "key        {}", owners.key)?;
     writeln!(out, "partition  {}", owners.partition)?;
     writeln!(out, "homes      {}", owners.homes.join(" "))?;
-    writeln!(out, "stand-ins  {}", owners.stand_ins.join(" "))?;
+    match owners.stand_ins.as_slice() {
+        [] => writeln!(out, "stand-ins  none")?,
+        nodes => writeln!(out, "stand-ins  {}", nodes.join(" "))?,
+    }
     let contacts: Vec<_> = owners.contacts.iter().map(ToString::to_string).collect();
-    writeln!(out, "contacts   {}", contacts.join(" "))?;
+    if !contacts.is_empty() {
+        writeln!(
+            out,
+            "contacts   {} (where the client for Rust sends writes)",
+            contacts.join(" ")
+        )?;
+    }
     Ok(())
 }
 
@@ -547,7 +556,7 @@ fn write_ring(ring: &RingStatus, style: TableStyle, out: &mut dyn Write) -> anyh
         table.push(
             vec![
                 node.id.clone(),
-                state(node),
+                state(node, ring),
                 node.resp.clone(),
                 node.keys.to_string(),
                 bytes(node.bytes),
@@ -599,15 +608,18 @@ fn write_head(ring: &RingStatus, out: &mut dyn Write) -> anyhow::Result<()> {
         balance,
         ..
     } = ring;
-    writeln!(
+    write!(
         out,
-        "cluster {cluster}, seen by {self_id}: {partitions} partitions, n={n} r={r} w={w}, \
-         balance {balance:.2}, ring {}",
-        match ring_epoch {
-            0 => ring_version.clone(),
-            epoch => format!("epoch {epoch}"),
-        }
+        "cluster {cluster}, seen by {self_id}: {partitions} partitions, n={n} r={r} w={w}, "
     )?;
+    match ring_epoch {
+        0 if awaits_ring(ring) => writeln!(
+            out,
+            "no ring yet\n`quorate doctor` shows what this node waits for"
+        )?,
+        0 => writeln!(out, "balance {balance:.2}, ring {ring_version}")?,
+        epoch => writeln!(out, "balance {balance:.2}, ring epoch {epoch}")?,
+    }
     if let Some(last) = &ring.last_change {
         writeln!(out, "last change: {last}")?;
     }
@@ -617,10 +629,16 @@ fn write_head(ring: &RingStatus, out: &mut dyn Write) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Whether the node cannot serve before it has a ring. A single node with n = 1 can.
+const fn awaits_ring(ring: &RingStatus) -> bool {
+    ring.ring_epoch == 0 && !ring.ready
+}
+
 /// The state of a node, and for how long if it is down.
-fn state(node: &NodeRow) -> String {
+fn state(node: &NodeRow, ring: &RingStatus) -> String {
     match (node.state, node.down_s) {
         (NodeState::Down, Some(seconds)) => format!("down {}", duration(seconds)),
+        (NodeState::Up, _) if node.id == ring.self_id && awaits_ring(ring) => "waiting".to_owned(),
         (state, _) => state.to_string(),
     }
 }
@@ -640,3 +658,31 @@ const NO_PROGRESS_MAX: Duration = Duration::from_secs(60);
 const CHANGE_INTERVAL: Duration = Duration::from_millis(200);
 /// How many partitions a forced removal names.
 const PARTITIONS_SHOWN: usize = 8;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_without_a_ring_says_so() {
+        let mut ring: RingStatus = serde_json::from_value(json!({
+            "cluster": "blue", "self": "a", "partitions": 16, "n": 3, "r": 2, "w": 2,
+            "ring_version": "cc33", "balance": 1.0,
+            "nodes": [{
+                "id": "a", "zone": "", "role": "member", "state": "up", "reachable": true, "quic": "",
+                "resp": "", "keys": 0, "bytes": 0, "partitions": 0, "hints_held": 0, "version": ""
+            }]
+        }))
+        .unwrap();
+        let head = |ring: &RingStatus| {
+            let mut text = Vec::new();
+            write_head(ring, &mut text).unwrap();
+            String::from_utf8(text).unwrap()
+        };
+        assert!(head(&ring).contains("w=2, no ring yet\n"));
+        assert_eq!(state(&ring.nodes[0], &ring), "waiting");
+        ring.ring_epoch = 1;
+        assert!(head(&ring).ends_with("w=2, balance 1.00, ring epoch 1\n"));
+        assert_eq!(state(&ring.nodes[0], &ring), "up");
+    }
+}
