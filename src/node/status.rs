@@ -189,7 +189,7 @@ pub enum NotReady {
     #[error("the hybrid clock is wrong: {0}")]
     ClockWrong(ClockDrift),
     /// Too few nodes that hold data can be reached.
-    #[error("{reachable} nodes with data can be reached, {need} are needed")]
+    #[error("too few nodes with data can be reached: {reachable} of the {need} that are needed")]
     Alone {
         /// How many can be reached.
         reachable: usize,

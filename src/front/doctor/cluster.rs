@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Doctor, Finding, seconds};
+use super::{Doctor, Finding, quantity, seconds};
 use crate::model::{NodeTag, PartitionId, Quorum};
 use crate::node::membership::Absence;
 use crate::node::ring_keeper::TWO_RINGS_ADVICE;
@@ -49,6 +49,7 @@ impl Doctor {
         if findings.is_empty() {
             let found = match others.len() {
                 0 => "this node knows no other one".to_owned(),
+                1 => "the other node can be reached".to_owned(),
                 count => format!("all {count} other nodes can be reached"),
             };
             findings.push(Finding::ok(CHECK, found));
@@ -278,8 +279,8 @@ impl Doctor {
         if findings.is_empty() {
             let worst = u64::try_from(worst).unwrap_or(u64::MAX);
             let found = format!(
-                "{} peers checked, their clocks differ by at most {}",
-                known.len(),
+                "{} checked, the clocks differ by at most {}",
+                quantity(known.len(), "peer"),
                 seconds(worst)
             );
             findings.push(Finding::ok(CHECK, found));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use super::{Doctor, Finding, LATELY_MS, seconds, size};
+use super::{Doctor, Finding, LATELY_MS, quantity, seconds, size};
 use crate::env::{LONG_DELAY, LongDelay, available_bytes, resident_bytes};
 
 impl Doctor {
@@ -192,17 +192,17 @@ impl Doctor {
             findings.push(Finding::problem(CHECK, found, BLOCKED));
         } else if !of_workers.is_empty() {
             let found = format!(
-                "threads that serve requests were blocked {} times in the last five minutes, for at \
+                "threads that serve requests were blocked {} in the last five minutes, for at \
                  most {}",
-                of_workers.len(),
+                quantity(of_workers.len(), "time"),
                 longest(&of_workers)
             );
             findings.push(Finding::problem(CHECK, found, BLOCKED));
         }
         if !of_process.is_empty() {
             let found = format!(
-                "this process got no CPU time {} times in the last five minutes, for at most {}",
-                of_process.len(),
+                "this process got no CPU time {} in the last five minutes, for at most {}",
+                quantity(of_process.len(), "time"),
                 longest(&of_process)
             );
             let advice = "give it more CPU (CPUWeight=, CPUQuota= in the unit, resources in the \
