@@ -584,6 +584,11 @@ fn write_ring(ring: &RingStatus, style: TableStyle, out: &mut dyn Write) -> anyh
         }
     }
     for refused in &ring.refused {
+        if refused.other_ring {
+            let id = &refused.id;
+            writeln!(out, "{id} belongs to another ring: see `quorate doctor`")?;
+            continue;
+        }
         writeln!(
             out,
             "{} is kept out of the ring because its parameters differ: `{}` there, `{}` here",

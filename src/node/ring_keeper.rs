@@ -316,8 +316,9 @@ impl fmt::Debug for RingKeeper {
 }
 
 /// What to do about two rings of one cluster.
-pub const TWO_RINGS_ADVICE: &str = "Keep one: stop the nodes of the other ring, empty their data_dir, set `seeds` to nodes of \
-                                    the ring that stays, and start them";
+pub const TWO_RINGS_ADVICE: &str = "Keep one: the ring that has the data, usually the larger. It may not be this node's: \
+    compare `quorate ring status` on a node of each. Then stop the nodes of the ring that you give up, empty their \
+    data_dir (its keys are lost), set `seeds` to nodes of the ring that stays, and start them";
 const NAMES_SHOWN: usize = 20;
 /// The length of the file for up to some sixty nodes.
 const LENGTH_MIN: usize = 64 * 1024;

@@ -241,7 +241,7 @@ impl fmt::Display for NodeState {
     }
 }
 
-/// A node that is kept out of the ring because of its parameters.
+/// A node that is kept out of the ring because of its parameters, or because it belongs to another ring.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RefusedRow {
     /// Its name.
@@ -250,6 +250,9 @@ pub struct RefusedRow {
     pub theirs: String,
     /// The parameters of the reporting node.
     pub ours: String,
+    /// Whether it belongs to another ring: then `theirs` and `ours` are the IDs of the rings.
+    #[serde(default)]
+    pub other_ring: bool,
 }
 
 impl NodeStatus {
@@ -454,6 +457,7 @@ impl NodeStatus {
             id: peer.id.to_string(),
             theirs: peer.theirs,
             ours: peer.ours,
+            other_ring: peer.is_of_other_ring,
         };
         refused.map(row).collect()
     }

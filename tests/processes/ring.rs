@@ -571,6 +571,10 @@ fn two_rings_that_meet_do_not_mix() {
             text.contains(&format!("node-{other} belongs to another ring"))
                 && text.contains("Keep one")
         });
+        eventually("the status names it too", PATIENCE, || {
+            let (text, _) = cluster.ask(node, &["ring", "status"]);
+            text.contains(&format!("node-{other} belongs to another ring"))
+        });
         eventually("it is logged", PATIENCE, || {
             cluster.log(node).contains("a node of another ring")
         });

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{Doctor, Finding, quantity, seconds};
 use crate::model::{NodeTag, PartitionId, Quorum};
-use crate::node::membership::Absence;
+use crate::node::membership::{Absence, IncompatiblePeer};
 use crate::node::ring_keeper::TWO_RINGS_ADVICE;
 use crate::ring::{Member, MemberState, View};
 
@@ -29,15 +29,10 @@ impl Doctor {
             );
             findings.push(Finding::problem(CHECK, found, advice));
         }
-        for peer in self.status.membership.incompatible_peers() {
-            if peer.is_of_other_ring {
-                let found = format!(
-                    "{} belongs to another ring of this cluster, and the two share no data: `{}` there, `{}` here",
-                    peer.id, peer.theirs, peer.ours
-                );
-                findings.push(Finding::problem("ring", found, TWO_RINGS_ADVICE));
-                continue;
-            }
+        let incompatible = self.status.membership.incompatible_peers();
+        let nodes = self.status.coordinator.view().members().len();
+        findings.extend(two_rings(&incompatible, nodes, self.status.store.keys()));
+        for peer in incompatible.iter().filter(|peer| !peer.is_of_other_ring) {
             let found = format!(
                 "{} has different parameters and is kept out of the ring: `{}` there, `{}` here",
                 peer.id, peer.theirs, peer.ours
@@ -289,6 +284,27 @@ impl Doctor {
     }
 }
 
+/// Names the peers of another ring, with the sizes that show which ring to keep. `nodes`: those of this ring; `keys`:
+/// those of this node.
+fn two_rings(peers: &[IncompatiblePeer], nodes: usize, keys: u64) -> Option<Finding> {
+    let others = peers.iter().filter(|peer| peer.is_of_other_ring);
+    let names: Vec<_> = others.map(|peer| peer.id.as_str()).collect();
+    let belong = match names.len() {
+        0 => return None,
+        1 => "belongs",
+        _ => "belong",
+    };
+    let found = format!(
+        "{} {belong} to another ring of this cluster, and the two share no data: this ring has {} \
+         (this node holds {}), the other has at least {}",
+        names.join(", "),
+        quantity(nodes, "node"),
+        quantity(keys, "key"),
+        quantity(names.len(), "node")
+    );
+    Some(Finding::problem("ring", found, TWO_RINGS_ADVICE))
+}
+
 /// A member that has announced its stop. It runs for as long as there is a connection to it.
 fn announced_stop(member: &Member, absence: &Absence) -> Finding {
     let (found, advice) = match absence.is_connected {
@@ -322,8 +338,13 @@ fn copies(view: &View, quorum: Quorum) -> Finding {
             quorum.r(),
             quorum.w()
         );
-        let advice = "start the nodes that are down, or add nodes; until then, stand-ins take writes \
-                      where there are any, and other requests fail with NOQUORUM";
+        let advice = match view.members().len() {
+            1 => ALONE_ADVICE,
+            _ => {
+                "start the nodes that are down, or add nodes; until then, stand-ins take writes \
+                  where there are any, and other requests fail with NOQUORUM"
+            }
+        };
         return Finding::problem(CHECK, found, advice);
     }
     let (n, homes) = (
@@ -380,6 +401,9 @@ fn incomplete_copies(view: &View, is_syncing: impl Fn(&Member) -> bool) -> Optio
     Some(Finding::warning("replicas", found, advice))
 }
 
+const ALONE_ADVICE: &str = "this node is alone. If it is the first of its cluster, start more nodes with its \
+    address in their `seeds`. If it should join a ring that exists, stop it, set `seeds` to nodes of that ring, empty \
+    its data_dir (its keys are lost), and start it. Until then, requests fail with NOQUORUM";
 /// Synchronised clocks differ by milliseconds.
 const OFFSET_WARN_MS: i64 = 500;
 /// Enough for some rounds of gossip.
@@ -439,5 +463,31 @@ mod tests {
             None,
             "it is named as down"
         );
+    }
+
+    #[test]
+    fn a_node_that_is_alone_is_pointed_to_seeds() {
+        let finding = copies(&ring(&["a"]), Quorum::majority(3).unwrap());
+        assert!(finding.advice.unwrap().contains("set `seeds`"));
+    }
+
+    #[test]
+    fn two_rings_are_one_finding_with_the_size_of_each() {
+        let peer = |name: &str| IncompatiblePeer {
+            id: name.parse().unwrap(),
+            theirs: String::new(),
+            ours: String::new(),
+            is_of_other_ring: name != "d",
+        };
+        assert_eq!(two_rings(&[peer("d")], 1, 0), None);
+        let finding = two_rings(&["a", "b", "c", "d"].map(peer), 1, 0).unwrap();
+        assert_eq!(
+            finding.found,
+            "a, b, c belong to another ring of this cluster, and the two share no data: this ring \
+             has 1 node (this node holds 0 keys), the other has at least 3 nodes"
+        );
+        let advice = finding.advice.unwrap();
+        assert!(advice.contains("the ring that has the data"), "{advice}");
+        assert!(!advice.contains("other ring"), "{advice}");
     }
 }
