@@ -14,6 +14,7 @@ use super::background::CLIENTS_MAX;
 use super::hub::Hub;
 use super::link::run_link;
 use super::peers::{CloseCode, Link, Opened, RACE_WINDOW, RETIRED_MAX};
+use super::refusals::is_refusal;
 use super::tls::{SERVER_NAME, admit, negotiated, negotiated_alpn, peer_identity};
 use super::trust::Identity;
 use crate::model::{NodeId, lock};
@@ -57,6 +58,10 @@ impl Hub {
     }
 
     fn on_failed_handshake(&self, from: SocketAddr, error: &quinn::ConnectionError) {
+        if !is_refusal(error) {
+            debug!(%from, %error, "a handshake was abandoned");
+            return;
+        }
         self.stats
             .refused_connections
             .fetch_add(1, Ordering::Relaxed);

@@ -4,6 +4,9 @@ use std::collections::VecDeque;
 use std::net::SocketAddr;
 use std::sync::Mutex;
 
+use quinn::{ConnectionError, TransportErrorCode};
+
+use super::peers::CloseCode;
 use super::trust::{Identity, SCHEME};
 use crate::model::{Millis, lock};
 
@@ -51,6 +54,25 @@ impl Refusals {
     }
 }
 
+/// Whether a handshake has failed because one side refused the other. A peer also gives up a handshake that takes too
+/// long, as when this node starts or is paused.
+pub(super) fn is_refusal(error: &ConnectionError) -> bool {
+    match error {
+        ConnectionError::TransportError(_) | ConnectionError::VersionMismatch => true,
+        ConnectionError::ConnectionClosed(close) => {
+            close.error_code != TransportErrorCode::APPLICATION_ERROR
+                && close.error_code != TransportErrorCode::NO_ERROR
+        }
+        ConnectionError::ApplicationClosed(close) => {
+            close.error_code == CloseCode::NotAdmitted.into()
+        }
+        ConnectionError::Reset
+        | ConnectionError::TimedOut
+        | ConnectionError::LocallyClosed
+        | ConnectionError::CidsExhausted => false,
+    }
+}
+
 /// The identity named in a reason. When a handshake fails, QUIC reports only a text, which contains
 /// the identity from the certificate.
 fn named_in(reason: &str) -> Option<Identity> {
@@ -90,5 +112,22 @@ mod tests {
         refusals.note(from, reason, Millis(1));
         let who = refusals.all()[0].who.as_ref().map(ToString::to_string);
         assert_eq!(who.as_deref(), Some("quorate://blue/node/b"));
+    }
+
+    #[test]
+    fn an_abandoned_handshake_is_no_refusal() {
+        let closed = |error_code| {
+            ConnectionError::ConnectionClosed(quinn::ConnectionClose {
+                error_code,
+                frame_type: None,
+                reason: bytes::Bytes::new(),
+            })
+        };
+        assert!(!is_refusal(&closed(TransportErrorCode::APPLICATION_ERROR)));
+        assert!(!is_refusal(&ConnectionError::TimedOut));
+        let alert = rustls::AlertDescription::HandshakeFailure;
+        assert!(is_refusal(&closed(TransportErrorCode::crypto(
+            alert.into()
+        ))));
     }
 }
