@@ -7,6 +7,7 @@ use std::sync::Mutex;
 use quinn::{ConnectionError, TransportErrorCode};
 
 use super::peers::CloseCode;
+use super::trust::verifier::OTHER_AUTHORITY;
 use super::trust::{Identity, SCHEME};
 use crate::model::{Millis, lock};
 
@@ -19,6 +20,8 @@ pub struct RefusedConnection {
     pub who: Option<Identity>,
     /// The reason, as text.
     pub reason: String,
+    /// Whether the reason is a certificate from an authority that the refusing side does not trust.
+    pub is_of_other_authority: bool,
     /// When it last happened for this reason.
     pub at: Millis,
 }
@@ -43,6 +46,7 @@ impl Refusals {
         all.push_back(RefusedConnection {
             with,
             who: named_in(&reason),
+            is_of_other_authority: reason.contains(OTHER_AUTHORITY),
             reason,
             at,
         });

@@ -202,7 +202,7 @@ impl ServerCertVerifier for NodeVerifier {
             now,
             self.provider.signature_verification_algorithms.all,
         )
-        .map_err(|reason| Refused::error(end_entity, reason))?;
+        .map_err(|reason| Refused::of_chain(end_entity, &reason))?;
         check_revocation(&self.authorities, end_entity, intermediates)?;
         let identity = Identity::from_certificate(end_entity).map_err(refused)?;
         // Only nodes are dialled, with any protocol.
@@ -446,6 +446,7 @@ mod tests {
         for refused in [we_dial, we_accept] {
             let text = refused.unwrap_err();
             assert!(text.contains("invalid peer certificate"), "{text}");
+            assert!(text.contains("authority that is not in ca_file"), "{text}");
             assert!(!text.contains("by peer"), "{text}");
         }
     }

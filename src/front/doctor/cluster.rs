@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::{Doctor, Finding, quantity, seconds};
-use crate::model::{NodeTag, PartitionId, Quorum};
+use crate::model::{NodeId, NodeTag, PartitionId, Quorum};
+use crate::net::{Identity, RefusedConnection};
 use crate::node::membership::{Absence, IncompatiblePeer};
 use crate::node::ring_keeper::TWO_RINGS_ADVICE;
 use crate::ring::{Member, MemberState, View};
@@ -89,12 +90,11 @@ impl Doctor {
             .saturating_sub(REFUSED_LATELY_MS);
         let refusals = self.endpoint.refusals().into_iter();
         let recent = refusals.filter(|refused| refused.at.0 >= since);
+        let is_alone = self.endpoint.peer_facts().is_empty();
         let findings: Vec<_> = recent
             .map(|refused| {
                 let found = format!("no connection with {}: {}", refused.with, refused.reason);
-                let advice = "if that is a node of this cluster, give it a valid certificate \
-                              (`quorate certs show` and `quorate doctor` there), the right ca_file, \
-                              or another name; if it is not, block its access to this port";
+                let advice = refusal_advice(&refused, &self.status.self_id, is_alone);
                 // Anybody can connect. Only a peer with the certificate of some cluster is a problem of its operator.
                 match refused.who {
                     Some(_) => Finding::problem(CHECK, found, advice),
@@ -282,6 +282,31 @@ impl Doctor {
         }
         findings
     }
+}
+
+/// What to do about a refused connection. `is_alone`: no node is connected to this one.
+fn refusal_advice(refused: &RefusedConnection, own: &NodeId, is_alone: bool) -> String {
+    if !refused.is_of_other_authority {
+        return "if that is a node of this cluster, give it a valid certificate \
+                (`quorate certs show` and `quorate doctor` there), the right ca_file, \
+                or another name; if it is not, block its access to this port"
+            .to_owned();
+    }
+    let what = match refused.who.as_ref().map(Identity::name) == Some(own) {
+        true => "this node's certificate is signed by another authority than that node's ca_file",
+        false => "its certificate is signed by another authority than this node's ca_file",
+    };
+    let remedy = match is_alone {
+        true => {
+            "no node is connected, so ca_file HERE is the likely cause: compare it with that of \
+                 the other nodes, and get this node's certificate from their authority"
+        }
+        false => {
+            "other nodes are connected, so the cause is likely there: give it this cluster's \
+                  ca_file and a certificate from that authority, or block its access to this port"
+        }
+    };
+    format!("{what}; {remedy}")
 }
 
 /// Names the peers of another ring, with the sizes that show which ring to keep. `nodes`: those of this ring; `keys`:
@@ -489,5 +514,22 @@ mod tests {
         let advice = finding.advice.unwrap();
         assert!(advice.contains("the ring that has the data"), "{advice}");
         assert!(!advice.contains("other ring"), "{advice}");
+    }
+
+    #[test]
+    fn a_node_that_trusts_no_peer_suspects_its_own_ca_file() {
+        let refused = RefusedConnection {
+            with: ([10, 0, 0, 1], 7479).into(),
+            who: "quorate://blue/node/a".parse().ok(),
+            reason: String::new(),
+            is_of_other_authority: true,
+            at: crate::model::Millis(0),
+        };
+        let advice =
+            |own: &str, is_alone| refusal_advice(&refused, &own.parse().unwrap(), is_alone);
+        assert!(advice("d", true).contains("than this node's ca_file"));
+        assert!(advice("d", true).contains("ca_file HERE"));
+        assert!(advice("a", false).contains("than that node's ca_file"));
+        assert!(advice("a", false).contains("likely there"));
     }
 }

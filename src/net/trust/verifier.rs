@@ -6,7 +6,8 @@ use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
-    DigitallySignedStruct, DistinguishedName, OtherError, RootCertStore, SignatureScheme,
+    CertificateError, DigitallySignedStruct, DistinguishedName, OtherError, RootCertStore,
+    SignatureScheme,
 };
 use thiserror::Error;
 
@@ -55,6 +56,24 @@ impl Refused {
         let reason = reason.to_string();
         refused(Self { who, reason })
     }
+
+    /// For an error from the verification of a chain.
+    pub(in crate::net) fn of_chain(
+        end_entity: &CertificateDer<'_>,
+        error: &rustls::Error,
+    ) -> rustls::Error {
+        // The signature is bad if the other authority has the same name as ours.
+        let is_foreign = matches!(
+            error,
+            rustls::Error::InvalidCertificate(
+                CertificateError::UnknownIssuer | CertificateError::BadSignature
+            )
+        );
+        match is_foreign {
+            true => Self::error(end_entity, format!("{OTHER_AUTHORITY} ({error})")),
+            false => Self::error(end_entity, error),
+        }
+    }
 }
 
 pub(in crate::net) fn check_revocation(
@@ -102,7 +121,7 @@ impl ClientCertVerifier for CallerVerifier {
         let verified = self
             .chains
             .verify_client_cert(end_entity, intermediates, now)
-            .map_err(|reason| Refused::error(end_entity, reason))?;
+            .map_err(|reason| Refused::of_chain(end_entity, &reason))?;
         check_revocation(&self.authorities, end_entity, intermediates)?;
         Ok(verified)
     }
@@ -137,3 +156,7 @@ pub(in crate::net) fn refused(
 ) -> rustls::Error {
     OtherError(Arc::new(error)).into()
 }
+
+/// The reason for refusing a certificate of an unknown authority.
+pub(in crate::net) const OTHER_AUTHORITY: &str =
+    "it is signed by an authority that is not in ca_file";
