@@ -26,13 +26,12 @@ use super::metrics::{Metrics, TextFormat};
 use super::places::{Place, Places, Source};
 use crate::env::{Env, Listeners, Tasks};
 use crate::model::lock;
+use crate::net::listen_advice;
 use crate::node::status::{NodeStatus, RingStatus};
 
 /// The server cannot listen on its address.
 #[derive(Debug, Error)]
-#[error(
-    "cannot listen on TCP {addr} (http_listen): {cause}; stop what uses it or choose another port"
-)]
+#[error("cannot listen on TCP {addr} (http_listen): {cause}; {}", listen_advice(.addr, .cause))]
 pub struct HttpError {
     addr: SocketAddr,
     cause: std::io::Error,

@@ -20,6 +20,7 @@ use super::dial::DialBook;
 use super::gossip::{GossipMessage, GossipNet};
 use super::hub::{Hub, NetStats, Trust};
 use super::lane::Frames;
+use super::listen::listen_advice;
 use super::peers::{CloseCode, Link, PeerFacts, Peers};
 use super::quic::{self, SOCKET_BUFFER_BYTES, socket_buffers, transport_config};
 use super::refusals::{Refusals, RefusedConnection};
@@ -50,9 +51,7 @@ pub struct Config {
 #[derive(Debug, Error)]
 pub enum NetError {
     /// The address is in use or does not belong to this machine.
-    #[error(
-        "cannot listen on UDP {addr} ({setting}): {cause}; stop the program that uses it or choose another port"
-    )]
+    #[error("cannot listen on UDP {addr} ({setting}): {cause}; {}", listen_advice(.addr, .cause))]
     Bind {
         /// The address.
         addr: SocketAddr,

@@ -17,6 +17,7 @@ mod gossip;
 mod hub;
 mod lane;
 mod link;
+mod listen;
 #[cfg(any(test, feature = "testing"))]
 mod memory;
 #[cfg(any(test, feature = "testing"))]
@@ -41,6 +42,7 @@ pub use endpoint::{Config, Endpoint, NetError};
 pub use gossip::{GossipMessage, GossipNet};
 pub use hub::NetStats;
 pub use lane::{CLIENT_ANSWERS_MAX, QUEUES_BYTES_MAX, RECEIVED_BYTES_MAX};
+pub use listen::listen_advice;
 #[cfg(any(test, feature = "testing"))]
 pub use memory::{MemoryNetwork, MemoryTransport};
 #[cfg(any(test, feature = "testing"))]

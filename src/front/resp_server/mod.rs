@@ -119,6 +119,7 @@ use super::places::{Places, Source};
 use super::unix::bind_unix;
 use crate::env::{Env, Listeners, MovedConnection, RunsOn};
 use crate::model::{MemoryAccount, MemoryLimit, MemoryUse};
+use crate::net::listen_advice;
 use crate::node::coordinator::Coordinator;
 use crate::node::pubsub::Channels;
 use crate::resp::Limits;
@@ -157,9 +158,7 @@ pub struct Config {
 #[derive(Debug, Error)]
 pub enum RespServerError {
     /// The TCP address is taken or is not one of this machine.
-    #[error(
-        "cannot listen on TCP {addr} (resp_listen): {cause}; stop what uses it or choose another port"
-    )]
+    #[error("cannot listen on TCP {addr} (resp_listen): {cause}; {}", listen_advice(.addr, .cause))]
     Bind {
         /// The address.
         addr: SocketAddr,
