@@ -98,7 +98,7 @@ pub enum Fault {
     UnknownKey {
         /// As given.
         name: String,
-        /// How to write the most similar known key, if there is one.
+        /// The name of the most similar known key, if there is one.
         nearest: Option<String>,
     },
     /// A key that must be given.
@@ -154,6 +154,16 @@ pub enum Fault {
 }
 
 impl Place {
+    /// The name of a key at this place.
+    pub(super) fn key_name(&self, key: &str) -> String {
+        match self {
+            Self::Line { .. } | Self::File { .. } | Self::Nowhere | Self::CommandLine => {
+                key.to_owned()
+            }
+            Self::Environment => variable(key),
+        }
+    }
+
     /// An assignment in the syntax of its place.
     pub(super) fn assignment(&self, key: &str, value: &str) -> String {
         match self {
@@ -203,7 +213,7 @@ pub(super) const VARIABLE_PREFIX: &str = "QUORATE_";
 
 fn instead_of_unknown(nearest: &Option<String>) -> String {
     match nearest {
-        Some(nearest) => format!("did you mean {nearest}?"),
+        Some(nearest) => format!("did you mean `{nearest}`?"),
         None => "`quorate config default` lists all keys".to_owned(),
     }
 }

@@ -99,9 +99,7 @@ impl Given {
         Problem {
             fault: Fault::UnknownKey {
                 name: printable(name),
-                nearest: self
-                    .nearest_key(like)
-                    .map(|key| place.advice(key.name, key.example)),
+                nearest: self.nearest_key(like).map(|key| place.key_name(key.name)),
             },
             place,
         }

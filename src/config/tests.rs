@@ -206,7 +206,7 @@ fn all_problems_are_reported_at_once_in_the_order_of_the_file() {
         problems(&sources),
         [
             "quorate.toml:2: there is no key `request_timout`; did you mean \
-             request_timeout = \"500ms\"?",
+             `request_timeout`?",
             "quorate.toml:3: n = \"three\": expected a whole number; write for example n = 5",
             "quorate.toml:4: weight = 0: out of range, it must be 1 to 1000; write for example \
              weight = 2",
@@ -292,11 +292,11 @@ fn unknown_variables_cause_warnings_without_their_values() {
         warnings,
         [
             "environment: there is no key `QUORATE_RESP_PASWORD_FILE`; did you mean \
-             QUORATE_RESP_PASSWORD_FILE=/etc/quorate/resp.password? (ignored)",
+             `QUORATE_RESP_PASSWORD_FILE`? (ignored)",
             "environment: there is no key `QUORATE_x`; `quorate config default` lists all keys \
              (ignored)",
             "environment: there is no key `QUORATE_RESP_PORT`; did you mean \
-             QUORATE_RESP_SOCKET=/run/quorate/resp.sock? (ignored)",
+             `QUORATE_RESP_SOCKET`? (ignored)",
         ]
     );
 }
@@ -333,10 +333,7 @@ fn wrong_words_on_the_command_line_are_refused() {
     sources.set.extend(["n".to_owned(), "wieght=2".to_owned()]);
     let found = problems(&sources);
     assert!(found[0].contains("`--set n` has no value"), "{found:?}");
-    assert!(
-        found[1].ends_with("did you mean --set weight=2?"),
-        "{found:?}"
-    );
+    assert!(found[1].ends_with("did you mean `weight`?"), "{found:?}");
 }
 
 #[test]
