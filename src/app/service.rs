@@ -135,7 +135,14 @@ impl Service {
         )
         .await?;
         listeners.close_unused();
-        info!(node = %settings.node, cluster = settings.cluster, "started");
+        info!(
+            node = %settings.node,
+            cluster = settings.cluster,
+            resp_listen = settings.resp_listen.map(display),
+            resp_socket = settings.resp_socket.as_ref().map(|path| display(path.display())),
+            admin_socket = %parts::admin_socket(settings).display(),
+            "started"
+        );
         Ok(Self {
             trust,
             settings: settings.clone(),
