@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use rustix::io::Errno;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
@@ -26,8 +27,7 @@ impl Doctor {
             Ok(stat) => stat.f_bavail.saturating_mul(stat.f_frsize),
             Err(error) => {
                 let found = format!("cannot get the free space of {dir} (data_dir): {error}");
-                let advice = "check its permissions, and whether its file system is mounted";
-                findings.push(Finding::problem(CHECK, found, advice));
+                findings.push(Finding::problem(CHECK, found, data_dir_advice(error)));
                 return findings;
             }
         };
@@ -217,6 +217,17 @@ impl Doctor {
     }
 }
 
+/// What to do if the data directory cannot be examined.
+fn data_dir_advice(error: Errno) -> &'static str {
+    match error {
+        Errno::NOENT => {
+            "it is gone: if its file system is not mounted, mount it; then restart the \
+                         node, which creates a missing directory"
+        }
+        _ => "check its permissions, and whether its file system is mounted",
+    }
+}
+
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
@@ -230,3 +241,14 @@ const FILES_BESIDE_CLIENTS: u64 = 200;
 /// A cache that keeps keys for less time than this is hardly of use.
 const SHORT_STAY: Duration = Duration::from_secs(10);
 const CONNECT_MAX: Duration = Duration::from_secs(1);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deleted_data_dir_needs_a_restart() {
+        assert!(data_dir_advice(Errno::NOENT).contains("restart the node"));
+        assert!(data_dir_advice(Errno::ACCESS).contains("permissions"));
+    }
+}
