@@ -168,6 +168,7 @@ async fn send_gossip(hub: Arc<Hub>, link: Arc<Link>, mut outbox: mpsc::Receiver<
 }
 
 async fn receive_gossip(hub: Arc<Hub>, link: Arc<Link>) {
+    let mut is_first = true;
     // One at a time, so that a peer cannot make this node buffer more than one of its messages.
     while let Ok(mut stream) = link.connection.accept_uni().await {
         let Ok(Ok(body)) = timeout(GOSSIP_SEND_MAX, stream.read_to_end(GOSSIP_BYTES_MAX)).await
@@ -179,6 +180,10 @@ async fn receive_gossip(hub: Arc<Hub>, link: Arc<Link>) {
             continue;
         }
         let from_addr = link.connection.remote_address();
+        // Not at the handshake: only gossip shows that the peer has accepted this node too.
+        if std::mem::take(&mut is_first) {
+            hub.refusals.forget(from_addr);
+        }
         hub.deliver_gossip(GossipMessage {
             from: link.id.clone(),
             from_addr,

@@ -52,6 +52,12 @@ impl Refusals {
         });
     }
 
+    /// Forgets the refusals of an address from which a node is connected now. The port counts too: a machine may run
+    /// several nodes.
+    pub(super) fn forget(&self, with: SocketAddr) {
+        lock(&self.0).retain(|known| known.with != with);
+    }
+
     pub(super) fn all(&self) -> Vec<RefusedConnection> {
         let all = lock(&self.0);
         all.iter().cloned().collect()

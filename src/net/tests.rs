@@ -424,6 +424,21 @@ async fn without_a_common_version_both_sides_know_why() {
     .await;
 }
 
+#[tokio::test]
+async fn a_refusal_is_forgotten_when_a_node_connects_from_its_address() {
+    let authority = authority();
+    let ((a, _a_tasks), (b, _b_tasks)) = (endpoint(&authority, "a"), endpoint(&authority, "b"));
+    let (refusals, now) = (&a.0.refusals, SystemClock.wall());
+    refusals.note(b.local_addr().unwrap(), "mended", now);
+    refusals.note(([127, 0, 0, 1], 1).into(), "still wrong", now);
+    eventually("it is forgotten", || {
+        b.send_gossip(a.local_addr().unwrap(), Bytes::from_static(b"hello"));
+        !has_refusal(&a, "mended")
+    })
+    .await;
+    assert!(has_refusal(&a, "still wrong"));
+}
+
 /// Replies to each frame with more bytes than QUIC buffers.
 #[derive(Debug, Default)]
 struct LargeAnswers {
