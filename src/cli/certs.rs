@@ -13,7 +13,8 @@ use super::table::{Table, TableStyle, WideArgs};
 use crate::model::{Millis, NodeId};
 use crate::net::{
     AuthorityError, CertificateAuthority, CertificateFacts, DAYS_MAX, Existing, Holder, Identity,
-    IssuedFiles, PemFileError, Revocations, Role, load_chain, utc_text,
+    IssuedFiles, PemFileError, REPLACED_DIR, ReplacedCertificate, Revocations, Role, load_chain,
+    utc_text,
 };
 
 /// Create, issue, revoke and show certificates.
@@ -80,7 +81,7 @@ struct IssueArgs {
     /// Host names and IP addresses to include for other tools; Quorate itself does not use them
     #[arg(long, value_name = "HOST_OR_IP", num_args = 1..)]
     san: Vec<String>,
-    /// Replace an existing certificate and key
+    /// Replace an existing certificate and key; the old certificate stays valid until it is revoked
     #[arg(long)]
     force: bool,
 }
@@ -151,20 +152,54 @@ fn revoke(args: &RevokeArgs, now: Millis, out: &mut dyn Write) -> anyhow::Result
     }
     let ders: Vec<&[u8]> = certificates.iter().map(|(_, der)| der.as_ref()).collect();
     let path = authority.revoke(&ders, &args.dir, args.days, now)?;
+    let mut names = Vec::new();
     for (file, der) in &certificates {
-        let who = CertificateFacts::from_der(der)?.holder;
-        let who = match who {
-            Holder::Member(identity) => identity.to_string(),
-            Holder::Authority { .. } => "an authority".to_owned(),
-        };
-        writeln!(out, "Revoked {who} ({})", file.display())?;
+        let facts = CertificateFacts::from_der(der)?;
+        writeln!(out, "Revoked {} ({})", described(&facts), file.display())?;
+        names.extend(holder_name(&facts).cloned());
     }
     writeln!(
         out,
         "{}  copy it to every node (crl_file), so that nodes refuse these certificates",
         path.display()
     )?;
+    let replaced = authority
+        .valid_replaced(&args.dir, now)
+        .context("the list is written, but the replaced certificates cannot be checked")?;
+    for ReplacedCertificate { path, facts } in &replaced {
+        if holder_name(facts).is_some_and(|name| names.contains(name)) {
+            writeln!(
+                out,
+                "WARNING: a replaced certificate of that name is still valid: {}\n  {}",
+                described(facts),
+                revoke_command(&args.dir, path)
+            )?;
+        }
+    }
     Ok(())
+}
+
+/// The holder of a certificate, and what distinguishes it from others of the same holder.
+fn described(facts: &CertificateFacts) -> String {
+    let who = match &facts.holder {
+        Holder::Member(identity) => identity.to_string(),
+        Holder::Authority { .. } => "an authority".to_owned(),
+    };
+    let fingerprint: String = facts.fingerprint.chars().take(FINGERPRINT_CHARS).collect();
+    let from = utc_text(facts.not_before);
+    format!("{who}, valid from {from}, fingerprint {fingerprint}")
+}
+
+fn holder_name(facts: &CertificateFacts) -> Option<&NodeId> {
+    match &facts.holder {
+        Holder::Member(identity) => Some(identity.name()),
+        Holder::Authority { .. } => None,
+    }
+}
+
+fn revoke_command(dir: &Path, file: &Path) -> String {
+    let (dir, file) = (dir.display(), file.display());
+    format!("quorate certs revoke --dir {dir} {file}")
 }
 
 fn init(args: &InitArgs, now: Millis, out: &mut dyn Write) -> anyhow::Result<()> {
@@ -194,12 +229,11 @@ fn issue(args: &IssueArgs, now: Millis, out: &mut dyn Write) -> anyhow::Result<(
     let authority = load(&args.dir)?;
     let identity = args.who.identity(authority.cluster())?;
     let issued = authority.issue(&identity, &args.san, args.days, now)?;
-    let existing = if args.force {
-        Existing::Replace
-    } else {
-        Existing::Keep
-    };
     let target = args.out.as_ref().unwrap_or(&args.dir);
+    let (existing, replaced) = match args.force {
+        true => (Existing::Replace, issued.keep_replaced(target, &args.dir)?),
+        false => (Existing::Keep, None),
+    };
     let saved = issued.save(target, existing).map_err(|error| match error {
         AuthorityError::File(PemFileError::Exists { .. }) => {
             anyhow!("{error}: add --force to replace it")
@@ -214,6 +248,15 @@ fn issue(args: &IssueArgs, now: Millis, out: &mut dyn Write) -> anyhow::Result<(
         cert.display(),
         key.display(),
     )?;
+    if let Some(ReplacedCertificate { path, facts }) = replaced {
+        writeln!(
+            out,
+            "The old certificate is kept, without its key. It stays valid until it is revoked or expires ({}).\n\
+             If its key was stolen or lost, revoke it:\n  {}",
+            utc_text(facts.not_after),
+            revoke_command(&args.dir, &path)
+        )?;
+    }
     Ok(())
 }
 
@@ -280,9 +323,11 @@ fn show(args: &ShowArgs, now: Millis, out: &mut dyn Write) -> anyhow::Result<()>
     }
 }
 
-/// The revocation list in the same directory; `None`: there is no list.
+/// The revocation list in the same directory, or above that of replaced certificates; `None`: there is no list.
 fn revocations_beside(file: &Path) -> Result<Option<Revocations>, PemFileError> {
     let dir = file.parent().unwrap_or_else(|| Path::new(""));
+    let above = dir.parent().filter(|_| dir.ends_with(REPLACED_DIR));
+    let dir = above.unwrap_or(dir);
     let list = dir.join("ca.crl");
     if !list.exists() {
         return Ok(None);
@@ -519,6 +564,43 @@ mod tests {
             .permissions()
             .mode();
         assert_eq!(mode & 0o7777, 0o600);
+    }
+
+    /// Regression test: a stolen certificate could not be revoked once it was replaced.
+    #[test]
+    fn a_replaced_certificate_is_kept_and_named_until_it_is_revoked() {
+        let dir = cluster_blue();
+        let path = dir.path();
+        let renew = || certs("issue --node a --dir DIR --out DIR/a --force", path).unwrap();
+        assert!(!renew().contains("old certificate"));
+        let read = |file: &str| fs::read_to_string(path.join(file)).unwrap();
+        let stolen = read("a/a.pem");
+        fs::write(path.join("a/a.pem"), read("a/a.key") + &stolen).unwrap();
+        let text = renew();
+        assert!(text.contains("stays valid until it is revoked"), "{text}");
+        let command = text.split_once("quorate certs ").unwrap().1.trim();
+        let copy = command.rsplit_once(' ').unwrap().1;
+        assert_eq!(fs::read_to_string(copy).unwrap(), stolen, "without the key");
+        renew();
+
+        let revoke = |now| certs_at("revoke --dir DIR DIR/a/a.pem", path, now).unwrap();
+        let text = revoke(NOW);
+        let revoked =
+            "Revoked quorate://blue/node/a, valid from 2026-11-20T22:21:05Z, fingerprint ";
+        assert!(text.starts_with(revoked), "{text}");
+        assert_eq!(text.matches("WARNING").count(), 2, "{text}");
+        assert!(text.contains(command), "{text}");
+        let text = certs(command, path).unwrap();
+        assert_eq!(text.matches("WARNING").count(), 1, "{text}");
+        assert!(!text.contains(command), "{text}");
+        let shown = certs(&format!("show --json {copy}"), path).unwrap();
+        assert!(shown.contains("\"revoked\": true"), "{shown}");
+
+        // Those of other names, and those that have expired, are not named.
+        certs("issue --node b --dir DIR", path).unwrap();
+        let text = certs("revoke --dir DIR DIR/b.pem", path).unwrap();
+        assert!(!text.contains("WARNING"), "{text}");
+        assert!(!revoke(Millis(NOW.0 + 366 * DAY_MS)).contains("WARNING"));
     }
 
     #[test]

@@ -59,5 +59,6 @@ pub use transport::{
 pub use trust::{
     AuthorityError, CertificateAuthority, CertificateFacts, CredentialFiles, Credentials, DAYS_MAX,
     Existing, Holder, Identity, IdentityError, IssuedCertificate, IssuedFiles, PemFileError,
-    Revocations, Role, TlsError, certificate_end, days_left, load_chain, load_key, utc_text,
+    REPLACED_DIR, ReplacedCertificate, Revocations, Role, TlsError, certificate_end, days_left,
+    load_chain, load_key, utc_text,
 };

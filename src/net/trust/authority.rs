@@ -264,12 +264,17 @@ impl IssuedCertificate {
                 name: name.to_string(),
             });
         }
-        let files = IssuedFiles {
-            cert: dir.join(format!("{name}.pem")),
-            key: dir.join(format!("{name}.key")),
-        };
+        let files = self.files(dir);
         files.write(&self.cert_pem, &self.key_pem, existing)?;
         Ok(files)
+    }
+
+    pub(super) fn files(&self, dir: &Path) -> IssuedFiles {
+        let name = self.identity.name();
+        IssuedFiles {
+            cert: dir.join(format!("{name}.pem")),
+            key: dir.join(format!("{name}.key")),
+        }
     }
 }
 

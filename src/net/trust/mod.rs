@@ -5,6 +5,7 @@ mod certificate;
 mod credentials;
 mod identity;
 pub(super) mod pem_files;
+mod replaced;
 mod revocation;
 pub(super) mod verifier;
 
@@ -16,4 +17,5 @@ pub use credentials::{CredentialFiles, Credentials, TlsError};
 pub(super) use identity::SCHEME;
 pub use identity::{Identity, IdentityError, Role};
 pub use pem_files::{Existing, PemFileError, load_chain, load_key};
+pub use replaced::{REPLACED_DIR, ReplacedCertificate};
 pub use revocation::Revocations;

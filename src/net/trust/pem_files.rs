@@ -268,7 +268,7 @@ fn read_bounded(file: File, path: &Path) -> Result<Vec<u8>, PemFileError> {
     }
 }
 
-fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> PemFileError {
+pub(super) fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> PemFileError {
     let path = path.to_owned();
     move |reason| PemFileError::Io {
         action,

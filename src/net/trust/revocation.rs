@@ -217,7 +217,7 @@ impl Listed {
 }
 
 /// The file name of an authority's list, in the same directory as its certificate.
-const LIST_FILE: &str = "ca.crl";
+pub(super) const LIST_FILE: &str = "ca.crl";
 
 #[cfg(test)]
 mod tests {
