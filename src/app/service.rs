@@ -21,7 +21,7 @@ use crate::env::{
 };
 use crate::front::admin::{self, AdminDesk};
 use crate::front::certificates::CertificateWatch;
-use crate::front::doctor::Doctor;
+use crate::front::doctor::{Doctor, ReloadWatch};
 use crate::front::http;
 use crate::front::metrics::Metrics;
 use crate::front::resp_server::{self, LocalFacts, NodeFacts, RespServer};
@@ -50,6 +50,7 @@ pub struct Service {
     resp: RespServer,
     client_settings: watch::Sender<ClientSettings>,
     certificates: Arc<CertificateWatch>,
+    reloads: Arc<ReloadWatch>,
     trust: TrustFiles,
     takeover: Arc<Takeover>,
 }
@@ -125,7 +126,7 @@ impl Service {
         env.tasks.spawn(measure_memory(node.status.clone()));
         let certificates = Arc::new(CertificateWatch::default());
         let takeover = Arc::new(Takeover::new(Arc::clone(&listeners)));
-        let resp = start_servers(
+        let (resp, reloads) = start_servers(
             settings,
             &node,
             &endpoint,
@@ -154,6 +155,7 @@ impl Service {
             until,
             resp,
             certificates,
+            reloads,
             takeover,
         })
     }
@@ -227,6 +229,9 @@ impl Service {
             .send_replace(parts::client_settings(&next)?);
         self.settings = next;
         self.trust.follow(trust);
+        let pending = changes.iter().filter(|(_, is_reloadable)| !is_reloadable);
+        let pending = pending.map(|(key, _)| *key).collect();
+        self.reloads.on_reload(pending);
         for (key, is_reloadable) in changes {
             match is_reloadable {
                 true => info!(key, "changed"),
@@ -234,6 +239,12 @@ impl Service {
             }
         }
         Ok(())
+    }
+
+    /// Logs that the configuration could not be reloaded. The doctor reports it until a reload succeeds.
+    pub fn on_refused_reload(&self, error: &anyhow::Error) {
+        error!("cannot reload the configuration, nothing was changed: {error:#}");
+        self.reloads.on_refusal(&format!("{error:#}"));
     }
 
     /// Loads the certificate files again if they have changed, and warns about certificates that
@@ -387,7 +398,7 @@ async fn start_servers(
     certificates: &Arc<CertificateWatch>,
     takeover: &Arc<Takeover>,
     listeners: &Listeners,
-) -> anyhow::Result<RespServer> {
+) -> anyhow::Result<(RespServer, Arc<ReloadWatch>)> {
     let status = &node.status;
     let env = &status.env;
     let scheduler = SchedulerWatch::start(Arc::clone(&env.clock))
@@ -413,12 +424,14 @@ async fn start_servers(
             "resp_password_file contains the password in plain text: create a hash of it with `quorate passwd`"
         );
     }
+    let reloads = Arc::new(ReloadWatch::default());
     let doctor = Doctor {
         status: status.clone(),
         endpoint: endpoint.clone(),
         certificates: Arc::clone(certificates),
         resp: resp.clone(),
         config: Arc::new(parts::doctor_config(settings)),
+        reloads: Arc::clone(&reloads),
         scheduler: Arc::clone(&scheduler),
     };
     let desk = AdminDesk {
@@ -441,7 +454,7 @@ async fn start_servers(
         let status = status.clone();
         http::serve(listen, listeners, http::Shown { status, metrics }, env).await?;
     }
-    Ok(resp)
+    Ok((resp, reloads))
 }
 
 /// The information about the node that the RESP server needs.

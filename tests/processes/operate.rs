@@ -387,6 +387,18 @@ fn settings_change_under_open_connections() {
     });
     assert_eq!(log_in("swordfish"), Ok(()));
     assert_eq!(cluster.metric(0, "quorate_failed_logins_total"), Some(1));
+    // The doctor reports both, until the file is as it was.
+    eventually("the doctor reports the reloads", PATIENCE, || {
+        let (found, _) = cluster.doctor(0);
+        found.contains("PROBLEM configuration: the last reload was refused")
+            && found.contains("not in effect until a restart: n")
+    });
+    fs::write(&node.config, text).unwrap();
+    signal(node.pid, "-HUP");
+    eventually("the configuration is in effect", PATIENCE, || {
+        let (found, _) = cluster.ask(0, &["doctor", "--all"]);
+        found.contains("in effect as it was last read")
+    });
 }
 
 #[test]

@@ -173,7 +173,7 @@ async fn serve(
                 info!("reloading the configuration (SIGHUP)");
                 notify::reloading();
                 if let Err(error) = reload(args, &mut node, log) {
-                    error!("cannot reload the configuration, nothing was changed: {error:#}");
+                    node.on_refused_reload(&error);
                 }
                 notify::ready(&node.summary());
             }

@@ -2,6 +2,7 @@
 
 mod cluster;
 mod machine;
+mod reloads;
 
 use std::fmt::Display;
 use std::fs;
@@ -11,6 +12,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+pub use self::reloads::ReloadWatch;
 use super::certificates::{CertificateWatch, ending};
 use super::resp_server::RespServer;
 use crate::env::SchedulerWatch;
@@ -78,6 +80,8 @@ pub struct Doctor {
     pub resp: RespServer,
     /// Its settings.
     pub config: Arc<Config>,
+    /// What reloads of its configuration have not applied.
+    pub reloads: Arc<ReloadWatch>,
     /// Scheduling delays of its threads.
     pub scheduler: Arc<SchedulerWatch>,
 }
@@ -124,6 +128,7 @@ impl Doctor {
         findings.extend(self.quorums());
         findings.extend(self.ring().await);
         findings.extend(self.settings());
+        findings.extend(self.reloads.findings());
         findings.extend(self.clocks());
         findings.extend(self.certificates());
         findings.extend(self.disk());
