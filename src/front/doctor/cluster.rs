@@ -7,7 +7,7 @@ use crate::model::{NodeId, NodeTag, PartitionId, Quorum};
 use crate::net::{Identity, RefusedConnection};
 use crate::node::membership::{Absence, IncompatiblePeer};
 use crate::node::ring_keeper::TWO_RINGS_ADVICE;
-use crate::ring::{Member, MemberState, View};
+use crate::ring::{Member, MemberState, Phase, View};
 
 impl Doctor {
     pub(super) fn members(&self) -> Vec<Finding> {
@@ -113,6 +113,10 @@ impl Doctor {
         let quorum = self.status.coordinator.config().quorum;
         // Keys have no homes yet. The check of the ring says why.
         (!view.waits_for_ring()).then(|| copies(&view, quorum))
+    }
+
+    pub(super) fn zones(&self) -> Option<Finding> {
+        uneven_zones(&self.status.coordinator.view())
     }
 
     /// The other nodes that are still copying their data after a start.
@@ -399,6 +403,43 @@ fn copies(view: &View, quorum: Quorum) -> Finding {
     Finding::warning(CHECK, found, advice)
 }
 
+/// Names the fullest member, if zones make it hold much more than the share of its weight.
+fn uneven_zones(view: &View) -> Option<Finding> {
+    if !view.has_zones() || view.phase() != Phase::Stable {
+        return None;
+    }
+    let held = |member: &Member| view.homes_held(member.tag) as u64;
+    let weight = |member: &Member| u64::from(member.weight.max(1));
+    let holders = || view.members().iter().filter(|member| held(member) > 0);
+    let copies: u64 = holders().map(held).sum();
+    let weights: u64 = holders().map(weight).sum();
+    let share = |member: &Member| (copies * weight(member) / weights).max(1);
+    let partitions = u64::from(view.params().partitions.count());
+    // A node holds a partition only once. With a weight beyond that, the others hold more without zones too.
+    if holders().any(|member| share(member) > partitions) {
+        return None;
+    }
+    let is_overfull =
+        |member: &&Member| held(member) > share(member) + (share(member) / 4).max(SPARE_PARTITIONS);
+    let percent = |member: &Member| held(member) * 100 / share(member) - 100;
+    let overfull = holders().filter(is_overfull);
+    let fullest = overfull.max_by_key(|member| percent(member))?;
+    let zone = match fullest.zone.as_str() {
+        "" => "no zone".to_owned(),
+        zone => format!("zone {zone}"),
+    };
+    let found = format!(
+        "{} ({zone}) holds {} of {partitions} partitions, {} % more than the share of its weight",
+        fullest.id,
+        held(fullest),
+        percent(fullest)
+    );
+    let advice = "copies go to different zones, however small a zone is, and nodes without a zone count as one: \
+                  give all zones about the same total weight, or set no zones; until then that node needs more \
+                  memory than the others, or keys are evicted early";
+    Some(Finding::warning("zones", found, advice))
+}
+
 /// Names the reachable members that are syncing. They do not publish which of their partitions are complete already.
 fn incomplete_copies(view: &View, is_syncing: impl Fn(&Member) -> bool) -> Option<Finding> {
     let members = view.members().iter();
@@ -429,6 +470,8 @@ fn incomplete_copies(view: &View, is_syncing: impl Fn(&Member) -> bool) -> Optio
 const ALONE_ADVICE: &str = "this node is alone. If it is the first of its cluster, start more nodes with its \
     address in their `seeds`. If it should join a ring that exists, stop it, set `seeds` to nodes of that ring, empty \
     its data_dir (its keys are lost), and start it. Until then, requests fail with NOQUORUM";
+/// Where partitions are few, a node may hold nearly so many more than its share without zones too.
+const SPARE_PARTITIONS: u64 = 16;
 /// Synchronised clocks differ by milliseconds.
 const OFFSET_WARN_MS: i64 = 500;
 /// Enough for some rounds of gossip.
@@ -471,6 +514,31 @@ mod tests {
         }
         let alone = three.with_reachability(|id| id.as_str() == "a");
         assert_eq!(of(&alone).severity, Severity::Problem);
+    }
+
+    #[test]
+    fn a_node_that_zones_overfill_is_named() {
+        let of = |shares: &[(&str, u32)]| {
+            let params = RingParams {
+                partitions: Partitions::new(256).unwrap(),
+                ..ring(&["a"]).params().clone()
+            };
+            let members = shares.iter().zip(0..).map(|(share, number)| Member {
+                zone: share.0.to_owned(),
+                weight: share.1,
+                ..Member::new(format!("n{number}").parse().unwrap())
+            });
+            uneven_zones(&View::new(params, members.collect()))
+        };
+        let finding = of(&[("za", 1), ("", 1), ("", 1), ("", 1)]).unwrap();
+        assert_eq!(finding.severity, Severity::Warning);
+        assert_eq!(
+            finding.found,
+            "n0 (zone za) holds 256 of 256 partitions, 33 % more than the share of its weight"
+        );
+        assert_eq!(of(&[("", 1); 4]), None);
+        assert_eq!(of(&[("a", 1), ("b", 1), ("c", 1)].repeat(2)), None);
+        assert_eq!(of(&[("a", 1), ("b", 1), ("c", 4)]), None, "by weight");
     }
 
     #[test]

@@ -127,6 +127,7 @@ impl Doctor {
         findings.extend(self.refusals());
         findings.extend(self.quorums());
         findings.extend(self.ring().await);
+        findings.extend(self.zones());
         findings.extend(self.settings());
         findings.extend(self.reloads.findings());
         findings.extend(self.clocks());
