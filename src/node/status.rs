@@ -206,7 +206,7 @@ pub enum NotReady {
     #[error("the node is not a voter on atomic updates yet")]
     NoVoter,
     /// It copies what it may have lost.
-    #[error("{partitions} partitions are still syncing")]
+    #[error("{partitions} {} still syncing", if *partitions == 1 { "partition is" } else { "partitions are" })]
     Syncing {
         /// How many.
         partitions: usize,

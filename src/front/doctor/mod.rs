@@ -237,8 +237,8 @@ impl Doctor {
                           holds, and continues automatically when there is memory";
             findings.push(Finding::problem(CHECK, found, advice));
         } else if syncing > 0 {
-            let found =
-                format!("{syncing} partitions are still syncing after the start of this node");
+            let partitions = quantity(syncing, "partition");
+            let found = format!("this node is still syncing {partitions} after its start");
             let advice = "wait, and restart no other node until it is done; if it does not finish, \
                           other home nodes are down";
             findings.push(Finding::warning(CHECK, found, advice));
@@ -246,7 +246,8 @@ impl Doctor {
         findings.extend(self.syncing_peers());
         let differing = self.status.anti_entropy.differing();
         if differing > 0 {
-            let found = format!("{differing} partitions differ from those of other home nodes");
+            let partitions = quantity(differing, "partition");
+            let found = format!("other home nodes have different data in {partitions}");
             let advice = "they are being repaired: `quorate repair status --watch`";
             findings.push(Finding::warning(CHECK, found, advice));
         }
@@ -254,8 +255,8 @@ impl Doctor {
         if hints.count > 0 {
             let homes: Vec<_> = hints.homes.iter().map(|home| home.node.as_str()).collect();
             let found = format!(
-                "{} hints are stored here for {}, {} of {}",
-                hints.count,
+                "this node stores {} for {}, {} of {}",
+                quantity(hints.count, "hint"),
                 homes.join(", "),
                 size(hints.bytes),
                 size(hints.bytes_max)
