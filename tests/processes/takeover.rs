@@ -183,7 +183,8 @@ fn a_process_is_replaced_without_a_failed_command() {
         "partitions=128",
     ]);
     let text = String::from_utf8_lossy(&failed.stderr);
-    assert!(text.contains("the number cannot change"), "{text}");
+    let reasons = text.matches("the number cannot change");
+    assert_eq!(reasons.count(), 1, "{text}");
     assert!(!cluster.log(0).contains("another process takes over"));
     for _round in 0..3 {
         clients.go_on(200);

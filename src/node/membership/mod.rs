@@ -103,7 +103,7 @@ pub enum MembershipError {
     Disk(#[from] DiskError),
     /// The member table on disk is malformed or belongs to another cluster.
     #[error("file `members` in the data directory: {0}")]
-    Table(#[from] TableError),
+    Table(TableError),
     /// The file with the ring cannot be read.
     #[error(transparent)]
     Ring(#[from] RingKeeperError),
@@ -113,6 +113,13 @@ pub enum MembershipError {
     /// chitchat did not start.
     #[error("cannot start gossip: {0}")]
     Gossip(String),
+}
+
+// Not `#[from]`: that makes it the source too, and its text would be printed twice.
+impl From<TableError> for MembershipError {
+    fn from(error: TableError) -> Self {
+        Self::Table(error)
+    }
 }
 
 /// A node's membership, running until its environment's tasks end.
