@@ -221,7 +221,8 @@ settings! {
         admin_socket: Option<PathBuf> = "", like "/run/quorate/admin.sock";
 
         /// Nodes that this node contacts to join the cluster: names or addresses, with their QUIC
-        /// port. One that replies is enough. The first node of a new cluster needs none.
+        /// port. One that replies is enough. Set them on every node, also on the first one:
+        /// without seeds, a node with an empty `data_dir` does not find its ring.
         pub seeds: Vec<HostPort> = [], like ["10.0.0.6:7479", "10.0.0.7:7479"];
 
         /// The names of the nodes that begin the ring of a new cluster: a majority of them must be up,
