@@ -279,7 +279,14 @@ impl Service {
     }
 
     fn renew_resp(&self, config: resp_server::Config, settings: &Settings) -> anyhow::Result<()> {
+        let has_password = config.password.is_some();
+        let is_same = self.resp.uses_password(config.password.as_ref());
         self.resp.reload(config)?;
+        match (is_same, has_password) {
+            (true, _) => {}
+            (false, true) => info!("loaded a new password for Redis clients"),
+            (false, false) => warn!("Redis clients need no password any more"),
+        }
         let end = parts::resp_certificate_end(settings);
         self.certificates.set_resp_until(end);
         Ok(())

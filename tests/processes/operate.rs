@@ -438,6 +438,9 @@ fn plain_passwords_and_unusable_files_are_reported() {
     eventually("it is good again", PATIENCE, || {
         !cluster.doctor(0).0.contains("holds the password itself")
     });
+    eventually("each password is in the log", PATIENCE, || {
+        cluster.log(0).matches("loaded a new password").count() == 3
+    });
     // With files that cannot be used, SIGHUP changes nothing, and the doctor reports them.
     let good = fs::read_to_string(&node.config).unwrap();
     fs::write(

@@ -385,6 +385,12 @@ impl RespServer {
         self.0.config.borrow().value_bytes_max
     }
 
+    /// Whether this is the password in use; `None`: whether there is none.
+    #[must_use]
+    pub fn uses_password(&self, password: Option<&Password>) -> bool {
+        self.0.config.borrow().password.as_ref() == password
+    }
+
     /// Whether the password is configured as plain text and not as a hash.
     #[must_use]
     pub fn has_plain_password(&self) -> bool {
