@@ -27,13 +27,17 @@ pub struct HealthArgs {
 /// in its place. Its own clients are served until it stops.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "SIGTERM does this too. Use this command to announce the stop earlier, for example in a \
-    preStop hook.\n\nExamples:\n  quorate drain\n  quorate drain --undo"
+    after_help = "It is refused if some keys would have too few reachable home nodes for r and w without this \
+    node.\n\nSIGTERM announces the stop too, and is never refused. Use this command to announce it earlier. In a \
+    preStop hook, add --force: the node stops anyway.\n\nExamples:\n  quorate drain\n  quorate drain --force\n  quorate drain --undo"
 )]
 pub struct DrainArgs {
     /// Cancel it: the node keeps running
     #[arg(long)]
     undo: bool,
+    /// Drain the node even if requests then fail with NOQUORUM
+    #[arg(long, conflicts_with = "undo")]
+    force: bool,
     #[command(flatten)]
     admin: AdminArgs,
 }
@@ -60,6 +64,7 @@ pub fn health(args: &HealthArgs, out: &mut dyn Write) -> anyhow::Result<()> {
 pub fn drain(args: &DrainArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     let request = AdminRequest::Drain {
         is_stopping: !args.undo,
+        keeps_quorums: !args.force,
     };
     let AdminReply::Drained = args.admin.request(&request)? else {
         bail!("unexpected reply: the node runs another version of quorate");

@@ -5,6 +5,7 @@
 use std::io::{self, Read, Write};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -29,7 +30,7 @@ use crate::node::anti_entropy::RepairReport;
 use crate::node::coordinator::{Action, Outcome, Request};
 use crate::node::handoff::{Handoff, HintsReport};
 use crate::node::ring_plan::{PlanRequest, RingPlan};
-use crate::node::ring_requests::{RingLoss, RingRequest};
+use crate::node::ring_requests::{RingLoss, RingRequest, check_drain};
 use crate::node::staleness::StalenessReport;
 use crate::node::status::{KeyOwners, NodeStatus, RingStatus};
 
@@ -61,6 +62,9 @@ pub enum AdminRequest {
     Drain {
         /// Whether it is about to stop.
         is_stopping: bool,
+        /// Whether to refuse if requests would lose their quorum. Earlier versions neither send nor read it.
+        #[serde(default)]
+        keeps_quorums: bool,
     },
     /// What the node uses its memory for.
     Memory,
@@ -326,10 +330,10 @@ async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
     let (key, action) = match request {
         AdminRequest::Doctor => return AdminReply::Doctor(doctor.examine().await),
         AdminRequest::Ready => return readiness(status),
-        AdminRequest::Drain { is_stopping } => {
-            status.drain(is_stopping).await;
-            return AdminReply::Drained;
-        }
+        AdminRequest::Drain {
+            is_stopping,
+            keeps_quorums,
+        } => return on_drain(is_stopping, keeps_quorums, status).await,
         AdminRequest::Memory => return AdminReply::Memory(resp.memory_report()),
         AdminRequest::Slow { count } => return AdminReply::Slow(resp.slow_entries(count)),
         AdminRequest::SlowClear => return AdminReply::SlowCleared(resp.clear_slow_entries()),
@@ -383,6 +387,23 @@ async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
         }
     };
     carry_out(key, action, status).await
+}
+
+async fn on_drain(is_stopping: bool, keeps_quorums: bool, status: &NodeStatus) -> AdminReply {
+    let begins = is_stopping && !status.is_stopping.load(Ordering::Relaxed);
+    let coordinator = &status.coordinator;
+    if begins
+        && keeps_quorums
+        && let Err(why) = check_drain(
+            &coordinator.view(),
+            coordinator.config().quorum,
+            &status.self_id,
+        )
+    {
+        return AdminReply::Error(why.to_string());
+    }
+    status.drain(is_stopping).await;
+    AdminReply::Drained
 }
 
 fn readiness(status: &NodeStatus) -> AdminReply {

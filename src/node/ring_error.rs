@@ -69,6 +69,22 @@ pub enum RingRequestError {
         /// How many r and w need.
         need: usize,
     },
+    /// Requests would have no quorum while this node is drained.
+    #[error(
+        "without this node, {short} of {partitions} partitions would have fewer than the {need} reachable home nodes \
+         that r and w need, and requests would fail with NOQUORUM. {}. To drain it anyway: `quorate drain --force`",
+        drain_advice(.away)
+    )]
+    DrainBreaksQuorum {
+        /// How many partitions would have no quorum.
+        short: usize,
+        /// How many partitions there are.
+        partitions: u32,
+        /// How many homes r and w need.
+        need: usize,
+        /// The homes of those partitions that are down or drained already.
+        away: Vec<NodeId>,
+    },
     /// A plan in which all nodes with data leave.
     #[error("no node with data would remain")]
     NoneRemains,
@@ -157,7 +173,17 @@ pub(super) fn parse_name(name: &str) -> Result<NodeId, RingRequestError> {
         })
 }
 
-fn listed(ids: &[NodeId], separator: &str) -> String {
+fn drain_advice(away: &[NodeId]) -> String {
+    match away {
+        [] => "r and w need every home node, so none can be spared".to_owned(),
+        _ => format!(
+            "Down or drained already: {}. Bring these back first",
+            listed(away, ", ")
+        ),
+    }
+}
+
+pub(super) fn listed(ids: &[NodeId], separator: &str) -> String {
     Vec::from_iter(ids.iter().map(NodeId::as_str)).join(separator)
 }
 

@@ -355,6 +355,41 @@ impl RingDesk<'_> {
     }
 }
 
+/// Checks that the partitions of this node keep their quorums if the other nodes send it no more requests.
+///
+/// # Errors
+/// Says how many do not, and which nodes are missing already.
+pub fn check_drain(view: &View, quorum: Quorum, own: &NodeId) -> Result<(), RingRequestError> {
+    // A drained node still serves its own clients, so nothing changes for one that is alone.
+    if view.members().len() == 1 {
+        return Ok(());
+    }
+    let (own, need) = (own.tag(), usize::from(quorum.r().max(quorum.w())));
+    let is_up = |tag: NodeTag| view.member(tag).is_some_and(|member| member.reachable);
+    let is_short = |homes: &[NodeTag]| {
+        let rest = homes.iter().filter(|home| **home != own && is_up(**home));
+        homes.contains(&own) && rest.count() < need
+    };
+    let partitions = view.params().partitions;
+    // During a change, requests need a quorum of the homes before it, and of those after it.
+    let short: Vec<PartitionId> = partitions
+        .all()
+        .filter(|p| is_short(view.homes(*p)) || view.others(*p).is_some_and(is_short))
+        .collect();
+    if short.is_empty() {
+        return Ok(());
+    }
+    let homes: BTreeSet<&NodeTag> = short.iter().flat_map(|p| view.writers(*p)).collect();
+    let members = view.members().iter();
+    let away = members.filter(|member| !member.reachable && homes.contains(&member.tag));
+    Err(RingRequestError::DrainBreaksQuorum {
+        short: short.len(),
+        partitions: partitions.count(),
+        need,
+        away: away.map(|member| member.id.clone()).collect(),
+    })
+}
+
 /// The members that decide the next epoch.
 fn voters(view: &View) -> Vec<&Member> {
     let members = view.members().iter();
@@ -464,6 +499,22 @@ mod tests {
         assert_eq!(loss(3, 3, &["n1", "n2"]), (0, 0));
         let (without_quorum, without_copy) = loss(4, 2, &["n1", "n2", "n3"]);
         assert!(without_quorum == 16 && (1..16).contains(&without_copy));
+    }
+
+    #[test]
+    fn a_drain_that_breaks_a_quorum_is_refused() {
+        let drain = |nodes: usize, down: &[&str]| {
+            let view = view(Phase::Stable, &vec![MemberState::Up; nodes]);
+            let view = view.with_reachability(|id| !down.contains(&id.as_str()));
+            check_drain(&view, Quorum::majority(3).unwrap(), &"n0".parse().unwrap())
+                .map_err(|why| why.to_string())
+        };
+        assert_eq!(drain(3, &[]), Ok(()));
+        assert_eq!(drain(1, &[]), Ok(()));
+        let second = drain(3, &["n1"]).unwrap_err();
+        assert!(second.contains("16 of 16 partitions"), "{second}");
+        assert!(second.contains("drained already: n1."), "{second}");
+        assert!(drain(2, &[]).unwrap_err().contains("none can be spared"));
     }
 
     #[test]

@@ -31,6 +31,14 @@ fn the_status_shows_why_a_node_is_unreachable() {
         let (text, _) = cluster.doctor(0);
         text.contains("node-2 is drained") && text.contains("quorate drain --undo")
     });
+    let (text, is_done) = cluster.ask(0, &["drain"]);
+    assert!(!is_done && text.contains("already: node-2."), "{text}");
+    assert!(cluster.ask(0, &["drain", "--force"]).1);
+    eventually("doctor says that requests may fail", PATIENCE, || {
+        let (text, _) = cluster.doctor(1);
+        text.contains("requests may fail") && !text.contains("requests continue")
+    });
+    assert!(cluster.ask(0, &["drain", "--undo"]).1);
     let pid = cluster.nodes[2].pid;
     signal(pid, "-TERM");
     await_state(&cluster, "stopped");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{Doctor, Finding, quantity, seconds};
+use super::{Doctor, Finding, Severity, quantity, seconds};
 use crate::model::{NodeId, NodeTag, PartitionId, Quorum};
 use crate::net::{Identity, RefusedConnection};
 use crate::node::membership::{Absence, IncompatiblePeer};
@@ -14,18 +14,25 @@ impl Doctor {
         const CHECK: &str = "nodes";
         let others = self.others();
         let absences = self.status.membership.absences();
+        let lacks_quorums = self
+            .quorums()
+            .is_some_and(|found| found.severity == Severity::Problem);
+        let effect = match lacks_quorums {
+            true => "too few nodes are left, so requests may fail",
+            false => "requests continue without it",
+        };
         let mut findings = Vec::new();
         for member in others.iter().filter(|member| !member.reachable) {
             let absence = absences.get(&member.id);
             if let Some(absence) = absence.filter(|absence| absence.is_stopping) {
-                findings.push(announced_stop(member, absence));
+                findings.push(announced_stop(member, absence, effect));
                 continue;
             }
             let found = format!("{} at {} cannot be reached", member.id, member.quic);
             let advice = format!(
                 "check whether it runs there (`systemctl status quorate`; a process that is stopped \
                  by SIGSTOP or hangs looks the same), whether UDP to {} gets through, and whether \
-                 its log says that it refuses this node; requests continue without it",
+                 its log says that it refuses this node; {effect}",
                 member.quic
             );
             findings.push(Finding::problem(CHECK, found, advice));
@@ -334,18 +341,20 @@ fn two_rings(peers: &[IncompatiblePeer], nodes: usize, keys: u64) -> Option<Find
     Some(Finding::problem("ring", found, TWO_RINGS_ADVICE))
 }
 
-/// A member that has announced its stop. It runs for as long as there is a connection to it.
-fn announced_stop(member: &Member, absence: &Absence) -> Finding {
+/// A member that has announced its stop. It runs for as long as there is a connection to it. `effect`: what its absence
+/// means for requests.
+fn announced_stop(member: &Member, absence: &Absence, effect: &str) -> Finding {
     let (found, advice) = match absence.is_connected {
         true => (
             "is drained: it runs, but gets no requests from other nodes",
-            "restart it, or run `quorate drain --undo` there; requests continue without it",
+            "restart it, or run `quorate drain --undo` there",
         ),
         false => (
             "was shut down and is not back yet",
-            "start it again, or take it out of the ring with `quorate ring remove`; requests continue without it",
+            "start it again, or take it out of the ring with `quorate ring remove`",
         ),
     };
+    let advice = format!("{advice}; {effect}");
     Finding::problem("nodes", format!("{} {found}", member.id), advice)
 }
 
@@ -480,7 +489,6 @@ const REFUSED_LATELY_MS: u64 = 60 * 1_000;
 
 #[cfg(test)]
 mod tests {
-    use super::super::Severity;
     use super::*;
     use crate::ring::{Partitions, RingParams};
 
