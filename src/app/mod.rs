@@ -18,7 +18,9 @@ use thiserror::Error;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-pub use self::parts::{Unusable, admin_socket, check_files, check_files_of_service, tombstone_age};
+pub use self::parts::{
+    Unusable, admin_socket, check_files, check_files_of_service, listen_addresses, tombstone_age,
+};
 pub use self::service::{Preloaded, Service, Stopped};
 use self::versions::PeerVersions;
 use crate::config::Settings;

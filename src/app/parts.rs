@@ -13,6 +13,7 @@ use thiserror::Error;
 use crate::config::{self, Settings};
 use crate::env::Durability;
 use crate::front::doctor;
+use crate::front::listen_address::ListenAddress;
 use crate::front::resp_server::{self, LevelRules, Password, SlowRules};
 use crate::model::{Conflicts, Millis};
 use crate::net::{
@@ -363,6 +364,24 @@ pub(super) fn shared_settings(settings: &Settings) -> Shared {
         hint_window_ms: ms(settings.hint_window),
         clock_drift_ms: ms(settings.max_clock_drift),
     }
+}
+
+/// The addresses on which a node listens, each with its configuration key. The admin socket is not among them.
+#[must_use]
+pub fn listen_addresses(settings: &Settings) -> Vec<(&'static str, ListenAddress)> {
+    use ListenAddress::{Tcp, Udp, Unix};
+    let background = u16::try_from(settings.quic_background_port).ok();
+    let background = background.map(|port| SocketAddr::new(settings.quic_listen.ip(), port));
+    let all = [
+        ("quic_listen", Some(Udp(settings.quic_listen))),
+        ("quic_background_port", background.map(Udp)),
+        ("resp_listen", settings.resp_listen.map(Tcp)),
+        ("resp_socket", settings.resp_socket.clone().map(Unix)),
+        ("http_listen", settings.http_listen.map(Tcp)),
+    ];
+    all.into_iter()
+        .filter_map(|(key, address)| Some((key, address?)))
+        .collect()
 }
 
 /// The socket for administration commands.

@@ -441,7 +441,9 @@ async fn start_servers(
         reloads: Arc::clone(&reloads),
         scheduler: Arc::clone(&scheduler),
     };
+    let addresses = parts::listen_addresses(settings).into_iter();
     let desk = AdminDesk {
+        addresses: addresses.map(|(_, address)| address).collect(),
         status: status.clone(),
         resp: resp.clone(),
         doctor,

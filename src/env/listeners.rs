@@ -83,16 +83,17 @@ impl Listeners {
     /// # Errors
     /// When the address cannot be used.
     pub async fn tcp(&self, addr: SocketAddr) -> io::Result<TcpListener> {
-        let is_it = |socket: &Socket| {
-            let own = socket.local_addr().ok().and_then(|own| own.as_socket());
-            own == Some(addr)
-        };
-        let listener = match self.take(is_it) {
+        let addr_of = |socket: &Socket| socket.local_addr().ok()?.as_socket();
+        let listener = match self.take(|socket| addr_of(socket) == Some(addr)) {
             Some(socket) => {
                 socket.set_nonblocking(true)?;
                 TcpListener::from_std(socket.into())?
             }
             None => {
+                // After a change from 127.0.0.1 to 0.0.0.0, the inherited socket would block the port.
+                let blocks =
+                    |socket: &Socket| addr_of(socket).is_some_and(|own| overlap(own, addr));
+                self.held().inherited.retain(|socket| !blocks(socket));
                 let is_in_use = |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse;
                 bind_when_free(async || TcpListener::bind(addr).await, is_in_use).await?
             }
@@ -170,6 +171,12 @@ impl Listeners {
     }
 }
 
+/// Whether a socket on one of these addresses can keep another socket from using the other.
+#[must_use]
+pub fn overlap(a: SocketAddr, b: SocketAddr) -> bool {
+    a.port() == b.port() && (a.ip() == b.ip() || a.ip().is_unspecified() || b.ip().is_unspecified())
+}
+
 /// Repeats `bind` for a second while the address is in use: a process that has just been killed, or from which this one
 /// takes over, may still hold it for a moment.
 ///
@@ -219,6 +226,15 @@ mod tests {
         drop(second);
         new.close();
         assert!(TcpStream::connect(addr).is_err());
+    }
+
+    #[tokio::test]
+    async fn an_inherited_socket_does_not_block_its_port_for_another_address() {
+        let old = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let everywhere = SocketAddr::from(([0, 0, 0, 0], old.local_addr().unwrap().port()));
+        let new = Listeners::inherited([OwnedFd::from(old)]);
+        let listener = new.tcp(everywhere).await.unwrap();
+        assert_eq!(listener.local_addr().unwrap(), everywhere);
     }
 
     /// Regression test: a node that was killed and started again at once, or taken over, found its port in use.

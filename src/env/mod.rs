@@ -38,7 +38,7 @@ pub use journal::{
 #[cfg(feature = "server")]
 pub use journal::{JOURNAL_BYTES_MAX, JOURNAL_QUEUE_BYTES_MAX};
 #[cfg(feature = "server")]
-pub use listeners::{Listeners, MovedConnection, bind_when_free};
+pub use listeners::{Listeners, MovedConnection, bind_when_free, overlap};
 pub use long_turns::LongTurns;
 pub use memory::{
     available_bytes, control_group_bytes, limit_arenas, resident_bytes, trim_after_growth,

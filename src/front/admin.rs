@@ -19,6 +19,7 @@ use tokio::time::timeout;
 use tracing::{debug, warn};
 
 use super::doctor::{Doctor, DoctorReport};
+use super::listen_address::ListenAddress;
 use super::resp_server::{MemoryReport, RespServer, SlowEntry};
 use super::takeover::Takeover;
 use super::unix::bind_unix;
@@ -45,6 +46,8 @@ pub struct AdminDesk {
     pub doctor: Doctor,
     /// Its replacement by another process.
     pub takeover: Arc<Takeover>,
+    /// The addresses on which it listens.
+    pub addresses: Vec<ListenAddress>,
 }
 
 /// A request of an administrator.
@@ -139,6 +142,8 @@ pub enum AdminRequest {
     },
     /// What is given up if the nodes with these names are removed by force.
     RingLoss(Vec<String>),
+    /// The addresses on which the node listens.
+    Addresses,
 }
 
 /// The answer to an [`AdminRequest`].
@@ -190,6 +195,8 @@ pub enum AdminReply {
     Error(String),
     /// To `RingLoss`.
     RingLoss(RingLoss),
+    /// To `Addresses`.
+    Addresses(Vec<ListenAddress>),
 }
 
 /// Starts the server; it runs until the tasks of the environment end.
@@ -321,14 +328,9 @@ async fn talk(mut stream: UnixStream, desk: &AdminDesk, turns: &Semaphore) -> io
 }
 
 async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
-    let AdminDesk {
-        status,
-        resp,
-        doctor,
-        takeover: _,
-    } = desk;
+    let AdminDesk { status, resp, .. } = desk;
     let (key, action) = match request {
-        AdminRequest::Doctor => return AdminReply::Doctor(doctor.examine().await),
+        AdminRequest::Doctor => return AdminReply::Doctor(desk.doctor.examine().await),
         AdminRequest::Ready => return readiness(status),
         AdminRequest::Drain {
             is_stopping,
@@ -363,6 +365,7 @@ async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
             return or_error(changed, |()| AdminReply::RingRequested);
         }
         AdminRequest::RingLoss(names) => return AdminReply::RingLoss(status.ring_loss(&names)),
+        AdminRequest::Addresses => return AdminReply::Addresses(desk.addresses.clone()),
         AdminRequest::TakeOver => return AdminReply::Error(TAKE_OVER_HERE.to_owned()),
         AdminRequest::RingPlan(request) => {
             let planned = status.plan_ring(request).await;

@@ -5,6 +5,7 @@ pub mod certificates;
 pub mod client_server;
 pub mod doctor;
 pub mod http;
+pub mod listen_address;
 pub mod metrics;
 pub mod peer_server;
 mod places;

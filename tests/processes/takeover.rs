@@ -174,17 +174,23 @@ fn a_process_is_replaced_without_a_failed_command() {
     let clients = Counting::start(&cluster.nodes[0].resp, 8);
     // A process that cannot start leaves the old one running.
     let config = cluster.nodes[0].config.to_str().unwrap();
-    let failed = quorate(&[
-        "run",
-        "--take-over",
-        "--config",
-        config,
-        "--set",
-        "partitions=128",
-    ]);
-    let text = String::from_utf8_lossy(&failed.stderr);
-    let reasons = text.matches("the number cannot change");
-    assert_eq!(reasons.count(), 1, "{text}");
+    let other_program = TcpListener::bind("127.0.0.1:0").unwrap();
+    let in_use = format!("http_listen={}", other_program.local_addr().unwrap());
+    for (args, why) in [
+        (
+            &["--take-over", "--set", "partitions=128"][..],
+            "the number cannot change",
+        ),
+        (
+            &["--take-over", "--set", &in_use],
+            "The old process goes on",
+        ),
+        (&[], "add --take-over"),
+    ] {
+        let failed = quorate(&[&["run", "--config", config], args].concat());
+        let text = String::from_utf8_lossy(&failed.stderr);
+        assert_eq!(text.matches(why).count(), 1, "{text}");
+    }
     assert!(!cluster.log(0).contains("another process takes over"));
     for _round in 0..3 {
         clients.go_on(200);

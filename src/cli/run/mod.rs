@@ -17,7 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing::{Level, debug, error, info, warn};
 
 use self::log::Log;
-use self::takeover::{release, take_over};
+use self::takeover::{check_addresses, release, suggest_take_over, take_over};
 use crate::app::{Preloaded, Service, Stopped, admin_socket, check_files};
 use crate::config::{Checked, LogFormat, OnShutdown, Settings, Sources};
 use crate::env::{
@@ -81,7 +81,10 @@ pub fn run(args: &RunArgs) -> anyhow::Result<()> {
         process.runtime.shutdown_timeout(wait_max);
         process.background.shutdown_timeout(wait_max);
         drop(process.env);
-        let mut stopped = stopped?;
+        let mut stopped = stopped.map_err(|error| match args.take_over {
+            true => error,
+            false => suggest_take_over(error, &settings),
+        })?;
         if let Some(handover) = stopped.take_handover() {
             release(&settings, &process.disk, handover);
         }
@@ -132,6 +135,7 @@ fn listeners(args: &RunArgs, settings: &Settings, disk: &RealDisk) -> anyhow::Re
     let socket = admin_socket(settings);
     // A stop waits for several things, each for up to `shutdown_timeout`.
     let wait_max = settings.shutdown_timeout * 6;
+    check_addresses(&socket, settings, wait_max)?;
     let taken = take_over(&socket, disk, wait_max);
     let taken = taken
         .with_context(|| format!("cannot take over from the process at {}", socket.display()))?;

@@ -6,14 +6,58 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::{anyhow, bail};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
+use crate::app::{admin_socket, listen_addresses};
 use crate::config::Settings;
 use crate::env::{Clock, Listeners, RealDisk, SystemClock};
 use crate::front::admin::{self, AdminReply, AdminRequest};
 use crate::front::takeover::{Handover, Takeover, receive_handover, receive_sockets};
+use crate::net::NetError;
 use crate::node::handoff::JOURNAL;
+
+/// Checks that this process can listen on its addresses once the one that serves this admin socket has stopped.
+pub(super) fn check_addresses(
+    socket: &Path,
+    settings: &Settings,
+    wait_max: Duration,
+) -> anyhow::Result<()> {
+    // `take_over` reports why there is no connection.
+    let Ok(stream) = UnixStream::connect(socket) else {
+        return Ok(());
+    };
+    stream.set_read_timeout(Some(wait_max))?;
+    let Ok(AdminReply::Addresses(held)) = admin::ask(&stream, &AdminRequest::Addresses) else {
+        info!(
+            "the old process does not report its addresses, so changed ones are not checked in advance"
+        );
+        return Ok(());
+    };
+    for (key, address) in listen_addresses(settings) {
+        if let Err(cause) = address.check_free_after(&held) {
+            let advice = address.advice(&cause);
+            bail!("cannot listen on {address} ({key}): {cause}; {advice}. The old process goes on");
+        }
+    }
+    Ok(())
+}
+
+/// Replaces the error of a start if its cause is that the node runs already: another port would not help.
+pub(super) fn suggest_take_over(error: anyhow::Error, settings: &Settings) -> anyhow::Error {
+    let socket = admin_socket(settings);
+    let is_in_use = error.downcast_ref().is_some_and(NetError::is_in_use);
+    if !is_in_use || UnixStream::connect(&socket).is_err() {
+        return error;
+    }
+    anyhow!(
+        "node `{}` is running already: its address (quic_listen) and {} are in use. To replace that process \
+         without refusing clients, add --take-over",
+        settings.node,
+        socket.display()
+    )
+}
 
 /// Takes over from the process that serves this admin socket, and waits until it has stopped. Blocks the thread. `None`:
 /// there is no such process. Its journal of hints may still be open: then `disk` gets the entries.
