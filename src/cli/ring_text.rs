@@ -1,13 +1,14 @@
 //! Changes of the ring in words.
 
 use super::table::{bytes, duration};
-use crate::node::ring_progress::RingChange;
+use crate::node::ring_progress::{RingChange, reported_title};
 
 /// How far a change is, in one line.
 pub(super) fn change_text(change: &RingChange) -> String {
     let RingChange {
         kind,
         nodes,
+        title,
         phase,
         moved_bytes: moved,
         total_bytes: total,
@@ -22,8 +23,8 @@ pub(super) fn change_text(change: &RingChange) -> String {
         _ => String::new(),
     };
     format!(
-        "{kind} of {}: {phase} [{:-<20}] {} of {}{left}",
-        nodes.join(", "),
+        "{}: {phase} [{:-<20}] {} of {}{left}",
+        reported_title(title, kind, nodes),
         "#".repeat(done),
         bytes(*moved),
         bytes(*total),
@@ -67,6 +68,8 @@ mod tests {
         let mut change = RingChange {
             kind: "join".to_owned(),
             nodes: vec!["d".to_owned(), "e".to_owned()],
+            // As from an earlier version.
+            title: String::new(),
             phase: "copying".to_owned(),
             moved_bytes: 0,
             total_bytes: 200 << 20,

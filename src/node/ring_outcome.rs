@@ -9,7 +9,7 @@ use std::sync::Mutex;
 
 use serde::{Deserialize, Serialize};
 
-use super::ring_progress::change_kind;
+use super::ring_progress::{ChangeNodes, reported_title};
 use crate::model::{NodeId, lock};
 use crate::ring::{FORCED_AHEAD, MemberState, RingMember, RingRecord, Share};
 
@@ -20,6 +20,9 @@ pub struct EndedChange {
     pub kind: String,
     /// The nodes that it was about.
     pub nodes: Vec<String>,
+    /// What changes, in words; empty from earlier versions.
+    #[serde(default)]
+    pub title: String,
     /// How it has ended.
     pub outcome: ChangeOutcome,
     /// Whether it was a removal by force. Its `kind` is `leave`.
@@ -113,13 +116,15 @@ impl EndedChange {
         let changed = before
             .keys()
             .filter(|id| after.get(*id).is_some_and(|share| *share != before[*id]));
+        let nodes = ChangeNodes {
+            joining: joining.map(NodeId::to_string).collect(),
+            leaving: leaving.map(NodeId::to_string).collect(),
+            changed: changed.map(NodeId::to_string).collect(),
+        };
         Self {
-            kind: change_kind(joining.clone().count(), leaving.clone().count()).to_owned(),
-            nodes: joining
-                .chain(leaving)
-                .chain(changed)
-                .map(NodeId::to_string)
-                .collect(),
+            kind: nodes.kind().to_owned(),
+            nodes: nodes.all(),
+            title: nodes.title(),
             outcome,
             forced: false,
         }
@@ -132,12 +137,11 @@ impl fmt::Display for EndedChange {
             ChangeOutcome::Done => "done",
             ChangeOutcome::Aborted => "aborted",
         };
-        let kind = if self.forced {
-            "forced removal"
-        } else {
-            &self.kind
+        let title = match self.forced {
+            true => format!("forced removal of {}", self.nodes.join(", ")),
+            false => reported_title(&self.title, &self.kind, &self.nodes),
         };
-        write!(f, "{kind} of {}: {outcome}", self.nodes.join(", "))
+        write!(f, "{title}: {outcome}")
     }
 }
 
@@ -194,24 +198,30 @@ mod tests {
         assert_eq!(last(&[&first, &copying, &switching, &back]), "none");
         assert_eq!(
             last(&[&copying, &switching, &done]),
-            "replace of d, a: done"
+            "replacement of a by d: done"
         );
         assert_eq!(
             last(&[&switching, &back, &back.abort()]),
-            "replace of d, a: aborted"
+            "replacement of a by d: aborted"
         );
         let later = done.with_disk(&id("b"), 2);
-        assert_eq!(last(&[&copying, &done, &later]), "replace of d, a: done");
+        assert_eq!(
+            last(&[&copying, &done, &later]),
+            "replacement of a by d: done"
+        );
         assert_eq!(last(&[&done, &later]), "none", "it was before the start");
         let heavier = Difference {
             shares: BTreeMap::from([(id("b"), Share::of("", 2))]),
             ..Difference::default()
         };
         let copying = first.begin(heavier).unwrap();
-        assert_eq!(last(&[&copying, &copying.abort()]), "share of b: aborted");
+        assert_eq!(
+            last(&[&copying, &copying.abort()]),
+            "zone or weight change of b: aborted"
+        );
         assert_eq!(
             last(&[&copying, &copying.advance().advance()]),
-            "share of b: done"
+            "zone or weight change of b: done"
         );
     }
 

@@ -17,6 +17,9 @@ pub struct RingChange {
     pub kind: String,
     /// The nodes that come or go.
     pub nodes: Vec<String>,
+    /// What changes, in words; empty from earlier versions.
+    #[serde(default)]
+    pub title: String,
     /// `copying` while the next home nodes copy their data, then `switching`.
     pub phase: String,
     /// The bytes of records that were copied so far, about.
@@ -142,10 +145,12 @@ impl RingChange {
             let members = members.filter(move |member| member.state == state);
             members.map(|member| member.id.to_string())
         };
-        let joining = in_state(MemberState::Joining).count();
-        let leaving = in_state(MemberState::Leaving).count();
         let changed = view.members().iter().filter(|member| member.next.is_some());
-        let changed = changed.map(|member| member.id.to_string());
+        let nodes = ChangeNodes {
+            joining: in_state(MemberState::Joining).collect(),
+            leaving: in_state(MemberState::Leaving).collect(),
+            changed: changed.map(|member| member.id.to_string()).collect(),
+        };
         let phase = match view.phase() {
             Phase::Stable => return None,
             Phase::Copying => "copying",
@@ -154,11 +159,9 @@ impl RingChange {
         let each = stored.bytes_per_copy() * copied_from(view);
         let copies = view.new_copies();
         Some(Self {
-            kind: change_kind(joining, leaving).to_owned(),
-            nodes: in_state(MemberState::Joining)
-                .chain(in_state(MemberState::Leaving))
-                .chain(changed)
-                .collect(),
+            kind: nodes.kind().to_owned(),
+            nodes: nodes.all(),
+            title: nodes.title(),
             phase: phase.to_owned(),
             moved_bytes: scaled(copies.saturating_sub(stored.missing), each),
             total_bytes: scaled(copies, each),
@@ -170,13 +173,51 @@ impl RingChange {
     }
 }
 
-/// The name of a change in which so many nodes join and leave.
-pub(super) const fn change_kind(joining: usize, leaving: usize) -> &'static str {
-    match (joining, leaving) {
-        (0, 0) => "share",
-        (_, 0) => "join",
-        (0, _) => "leave",
-        _ => "replace",
+/// The names of the nodes that a change is about.
+#[derive(Debug)]
+pub(super) struct ChangeNodes {
+    pub(super) joining: Vec<String>,
+    pub(super) leaving: Vec<String>,
+    /// Those that get another weight or zone.
+    pub(super) changed: Vec<String>,
+}
+
+impl ChangeNodes {
+    /// The kind of the change, for programs.
+    pub(super) const fn kind(&self) -> &'static str {
+        match (self.joining.len(), self.leaving.len()) {
+            (0, 0) => "share",
+            (_, 0) => "join",
+            (0, _) => "leave",
+            _ => "replace",
+        }
+    }
+
+    pub(super) fn all(&self) -> Vec<String> {
+        [&self.joining[..], &self.leaving, &self.changed].concat()
+    }
+
+    /// The change in words, for people.
+    pub(super) fn title(&self) -> String {
+        let (joining, leaving) = (self.joining.join(", "), self.leaving.join(", "));
+        let members = match (joining.is_empty(), leaving.is_empty()) {
+            (true, true) => None,
+            (false, true) => Some(format!("join of {joining}")),
+            (true, false) => Some(format!("leave of {leaving}")),
+            (false, false) => Some(format!("replacement of {leaving} by {joining}")),
+        };
+        let changed = self.changed.join(", ");
+        let shares = (!changed.is_empty()).then(|| format!("zone or weight change of {changed}"));
+        Vec::from_iter(members.into_iter().chain(shares)).join(" and ")
+    }
+}
+
+/// The title of a change that a node has reported. Earlier versions report only its kind and its nodes.
+#[must_use]
+pub fn reported_title(title: &str, kind: &str, nodes: &[String]) -> String {
+    match title {
+        "" => format!("{kind} of {}", nodes.join(", ")),
+        _ => title.to_owned(),
     }
 }
 

@@ -124,7 +124,7 @@ impl RingDesk<'_> {
         let is_lost = |member: &&Member| !member.reachable && member.state != MemberState::Leaving;
         let lost = self.view.members().iter().filter(is_lost);
         let lost: Vec<_> = lost.map(|member| member.id.as_str()).collect();
-        let what = format!("the {} of {}", change.kind, change.nodes.join(", "));
+        let what = format!("the {}", change.title);
         match self.why_no_majority() {
             Some(why) => Some(format!("{what} cannot go on: {why}")),
             None if lost.is_empty() => {

@@ -359,7 +359,9 @@ fn a_slow_join_is_aborted() {
     assert!(is_done && text.contains("the ring has 3 nodes"), "{text}");
     assert_eq!(
         cluster.ring_status(0)["last_change"],
-        serde_json::json!({ "kind": "join", "nodes": ["node-3"], "outcome": "aborted", "forced": false })
+        serde_json::json!({
+            "kind": "join", "nodes": ["node-3"], "title": "join of node-3", "outcome": "aborted", "forced": false
+        })
     );
     assert!((0..1_000).all(|key| connection.get::<_, Vec<u8>>(key).unwrap() == value));
 }
