@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::admin::AdminArgs;
 use super::ring_plan::{PlanArgs, plan};
-use super::ring_text::{change_text, nodes_text, shortage_text};
+use super::ring_text::{change_text, nodes_text, outside_text, shortage_text};
 use super::table::{Table, TableStyle, WideArgs, bytes, duration};
 use crate::env::{Clock, SystemClock};
 use crate::front::admin::{AdminReply, AdminRequest};
@@ -574,6 +574,9 @@ fn write_ring(ring: &RingStatus, style: TableStyle, out: &mut dyn Write) -> anyh
         );
     }
     table.print(style, out)?;
+    if let Some(outside) = outside_text(ring) {
+        writeln!(out, "{outside}")?;
+    }
     for node in &ring.nodes {
         if let Some(new) = &node.replaced_by {
             writeln!(

@@ -2,6 +2,7 @@
 
 use super::table::{bytes, duration};
 use crate::node::ring_progress::{RingChange, reported_title};
+use crate::node::status::RingStatus;
 
 /// How far a change is, in one line.
 pub(super) fn change_text(change: &RingChange) -> String {
@@ -31,6 +32,25 @@ pub(super) fn change_text(change: &RingChange) -> String {
     )
 }
 
+/// Why the node that reports has no row; `None` if it has one.
+pub(super) fn outside_text(ring: &RingStatus) -> Option<String> {
+    if ring.nodes.iter().any(|node| node.id == ring.self_id) {
+        return None;
+    }
+    let names: Vec<_> = ring.nodes.iter().map(|node| node.id.as_str()).collect();
+    let advice = match names.is_empty() || ring.nodes.iter().any(|node| node.reachable) {
+        true => "`quorate doctor` shows why".to_owned(),
+        false => format!(
+            "it cannot join while no member is up; start {}",
+            names.join(", ")
+        ),
+    };
+    Some(format!(
+        "this node ({}) is not a member of the ring: {advice}",
+        ring.self_id
+    ))
+}
+
 /// A number of nodes.
 pub(super) fn nodes_text(count: usize) -> String {
     match count {
@@ -52,7 +72,34 @@ pub(super) fn shortage_text(rest: usize, need: usize) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
+
+    /// A ring with one member, `a`, which is down.
+    fn seen_by(own: &str) -> RingStatus {
+        serde_json::from_value(json!({
+            "cluster": "blue", "self": own, "partitions": 16, "n": 3, "r": 2, "w": 2,
+            "ring_version": "cc33", "balance": 1.0,
+            "nodes": [{
+                "id": "a", "zone": "", "role": "member", "state": "down", "reachable": false, "quic": "",
+                "resp": "", "keys": 0, "bytes": 0, "partitions": 0, "hints_held": 0, "version": ""
+            }]
+        }))
+        .unwrap()
+    }
+
+    #[test]
+    fn a_node_without_a_row_says_why() {
+        assert_eq!(outside_text(&seen_by("a")), None);
+        let mut ring = seen_by("b");
+        assert_eq!(
+            outside_text(&ring).unwrap(),
+            "this node (b) is not a member of the ring: it cannot join while no member is up; start a"
+        );
+        ring.nodes[0].reachable = true;
+        assert!(outside_text(&ring).unwrap().contains("quorate doctor"));
+    }
 
     #[test]
     fn too_few_nodes_are_a_warning() {

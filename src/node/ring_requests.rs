@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::membership::{Directory, Wanted};
-use super::ring_error::{RingRequestError, parse_name};
+use super::ring_error::{RingRequestError, listed, parse_name};
 use super::ring_progress::{RingChange, Stored};
 use crate::model::{NodeId, NodeTag, PartitionId, Quorum};
 use crate::ring::{FORCED_AHEAD, Member, MemberState, Phase, Role, VOTERS_MAX, View};
@@ -57,6 +57,46 @@ impl RingLoss {
             partitions: partitions.count(),
             without_quorum: losing(w.into()),
             without_copy: losing(usize::MAX).len(),
+        }
+    }
+}
+
+/// A ring that does not change although it should.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StuckRing {
+    /// What holds it up.
+    pub why: String,
+    /// What to do about it.
+    pub advice: String,
+}
+
+impl StuckRing {
+    /// Most voters are down. When all nodes stop with `on_shutdown = "leave"`, some stay members, and the others need
+    /// these to join again.
+    fn without_voters(view: &View) -> Self {
+        let voters = voters(view);
+        let down = voters.iter().filter(|voter| !voter.reachable);
+        let mut down: Vec<NodeId> = down.map(|voter| voter.id.clone()).collect();
+        down.sort();
+        let if_lost = match down.len() == voters.len() {
+            true => {
+                "stop all nodes, empty their data_dir, and start them as a new cluster".to_owned()
+            }
+            false => format!(
+                "run `quorate ring remove --force {}` on a member that is up",
+                listed(&down, " ")
+            ),
+        };
+        Self {
+            why: format!(
+                "no node can join or leave: {} of the {} members that decide this cannot be reached",
+                down.len(),
+                voters.len()
+            ),
+            advice: format!(
+                "start {}. If they are lost for good, {if_lost}",
+                listed(&down, ", ")
+            ),
         }
     }
 }
@@ -116,25 +156,51 @@ impl RingDesk<'_> {
 
     /// Why the ring does not change although it should. `has_stalled`: nothing was copied for a minute.
     #[must_use]
-    pub fn why_stuck(&self, has_stalled: bool) -> Option<String> {
+    pub fn why_stuck(&self, has_stalled: bool) -> Option<StuckRing> {
         let Some(change) = RingChange::of(self.view, Stored::default(), None) else {
-            let why = self.why_votes_are_lost().or_else(|| self.why_leaves_wait());
-            return why.map(|why| why.to_string());
+            return self.why_nothing_begins();
         };
         let is_lost = |member: &&Member| !member.reachable && member.state != MemberState::Leaving;
         let lost = self.view.members().iter().filter(is_lost);
         let lost: Vec<_> = lost.map(|member| member.id.as_str()).collect();
         let what = format!("the {}", change.title);
-        match self.why_no_majority() {
-            Some(why) => Some(format!("{what} cannot go on: {why}")),
+        let why = match self.why_no_majority() {
+            Some(why) => format!("{what} cannot go on: {why}"),
             None if lost.is_empty() => {
-                has_stalled.then(|| format!("{what} has made no progress for a minute"))
+                has_stalled.then(|| format!("{what} has made no progress for a minute"))?
             }
-            None => Some(format!(
+            None => format!(
                 "{what} may wait for {}, which cannot be reached",
                 lost.join(", ")
-            )),
+            ),
+        };
+        let advice = "start the nodes that are down, and run `quorate doctor` on those that copy; \
+                      `quorate ring abort` ends the change, `quorate ring remove` removes a lost node";
+        Some(StuckRing {
+            why,
+            advice: advice.to_owned(),
+        })
+    }
+
+    /// The same, while no change is in progress.
+    fn why_nothing_begins(&self) -> Option<StuckRing> {
+        if let Some(why) = self.why_votes_are_lost() {
+            let advice = "if the other nodes are only down, start them instead".to_owned();
+            return Some(StuckRing {
+                why: why.to_string(),
+                advice,
+            });
         }
+        let leaving = self.waiting_leave();
+        let is_outside = self.view.epoch().is_some() && self.view.member(self.own.tag()).is_none();
+        if (is_outside || leaving.is_some()) && why_undecidable(self.view).is_some() {
+            return Some(StuckRing::without_voters(self.view));
+        }
+        let id = leaving?;
+        self.check_rest(&id, 0, &self.going()).is_err().then(|| StuckRing {
+            why: format!("`{id}` was requested to leave, but stays: too few nodes would be left for r and w"),
+            advice: "add a node, then it leaves; or cancel the request with `quorate ring abort`".to_owned(),
+        })
     }
 
     fn why_no_majority(&self) -> Option<RingRequestError> {
@@ -153,7 +219,8 @@ impl RingDesk<'_> {
         Some(RingRequestError::VotesLost(emptied.into_keys().collect()))
     }
 
-    fn why_leaves_wait(&self) -> Option<RingRequestError> {
+    /// A member that shall leave without being replaced.
+    fn waiting_leave(&self) -> Option<NodeId> {
         let mut nodes = self
             .directory
             .candidates()
@@ -164,7 +231,7 @@ impl RingDesk<'_> {
                 && node.successor.is_none()
                 && self.view.member(node.id.tag()).is_some()
         })?;
-        self.check_rest(&waits.id, 0, &self.going()).err()
+        Some(waits.id)
     }
 
     /// The members whose data directory is not the one that the ring names, and its number.
@@ -468,7 +535,7 @@ mod tests {
                 view: &view,
                 directory: &directory,
             };
-            desk.why_stuck(has_stalled)
+            desk.why_stuck(has_stalled).map(|stuck| stuck.why)
         };
         assert_eq!(why(&[], false), None);
         assert_eq!(
@@ -484,6 +551,33 @@ mod tests {
             split.starts_with("the join of n3 cannot go on: only 1 of the 3"),
             "{split}"
         );
+    }
+
+    #[test]
+    fn a_node_outside_the_ring_names_the_members_to_start() {
+        let own: NodeId = "n2".parse().unwrap();
+        let stuck = |down: &[&str]| {
+            let view = view(Phase::Stable, &[MemberState::Up; 2]);
+            let view = view.with_reachability(|id| !down.contains(&id.as_str()));
+            let sender = watch::Sender::new(Arc::new(view.clone()));
+            let directory = MemoryDirectory::new(own.clone(), 1, sender, MemoryBoard::default());
+            let desk = RingDesk {
+                own: &own,
+                quorum: Quorum::majority(3).unwrap(),
+                view: &view,
+                directory: &directory,
+            };
+            desk.why_stuck(false)
+        };
+        assert_eq!(stuck(&[]), None);
+        let StuckRing { why, advice } = stuck(&["n0", "n1"]).unwrap();
+        assert!(
+            why.starts_with("no node can join or leave: 2 of the 2"),
+            "{why}"
+        );
+        assert!(advice.starts_with("start n0, n1. "), "{advice}");
+        assert!(!advice.contains("quorate ring"), "{advice}");
+        assert!(stuck(&["n1"]).unwrap().advice.contains("--force n1`"));
     }
 
     #[test]

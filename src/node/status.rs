@@ -24,7 +24,7 @@ use super::ring_error::RingRequestError;
 use super::ring_outcome::{ChangeWatch, EndedChange};
 use super::ring_plan::{PlanRequest, RingPlan};
 use super::ring_progress::{ChangeTimer, RingChange, Stored, SyncProgress};
-use super::ring_requests::{RingDesk, RingLoss, RingRequest};
+use super::ring_requests::{RingDesk, RingLoss, RingRequest, StuckRing};
 use super::transfers::Transfers;
 use crate::env::Env;
 use crate::model::{
@@ -543,7 +543,7 @@ impl NodeStatus {
 
     /// Why the ring does not change although it should; `None`: nothing holds it up.
     #[must_use]
-    pub fn stuck_change(&self) -> Option<String> {
+    pub fn stuck_change(&self) -> Option<StuckRing> {
         let view = self.coordinator.view();
         let desk = RingDesk {
             own: &self.self_id,

@@ -153,10 +153,8 @@ impl Doctor {
             let still = self.other_rings();
             differing.retain(|id| still.contains(id));
         }
-        if let Some(why) = self.status.stuck_change() {
-            let advice = "start the nodes that are down, and run `quorate doctor` on those that copy; \
-                          `quorate ring abort` ends the change, `quorate ring remove` removes a lost node";
-            return vec![Finding::problem(CHECK, why, advice)];
+        if let Some(stuck) = self.status.stuck_change() {
+            return vec![Finding::problem(CHECK, stuck.why, stuck.advice)];
         }
         if differing.is_empty() {
             return vec![Finding::ok(CHECK, "all reachable nodes have the same ring")];
