@@ -397,17 +397,16 @@ impl RingChanges {
             warn!(node = %member.id, "a node is back with an empty data directory");
             return Some(record.with_disk(&member.id, disk(member)?));
         }
-        self.remove_lost(record, &view, seen);
+        self.remove_lost(record, &view, nodes, seen);
         seen.next_change(record, nodes, self.quorum, self.now())
     }
 
     /// Removes members that could not be reached for too long. They leave with the next change.
-    fn remove_lost(&self, record: &RingRecord, view: &View, seen: &Seen) {
+    fn remove_lost(&self, record: &RingRecord, view: &View, nodes: &[Candidate], seen: &Seen) {
         let Some(remove_after) = self.remove_after else {
             return;
         };
-        let members = record.members.iter().map(|member| &member.id);
-        for id in members.filter(|id| seen.is_unreachable(id, self.now(), remove_after)) {
+        for id in seen.lost(record, nodes, self.now(), remove_after) {
             let desk = RingDesk {
                 own: &self.self_id,
                 quorum: self.quorum,
@@ -416,7 +415,7 @@ impl RingChanges {
             };
             match desk.submit(&RingRequest::Remove(id.to_string())) {
                 Ok(()) => {
-                    warn!(node = %id, "removed a lost node from the ring (auto_remove_after)");
+                    warn!(node = %id, "a lost node will be removed from the ring (auto_remove_after)");
                 }
                 // It is tried again in each round.
                 Err(why) => debug!(node = %id, %why, "a lost node stays in the ring"),

@@ -183,6 +183,25 @@ impl Seen {
             .is_some_and(|since| now >= *since + min)
     }
 
+    /// The members that have been unreachable for so long, and whose removal was not requested yet.
+    pub(super) fn lost<'a>(
+        &self,
+        record: &'a RingRecord,
+        nodes: &[Candidate],
+        now: Instant,
+        min: Duration,
+    ) -> Vec<&'a NodeId> {
+        let is_requested = |id: &NodeId| {
+            let mut entries = nodes.iter().map(|node| &node.entry);
+            entries
+                .any(|of| of.id == *id && of.state == MemberState::Left && of.successor.is_none())
+        };
+        let members = record.members.iter().map(|member| &member.id);
+        members
+            .filter(|id| self.is_unreachable(id, now, min) && !is_requested(id))
+            .collect()
+    }
+
     /// Whether a node has restarted too often while it joined. It copies everything again each time, so it may never finish.
     fn is_crashing(&self, id: &NodeId) -> bool {
         self.joiners

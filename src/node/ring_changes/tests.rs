@@ -198,3 +198,16 @@ fn a_node_joins_again_once_it_has_stopped_restarting() {
     // Its earlier restarts do not count.
     assert_eq!(leader.step(SECOND), Some(Step::Advance));
 }
+
+#[test]
+fn the_removal_of_a_lost_node_is_requested_once() {
+    let lost = |of: &Leader| of.seen.lost(&of.record, &of.nodes, of.now, SECOND).len();
+    let mut leader = Leader::of(&["a", "b", "c"]);
+    leader.node("c").is_reachable = false;
+    leader.observe(SECOND);
+    assert_eq!(lost(&leader), 0);
+    leader.observe(SECOND);
+    assert_eq!(lost(&leader), 1);
+    leader.node("c").entry.state = MemberState::Left;
+    assert_eq!(lost(&leader), 0);
+}
