@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use super::admin::AdminArgs;
 use super::ring_plan::{PlanArgs, plan};
-use super::ring_text::{change_text, nodes_text, outside_text, shortage_text};
+use super::ring_text::{change_text, nodes_text, outside_text, pending_titles, shortage_text};
 use super::table::{Table, TableStyle, WideArgs, bytes, duration};
 use crate::env::{Clock, SystemClock};
 use crate::front::admin::{AdminReply, AdminRequest};
@@ -263,6 +263,12 @@ fn replace(args: &ReplaceArgs, out: &mut dyn Write) -> anyhow::Result<()> {
              in a replacement"
         )?;
     }
+    if takes_place && change.no_wait && !change.admin.json {
+        writeln!(
+            out,
+            "`{old}` leaves when `{new}` has started and taken its place"
+        )?;
+    }
     let mut awaited = Awaited::without(vec![old.clone()]);
     let fields = &mut awaited.fields;
     fields.insert("takes_place".to_owned(), takes_place.into());
@@ -273,13 +279,21 @@ fn replace(args: &ReplaceArgs, out: &mut dyn Write) -> anyhow::Result<()> {
 /// is stable, but when the nodes that joined are out, and those that left are in.
 fn abort(args: &ChangeArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     let shall_leave = |node: &NodeRow| node.leaves == Some(true);
-    let before = ring(args)?.nodes.into_iter().filter(shall_leave);
+    let before = ring(args)?;
     submit(args, RingRequest::Abort)?;
+    let aborted = pending_titles(&before);
+    if !args.admin.json {
+        for title in &aborted {
+            writeln!(out, "aborting the {title}")?;
+        }
+    }
+    let before = before.nodes.into_iter().filter(shall_leave);
     let after = ring(args)?.nodes.into_iter().filter(shall_leave);
     let mut awaited = Awaited::without(after.map(|node| node.id).collect());
     // A node that is down cannot join again.
     let back = before.filter(|node| node.reachable && !awaited.leaving.contains(&node.id));
     awaited.joining = back.map(|node| node.id).collect();
+    awaited.fields.insert("aborted".to_owned(), json!(aborted));
     finish(args, &awaited, out)
 }
 
@@ -349,8 +363,11 @@ fn submit(args: &ChangeArgs, request: RingRequest) -> anyhow::Result<()> {
 /// Waits for the end of a change unless `--no-wait` is given, and prints the result.
 fn finish(args: &ChangeArgs, awaited: &Awaited, out: &mut dyn Write) -> anyhow::Result<()> {
     let mut fields = awaited.fields.clone();
-    if args.no_wait && (fields.is_empty() || !args.admin.json) {
-        return Ok(());
+    if args.no_wait && !args.admin.json {
+        return Ok(writeln!(
+            out,
+            "requested: `quorate ring status --watch` shows the progress"
+        )?);
     }
     fields.insert("done".to_owned(), (!args.no_wait).into());
     if !args.no_wait {

@@ -32,6 +32,22 @@ pub(super) fn change_text(change: &RingChange) -> String {
     )
 }
 
+/// The change in progress and those that were requested but have not begun: what `ring abort` ends.
+pub(super) fn pending_titles(ring: &RingStatus) -> Vec<String> {
+    let begun = ring.change.iter();
+    let has_begun = |id: &String| begun.clone().any(|change| change.nodes.contains(id));
+    let nodes = ring.nodes.iter();
+    let waiting = nodes.filter(|node| node.leaves == Some(true) && !has_begun(&node.id));
+    let waiting = waiting.map(|node| match &node.replaced_by {
+        Some(new) => format!("replacement of {} by {new}", node.id),
+        None => format!("leave of {}", node.id),
+    });
+    let titles = begun
+        .clone()
+        .map(|change| reported_title(&change.title, &change.kind, &change.nodes));
+    titles.chain(waiting).collect()
+}
+
 /// Why the node that reports has no row; `None` if it has one.
 pub(super) fn outside_text(ring: &RingStatus) -> Option<String> {
     if ring.nodes.iter().any(|node| node.id == ring.self_id) {
@@ -99,6 +115,16 @@ mod tests {
         );
         ring.nodes[0].reachable = true;
         assert!(outside_text(&ring).unwrap().contains("quorate doctor"));
+    }
+
+    #[test]
+    fn requests_that_have_not_begun_are_pending_too() {
+        let mut ring = seen_by("a");
+        assert!(pending_titles(&ring).is_empty());
+        ring.nodes[0].leaves = Some(true);
+        assert_eq!(pending_titles(&ring), ["leave of a"]);
+        ring.nodes[0].replaced_by = Some("b".to_owned());
+        assert_eq!(pending_titles(&ring), ["replacement of a by b"]);
     }
 
     #[test]

@@ -130,7 +130,9 @@ pub enum RingRequestError {
     )]
     IsDraining(NodeId),
     /// A node that is up is not removed.
-    #[error("`{0}` is up: use `quorate ring leave {0}`")]
+    #[error(
+        "`{0}` is up: use `quorate ring leave {0}`. If it has just died, try again: that is noticed within seconds"
+    )]
     IsUp(NodeId),
     /// A node cannot replace itself.
     #[error("start `{0}` with an empty data directory: it takes its own place again")]

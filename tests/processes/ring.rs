@@ -188,7 +188,10 @@ fn a_new_node_takes_the_place_of_another_one() {
     clients.go_on(200);
     let replace = ["ring", "replace", "node-1", "node-4", "--no-wait"];
     let (text, is_done) = cluster.ask(0, &replace);
-    assert!(is_done, "{text}");
+    assert!(
+        is_done && text.contains("when `node-4` has started"),
+        "{text}"
+    );
     // Until the new node is up, the old one stays.
     clients.go_on(200);
     let ring = cluster.ring_status(0);
@@ -357,6 +360,7 @@ fn a_slow_join_is_aborted() {
     });
     let (text, is_done) = cluster.ask(0, &["ring", "abort"]);
     assert!(is_done && text.contains("the ring has 3 nodes"), "{text}");
+    assert!(text.contains("aborting the join of node-3"), "{text}");
     assert_eq!(
         cluster.ring_status(0)["last_change"],
         serde_json::json!({
