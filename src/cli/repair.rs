@@ -11,6 +11,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use super::admin::AdminArgs;
 use super::ring::repeat;
 use super::table::{Table, WideArgs, bytes, duration};
+use crate::env::{Clock, SystemClock};
 use crate::front::admin::{AdminReply, AdminRequest};
 use crate::node::anti_entropy::{PeerRepair, RepairReport};
 
@@ -155,26 +156,7 @@ fn compare(args: &RunArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         peer: args.peer.clone(),
     };
     let count = counted(args.admin.request(&request)?)?;
-    let is_shown = !args.admin.json && std::io::stderr().is_terminal();
-    let after = loop {
-        let now = report(&args.admin)?;
-        if is_shown {
-            bar(count.saturating_sub(now.wanted), count)?;
-        }
-        if now.wanted == 0 {
-            break now;
-        }
-        if signals.has_come_within(POLL) {
-            let cancelled = counted(args.admin.request(&AdminRequest::RepairStop)?)?;
-            if is_shown {
-                writeln!(std::io::stderr())?;
-            }
-            bail!("interrupted: {cancelled} of {count} comparisons were cancelled");
-        }
-    };
-    if is_shown {
-        writeln!(std::io::stderr())?;
-    }
+    let after = follow(&args.admin, count, &mut signals)?;
     let (differences, fixed) = (
         after.differences - before.differences,
         after.fixed - before.fixed,
@@ -213,6 +195,37 @@ fn compare(args: &RunArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         bail!("{cancelled} of {count} comparisons were cancelled (`quorate repair stop`)");
     }
     Ok(())
+}
+
+/// Shows the progress of so many comparisons on standard error until they have ended. Returns the last report.
+fn follow(admin: &AdminArgs, count: usize, signals: &mut Signals) -> anyhow::Result<RepairReport> {
+    let mut err = std::io::stderr();
+    let has_bar = !admin.json && err.is_terminal();
+    let mut line_at = SystemClock.monotonic() + LINE_INTERVAL;
+    let ended = loop {
+        let now = report(admin)?;
+        let done = count.saturating_sub(now.wanted);
+        if has_bar {
+            bar(done, count)?;
+        } else if !admin.json && SystemClock.monotonic() >= line_at {
+            line_at = SystemClock.monotonic() + LINE_INTERVAL;
+            writeln!(err, "{done} of {count} comparisons have ended")?;
+        }
+        if now.wanted == 0 {
+            break Some(now);
+        }
+        if signals.has_come_within(POLL) {
+            break None;
+        }
+    };
+    if has_bar {
+        writeln!(err)?;
+    }
+    let Some(last) = ended else {
+        let cancelled = counted(admin.request(&AdminRequest::RepairStop)?)?;
+        bail!("interrupted: {cancelled} of {count} comparisons were cancelled");
+    };
+    Ok(last)
 }
 
 fn stop(admin: &AdminArgs, out: &mut dyn Write) -> anyhow::Result<()> {
@@ -287,3 +300,5 @@ fn bar(ended: usize, count: usize) -> std::io::Result<()> {
 }
 
 const POLL: Duration = Duration::from_millis(200);
+/// How often the progress is written to a pipe or a file, where a bar cannot be redrawn.
+const LINE_INTERVAL: Duration = Duration::from_secs(10);
