@@ -19,6 +19,8 @@ pub(super) struct Seen {
     /// The nodes that could be in the ring, and since when these are the ones.
     nodes: Vec<NodeId>,
     calm_since: Option<Instant>,
+    /// The weight and zone that each of them wants.
+    shares: Vec<Share>,
     /// How many nodes shall not be in the ring.
     left: usize,
     /// Since when members have been unreachable.
@@ -52,8 +54,19 @@ impl Seen {
         let ids: Vec<NodeId> = could_be.map(|node| node.entry.id.clone()).collect();
         let has_left = |node: &&Candidate| node.entry.state == MemberState::Left;
         let left = nodes.iter().filter(has_left).count();
-        if self.calm_since.is_none() || ids != self.nodes || left > self.left {
-            (self.nodes, self.calm_since) = (ids, Some(now));
+        let share = |node: &Candidate| Share::of(&node.entry.zone, node.entry.weight);
+        let shares: Vec<Share> = nodes
+            .iter()
+            .filter(|node| node.is_reachable)
+            .map(share)
+            .collect();
+        // Zones that nodes get together must take effect together: the first node with one would have to hold all data.
+        if self.calm_since.is_none()
+            || ids != self.nodes
+            || shares != self.shares
+            || left > self.left
+        {
+            (self.nodes, self.shares, self.calm_since) = (ids, shares, Some(now));
         }
         self.left = left;
         // A member is no candidate if another node has taken over its address.
@@ -172,7 +185,7 @@ impl Seen {
         }
     }
 
-    /// Whether no node has become reachable or unreachable, and no leave was requested, for so long.
+    /// Whether no node has become reachable or unreachable, and no leave, weight or zone was requested, for so long.
     pub(super) fn is_calm(&self, now: Instant, min: Duration) -> bool {
         self.calm_since.is_some_and(|since| now >= since + min)
     }

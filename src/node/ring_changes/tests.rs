@@ -136,6 +136,21 @@ fn leaves_that_follow_each_other_closely_are_one_change() {
 }
 
 #[test]
+fn zones_that_follow_each_other_closely_are_one_change() {
+    let mut leader = Leader::of(&["a", "b", "c", "d"]);
+    leader.observe(Duration::ZERO);
+    let first = leader.record.epoch;
+    for name in ["a", "b", "c", "d"] {
+        leader.node(name).entry.zone = name.to_owned();
+        leader.begin(SECOND * 3 / 4);
+        assert_eq!(leader.record.epoch, first, "{name}");
+    }
+    leader.begin(SECOND);
+    let members = &leader.record.members;
+    assert!(members.iter().all(|member| member.next.is_some()));
+}
+
+#[test]
 fn a_change_goes_on_without_a_member_that_has_been_down_for_half_a_minute() {
     let mut leader = Leader::of(&["a", "b", "c", "d"]);
     leader.node("d").entry.state = MemberState::Left;
