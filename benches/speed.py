@@ -134,6 +134,16 @@ def populate(args, servers, keys=100_000):
         Load(args.program, server.addresses, f"--keys {keys} --requests 10000 --pipeline 64").result()
 
 
+def overview(args):
+    with Servers(args) as started:
+        servers = [*started.quorate(3), *started.peers(), *started.peers(with_replica=True)]
+        populate(args, servers)
+        # Counters need keys of their own: the values of the others are no numbers.
+        for name, options in [("half GET, half SET", "--no-populate"), ("INCR", f"{INCR} --key-size 17")]:
+            for pipeline in args.pipeline or (1, 16):
+                compare(args, f"{name}, pipeline {pipeline}", servers, f"{options} --pipeline {pipeline}")
+
+
 def updates(args):
     with Servers(args) as started:
         servers = [*started.quorate(3), *started.peers(with_replica=True)]
@@ -226,7 +236,7 @@ def latency(args):
 
 
 def main():
-    commands = (updates, hot_key, proposer_killed, round_trips, linearizable, one_node, three_nodes, latency)
+    commands = (overview, updates, hot_key, proposer_killed, round_trips, linearizable, one_node, three_nodes, latency)
     commands = {run.__name__.replace("_", "-"): run for run in commands}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("commands", nargs="+", choices=commands)
