@@ -16,8 +16,7 @@ pub use self::reloads::ReloadWatch;
 use super::certificates::{CertificateWatch, ending};
 use super::resp_server::RespServer;
 use crate::env::SchedulerWatch;
-use crate::model::Millis;
-use crate::net::{Endpoint, days_left};
+use crate::net::Endpoint;
 use crate::node::membership::Load;
 use crate::node::status::NodeStatus;
 use crate::ring::Member;
@@ -183,7 +182,7 @@ impl Doctor {
                 ),
             };
             if let Some(found) = ending(&whose, until, now) {
-                findings.push(expiry(found, advice, until, now));
+                findings.push(Finding::problem(CHECK, found, advice));
             }
         }
         for member in self.others() {
@@ -191,15 +190,13 @@ impl Doctor {
                 .load_of(&member)
                 .and_then(|load| load.certificate_until);
             let whose = format!("the certificate of {}", member.id);
-            if let Some(until) = until
-                && let Some(found) = ending(&whose, until, now)
-            {
+            if let Some(found) = until.and_then(|until| ending(&whose, until, now)) {
                 let advice = format!(
                     "`quorate certs issue --node {} --force` where the authority is, and copy both \
                      files to its machine",
                     member.id
                 );
-                findings.push(expiry(found, advice, until, now));
+                findings.push(Finding::problem(CHECK, found, advice));
             }
         }
         if let Some(error) = self.certificates.error() {
@@ -289,14 +286,6 @@ impl Doctor {
     }
 }
 
-/// A certificate that expires soon is a warning at first, and a problem in its last days.
-fn expiry(found: String, advice: String, until: Millis, now: Millis) -> Finding {
-    match days_left(until, now) < PROBLEM_DAYS {
-        true => Finding::problem("certificates", found, advice),
-        false => Finding::warning("certificates", found, advice),
-    }
-}
-
 /// The number of files that this process has open.
 pub(super) fn open_files() -> Option<u64> {
     Some(fs::read_dir("/proc/self/fd").ok()?.count() as u64)
@@ -327,20 +316,3 @@ fn quantity(number: impl Display, noun: &str) -> String {
 }
 
 const LATELY_MS: u64 = 5 * 60 * 1_000;
-/// A check that runs once a week fails twice before a certificate expires.
-const PROBLEM_DAYS: i64 = 14;
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_expiry_is_a_problem_only_in_the_last_two_weeks() {
-        let with_days_left = |days: u64| {
-            let until = Millis(days * 24 * 60 * 60 * 1_000);
-            expiry(String::new(), String::new(), until, Millis(0)).severity
-        };
-        assert_eq!(with_days_left(14), Severity::Warning);
-        assert_eq!(with_days_left(13), Severity::Problem);
-    }
-}
