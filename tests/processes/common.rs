@@ -385,6 +385,7 @@ impl Cluster {
         for child in &mut self.restarted {
             signal(child.id(), "-KILL");
             child.wait().unwrap();
+            remove_faketime_files(child.id());
         }
         self.restarted.clear();
         signal(self.dev.id(), "-TERM");
@@ -678,6 +679,13 @@ pub(crate) fn faketime_library() -> Option<String> {
         .ok()?;
     let path = String::from_utf8(found.stdout).ok()?.trim().to_owned();
     (!path.is_empty()).then_some(path)
+}
+
+/// Removes what libfaketime leaves behind if its process is killed. There is nothing if it was not loaded.
+pub(crate) fn remove_faketime_files(pid: u32) {
+    for name in ["faketime_shm", "sem.faketime_sem"] {
+        drop(std::fs::remove_file(format!("/dev/shm/{name}_{pid}")));
+    }
 }
 
 /// A file system that is mounted for a test, and unmounted when dropped, also on a panic.

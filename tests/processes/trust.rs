@@ -2,11 +2,11 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::Command;
-use std::time::Duration;
+use std::process::{Command, Output, Stdio};
 
 use crate::common::{
-    Clients, Cluster, LOAD_TIMEOUT, PATIENCE, QUORATE, eventually, quorate, signal, skipped,
+    Clients, Cluster, LOAD_TIMEOUT, PATIENCE, QUORATE, eventually, faketime_library, quorate,
+    remove_faketime_files, signal, skipped,
 };
 
 fn issue(cluster: &Cluster, authority: &Path, node: usize) {
@@ -192,15 +192,19 @@ fn a_revoked_node_is_disconnected_and_unusable_files_change_nothing() {
     eventually("it is back", PATIENCE, || cluster.reachable(0) == [true; 3]);
 }
 
-/// Runs the program with a clock in the past. `None`: faketime is not installed.
-fn at(offset: &str, args: &[&str]) -> Option<bool> {
-    let mut faketime = Command::new("faketime");
-    let done = faketime
-        .args(["-f", offset, QUORATE])
-        .args(args)
-        .output()
-        .ok()?;
-    Some(done.status.success())
+/// Runs the program with a clock in the past. `None`: libfaketime is not installed.
+///
+/// Not through the program `faketime`: that fails if a killed process with the same ID has left its shared memory.
+fn at(offset: &str, args: &[&str]) -> Option<Output> {
+    let mut program = Command::new(QUORATE);
+    program.env("LD_PRELOAD", faketime_library()?);
+    let program = program.env("FAKETIME", offset).args(args);
+    let piped = program.stdout(Stdio::piped()).stderr(Stdio::piped());
+    let child = piped.spawn().unwrap();
+    let pid = child.id();
+    let output = child.wait_with_output().unwrap();
+    remove_faketime_files(pid);
+    Some(output)
 }
 
 #[test]
@@ -232,10 +236,10 @@ fn certificates_that_expire_soon_or_have_expired_are_reported_everywhere() {
     let expired = [
         "certs", "issue", "--force", "--node", "node-2", "--dir", dir, "--days", "1",
     ];
-    let Some(is_issued) = at("-86390s", &expired) else {
+    let Some(issued) = at("-86390s", &expired) else {
         return skipped("expired certificates", "libfaketime is not installed");
     };
-    assert!(is_issued);
+    assert!(issued.status.success(), "{issued:?}");
     for node in 0..3 {
         eventually("the expiry is reported", PATIENCE, || {
             cluster.ask(node, &["ring", "status"]).0.contains("EXPIRED")
@@ -255,7 +259,6 @@ fn certificates_that_expire_soon_or_have_expired_are_reported_everywhere() {
     assert_eq!(refused.status.code(), Some(78));
     let text = String::from_utf8_lossy(&refused.stderr).into_owned();
     assert!(text.contains("node-2.pem expired on"), "{text}");
-    std::thread::park_timeout(Duration::from_millis(1));
 }
 
 /// Copies the authority's certificate, and certificates with their keys.
