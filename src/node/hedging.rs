@@ -80,29 +80,23 @@ impl Hedging {
         silent.map(|(&tag, _)| tag).collect()
     }
 
-    /// How long to wait for the rest of these peers after one of them has refused a request, until all are asked again.
-    ///
-    /// One that is silent or has never replied does not prolong this. A silent one gets little time: with it, each attempt
-    /// would take as long as it takes to notice that a peer is down.
-    pub(super) fn wait_for_rest(
+    /// When all of these peers count as down, unless they reply until then. It is `now` if they do already. One that has
+    /// never replied does not prolong the wait for the others.
+    pub(super) fn silent_from(
         &self,
         asked: impl Iterator<Item = NodeTag>,
         now: Instant,
-    ) -> Duration {
+    ) -> Instant {
         let peers = self.peers();
-        let (mut slowest, mut has_silent) = (None, false);
+        let (mut of_replying, mut of_others) = (None, None);
         for peer in asked.filter_map(|peer| peers.get(&peer)) {
-            if peer.is_silent(now) {
-                has_silent = true;
-            } else if peer.latency.samples > 0 {
-                slowest = slowest.max(Some(peer.latency.p95()));
+            let at = peer.silent_since.unwrap_or(now) + late_after(peer.latency.p95());
+            match peer.latency.samples > 0 && at > now {
+                true => of_replying = of_replying.max(Some(at)),
+                false => of_others = of_others.max(Some(at.max(now))),
             }
         }
-        let slow = slowest.map_or(SLOW_MAX, |p95| p95.clamp(SLOW_MIN, SLOW_MAX));
-        match has_silent {
-            true => 2 * slow,
-            false => late_after(slow),
-        }
+        of_replying.or(of_others).unwrap_or(now + LATE_MAX)
     }
 
     fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeTag, Peer>> {
@@ -303,14 +297,17 @@ mod tests {
         let (known, new) = (NodeTag(1), NodeTag(2));
         hedging.on_answer(known, Duration::from_millis(2));
         hedging.on_sent(new, now);
-        let wait = |now| hedging.wait_for_rest([known, new].into_iter(), now);
+        let wait = |now| hedging.silent_from([known, new].into_iter(), now) - now;
         assert_eq!(wait(now), LATE_MIN);
         let slow_after = hedging.slow_after([known, new].into_iter());
         assert_eq!(slow_after, Duration::from_millis(2));
-        assert_eq!(wait(now + 2 * LATE_MAX), Duration::from_millis(4));
+        let later = now + 2 * LATE_MAX;
+        hedging.on_sent(known, later);
+        assert_eq!(wait(later + LATE_MIN / 5), LATE_MIN * 4 / 5);
+        assert_eq!(wait(later + 2 * LATE_MIN), Duration::ZERO);
         // It was only paused.
         hedging.on_answer(new, 2 * LATE_MAX);
-        assert_eq!(wait(now + 2 * LATE_MAX), LATE_MAX);
+        assert_eq!(wait(later), LATE_MAX);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Updates of a contended key while its first home stops, returns or dies. All times are virtual.
 
 use quorate::command::Change;
+use quorate::model::{HlcTime, Version};
 
 use super::*;
 
@@ -85,6 +86,29 @@ async fn the_next_home_replaces_a_proposer_that_has_died() {
     };
     let longest = longest_during(&ring, [second, third], events).await;
     assert!(longest < STALL_MAX, "{longest:?}");
+}
+
+/// Regression test: the proposer waited 100 ms for the dead home, whenever the other one had refused its ballot.
+#[tokio::test(start_paused = true)]
+async fn a_dead_home_does_not_delay_a_proposer_that_is_preempted() {
+    let (ring, [first, second, third]) = ring();
+    let events = async {
+        ring.isolate(third);
+        wait(100).await;
+        for _ in 0..10 {
+            // A write that only the second home has, and that is newer than any ballot.
+            let Node {
+                clock, store, tag, ..
+            } = &ring.nodes[second];
+            let wall = clock.wall();
+            let hlc = HlcTime::from_millis(wall.saturating_add(Duration::from_millis(50)));
+            let record = Record::value(Version { hlc, node: *tag }, None, Bytes::from("0"));
+            let _applied = store.apply(ring.key(), (&record).into(), wall);
+            wait(150).await;
+        }
+    };
+    let longest = longest_during(&ring, [first, first], events).await;
+    assert!(longest < STALL_MAX / 4, "{longest:?}");
 }
 
 const STALL_MAX: Duration = Duration::from_millis(100);

@@ -52,12 +52,6 @@ impl<'a> Homes<'a> {
         self.homes.len()
     }
 
-    /// All homes but the one with this number.
-    pub(super) fn tags_except(&self, home: usize) -> impl Iterator<Item = NodeTag> {
-        let homes = self.homes.iter().enumerate();
-        homes.filter_map(move |(number, tag)| (number != home).then_some(*tag))
-    }
-
     /// The home with this number has not voted, and probably will not for a while.
     pub(super) fn on_no_vote(&self, home: usize) {
         if let Some(&tag) = self.homes.get(home).filter(|_| !self.is_own(home)) {
@@ -326,7 +320,7 @@ impl<'a> Homes<'a> {
     }
 
     /// The numbers and tags of these homes, without this node.
-    fn peers(&self, of: Voters) -> impl Iterator<Item = (usize, NodeTag)> {
+    pub(super) fn peers(&self, of: Voters) -> impl Iterator<Item = (usize, NodeTag)> {
         let homes = self.homes.iter().copied().enumerate();
         homes.filter(move |(home, tag)| of.contains(*home) && *tag != self.parts.self_tag)
     }

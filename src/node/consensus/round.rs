@@ -25,6 +25,8 @@ pub(super) struct Round<'a> {
     pub(super) replies: ReplyQueue,
     /// Until when to wait for replies to the current request.
     pub(super) end: Instant,
+    /// No refusal shortens the wait below this: a value needs the time for its way.
+    pub(super) earliest_end: Instant,
     /// Promises whose large value is still on its way.
     pub(super) large: LargePromises,
     /// How many homes have accepted the current result.
@@ -39,6 +41,7 @@ impl Round<'_> {
     pub(super) fn begin_request(&mut self, now: Instant, bytes: usize) {
         self.budget.on_move(bytes);
         self.end = self.budget.round_end(now, bytes);
+        self.earliest_end = now;
         self.large.clear();
         self.acknowledged = 0;
         self.first_acknowledged = None;
@@ -49,12 +52,13 @@ impl Round<'_> {
     pub(super) fn extend(&mut self, now: Instant, bytes: usize) {
         self.budget.on_move(bytes);
         self.end = self.end.max(self.budget.round_end(now, bytes));
+        self.earliest_end = self.end;
     }
 
     /// Waits only until then for replies to the current request, unless a large value is on its way.
     pub(super) fn end_soon(&mut self, end: Instant) {
         if self.large.is_empty() {
-            self.end = self.end.min(end);
+            self.end = self.end.min(end.max(self.earliest_end));
         }
     }
 

@@ -213,6 +213,7 @@ impl Proposer {
             is_own: true,
             replies: replies.clone(),
             end: begun,
+            earliest_end: begun,
             large: LargePromises::default(),
             acknowledged: 0,
             first_acknowledged: None,

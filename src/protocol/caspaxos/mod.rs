@@ -40,19 +40,21 @@
 mod evaluation;
 mod lineage;
 mod newest;
+mod votes;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::{Deserialize, Serialize};
 
 pub use evaluation::{Evaluated, Evaluation};
 pub use lineage::{Lineage, UpdateId};
 
 use self::newest::{is_doubtful, lacks_lineage, newest};
-use serde::{Deserialize, Serialize};
+use self::votes::{Vote, awaited_after_refusal, none};
 
-use super::quorum::{JointVoters, QuorumNotMet, Replicas, replica_bit};
+use super::quorum::{JointVoters, QuorumNotMet, Replicas, Voters, replica_bit};
 use crate::command::{Change, Reply};
 use crate::model::{Database, Flushes, HlcTime, Millis, Record, Stamp, Version};
 use crate::wire::Refusal;
@@ -278,13 +280,6 @@ enum Basis {
     Promised { is_decided: bool },
     /// It is the state that the ballot was promised with; homes must still hold this.
     HeldPromise { base: Option<Stamp> },
-}
-
-/// A home's reply.
-#[derive(Debug)]
-enum Vote<T> {
-    Yes(T),
-    No,
 }
 
 impl Updated {
@@ -681,6 +676,22 @@ impl UpdateOp {
         self.past > self.ballot
     }
 
+    /// Whether a home that has refused this round may accept the next one: with a newer ballot, or in the same ring.
+    #[must_use]
+    pub fn may_pass_next_round(&self) -> bool {
+        self.is_preempted() || self.is_between_rings
+    }
+
+    /// The homes that have not replied to the present request, if another one has refused it.
+    #[must_use]
+    pub fn awaited_after_refusal(&self) -> Option<Voters> {
+        match &self.phase {
+            Phase::Preparing(votes) => awaited_after_refusal(votes),
+            Phase::Accepting { taken, .. } => awaited_after_refusal(taken),
+            Phase::Idle | Phase::Evaluating { .. } | Phase::Done => None,
+        }
+    }
+
     /// The number of rounds so far.
     #[must_use]
     pub const fn rounds(&self) -> u32 {
@@ -769,10 +780,6 @@ impl UpdateOp {
     fn is_before(&self, ballot: Version) -> bool {
         self.of.iter().all(|updates| updates.begun <= ballot.hlc)
     }
-}
-
-fn none<T>(homes: usize) -> Replicas<Option<T>> {
-    (0..homes).map(|_| None).collect()
 }
 
 /// Doubled with each round, so that competing proposers get out of step.

@@ -273,6 +273,7 @@ impl Proposer {
             is_own,
             replies: ReplyQueue::default(),
             end: begun,
+            earliest_end: begun,
             large: LargePromises::default(),
             acknowledged: 0,
             first_acknowledged: None,
@@ -499,8 +500,20 @@ impl Proposer {
         answer: HomeReply,
         round: &mut Round<'_>,
     ) -> Option<UpdateAction> {
+        let action = self.count_reply(op, answer, round);
+        if action.is_none() {
+            self.end_soon(op, round);
+        }
+        action
+    }
+
+    fn count_reply(
+        &self,
+        op: &mut UpdateOp,
+        answer: HomeReply,
+        round: &mut Round<'_>,
+    ) -> Option<UpdateAction> {
         let parts = &self.0.parts;
-        self.end_soon(op, &answer, round);
         match answer {
             HomeReply::Promised {
                 home,
@@ -590,20 +603,6 @@ impl Proposer {
         round
             .homes
             .send_whole(home, proposed, round.end, &round.replies);
-    }
-
-    /// If a home has refused, the others may all be needed. One that is down must not hold up the next round.
-    fn end_soon(&self, op: &UpdateOp, answer: &HomeReply, round: &mut Round<'_>) {
-        let (HomeReply::Preempted { home, .. } | HomeReply::Failed { home, .. }) = *answer else {
-            return;
-        };
-        if answer.ballot() == op.ballot() && !op.proposal().is_some_and(is_large) {
-            let parts = &self.0.parts;
-            let now = parts.env.clock.monotonic();
-            // If that home is the one that is down, the others need their usual time.
-            let rest = round.homes.tags_except(home);
-            round.end_soon(now + parts.hedging.wait_for_rest(rest, now));
-        }
     }
 
     /// A home that holds a large value has promised.

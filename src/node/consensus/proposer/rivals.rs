@@ -8,9 +8,11 @@ use tokio::time::Instant;
 use super::Proposer;
 use super::held::RESERVED_AHEAD;
 use crate::model::{HlcTime, Version, lock};
+use crate::node::consensus::homes::is_large;
 use crate::node::consensus::reach::is_preferred_elsewhere;
 use crate::node::consensus::round::Round;
 use crate::node::consensus::routes::Route;
+use crate::node::hedging::late_after;
 use crate::node::ring_wait::wait_for_ring;
 use crate::protocol::UpdateOp;
 
@@ -52,6 +54,24 @@ impl Proposer {
             && op.is_preempted()
             && op.rounds() >= PREEMPTED_MAX
             && is_preferred_elsewhere(parts, parts.hasher.hash(round.key))
+    }
+
+    /// If a home has refused, the others may all be needed. One that is down must not hold up the next round.
+    pub(super) fn end_soon(&self, op: &UpdateOp, round: &mut Round<'_>) {
+        let Some(awaited) = op.awaited_after_refusal() else {
+            return;
+        };
+        if op.proposal().is_some_and(is_large) {
+            return;
+        }
+        let parts = &self.0.parts;
+        let now = parts.env.clock.monotonic();
+        let rest = round.homes.peers(awaited).map(|(_, tag)| tag);
+        round.end_soon(match op.may_pass_next_round() {
+            true => parts.hedging.silent_from(rest, now),
+            // Another round would need the same homes.
+            false => now + late_after(parts.hedging.slow_after(rest)),
+        });
     }
 
     /// Waits for about this time, randomly varied because other proposers may be retrying as well.
