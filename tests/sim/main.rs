@@ -29,6 +29,7 @@ mod ring;
 mod run;
 mod scenario;
 mod seeds;
+mod stalls;
 mod transfers;
 mod updates;
 mod zombies;

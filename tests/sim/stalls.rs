@@ -1,0 +1,215 @@
+//! How long requests take while the ring changes. Time is virtual, so this is what the protocol waits for, without the
+//! processors of a machine. The load is that of `tests/processes/changes`: busy counters, busy `linearizable` keys, and
+//! many plain ones, through two nodes.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate::command::Change;
+use quorate::env::SeededRng;
+use quorate::model::{Level, lock};
+use quorate::node::coordinator::{Action, Outcome, Request};
+use quorate::node::ring_requests::RingRequest;
+use quorate::ring::Phase;
+use tokio::time::sleep;
+
+use crate::cluster::{Cluster, Door, Membership, Memory, Plan, now};
+use crate::gossip::Contacts;
+use crate::merging::plain_plan;
+use crate::network::{Weather, spawn};
+use crate::run::run_seed;
+use crate::variable;
+
+#[derive(Debug, Clone, Copy)]
+enum Event {
+    Join,
+    Leave,
+    /// The node is killed and removed.
+    Remove,
+    /// The node is killed, and comes back without its data.
+    Empty,
+    /// The node is stopped as by SIGTERM, and comes back.
+    Restart,
+}
+
+/// The latencies of the requests since they were last taken.
+type Latencies = Arc<Mutex<Vec<Duration>>>;
+
+#[test]
+fn no_change_of_the_ring_stalls_a_request() {
+    let first = variable("QUORATE_SIM_FIRST").unwrap_or(0);
+    let seeds = variable("QUORATE_SIM_STALL_SEEDS").unwrap_or(2);
+    let longest = (first..first + seeds).map(|seed| (run_seed(seed, simulate(seed)), seed));
+    let (longest, seed) = longest.max().unwrap();
+    assert!(longest < STALL_MAX, "seed {seed}: {longest:?}");
+}
+
+/// Makes each kind of change once. Returns how long the longest request took.
+async fn simulate(seed: u64) -> Duration {
+    let mut cluster = start(seed);
+    let mut members: Vec<usize> = (0..NODES - 1).collect();
+    settle(&mut cluster, &members).await;
+    let latencies = Latencies::default();
+    for client in 0..CLIENTS {
+        let door = cluster.door(usize::from(client) % WITH_CLIENTS).unwrap();
+        let rng = SeededRng::from_seed(seed << 8 | u64::from(client));
+        spawn(send_requests(door, rng, Arc::clone(&latencies)));
+    }
+    sleep(Duration::from_secs(1)).await;
+    let (usual, _) = take(&latencies);
+    let mut longest_of_all = Duration::ZERO;
+    for event in EVENTS {
+        let others = &members[WITH_CLIENTS..];
+        let node = others[cluster.choices.below(others.len())];
+        tracing::info!("{event:?}, n{node}");
+        make(&mut cluster, &mut members, event, node).await;
+        settle(&mut cluster, &members).await;
+        let (p99, longest) = take(&latencies);
+        println!("seed {seed}, {event:?}: p99 {p99:?} ({usual:?} before), longest {longest:?}");
+        longest_of_all = longest_of_all.max(longest);
+    }
+    longest_of_all
+}
+
+/// A cluster whose last node is not started yet.
+fn start(seed: u64) -> Cluster {
+    let plan = Plan {
+        membership: Membership::Gossip,
+        partitions: 32,
+        ..plain_plan()
+    };
+    let mut cluster = Cluster::new(seed, u8::try_from(NODES).unwrap(), plan);
+    cluster.network.lock().weather = Weather {
+        duplication: 0.0,
+        jitter_ms: 1,
+        ..Weather::losing(0.0)
+    };
+    cluster.contacts = Contacts::new(&[0, 1], &[0, 1]);
+    (0..NODES - 1).for_each(|node| cluster.start_node(node, &Memory::Nothing));
+    cluster
+}
+
+async fn make(cluster: &mut Cluster, members: &mut Vec<usize>, event: Event, node: usize) {
+    let name = format!("n{node}");
+    match event {
+        Event::Join => {
+            cluster.start_node(NODES - 1, &Memory::Nothing);
+            members.push(NODES - 1);
+        }
+        Event::Leave => {
+            request(cluster, RingRequest::Leave(Some(name))).await;
+            members.retain(|member| *member != node);
+        }
+        Event::Remove => {
+            cluster.kill(node);
+            request(cluster, RingRequest::Remove(name)).await;
+            members.retain(|member| *member != node);
+        }
+        Event::Empty => {
+            cluster.kill(node);
+            sleep(DOWN_FOR).await;
+            cluster.start_node(node, &Memory::Nothing);
+        }
+        Event::Restart => {
+            cluster.status(node).unwrap().drain(true).await;
+            cluster.kill(node);
+            sleep(DOWN_FOR).await;
+            cluster.start_node(node, &Memory::Earlier);
+        }
+    }
+}
+
+/// Repeats a request until it is accepted: a node is removed only once it is seen as down.
+async fn request(cluster: &Cluster, request: RingRequest) {
+    let (status, deadline) = (cluster.status(0).unwrap(), now() + SETTLED_MAX);
+    while let Err(why) = status.change_ring(request.clone()).await {
+        assert!(now() < deadline, "{request:?}: {why}");
+        sleep(POLL).await;
+    }
+}
+
+/// Waits until the ring has these members, and all of them are ready.
+async fn settle(cluster: &mut Cluster, members: &[usize]) {
+    let deadline = now() + SETTLED_MAX;
+    loop {
+        sleep(POLL).await;
+        cluster.note_epochs();
+        let is_ready = |member: &usize| {
+            let status = cluster.status(*member).unwrap();
+            let view = status.coordinator.view();
+            let is_stable = view.phase() == Phase::Stable && view.is_whole();
+            is_stable && view.members().len() == members.len() && status.readiness().is_ok()
+        };
+        if members.iter().all(is_ready) {
+            return;
+        }
+        assert!(now() < deadline, "not in time:{}", cluster.rings_text());
+    }
+}
+
+async fn send_requests(door: Door, rng: SeededRng, latencies: Latencies) {
+    loop {
+        sleep(PAUSE.mul_f64(2.0 * rng.fraction())).await;
+        let (request, begun) = (any_request(&rng), now());
+        let key = request.key.clone();
+        let outcome = door.run(request).await.unwrap();
+        let took = now() - begun;
+        if took >= STALL_MAX / 2 {
+            tracing::info!(?key, ?took, "a slow request");
+        }
+        // A request that fails is not answered at all.
+        let is_failed = matches!(outcome, Outcome::Failed(_));
+        lock(&latencies).push(if is_failed { Duration::MAX } else { took });
+    }
+}
+
+fn any_request(rng: &SeededRng) -> Request {
+    let key = |name: &str, keys: u64| format!("{name}:{}", rng.next_u64() % keys);
+    let read_or_write = || match rng.fraction() < 0.5 {
+        true => Action::Get,
+        false => Action::Set {
+            value: Bytes::from_static(b"value"),
+            expires_at: None,
+        },
+    };
+    let (key, action, level) = match rng.next_u64() % 4 {
+        0 => (key("register", 2), read_or_write(), Level::Linearizable),
+        1 | 2 => {
+            let increment = Action::Update(Change::of("INCR key"));
+            (key("counter", 4), increment, Level::Quorum)
+        }
+        _ => (key("plain", 1_000), read_or_write(), Level::Quorum),
+    };
+    Request {
+        key: key.into(),
+        action,
+        level,
+        is_sloppy: true,
+    }
+}
+
+/// The p99 and the longest latency since the last call.
+fn take(latencies: &Latencies) -> (Duration, Duration) {
+    let mut all = std::mem::take(&mut *lock(latencies));
+    all.sort_unstable();
+    (all[all.len() * 99 / 100], all[all.len() - 1])
+}
+
+const EVENTS: [Event; 5] = [
+    Event::Join,
+    Event::Empty,
+    Event::Restart,
+    Event::Remove,
+    Event::Leave,
+];
+const NODES: usize = 6;
+const WITH_CLIENTS: usize = 2;
+const CLIENTS: u8 = 16;
+/// The mean pause between two requests of a client.
+const PAUSE: Duration = Duration::from_millis(5);
+const DOWN_FOR: Duration = Duration::from_millis(200);
+const POLL: Duration = Duration::from_millis(100);
+const SETTLED_MAX: Duration = Duration::from_secs(60);
+/// A round trip takes 2 to 4 ms.
+const STALL_MAX: Duration = Duration::from_millis(100);
