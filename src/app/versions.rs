@@ -53,7 +53,9 @@ impl PeerVersions {
         published: impl Iterator<Item = (NodeTag, u32)>,
     ) -> u32 {
         self.published.retain(|tag, _| view.member(*tag).is_some());
-        self.published.extend(published);
+        // Earlier programs publish 0 for a moment after their start. No command would count as known to them.
+        self.published
+            .extend(published.filter(|(_, version)| *version > 0));
         let mut others = view.members().iter().filter(|of| of.tag != self.own);
         let is_any_unknown = others.any(|of| !self.published.contains_key(&of.tag));
         let all = self.published.values().copied();
@@ -126,6 +128,7 @@ mod tests {
         assert_eq!(restarted(&[]).await, old, "it has just been upgraded");
         assert_eq!(restarted(&[(b, new), (c, new)]).await, new);
         assert_eq!(restarted(&[]).await, new);
+        assert_eq!(restarted(&[(c, 0)]).await, new, "one is just starting");
         assert_eq!(restarted(&[(c, old)]).await, old, "one was rolled back");
         assert_eq!(restarted(&[(b, new)]).await, old, "and is down");
     }

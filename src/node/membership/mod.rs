@@ -202,7 +202,7 @@ impl Membership {
             gossip: Mutex::new(Arc::new(gossip)),
             roster: Mutex::new(roster),
             view: watch::Sender::new(Arc::new(view)),
-            load: Mutex::default(),
+            load: Mutex::new(Load::at_start()),
             digest_set: Mutex::default(),
             published: Mutex::default(),
             refusals,

@@ -192,6 +192,16 @@ pub(super) fn parse_entry(text: &str) -> Option<MemberEntry> {
         .flatten()
 }
 
+impl Load {
+    /// What a node publishes before it has measured anything. The others act on its wire version at once.
+    pub(super) fn at_start() -> Self {
+        Self {
+            wire_version: WIRE_VERSION,
+            ..Self::default()
+        }
+    }
+}
+
 pub(super) fn load_text(load: &Load) -> String {
     serde_json::to_string(load).unwrap_or_default()
 }
