@@ -33,7 +33,7 @@ enum Event {
     Restart,
 }
 
-/// The latencies of the requests since they were last taken.
+/// The latencies of the requests since they were last taken. One that has failed counts as endless.
 type Latencies = Arc<Mutex<Vec<Duration>>>;
 
 #[test]
@@ -154,13 +154,14 @@ async fn send_requests(door: Door, rng: SeededRng, latencies: Latencies) {
         let (request, begun) = (any_request(&rng), now());
         let key = request.key.clone();
         let outcome = door.run(request).await.unwrap();
-        let took = now() - begun;
+        let took = match outcome {
+            Outcome::Failed(_) => Duration::MAX,
+            _ => now() - begun,
+        };
         if took >= STALL_MAX / 2 {
-            tracing::info!(?key, ?took, "a slow request");
+            tracing::info!(?key, ?took, ?outcome, "a slow request");
         }
-        // A request that fails is not answered at all.
-        let is_failed = matches!(outcome, Outcome::Failed(_));
-        lock(&latencies).push(if is_failed { Duration::MAX } else { took });
+        lock(&latencies).push(took);
     }
 }
 
@@ -177,7 +178,7 @@ fn any_request(rng: &SeededRng) -> Request {
         0 => (key("register", 2), read_or_write(), Level::Linearizable),
         1 | 2 => {
             let increment = Action::Update(Change::of("INCR key"));
-            (key("counter", 4), increment, Level::Quorum)
+            (key("count", 4), increment, Level::Quorum)
         }
         _ => (key("plain", 1_000), read_or_write(), Level::Quorum),
     };
