@@ -2,6 +2,7 @@
 
 use quorate::command::Change;
 use quorate::model::{HlcTime, Version};
+use quorate::store::Promised;
 
 use super::*;
 
@@ -96,14 +97,16 @@ async fn a_dead_home_does_not_delay_a_proposer_that_is_preempted() {
         ring.isolate(third);
         wait(100).await;
         for _ in 0..10 {
-            // A write that only the second home has, and that is newer than any ballot.
-            let Node {
-                clock, store, tag, ..
-            } = &ring.nodes[second];
-            let wall = clock.wall();
-            let hlc = HlcTime::from_millis(wall.saturating_add(Duration::from_millis(50)));
-            let record = Record::value(Version { hlc, node: *tag }, None, Bytes::from("0"));
-            let _applied = store.apply(ring.key(), (&record).into(), wall);
+            // As for another proposer, which then gives up.
+            let home = &ring.nodes[second];
+            let wall = home.clock.wall();
+            let ballot = Version {
+                hlc: HlcTime::from_millis(wall.saturating_add(Duration::from_millis(50))),
+                node: home.tag,
+            };
+            let now = HlcTime::from_millis(wall);
+            let promised = home.store.promise(ring.key(), ballot, now, |_, _, _| ());
+            assert!(matches!(promised, Promised::Promised(())));
             wait(150).await;
         }
     };
