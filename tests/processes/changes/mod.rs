@@ -98,6 +98,48 @@ impl Planned {
     }
 }
 
+/// Chooses the changes, so that a long run has all kinds about equally often, and all sizes again and again.
+#[derive(Default)]
+struct Script {
+    made: Vec<Change>,
+    /// The ring grows to its largest size, then shrinks to its smallest one, and so on.
+    is_shrinking: bool,
+}
+
+impl Script {
+    /// The next change of a ring with so many members. Every second one keeps its size.
+    fn next(
+        &mut self,
+        members: usize,
+        rng: &SeededRng,
+        is_wanted: impl Fn(Change) -> bool,
+    ) -> Change {
+        self.is_shrinking = members == MEMBERS_MAX || (self.is_shrinking && members > MEMBERS_MIN);
+        let due = match (self.made.len().is_multiple_of(2), self.is_shrinking) {
+            (true, _) => Ordering::Equal,
+            (false, true) => Ordering::Less,
+            (false, false) => Ordering::Greater,
+        };
+        let is_possible = |change: &Change| {
+            let most = members + change.joining();
+            is_wanted(*change) && (MEMBERS_MIN + change.leaving()..=MEMBERS_MAX).contains(&most)
+        };
+        let rank = |change: &Change| {
+            let count = self.made.iter().filter(|made| *made == change).count();
+            // A short run may have any kind.
+            let is_due = count == 0 || change.joining().cmp(&change.leaving()) == due;
+            (!is_due, count, rng.next_u64())
+        };
+        let change = Change::ALL
+            .into_iter()
+            .filter(is_possible)
+            .min_by_key(rank)
+            .unwrap();
+        self.made.push(change);
+        change
+    }
+}
+
 /// The nodes, by their numbers in the cluster.
 struct Ring {
     cluster: Cluster,
@@ -108,7 +150,7 @@ struct Ring {
     /// The node that gets the request for the present change.
     asker: usize,
     request: Vec<String>,
-    made: Vec<Change>,
+    script: Script,
     /// The requests per second, by the number of nodes that run. Empty: the rate does not depend on it.
     rates: BTreeMap<usize, u64>,
 }
@@ -123,7 +165,7 @@ impl Ring {
             left: Vec::new(),
             asker: 0,
             request: Vec::new(),
-            made: Vec::new(),
+            script: Script::default(),
             rates: BTreeMap::new(),
         };
         ring.settle();
@@ -159,19 +201,13 @@ impl Ring {
         others[self.below(others.len())]
     }
 
-    /// One of the possible changes that were made least often, so that a long run has all of them.
-    fn next(&self) -> Planned {
+    /// The next change of the script, of the kinds in `QUORATE_CHANGES_ONLY`.
+    fn next(&mut self) -> Planned {
         let only = std::env::var("QUORATE_CHANGES_ONLY").unwrap_or_default();
-        let is_possible = |change: &Change| {
-            let most = self.members.len() + change.joining();
-            (only.is_empty() || only.split(',').any(|name| name == format!("{change:?}")))
-                && (MEMBERS_MIN + change.leaving()..=MEMBERS_MAX).contains(&most)
+        let is_wanted = |change: Change| {
+            only.is_empty() || only.split(',').any(|name| name == format!("{change:?}"))
         };
-        let count = |change: &Change| self.made.iter().filter(|made| *made == change).count();
-        let possible = Change::ALL.into_iter().filter(is_possible);
-        let change = possible
-            .min_by_key(|change| (count(change), self.rng.next_u64()))
-            .unwrap();
+        let change = self.script.next(self.members.len(), &self.rng, is_wanted);
         Planned { change, node: None }
     }
 
@@ -192,7 +228,6 @@ impl Ring {
         let (from, previous) = (work.elapsed(), self.with_previous_version());
         println!("{:7.1} s: {kind}, {:?}", from.as_secs_f64(), self.members);
         self.make(planned, is_disturbed);
-        self.made.push(change);
         let during = from..work.elapsed();
         if is_disturbed {
             self.check_reports();
@@ -428,6 +463,29 @@ fn variable(name: &str) -> Option<u64> {
 }
 
 #[test]
+fn a_long_run_has_all_sizes_again_and_again_and_all_kinds_of_changes() {
+    for (seed, mut members) in [(1, MEMBERS_MIN), (2, MEMBERS_MAX)] {
+        let (mut script, rng) = (Script::default(), SeededRng::from_seed(seed));
+        let mut sizes = Vec::new();
+        for _ in 0..200 {
+            let change = script.next(members, &rng, |_| true);
+            members = members + change.joining() - change.leaving();
+            sizes.push(members);
+        }
+        for some in sizes.chunks(40) {
+            assert!(
+                (MEMBERS_MIN..=MEMBERS_MAX).all(|size| some.contains(&size)),
+                "{sizes:?}"
+            );
+        }
+        for change in Change::ALL {
+            let count = script.made.iter().filter(|made| **made == change).count();
+            assert!((15..=35).contains(&count), "{count} x {change:?}");
+        }
+    }
+}
+
+#[test]
 fn a_ring_that_changes_all_the_time_fails_no_request_and_loses_nothing() {
     let duration = Duration::from_secs(variable("SECONDS").unwrap_or(15));
     let seed = variable("SEED").unwrap_or_else(|| SystemClock.wall().0);
@@ -453,7 +511,8 @@ fn a_ring_that_changes_all_the_time_fails_no_request_and_loses_nothing() {
             steps.extend(listed.into_iter().map(|planned| ring.step(&work, planned)));
         } else {
             while work.elapsed() < end {
-                steps.push(ring.step(&work, ring.next()));
+                let planned = ring.next();
+                steps.push(ring.step(&work, planned));
             }
         }
         std::thread::park_timeout(QUIET);
