@@ -15,7 +15,7 @@ use crate::node::ring_plan::{PLANNED_MAX, PlanRequest, PlannedNode, Replacement,
 #[derive(Debug, Args)]
 pub struct PlanArgs {
     /// A node that joins; can be repeated. A number stands for that many new nodes with invented
-    /// names. Only the real names give exact rows, because placement depends on them.
+    /// names. Only the real names give exact rows and totals, because placement depends on them.
     #[arg(long, value_name = "NODE|NUMBER")]
     join: Vec<String>,
     /// A node that leaves; can be repeated.
@@ -81,7 +81,7 @@ pub(super) fn plan(args: &PlanArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     if has_invented_names {
         writeln!(
             out,
-            "the new names are invented: for exact rows, use --join NAME"
+            "the new names are invented; rows and totals depend on them: give the real ones with --join NAME --join NAME ..."
         )?;
     }
     Ok(())
@@ -114,10 +114,34 @@ fn write_plan(plan: &RingPlan, style: TableStyle, out: &mut dyn Write) -> anyhow
         plan.balance_after,
         plan.balance_before
     )?;
-    if let Some(seconds @ 1..) = plan.eta_s {
-        writeln!(out, "copying takes about {}", duration(seconds))?;
+    write_estimates(plan, out)
+}
+
+/// Says what is not exact in a plan.
+fn write_estimates(plan: &RingPlan, out: &mut dyn Write) -> anyhow::Result<()> {
+    if let Some(averaged @ 1..) = plan.averaged {
+        writeln!(
+            out,
+            "the sizes are estimates: {averaged} of the copies could not be measured in time, and count with the average"
+        )?;
     }
-    Ok(())
+    let Some(seconds @ 1..) = plan.eta_s else {
+        return Ok(());
+    };
+    write!(out, "estimated time: {}", duration(seconds))?;
+    if let Some(rate) = plan.rate {
+        let origin = match rate.is_observed {
+            true => "as in this node's last transfer",
+            false => "assumed",
+        };
+        write!(
+            out,
+            ", at {}/s per node ({origin}) and with a limit of {}/s",
+            bytes(rate.bytes_per_s),
+            bytes(rate.limit_bytes_per_s)
+        )?;
+    }
+    Ok(writeln!(out)?)
 }
 
 fn parse_replacement(text: &str) -> Result<Replacement, &'static str> {
@@ -126,4 +150,31 @@ fn parse_replacement(text: &str) -> Result<Replacement, &'static str> {
         old: old.to_owned(),
         new: new.to_owned(),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::transfers::CopySpeed;
+
+    #[test]
+    fn a_plan_says_what_is_estimated() {
+        let text = |plan: &RingPlan| {
+            let mut out = Vec::new();
+            write_estimates(plan, &mut out).unwrap();
+            String::from_utf8(out).unwrap()
+        };
+        let earlier = r#"{"members":4,"balance_before":1,"balance_after":1,"partitions":9,"bytes":0,"moves":[],"eta_s":5}"#;
+        let mut plan: RingPlan = serde_json::from_str(earlier).unwrap();
+        assert_eq!(text(&plan), "estimated time: 5s\n");
+        let at = |plan: &RingPlan, observed| {
+            text(&plan.clone().at_speed(CopySpeed { limit: 1, observed }))
+        };
+        plan.averaged = Some(0);
+        assert!(at(&plan, None).starts_with("estimated time: 2s, at "));
+        assert!(at(&plan, None).contains("(assumed)"));
+        assert!(at(&plan, Some(1)).contains("last transfer"));
+        plan.averaged = Some(3);
+        assert!(text(&plan).starts_with("the sizes are estimates: 3 of"));
+    }
 }

@@ -1,6 +1,7 @@
 //! What a change of the ring would move.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
@@ -8,8 +9,9 @@ use super::copy_sizes::CopySizes;
 use super::membership::Candidate;
 use super::ring_error::{RingRequestError, parse_name};
 use super::ring_progress::{Stored, scaled, sources};
+use super::transfers::CopySpeed;
 use crate::config::Settings;
-use crate::model::{NodeId, NodeTag, Quorum};
+use crate::model::{NodeId, NodeTag, PartitionId, Quorum};
 use crate::ring::{Member, MemberState, Phase, Role, View, free_place};
 
 /// The most nodes that can join in one plan: placement takes longer the more there are.
@@ -61,6 +63,23 @@ pub struct RingPlan {
     /// The new nodes, as they were planned; empty from earlier versions.
     #[serde(default)]
     pub joining: Vec<PlannedNode>,
+    /// The copies whose size is not known, and was taken to be the average; `null` from earlier versions.
+    #[serde(default)]
+    pub averaged: Option<u64>,
+    /// What `eta_s` is based on; `null` from earlier versions.
+    #[serde(default)]
+    pub rate: Option<PlannedRate>,
+}
+
+/// The speed that a plan expects of each node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlannedRate {
+    /// How fast it sends and receives without a limit.
+    pub bytes_per_s: u64,
+    /// Whether that is the rate of the last transfer of the node that replies. Otherwise it is assumed.
+    pub is_observed: bool,
+    /// The setting `transfer_bytes_per_s` of the node that replies.
+    pub limit_bytes_per_s: u64,
 }
 
 /// A new node in a plan.
@@ -88,16 +107,24 @@ pub struct PlannedMove {
 }
 
 impl RingPlan {
-    /// Adds the time that it takes if each node copies so many bytes in a second.
+    /// Adds the time that it takes if all nodes have this speed: that of the busiest one, and that of any change.
     #[must_use]
-    pub fn at_pace(self, bytes_per_s: u64) -> Self {
-        let mut received = BTreeMap::<&str, u64>::new();
+    pub fn at_speed(self, speed: CopySpeed) -> Self {
+        let mut nodes = BTreeMap::<&str, (u64, u64)>::new();
         for moved in &self.moves {
-            *received.entry(&moved.to).or_default() += moved.bytes;
+            nodes.entry(&moved.from).or_default().0 += moved.bytes;
+            nodes.entry(&moved.to).or_default().1 += moved.bytes;
         }
-        let most = received.into_values().max().unwrap_or(0);
+        let times = nodes
+            .into_values()
+            .map(|(sent, received)| speed.time(sent, received));
         Self {
-            eta_s: Some(most.div_ceil(bytes_per_s.max(1))),
+            eta_s: Some((FIXED_TIME + times.max().unwrap_or_default()).as_secs()),
+            rate: Some(PlannedRate {
+                bytes_per_s: speed.unlimited(),
+                is_observed: speed.observed.is_some(),
+                limit_bytes_per_s: speed.limit,
+            }),
             ..self
         }
     }
@@ -113,25 +140,23 @@ impl RingPlan {
         request: &PlanRequest,
         known: &[Candidate],
     ) -> Result<Self, RingRequestError> {
-        if view.phase() != Phase::Stable {
-            return Err(RingRequestError::Changing);
-        }
         let members = request.members(view, known)?;
         let joining = members.iter().skip(view.members().len());
         let joining = joining.map(PlannedNode::of).collect();
         let is_staying = |member: &&Member| member.state != MemberState::Leaving;
-        let after: Vec<_> = members.iter().filter(is_staying).cloned().collect();
-        if !after.iter().any(|member| member.role == Role::Member) {
-            return Err(RingRequestError::NoneRemains);
-        }
+        let up = |member: &Member| Member {
+            state: MemberState::Up,
+            ..member.clone()
+        };
+        let after = members.iter().filter(is_staying).map(up).collect();
         let change = view.turn(view.version().wrapping_add(1), Phase::Copying, members);
         let bytes_of = sizes.of_each(view.params().partitions.count(), stored.bytes_per_copy());
-        let (mut moves, mut copies) = (BTreeMap::<(NodeTag, NodeTag), (u64, f64)>::new(), 0);
+        let mut moves = BTreeMap::<(NodeTag, NodeTag), (u64, f64)>::new();
+        let (mut copies, mut averaged) = (0, 0);
         for partition in view.params().partitions.all() {
-            let homes = change.homes(partition);
-            let next = change.others(partition).unwrap_or_default();
-            for &to in next.iter().filter(|next| !homes.contains(next)) {
+            for to in new_homes(&change, partition) {
                 copies += 1;
+                averaged += u64::from(!sizes.is_known(partition));
                 for from in sources(&change, partition, to) {
                     let moved = moves.entry((from, to)).or_default();
                     *moved = (moved.0 + 1, moved.1 + bytes_of(partition));
@@ -143,11 +168,6 @@ impl RingPlan {
                 .member(tag)
                 .map_or_else(String::new, |m| m.id.to_string())
         };
-        let up = |member: Member| Member {
-            state: MemberState::Up,
-            ..member
-        };
-        let after = after.into_iter().map(up).collect();
         let after = view.turn(view.version().wrapping_add(2), Phase::Stable, after);
         Ok(Self {
             members: after.members().len(),
@@ -156,6 +176,8 @@ impl RingPlan {
             partitions: copies,
             bytes: moves.values().map(|(_, bytes)| scaled(1, *bytes)).sum(),
             eta_s: None,
+            averaged: Some(averaged),
+            rate: None,
             joining,
             moves: moves
                 .into_iter()
@@ -203,8 +225,36 @@ impl PlanRequest {
         Ok(())
     }
 
+    /// The partitions that would be copied and whose sizes are not known, by a node that they would be copied from.
+    pub(super) fn unknown_by_source(
+        &self,
+        view: &View,
+        known: &[Candidate],
+        sizes: &CopySizes,
+    ) -> Result<BTreeMap<NodeTag, Vec<PartitionId>>, RingRequestError> {
+        let members = self.members(view, known)?;
+        let change = view.turn(view.version().wrapping_add(1), Phase::Copying, members);
+        let mut unknown = BTreeMap::<_, Vec<_>>::new();
+        for partition in view
+            .params()
+            .partitions
+            .all()
+            .filter(|of| !sizes.is_known(*of))
+        {
+            let mut from =
+                new_homes(&change, partition).flat_map(|to| sources(&change, partition, to));
+            if let Some(source) = from.next() {
+                unknown.entry(source).or_default().push(partition);
+            }
+        }
+        Ok(unknown)
+    }
+
     /// The members during the change: the present ones, then the new ones.
     fn members(&self, view: &View, known: &[Candidate]) -> Result<Vec<Member>, RingRequestError> {
+        if view.phase() != Phase::Stable {
+            return Err(RingRequestError::Changing);
+        }
         if self.joining.len() + self.replacing.len() > PLANNED_MAX {
             return Err(RingRequestError::TooManyJoin(PLANNED_MAX));
         }
@@ -257,13 +307,26 @@ impl PlanRequest {
                 ..Member::new(id)
             });
         }
-        Ok(members)
+        let stays = |of: &Member| of.role == Role::Member && of.state != MemberState::Leaving;
+        match members.iter().any(stays) {
+            true => Ok(members),
+            false => Err(RingRequestError::NoneRemains),
+        }
     }
+}
+
+/// The nodes that copy a partition during a change.
+fn new_homes(change: &View, partition: PartitionId) -> impl Iterator<Item = NodeTag> {
+    let next = change.others(partition).unwrap_or_default().iter().copied();
+    next.filter(move |next| !change.homes(partition).contains(next))
 }
 
 fn place_of(member: &Member) -> NodeTag {
     member.place.unwrap_or(member.tag)
 }
+
+/// A change waits for a second in which further ones may be requested. Another one is allowed for its epochs.
+const FIXED_TIME: Duration = Duration::from_secs(2);
 
 #[cfg(test)]
 mod tests {
@@ -486,6 +549,42 @@ mod tests {
                 .contains("no node `x`")
         );
         assert!(plan(&[], &["a", "b", "c", "d"]).is_err());
+    }
+
+    #[test]
+    fn a_plan_counts_the_copies_whose_sizes_are_not_known() {
+        let (ring, leave) = (ring(&["a", "b", "c", "d"]), request(&[], &["a"]));
+        let tag = |name: &str| name.parse::<NodeId>().unwrap().tag();
+        let is_home = |name: &str, of: &PartitionId| ring.homes(*of).contains(&tag(name));
+        let all = || ring.params().partitions.all();
+        let mut sizes = CopySizes::default();
+        sizes
+            .sent
+            .extend(all().filter(|of| is_home("b", of)).map(|of| (of, 1)));
+        // `a` is a home of all that `b` lacks.
+        let lacking: Vec<_> = all().filter(|of| !is_home("b", of)).collect();
+        let plan = RingPlan::new(&ring, Stored::default(), &sizes, &leave, &[]).unwrap();
+        assert_eq!(plan.averaged, Some(lacking.len() as u64));
+        let unknown = leave.unknown_by_source(&ring, &[], &sizes).unwrap();
+        assert_eq!(unknown, [(tag("a"), lacking)].into());
+    }
+
+    #[test]
+    fn the_time_of_a_plan_is_that_of_its_busiest_node() {
+        let moved = |to: &str, bytes| PlannedMove {
+            from: "a".to_owned(),
+            to: to.to_owned(),
+            partitions: 1,
+            bytes,
+        };
+        let plan = RingPlan {
+            moves: vec![moved("b", 3_000), moved("c", 2_000)],
+            ..plan_in(&zoned(), &request(&[], &["a"]), &[]).unwrap()
+        };
+        let observed = Some(1_000);
+        let eta_s = |limit| plan.clone().at_speed(CopySpeed { limit, observed }).eta_s;
+        assert_eq!(eta_s(u64::MAX), Some(2 + 5), "`a` sends all");
+        assert_eq!(eta_s(100), Some(2 + 3 + 30), "`b` pauses longest");
     }
 
     #[test]

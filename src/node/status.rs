@@ -13,7 +13,7 @@ use tokio::sync::watch;
 use super::anti_entropy::{AntiEntropy, RepairReport};
 use super::clock_probe::ClockProbe;
 use super::coordinator::Coordinator;
-use super::copy_sizes::CopySizes;
+use super::copy_sizes::{CopySizes, LISTING_MAX};
 use super::handoff::{Handoff, HintsReport};
 pub use super::key_owners::KeyOwners;
 use super::membership::{
@@ -523,14 +523,27 @@ impl NodeStatus {
         let stored = self.stored(&view, &self.membership.loads());
         let (store, replica) = (Arc::clone(&self.store), Arc::clone(&self.replica));
         let quorum = self.coordinator.config().quorum;
-        // It goes through the records, and places a large ring several times.
+        let own = self.self_id.tag();
+        // These go through the records, and place a large ring several times.
+        let measure = move || {
+            // The copy of a former home is out of date.
+            let is_held = |of| view.homes(of).contains(&own) && replica.is_complete(of);
+            let sizes = CopySizes::measure(&store, is_held);
+            let unknown = request.unknown_by_source(&view, &known, &sizes);
+            (sizes, unknown, view, known, request)
+        };
+        let (mut sizes, unknown, view, known, request) = self.env.tasks.compute(measure).await?;
+        let deadline = self.env.clock.monotonic() + LISTING_MAX;
+        for (source, partitions) in unknown?.into_iter().filter(|(source, _)| *source != own) {
+            let keys = |wanted| self.coordinator.keys_of(source, wanted, deadline);
+            sizes.list(partitions, keys).await;
+        }
         let plan = move || {
-            let sizes = CopySizes::measure(&store, |partition| replica.is_complete(partition));
             let plan = RingPlan::new(&view, stored, &sizes, &request, &known)?;
             request.check_rest(&view, &known, quorum).map(|()| plan)
         };
         let plan = self.env.tasks.compute(plan).await??;
-        Ok(plan.at_pace(self.transfers.expected_pace()))
+        Ok(plan.at_speed(self.transfers.speed()))
     }
 
     /// What the first epoch of the ring waits for, by the settings `birth` and `seeds`.

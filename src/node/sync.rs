@@ -367,7 +367,9 @@ impl SyncTask {
         let clock = &self.env.clock;
         let mut rounds = CopyRounds::new((self.frames_served)(), clock.monotonic());
         let sources = progress.sources();
+        let (mut received, mut took) = (0, Duration::ZERO);
         loop {
+            let begun = clock.monotonic();
             let wanted = progress.wanted(&sources, &rounds);
             let requested = wanted.values().flatten().copied().collect();
             let (mut has_moved, mut bytes) = (false, 0);
@@ -394,6 +396,9 @@ impl SyncTask {
             self.conclude(progress, requested);
             let now = clock.monotonic();
             rounds.on_round_end((self.frames_served)(), now);
+            received += bytes;
+            took += now.saturating_duration_since(begun);
+            self.transfers.on_progress(received, took);
             sleep_until(self.transfers.on_received(bytes, now)).await;
             if !has_moved || self.waits_for_room() {
                 return;

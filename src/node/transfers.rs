@@ -15,6 +15,34 @@ use crate::net::{CallError, LARGE_BYTES, time_budget};
 pub struct Transfers {
     pace: Pace,
     bytes: AtomicU64,
+    /// See [`CopySpeed::observed`]; 0: none.
+    observed: AtomicU64,
+}
+
+/// How fast a node copies, in bytes per second.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CopySpeed {
+    /// The setting `transfer_bytes_per_s`.
+    pub limit: u64,
+    /// The rate of its last large transfer, without the pauses for the limit; `None`: it has had none since its start.
+    pub observed: Option<u64>,
+}
+
+impl CopySpeed {
+    /// The rate to expect without a limit.
+    #[must_use]
+    pub fn unlimited(self) -> u64 {
+        self.observed.unwrap_or(USUAL_BYTES_PER_S)
+    }
+
+    /// About how long a node takes to send and to receive so many bytes. The limit is a pause after each round of a
+    /// receiver, so its time adds to that of the work.
+    #[must_use]
+    pub fn time(self, sent: u64, received: u64) -> Duration {
+        let ms = |bytes: u64, per_s: u64| bytes.saturating_mul(1_000) / per_s.max(1);
+        Duration::from_millis(ms(sent.saturating_add(received), self.unlimited()))
+            + Duration::from_millis(ms(received, self.limit))
+    }
 }
 
 impl Transfers {
@@ -24,13 +52,17 @@ impl Transfers {
         Self {
             pace: Pace::new(bytes_per_s),
             bytes: AtomicU64::new(0),
+            observed: AtomicU64::new(0),
         }
     }
 
-    /// About how many bytes a node copies in a second.
+    /// How fast this node copies.
     #[must_use]
-    pub fn expected_pace(&self) -> u64 {
-        self.pace.get().min(UNLIMITED_BYTES_PER_S)
+    pub fn speed(&self) -> CopySpeed {
+        CopySpeed {
+            limit: self.pace.get(),
+            observed: Some(self.observed.load(Ordering::Relaxed)).filter(|rate| *rate > 0),
+        }
     }
 
     /// Changes the limit.
@@ -48,6 +80,15 @@ impl Transfers {
     pub(super) fn on_received(&self, bytes: u64, now: Instant) -> Instant {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
         self.pace.take(bytes, now)
+    }
+
+    /// The rounds of the present transfer have brought so many bytes in this time, without the pauses between them.
+    pub(super) fn on_progress(&self, bytes: u64, took: Duration) {
+        if bytes >= OBSERVED_BYTES_MIN {
+            let rate = u128::from(bytes) * 1_000 / took.as_millis().max(1);
+            let rate = u64::try_from(rate).unwrap_or(u64::MAX);
+            self.observed.store(rate, Ordering::Relaxed);
+        }
     }
 }
 
@@ -151,13 +192,27 @@ const BUSY_FRAMES_PER_S: u128 = 300;
 const PARTITIONS_USUAL: usize = 32;
 /// With so many, 4,096 empty partitions are copied in nine rounds.
 const PARTITIONS_MAX: usize = 512;
-/// Measured with records of 1 KiB, and five nodes on two cores.
-const UNLIMITED_BYTES_PER_S: u64 = 50_000_000;
+/// With a million records of 1 KiB on two cores, three nodes became five in 19 s, and three again in 17 s. Each time the
+/// busiest nodes had three fifths of the records to move.
+const USUAL_BYTES_PER_S: u64 = 40_000_000;
+/// The time of a smaller transfer depends on the number of its rounds more than on its bytes.
+const OBSERVED_BYTES_MIN: u64 = 32 << 20;
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::env::{Clock, SystemClock};
+
+    #[test]
+    fn the_expected_time_follows_from_the_limit_and_the_last_large_transfer() {
+        let (transfers, second) = (Transfers::new(10_000_000), Duration::from_secs(1));
+        transfers.on_progress(1_000, second);
+        assert_eq!(transfers.speed().observed, None);
+        assert_eq!(transfers.speed().time(USUAL_BYTES_PER_S, 0), second);
+        transfers.on_progress(200_000_000, 2 * second);
+        assert_eq!(transfers.speed().time(100_000_000, 0), second);
+        assert_eq!(transfers.speed().time(0, 100_000_000), 11 * second);
+    }
 
     #[test]
     fn a_source_of_large_values_gets_as_much_time_as_their_writes() {

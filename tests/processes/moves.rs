@@ -76,14 +76,17 @@ fn until_changed(cluster: &Cluster, members: usize) {
 
 #[test]
 fn a_plan_is_right_to_two_percent_with_values_of_very_different_sizes() {
-    // If a busy machine makes a source look down, others are copied from too. A wrong plan is wrong each time.
+    // If a busy machine makes a source look down, others are copied from too. Only that is a reason for another attempt.
     let mut attempts = std::iter::repeat_with(planned_and_moved).take(3);
-    assert!(attempts.any(|(planned, moved)| planned.abs_diff(moved) <= moved / 50));
+    assert!(attempts.any(|(planned, moved)| {
+        assert!(planned <= moved + moved / 50);
+        planned >= moved - moved / 50
+    }));
 }
 
-/// The bytes of a join from three nodes to four.
+/// The bytes of a join from four nodes to five. Each of the four lacks some partitions, but all have the same plan.
 fn planned_and_moved() -> (u64, u64) {
-    let mut cluster = Cluster::start_for_load(3, &["partitions=64", "request_timeout=3s"]);
+    let mut cluster = Cluster::start_for_load(4, &["partitions=64", "request_timeout=3s"]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
     let mut pipeline = redis::pipe();
     pipeline.cmd("QUORATE").arg(&["LEVEL", "WRITE", "all"]);
@@ -95,21 +98,36 @@ fn planned_and_moved() -> (u64, u64) {
     eventually("all homes have the records", PATIENCE, || {
         pipeline.exec(&mut cluster.connect(0)).is_ok()
     });
-    let mut plan = serde_json::Value::Null;
-    eventually("there is a plan", PATIENCE, || {
-        let (text, is_done) = cluster.ask(0, &["ring", "plan", "--join", "node-3", "--json"]);
-        plan = serde_json::from_str(&text).unwrap_or_default();
-        is_done
-    });
+    let plan = measured_plan(&cluster, 0);
     let planned = plan["bytes"].as_u64().unwrap();
+    for node in 1..4 {
+        let other = measured_plan(&cluster, node)["bytes"].as_u64().unwrap();
+        assert!(
+            other.abs_diff(planned) <= planned / 1_000,
+            "{other} on node {node}, {planned} on node 0"
+        );
+    }
     cluster.join(1);
     eventually("the ring has changed", PATIENCE, || {
-        let ring = cluster.ring_status(3);
-        ring["change"].is_null() && ring["nodes"][3]["partitions"] == plan["partitions"]
+        let ring = cluster.ring_status(4);
+        ring["change"].is_null() && ring["nodes"][4]["partitions"] == plan["partitions"]
     });
-    let moved = cluster.metric(3, MOVED).unwrap();
+    let moved = cluster.metric(4, MOVED).unwrap();
     println!("{planned} bytes planned, {moved} moved");
     (planned, moved)
+}
+
+/// A node's plan for the join of node 4, at a moment when all sources are up and reply in time.
+fn measured_plan(cluster: &Cluster, node: usize) -> serde_json::Value {
+    let mut plan = serde_json::Value::Null;
+    eventually("there is a plan without averages", PATIENCE, || {
+        let (text, _) = cluster.ask(node, &["ring", "plan", "--join", "node-4", "--json"]);
+        plan = serde_json::from_str(&text).unwrap_or_default();
+        let moves = plan["moves"].as_array().into_iter().flatten();
+        let sent: u64 = moves.filter_map(|of| of["partitions"].as_u64()).sum();
+        plan["members"] == 5 && plan["averaged"] == 0 && plan["partitions"] == sent
+    });
+    plan
 }
 
 /// A value that cannot be compressed.

@@ -352,7 +352,7 @@ fn a_slow_join_is_aborted() {
     eventually("the plan says that it takes long", PATIENCE, || {
         let (plan, _) = cluster.ask(0, &["ring", "plan", "--join", "1", "--json"]);
         let plan: serde_json::Value = serde_json::from_str(&plan).unwrap();
-        matches!(plan["eta_s"].as_u64(), Some(27..32))
+        matches!(plan["eta_s"].as_u64(), Some(29..35))
     });
     cluster.join(1);
     eventually("it copies", PATIENCE, || {

@@ -9,13 +9,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use serde_bytes::Bytes as ByteSlice;
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout_at};
 
 use super::retries::Retries;
 use super::{Coordinator, Inner, RequestError};
 use crate::model::{Database, NodeTag, PartitionId, Summary, Version};
-use crate::net::{Operations, Response};
-use crate::node::call::Collector;
+use crate::net::{Lane, Operations, Response};
+use crate::node::call::{Collector, call};
 use crate::node::key_pages::{KeysWanted, key_pages};
 use crate::protocol::{FoundKey, HomeKeys, KeysPage, KeysReplies};
 use crate::ring::View;
@@ -86,6 +86,33 @@ impl Coordinator {
 }
 
 impl Coordinator {
+    /// Pages of the keys that one other node holds, as background work. `None`: it has not replied before `deadline`.
+    pub async fn keys_of(
+        &self,
+        home: NodeTag,
+        wanted: Vec<KeysWanted>,
+        deadline: Instant,
+    ) -> Option<HomeKeys> {
+        let (inner, now) = (&self.0, self.0.env.clock.now());
+        if now.monotonic >= deadline {
+            return None;
+        }
+        let mut operations = Operations::new(inner.replica.frame_context(now.wall));
+        for page in wanted {
+            let limit = u32::try_from(page.limit).unwrap_or(u32::MAX);
+            operations.push(&Operation::Keys(page.partition, page.after, limit));
+        }
+        let reply = call(
+            &inner.transport,
+            home,
+            Lane::Bulk,
+            &operations,
+            deadline,
+            read_pages,
+        );
+        reply.ok()?.await.ok()
+    }
+
     /// Up to which version a database was flushed, as far as this node knows.
     #[must_use]
     pub fn flushed(&self, database: Database) -> Version {
