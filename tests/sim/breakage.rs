@@ -61,6 +61,20 @@ pub(crate) enum Breakage {
     AdoptOlder,
     /// A ballot that was promised in advance is used although the key has been written since.
     HeldPromiseAfterWrite,
+    /// A ballot that was promised in advance is used although the ring has changed since.
+    ///
+    /// There are two defences. A proposer drops the promise when it learns of an epoch, and a home refuses results of
+    /// another epoch. Here the proposer does not learn of the change, and homes accept its results under such ballots.
+    HeldPromiseAfterRingChange,
+    /// A ballot that was promised in advance is used for an update that began after it.
+    ///
+    /// The first proposer of a forwarded update sees an earlier start time. A retry has the true one.
+    HeldPromiseForLaterUpdate,
+    /// After a hand-over two nodes each believe that they are the only proposer of a key, and homes let both decide.
+    ///
+    /// A home has three defences: it has promised a newer ballot, it holds a newer record, or it holds another state than
+    /// the ballot was promised with. Here none of them stops a result whose ballot was promised in advance.
+    TwoMasters,
     /// In a frame with several keys, a result that the home has refused counts as accepted.
     BatchFailureIsAccepted,
     /// A retried update is applied again.
@@ -164,8 +178,11 @@ impl Breakage {
     pub(crate) const OF_RING: [Self; 2] = [Self::RingUncopied, Self::RingNotJoint];
 
     /// Breakages that have a [scenario](crate::scenario), and the family that runs it.
-    pub(crate) const WITH_SCENARIO: [(Self, Family); 15] = [
+    pub(crate) const WITH_SCENARIO: [(Self, Family); 18] = [
         (Self::HeldPromiseAfterWrite, Family::Updates),
+        (Self::HeldPromiseAfterRingChange, Family::Updates),
+        (Self::HeldPromiseForLaterUpdate, Family::Updates),
+        (Self::TwoMasters, Family::Updates),
         (Self::CountAmnesiac, Family::Updates),
         (Self::HintsUnsynced, Family::Levels),
         (Self::RingCopyUnchecked, Family::Levels),
@@ -247,6 +264,7 @@ impl Breakage {
                 | Self::RingCopyUnchecked
                 | Self::RingForgetsPromises
                 | Self::RingFloorUncopied
+                | Self::HeldPromiseAfterRingChange
         )
     }
 

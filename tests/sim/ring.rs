@@ -121,6 +121,43 @@ pub(crate) async fn change_at(pace: Pace, cluster: Arc<Mutex<Cluster>>, seed: u6
     }
 }
 
+/// One node leaves and the outsiders join. `leader` decides the phases. The leaving node counts as down, and learns of
+/// none of them.
+pub(crate) async fn replace_unnoticed(cluster: &Mutex<Cluster>, leaving: usize, leader: usize) {
+    let cluster = || cluster.lock().unwrap_or_else(PoisonError::into_inner);
+    let id = cluster().nodes[leaving].id.clone();
+    let record = record_of(cluster().view());
+    let difference = Difference {
+        joining: cluster().outsiders(&record).collect(),
+        leaving: vec![id.clone()],
+        ..Difference::default()
+    };
+    let mut next = record.begin(difference).expect("the ring is at rest");
+    let deadline = now() + REPLACEMENT_MAX;
+    loop {
+        let is_last = next.phase == Phase::Stable;
+        cluster().decide(next, |node| node.id == id);
+        let (nodes, newest) = {
+            let cluster = cluster();
+            (cluster.nodes.len(), cluster.rings.len() - 1)
+        };
+        for number in (0..nodes).filter(|number| *number != leaving) {
+            cluster().learn_ring(number, newest);
+        }
+        if is_last {
+            return;
+        }
+        loop {
+            sleep(Duration::from_millis(50)).await;
+            assert!(now() < deadline, "the change of the ring does not end");
+            if cluster().may_turn(leader, false) {
+                break;
+            }
+        }
+        next = record_of(cluster().view()).advance();
+    }
+}
+
 impl Cluster {
     /// Whether the ring does not change and has no dead member, and all other nodes know it.
     pub(crate) fn is_settled(&self) -> bool {
@@ -239,10 +276,9 @@ impl Cluster {
 
     /// Decides the next phase.
     fn turn_ring(&mut self, rng: &SeededRng, is_over: bool, is_aborted: bool) {
-        let newest = Arc::clone(self.view());
         let view = match self.is_broken(Breakage::RingFromOlder) {
             true => self.older_ring(rng),
-            false => Arc::clone(&newest),
+            false => Arc::clone(self.view()),
         };
         let record = record_of(&view);
         let next = match record.phase {
@@ -255,10 +291,15 @@ impl Cluster {
             Phase::Copying | Phase::Switching if is_aborted => record.abort(),
             Phase::Copying | Phase::Switching => record.advance(),
         };
-        let is_dead = |id: &NodeId| self.nodes.iter().any(|of| of.id == *id && of.is_dead);
+        self.decide(next, |node| node.is_dead);
+    }
+
+    /// This is the newest ring from now on. No node knows it yet.
+    fn decide(&mut self, next: RingRecord, is_down: impl Fn(&Node) -> bool) {
+        let is_down = |id: &NodeId| self.nodes.iter().any(|of| of.id == *id && is_down(of));
         let members = next.members.into_iter().map(|member| Member {
             // Nodes copy from a home that leaves, and keep their hints for it, unless they see that it is down.
-            reachable: !is_dead(&member.id),
+            reachable: !is_down(&member.id),
             zone: member.zone,
             weight: member.weight,
             state: member.state,
@@ -268,7 +309,7 @@ impl Cluster {
         });
         let version = self.rings.len() as u64;
         self.network.note((version, next.phase));
-        let next = newest.turn(version, next.phase, members.collect());
+        let next = self.view().turn(version, next.phase, members.collect());
         self.rings.push(Arc::new(next));
     }
 
@@ -434,3 +475,4 @@ fn newcomer(node: &Node) -> RingMember {
 const IN_TURN_MS: u64 = 400;
 /// A change takes about as long.
 const SLOWEST_MS: u64 = 4_000;
+const REPLACEMENT_MAX: Duration = Duration::from_secs(30);

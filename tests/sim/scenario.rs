@@ -57,10 +57,23 @@ pub(crate) struct Scenario {
     pub(crate) weather: Weather,
     /// Only for `updates`: each client sends two updates of a new key at a time, and nothing else.
     pub(crate) has_pairs: bool,
+    /// Only for `updates`: it runs before the clients start.
+    pub(crate) interleaving: Option<Interleaving>,
     /// If the ring changes.
     pub(crate) ring_pace: ring::Pace,
     /// Only for `evictions`: the memory limit of all nodes but the first, which has a quarter of it.
     pub(crate) memory: Option<u64>,
+}
+
+/// Requests and faults in a fixed order, where random ones would not meet. The seed decides the delays of messages.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Interleaving {
+    /// A busy proposer leaves the ring, and does not learn of it.
+    ProposerLeaves,
+    /// A read copies a result that only its proposer holds, and then the update is retried at another home.
+    RetryAfterRepair,
+    /// A contended key is handed over to its second home, while the first one goes on.
+    SecondHomeTakesOver,
 }
 
 impl Scenario {
@@ -75,6 +88,7 @@ impl Scenario {
         weather: Weather::USUAL,
         ring_pace: ring::Pace::USUAL,
         has_pairs: false,
+        interleaving: None,
         memory: None,
     };
 
@@ -106,6 +120,23 @@ impl Scenario {
         },
         ..Self::CALM
     };
+
+    /// Nothing happens but this. Messages are fast and reliable, so that a proposer keeps its promise.
+    const fn only(interleaving: Interleaving, nodes: u8) -> Self {
+        Self {
+            nodes,
+            clients: 0,
+            keys: 1,
+            virtual_time: Duration::ZERO,
+            weather: Weather {
+                duplication: 0.0,
+                jitter_ms: 1,
+                ..Weather::losing(0.0)
+            },
+            interleaving: Some(interleaving),
+            ..Self::CALM
+        }
+    }
 
     /// The scenario of a breakage that the usual runs seldom show.
     #[expect(clippy::too_many_lines, reason = "a table with one row per breakage")]
@@ -254,6 +285,9 @@ impl Scenario {
                 virtual_time: Duration::from_secs(60),
                 ..Self::CALM
             },
+            Breakage::HeldPromiseAfterRingChange => Self::only(Interleaving::ProposerLeaves, 4),
+            Breakage::HeldPromiseForLaterUpdate => Self::only(Interleaving::RetryAfterRepair, 4),
+            Breakage::TwoMasters => Self::only(Interleaving::SecondHomeTakesOver, 3),
             _ => return None,
         })
     }

@@ -10,7 +10,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::{Bytes, BytesMut};
 use quorate::model::{
-    HlcTime, Kind, LockedValue, NodeTag, Prior, RecordRef, Stamp, Summary, Version,
+    HlcTime, Kind, LockedValue, Millis, NodeTag, Prior, RecordRef, Stamp, Summary, Version,
 };
 use quorate::net::{Lane, PeerService};
 use quorate::node::record_pages::RecordPage;
@@ -65,7 +65,9 @@ pub(crate) fn broken_request(breakage: Breakage, request: &Bytes, ring: u64) -> 
     match breakage {
         Breakage::FlushesUnread => header.flushes = None,
         Breakage::RingOlderServed => header.ring = header.ring.map(|theirs| theirs.max(ring)),
-        Breakage::OpenUnsaid => {}
+        Breakage::OpenUnsaid
+        | Breakage::HeldPromiseAfterRingChange
+        | Breakage::HeldPromiseForLaterUpdate => {}
         _ => return request.clone(),
     }
     let mut out = Vec::new();
@@ -81,6 +83,17 @@ pub(crate) fn broken_request(breakage: Breakage, request: &Bytes, ring: u64) -> 
             }
             (Breakage::RingOlderServed, Operation::Accept(key, proposal, theirs)) => {
                 Operation::Accept(key, proposal, theirs.max(ring))
+            }
+            (Breakage::HeldPromiseAfterRingChange, Operation::Accept(key, proposal, theirs))
+                if proposal.base.is_some() =>
+            {
+                Operation::Accept(key, proposal, theirs.max(ring))
+            }
+            (Breakage::HeldPromiseForLaterUpdate, Operation::Update(key, updates))
+                if !updates.is_open =>
+            {
+                let begun = HlcTime(updates.begun.0 - BACKDATED_BY.0);
+                Operation::Update(key, WireUpdates { begun, ..updates })
             }
             (_, operation) => operation,
         };
@@ -328,12 +341,22 @@ fn serve_update(
             network.older((to, key.to_vec()), served)
         }
         (Breakage::AcceptBelow, Operation::Accept(key, proposal, ring)) => {
-            accept_anyway(header, key, proposal, ring, service)
+            accept_anyway(header, key, proposal, ring, service, |_| true)
         }
         (Breakage::HeldPromiseAfterWrite, Operation::Accept(key, proposal, ring))
             if proposal.base.is_some() =>
         {
-            accept_anyway(header, key, proposal, ring, service)
+            let is_plain_write = |by: NodeTag| by == by.of_plain_writes();
+            accept_anyway(header, key, proposal, ring, service, is_plain_write)
+        }
+        (Breakage::TwoMasters, Operation::Accept(key, proposal, ring))
+            if proposal.base.is_some() =>
+        {
+            // A node has one writer ID for the ballots that are promised in advance, and the inverse for the others.
+            let held = RecordRef::from(proposal.record).version.node;
+            let own = [held, NodeTag(!held.0).of_updates()];
+            let is_rival = |by: NodeTag| by == by.of_updates() && !own.contains(&by);
+            accept_anyway(header, key, proposal, ring, service, is_rival)
         }
         (Breakage::BatchFailureIsAccepted, Operation::Accept(..)) if header.count > 1 => {
             let served = pass(operation);
@@ -351,35 +374,41 @@ fn serve_update(
     }
 }
 
-/// Accepts a result, whatever the home holds or has promised.
+/// Accepts a result, whatever the home holds of these writers or has promised to them.
 fn accept_anyway(
     header: &RequestHeader<'_>,
     key: &ByteSlice,
     proposal: WireProposal<'_>,
     ring: u64,
     service: &Arc<dyn PeerService>,
+    is_ignored: impl Fn(NodeTag) -> bool,
 ) -> Served {
     let pass = |operation| serve(service, header, operation);
-    let served = pass(Operation::Accept(key, proposal, ring));
-    let Ok(Answer::Preempted(by)) = FrameReader::new(&served.answer).read() else {
-        return served;
-    };
-    let record = RecordRef::from(proposal.record);
-    let version = Version {
-        hlc: HlcTime(from_wire(by).hlc.0 + 1),
-        ..record.version
-    };
-    let expiry = quorate::model::Expiry {
-        version,
-        at: record.expiry.at,
-    };
-    let record = RecordRef {
-        version,
-        expiry,
-        ..record
-    };
-    let proposal = WireProposal::new(record, proposal.lineage, None);
-    pass(Operation::Accept(key, proposal, ring))
+    let mut served = pass(Operation::Accept(key, proposal, ring));
+    // It may have to exceed a record, and then the promise that came with that record.
+    for _ in 0..2 {
+        let by = match FrameReader::new(&served.answer).read() {
+            Ok(Answer::Preempted(by)) if is_ignored(from_wire(by).node) => from_wire(by),
+            _ => break,
+        };
+        let record = RecordRef::from(proposal.record);
+        let version = Version {
+            hlc: HlcTime(by.hlc.0 + 1),
+            ..record.version
+        };
+        let expiry = quorate::model::Expiry {
+            version,
+            at: record.expiry.at,
+        };
+        let record = RecordRef {
+            version,
+            expiry,
+            ..record
+        };
+        let proposal = WireProposal::new(record, proposal.lineage, None);
+        served = pass(Operation::Accept(key, proposal, ring));
+    }
+    served
 }
 
 /// The breakages of transactions on several keys.
@@ -746,3 +775,6 @@ fn sample(record: WireRecord<'_>, of: u64) -> bool {
     RecordRef::from(record).version.hash(&mut hasher);
     hasher.finish().is_multiple_of(of)
 }
+
+/// Longer than a node keeps a promise.
+const BACKDATED_BY: HlcTime = HlcTime::from_millis(Millis(1_000));

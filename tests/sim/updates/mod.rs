@@ -4,6 +4,8 @@
 //! One more client sends bursts of updates through one node, which then keeps a promise for its next ballot. Updates and
 //! plain writes through other nodes interrupt them.
 
+mod interleavings;
+
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -596,6 +598,7 @@ async fn simulate(seed: u64, variant: Variant) -> Result<Tally, String> {
             break;
         }
     }
+    world.interleave(&scenario, seed).await;
     let until = now() + scenario.virtual_time;
     let mut clients: Vec<_> = (0..scenario.clients)
         .map(|client| match scenario.has_pairs {
