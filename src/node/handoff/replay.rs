@@ -4,6 +4,9 @@
 //! acknowledged it. The home treats it like any other write and keeps a newer record. The pause after a batch
 //! is what the rate limit requires, or six times the time that the batch took, whichever is longer: a home
 //! that replies slowly is busy with its clients.
+//!
+//! A node that leaves the ring cannot wait for a home that is down. It sends that one's hints to the other homes of their
+//! keys, from which the home gets them by sync or anti-entropy.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +27,7 @@ use crate::net::{CallError, FrameContext, Lane, Operations, Response, Transport}
 use crate::node::call::call;
 use crate::node::replica::serve::{CallerRing, Context, ReplicaService};
 use crate::protocol::Missed;
-use crate::ring::{Member, MemberState, View};
+use crate::ring::{Member, MemberState, Phase, View};
 use crate::wire::{Answer, FrameError, Operation, Refusal, to_wire};
 
 /// The replay task of one node.
@@ -55,6 +58,10 @@ pub(super) enum ReplayError {
     RefusedHere,
     #[error("the home node refuses the hints (its clock may be behind)")]
     RefusedByHome,
+    #[error("this node leaves the ring, and most home nodes of the keys are down")]
+    HomesDown,
+    #[error("the ring has changed")]
+    RingChanged,
     #[error(transparent)]
     Call(#[from] CallError),
 }
@@ -165,6 +172,9 @@ impl Replay {
                     progress.is_running = true;
                     due.push(home);
                 }
+            } else if self.is_bypassed(view, home) {
+                progress.is_running = true;
+                due.push(home);
             } else if member.is_some_and(|member| member.reachable) {
                 progress.is_running = true;
                 (progress.replayed, progress.bytes) = (0, 0);
@@ -175,10 +185,23 @@ impl Replay {
         due
     }
 
+    /// Whether a home is down and stays in the ring, while this node leaves it.
+    fn is_bypassed(&self, view: &View, home: NodeTag) -> bool {
+        let (own, home) = (view.member(self.self_tag), view.member(home));
+        own.is_some_and(|own| own.state == MemberState::Leaving)
+            && home.is_some_and(|home| !home.reachable)
+            && !is_removed(home)
+    }
+
     /// Replays hints to one home until there are none left or an attempt fails.
     async fn replay(&self, home: NodeTag) {
         let pace = &self.handoff.pace;
-        let theirs = self.clock_of(home).await;
+        let is_bypassed = || self.is_bypassed(&self.view.borrow(), home);
+        let was_bypassed = is_bypassed();
+        let theirs = match was_bypassed {
+            true => None,
+            false => self.clock_of(home).await,
+        };
         let mut readdressed = 0;
         let result = loop {
             let now = self.handoff.replica.now(self.env.clock.wall()).millis();
@@ -187,15 +210,19 @@ impl Replay {
                 // soon, and then they are dropped.
                 break Err(ReplayError::ClockAhead);
             }
-            let is_removed = is_removed(self.view.borrow().member(home));
-            let batch = if is_removed { MOVED_BYTES } else { BATCH_BYTES };
+            if was_bypassed != is_bypassed() {
+                break Err(ReplayError::RingChanged);
+            }
+            let is_moved = was_bypassed || is_removed(self.view.borrow().member(home));
+            let batch = if is_moved { MOVED_BYTES } else { BATCH_BYTES };
             let hints = self.handoff.queues().oldest(home, batch);
             if hints.is_empty() {
                 break Ok(());
             }
             let begun = self.env.clock.monotonic();
-            if is_removed {
+            if is_moved {
                 match self.readdress(home, &hints).await {
+                    0 if was_bypassed => break Err(ReplayError::HomesDown),
                     0 => break Err(ReplayError::RefusedHere),
                     count => readdressed += count,
                 }
@@ -219,10 +246,14 @@ impl Replay {
         if readdressed > 0 {
             info!(
                 hints = readdressed,
-                removed = format_args!("{:016x}", home.0),
-                "readdressed hints for a removed node to the present home nodes"
+                home = %self.name(home),
+                "readdressed hints for a node that is removed or down to the other home nodes"
             );
         }
+        self.note_end(home, result);
+    }
+
+    fn note_end(&self, home: NodeTag, result: Result<(), ReplayError>) {
         let mut all = self.handoff.progress();
         let progress = all.entry(home).or_default();
         progress.is_running = false;
@@ -383,8 +414,8 @@ impl Replay {
             .collect()
     }
 
-    /// Readdresses hints for a node that is no longer in the ring to the present homes of their keys. Returns how many it
-    /// could; the others are tried again last.
+    /// Readdresses hints for a node that is no longer in the ring, or is bypassed, to the present homes of their keys.
+    /// Returns how many it could; the others are tried again last.
     pub(super) async fn readdress(
         &self,
         removed: NodeTag,
@@ -393,7 +424,20 @@ impl Replay {
         let view = Arc::clone(&self.view.borrow());
         // Otherwise hints would go back and forth between two homes that are removed together.
         let stays = |_, home| home != removed && !is_removed(view.member(home));
-        let (moved, done) = self.addressed(&view, hints, stays);
+        let is_up =
+            |home| home != self.self_tag && view.member(home).is_some_and(|of| of.reachable);
+        let movable: Vec<_>;
+        let (moved, done) = if self.is_bypassed(&view, removed) {
+            let can_move = |(key, _): &&(bytes::Bytes, Missed)| {
+                let next = next_homes(&view, view.params().partitions.of(self.hasher.hash(key)));
+                // With fewer, the hint may be one of the last copies. The leave then waits.
+                2 * next.iter().filter(|home| is_up(**home)).count() >= next.len().max(1)
+            };
+            movable = hints.iter().filter(can_move).cloned().collect();
+            self.addressed(&view, &movable, |_, home| is_up(home))
+        } else {
+            self.addressed(&view, hints, stays)
+        };
         if done.len() < hints.len() {
             let done: HintSet<'_> = done.iter().copied().collect();
             let mut queues = self.handoff.queues();
@@ -491,6 +535,14 @@ fn is_removed(member: Option<&Member>) -> bool {
         MemberState::Leaving => !member.reachable,
         MemberState::Joining | MemberState::Up => false,
     })
+}
+
+/// The homes of a partition after the present change.
+fn next_homes(view: &View, partition: PartitionId) -> &[NodeTag] {
+    let copying = view
+        .others(partition)
+        .filter(|_| view.phase() == Phase::Copying);
+    copying.unwrap_or_else(|| view.homes(partition))
 }
 
 fn key_and_stamp(hint: &(bytes::Bytes, Missed)) -> (&[u8], Stamp) {

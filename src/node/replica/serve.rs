@@ -363,9 +363,15 @@ impl ReplicaService {
         };
         // Later ones do not matter: while homes change, a write needs a quorum on both sides. There can be a new one at any
         // moment, so a change would never end if it waited for them.
+        let is_leaving = |tag| {
+            view.member(tag)
+                .is_some_and(|m| m.state == MemberState::Leaving)
+        };
         let is_waited_for = |home: &NodeTag| {
-            let member = view.member(*home);
-            let matters = member.is_some_and(|m| m.reachable || m.state == MemberState::Leaving);
+            // A node that leaves is stopped afterwards, so it passes on the hints for homes that are down.
+            let matters = view.member(*home).is_some_and(|m| {
+                m.reachable || m.state == MemberState::Leaving || is_leaving(self.self_tag)
+            });
             matters && self.handoff.has_older(*home, since)
         };
         let homes = self.handoff.summaries().into_keys();
