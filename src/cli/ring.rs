@@ -279,19 +279,29 @@ fn replace(args: &ReplaceArgs, out: &mut dyn Write) -> anyhow::Result<()> {
 /// is stable, but when the nodes that joined are out, and those that left are in.
 fn abort(args: &ChangeArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     let shall_leave = |node: &NodeRow| node.leaves == Some(true);
-    let before = ring(args)?;
+    let mut before = ring(args)?;
     submit(args, RingRequest::Abort)?;
+    let after = ring(args)?.nodes.into_iter().filter(shall_leave);
+    let mut awaited = Awaited::without(after.map(|node| node.id).collect());
+    // The removal of a node that is down may have waited for the change. It goes on.
+    before
+        .nodes
+        .retain(|node| !awaited.leaving.contains(&node.id));
     let aborted = pending_titles(&before);
     if !args.admin.json {
         for title in &aborted {
             writeln!(out, "aborting the {title}")?;
         }
+        if before.change.as_ref().is_some_and(|of| of.kind == "share") {
+            writeln!(
+                out,
+                "also set `weight` and `zone` back in the configuration, or a restart begins the change again"
+            )?;
+        }
     }
     let before = before.nodes.into_iter().filter(shall_leave);
-    let after = ring(args)?.nodes.into_iter().filter(shall_leave);
-    let mut awaited = Awaited::without(after.map(|node| node.id).collect());
     // A node that is down cannot join again.
-    let back = before.filter(|node| node.reachable && !awaited.leaving.contains(&node.id));
+    let back = before.filter(|node| node.reachable);
     awaited.joining = back.map(|node| node.id).collect();
     awaited.fields.insert("aborted".to_owned(), json!(aborted));
     finish(args, &awaited, out)

@@ -40,6 +40,8 @@ pub mod ring_keeper;
 #[cfg(feature = "server")]
 pub mod ring_outcome;
 #[cfg(feature = "server")]
+mod ring_outlook;
+#[cfg(feature = "server")]
 pub mod ring_plan;
 #[cfg(feature = "server")]
 pub mod ring_progress;

@@ -58,6 +58,20 @@ pub enum RingRequestError {
         /// How many r and w need.
         need: usize,
     },
+    /// Requests would have no quorum afterwards, because members are down.
+    #[error(
+        "without `{id}`, some keys would have too few home nodes that are up, and requests would fail with NOQUORUM. \
+         Down or drained: {}. Bring these back first. If they are lost for good, run `quorate ring remove {}`, and \
+         add nodes if too few are left",
+        listed(.down, ", "),
+        listed(.down, " ")
+    )]
+    LeaveBreaksQuorum {
+        /// The node that would leave.
+        id: NodeId,
+        /// The members that are down, and stay.
+        down: Vec<NodeId>,
+    },
     /// A plan after which requests would have no quorum.
     #[error(
         "this change would be refused: too few nodes would hold data: {rest}, and requests need {need}; add a node \
@@ -137,12 +151,6 @@ pub enum RingRequestError {
     /// A node cannot replace itself.
     #[error("start `{0}` with an empty data directory: it takes its own place again")]
     SameNode(NodeId),
-    /// Only the configuration of this node can abort the change.
-    #[error(
-        "`{0}` gets another weight or zone, and only its configuration can take that back: set `weight` and `zone` \
-         to the old values there, and reload it (`systemctl reload quorate`, or SIGHUP)"
-    )]
-    ShareChanges(NodeId),
     /// A removal is possible without force.
     #[error("most nodes can be reached, so nothing has to be forced: leave out --force")]
     ForceNotNeeded,

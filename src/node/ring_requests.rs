@@ -6,9 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::membership::{Directory, Wanted};
 use super::ring_error::{RingRequestError, listed, parse_name};
+use super::ring_outlook::{blocking_members, waiting_joins};
 use super::ring_progress::{RingChange, Stored};
 use crate::model::{NodeId, NodeTag, PartitionId, Quorum};
-use crate::ring::{FORCED_AHEAD, Member, MemberState, Phase, Role, VOTERS_MAX, View};
+use crate::ring::{FORCED_AHEAD, Member, MemberState, Phase, Role, Share, VOTERS_MAX, View};
 
 /// A request to change the ring.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,6 +72,22 @@ pub struct StuckRing {
 }
 
 impl StuckRing {
+    /// The next change could not end without these members.
+    fn without_members(down: &[NodeId]) -> Self {
+        let names = listed(down, ", ");
+        Self {
+            why: format!(
+                "a change of the ring waits for {names}, which cannot be reached: some keys would have too few home \
+                 nodes that are up"
+            ),
+            advice: format!(
+                "start {names}. If they are lost for good, run `quorate ring remove {}`, and add nodes if too few are \
+                 left. The change then begins by itself; `quorate ring abort` cancels a leave",
+                listed(down, " ")
+            ),
+        }
+    }
+
     /// Most voters are down. When all nodes stop with `on_shutdown = "leave"`, some stay members, and the others need
     /// these to join again.
     fn without_voters(view: &View) -> Self {
@@ -196,11 +213,40 @@ impl RingDesk<'_> {
         if (is_outside || leaving.is_some()) && why_undecidable(self.view).is_some() {
             return Some(StuckRing::without_voters(self.view));
         }
-        let id = leaving?;
-        self.check_rest(&id, 0, &self.going()).is_err().then(|| StuckRing {
-            why: format!("`{id}` was requested to leave, but stays: too few nodes would be left for r and w"),
-            advice: "add a node, then it leaves; or cancel the request with `quorate ring abort`".to_owned(),
-        })
+        if let Some(id) = leaving
+            && self.check_rest(&id, 0, &self.going()).is_err()
+        {
+            return Some(StuckRing {
+                why: format!(
+                    "`{id}` was requested to leave, but stays: too few nodes would be left for r and w"
+                ),
+                advice:
+                    "add a node, then it leaves; or cancel the request with `quorate ring abort`"
+                        .to_owned(),
+            });
+        }
+        if self.view.is_whole() || self.view.epoch().is_none() {
+            return None;
+        }
+        let going: Vec<&NodeId> = self.going().into_iter().map(|member| &member.id).collect();
+        let nodes = self.directory.candidates();
+        let is_requested = !going.is_empty()
+            || waiting_joins(self.view, &nodes).next().is_some()
+            || !self.other_shares().is_empty();
+        let down =
+            is_requested.then(|| blocking_members(self.view, &nodes, self.quorum, &going))?;
+        (!down.is_empty()).then(|| StuckRing::without_members(&down))
+    }
+
+    /// The members that want another weight or zone than they have.
+    fn other_shares(&self) -> Vec<&Member> {
+        let nodes = self.directory.candidates().into_iter();
+        let differing = nodes.filter_map(|node| {
+            let member = self.view.member(node.entry.id.tag())?;
+            let is_same = (&member.zone, member.weight) == (&node.entry.zone, node.entry.weight);
+            (!is_same && member.state != MemberState::Joining).then_some(member)
+        });
+        differing.collect()
     }
 
     fn why_no_majority(&self) -> Option<RingRequestError> {
@@ -277,39 +323,38 @@ impl RingDesk<'_> {
     }
 
     fn abort(&self) -> Result<(), RingRequestError> {
-        let waiting = self.directory.candidates().into_iter();
-        // Also those whose change has not begun yet. Those that have left already stay out.
-        let is_member = |id: &NodeId| {
-            self.view
-                .member(id.tag())
-                .is_some_and(|member| member.state != MemberState::Joining)
-        };
-        let waiting = waiting
-            .filter(|node| node.entry.state == MemberState::Left && is_member(&node.entry.id));
-        let waiting: Vec<NodeId> = waiting.map(|node| node.entry.id).collect();
-        for id in &waiting {
-            self.directory.set_wanted(id, Wanted::Stays);
+        let is_changing = self.view.phase() != Phase::Stable;
+        // Also what has not begun yet. Those that have left already stay out.
+        let mut waiting = self.directory.candidates();
+        waiting.retain(|node| {
+            let member = self.view.member(node.entry.id.tag());
+            // The change is often aborted because it waits for the very node that shall be removed next.
+            let is_removed_next =
+                is_changing && !node.is_reachable && node.entry.successor.is_none();
+            node.entry.state == MemberState::Left
+                && member.is_some_and(|member| member.state == MemberState::Up)
+                && !is_removed_next
+        });
+        for node in &waiting {
+            self.directory.set_wanted(&node.entry.id, Wanted::Stays);
         }
-        if self.view.phase() == Phase::Stable {
-            return match waiting.is_empty() {
-                true => Err(RingRequestError::NotChanging),
-                false => Ok(()),
-            };
+        let shares = self.other_shares();
+        for member in &shares {
+            let share = Share::of(&member.zone, member.weight);
+            self.directory.revert_share(&member.id, share);
         }
-        let mut is_aborted = !waiting.is_empty();
+        if !is_changing && waiting.is_empty() && shares.is_empty() {
+            return Err(RingRequestError::NotChanging);
+        }
         for member in self.view.members() {
             let wanted = match member.state {
                 MemberState::Joining => Wanted::Leaves,
                 MemberState::Leaving => Wanted::Stays,
                 MemberState::Up | MemberState::Left => continue,
             };
-            is_aborted |= self.directory.set_wanted(&member.id, wanted);
+            self.directory.set_wanted(&member.id, wanted);
         }
-        let mut members = self.view.members().iter();
-        match members.find(|member| member.next.is_some()) {
-            Some(member) if !is_aborted => Err(RingRequestError::ShareChanges(member.id.clone())),
-            _ => Ok(()),
-        }
+        Ok(())
     }
 
     fn remove_forced(&self, names: &[String]) -> Result<(), RingRequestError> {
@@ -362,6 +407,11 @@ impl RingDesk<'_> {
         Ok((member.id.clone(), member.reachable))
     }
 
+    fn is_up(&self, id: &NodeId) -> bool {
+        let member = self.view.member(id.tag());
+        member.is_some_and(|member| member.reachable)
+    }
+
     fn is_draining(&self, id: &NodeId) -> bool {
         let absence = self.directory.absences().remove(id);
         absence.is_some_and(|absence| absence.is_stopping && absence.is_connected)
@@ -380,6 +430,16 @@ impl RingDesk<'_> {
         }
         let joins = usize::from(matches!(wanted, Wanted::ReplacedBy(_)));
         self.check_rest(id, joins, &going)?;
+        // Removals are not checked: if several members are lost, they are requested one by one.
+        if wanted == Wanted::Leaves && self.is_up(id) {
+            let leaving = going.iter().map(|member| &member.id).chain([id]);
+            let (leaving, nodes) = (Vec::from_iter(leaving), self.directory.candidates());
+            let down = blocking_members(self.view, &nodes, self.quorum, &leaving);
+            if !down.is_empty() {
+                let id = id.clone();
+                return Err(RingRequestError::LeaveBreaksQuorum { id, down });
+            }
+        }
         match self.directory.set_wanted(id, wanted) {
             true => Ok(()),
             false => Err(RingRequestError::Unknown(id.clone())),
@@ -407,8 +467,12 @@ impl RingDesk<'_> {
             let is_going = going.iter().any(|going| going.tag == member.tag);
             member.role == Role::Member && !is_going && member.id != *id
         });
+        // A join may wait for the removal of this very node.
+        let nodes = self.directory.candidates();
+        let waiting = waiting_joins(self.view, &nodes);
+        let waiting = waiting.filter(|node| node.entry.role == Role::Member && !self.is_up(id));
         let (rest, need) = (
-            stays.count() + joins,
+            stays.count() + joins.max(waiting.count()),
             usize::from(self.quorum.r().max(self.quorum.w())),
         );
         if rest < need {
@@ -640,6 +704,10 @@ mod tests {
         assert!(remove(&shrinking, "n0").contains("is not known"));
         let removing = shrinking.with_reachability(|node| *node != id("n2"));
         assert!(remove(&removing, "n0").contains("need 2"));
+        let one_down = three.with_reachability(|node| *node != id("n2"));
+        for name in ["n0", "n1"] {
+            assert!(remove(&one_down, name).contains("Down or drained: n2."));
+        }
         assert_eq!(why_undecidable(&three), None);
         let split = three.with_reachability(|node| *node == own);
         assert!(

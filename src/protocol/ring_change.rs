@@ -11,10 +11,13 @@
 //! - *The two sides of a split*: an epoch needs the votes of a majority, so only one side can make one.
 //! - *A node restarted with the disk that it had*, however long ago, knows what it had stored, and no fence has counted it
 //!   for more. With an empty disk it is another voter, and waits for the present epoch before it serves.
-//! - *A disk restored from a backup or a snapshot* is **not safe**. The node is the same voter, but has forgotten later votes
-//!   and epochs. With a minority that has missed them, it can decide an epoch a second time, or form a quorum behind a
-//!   fence. It cannot notice this, because only the nodes that it does not reach know better. So a data directory must be
-//!   emptied, never restored.
+//! - *A disk restored from a backup or a snapshot* is **not safe**, and must be emptied instead. The node is the same voter,
+//!   but has forgotten the votes and epochs that it has stored since. If there were none, the ring is not affected. It
+//!   cannot begin a second ring, and its records do not count, because each start copies them again. It takes over the
+//!   present epoch from any node that it reaches. But until then, together with nodes that have missed the same epochs, it
+//!   can decide one of these a second time, or form a quorum behind a fence. And if an epoch is being decided, it can vote
+//!   against its own earlier vote. Two values of one epoch are not noticed: each node keeps the first one that it gets.
+//!   A comparison with what peers remember would not help: the harm is done while those that know better are out of reach.
 //! - *Two changes asked for at once*: a change begins only when the one before has ended. Nodes that come and go
 //!   meanwhile are in the next one together.
 //! - *The voters change too*: each epoch names those that decide the next one.
@@ -26,6 +29,9 @@
 //!   member already, the change goes on when all others have been complete for half a minute, or no dead node could be
 //!   removed while another one is dead. Anti-entropy has then had time to give the homes that stay what they had missed,
 //!   and the missing one counts as restarted empty.
+//! - *A change that cannot end* without members that are down ([`is_blocked`]) does not begin: requests would need a quorum
+//!   of next homes that has none, and the removal of those members would wait behind it. If they go down later, it is
+//!   taken back after half a minute. No administrator has decided that, so it gives up nothing: see [`may_take_back`].
 //! - *Lost nodes that are removed* can be a quorum if r or w is less than a majority. After half a minute the change goes on
 //!   without them. It always waits for a majority of the homes: to remove so many at once takes `--force`.
 //!
@@ -53,7 +59,7 @@
 //!   epoch and drop what they are no home of. With a new ID they would go on as a second ring. The remaining homes stay
 //!   complete: the writes that they may lack are those that the command gives up, and it counts these partitions.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::model::{NodeTag, PartitionId, Quorum};
@@ -68,8 +74,8 @@ pub struct RingProgress {
     pub disk: u64,
     /// Partitions that it has not copied completely.
     pub missing: u32,
-    /// How many nodes it holds hints for that it stored before this epoch. Those for homes that are down and stay do not
-    /// count.
+    /// How many nodes it holds hints for that it stored before this epoch. Those for homes that are down and stay count only
+    /// if this node leaves.
     pub hints: u64,
 }
 
@@ -87,11 +93,7 @@ pub fn may_advance(
     complete_for: Duration,
     is_lost: impl Fn(NodeTag) -> bool,
 ) -> bool {
-    let is_removed = |home| {
-        view.member(home)
-            .is_some_and(|member| member.state == MemberState::Leaving)
-            && is_lost(home)
-    };
+    let is_removed = |home| is_leaving(view, home) && is_lost(home);
     let are_hints_delivered = || progress.values().all(|of| of.hints == 0);
     let is_copied = |partition| {
         view.others(partition).is_none()
@@ -100,10 +102,39 @@ pub fn may_advance(
     // This is called many times while partitions are copied. The first check then ends at once, unlike the others.
     (view.phase() != Phase::Copying
         || (are_hints_delivered() && view.params().partitions.all().all(is_copied)))
-        && is_fenced(view, quorum.n() / 2 + 1, |home| knows(view, progress, home))
-        && is_fenced(view, smallest(quorum), |home| {
-            knows(view, progress, home) || is_removed(home)
-        })
+        && has_fence(view, quorum, |home| knows(view, progress, home), is_removed)
+}
+
+/// Whether the present phase of a change cannot end while these members are down, whatever the others do.
+#[must_use]
+pub fn is_blocked(view: &View, quorum: Quorum, down: &BTreeSet<NodeTag>) -> bool {
+    if down.is_empty() {
+        return false;
+    }
+    let is_up = |home: NodeTag| !down.contains(&home);
+    let is_short = |next: &[NodeTag]| {
+        next.iter().filter(|home| is_up(**home)).count() < complete_needed(quorum, next)
+    };
+    let partitions = view.params().partitions.all();
+    let mut moving = partitions.filter_map(|partition| view.others(partition));
+    (view.phase() == Phase::Copying && moving.any(is_short))
+        || !has_fence(view, quorum, is_up, |home| is_leaving(view, home))
+}
+
+/// Whether a change that is blocked may go back one phase. `has_just_begun`: the epoch before this one was stable.
+/// `is_removed`: nobody has reached this node for a long time, and its removal was requested.
+///
+/// If the change has just begun, no node has ever read from the next homes, and all have written to the present ones. So
+/// it needs no fence. Otherwise it needs the same one as a step forward.
+#[must_use]
+pub fn may_take_back(
+    view: &View,
+    progress: &RingProgresses,
+    quorum: Quorum,
+    has_just_begun: bool,
+    is_removed: impl Fn(NodeTag) -> bool,
+) -> bool {
+    has_just_begun || has_fence(view, quorum, |home| knows(view, progress, home), is_removed)
 }
 
 /// Whether a change may go back one phase. `is_lost`: nobody has reached this node for so long that it is not waited for.
@@ -122,6 +153,30 @@ pub fn may_abort(
 fn knows(view: &View, progress: &RingProgresses, tag: NodeTag) -> bool {
     let progress = progress.get(&tag);
     progress.is_some_and(|of| of.epoch == view.version())
+}
+
+fn is_leaving(view: &View, tag: NodeTag) -> bool {
+    view.member(tag)
+        .is_some_and(|member| member.state == MemberState::Leaving)
+}
+
+/// Whether no majority is left in earlier epochs, and no smaller quorum without nodes that are removed.
+fn has_fence(
+    view: &View,
+    quorum: Quorum,
+    is_known: impl Fn(NodeTag) -> bool,
+    is_removed: impl Fn(NodeTag) -> bool,
+) -> bool {
+    is_fenced(view, quorum.n() / 2 + 1, &is_known)
+        && is_fenced(view, smallest(quorum), |home| {
+            is_known(home) || is_removed(home)
+        })
+}
+
+/// How many of the next homes of a partition must be complete: enough for every quorum.
+fn complete_needed(quorum: Quorum, next: &[NodeTag]) -> usize {
+    let need = quorum.r().max(quorum.w()).max(quorum.n() / 2 + 1);
+    usize::from(need).min(next.len())
 }
 
 /// The size of the smallest quorum.
@@ -163,8 +218,7 @@ fn is_copied(
         })
     };
     let complete = next.iter().filter(is_complete).count();
-    let need = quorum.r().max(quorum.w()).max(quorum.n() / 2 + 1);
-    let are_enough = complete >= usize::from(need).min(next.len());
+    let are_enough = complete >= complete_needed(quorum, next);
     are_enough && next.iter().all(|tag| !is_awaited(tag) || is_complete(&tag))
 }
 
@@ -281,6 +335,24 @@ mod tests {
             Duration::ZERO,
             |_| true
         ));
+    }
+
+    #[test]
+    fn a_blocked_change_goes_back_only_behind_a_fence_once_reads_may_have_switched() {
+        let [b, c] = ["b", "c"].map(|name| name.parse::<NodeId>().unwrap().tag());
+        let (majority, all) = (Quorum::majority(3).unwrap(), Quorum::new(3, 1, 3).unwrap());
+        for phase in [Phase::Copying, Phase::Switching] {
+            let (view, mut progress) = change(phase);
+            assert!(!is_blocked(&view, majority, &[b].into()));
+            assert!(is_blocked(&view, majority, &[b, c].into()));
+            assert!(is_blocked(&view, all, &[b].into()));
+            progress.remove(&b);
+            // With r = 1, it could still serve reads.
+            assert!(!may_take_back(&view, &progress, all, false, |_| false));
+            assert!(may_take_back(&view, &progress, all, false, |tag| tag == b));
+            progress.remove(&c);
+            assert!(!may_take_back(&view, &progress, majority, false, |_| true));
+        }
     }
 
     #[test]

@@ -198,6 +198,13 @@ impl RingRecord {
         }
     }
 
+    /// Whether this is the first epoch of a change.
+    #[must_use]
+    pub fn has_just_begun(&self) -> bool {
+        let last_stable = self.past.first().map(|(epoch, _)| *epoch);
+        self.phase == Phase::Copying && last_stable == self.epoch.checked_sub(1)
+    }
+
     /// The member with this name.
     #[must_use]
     pub fn member(&self, id: &NodeId) -> Option<&RingMember> {
@@ -248,7 +255,9 @@ impl RingRecord {
 }
 
 impl RingMember {
-    fn holds_data(&self) -> bool {
+    /// Whether it is a home of partitions.
+    #[must_use]
+    pub fn holds_data(&self) -> bool {
         self.role == Role::Member
     }
 
@@ -410,6 +419,7 @@ mod tests {
         assert_eq!(shown(&switching.advance()), "4 Stable b:up c:up");
         let aborting = switching.abort();
         assert_eq!(shown(&aborting), "4 Copying a:leaving b:up c:joining");
+        assert!(copying.has_just_begun() && !aborting.has_just_begun());
         assert_eq!(shown(&aborting.abort()), "5 Stable a:up b:up");
         let past: Vec<u64> = switching
             .advance()

@@ -66,8 +66,11 @@ pub trait Directory: DigestGossip {
     /// Writes what [`Self::set_wanted`] has noted to disk now, if that is possible. It blocks for the disk.
     fn save_wanted(&self) {}
 
-    /// Publishes another zone and weight of this node.
+    /// Publishes the zone and weight in the settings of this node, if they have changed.
     fn set_share(&self, _share: Share) {}
+
+    /// Notes that a node shall keep this zone and weight, until it restarts or its settings get other ones.
+    fn revert_share(&self, _id: &NodeId, _share: Share) {}
 
     /// The number of gossip messages that failed their validation.
     fn refused_messages(&self) -> u64;

@@ -317,6 +317,10 @@ impl Directory for Membership {
         self.0.roster().set_share(share);
     }
 
+    fn revert_share(&self, id: &NodeId, share: Share) {
+        self.0.roster().revise_share(id, share);
+    }
+
     fn refused_messages(&self) -> u64 {
         self.0.refusals.count()
     }

@@ -373,11 +373,19 @@ impl RingChanges {
             return None;
         }
         if record.phase != Phase::Stable {
+            // The change may wait for them.
+            self.remove_lost(record, &view, nodes, seen);
             let step = seen.next_step(record, &view, nodes, self.quorum, self.now())?;
             return Some(match step {
                 Step::Advance => record.advance(),
                 Step::Abort => {
                     warn!("the change of the ring is aborted");
+                    record.abort()
+                }
+                Step::TakeBack => {
+                    warn!(
+                        "the change of the ring is taken back until the members that are down are started or removed"
+                    );
                     record.abort()
                 }
             });
@@ -398,7 +406,7 @@ impl RingChanges {
             return Some(record.with_disk(&member.id, disk(member)?));
         }
         self.remove_lost(record, &view, nodes, seen);
-        seen.next_change(record, nodes, self.quorum, self.now())
+        seen.next_change(record, &view, nodes, self.quorum, self.now())
     }
 
     /// Removes members that could not be reached for too long. They leave with the next change.

@@ -7,8 +7,10 @@ use tokio::time::Instant;
 
 use crate::model::{NodeId, NodeTag, Quorum};
 use crate::node::membership::Candidate;
-use crate::protocol::{RingProgresses, may_abort, may_advance};
-use crate::ring::{Difference, MemberEntry, MemberState, RingMember, RingRecord, Share, View};
+use crate::protocol::{RingProgresses, is_blocked, may_abort, may_advance, may_take_back};
+use crate::ring::{
+    Difference, Member, MemberEntry, MemberState, Phase, RingMember, RingRecord, Share, View,
+};
 
 /// What the task remembers between two rounds.
 #[derive(Debug, Default)]
@@ -46,6 +48,8 @@ struct Joiner {
 pub(super) enum Step {
     Advance,
     Abort,
+    /// Like `Abort`, because it cannot end without members that are lost. What was requested waits.
+    TakeBack,
 }
 
 impl Seen {
@@ -166,23 +170,70 @@ impl Seen {
         if record.members.iter().any(is_over) {
             return may_abort(view, &self.progress, quorum, is_lost).then_some(Step::Abort);
         }
+        let lost = record.members.iter().map(|member| &member.id);
+        let lost = lost.filter(|id| self.is_unreachable(id, now, ABANDON_AFTER));
+        let lost: BTreeSet<NodeTag> = lost.map(NodeId::tag).collect();
+        if is_blocked(view, quorum, &lost) {
+            let is_removed =
+                |tag| lost.contains(&tag) && view.member(tag).is_some_and(|of| has_left(&of.id));
+            let has_just_begun = record.has_just_begun();
+            return may_take_back(view, &self.progress, quorum, has_just_begun, is_removed)
+                .then_some(Step::TakeBack);
+        }
         let complete_for = now - self.complete_since.unwrap_or(now);
-        may_advance(view, &self.progress, quorum, complete_for, is_lost).then_some(Step::Advance)
+        let may = may_advance(view, &self.progress, quorum, complete_for, is_lost);
+        (may && !self.waits_for_hints(view, complete_for)).then_some(Step::Advance)
     }
 
-    /// The epoch that begins one change for all nodes that wait, if it is time for it.
+    /// Whether the last phase waits for a node that leaves. It was a stand-in until this phase, and may be stopped after it.
+    fn waits_for_hints(&self, view: &View, complete_for: Duration) -> bool {
+        let may_hold_hints = |member: &Member| {
+            let progress = self.progress.get(&member.tag);
+            let has_replied = progress.is_some_and(|of| of.epoch == view.version());
+            progress.is_some_and(|of| of.hints > 0)
+                || (!has_replied && complete_for < LEAVER_LAG_MAX)
+        };
+        let is_leaving =
+            |member: &&Member| member.state == MemberState::Leaving && member.reachable;
+        view.phase() == Phase::Switching
+            && view.members().iter().filter(is_leaving).any(may_hold_hints)
+    }
+
+    /// The epoch that begins one change for all nodes that wait, if it is time for it. `view` is the ring of `record`.
+    /// If that change could not end because members are down, leaves and new shares go on waiting, and then joins too.
     pub(super) fn next_change(
         &self,
         record: &RingRecord,
+        view: &View,
         nodes: &[Candidate],
         quorum: Quorum,
         now: Instant,
     ) -> Option<RingRecord> {
-        let least = quorum.r().max(quorum.w()).into();
-        match self.is_calm(now, CALM) {
-            true => record.begin(record.keeping(least, self.difference(record, nodes))),
-            false => None,
+        if !self.is_calm(now, CALM) {
+            return None;
         }
+        let down = record.members.iter().map(|member| &member.id);
+        let down = down.filter(|id| self.is_unreachable(id, now, Duration::ZERO));
+        let down: BTreeSet<NodeTag> = down.map(NodeId::tag).collect();
+        let least = quorum.r().max(quorum.w()).into();
+        let begin = |difference| {
+            let next = record.begin(record.keeping(least, difference))?;
+            let can_end = down.is_empty() || !is_blocked(&view_of(view, &next), quorum, &down);
+            can_end.then_some(next)
+        };
+        let all = self.difference(record, nodes);
+        if down.is_empty() {
+            return begin(all);
+        }
+        let is_down = |member: &RingMember| down.contains(&member.id.tag());
+        let fewer = leaving_only(record, all.clone(), is_down);
+        let mut fewest = fewer.clone();
+        fewest
+            .joining
+            .retain(|new| !new.holds_data() || new.place.is_some());
+        let mut differences = vec![all, fewer, fewest];
+        differences.dedup();
+        differences.into_iter().find_map(begin)
     }
 
     /// Whether no node has become reachable or unreachable, and no leave, weight or zone was requested, for so long.
@@ -209,8 +260,11 @@ impl Seen {
             entries
                 .any(|of| of.id == *id && of.state == MemberState::Left && of.successor.is_none())
         };
-        let members = record.members.iter().map(|member| &member.id);
+        // The join of a lost node is aborted anyway.
+        let members = record.members.iter();
+        let members = members.filter(|member| member.state != MemberState::Joining);
         members
+            .map(|member| &member.id)
             .filter(|id| self.is_unreachable(id, now, min) && !is_requested(id))
             .collect()
     }
@@ -289,12 +343,49 @@ impl Seen {
     }
 }
 
+/// The same change without new shares, in which members with data leave only if `may_leave`. The successors of the others
+/// wait too, or they would not get their places.
+fn leaving_only(
+    record: &RingRecord,
+    mut difference: Difference,
+    may_leave: impl Fn(&RingMember) -> bool,
+) -> Difference {
+    let leaving = difference.leaving.iter().filter_map(|id| record.member(id));
+    let waiting: Vec<_> = leaving
+        .filter(|member| member.holds_data() && !may_leave(member))
+        .collect();
+    difference
+        .leaving
+        .retain(|id| waiting.iter().all(|member| member.id != *id));
+    difference
+        .joining
+        .retain(|new| waiting.iter().all(|old| new.place != Some(old.place())));
+    difference.shares.clear();
+    difference
+}
+
+/// The homes in the epoch after that of `view`.
+fn view_of(view: &View, next: &RingRecord) -> View {
+    let members = next.members.iter().map(|member| Member {
+        zone: member.zone.clone(),
+        weight: member.weight,
+        role: member.role,
+        state: member.state,
+        place: member.place,
+        next: member.next.clone(),
+        ..Member::new(member.id.clone())
+    });
+    view.turn(next.epoch, next.phase, members.collect())
+}
+
 /// The number of no data directory.
 pub(super) const UNKNOWN: u64 = 0;
 /// Nodes that come and go within this time do so in one change.
 const CALM: Duration = Duration::from_secs(1);
 /// A node that joins and is unreachable for so long may never come back.
 pub(super) const ABANDON_AFTER: Duration = Duration::from_secs(30);
+/// A node stores an epoch within this time. One that leaves because its disk has failed never does.
+const LEAVER_LAG_MAX: Duration = Duration::from_secs(2);
 /// With one more restart of a node that joins, the change is aborted: all other changes wait for it.
 const RESTARTS_MAX: u32 = 3;
 /// That node must then run for so long before it may join again. Changes that have waited begin meanwhile.

@@ -20,6 +20,7 @@ struct Leader {
     record: RingRecord,
     nodes: Vec<Candidate>,
     now: Instant,
+    quorum: Quorum,
 }
 
 impl Leader {
@@ -33,6 +34,7 @@ impl Leader {
             record: RingRecord::first(7, members),
             nodes,
             now: SystemClock.monotonic(),
+            quorum: Quorum::majority(3).unwrap(),
         }
     }
 
@@ -58,9 +60,13 @@ impl Leader {
     /// Begins a change after this time, if one is due. Returns the members that join or leave.
     fn begin(&mut self, after: Duration) -> Vec<String> {
         self.observe(after);
-        let next = self
-            .seen
-            .next_change(&self.record, &self.nodes, quorum(), self.now);
+        let next = self.seen.next_change(
+            &self.record,
+            &self.view(),
+            &self.nodes,
+            self.quorum,
+            self.now,
+        );
         if let Some(next) = next {
             self.record = next;
         }
@@ -72,6 +78,20 @@ impl Leader {
     /// The step that is due after this time.
     fn step(&mut self, after: Duration) -> Option<Step> {
         self.observe(after);
+        self.due()
+    }
+
+    fn due(&self) -> Option<Step> {
+        self.seen.next_step(
+            &self.record,
+            &self.view(),
+            &self.nodes,
+            self.quorum,
+            self.now,
+        )
+    }
+
+    fn view(&self) -> View {
         let members = self.record.members.iter().map(|member| Member {
             state: member.state,
             reachable: self
@@ -86,14 +106,8 @@ impl Leader {
             n: 3,
         };
         let none = View::new(params, Vec::new());
-        let view = none.turn(self.record.epoch, self.record.phase, members.collect());
-        self.seen
-            .next_step(&self.record, &view, &self.nodes, quorum(), self.now)
+        none.turn(self.record.epoch, self.record.phase, members.collect())
     }
-}
-
-fn quorum() -> Quorum {
-    Quorum::majority(3).unwrap()
 }
 
 fn candidate(name: &str) -> Candidate {
@@ -212,6 +226,54 @@ fn a_node_joins_again_once_it_has_stopped_restarting() {
     assert_eq!(leader.begin(SECOND), ["d"]);
     // Its earlier restarts do not count.
     assert_eq!(leader.step(SECOND), Some(Step::Advance));
+}
+
+#[test]
+fn a_leave_waits_for_a_member_that_is_down_or_for_a_join() {
+    let mut leader = Leader::of(&["a", "b", "c"]);
+    leader.node("b").entry.state = MemberState::Left;
+    leader.node("c").is_reachable = false;
+    leader.observe(Duration::ZERO);
+    assert!(leader.begin(SECOND * 60).is_empty());
+    leader.nodes.push(candidate("d"));
+    leader.observe(Duration::ZERO);
+    assert_eq!(leader.begin(SECOND), ["b", "d"]);
+}
+
+#[test]
+fn a_switch_that_waits_for_a_lost_member_goes_back_when_that_one_is_removed() {
+    let mut leader = joining();
+    leader.quorum = Quorum::new(3, 1, 3).unwrap();
+    leader.record = leader.record.advance();
+    leader.node("c").is_reachable = false;
+    assert_eq!(leader.step(SECOND), None);
+    // It may be only cut off, and serve reads alone.
+    assert_eq!(leader.step(ABANDON_AFTER), None);
+    leader.node("c").entry.state = MemberState::Left;
+    for _phase in 0..2 {
+        assert_eq!(leader.step(SECOND), Some(Step::TakeBack));
+        leader.record = leader.record.abort();
+    }
+    assert_eq!(leader.begin(SECOND), ["c", "d"]);
+    assert_eq!(leader.step(SECOND), Some(Step::Advance));
+}
+
+#[test]
+fn a_leave_ends_when_the_node_has_no_more_hints() {
+    let mut leader = Leader::of(&["a", "b", "c", "d"]);
+    leader.node("d").entry.state = MemberState::Left;
+    leader.observe(Duration::ZERO);
+    assert_eq!(leader.begin(SECOND), ["d"]);
+    leader.record = leader.record.advance();
+    assert_eq!(leader.step(SECOND), Some(Step::Advance));
+    let tag = leader.node("d").entry.id.tag();
+    leader.seen.progress.get_mut(&tag).unwrap().hints = 1;
+    assert_eq!(leader.due(), None);
+    // It cannot store the epoch.
+    leader.seen.progress.insert(tag, RingProgress::default());
+    assert_eq!(leader.due(), None);
+    leader.now += SECOND * 2;
+    assert_eq!(leader.due(), Some(Step::Advance));
 }
 
 #[test]

@@ -39,6 +39,8 @@ pub(super) struct Roster {
     incarnation: u64,
     /// See [`Self::is_outbid`].
     outbid_since: Option<Instant>,
+    /// The zone and weight in the settings of this node.
+    configured: Option<Share>,
     params: Params,
     table: MemberTable,
     /// A hash of the table. Peers with another one have other news.
@@ -172,6 +174,9 @@ impl Roster {
         Self {
             incarnation: table.get(&self_id).map_or(0, |own| own.incarnation),
             outbid_since: None,
+            configured: table
+                .get(&self_id)
+                .map(|own| Share::of(&own.zone, own.weight)),
             self_id,
             params,
             digest: digest_text(&table),
@@ -571,13 +576,21 @@ impl Roster {
         })
     }
 
-    /// Sets the zone and weight of this node.
-    pub(super) fn set_share(&mut self, Share { zone, weight }: Share) {
-        if let Some(own) = self.own().cloned() {
+    /// Sets the zone and weight of this node, if its settings have changed. They are also reloaded for other reasons, which
+    /// must not begin an aborted change again.
+    pub(super) fn set_share(&mut self, share: Share) {
+        if self.configured.replace(share.clone()).as_ref() != Some(&share) {
+            self.revise_share(&self.self_id.clone(), share);
+        }
+    }
+
+    /// Sets the zone and weight that a node shall have.
+    pub(super) fn revise_share(&mut self, id: &NodeId, Share { zone, weight }: Share) {
+        if let Some(entry) = self.table.get(id).cloned() {
             self.revise(MemberEntry {
                 zone,
                 weight,
-                ..own
+                ..entry
             });
         }
     }
