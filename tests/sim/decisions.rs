@@ -187,7 +187,7 @@ fn a_node_that_the_first_one_cannot_reach_gets_the_epochs_from_others() {
     });
 }
 
-fn plan() -> Plan {
+pub(crate) fn plan() -> Plan {
     Plan {
         membership: Membership::Gossip,
         ..plain_plan()
@@ -195,7 +195,7 @@ fn plan() -> Plan {
 }
 
 /// A cluster on a network that loses nothing.
-fn unstarted(nodes: u8, plan: Plan, contacts: Contacts) -> Cluster {
+pub(crate) fn unstarted(nodes: u8, plan: Plan, contacts: Contacts) -> Cluster {
     let mut cluster = Cluster::new(0, nodes, plan);
     cluster.network.lock().weather.loss = 0.0;
     cluster.contacts = contacts;
@@ -203,7 +203,7 @@ fn unstarted(nodes: u8, plan: Plan, contacts: Contacts) -> Cluster {
 }
 
 /// Starts nodes with empty disks.
-fn start(cluster: &mut Cluster, nodes: Range<usize>) {
+pub(crate) fn start(cluster: &mut Cluster, nodes: Range<usize>) {
     nodes.for_each(|node| cluster.start_node(node, &Memory::Nothing));
 }
 
@@ -229,7 +229,7 @@ fn home_and_stranger(cluster: &Cluster) -> [usize; 2] {
     found.expect("two partitions have six of the ten pairs at most")
 }
 
-async fn until(cluster: &mut Cluster, what: &str, is_so: impl Fn(&Cluster) -> bool) {
+pub(crate) async fn until(cluster: &mut Cluster, what: &str, is_so: impl Fn(&Cluster) -> bool) {
     let deadline = now() + Duration::from_secs(120);
     loop {
         sleep(Duration::from_millis(20)).await;
@@ -242,7 +242,7 @@ async fn until(cluster: &mut Cluster, what: &str, is_so: impl Fn(&Cluster) -> bo
 }
 
 /// Waits until all nodes act by one epoch and are complete. No epoch may have had two values.
-async fn agree(cluster: &mut Cluster) {
+pub(crate) async fn agree(cluster: &mut Cluster) {
     let is_whole = |cluster: &Cluster| cluster.has_agreed() && cluster.is_complete();
     until(cluster, "all agree", is_whole).await;
 }
@@ -253,7 +253,7 @@ async fn stays_unborn(cluster: &Cluster, mut nodes: Range<usize>) {
     assert_eq!(nodes.find(|node| epoch(cluster, *node).is_some()), None);
 }
 
-fn epoch(cluster: &Cluster, node: usize) -> Option<u64> {
+pub(crate) fn epoch(cluster: &Cluster, node: usize) -> Option<u64> {
     cluster.status(node).unwrap().coordinator.view().epoch()
 }
 
@@ -274,7 +274,7 @@ fn why_not_ready(cluster: &Cluster, node: usize) -> String {
     why.map(|why| why.to_string()).unwrap_or_default()
 }
 
-async fn fill(cluster: &Cluster, node: usize) {
+pub(crate) async fn fill(cluster: &Cluster, node: usize) {
     let set = Action::Set {
         value: Bytes::from_static(b"value"),
         expires_at: None,
@@ -284,7 +284,7 @@ async fn fill(cluster: &Cluster, node: usize) {
     }
 }
 
-async fn check_keys(cluster: &Cluster, node: usize) {
+pub(crate) async fn check_keys(cluster: &Cluster, node: usize) {
     for outcome in on_all_keys(cluster, node, &Action::Get).await {
         assert!(matches!(outcome, Outcome::Value(Some(_))), "{outcome:?}");
     }

@@ -24,6 +24,7 @@ mod mixed;
 mod native;
 mod network;
 mod newer;
+mod outages;
 mod pages;
 mod ring;
 mod run;
