@@ -40,6 +40,7 @@
 mod evaluation;
 mod lineage;
 mod newest;
+mod promise;
 mod votes;
 
 use std::sync::Arc;
@@ -50,6 +51,7 @@ use serde::{Deserialize, Serialize};
 
 pub use evaluation::{Evaluated, Evaluation};
 pub use lineage::{Lineage, UpdateId};
+pub use promise::{HeldPromise, Promise};
 
 use self::newest::{is_doubtful, lacks_lineage, newest};
 use self::votes::{Vote, awaited_after_refusal, none};
@@ -110,74 +112,6 @@ pub enum UpdateAction {
     },
     /// All outcomes are known: [`UpdateOp::outcomes`].
     Finished,
-}
-
-/// What a home returns for a key with its promise.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Promise {
-    /// The record that it holds.
-    pub record: Option<Record>,
-    /// The updates in that record.
-    pub lineage: Lineage,
-    /// If it holds nothing: it has evicted versions up to this one.
-    pub floor: Version,
-}
-
-impl Promise {
-    fn stamp(&self) -> Option<Stamp> {
-        self.record.as_ref().map(Record::stamp)
-    }
-
-    /// Everything written up to this version was flushed.
-    pub fn on_flush(&mut self, up_to: Version) {
-        let is_flushed = |record: &mut Record| record.version <= up_to;
-        if self.record.take_if(is_flushed).is_some() {
-            let known_from = self.lineage.known_from().max(up_to.hlc);
-            self.lineage = Lineage::unknown_until(known_from);
-        }
-    }
-}
-
-/// What the proposer of the last update knows: the state that a majority holds, and the next ballot, which this
-/// majority has promised already.
-#[derive(Debug, Clone)]
-pub struct HeldPromise {
-    ballot: Version,
-    promise: Promise,
-    ring: u64,
-}
-
-impl HeldPromise {
-    /// The ballot that is promised.
-    #[must_use]
-    pub const fn ballot(&self) -> Version {
-        self.ballot
-    }
-
-    /// The ring whose homes have promised it.
-    #[must_use]
-    pub const fn ring(&self) -> u64 {
-        self.ring
-    }
-
-    /// What the majority holds.
-    #[must_use]
-    pub fn stamp(&self) -> Option<Stamp> {
-        self.promise.record.as_ref().map(Record::stamp)
-    }
-
-    /// When the state expires.
-    #[must_use]
-    pub fn expires_at(&self) -> Option<Millis> {
-        self.promise.record.as_ref()?.expiry.at
-    }
-
-    /// Whether a flush up to this version removed the state. Then it is not known what homes hold.
-    #[must_use]
-    pub fn is_flushed(&self, up_to: Version) -> bool {
-        let record = self.promise.record.as_ref();
-        record.is_none_or(|record| record.version <= up_to)
-    }
 }
 
 /// A result for a majority to accept.
