@@ -333,10 +333,7 @@ impl UpdateOp {
             homes.filter(move |(home, _)| plan.informs(*home) == informs)
         };
         let promises = |informs: bool| -> Replicas<&Promise> {
-            let promises = of(informs).filter_map(|(_, vote)| match vote {
-                Some(Vote::Yes(promise)) => Some(promise),
-                Some(Vote::No) | None => None,
-            });
+            let promises = of(informs).filter_map(|(_, vote)| vote.as_ref()?.yes());
             promises.collect()
         };
         let is_awaited = |informs: bool| of(informs).any(|(_, vote)| vote.is_none());
@@ -355,6 +352,9 @@ impl UpdateOp {
 
     /// A majority has promised: the updates are applied to the newest state that it returned.
     fn conclude(&mut self) -> UpdateAction {
+        if self.misses_lineage() {
+            return self.again(PAUSE_MIN);
+        }
         let Phase::Preparing(votes) = &mut self.phase else {
             return self.on_deadline();
         };
@@ -394,6 +394,19 @@ impl UpdateOp {
             && (plan.voters.others.is_none()
                 || plan.voters.count(stamps.len(), is_held) >= plan.need);
         self.evaluate(newest, Basis::Promised { is_decided })
+    }
+
+    /// Whether only a home that has refused can know the updates in the newest state, and may tell in the next round. If
+    /// that state was accepted again without its lineage, nobody could find out any more whether they were applied.
+    fn misses_lineage(&self) -> bool {
+        let Phase::Preparing(votes) = &self.phase else {
+            return false;
+        };
+        if !self.may_pass_next_round() || self.rounds >= LINEAGE_ROUNDS_MAX {
+            return false;
+        }
+        let promises: Replicas<&Promise> = votes.iter().flatten().filter_map(Vote::yes).collect();
+        lacks_lineage(&promises, &[], self.ballot)
     }
 
     /// Whether a majority has promised, but the other homes were waited for.
@@ -666,6 +679,8 @@ impl UpdateOp {
     }
 
     fn again(&mut self, pause: Duration) -> UpdateAction {
+        // Homes that have accepted the result have promised this too, and would refuse any older ballot.
+        let reserved = self.proposal().and_then(|proposed| proposed.next);
         self.phase = Phase::Idle;
         // There is no rival to get out of step with: the homes are storing an epoch, and vote again as soon as they have.
         let waits_for_ring =
@@ -678,7 +693,7 @@ impl UpdateOp {
         self.past = self.past.max(self.ballot);
         let pause = pause * 2_u32.pow(doublings);
         UpdateAction::Retry {
-            past: self.past,
+            past: self.past.max(reserved.unwrap_or_default()),
             pause,
         }
     }
@@ -719,6 +734,8 @@ impl UpdateOp {
 /// Doubled with each round, so that competing proposers get out of step.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 const DOUBLINGS_MAX: u32 = 5;
+/// After so many rounds, a state is used without its lineage.
+const LINEAGE_ROUNDS_MAX: u32 = 8;
 /// About a tenth of a second. A home that takes longer is not about to follow.
 const RING_WAITS_MAX: u32 = 40;
 

@@ -9,6 +9,15 @@ pub(super) enum Vote<T> {
     No,
 }
 
+impl<T> Vote<T> {
+    pub(super) const fn yes(&self) -> Option<&T> {
+        match self {
+            Self::Yes(with) => Some(with),
+            Self::No => None,
+        }
+    }
+}
+
 /// The replies of so many homes, before the first one has come.
 pub(super) fn none<T>(homes: usize) -> Replicas<Option<Vote<T>>> {
     (0..homes).map(|_| None).collect()

@@ -1,3 +1,5 @@
+mod retries;
+
 use bytes::Bytes;
 
 use super::evaluation::REPLIES_BYTES_MAX;

@@ -1,0 +1,57 @@
+//! Rounds after a result that only some homes have accepted.
+
+use super::*;
+
+/// Regression test: a new home had copied the result, the proposer's own copy refused the ballot, and the update failed
+/// as uncertain.
+#[test]
+fn a_home_that_has_refused_is_asked_again_for_the_lineage() {
+    let copied = || Promise {
+        lineage: Lineage::unknown_until(HlcTime(20)),
+        ..holds(20, "6")
+    };
+    let mut op = begun(vec![incr(1)], 30);
+    assert_eq!(op.on_preempted(0, version(30), version(40)), None);
+    assert_eq!(op.on_promise(1, version(30), copied()), None);
+    let action = op.on_promise(2, version(30), holds(5, "5"));
+    assert!(matches!(action, Some(UpdateAction::Retry { past, .. }) if past == version(40)));
+    op.begin(version(50), Millis(5));
+    let mut accepted = holds(20, "6");
+    accepted
+        .lineage
+        .add(incr(1).id, HlcTime(20), &[Reply::Integer(6)]);
+    op.on_promise(0, version(50), accepted);
+    promised(&mut op, 1, version(50), copied(), no_next);
+    assert_eq!(only(op), applied(6));
+}
+
+#[test]
+fn a_home_that_always_refuses_is_not_asked_for_ever() {
+    let mut op = UpdateOp::new(PLAN, vec![incr(1)]);
+    let is_retried = |round: &u64| {
+        let ballot = version(100 * round);
+        op.begin(ballot, Millis(5));
+        op.on_preempted(0, ballot, version(100 * round + 1));
+        let copied = Promise {
+            lineage: Lineage::unknown_until(HlcTime(20)),
+            ..holds(20, "6")
+        };
+        op.on_promise(1, ballot, copied.clone());
+        op.on_promise(2, ballot, copied) != Some(UpdateAction::Evaluate)
+    };
+    let retries = (1..100).take_while(is_retried).count();
+    assert_eq!(retries + 1, LINEAGE_ROUNDS_MAX as usize);
+}
+
+/// Regression test: the proposer's own copy refused the next round, which then counted as the work of a rival.
+#[test]
+fn the_next_round_exceeds_the_ballot_that_was_reserved() {
+    let mut op = begun(vec![incr(1)], 30);
+    op.on_promise(0, version(30), holds(5, "5"));
+    promised(&mut op, 1, version(30), holds(5, "5"), || Some(version(90)));
+    assert_eq!(op.on_accepted(0, version(30), true), None);
+    op.on_failed(1, version(30), Some(Refusal::OtherRing));
+    let action = op.on_failed(2, version(30), Some(Refusal::OtherRing));
+    assert!(matches!(action, Some(UpdateAction::Retry { past, .. }) if past == version(90)));
+    assert!(!op.is_preempted());
+}
