@@ -299,7 +299,7 @@ impl ReadOp {
         let wants_record = self.wants_record();
         let asked = &mut self.replicas[replica];
         asked.repairing = None;
-        asked.state = State::Waiting;
+        asked.ask_again();
         asked.fetching = wants_record;
         actions.push(if wants_record {
             ReadAction::Fetch { replica }
@@ -515,7 +515,11 @@ impl ReadOp {
             return;
         }
         if disagree && self.is_recent_update(newest) {
-            if self.reads_again(newest, is_over, actions) || holders < self.plan.need {
+            // What a majority holds is decided, whatever the others do.
+            let is_decided = holders >= self.plan.need && self.plan.others == OtherHomes::NONE;
+            if !is_decided
+                && (self.reads_again(newest, is_over, actions) || holders < self.plan.need)
+            {
                 return;
             }
         } else if disagree {

@@ -42,6 +42,11 @@ pub(super) enum State {
 }
 
 impl Replica {
+    /// Its reply no longer counts, and another one is awaited. If that is late, it is news, however late the first one was.
+    pub(super) const fn ask_again(&mut self) {
+        (self.state, self.is_late) = (State::Waiting, false);
+    }
+
     pub(super) const fn is_waiting(&self) -> bool {
         matches!(self.state, State::Waiting)
     }
