@@ -80,23 +80,24 @@ impl Hedging {
         silent.map(|(&tag, _)| tag).collect()
     }
 
-    /// When all of these peers count as down, unless they reply until then. It is `now` if they do already. One that has
-    /// never replied does not prolong the wait for the others.
+    /// When all of these peers count as down, unless they reply until then. It is `now` if they do already.
+    ///
+    /// One that has never replied is taken to be like the slowest other peer. That is common: a node without clients sends
+    /// requests only for the keys of which it is the first home.
     pub(super) fn silent_from(
         &self,
         asked: impl Iterator<Item = NodeTag>,
         now: Instant,
     ) -> Instant {
         let peers = self.peers();
-        let (mut of_replying, mut of_others) = (None, None);
-        for peer in asked.filter_map(|peer| peers.get(&peer)) {
-            let at = peer.silent_since.unwrap_or(now) + late_after(peer.latency.p95());
-            match peer.latency.samples > 0 && at > now {
-                true => of_replying = of_replying.max(Some(at)),
-                false => of_others = of_others.max(Some(at.max(now))),
-            }
-        }
-        of_replying.or(of_others).unwrap_or(now + LATE_MAX)
+        let p95 = |peer: &Peer| (peer.latency.samples > 0).then(|| peer.latency.p95());
+        let slowest = || peers.values().filter_map(p95).max();
+        let silent_from = |tag| {
+            let peer = peers.get(&tag);
+            let usual = peer.and_then(p95).or_else(slowest).unwrap_or(SLOW_MAX);
+            peer.and_then(|peer| peer.silent_since).unwrap_or(now) + late_after(usual)
+        };
+        asked.map(silent_from).fold(now, Instant::max)
     }
 
     fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeTag, Peer>> {

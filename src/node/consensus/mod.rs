@@ -612,10 +612,13 @@ impl Updater {
             if let Ok(reply) = timeout_at(next.min(end), reply.as_mut()).await {
                 return Some(reply);
             }
-            if next >= end || parts.hedging.silent(next).contains(&home) {
+            let now = parts.env.clock.monotonic();
+            // If this node itself has stalled, replies may be waiting in its socket.
+            let is_on_time = now < next + SILENCE_CHECK;
+            if now >= end || (is_on_time && parts.hedging.silent(now).contains(&home)) {
                 return None;
             }
-            next += SILENCE_CHECK;
+            next = now + SILENCE_CHECK;
         }
     }
 
