@@ -8,16 +8,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate::command::Change;
 use quorate::env::SeededRng;
-use quorate::model::{Level, lock};
+use quorate::model::{Level, NodeTag, lock};
 use quorate::node::coordinator::{Action, Outcome, Request};
 use quorate::node::ring_requests::RingRequest;
 use quorate::ring::Phase;
 use tokio::time::sleep;
 
-use crate::cluster::{Cluster, Door, Membership, Memory, Plan, now};
+use crate::cluster::{Cluster, Door, Membership, Memory, Plan, REQUEST_MAX, now};
 use crate::gossip::Contacts;
 use crate::merging::plain_plan;
-use crate::network::{Weather, spawn};
+use crate::network::{Network, Weather, spawn};
 use crate::run::run_seed;
 use crate::variable;
 
@@ -38,15 +38,26 @@ type Latencies = Arc<Mutex<Vec<Duration>>>;
 
 #[test]
 fn no_change_of_the_ring_stalls_a_request() {
+    check(Duration::ZERO, STALL_MAX);
+}
+
+/// As on a machine whose processors are all busy. A request may meet several pauses, but must never wait for its timeout.
+#[test]
+fn short_pauses_of_nodes_during_changes_fail_no_request() {
+    check(Duration::from_millis(60), REQUEST_MAX / 2);
+}
+
+fn check(pause_max: Duration, stall_max: Duration) {
     let first = variable("QUORATE_SIM_FIRST").unwrap_or(0);
     let seeds = variable("QUORATE_SIM_STALL_SEEDS").unwrap_or(2);
-    let longest = (first..first + seeds).map(|seed| (run_seed(seed, simulate(seed)), seed));
+    let longest =
+        (first..first + seeds).map(|seed| (run_seed(seed, simulate(seed, pause_max)), seed));
     let (longest, seed) = longest.max().unwrap();
-    assert!(longest < STALL_MAX, "seed {seed}: {longest:?}");
+    assert!(longest < stall_max, "seed {seed}: {longest:?}");
 }
 
 /// Makes each kind of change once. Returns how long the longest request took.
-async fn simulate(seed: u64) -> Duration {
+async fn simulate(seed: u64, pause_max: Duration) -> Duration {
     let mut cluster = start(seed);
     let mut members: Vec<usize> = (0..NODES - 1).collect();
     settle(&mut cluster, &members).await;
@@ -55,6 +66,10 @@ async fn simulate(seed: u64) -> Duration {
         let door = cluster.door(usize::from(client) % WITH_CLIENTS).unwrap();
         let rng = SeededRng::from_seed(seed << 8 | u64::from(client));
         spawn(send_requests(door, rng, Arc::clone(&latencies)));
+    }
+    if !pause_max.is_zero() {
+        let nodes = (0..NODES).map(|node| cluster.tag(node)).collect();
+        spawn(pause_nodes(cluster.network.clone(), nodes, seed, pause_max));
     }
     sleep(Duration::from_secs(1)).await;
     let (usual, _) = take(&latencies);
@@ -148,6 +163,20 @@ async fn settle(cluster: &mut Cluster, members: &[usize]) {
     }
 }
 
+/// Pauses one node after the other, most of them for a few milliseconds.
+async fn pause_nodes(network: Network, nodes: Vec<NodeTag>, seed: u64, pause_max: Duration) {
+    let rng = SeededRng::from_seed(seed);
+    loop {
+        sleep(BETWEEN_PAUSES.mul_f64(2.0 * rng.fraction())).await;
+        let node = usize::try_from(rng.next_u64() % nodes.len() as u64).unwrap();
+        let pause = pause_max.mul_f64(rng.fraction().powi(3));
+        tracing::info!("n{node} pauses for {pause:.0?}");
+        network.set_paused(nodes[node], true);
+        sleep(pause).await;
+        network.set_paused(nodes[node], false);
+    }
+}
+
 async fn send_requests(door: Door, rng: SeededRng, latencies: Latencies) {
     loop {
         sleep(PAUSE.mul_f64(2.0 * rng.fraction())).await;
@@ -209,6 +238,7 @@ const WITH_CLIENTS: usize = 2;
 const CLIENTS: u8 = 16;
 /// The mean pause between two requests of a client.
 const PAUSE: Duration = Duration::from_millis(5);
+const BETWEEN_PAUSES: Duration = Duration::from_millis(50);
 const DOWN_FOR: Duration = Duration::from_millis(200);
 const POLL: Duration = Duration::from_millis(100);
 const SETTLED_MAX: Duration = Duration::from_secs(60);
