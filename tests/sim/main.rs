@@ -131,6 +131,7 @@ fn one_seed() {
         Family::Mixed => seeds::show(mixed::run(seed, variant)),
         Family::Evictions => seeds::show(evictions::run(seed, variant)),
         Family::Merging => seeds::show(merging::run(seed, breakage)),
+        Family::Stalls => seeds::show(stalls::run(seed)),
         Family::Transfers => seeds::show(transfers::run(seed, breakage)),
     }
 }

@@ -16,7 +16,7 @@ use crate::breakage::Breakage;
 use crate::cluster::Membership;
 use crate::run::{self, NOT_CAUGHT_UP, Setting};
 use crate::scenario::Variant;
-use crate::{evictions, merging, mixed, ring, transfers, updates, zombies};
+use crate::{evictions, merging, mixed, ring, stalls, transfers, updates, zombies};
 
 /// The test that a seed belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,10 +28,11 @@ pub(crate) enum Family {
     Evictions,
     Transfers,
     Merging,
+    Stalls,
 }
 
 impl Family {
-    const ALL: [Self; 7] = [
+    const ALL: [Self; 8] = [
         Self::Levels,
         Self::Zombies,
         Self::Updates,
@@ -39,6 +40,7 @@ impl Family {
         Self::Evictions,
         Self::Transfers,
         Self::Merging,
+        Self::Stalls,
     ];
 
     /// The family that `one_seed` runs.
@@ -99,6 +101,7 @@ impl Family {
             Self::Levels => Setting::of(seed, variant).membership == Membership::Gossip,
             Self::Zombies | Self::Evictions | Self::Merging => false,
             Self::Updates | Self::Mixed | Self::Transfers => seed % 10 == 9,
+            Self::Stalls => true,
         };
         has_gossip || (self != Self::Zombies && ring::changes_in(seed, variant.target()))
     }
@@ -174,6 +177,7 @@ impl Family {
             Self::Evictions => evictions::run(seed, variant).err(),
             Self::Merging => merging::run(seed, breakage).err(),
             Self::Transfers => transfers::run(seed, breakage).err(),
+            Self::Stalls => stalls::run(seed).err(),
         }
     }
 

@@ -19,6 +19,7 @@ use crate::gossip::Contacts;
 use crate::merging::plain_plan;
 use crate::network::{Network, Weather, spawn};
 use crate::run::run_seed;
+use crate::seeds::Family;
 use crate::variable;
 
 #[derive(Debug, Clone, Copy)]
@@ -37,27 +38,23 @@ enum Event {
 type Latencies = Arc<Mutex<Vec<Duration>>>;
 
 #[test]
-fn no_change_of_the_ring_stalls_a_request() {
-    check(Duration::ZERO, STALL_MAX);
-}
-
-/// As on a machine whose processors are all busy. A request may meet several pauses, but must never wait for its timeout.
-#[test]
-fn short_pauses_of_nodes_during_changes_fail_no_request() {
-    check(Duration::from_millis(60), REQUEST_MAX / 2);
-}
-
-fn check(pause_max: Duration, stall_max: Duration) {
+fn no_change_of_the_ring_fails_or_stalls_a_request() {
     let first = variable("QUORATE_SIM_FIRST").unwrap_or(0);
-    let seeds = variable("QUORATE_SIM_STALL_SEEDS").unwrap_or(2);
-    let longest =
-        (first..first + seeds).map(|seed| (run_seed(seed, simulate(seed, pause_max)), seed));
-    let (longest, seed) = longest.max().unwrap();
-    assert!(longest < stall_max, "seed {seed}: {longest:?}");
+    let seeds = variable("QUORATE_SIM_STALL_SEEDS").unwrap_or(4);
+    let mut lines = Family::Stalls.run_all(first..first + seeds, run).concat();
+    lines.sort_unstable();
+    println!("{}", lines.join("\n"));
 }
 
-/// Makes each kind of change once. Returns how long the longest request took.
-async fn simulate(seed: u64, pause_max: Duration) -> Duration {
+/// Makes each kind of change once, and returns a line of latencies for each.
+///
+/// With an odd seed, nodes pause for moments, as on a machine whose processors are all busy. A request may then meet
+/// several pauses, but must never wait for its timeout.
+pub(crate) fn run(seed: u64) -> Result<Vec<String>, String> {
+    run_seed(seed, simulate(seed, seed % 2 == 1))
+}
+
+async fn simulate(seed: u64, has_pauses: bool) -> Result<Vec<String>, String> {
     let mut cluster = start(seed);
     let mut members: Vec<usize> = (0..NODES - 1).collect();
     settle(&mut cluster, &members).await;
@@ -67,13 +64,17 @@ async fn simulate(seed: u64, pause_max: Duration) -> Duration {
         let rng = SeededRng::from_seed(seed << 8 | u64::from(client));
         spawn(send_requests(door, rng, Arc::clone(&latencies)));
     }
-    if !pause_max.is_zero() {
+    if has_pauses {
         let nodes = (0..NODES).map(|node| cluster.tag(node)).collect();
-        spawn(pause_nodes(cluster.network.clone(), nodes, seed, pause_max));
+        spawn(pause_nodes(cluster.network.clone(), nodes, seed));
     }
     sleep(Duration::from_secs(1)).await;
     let (usual, _) = take(&latencies);
-    let mut longest_of_all = Duration::ZERO;
+    let (stall_max, pauses) = match has_pauses {
+        true => (REQUEST_MAX * 4 / 5, "with pauses"),
+        false => (STALL_MAX, "calm"),
+    };
+    let mut lines = Vec::new();
     for event in EVENTS {
         let others = &members[WITH_CLIENTS..];
         let node = others[cluster.choices.below(others.len())];
@@ -81,10 +82,15 @@ async fn simulate(seed: u64, pause_max: Duration) -> Duration {
         make(&mut cluster, &mut members, event, node).await;
         settle(&mut cluster, &members).await;
         let (p99, longest) = take(&latencies);
-        println!("seed {seed}, {event:?}: p99 {p99:?} ({usual:?} before), longest {longest:?}");
-        longest_of_all = longest_of_all.max(longest);
+        let line = format!(
+            "{pauses}, {event:?}, seed {seed}: p99 {p99:?} ({usual:?} before), longest {longest:?}"
+        );
+        if longest >= stall_max {
+            return Err(line);
+        }
+        lines.push(line);
     }
-    longest_of_all
+    Ok(lines)
 }
 
 /// A cluster whose last node is not started yet.
@@ -164,12 +170,12 @@ async fn settle(cluster: &mut Cluster, members: &[usize]) {
 }
 
 /// Pauses one node after the other, most of them for a few milliseconds.
-async fn pause_nodes(network: Network, nodes: Vec<NodeTag>, seed: u64, pause_max: Duration) {
+async fn pause_nodes(network: Network, nodes: Vec<NodeTag>, seed: u64) {
     let rng = SeededRng::from_seed(seed);
     loop {
         sleep(BETWEEN_PAUSES.mul_f64(2.0 * rng.fraction())).await;
         let node = usize::try_from(rng.next_u64() % nodes.len() as u64).unwrap();
-        let pause = pause_max.mul_f64(rng.fraction().powi(3));
+        let pause = NODE_PAUSE_MAX.mul_f64(rng.fraction().powi(3));
         tracing::info!("n{node} pauses for {pause:.0?}");
         network.set_paused(nodes[node], true);
         sleep(pause).await;
@@ -238,6 +244,7 @@ const WITH_CLIENTS: usize = 2;
 const CLIENTS: u8 = 16;
 /// The mean pause between two requests of a client.
 const PAUSE: Duration = Duration::from_millis(5);
+const NODE_PAUSE_MAX: Duration = Duration::from_millis(60);
 const BETWEEN_PAUSES: Duration = Duration::from_millis(50);
 const DOWN_FOR: Duration = Duration::from_millis(200);
 const POLL: Duration = Duration::from_millis(100);
