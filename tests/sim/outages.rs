@@ -115,16 +115,7 @@ fn a_node_that_leaves_passes_on_its_hints_for_a_home_that_is_down() {
         });
         let key = Bytes::from(key.expect("there are enough partitions"));
         let door = cluster.door(0).unwrap();
-        let set = |key| Request {
-            key,
-            action: Action::Set {
-                value: Bytes::from_static(b"value"),
-                expires_at: None,
-            },
-            level: Level::Quorum,
-            is_sloppy: true,
-        };
-        let outcome = door.run(set(key.clone())).await;
+        let outcome = door.run(sloppy_set(key.clone())).await;
         assert!(matches!(outcome, Some(Outcome::Written)), "{outcome:?}");
         let handoff = Arc::clone(&cluster.status(4).unwrap().handoff);
         until(&mut cluster, "it has the hint", |_| {
@@ -135,7 +126,8 @@ fn a_node_that_leaves_passes_on_its_hints_for_a_home_that_is_down() {
         // New hints arrive all the time.
         for number in 0.. {
             assert!(number < 6_000, "the leave does not end");
-            door.run(set(Bytes::from(format!("load-{number}")))).await;
+            door.run(sloppy_set(Bytes::from(format!("load-{number}"))))
+                .await;
             sleep(Duration::from_millis(20)).await;
             cluster.note_epochs();
             if !cluster.is_member(4) {
@@ -148,6 +140,39 @@ fn a_node_that_leaves_passes_on_its_hints_for_a_home_that_is_down() {
         assert!(count(&stats.readdressed) > 0);
         assert!(count(&stats.replayed) >= 2 * count(&stats.readdressed));
     });
+}
+
+/// Regression test: a hint went back and forth between a home that was down and the others, and the change never ended.
+#[test]
+fn a_leave_ends_although_a_next_home_or_a_removed_one_is_down() {
+    for is_removed in [false, true] {
+        run_seed(0, async move {
+            let mut cluster = ring_of(6, majority()).await;
+            lose(&mut cluster, 2).await;
+            // Each write of a key of the dead member leaves a hint.
+            let door = cluster.door(0).unwrap();
+            let write_all = async || {
+                let keys = (0..200).map(|key| sloppy_set(format!("hinted-{key}").into()));
+                door.run_all(keys.collect()).await;
+            };
+            write_all().await;
+            if is_removed {
+                ask(&cluster, 0, remove(2)).await.unwrap();
+            }
+            for node in [3, 4] {
+                ask(&cluster, 0, leave(node)).await.unwrap();
+            }
+            for round in 0.. {
+                assert!(round < 100, "it does not end:{}", cluster.rings_text());
+                write_all().await;
+                sleep(Duration::from_secs(1)).await;
+                cluster.note_epochs();
+                if !cluster.is_member(3) && !cluster.is_member(4) {
+                    break;
+                }
+            }
+        });
+    }
 }
 
 #[test]
@@ -171,6 +196,18 @@ fn another_weight_is_aborted_until_the_settings_change_again() {
         assert_eq!(weight(&cluster), 2);
         check_keys(&cluster, 0).await;
     });
+}
+
+fn sloppy_set(key: Bytes) -> Request {
+    Request {
+        key,
+        action: Action::Set {
+            value: Bytes::from_static(b"value"),
+            expires_at: None,
+        },
+        level: Level::Quorum,
+        is_sloppy: true,
+    }
 }
 
 fn majority() -> Quorum {

@@ -394,6 +394,12 @@ impl Handoff {
         self.queues().has_older(home, time, now)
     }
 
+    /// Whether the hints for this home can go nowhere: it is down, and so are most homes of their keys.
+    #[must_use]
+    pub fn is_stranded(&self, home: NodeTag) -> bool {
+        self.progress().get(&home).is_some_and(|of| of.is_stranded)
+    }
+
     /// How many hints are stored.
     #[must_use]
     pub fn count(&self) -> u64 {

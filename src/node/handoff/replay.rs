@@ -77,6 +77,8 @@ pub(super) struct Progress {
     since: Option<Instant>,
     lasted: Duration,
     pub(super) last_error: Option<String>,
+    /// The last attempt found no node that could take the hints of this one, which leaves.
+    pub(super) is_stranded: bool,
     /// Attempts that failed in a row.
     failures: u32,
     /// When the next attempt may begin.
@@ -257,6 +259,7 @@ impl Replay {
         let mut all = self.handoff.progress();
         let progress = all.entry(home).or_default();
         progress.is_running = false;
+        progress.is_stranded = matches!(result, Err(ReplayError::HomesDown));
         match result {
             Ok(()) => {
                 (progress.failures, progress.last_error) = (0, None);
@@ -400,7 +403,9 @@ impl Replay {
         let hints: Vec<_> = hints.iter().copied().filter(is_shared).cloned().collect();
         let (moved, done) = self.addressed(&view, &hints, |partition, other| {
             let is_next = view.is_other(partition, other) && !view.is_other(partition, home);
-            is_next || is_former(partition)
+            // A hint for one of these would be readdressed to `home` again, without end.
+            let is_gone = is_removed(view.member(other)) || self.is_bypassed(&view, other);
+            (is_next || is_former(partition)) && !is_gone
         });
         if !moved.is_empty() {
             drop(self.handoff.readdress(home, &moved, &[]));
@@ -430,7 +435,7 @@ impl Replay {
         let (moved, done) = if self.is_bypassed(&view, removed) {
             let can_move = |(key, _): &&(bytes::Bytes, Missed)| {
                 let next = next_homes(&view, view.params().partitions.of(self.hasher.hash(key)));
-                // With fewer, the hint may be one of the last copies. The leave then waits.
+                // With fewer, the hint may be one of the last copies. It stays here, and is replayed if this node still runs.
                 2 * next.iter().filter(|home| is_up(**home)).count() >= next.len().max(1)
             };
             movable = hints.iter().filter(can_move).cloned().collect();
