@@ -493,6 +493,7 @@ mod tests {
                 successor: None,
             },
             is_reachable: true,
+            is_alive: true,
         };
         let difference = Difference {
             joining: vec![member("a", "z", 3)],

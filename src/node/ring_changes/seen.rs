@@ -171,7 +171,9 @@ impl Seen {
             return may_abort(view, &self.progress, quorum, is_lost).then_some(Step::Abort);
         }
         let lost = record.members.iter().map(|member| &member.id);
-        let lost = lost.filter(|id| self.is_unreachable(id, now, ABANDON_AFTER));
+        // If only this node is cut off from them, another one leads too, and would begin the change again.
+        let is_alive = |id: &NodeId| entry(id).is_some_and(|node| node.is_alive);
+        let lost = lost.filter(|id| self.is_unreachable(id, now, ABANDON_AFTER) && !is_alive(id));
         let lost: BTreeSet<NodeTag> = lost.map(NodeId::tag).collect();
         if is_blocked(view, quorum, &lost) {
             let is_removed =

@@ -126,6 +126,7 @@ fn candidate(name: &str) -> Candidate {
             successor: None,
         },
         is_reachable: true,
+        is_alive: true,
     }
 }
 
@@ -246,6 +247,7 @@ fn a_switch_that_waits_for_a_lost_member_goes_back_when_that_one_is_removed() {
     leader.quorum = Quorum::new(3, 1, 3).unwrap();
     leader.record = leader.record.advance();
     leader.node("c").is_reachable = false;
+    leader.node("c").is_alive = false;
     assert_eq!(leader.step(SECOND), None);
     // It may be only cut off, and serve reads alone.
     assert_eq!(leader.step(ABANDON_AFTER), None);
@@ -256,6 +258,18 @@ fn a_switch_that_waits_for_a_lost_member_goes_back_when_that_one_is_removed() {
     }
     assert_eq!(leader.begin(SECOND), ["c", "d"]);
     assert_eq!(leader.step(SECOND), Some(Step::Advance));
+}
+
+/// Regression test: another leader, which reached the member, began the change again and again.
+#[test]
+fn a_change_does_not_go_back_for_a_member_that_others_reach() {
+    let mut leader = joining();
+    leader.quorum = Quorum::new(3, 1, 3).unwrap();
+    leader.node("c").is_reachable = false;
+    leader.observe(SECOND);
+    assert_eq!(leader.step(2 * ABANDON_AFTER), None);
+    leader.node("c").is_alive = false;
+    assert_eq!(leader.step(SECOND), Some(Step::TakeBack));
 }
 
 #[test]

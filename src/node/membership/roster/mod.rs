@@ -83,6 +83,8 @@ pub struct Candidate {
     pub entry: MemberEntry,
     /// Whether this node can reach it. True for this node itself.
     pub is_reachable: bool,
+    /// Whether gossip brings its heartbeats, maybe only through other nodes, and it is not about to stop.
+    pub is_alive: bool,
 }
 
 /// A node that is kept out of the ring because its parameters differ, or because it belongs to another ring.
@@ -553,6 +555,7 @@ impl Roster {
         });
         let candidate = |entry: &MemberEntry| Candidate {
             is_reachable: self.is_reachable(&entry.id),
+            is_alive: self.is_alive(&entry.id),
             entry: entry.clone(),
         };
         entries.map(candidate).collect()
@@ -608,6 +611,11 @@ impl Roster {
                 ..entry
             });
         }
+    }
+
+    fn is_alive(&self, id: &NodeId) -> bool {
+        let is_alive = |peer: &Peer| peer.live && !peer.is_stopping();
+        *id == self.self_id || self.peers.get(id).is_some_and(is_alive)
     }
 
     fn is_reachable(&self, id: &NodeId) -> bool {
