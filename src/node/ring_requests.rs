@@ -431,7 +431,12 @@ impl RingDesk<'_> {
         let joins = usize::from(matches!(wanted, Wanted::ReplacedBy(_)));
         self.check_rest(id, joins, &going)?;
         // Removals are not checked: if several members are lost, they are requested one by one.
-        if wanted == Wanted::Leaves && self.is_up(id) {
+        // A proxy holds nothing, and leaves whatever else has to wait.
+        let holds_data = self
+            .view
+            .member(id.tag())
+            .is_some_and(|of| of.role == Role::Member);
+        if wanted == Wanted::Leaves && self.is_up(id) && holds_data {
             let leaving = going.iter().map(|member| &member.id).chain([id]);
             let (leaving, nodes) = (Vec::from_iter(leaving), self.directory.candidates());
             let down = blocking_members(self.view, &nodes, self.quorum, &leaving);

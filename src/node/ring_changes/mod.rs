@@ -366,7 +366,12 @@ impl RingChanges {
     }
 
     /// The next epoch of a ring, if it is time for it.
-    fn next(&self, record: &RingRecord, nodes: &[Candidate], seen: &Seen) -> Option<RingRecord> {
+    fn next(
+        &self,
+        record: &RingRecord,
+        nodes: &[Candidate],
+        seen: &mut Seen,
+    ) -> Option<RingRecord> {
         let view = Arc::clone(&self.view.borrow());
         if view.version() != record.epoch {
             // This node is about to act by it.

@@ -32,6 +32,8 @@ pub(super) struct Seen {
     complete_since: Option<Instant>,
     /// The nodes that are joining, and those that must wait because their join was aborted after many restarts.
     joiners: BTreeMap<NodeId, Joiner>,
+    /// In this epoch, nothing of this could begin while these members are down. To find that out takes several placements.
+    blocked: Option<(u64, Difference, BTreeSet<NodeTag>)>,
 }
 
 #[derive(Debug)]
@@ -204,7 +206,7 @@ impl Seen {
     /// The epoch that begins one change for all nodes that wait, if it is time for it. `view` is the ring of `record`.
     /// If that change could not end because members are down, leaves and new shares go on waiting, and then joins too.
     pub(super) fn next_change(
-        &self,
+        &mut self,
         record: &RingRecord,
         view: &View,
         nodes: &[Candidate],
@@ -227,6 +229,10 @@ impl Seen {
         if down.is_empty() {
             return begin(all);
         }
+        let question = Some((record.epoch, all.clone(), down.clone()));
+        if self.blocked == question {
+            return None;
+        }
         let is_down = |member: &RingMember| down.contains(&member.id.tag());
         let fewer = leaving_only(record, all.clone(), is_down);
         let mut fewest = fewer.clone();
@@ -235,7 +241,9 @@ impl Seen {
             .retain(|new| !new.holds_data() || new.place.is_some());
         let mut differences = vec![all, fewer, fewest];
         differences.dedup();
-        differences.into_iter().find_map(begin)
+        let next = differences.into_iter().find_map(begin);
+        self.blocked = question.filter(|_| next.is_none());
+        next
     }
 
     /// Whether no node has become reachable or unreachable, and no leave, weight or zone was requested, for so long.

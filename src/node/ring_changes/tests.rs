@@ -60,13 +60,10 @@ impl Leader {
     /// Begins a change after this time, if one is due. Returns the members that join or leave.
     fn begin(&mut self, after: Duration) -> Vec<String> {
         self.observe(after);
-        let next = self.seen.next_change(
-            &self.record,
-            &self.view(),
-            &self.nodes,
-            self.quorum,
-            self.now,
-        );
+        let view = self.view();
+        let next = self
+            .seen
+            .next_change(&self.record, &view, &self.nodes, self.quorum, self.now);
         if let Some(next) = next {
             self.record = next;
         }
