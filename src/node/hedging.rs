@@ -80,6 +80,20 @@ impl Hedging {
         silent.map(|(&tag, _)| tag).collect()
     }
 
+    /// Since when none of these peers has replied to a request; `now` if one has replied to its last one.
+    pub(super) fn silent_since(
+        &self,
+        asked: impl Iterator<Item = NodeTag>,
+        now: Instant,
+    ) -> Instant {
+        let peers = self.peers();
+        let since = |tag| peers.get(&tag).and_then(|peer| peer.silent_since);
+        asked
+            .map(|tag| since(tag).unwrap_or(now))
+            .max()
+            .unwrap_or(now)
+    }
+
     /// When all of these peers count as down, unless they reply until then. It is `now` if they do already.
     ///
     /// One that has never replied is taken to be like the slowest other peer. That is common: a node without clients sends

@@ -180,7 +180,35 @@ impl Store {
         self.accept_ready(key, proposal, None, now)
     }
 
-    /// The same for a large record, if it is packed already: it is not copied.
+    /// Stores the result of an update without a vote on it. The lineage is kept: once this node votes, it may be the only
+    /// one that has the result.
+    pub fn store_unvoted(
+        &self,
+        key: HashedKey<'_>,
+        proposal: Proposal<'_>,
+        ready: Option<ReadyRecord>,
+        now: Millis,
+    ) {
+        let Proposal {
+            record, lineage, ..
+        } = proposal;
+        let until = lineage_end(record, ready.is_some(), now);
+        let applied = match ready {
+            Some(ready) => self.apply_ready(key, record, ready, now),
+            None => self.apply(key, record, now),
+        };
+        let mut group = self.group_mut(key.partition);
+        let held = self.stamp_in(&group, key);
+        // A newer one may have come meanwhile, whose lineage must stay.
+        if matches!(applied, Applied::Applied { .. })
+            && held.is_some_and(|held| held.value == record.version)
+        {
+            let lineages = &mut group.promises.lineages;
+            lineages.insert(key.hash, record.version, lineage, now, until);
+        }
+    }
+
+    /// Like [`Self::accept`], for a large record that may be packed already: it is not copied.
     pub fn accept_ready(
         &self,
         key: HashedKey<'_>,
@@ -195,12 +223,7 @@ impl Store {
             next,
         } = proposal;
         let ballot = record.version;
-        let is_long = ready.is_some() || record.value_bytes() >= LONG_VALUE_BYTES;
-        let until = now.millis().saturating_add(if is_long {
-            LONG_LINEAGE_TIME
-        } else {
-            LINEAGE_TIME
-        });
+        let until = lineage_end(record, ready.is_some(), now.millis());
         let mut group = self.group_mut(key.partition);
         let group = &mut *group;
         let held = self.stamp_in(group, key);
@@ -250,6 +273,14 @@ impl Store {
         Accepted::Accepted {
             is_next_promised: next.is_some_and(&mut promise),
         }
+    }
+}
+
+/// Until when the lineage of a result is kept. `is_packed`: its large value is not in `record`.
+fn lineage_end(record: RecordRef<'_>, is_packed: bool, now: Millis) -> Millis {
+    match is_packed || record.value_bytes() >= LONG_VALUE_BYTES {
+        true => now.saturating_add(LONG_LINEAGE_TIME),
+        false => now.saturating_add(LINEAGE_TIME),
     }
 }
 

@@ -1,6 +1,6 @@
 //! Updates of a contended key while its first home stops, returns or dies. All times are virtual.
 
-use quorate::command::Change;
+use quorate::command::{Change, Reply};
 use quorate::model::{HlcTime, Version};
 use quorate::store::Promised;
 
@@ -112,6 +112,38 @@ async fn a_dead_home_does_not_delay_a_proposer_that_is_preempted() {
     };
     let longest = longest_during(&ring, [first, first], events).await;
     assert!(longest < STALL_MAX / 4, "{longest:?}");
+}
+
+/// Regression test: each round waited for the dead home, which alone could know the lineage, and was preempted meanwhile.
+#[tokio::test(start_paused = true)]
+async fn a_dead_home_is_waited_for_only_once_for_a_lineage() {
+    let (ring, [first, second, third]) = ring();
+    let increment = || ring.run(first, Action::Update(Change::of("INCR key")));
+    for other in [first, second] {
+        ring.network
+            .cut(ring.nodes[other].tag, ring.nodes[third].tag);
+    }
+    for round in 0..3 {
+        // The result of an update that a read has copied.
+        let wall = ring.nodes[second].clock.wall();
+        let version = Version {
+            hlc: HlcTime::from_millis(wall),
+            node: ring.nodes[third].tag.of_updates(),
+        };
+        let record = Record::value(version, None, Bytes::from("10"));
+        let _applied = ring.nodes[second]
+            .store
+            .apply(ring.key(), (&record).into(), wall);
+        wait(5).await;
+        let begun = SystemClock.monotonic();
+        assert_eq!(increment().await, Outcome::Updated(Reply::Integer(11)));
+        assert!(
+            round == 0 || begun.elapsed() < STALL_MAX / 4,
+            "{:?}",
+            begun.elapsed()
+        );
+        wait(200).await;
+    }
 }
 
 const STALL_MAX: Duration = Duration::from_millis(100);

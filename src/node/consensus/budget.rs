@@ -57,7 +57,7 @@ pub(super) fn of_coordinator(timeout: Duration, bytes: usize) -> Duration {
 /// A value is fetched once and sent to homes once. A retry gets no more time for it.
 const MOVES_MAX: usize = 2;
 /// How many rounds of requests fit into the timeout.
-const ROUNDS: u32 = 3;
+pub(super) const ROUNDS: u32 = 3;
 
 #[cfg(test)]
 mod tests {

@@ -517,10 +517,7 @@ impl Replica {
             // This node may have promised another ballot before it restarted without its data, so
             // it must not vote. It stores the record all the same, and need not sync it later.
             let millis = self.now(wall).millis();
-            match ready {
-                Some(ready) => self.store.apply_ready(key, proposal.record, ready, millis),
-                None => self.store.apply(key, proposal.record, millis),
-            };
+            self.store.store_unvoted(key, proposal, ready, millis);
             return Err(Refusal::NoVote);
         }
         // Otherwise the key could not be updated until the clock has reached that ballot.

@@ -54,7 +54,7 @@ pub use lineage::{Lineage, UpdateId};
 pub use promise::{HeldPromise, Promise};
 
 use self::newest::{is_doubtful, lacks_lineage, newest};
-use self::votes::{Vote, awaited_after_refusal, none};
+use self::votes::{Vote, awaited, is_refused, none};
 
 use super::quorum::{JointVoters, QuorumNotMet, Replicas, Voters, replica_bit};
 use crate::command::{Change, Reply};
@@ -410,7 +410,8 @@ impl UpdateOp {
     }
 
     /// Whether a majority has promised, but the other homes were waited for.
-    fn has_promises(&self) -> bool {
+    #[must_use]
+    pub fn has_promises(&self) -> bool {
         let Phase::Preparing(votes) = &self.phase else {
             return false;
         };
@@ -629,13 +630,23 @@ impl UpdateOp {
         self.is_preempted() || self.is_between_rings
     }
 
-    /// The homes that have not replied to the present request, if another one has refused it.
+    /// Whether a home has refused the present request.
     #[must_use]
-    pub fn awaited_after_refusal(&self) -> Option<Voters> {
+    pub fn is_refused(&self) -> bool {
         match &self.phase {
-            Phase::Preparing(votes) => awaited_after_refusal(votes),
-            Phase::Accepting { taken, .. } => awaited_after_refusal(taken),
-            Phase::Idle | Phase::Evaluating { .. } | Phase::Done => None,
+            Phase::Preparing(votes) => is_refused(votes),
+            Phase::Accepting { taken, .. } => is_refused(taken),
+            Phase::Idle | Phase::Evaluating { .. } | Phase::Done => false,
+        }
+    }
+
+    /// The homes that have not replied to the present request.
+    #[must_use]
+    pub fn awaited(&self) -> Voters {
+        match &self.phase {
+            Phase::Preparing(votes) => awaited(votes),
+            Phase::Accepting { taken, .. } => awaited(taken),
+            Phase::Idle | Phase::Evaluating { .. } | Phase::Done => Voters::NOBODY,
         }
     }
 

@@ -23,8 +23,11 @@ pub(super) fn none<T>(homes: usize) -> Replicas<Option<Vote<T>>> {
     (0..homes).map(|_| None).collect()
 }
 
-/// The homes that have not replied, if another one has refused.
-pub(super) fn awaited_after_refusal<T>(votes: &[Option<Vote<T>>]) -> Option<Voters> {
-    let is_refused = votes.iter().any(|vote| matches!(vote, Some(Vote::No)));
-    is_refused.then(|| Voters::those(votes.len(), |home| votes[home].is_none()))
+/// The homes that have not replied.
+pub(super) fn awaited<T>(votes: &[Option<Vote<T>>]) -> Voters {
+    Voters::those(votes.len(), |home| votes[home].is_none())
+}
+
+pub(super) fn is_refused<T>(votes: &[Option<Vote<T>>]) -> bool {
+    votes.iter().any(|vote| matches!(vote, Some(Vote::No)))
 }

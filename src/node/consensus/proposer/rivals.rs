@@ -8,7 +8,9 @@ use tokio::time::Instant;
 use super::Proposer;
 use super::held::RESERVED_AHEAD;
 use crate::model::{HlcTime, Version, lock};
+use crate::node::consensus::budget::ROUNDS;
 use crate::node::consensus::homes::is_large;
+use crate::node::consensus::parts::Parts;
 use crate::node::consensus::reach::is_preferred_elsewhere;
 use crate::node::consensus::round::Round;
 use crate::node::consensus::routes::Route;
@@ -56,21 +58,29 @@ impl Proposer {
             && is_preferred_elsewhere(parts, parts.hasher.hash(round.key))
     }
 
-    /// If a home has refused, the others may all be needed. One that is down must not hold up the next round.
+    /// A home that is down must not hold up a round that needs all others: after a refusal, or because the promises of a
+    /// majority leave a doubt. Two proposers whose rounds all take that long would preempt each other without end.
     pub(super) fn end_soon(&self, op: &UpdateOp, round: &mut Round<'_>) {
-        let Some(awaited) = op.awaited_after_refusal() else {
-            return;
-        };
-        if op.proposal().is_some_and(is_large) {
+        let is_refused = op.is_refused();
+        if !(is_refused || op.has_promises()) || op.proposal().is_some_and(is_large) {
             return;
         }
-        let parts = &self.0.parts;
-        let now = parts.env.clock.monotonic();
-        let rest = round.homes.peers(awaited).map(|(_, tag)| tag);
-        round.end_soon(match op.may_pass_next_round() {
-            true => parts.hedging.silent_from(rest, now),
+        let Parts {
+            env,
+            hedging,
+            timeout,
+            ..
+        } = &*self.0.parts;
+        let now = env.clock.monotonic();
+        let rest = round.homes.peers(op.awaited()).map(|(_, tag)| tag);
+        round.end_soon(if !is_refused {
+            // What they know is lost otherwise. So each gets the time of a whole round, but only once.
+            hedging.silent_since(rest, now) + *timeout / ROUNDS
+        } else if op.may_pass_next_round() {
+            hedging.silent_from(rest, now)
+        } else {
             // Another round would need the same homes.
-            false => now + late_after(parts.hedging.slow_after(rest)),
+            now + late_after(hedging.slow_after(rest))
         });
     }
 
