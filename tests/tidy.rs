@@ -135,7 +135,9 @@ fn imports(files: &BTreeMap<Module, String>) -> BTreeMap<Module, BTreeSet<Module
         for _ in 0..REEXPORTS_MAX {
             let module = (0..=path.len()).rev().map(|end| path[..end].to_vec());
             let module = module.into_iter().find(|part| files.contains_key(part))?;
-            let name = path.get(module.len())?;
+            let Some(name) = path.get(module.len()) else {
+                return Some(module);
+            };
             let is_same = |(used, is_public): &&(Module, bool)| {
                 *is_public && used.last() == Some(name) && *used != path
             };
@@ -158,41 +160,41 @@ fn imports(files: &BTreeMap<Module, String>) -> BTreeMap<Module, BTreeSet<Module
 fn uses(module: &Module, code: &str) -> Vec<(Module, bool)> {
     let mut found = Vec::new();
     for statement in code.split(';') {
-        let Some(at) = statement.find("use ") else {
+        let at = statement.find("use ");
+        let at = at.filter(|&at| at == 0 || statement[..at].ends_with([' ', '\n']));
+        let before = &statement[..at.unwrap_or(statement.len())];
+        found.extend(inline_paths(before).map(|path| (from_root(module, path), false)));
+        let Some(at) = at else {
             continue;
         };
-        let before = &statement[..at];
-        if !before.is_empty() && !before.ends_with([' ', '\n']) {
-            continue;
-        }
         let is_public = before
             .rsplit('\n')
             .next()
             .is_some_and(|line| line.contains("pub"));
-        for path in paths(&statement[at + 4..]) {
-            let mut path: Module = path
-                .split("::")
-                .map(|part| part.trim().to_owned())
-                .collect();
-            let mut base = module.clone();
-            match path[0].as_str() {
-                "crate" => base.clear(),
-                "self" => {}
-                "super" => {
-                    while path.first().is_some_and(|part| part == "super") {
-                        path.remove(0);
-                        base.pop();
-                    }
-                    path.insert(0, String::new());
-                }
-                // From a child module or another crate.
-                _ => path.insert(0, String::new()),
-            }
-            base.extend(path.into_iter().skip(1));
-            found.push((base, is_public));
-        }
+        let used = paths(&statement[at + 4..]).into_iter();
+        found.extend(used.map(|path| (from_root(module, &path), is_public)));
     }
     found
+}
+
+/// The paths that begin with `crate::` or `super::` in code that is not a `use`.
+fn inline_paths(code: &str) -> impl Iterator<Item = &str> {
+    code.split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != ':')
+        .filter(|path| path.starts_with("crate::") || path.starts_with("super::"))
+}
+
+/// A path that is written in `module`, from the root of the crate.
+fn from_root(module: &Module, path: &str) -> Module {
+    let mut full = module.clone();
+    for part in path.split("::").map(str::trim) {
+        match part {
+            "crate" => full.clear(),
+            "super" => drop(full.pop()),
+            "self" => {}
+            _ => full.push(part.to_owned()),
+        }
+    }
+    full
 }
 
 /// The paths of a `use`, with the braces expanded.
@@ -456,6 +458,15 @@ fn circles_and_names_are_found() {
     let (child, user) = (("a::b::d", "use super::Y;"), ("a::c", "use super::b::Y;"));
     assert_eq!(round(&[("a::b", "use self::d::Z;"), child, user]), None);
     assert_eq!(round(&[("a::b", "use super::c::X;"), child, user]), Some(2));
+    // Without a `use`, and with a `use` of the module itself.
+    for code in [
+        "fn f() { super::c::g(); }",
+        "fn f(x: &crate::a::c::X) {}",
+        "use super::c;",
+        "use super::c::{self};",
+    ] {
+        assert_eq!(round(&[("a::b", code), user]), Some(2), "{code}");
+    }
     let thrice = [
         ("a", "pub struct X;"),
         ("b", "pub enum X {"),

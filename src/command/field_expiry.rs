@@ -299,12 +299,6 @@ fn expiry_at(call: Call<'_>, place: usize) -> Result<ExpiryArg, CommandError> {
 /// What comes before the first expiry.
 const HEADER_BYTES_MAX: usize = 16;
 
-impl From<FieldsUpdate> for super::Update {
-    fn from(update: FieldsUpdate) -> Self {
-        Self::Fields(update)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;

@@ -1,7 +1,8 @@
 //! What is known of commands by their kind.
 
-use super::error::OPTIONS_MAX;
+use super::error::{CommandError, OPTIONS_MAX};
 use super::table::{CommandFacts, CommandKind, FACTS, Length};
+use crate::resp::{Args, integer};
 
 impl CommandKind {
     /// The command with this name, in upper or lower case.
@@ -71,7 +72,47 @@ pub fn commands() -> impl ExactSizeIterator<Item = &'static CommandFacts> + Clon
     CommandKind::ALL.iter().map(|kind| kind.facts())
 }
 
+/// The keys in the arguments of a command.
+///
+/// # Errors
+/// If there is no such command, it has no keys, or too few arguments.
+pub fn keys_in(args: Args<'_>) -> Result<Vec<&[u8]>, CommandError> {
+    let kind = CommandKind::of(args.word(0)).ok_or(CommandError::GetKeys(NO_COMMAND))?;
+    let facts = kind.facts();
+    let numkeys = facts.numkeys;
+    let has_subcommands = matches!(kind, CommandKind::Object | CommandKind::Memory);
+    if facts.first_key == 0 && numkeys.is_none() && !(has_subcommands && args.len() > 2) {
+        return Err(CommandError::GetKeys(NO_KEYS));
+    }
+    if !kind.takes(args.len()) {
+        return Err(CommandError::GetKeys(WRONG_COUNT));
+    }
+    let last = match facts.last_key {
+        last @ ..0 => args.len().saturating_sub(usize::from(last.unsigned_abs())),
+        last => usize::from(last.unsigned_abs()),
+    };
+    let step = usize::from(facts.key_step.unsigned_abs()).max(1);
+    let places = match numkeys {
+        Some(place) => {
+            let count = integer(args.word(place)).and_then(|count| usize::try_from(count).ok());
+            // As in Redis, a wrong number means that there are no keys.
+            let count = count.filter(|count| *count < args.len() - place);
+            (place + 1..place + 1 + count.unwrap_or(0)).step_by(1)
+        }
+        None if has_subcommands => (2..3).step_by(1),
+        None => (usize::from(facts.first_key.unsigned_abs())..last + 1).step_by(step),
+    };
+    // The one that gets the result, if there are others.
+    let target = (numkeys.is_some() && facts.first_key > 0).then(|| args.word(1));
+    let keys = places.map(|place| args.word(place));
+    Ok(target.into_iter().chain(keys).collect())
+}
+
 const NAME_BYTES_MAX: usize = 16;
+
+const NO_COMMAND: &str = "Invalid command specified";
+const NO_KEYS: &str = "The command has no key arguments";
+const WRONG_COUNT: &str = "Invalid number of arguments specified for command";
 
 #[cfg(test)]
 mod tests {

@@ -66,7 +66,7 @@ pub use self::held::{Held, StepReply, Write};
 use self::joint::JointOperation;
 pub use self::joint::{Commands, Joint, Listing, Listings, States, apply_all};
 pub use self::keys::{Condition, KeyUpdate, KeysQuery, ObjectQuery, ScanPage};
-pub use self::kind::commands;
+pub use self::kind::{commands, keys_in};
 pub use self::lists::{Beside, End, ListUpdate, Wanted};
 pub use self::locks::Step;
 pub use self::metadata::{Known, MetadataQuery, TtlFormat};
@@ -77,7 +77,7 @@ pub use self::script::{
     uses_other_keys,
 };
 pub use self::scripting::{Access, ScriptQuery};
-pub use self::server::{CommandFilter, CommandQuery, SlowLogQuery, keys_in};
+pub use self::server::{CommandFilter, CommandQuery, SlowLogQuery};
 pub use self::sets::SetUpdate;
 pub use self::shown::{Part, Show, Shown};
 pub use self::siblings::SiblingsUpdate;

@@ -2,7 +2,7 @@
 
 use super::error::CONFIG_PATTERNS_MAX;
 use super::glob::Pattern;
-use super::{Args, Call, CommandError, CommandKind, RingCommand, ServerCommand, SessionCommand};
+use super::{Args, Call, CommandError, RingCommand, ServerCommand, SessionCommand};
 use crate::resp::integer;
 
 /// A subcommand of `SLOWLOG`.
@@ -44,42 +44,6 @@ pub enum CommandFilter<'a> {
     Pattern(&'a [u8]),
     /// Those of a module, of which there are none.
     Module,
-}
-
-/// The keys in the arguments of a command.
-///
-/// # Errors
-/// If there is no such command, it has no keys, or too few arguments.
-pub fn keys_in(args: Args<'_>) -> Result<Vec<&[u8]>, CommandError> {
-    let kind = CommandKind::of(args.word(0)).ok_or(CommandError::GetKeys(NO_COMMAND))?;
-    let facts = kind.facts();
-    let numkeys = facts.numkeys;
-    let has_subcommands = matches!(kind, CommandKind::Object | CommandKind::Memory);
-    if facts.first_key == 0 && numkeys.is_none() && !(has_subcommands && args.len() > 2) {
-        return Err(CommandError::GetKeys(NO_KEYS));
-    }
-    if !kind.takes(args.len()) {
-        return Err(CommandError::GetKeys(WRONG_COUNT));
-    }
-    let last = match facts.last_key {
-        last @ ..0 => args.len().saturating_sub(usize::from(last.unsigned_abs())),
-        last => usize::from(last.unsigned_abs()),
-    };
-    let step = usize::from(facts.key_step.unsigned_abs()).max(1);
-    let places = match numkeys {
-        Some(place) => {
-            let count = integer(args.word(place)).and_then(|count| usize::try_from(count).ok());
-            // As in Redis, a wrong number means that there are no keys.
-            let count = count.filter(|count| *count < args.len() - place);
-            (place + 1..place + 1 + count.unwrap_or(0)).step_by(1)
-        }
-        None if has_subcommands => (2..3).step_by(1),
-        None => (usize::from(facts.first_key.unsigned_abs())..last + 1).step_by(step),
-    };
-    // The one that gets the result, if there are others.
-    let target = (numkeys.is_some() && facts.first_key > 0).then(|| args.word(1));
-    let keys = places.map(|place| args.word(place));
-    Ok(target.into_iter().chain(keys).collect())
 }
 
 type Parsed<'a> = Result<ServerCommand<'a>, CommandError>;
@@ -210,7 +174,3 @@ pub(super) fn flush<'a>(call: Call<'a>, is_all: bool) -> Result<RingCommand<'a>,
 const NO_REWRITE: &str = "the configuration is a file of yours";
 /// The default of Redis.
 const SLOW_ENTRIES: usize = 10;
-
-const NO_COMMAND: &str = "Invalid command specified";
-const NO_KEYS: &str = "The command has no key arguments";
-const WRONG_COUNT: &str = "Invalid number of arguments specified for command";

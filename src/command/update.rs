@@ -84,6 +84,7 @@ from_groups!(
     String(StringUpdate),
     Bits(BitsUpdate),
     Hash(HashUpdate),
+    Fields(FieldsUpdate),
     Set(SetUpdate),
     SortedSet(SortedSetUpdate),
     List(ListUpdate),

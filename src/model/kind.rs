@@ -77,7 +77,7 @@ impl Kind {
     #[must_use]
     pub const fn added_bytes(self) -> usize {
         match self {
-            Self::Locked => super::LockedValue::HEADER_BYTES,
+            Self::Locked => LOCK_HEADER_BYTES,
             Self::String | Self::Hash | Self::Set | Self::SortedSet | Self::List => 0,
             Self::TimedHash | Self::Siblings | Self::Counter | Self::MergeableSet => 0,
         }
@@ -107,3 +107,6 @@ impl Kind {
         }
     }
 }
+
+/// How much longer a value is with its lock.
+pub(super) const LOCK_HEADER_BYTES: usize = 35;

@@ -3,6 +3,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
+use super::kind::LOCK_HEADER_BYTES;
 use super::{Database, HlcTime, Kind, Millis, NodeTag};
 
 /// A transaction on several keys.
@@ -46,13 +47,10 @@ pub struct LockedValue {
 }
 
 impl LockedValue {
-    /// How much longer a value is with its lock.
-    pub const HEADER_BYTES: usize = 35;
-
     /// What comes before the value itself in a record of the kind [`Kind::Locked`].
     #[must_use]
     pub fn header(lock: &KeyLock, value: Option<(Kind, Option<Millis>)>) -> Bytes {
-        let mut out = BytesMut::with_capacity(Self::HEADER_BYTES);
+        let mut out = BytesMut::with_capacity(LOCK_HEADER_BYTES);
         out.put_u64_le(lock.id.coordinator.0);
         out.put_u16_le(lock.id.slot);
         out.put_u64_le(lock.id.number);
@@ -66,7 +64,7 @@ impl LockedValue {
     /// The value behind the lock and its type, without the expiry.
     #[must_use]
     pub fn behind(bytes: &[u8]) -> Option<(&[u8], Kind)> {
-        let (header, value) = bytes.split_first_chunk::<{ Self::HEADER_BYTES }>()?;
+        let (header, value) = bytes.split_first_chunk::<LOCK_HEADER_BYTES>()?;
         let kind = *Kind::ALL.get(usize::from(header[KIND_AT]))?;
         Some((value, kind))
     }
@@ -74,7 +72,7 @@ impl LockedValue {
     /// Finds the lock and the value in a record's value, whose memory they share. `None`: it is damaged.
     #[must_use]
     pub fn decode(bytes: &Bytes) -> Option<Self> {
-        let header: &[u8; Self::HEADER_BYTES] = bytes.first_chunk()?;
+        let header: &[u8; LOCK_HEADER_BYTES] = bytes.first_chunk()?;
         let number = |at: usize| {
             let mut bytes = [0; 8];
             bytes.copy_from_slice(&header[at..at + 8]);
@@ -93,7 +91,7 @@ impl LockedValue {
             NO_VALUE => None,
             kind => {
                 let kind = *Kind::ALL.get(usize::from(kind))?;
-                Some((bytes.slice(Self::HEADER_BYTES..), kind, expires_at))
+                Some((bytes.slice(LOCK_HEADER_BYTES..), kind, expires_at))
             }
         };
         Some(Self { lock, value })

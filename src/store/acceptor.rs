@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::promises::oldest;
 use super::{Applied, Arriving, Group, ReadyRecord, Store};
 use crate::model::{HashedKey, HlcTime, Millis, RecordRef, Stamp, Summary, Version};
 
@@ -295,18 +296,6 @@ impl Group {
     }
 }
 
-/// All ballots up to this one are refused. So promises that are as old can be forgotten safely.
-pub(super) fn oldest(now: Millis) -> Version {
-    let age_max = Millis(now.0.saturating_sub(BALLOT_AGE_MS_MAX));
-    Version {
-        hlc: HlcTime::from_millis(age_max),
-        node: crate::model::NodeTag(0),
-    }
-}
-
-/// The maximum age of a ballot, by the clock of the acceptor. It is longer than updates of the largest
-/// values take, which are fetched and sent back under one ballot.
-const BALLOT_AGE_MS_MAX: u64 = 15_000;
 /// Several times as long as updates are retried with the default timeout. It is checked once in a digest epoch, so
 /// nothing is left of an update after ten seconds.
 const LINEAGE_TIME: Duration = Duration::from_secs(5);
@@ -318,6 +307,7 @@ const LONG_VALUE_BYTES: usize = 64 * 1024;
 mod tests {
     use bytes::Bytes;
 
+    use super::super::promises::BALLOT_AGE_MS_MAX;
     use super::super::{ExpiryChange, Limits};
     use super::*;
     use crate::model::{Expiry, KeyHasher, NodeTag, PartitionId, Record};

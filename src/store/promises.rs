@@ -19,10 +19,9 @@ use std::hash::BuildHasherDefault;
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 
-use super::acceptor::oldest;
 use super::lineages::Lineages;
 use super::spread::Spread;
-use crate::model::{Millis, RecordRef, Stamp, Version};
+use crate::model::{HlcTime, Millis, NodeTag, RecordRef, Stamp, Version};
 
 /// The promises of a group of partitions.
 #[derive(Debug, Default)]
@@ -179,13 +178,24 @@ impl Promises {
     }
 }
 
+/// All ballots up to this one are refused. So promises that are as old can be forgotten safely.
+pub(super) fn oldest(now: Millis) -> Version {
+    let age_max = Millis(now.0.saturating_sub(BALLOT_AGE_MS_MAX));
+    Version {
+        hlc: HlcTime::from_millis(age_max),
+        node: NodeTag(0),
+    }
+}
+
+/// The maximum age of a ballot, by the clock of the acceptor. It is longer than updates of the largest
+/// values take, which are fetched and sent back under one ballot.
+pub(super) const BALLOT_AGE_MS_MAX: u64 = 15_000;
 /// Two hundred thousand in all groups together.
 const PROMISES_MAX: usize = 1_024;
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::{HlcTime, NodeTag};
 
     fn version(hlc: u64) -> Version {
         Version {

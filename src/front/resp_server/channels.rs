@@ -7,7 +7,7 @@ use thiserror::Error;
 
 use super::Shared;
 use super::executor::Executor;
-use super::ring_wide::number;
+use super::replies::number;
 use crate::command::{ChannelQuery, Pattern, PatternTooLong, Reply};
 use crate::model::ChannelKind;
 use crate::node::coordinator::ChannelNames;

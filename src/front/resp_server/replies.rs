@@ -97,6 +97,11 @@ pub(super) fn encode_value(
     }
 }
 
+/// A count as a reply.
+pub(super) fn number(number: u64) -> Reply {
+    Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX))
+}
+
 /// Sends the reply to an update or a read, in parts. It may contain the same value many times, and must not be copied
 /// faster than the client reads it.
 pub(super) async fn send(update: &Reply, output: &mut Output, protocol: Protocol) {

@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::executor::Executor;
 use super::keys::KeysError;
+use super::replies::number;
 use super::{Shared, channels, keys};
 use crate::command::{Change, KeysQuery, Reply, RingCommand};
 use crate::model::{Database, Level};
@@ -85,8 +86,4 @@ pub(super) async fn run_update(key: Bytes, change: Change, shared: &Shared) -> R
 /// The reply to a request that has failed.
 pub(super) fn failure(error: RequestError) -> Reply {
     Reply::Error(error_text(error))
-}
-
-pub(super) fn number(number: u64) -> Reply {
-    Reply::Integer(i64::try_from(number).unwrap_or(i64::MAX))
 }
