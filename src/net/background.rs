@@ -20,6 +20,7 @@ use super::hub::Hub;
 use super::lane::Frames;
 use super::link::{run_calls, serve_lanes};
 use super::peers::{CloseCode, Link, Opened, Second};
+use super::refusals::RefusalReason;
 use super::transport::PeerService;
 use crate::model::{NodeId, NodeTag, lock};
 
@@ -122,7 +123,10 @@ impl Hub {
         generation: u64,
     ) {
         let Ok(_place) = self.clients.try_acquire() else {
-            return self.refuse(&connection, "too many native clients are connected");
+            return self.refuse(
+                &connection,
+                &RefusalReason::plain("too many native clients are connected"),
+            );
         };
         let service = lock(&self.services).clients.clone();
         let link = self.second_link(id.clone(), connection, id.tag(), generation);

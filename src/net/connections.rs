@@ -14,7 +14,7 @@ use super::background::CLIENTS_MAX;
 use super::hub::Hub;
 use super::link::run_link;
 use super::peers::{CloseCode, Link, Opened, RACE_WINDOW, RETIRED_MAX};
-use super::refusals::is_refusal;
+use super::refusals::{RefusalReason, is_refusal};
 use super::tls::{SERVER_NAME, admit, negotiated, negotiated_alpn, peer_identity};
 use super::trust::Identity;
 use crate::model::{NodeId, lock};
@@ -66,7 +66,7 @@ impl Hub {
             .refused_connections
             .fetch_add(1, Ordering::Relaxed);
         let error = no_common_version(error).unwrap_or_else(|| error.to_string());
-        self.on_refused(from, &error);
+        self.on_refused(from, &RefusalReason::parse(&error));
         warn!(%from, %error, "refused a connection");
     }
 
@@ -109,9 +109,9 @@ impl Hub {
         self.trust().credentials.has_revoked(&link.chain())
     }
 
-    fn on_refused(&self, with: SocketAddr, reason: &impl ToString) {
+    fn on_refused(&self, with: SocketAddr, reason: &RefusalReason) {
         let now = self.env.clock.wall();
-        self.refusals.note(with, &reason.to_string(), now);
+        self.refusals.note(with, reason, now);
     }
 
     pub(super) fn want(&self, addr: SocketAddr, expected: Option<NodeId>) {
@@ -155,7 +155,7 @@ impl Hub {
                 let refusal =
                     no_common_version(&error).or_else(|| is_ours.then(|| error.to_string()));
                 if let Some(error) = refusal {
-                    self.on_refused(addr, &error);
+                    self.on_refused(addr, &RefusalReason::parse(&error));
                     warn!(%addr, %error, "the handshake with a node that was dialled failed");
                 } else {
                     debug!(%addr, %error, "dialling failed");
@@ -272,7 +272,7 @@ impl Hub {
                     "its name `{}` has the same hash as `{other}`, which is connected: give one of them another name",
                     link.id
                 );
-                return self.refuse(&link.connection, &reason);
+                return self.refuse(&link.connection, &RefusalReason::plain(reason));
             }
         };
         link.is_adopted.store(true, Ordering::Relaxed);
@@ -293,12 +293,13 @@ impl Hub {
         }
     }
 
-    pub(super) fn refuse(&self, connection: &quinn::Connection, reason: &str) {
+    pub(super) fn refuse(&self, connection: &quinn::Connection, reason: &RefusalReason) {
         let from = connection.remote_address();
         self.stats
             .refused_connections
             .fetch_add(1, Ordering::Relaxed);
-        self.on_refused(from, &reason);
+        self.on_refused(from, reason);
+        let reason = reason.text.as_str();
         warn!(%from, reason, "closed a connection");
         connection.close(CloseCode::NotAdmitted.into(), reason.as_bytes());
     }
@@ -307,12 +308,13 @@ impl Hub {
         &self,
         connection: &quinn::Connection,
         dialled: Option<&Option<NodeId>>,
-    ) -> Result<Caller, String> {
-        let identity = peer_identity(connection).map_err(|error| error.to_string())?;
+    ) -> Result<Caller, RefusalReason> {
+        let identity =
+            peer_identity(connection).map_err(|error| RefusalReason::plain(error.to_string()))?;
         let alpn = negotiated_alpn(connection).unwrap_or_default();
-        let identity = admit(identity, &alpn, &self.cluster).map_err(|error| error.to_string())?;
+        let identity = admit(identity, &alpn, &self.cluster)?;
         // Checked again: the trusted certificates may have changed since the handshake began.
-        self.verify(connection).map_err(|error| error.to_string())?;
+        self.verify(connection)?;
         let protocol = negotiated(connection).map(|agreed| agreed.protocol);
         if protocol == Some(Protocol::Admin) {
             return Ok(Caller::Admin(identity));
@@ -324,14 +326,14 @@ impl Hub {
         if let Some(Some(expected)) = dialled
             && *expected != id
         {
-            return Err(format!(
+            return Err(RefusalReason::plain(format!(
                 "node `{id}` answered where `{expected}` was expected"
-            ));
+            )));
         }
         if id == self.self_id {
-            return Err(format!(
+            return Err(RefusalReason::plain(format!(
                 "another node uses this node's name `{id}`, or it dialled itself"
-            ));
+            )));
         }
         match protocol == Some(Protocol::Second) {
             true => Ok(Caller::Second(id)),

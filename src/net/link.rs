@@ -16,6 +16,7 @@ use super::hub::Hub;
 use super::lane::{Frames, serve_lane};
 use super::namesakes::{NOTICE, PROCESS};
 use super::peers::{CloseCode, Link};
+use super::refusals::RefusalReason;
 use super::tls::negotiated;
 use super::transport::{Lane, PeerService};
 use crate::env::Tasks;
@@ -45,7 +46,7 @@ pub(super) async fn run_link(hub: &Arc<Hub>, link: &Arc<Link>, outbox: mpsc::Rec
     {
         hub.refusals.note(
             link.connection.remote_address(),
-            &reason.to_string(),
+            &RefusalReason::parse(&reason.to_string()),
             hub.env.clock.wall(),
         );
         warn!(peer = %link.id, %reason, "a peer has refused this node");

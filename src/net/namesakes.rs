@@ -12,6 +12,7 @@ use tracing::warn;
 
 use super::hub::Hub;
 use super::peers::{Link, RACE_WINDOW, RETIRED_MAX};
+use super::refusals::RefusalReason;
 use crate::model::lock;
 use crate::wire::NEGOTIATED_SINCE;
 
@@ -48,7 +49,7 @@ impl Hub {
         let (id, at) = (&new.id, first.connection.remote_address());
         let reason =
             format!("a node named `{id}` runs already, at {at}: give one of them another name");
-        self.refuse(&new.connection, &reason);
+        self.refuse(&new.connection, &RefusalReason::plain(reason));
         if first.wire_version >= NEGOTIATED_SINCE {
             let _may_be_lost = timeout(NOTICE_MAX, send_notice(first, second_at)).await;
         }
@@ -70,7 +71,8 @@ impl Hub {
         let reason = format!(
             "`{peer}` has refused a second node named `{id}`, at {at}: give one of them another name"
         );
-        self.refusals.note(at, &reason, self.env.clock.wall());
+        let now = self.env.clock.wall();
+        self.refusals.note(at, &RefusalReason::plain(&reason), now);
         warn!(reason, "another node uses this node's name");
     }
 }

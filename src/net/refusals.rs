@@ -7,7 +7,8 @@ use std::sync::Mutex;
 use quinn::{ConnectionError, TransportErrorCode};
 
 use super::peers::CloseCode;
-use super::trust::verifier::OTHER_AUTHORITY;
+use super::tls::AdmitError;
+use super::trust::verifier::{OTHER_AUTHORITY, Refused};
 use super::trust::{Identity, SCHEME};
 use crate::model::{Millis, lock};
 
@@ -26,28 +27,79 @@ pub struct RefusedConnection {
     pub at: Millis,
 }
 
+/// Why a connection is refused: the text, and the facts in it that a diagnosis needs.
+#[derive(Debug)]
+pub(super) struct RefusalReason {
+    pub(super) text: String,
+    who: Option<Identity>,
+    is_of_other_authority: bool,
+}
+
+impl RefusalReason {
+    /// A reason that names no certificate.
+    pub(super) fn plain(text: impl Into<String>) -> Self {
+        Self {
+            text: text.into(),
+            who: None,
+            is_of_other_authority: false,
+        }
+    }
+
+    /// A reason of which there is only a text: a peer has sent it, or QUIC reports a failed handshake.
+    pub(super) fn parse(text: &str) -> Self {
+        let text = printable(text);
+        Self {
+            who: named_in(&text),
+            is_of_other_authority: text.contains(OTHER_AUTHORITY),
+            text,
+        }
+    }
+}
+
+impl From<AdmitError> for RefusalReason {
+    fn from(error: AdmitError) -> Self {
+        let plain = Self::plain(error.to_string());
+        let who = match error {
+            AdmitError::Protocol { .. } => None,
+            AdmitError::Cluster { identity, .. }
+            | AdmitError::NotANode { identity }
+            | AdmitError::NotAClient { identity }
+            | AdmitError::NotAnAdmin { identity } => Some(identity),
+        };
+        Self { who, ..plain }
+    }
+}
+
+impl From<rustls::Error> for RefusalReason {
+    fn from(error: rustls::Error) -> Self {
+        let refused = Refused::inside(&error);
+        Self {
+            text: error.to_string(),
+            who: refused.and_then(|refused| refused.who.clone()),
+            is_of_other_authority: refused.is_some_and(|refused| refused.is_of_other_authority),
+        }
+    }
+}
+
 /// The last refusals, without duplicates.
 #[derive(Debug, Default)]
 pub(super) struct Refusals(Mutex<VecDeque<RefusedConnection>>);
 
 impl Refusals {
     /// Records a refused connection. The reason may contain text sent by an untrusted peer.
-    pub(super) fn note(&self, with: SocketAddr, reason: &str, at: Millis) {
-        // Safe to print on a terminal, and not too long.
-        let visible = |c: char| if c.is_control() { ' ' } else { c };
-        let reason = reason.chars().take(REASON_CHARS_MAX).map(visible);
-        let reason: String = reason.collect();
+    pub(super) fn note(&self, with: SocketAddr, reason: &RefusalReason, at: Millis) {
+        let text = printable(&reason.text);
         let mut all = lock(&self.0);
         // Only the IP address is compared: the port of a dialling peer changes with each attempt.
-        all.retain(|known| known.with.ip() != with.ip() || known.reason != reason);
+        all.retain(|known| known.with.ip() != with.ip() || known.reason != text);
         if all.len() == REFUSALS_MAX {
             all.pop_front();
         }
         all.push_back(RefusedConnection {
             with,
-            who: named_in(&reason),
-            is_of_other_authority: reason.contains(OTHER_AUTHORITY),
-            reason,
+            who: reason.who.clone(),
+            is_of_other_authority: reason.is_of_other_authority,
+            reason: text,
             at,
         });
     }
@@ -83,8 +135,13 @@ pub(super) fn is_refusal(error: &ConnectionError) -> bool {
     }
 }
 
-/// The identity named in a reason. When a handshake fails, QUIC reports only a text, which contains
-/// the identity from the certificate.
+/// Safe to print on a terminal, and not too long.
+fn printable(text: &str) -> String {
+    let visible = |c: char| if c.is_control() { ' ' } else { c };
+    text.chars().take(REASON_CHARS_MAX).map(visible).collect()
+}
+
+/// The first identity in a text.
 fn named_in(reason: &str) -> Option<Identity> {
     let mut words = reason.split_ascii_whitespace();
     words.find(|word| word.starts_with(SCHEME))?.parse().ok()
@@ -102,13 +159,15 @@ mod tests {
     fn each_is_kept_once_and_fit_for_a_terminal() {
         let refusals = Refusals::default();
         let from = |port: u16| SocketAddr::from(([10, 0, 0, 1], port));
-        refusals.note(from(1), "\x1b[2Jgone", Millis(1));
-        refusals.note(from(2), "\x1b[2Jgone", Millis(2));
+        refusals.note(from(1), &RefusalReason::plain("\x1b[2Jgone"), Millis(1));
+        refusals.note(from(2), &RefusalReason::plain("\x1b[2Jgone"), Millis(2));
         let all = refusals.all();
         assert_eq!((all.len(), all[0].reason.as_str()), (1, " [2Jgone"));
         assert_eq!((all[0].with, all[0].at), (from(2), Millis(2)));
-        (0..100)
-            .for_each(|n| refusals.note(from(3), &format!("{n}{}", "x".repeat(1_000)), Millis(n)));
+        for n in 0..100 {
+            let reason = RefusalReason::plain(format!("{n}{}", "x".repeat(1_000)));
+            refusals.note(from(3), &reason, Millis(n));
+        }
         let all = refusals.all();
         assert_eq!((all.len(), &all[0].who), (REFUSALS_MAX, &None));
         assert_eq!(all[0].reason.len(), REASON_CHARS_MAX);
@@ -119,9 +178,23 @@ mod tests {
         let refusals = Refusals::default();
         let from = SocketAddr::from(([10, 0, 0, 1], 1));
         let reason = "the certificate of quorate://blue/node/b is refused: expired";
-        refusals.note(from, reason, Millis(1));
+        refusals.note(from, &RefusalReason::parse(reason), Millis(1));
         let who = refusals.all()[0].who.as_ref().map(ToString::to_string);
         assert_eq!(who.as_deref(), Some("quorate://blue/node/b"));
+    }
+
+    #[test]
+    fn own_errors_give_the_same_facts_as_their_text() {
+        let identity = "quorate://blue/client/app".parse().unwrap();
+        let not_a_node = RefusalReason::from(AdmitError::NotANode { identity });
+        let unknown = rustls::CertificateError::UnknownIssuer.into();
+        let foreign = RefusalReason::from(Refused::of_chain(&vec![0].into(), &unknown));
+        assert!(not_a_node.who.is_some() && foreign.is_of_other_authority);
+        for typed in [not_a_node, foreign] {
+            let parsed = RefusalReason::parse(&typed.text);
+            assert_eq!(parsed.who, typed.who);
+            assert_eq!(parsed.is_of_other_authority, typed.is_of_other_authority);
+        }
     }
 
     #[test]

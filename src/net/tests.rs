@@ -9,6 +9,7 @@ use serde_bytes::Bytes as ByteSlice;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::refusals::RefusalReason;
 use super::*;
 use crate::env::{Clock, Env, MemoryDisk, SeededRng, SystemClock, Tasks};
 use crate::model::{HlcTime, NodeId, lock};
@@ -429,8 +430,16 @@ async fn a_refusal_is_forgotten_when_a_node_connects_from_its_address() {
     let authority = authority();
     let ((a, _a_tasks), (b, _b_tasks)) = (endpoint(&authority, "a"), endpoint(&authority, "b"));
     let (refusals, now) = (&a.0.refusals, SystemClock.wall());
-    refusals.note(b.local_addr().unwrap(), "mended", now);
-    refusals.note(([127, 0, 0, 1], 1).into(), "still wrong", now);
+    refusals.note(
+        b.local_addr().unwrap(),
+        &RefusalReason::plain("mended"),
+        now,
+    );
+    refusals.note(
+        ([127, 0, 0, 1], 1).into(),
+        &RefusalReason::plain("still wrong"),
+        now,
+    );
     eventually("it is forgotten", || {
         b.send_gossip(a.local_addr().unwrap(), Bytes::from_static(b"hello"));
         !has_refusal(&a, "mended")

@@ -38,23 +38,27 @@ impl Authorities {
 /// A refused certificate: its identity and the reason. In a log, "expired" without the identity
 /// does not help.
 #[derive(Debug, Error)]
-#[error("the certificate of {who} is refused: {reason}")]
+#[error("the certificate of {} is refused: {reason}", self.holder())]
 pub(in crate::net) struct Refused {
-    who: String,
+    pub(in crate::net) who: Option<Identity>,
     reason: String,
+    pub(in crate::net) is_of_other_authority: bool,
 }
 
 impl Refused {
+    fn new(end_entity: &CertificateDer<'_>, reason: String) -> Self {
+        Self {
+            who: Identity::from_certificate(end_entity).ok(),
+            reason,
+            is_of_other_authority: false,
+        }
+    }
+
     pub(in crate::net) fn error(
         end_entity: &CertificateDer<'_>,
         reason: impl ToString,
     ) -> rustls::Error {
-        let who = Identity::from_certificate(end_entity).map_or_else(
-            |_unnamed| "an unknown peer".to_owned(),
-            |identity| identity.to_string(),
-        );
-        let reason = reason.to_string();
-        refused(Self { who, reason })
+        refused(Self::new(end_entity, reason.to_string()))
     }
 
     /// For an error from the verification of a chain.
@@ -70,9 +74,25 @@ impl Refused {
             )
         );
         match is_foreign {
-            true => Self::error(end_entity, format!("{OTHER_AUTHORITY} ({error})")),
+            true => refused(Self {
+                is_of_other_authority: true,
+                ..Self::new(end_entity, format!("{OTHER_AUTHORITY} ({error})"))
+            }),
             false => Self::error(end_entity, error),
         }
+    }
+
+    /// The refusal that an error of rustls was made from, if any.
+    pub(in crate::net) fn inside(error: &rustls::Error) -> Option<&Self> {
+        let rustls::Error::Other(OtherError(inner)) = error else {
+            return None;
+        };
+        inner.downcast_ref()
+    }
+
+    fn holder(&self) -> String {
+        let who = self.who.as_ref();
+        who.map_or_else(|| "an unknown peer".to_owned(), ToString::to_string)
     }
 }
 
