@@ -9,6 +9,20 @@ use crate::model::{Millis, Summary};
 use crate::node::coordinator::{Outcome, RequestError, error_text};
 use crate::resp::{Encoder, Protocol};
 
+/// A pattern for the outcomes of plain reads and writes that have succeeded.
+macro_rules! plain_outcome {
+    () => {
+        Outcome::Value(_)
+            | Outcome::Collection(..)
+            | Outcome::Large(_)
+            | Outcome::Summary(_)
+            | Outcome::Written
+            | Outcome::Deleted(_)
+            | Outcome::Expiry { .. }
+    };
+}
+pub(super) use plain_outcome;
+
 /// How outcomes become a reply.
 #[derive(Debug, Clone)]
 pub(super) enum Shape {
@@ -27,6 +41,7 @@ pub(super) enum Shape {
 }
 
 /// Encodes the reply to one command. Returns the first outcome that is an error, with its index.
+#[warn(clippy::wildcard_enum_match_arm)]
 pub(super) fn encode(
     outcomes: &[Outcome],
     shape: Shape,
@@ -37,7 +52,7 @@ pub(super) fn encode(
     let mut numbered = outcomes.iter().enumerate();
     let failed = numbered.find_map(|(place, outcome)| match outcome {
         Outcome::Failed(error) => Some((place, *error)),
-        _ => None,
+        Outcome::Updated(_) | plain_outcome!() => None,
     });
     if let Some((_, error)) = failed {
         reply.error(&error_text(error));
@@ -76,13 +91,14 @@ pub(super) fn encode(
         Shape::Answer(_) | Shape::AnswerAgain(_) => reply.null(),
         Shape::Update => match outcomes {
             [Outcome::Updated(update)] => encode_reply(update, reply),
-            _ => reply.null(),
+            [Outcome::Failed(_) | plain_outcome!()] | [] | [_, _, ..] => reply.null(),
         },
     }
     None
 }
 
 /// Encodes a value. A collection is null, or an error if `is_strict`.
+#[warn(clippy::wildcard_enum_match_arm)]
 pub(super) fn encode_value(
     outcome: &Outcome,
     is_strict: bool,
@@ -93,7 +109,7 @@ pub(super) fn encode_value(
     match outcome {
         Outcome::Value(Some(value)) => reply.bulk(value),
         Outcome::Collection(..) | Outcome::Large(_) if is_strict => reply.error(WRONG_TYPE),
-        _ => reply.null(),
+        Outcome::Updated(_) | Outcome::Failed(_) | plain_outcome!() => reply.null(),
     }
 }
 

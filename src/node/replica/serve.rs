@@ -25,6 +25,46 @@ use crate::wire::{
     Answer, Operation, Refusal, StateWanted, WireEviction, WireProposal, from_wire, to_wire,
 };
 
+/// A pattern for the operations that are not about one key.
+macro_rules! not_on_one_key {
+    () => {
+        Operation::Members
+            | Operation::Clock
+            | Operation::Keys(..)
+            | Operation::Compare(..)
+            | Operation::Symbols(..)
+            | Operation::States(..)
+            | Operation::Fetch(..)
+            | Operation::Hold(..)
+            | Operation::Flush(..)
+            | Operation::Count(_)
+            | Operation::Publish(..)
+            | Operation::PublishSharded(..)
+            | Operation::Channels(..)
+            | Operation::Subscribers(..)
+            | Operation::Evict(_)
+            | Operation::Ring(_)
+            | Operation::RingPromise(..)
+            | Operation::RingAccept(..)
+            | Operation::Describe(_)
+            | Operation::Changes(..)
+            | Operation::Relay(_)
+    };
+}
+
+/// A pattern for the operations that [`ReplicaService::serve`] does not run.
+macro_rules! served_elsewhere {
+    () => {
+        Operation::ReadLarge(_)
+            | Operation::HintedReadLarge(_)
+            | Operation::Scan(..)
+            | Operation::Hint(..)
+            | Operation::HintExpiry(..)
+            | Operation::Update(..)
+            | not_on_one_key!()
+    };
+}
+
 /// Serves this node's records and hints.
 #[derive(Debug)]
 pub struct ReplicaService {
@@ -137,6 +177,7 @@ impl ReplicaService {
     ///
     /// Operations that wait for a disk or for other nodes, or that are not on one key, are answered with
     /// [`Refusal::Busy`].
+    #[warn(clippy::wildcard_enum_match_arm)]
     pub fn serve<T>(
         &self,
         operation: &Operation<'_>,
@@ -210,7 +251,7 @@ impl ReplicaService {
                 self.replica.release(key, from_wire(ballot));
                 reply(Answer::Released, true)
             }
-            _ => reply(Answer::Refused(Refusal::Busy), true),
+            Operation::State(..) | served_elsewhere!() => refuse(Refusal::Busy),
         }
     }
 
@@ -487,28 +528,7 @@ impl ReplicaService {
             | Operation::Usage(_)
             | Operation::Issue(..)
             | Operation::Update(..) => false,
-            // These are not about one key.
-            Operation::Members
-            | Operation::Clock
-            | Operation::Keys(..)
-            | Operation::Compare(..)
-            | Operation::Symbols(..)
-            | Operation::States(..)
-            | Operation::Fetch(..)
-            | Operation::Hold(..)
-            | Operation::Flush(..)
-            | Operation::Count(_)
-            | Operation::Publish(..)
-            | Operation::PublishSharded(..)
-            | Operation::Channels(..)
-            | Operation::Subscribers(..)
-            | Operation::Evict(_)
-            | Operation::Ring(_)
-            | Operation::RingPromise(..)
-            | Operation::RingAccept(..)
-            | Operation::Describe(_)
-            | Operation::Changes(..)
-            | Operation::Relay(_) => false,
+            not_on_one_key!() => false,
         }
     }
 
@@ -631,6 +651,7 @@ impl CallerRing {
 }
 
 /// The key of an operation on one key that is answered at once.
+#[warn(clippy::wildcard_enum_match_arm)]
 fn key_of<'a>(operation: &Operation<'a>) -> Option<&'a [u8]> {
     match *operation {
         Operation::Read(key)
@@ -647,7 +668,7 @@ fn key_of<'a>(operation: &Operation<'a>) -> Option<&'a [u8]> {
         | Operation::State(key, _)
         | Operation::Usage(key)
         | Operation::Issue(key, _) => Some(key),
-        _ => None,
+        served_elsewhere!() => None,
     }
 }
 

@@ -124,19 +124,24 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
     }
 
     /// Sends the reply to an update.
+    #[warn(clippy::wildcard_enum_match_arm)]
     async fn update(&mut self, kind: CommandKind, step: usize) -> Option<(usize, RequestError)> {
-        let outcome = self.next().await;
-        match outcome.inspect(|outcome| self.note(kind, step, outcome)) {
-            Some(Outcome::Updated(reply)) => {
+        let Some(outcome) = self.next().await else {
+            self.reply().null();
+            return None;
+        };
+        self.note(kind, step, &outcome);
+        match outcome {
+            Outcome::Updated(reply) => {
                 self.replied_bytes += reply.bytes();
                 self.output.hold(reply.memory());
                 replies::send(&reply, self.output, self.protocol).await;
             }
-            Some(Outcome::Failed(error)) => {
+            Outcome::Failed(error) => {
                 self.reply().error(&error_text(error));
                 return Some((0, error));
             }
-            _ => self.reply().null(),
+            replies::plain_outcome!() => self.reply().null(),
         }
         None
     }
