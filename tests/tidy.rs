@@ -259,12 +259,13 @@ fn circle(imports: &BTreeMap<Module, BTreeSet<Module>>) -> Option<Vec<String>> {
     }
 }
 
-/// Names of public types that three or more files define: such names are ambiguous.
+/// Names of types, visible outside their file, that three or more files define: such names are ambiguous.
 fn names_defined_thrice(files: &BTreeMap<Module, String>) -> Vec<String> {
     let mut defined: BTreeMap<&str, usize> = BTreeMap::new();
     for line in files.values().flat_map(|code| code.lines()) {
-        let kinds = ["pub struct ", "pub enum ", "pub trait ", "pub type "];
-        let name = kinds.iter().find_map(|kind| line.strip_prefix(kind));
+        let kinds = ["struct ", "enum ", "trait ", "type "];
+        let name =
+            after_pub(line).and_then(|item| kinds.iter().find_map(|kind| item.strip_prefix(kind)));
         if let Some(name) = name.map(first_word)
             && !OF_EACH_ROOM.contains(&name)
         {
@@ -275,6 +276,14 @@ fn names_defined_thrice(files: &BTreeMap<Module, String>) -> Vec<String> {
     thrice
         .map(|(name, count)| format!("{count} public types are called `{name}`"))
         .collect()
+}
+
+/// What follows `pub` or `pub(...)` at the start of a line.
+fn after_pub(line: &str) -> Option<&str> {
+    match line.strip_prefix("pub(") {
+        Some(rest) => Some(rest.split_once(") ")?.1),
+        None => line.strip_prefix("pub "),
+    }
 }
 
 /// The lines on which a parameter of a function is a tuple pattern, which stands for several arguments.
@@ -469,8 +478,8 @@ fn circles_and_names_are_found() {
     }
     let thrice = [
         ("a", "pub struct X;"),
-        ("b", "pub enum X {"),
-        ("c", "pub struct X<T>(T);"),
+        ("b", "pub(super) enum X {"),
+        ("c", "pub(in crate::c) struct X<T>(T);"),
     ];
     assert_eq!(names_defined_thrice(&modules(&thrice)).len(), 1);
     assert_eq!(names_defined_thrice(&modules(&thrice[..2])).len(), 0);

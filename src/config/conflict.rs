@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::value::{Raw, Refusal, Value, list, list_to_toml};
+use super::value::{Raw, Value, ValueRefusal, list, list_to_toml};
 use crate::model::Kind;
 
 /// What becomes of concurrent writes of the keys with a prefix: `cart:=siblings`.
@@ -24,10 +24,10 @@ impl fmt::Display for ConflictKeyspace {
 impl Value for Vec<ConflictKeyspace> {
     const FORM: &'static str = "a list of \"PREFIX=RULE\"";
 
-    fn parse(raw: &Raw) -> Result<Self, Refusal> {
+    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
         list(raw, |text| {
             conflict_keyspace(text).ok_or_else(|| {
-                Refusal::Bad(format!(
+                ValueRefusal::Bad(format!(
                     "`{text}` is not PREFIX=siblings, PREFIX=counter, PREFIX=set or PREFIX=newest"
                 ))
             })

@@ -4,7 +4,7 @@ use super::key::Key;
 use super::problem::{Fault, Problem};
 use super::rules::BrokenRule;
 use super::source::Given;
-use super::value::{Raw, Refusal, Value};
+use super::value::{Raw, Value, ValueRefusal};
 
 /// An additional check of a value that has the right type and is within its limits.
 pub(super) type Check<T> = fn(&T) -> Result<(), BrokenRule>;
@@ -129,46 +129,46 @@ pub(super) fn is_default<T: Value>(value: &T, default: &str) -> bool {
     T::parse(&Raw::from_toml(default)).is_ok_and(|default| default == *value)
 }
 
-fn parse<T: Value>(key: &Key, checks: &[Check<T>], raw: &Raw) -> Result<T, Refusal> {
+fn parse<T: Value>(key: &Key, checks: &[Check<T>], raw: &Raw) -> Result<T, ValueRefusal> {
     let value = T::parse(raw)?;
     if let Some((least, most)) = key.limits {
         let limit = |toml| T::parse(&Raw::from_toml(toml));
         if value < limit(least)? || value > limit(most)? {
-            return Err(Refusal::OutOfRange);
+            return Err(ValueRefusal::OutOfRange);
         }
     }
     for check in checks {
-        check(&value).map_err(|rule| Refusal::Bad(rule.to_string()))?;
+        check(&value).map_err(|rule| ValueRefusal::Bad(rule.to_string()))?;
     }
     Ok(value)
 }
 
-fn fault(key: &Key, given: &Given, refusal: Refusal) -> Fault {
+fn fault(key: &Key, given: &Given, refusal: ValueRefusal) -> Fault {
     let write = given.place(key.name).advice(key.name, key.example);
     let text = given.assignment(key);
     match (refusal, key.limits) {
-        (Refusal::Missing, _) => Fault::Missing {
+        (ValueRefusal::Missing, _) => Fault::Missing {
             key: key.name,
             form: key.form,
             write,
         },
-        (Refusal::WrongType, _) => Fault::WrongType {
+        (ValueRefusal::WrongType, _) => Fault::WrongType {
             given: text,
             form: key.form,
             write,
         },
-        (Refusal::OutOfRange, Some((least, most))) => Fault::OutOfRange {
+        (ValueRefusal::OutOfRange, Some((least, most))) => Fault::OutOfRange {
             given: text,
             least: least.trim_matches('"'),
             most: most.trim_matches('"'),
             write,
         },
-        (Refusal::OutOfRange, None) => Fault::BadValue {
+        (ValueRefusal::OutOfRange, None) => Fault::BadValue {
             given: text,
             reason: "the number is too large".to_owned(),
             write: format!("for example {write}"),
         },
-        (Refusal::Bad(reason), _) => Fault::BadValue {
+        (ValueRefusal::Bad(reason), _) => Fault::BadValue {
             given: text,
             reason,
             write: format!("for example {write}"),

@@ -30,7 +30,7 @@ pub(super) enum Raw {
 
 /// Why a value was refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Refusal {
+pub(super) enum ValueRefusal {
     /// It is empty, but the key is required.
     Missing,
     /// It is of another type.
@@ -47,7 +47,7 @@ pub(super) trait Value: Sized + PartialOrd {
     const FORM: &'static str;
 
     /// Reads what was given.
-    fn parse(raw: &Raw) -> Result<Self, Refusal>;
+    fn parse(raw: &Raw) -> Result<Self, ValueRefusal>;
 
     /// Writes it as TOML, so that [`Value::parse`] reads the same value.
     fn to_toml(&self) -> String;
@@ -200,18 +200,18 @@ impl Raw {
         DeValue::parse(text).map_or(Self::Other, |value| Self::from(value.get_ref()))
     }
 
-    fn text(&self) -> Result<&str, Refusal> {
+    fn text(&self) -> Result<&str, ValueRefusal> {
         match self {
             Self::Word(text) | Self::Text(text) => Ok(text),
-            _ => Err(Refusal::WrongType),
+            _ => Err(ValueRefusal::WrongType),
         }
     }
 
-    fn integer(&self) -> Result<i128, Refusal> {
+    fn integer(&self) -> Result<i128, ValueRefusal> {
         match self {
             Self::Integer(number) => Ok(*number),
-            Self::Word(text) => text.trim().parse().or(Err(Refusal::WrongType)),
-            _ => Err(Refusal::WrongType),
+            Self::Word(text) => text.trim().parse().or(Err(ValueRefusal::WrongType)),
+            _ => Err(ValueRefusal::WrongType),
         }
     }
 }
@@ -239,10 +239,10 @@ macro_rules! one_of_words {
         $(impl Value for $kind {
             const FORM: &'static str = $form;
 
-            fn parse(raw: &Raw) -> Result<Self, Refusal> {
+            fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
                 match raw.text()? {
                     $($word => Ok(Self::$variant),)*
-                    _ => Err(Refusal::Bad(format!("it must be {}", Self::FORM))),
+                    _ => Err(ValueRefusal::Bad(format!("it must be {}", Self::FORM))),
                 }
             }
 
@@ -266,7 +266,7 @@ one_of_words! {
 impl Value for String {
     const FORM: &'static str = "text";
 
-    fn parse(raw: &Raw) -> Result<Self, Refusal> {
+    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
         Ok(raw.text()?.to_owned())
     }
 
@@ -278,9 +278,9 @@ impl Value for String {
 impl Value for NodeId {
     const FORM: &'static str = "1 to 63 of a-z A-Z 0-9 . _ -";
 
-    fn parse(raw: &Raw) -> Result<Self, Refusal> {
+    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
         match raw.text()? {
-            "" => Err(Refusal::Missing),
+            "" => Err(ValueRefusal::Missing),
             name => name.parse().map_err(bad),
         }
     }
@@ -296,8 +296,8 @@ macro_rules! whole_number {
         impl Value for $type {
             const FORM: &'static str = "a whole number";
 
-            fn parse(raw: &Raw) -> Result<Self, Refusal> {
-                Self::try_from(raw.integer()?).or(Err(Refusal::OutOfRange))
+            fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
+                Self::try_from(raw.integer()?).or(Err(ValueRefusal::OutOfRange))
             }
 
             fn to_toml(&self) -> String {
@@ -311,7 +311,7 @@ whole_number!(u8, u32, usize);
 impl Value for Replies {
     const FORM: &'static str = "a whole number or \"majority\"";
 
-    fn parse(raw: &Raw) -> Result<Self, Refusal> {
+    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
         match raw.text() {
             Ok("majority") => Ok(Self::Majority),
             _ => u8::parse(raw).map(Self::Exactly),
@@ -329,10 +329,10 @@ impl Value for Replies {
 impl Value for bool {
     const FORM: &'static str = "true or false";
 
-    fn parse(raw: &Raw) -> Result<Self, Refusal> {
+    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
         match raw {
-            Raw::Word(word) => word.trim().parse().or(Err(Refusal::WrongType)),
-            _ => Err(Refusal::WrongType),
+            Raw::Word(word) => word.trim().parse().or(Err(ValueRefusal::WrongType)),
+            _ => Err(ValueRefusal::WrongType),
         }
     }
 
@@ -344,7 +344,7 @@ impl Value for bool {
 impl Value for Duration {
     const FORM: &'static str = "a duration in ms, s, m, h, d";
 
-    fn parse(raw: &Raw) -> Result<Self, Refusal> {
+    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
         match raw {
             // The unit parser requires a unit unless the number is 0.
             Raw::Integer(number) => units::parse_duration(&number.to_string()),
@@ -361,11 +361,11 @@ impl Value for Duration {
 impl Value for ByteSize {
     const FORM: &'static str = "a size in bytes, or in KB, MB, GB (1000), KiB, MiB, GiB (1024)";
 
-    fn parse(raw: &Raw) -> Result<Self, Refusal> {
+    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
         match raw {
             Raw::Integer(number) => u64::try_from(*number)
                 .map(ByteSize)
-                .or(Err(Refusal::OutOfRange)),
+                .or(Err(ValueRefusal::OutOfRange)),
             _ => units::parse_size(raw.text()?).map_err(bad_unit),
         }
     }
@@ -378,7 +378,7 @@ impl Value for ByteSize {
 impl Value for MemorySize {
     const FORM: &'static str = "a size such as \"4GiB\", or a part such as \"80%\"";
 
-    fn parse(raw: &Raw) -> Result<Self, Refusal> {
+    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
         if let Some(percent) = raw
             .text()
             .ok()
@@ -386,11 +386,11 @@ impl Value for MemorySize {
         {
             return match percent.trim_end().parse() {
                 Ok(percent @ 1..=100) => Ok(Self::Percent(percent)),
-                _ => Err(Refusal::Bad("a part must be 1% to 100%".to_owned())),
+                _ => Err(ValueRefusal::Bad("a part must be 1% to 100%".to_owned())),
             };
         }
         match ByteSize::parse(raw)? {
-            ByteSize(bytes @ 1..MEMORY_MIN) => Err(Refusal::Bad(format!(
+            ByteSize(bytes @ 1..MEMORY_MIN) => Err(ValueRefusal::Bad(format!(
                 "{bytes} bytes are less than a node needs: it must be at least {}, or 0 for no limit",
                 ByteSize(MEMORY_MIN)
             ))),
@@ -409,9 +409,9 @@ impl Value for MemorySize {
 impl Value for PathBuf {
     const FORM: &'static str = "a path";
 
-    fn parse(raw: &Raw) -> Result<Self, Refusal> {
+    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
         match raw.text()? {
-            "" => Err(Refusal::Missing),
+            "" => Err(ValueRefusal::Missing),
             path => Ok(Self::from(path)),
         }
     }
@@ -425,12 +425,12 @@ impl Value for PathBuf {
 impl Value for SocketAddr {
     const FORM: &'static str = "an IP address and a port";
 
-    fn parse(raw: &Raw) -> Result<Self, Refusal> {
+    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
         match raw.text()? {
-            "" => Err(Refusal::Missing),
+            "" => Err(ValueRefusal::Missing),
             text => match text.parse() {
                 Ok(address) => Ok(address),
-                Err(_) => Err(Refusal::Bad(format!("not {}", Self::FORM))),
+                Err(_) => Err(ValueRefusal::Bad(format!("not {}", Self::FORM))),
             },
         }
     }
@@ -446,9 +446,9 @@ macro_rules! optional {
         impl Value for Option<$type> {
             const FORM: &'static str = $form;
 
-            fn parse(raw: &Raw) -> Result<Self, Refusal> {
+            fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
                 match <$type>::parse(raw) {
-                    Err(Refusal::Missing) => Ok(None),
+                    Err(ValueRefusal::Missing) => Ok(None),
                     other => other.map(Some),
                 }
             }
@@ -464,7 +464,7 @@ optional!(PathBuf, "a path or \"\""; SocketAddr, "an IP address and a port, or \
 impl Value for Vec<HostPort> {
     const FORM: &'static str = "a list of \"host:port\"";
 
-    fn parse(raw: &Raw) -> Result<Self, Refusal> {
+    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
         list(raw, host_port)
     }
 
@@ -476,7 +476,7 @@ impl Value for Vec<HostPort> {
 impl Value for Vec<NodeId> {
     const FORM: &'static str = "a list of node names";
 
-    fn parse(raw: &Raw) -> Result<Self, Refusal> {
+    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
         let names = list(raw, |name| name.parse().map_err(bad))?;
         match names.len() <= VOTERS_MAX {
             true => Ok(names),
@@ -492,7 +492,7 @@ impl Value for Vec<NodeId> {
 impl Value for Vec<Keyspace> {
     const FORM: &'static str = "a list of \"PREFIX=LEVEL\" or \"PREFIX=READ/WRITE\"";
 
-    fn parse(raw: &Raw) -> Result<Self, Refusal> {
+    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
         list(raw, keyspace)
     }
 
@@ -504,7 +504,7 @@ impl Value for Vec<Keyspace> {
 impl Value for Vec<SloppyKeyspace> {
     const FORM: &'static str = "a list of \"PREFIX=true\" or \"PREFIX=false\"";
 
-    fn parse(raw: &Raw) -> Result<Self, Refusal> {
+    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
         list(raw, sloppy_keyspace)
     }
 
@@ -516,7 +516,7 @@ impl Value for Vec<SloppyKeyspace> {
 impl Value for Vec<EvictionKeyspace> {
     const FORM: &'static str = "a list of \"PREFIX=never\", \"PREFIX=first\" or \"PREFIX=usual\"";
 
-    fn parse(raw: &Raw) -> Result<Self, Refusal> {
+    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
         list(raw, eviction_keyspace)
     }
 
@@ -529,7 +529,7 @@ impl Value for Levels {
     const FORM: &'static str =
         "one of one, quorum, all, local_quorum, linearizable, or two of them as \"READ/WRITE\"";
 
-    fn parse(raw: &Raw) -> Result<Self, Refusal> {
+    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
         levels(raw.text()?)
     }
 
@@ -541,14 +541,14 @@ impl Value for Levels {
 /// A list in a file, or comma-separated items on the command line.
 pub(super) fn list<T>(
     raw: &Raw,
-    item: impl Fn(&str) -> Result<T, Refusal>,
-) -> Result<Vec<T>, Refusal> {
+    item: impl Fn(&str) -> Result<T, ValueRefusal>,
+) -> Result<Vec<T>, ValueRefusal> {
     match raw {
         Raw::List(items) => items.iter().map(|raw| item(raw.text()?)).collect(),
         Raw::Word(text) if text.starts_with('[') => list(&Raw::from_toml(text), item),
         Raw::Word(text) if text.is_empty() => Ok(Vec::new()),
         Raw::Word(text) => text.split(',').map(item).collect(),
-        _ => Err(Refusal::WrongType),
+        _ => Err(ValueRefusal::WrongType),
     }
 }
 
@@ -557,18 +557,18 @@ pub(super) fn list_to_toml(items: &[impl fmt::Display]) -> String {
     format!("[{}]", items.join(", "))
 }
 
-fn levels(text: &str) -> Result<Levels, Refusal> {
+fn levels(text: &str) -> Result<Levels, ValueRefusal> {
     text.parse()
-        .map_err(|error: LevelError| Refusal::Bad(error.to_string()))
+        .map_err(|error: LevelError| ValueRefusal::Bad(error.to_string()))
 }
 
-fn keyspace(text: &str) -> Result<Keyspace, Refusal> {
-    let (prefix, named) = text
-        .rsplit_once('=')
-        .ok_or_else(|| Refusal::Bad(format!("`{text}` is not PREFIX=LEVEL: the `=` is missing")))?;
+fn keyspace(text: &str) -> Result<Keyspace, ValueRefusal> {
+    let (prefix, named) = text.rsplit_once('=').ok_or_else(|| {
+        ValueRefusal::Bad(format!("`{text}` is not PREFIX=LEVEL: the `=` is missing"))
+    })?;
     if prefix.is_empty() {
         let why = format!("`{text}` names no prefix; for all keys set `resp_level`");
-        return Err(Refusal::Bad(why));
+        return Err(ValueRefusal::Bad(why));
     }
     Ok(Keyspace {
         prefix: prefix.to_owned(),
@@ -576,9 +576,9 @@ fn keyspace(text: &str) -> Result<Keyspace, Refusal> {
     })
 }
 
-fn sloppy_keyspace(text: &str) -> Result<SloppyKeyspace, Refusal> {
+fn sloppy_keyspace(text: &str) -> Result<SloppyKeyspace, ValueRefusal> {
     let refuse = |why: &str| {
-        Refusal::Bad(format!(
+        ValueRefusal::Bad(format!(
             "`{text}` is not PREFIX=true or PREFIX=false: {why}"
         ))
     };
@@ -596,9 +596,9 @@ fn sloppy_keyspace(text: &str) -> Result<SloppyKeyspace, Refusal> {
     })
 }
 
-fn eviction_keyspace(text: &str) -> Result<EvictionKeyspace, Refusal> {
+fn eviction_keyspace(text: &str) -> Result<EvictionKeyspace, ValueRefusal> {
     let refuse = |why: &str| {
-        Refusal::Bad(format!(
+        ValueRefusal::Bad(format!(
             "`{text}` is not PREFIX=never, PREFIX=first or PREFIX=usual: {why}"
         ))
     };
@@ -619,8 +619,8 @@ fn eviction_keyspace(text: &str) -> Result<EvictionKeyspace, Refusal> {
     })
 }
 
-fn host_port(text: &str) -> Result<HostPort, Refusal> {
-    let refuse = |why: &str| Refusal::Bad(format!("`{text}` is not host:port: {why}"));
+fn host_port(text: &str) -> Result<HostPort, ValueRefusal> {
+    let refuse = |why: &str| ValueRefusal::Bad(format!("`{text}` is not host:port: {why}"));
     let (host, port) = text
         .trim()
         .rsplit_once(':')
@@ -652,13 +652,13 @@ fn integer(number: &DeInteger<'_>) -> Option<i128> {
     i128::from_str_radix(number.as_str(), number.radix()).ok()
 }
 
-fn bad(error: impl fmt::Display) -> Refusal {
-    Refusal::Bad(error.to_string())
+fn bad(error: impl fmt::Display) -> ValueRefusal {
+    ValueRefusal::Bad(error.to_string())
 }
 
-fn bad_unit(error: UnitError) -> Refusal {
+fn bad_unit(error: UnitError) -> ValueRefusal {
     match error {
-        UnitError::TooLarge => Refusal::OutOfRange,
+        UnitError::TooLarge => ValueRefusal::OutOfRange,
         other => bad(other),
     }
 }
@@ -694,12 +694,24 @@ mod tests {
         assert_eq!(u32::parse(&Raw::from_toml("1_000")), Ok(1_000));
         assert_eq!(u32::parse(&Raw::from_toml("0x10")), Ok(16));
         assert_eq!(u8::parse(&word(" 3 ")), Ok(3));
-        assert_eq!(u8::parse(&Raw::from_toml("\"3\"")), Err(Refusal::WrongType));
-        assert_eq!(u8::parse(&Raw::from_toml("3.0")), Err(Refusal::WrongType));
-        assert_eq!(u8::parse(&Raw::from_toml("true")), Err(Refusal::WrongType));
-        assert_eq!(u8::parse(&word("three")), Err(Refusal::WrongType));
-        assert_eq!(u8::parse(&Raw::from_toml("256")), Err(Refusal::OutOfRange));
-        assert_eq!(u8::parse(&word("-1")), Err(Refusal::OutOfRange));
+        assert_eq!(
+            u8::parse(&Raw::from_toml("\"3\"")),
+            Err(ValueRefusal::WrongType)
+        );
+        assert_eq!(
+            u8::parse(&Raw::from_toml("3.0")),
+            Err(ValueRefusal::WrongType)
+        );
+        assert_eq!(
+            u8::parse(&Raw::from_toml("true")),
+            Err(ValueRefusal::WrongType)
+        );
+        assert_eq!(u8::parse(&word("three")), Err(ValueRefusal::WrongType));
+        assert_eq!(
+            u8::parse(&Raw::from_toml("256")),
+            Err(ValueRefusal::OutOfRange)
+        );
+        assert_eq!(u8::parse(&word("-1")), Err(ValueRefusal::OutOfRange));
     }
 
     #[test]
@@ -707,11 +719,11 @@ mod tests {
         let size = |toml| ByteSize::parse(&Raw::from_toml(toml));
         assert_eq!(size("1048576"), Ok(ByteSize(1 << 20)));
         assert_eq!(size("\"1MiB\""), Ok(ByteSize(1 << 20)));
-        assert_eq!(size("-1"), Err(Refusal::OutOfRange));
+        assert_eq!(size("-1"), Err(ValueRefusal::OutOfRange));
         let duration = |toml| Duration::parse(&Raw::from_toml(toml));
         assert_eq!(duration("0"), Ok(Duration::ZERO));
         assert_eq!(duration("\"1s\""), Ok(Duration::from_secs(1)));
-        assert!(matches!(duration("5"), Err(Refusal::Bad(why)) if why.contains("unit")));
+        assert!(matches!(duration("5"), Err(ValueRefusal::Bad(why)) if why.contains("unit")));
     }
 
     #[test]
@@ -723,7 +735,7 @@ mod tests {
         for wrong in [
             "", "a", ":1", "a:", "a:0", "a:65536", "::1:1", "[a]:1", "a b:1",
         ] {
-            assert!(matches!(read(wrong), Err(Refusal::Bad(_))), "{wrong}");
+            assert!(matches!(read(wrong), Err(ValueRefusal::Bad(_))), "{wrong}");
         }
     }
 
@@ -739,18 +751,18 @@ mod tests {
         assert_eq!(Vec::<HostPort>::parse(&word("")), Ok(Vec::new()));
         assert_eq!(
             Vec::<HostPort>::parse(&Raw::from_toml("\"a:1\"")),
-            Err(Refusal::WrongType)
+            Err(ValueRefusal::WrongType)
         );
     }
 
     #[test]
     fn empty_is_none_where_it_may_be() {
         assert_eq!(Option::<PathBuf>::parse(&word("")), Ok(None));
-        assert_eq!(PathBuf::parse(&word("")), Err(Refusal::Missing));
-        assert_eq!(SocketAddr::parse(&word("")), Err(Refusal::Missing));
+        assert_eq!(PathBuf::parse(&word("")), Err(ValueRefusal::Missing));
+        assert_eq!(SocketAddr::parse(&word("")), Err(ValueRefusal::Missing));
         assert!(matches!(
             Option::<SocketAddr>::parse(&word("localhost:1")),
-            Err(Refusal::Bad(_))
+            Err(ValueRefusal::Bad(_))
         ));
     }
 

@@ -19,7 +19,7 @@ pub struct Exchange {
 
 /// The next step of a comparison.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Step {
+pub enum ComparisonStep {
     /// Request this many symbols, starting with this one.
     Symbols {
         /// The number of symbols received already.
@@ -89,8 +89,8 @@ impl Exchange {
 
     /// The first step, if recent comparisons with the peer needed this many symbols.
     #[must_use]
-    pub fn first(taken_of_late: u32) -> Step {
-        Step::Symbols {
+    pub fn first(taken_of_late: u32) -> ComparisonStep {
+        ComparisonStep::Symbols {
             from: 0,
             count: taken_of_late.clamp(FIRST_SYMBOLS, SYMBOLS_MAX),
         }
@@ -109,14 +109,14 @@ impl Exchange {
     }
 
     /// More symbols of the peer's set, which has this many states.
-    pub fn on_symbols(&mut self, states: u64, symbols: &[CodedSymbol]) -> Step {
+    pub fn on_symbols(&mut self, states: u64, symbols: &[CodedSymbol]) -> ComparisonStep {
         for symbol in symbols {
             if self.decoder.push(*symbol).is_err() {
                 return self.fall_back();
             }
             if self.decoder.is_done() {
                 let differences = Differences::new(self.decoder.theirs(), self.decoder.ours());
-                return Step::Done(differences);
+                return ComparisonStep::Done(differences);
             }
         }
         let taken = self.decoder.taken() as u64;
@@ -128,31 +128,31 @@ impl Exchange {
         }
         // A quarter more each time: at most a fifth of all symbols is wasted.
         let more = u32::try_from(taken / 4).unwrap_or(SYMBOLS_MAX);
-        Step::Symbols {
+        ComparisonStep::Symbols {
             from: taken,
             count: more.clamp(FIRST_SYMBOLS, SYMBOLS_MAX),
         }
     }
 
     /// A page of the peer's states, in order, and whether there are more.
-    pub fn on_states(&mut self, states: &[Item], has_more: bool) -> Step {
+    pub fn on_states(&mut self, states: &[Item], has_more: bool) -> ComparisonStep {
         let listed = self.listed.get_or_insert_default();
         listed.extend(states);
         if has_more && !states.is_empty() {
-            return Step::States {
+            return ComparisonStep::States {
                 after: states.last().copied(),
             };
         }
         let theirs = listed.difference(&self.own).copied();
-        Step::Done(Differences::new(
+        ComparisonStep::Done(Differences::new(
             theirs,
             self.own.difference(listed).copied(),
         ))
     }
 
-    fn fall_back(&mut self) -> Step {
+    fn fall_back(&mut self) -> ComparisonStep {
         self.listed = Some(BTreeSet::new());
-        Step::States { after: None }
+        ComparisonStep::States { after: None }
     }
 }
 
@@ -185,12 +185,12 @@ mod tests {
         let (mut bytes, mut step) = (0, Exchange::first(0));
         loop {
             step = match step {
-                Step::Symbols { count, .. } => {
+                ComparisonStep::Symbols { count, .. } => {
                     bytes += u64::from(count) * SYMBOL_BYTES as u64;
                     let symbols: Vec<_> = encoder.by_ref().take(count as usize).collect();
                     exchange.on_symbols(theirs.len() as u64, &symbols)
                 }
-                Step::States { after } => {
+                ComparisonStep::States { after } => {
                     let rest = theirs
                         .iter()
                         .filter(|item| after.is_none_or(|a| **item > a));
@@ -199,7 +199,7 @@ mod tests {
                     let has_more = page.last() != theirs.last();
                     exchange.on_states(&page, has_more)
                 }
-                Step::Done(differences) => {
+                ComparisonStep::Done(differences) => {
                     return (differences, bytes, exchange.has_fallen_back());
                 }
             }
@@ -240,18 +240,20 @@ mod tests {
             count: 5,
             ..CodedSymbol::default()
         };
-        let mut step = Step::Symbols { from: 0, count: 1 };
+        let mut step = ComparisonStep::Symbols { from: 0, count: 1 };
         for _ in 0..100 {
-            if let Step::Symbols { .. } = step {
+            if let ComparisonStep::Symbols { .. } = step {
                 step = exchange.on_symbols(2, &[lie]);
             }
         }
-        assert_eq!(step, Step::States { after: None });
+        assert_eq!(step, ComparisonStep::States { after: None });
         let done = exchange.on_states(
             &[Item { key: 1, state: 1 }, Item { key: 2, state: 1 }],
             false,
         );
-        assert!(matches!(done, Step::Done(found) if found.missing == [2] && found.count() == 1));
+        assert!(
+            matches!(done, ComparisonStep::Done(found) if found.missing == [2] && found.count() == 1)
+        );
     }
 
     proptest! {

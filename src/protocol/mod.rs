@@ -25,7 +25,7 @@ pub use caspaxos::{
 };
 pub use description::{ClientSettings, Description};
 pub use eviction::{Fate, HomeState, fate_of};
-pub use exchange::{Differences, Exchange, STATE_BYTES, Step};
+pub use exchange::{ComparisonStep, Differences, Exchange, STATE_BYTES};
 pub use hints::{
     Ended, HINT_BYTES, Hint, HintLimits, HintQueues, HintSummary, Kept, Missed, MissedExpiry,
 };

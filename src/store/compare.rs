@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
-use super::digests::{Digests, GROUP, Share};
+use super::digests::{DigestShare, Digests, GROUP};
 use super::{Due, Group, Held, Packed, Slot, Store, group_of, place_in_group, table_hash};
 use crate::model::{Digest, Epoch, HashedKey, Millis, PartitionId, RecordRef, Stamp};
 
@@ -429,7 +429,7 @@ impl Store {
         }
     }
 
-    fn share_of(&self, key: &[u8], record: RecordRef<'_>) -> (usize, Share) {
+    fn share_of(&self, key: &[u8], record: RecordRef<'_>) -> (usize, DigestShare) {
         let hash = self.hasher.hash(key);
         let at = place_in_group(self.partition_of(hash));
         (at, self.share(hash, record))

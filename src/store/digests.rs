@@ -16,7 +16,7 @@ use crate::model::{Digest, Epoch, Millis};
 
 /// The share of one record in the digest of its partition, and for how long it is counted.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Share {
+pub(super) struct DigestShare {
     pub(super) digest: Digest,
     /// The epoch in which it was written.
     pub(super) epoch: Epoch,
@@ -24,7 +24,7 @@ pub(super) struct Share {
     pub(super) until: Option<Millis>,
 }
 
-impl Share {
+impl DigestShare {
     /// Whether the digest of this epoch counts it.
     #[inline]
     pub(super) fn is_counted(&self, epoch: Epoch) -> bool {
@@ -87,7 +87,7 @@ impl Digests {
 
     /// One record replaces another.
     #[inline]
-    pub(super) fn change(&mut self, place: usize, before: Option<Share>, after: Share) {
+    pub(super) fn change(&mut self, place: usize, before: Option<DigestShare>, after: DigestShare) {
         let epoch = self.epoch;
         self.used |= 1 << place;
         let part = self.part(place, after.epoch);
@@ -115,7 +115,12 @@ impl Digests {
     }
 
     /// Removes a record that the digest counted in the epoch before and no longer counts.
-    pub(super) fn leave_out(&mut self, place: usize, share: Share, cut_before: Epoch) -> bool {
+    pub(super) fn leave_out(
+        &mut self,
+        place: usize,
+        share: DigestShare,
+        cut_before: Epoch,
+    ) -> bool {
         let is_over = share.is_counted(cut_before) && !share.is_counted(self.epoch);
         if is_over {
             let part = self.part(place, share.epoch);
@@ -125,7 +130,7 @@ impl Digests {
     }
 
     /// A record was evicted, in this epoch. All replicas leave it out from then on, whenever they evict it.
-    pub(super) fn remove(&mut self, place: usize, share: Share, epoch: Epoch) {
+    pub(super) fn remove(&mut self, place: usize, share: DigestShare, epoch: Epoch) {
         if share.is_counted(self.epoch) {
             let part = self.part(place, epoch.max(share.epoch));
             *part = part.minus(share.digest);

@@ -1,6 +1,6 @@
 //! When something has to be done for the records of a group.
 
-use super::digests::Share;
+use super::digests::DigestShare;
 use crate::model::{Epoch, Millis, RecordRef};
 
 /// Before these times nothing has to be done for any record of a group.
@@ -13,7 +13,7 @@ pub(super) struct Due {
 }
 
 impl Due {
-    pub(super) fn note(&mut self, share: Share, record: RecordRef<'_>, epoch: Epoch) {
+    pub(super) fn note(&mut self, share: DigestShare, record: RecordRef<'_>, epoch: Epoch) {
         if share.is_counted(epoch) {
             self.leave_out = earlier(self.leave_out, share.until);
         }

@@ -46,7 +46,7 @@ use crate::model::{
 
 pub use acceptor::{Accepted, Floors, Promised, PromisedRecord, Proposal};
 pub use compare::{Rolled, Scrubbed, States};
-use digests::{Digests, GROUP, Share};
+use digests::{DigestShare, Digests, GROUP};
 use due::Due;
 use evict::{Estimate, EvictionStats, Evictions, Exempt, Followed};
 pub use evict::{
@@ -62,7 +62,7 @@ pub use packed::ReadyRecord;
 pub use prefetch::{PREFETCH_KEYS, PrefetchedHashes};
 use promises::Promises;
 pub use scan::{KeyList, ListedRecord, ScanSlice, SizedRecord};
-use slab::{Place, Slab, Slot};
+use slab::{Slab, SlabPlace, Slot};
 
 /// All records of one node.
 #[derive(Debug)]
@@ -490,7 +490,7 @@ impl Store {
 
     /// The share of a record in the digest of its partition.
     #[inline]
-    fn share(&self, key_hash: u64, record: RecordRef<'_>) -> Share {
+    fn share(&self, key_hash: u64, record: RecordRef<'_>) -> DigestShare {
         let stamp = record.stamp();
         // The clock of the newer of the two versions.
         let written = stamp.value.hlc.max(stamp.expiry.hlc).millis();
@@ -501,7 +501,7 @@ impl Store {
             (None, Some(at)) => Some(left_out_from(at, self.partition_of(key_hash))),
             (None, None) => None,
         };
-        Share {
+        DigestShare {
             digest: self.hasher.digest_of(key_hash, stamp),
             epoch: Epoch::of(written),
             until,
@@ -621,7 +621,7 @@ struct Changed {
     before: Held,
     after: Held,
     /// `None`: a plain record replaced another.
-    share: Option<Share>,
+    share: Option<DigestShare>,
 }
 
 /// The parts of a group that replacing a record needs, while its table is borrowed.
@@ -631,14 +631,24 @@ struct GroupParts<'a> {
     promises: &'a Promises,
 }
 
-fn insert(slab: &mut Slab, key: &[u8], record: RecordRef<'_>, ready: Option<ReadyRecord>) -> Place {
+fn insert(
+    slab: &mut Slab,
+    key: &[u8],
+    record: RecordRef<'_>,
+    ready: Option<ReadyRecord>,
+) -> SlabPlace {
     match ready {
         Some(ready) => slab.insert_long(ready.into_long(record.covers)),
         None => slab.insert(key, record),
     }
 }
 
-fn put(slab: &mut Slab, place: Place, record: RecordRef<'_>, ready: Option<ReadyRecord>) -> Place {
+fn put(
+    slab: &mut Slab,
+    place: SlabPlace,
+    record: RecordRef<'_>,
+    ready: Option<ReadyRecord>,
+) -> SlabPlace {
     match ready {
         Some(ready) => slab.replace_by_long(place, ready.into_long(record.covers)),
         None => slab.replace(place, record),

@@ -17,7 +17,7 @@ use crate::model::{RecordRef, Version};
 
 /// The position of a record in its slab.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Place(u32);
+pub(super) struct SlabPlace(u32);
 
 /// The same, decoded.
 enum Kind {
@@ -25,7 +25,7 @@ enum Kind {
     Long(usize),
 }
 
-impl Place {
+impl SlabPlace {
     /// `None` if the segment number is too high.
     fn in_segment(segment: usize, offset: usize) -> Option<Self> {
         let segment = u32::try_from(segment).ok().filter(|s| *s < SEGMENTS_MAX)?;
@@ -65,7 +65,7 @@ pub(super) struct Slot(AtomicU32);
 
 impl Slot {
     /// The slot of a record whose key was not held.
-    pub(super) const fn new(place: Place, arrival: Arrival) -> Self {
+    pub(super) const fn new(place: SlabPlace, arrival: Arrival) -> Self {
         let marks = match arrival {
             Arrival::New => 0,
             Arrival::Useful => IS_MAIN,
@@ -75,8 +75,8 @@ impl Slot {
 
     /// The place of the record.
     #[inline]
-    pub(super) fn place(&self) -> Place {
-        Place(self.0.load(Ordering::Relaxed) & PLACE_MASK)
+    pub(super) fn place(&self) -> SlabPlace {
+        SlabPlace(self.0.load(Ordering::Relaxed) & PLACE_MASK)
     }
 
     /// The same entry, for another table.
@@ -85,7 +85,7 @@ impl Slot {
     }
 
     /// The record has moved.
-    pub(super) fn set_place(&mut self, place: Place) {
+    pub(super) fn set_place(&mut self, place: SlabPlace) {
         let marks = *self.0.get_mut() & !PLACE_MASK;
         *self.0.get_mut() = marks | place.0;
     }
@@ -167,7 +167,7 @@ impl Slab {
 
     /// The record at `place`.
     #[inline(always)]
-    pub(super) fn get(&self, place: Place) -> Packed<'_> {
+    pub(super) fn get(&self, place: SlabPlace) -> Packed<'_> {
         match place.kind() {
             Kind::Short { segment, offset } => Packed::at(self.segments[segment].from(offset)),
             Kind::Long(index) => self
@@ -181,7 +181,7 @@ impl Slab {
     pub(super) fn get_all<'a, T>(
         &'a self,
         items: &'a [T],
-        place_of: impl Fn(&T) -> Place,
+        place_of: impl Fn(&T) -> SlabPlace,
     ) -> impl Iterator<Item = (&'a T, Packed<'a>)> {
         items.iter().enumerate().map(move |(number, item)| {
             if let Some(later) = items.get(number + READ_AHEAD_RECORDS) {
@@ -193,7 +193,7 @@ impl Slab {
 
     /// Begins to load the first bytes of a record into the processor's cache.
     #[inline]
-    pub(super) fn fetch(&self, place: Place, bytes: usize) {
+    pub(super) fn fetch(&self, place: SlabPlace, bytes: usize) {
         let from = match place.kind() {
             Kind::Short { segment, offset } => self.segments[segment].from(offset),
             Kind::Long(index) => self.long(index).map_or(&[][..], |long| &long.bytes),
@@ -227,26 +227,29 @@ impl Slab {
 
     /// Those of them that are not newer than a version. Segments that begin with such a record come first: they usually
     /// contain all of them, so a caller that knows their number reads little else.
-    pub(super) fn not_newer(&self, up_to: Version) -> impl Iterator<Item = (Place, Packed<'_>)> {
+    pub(super) fn not_newer(
+        &self,
+        up_to: Version,
+    ) -> impl Iterator<Item = (SlabPlace, Packed<'_>)> {
         let is_old = move |record: Packed<'_>| record.stamp().newest() <= up_to;
         let (old, young): (Vec<_>, Vec<_>) = (self.segments.iter().enumerate())
             .partition(|(_, segment)| Packed::read(&segment.bytes).is_some_and(is_old));
         let short = old.into_iter().chain(young).flat_map(|(index, segment)| {
-            let place = move |offset| Place::in_segment(index, offset);
+            let place = move |offset| SlabPlace::in_segment(index, offset);
             (segment.iter()).filter_map(move |(offset, record)| Some((place(offset)?, record)))
         });
         let long = self
             .rest
             .iter()
             .flat_map(|rest| rest.long.iter().enumerate());
-        let long =
-            long.filter_map(|(index, long)| Some((Place::of_long(index), long.as_ref()?.packed())));
+        let long = long
+            .filter_map(|(index, long)| Some((SlabPlace::of_long(index), long.as_ref()?.packed())));
         let all = short.chain(long);
         all.filter(move |(_, record)| !record.is_unreadable() && is_old(*record))
     }
 
     /// Adds a record.
-    pub(super) fn insert(&mut self, key: &[u8], record: RecordRef<'_>) -> Place {
+    pub(super) fn insert(&mut self, key: &[u8], record: RecordRef<'_>) -> SlabPlace {
         let layout = Layout::of(key, record);
         let is_short = layout.tells_its_length() && layout.total() <= SHORT_RECORD_BYTES_MAX;
         if is_short && let Some((place, segment)) = self.place_for(layout.total()) {
@@ -262,24 +265,24 @@ impl Slab {
     }
 
     /// Adds a record that is packed already and has its own allocation.
-    pub(super) fn insert_long(&mut self, run: Long) -> Place {
+    pub(super) fn insert_long(&mut self, run: Long) -> SlabPlace {
         let rest = self.rest.get_or_insert_default();
         let index = rest.free_long.pop().map_or(rest.long.len(), |i| i as usize);
         if index == rest.long.len() {
             rest.long.push(None);
         }
         rest.long[index] = Some(run);
-        Place::of_long(index)
+        SlabPlace::of_long(index)
     }
 
     /// Replaces the record at `place` by one of the same key that is packed already. Returns its place.
-    pub(super) fn replace_by_long(&mut self, place: Place, run: Long) -> Place {
+    pub(super) fn replace_by_long(&mut self, place: SlabPlace, run: Long) -> SlabPlace {
         self.remove(place);
         self.insert_long(run)
     }
 
     /// Replaces the record at `place` by another of the same key. Returns its place.
-    pub(super) fn replace(&mut self, place: Place, record: RecordRef<'_>) -> Place {
+    pub(super) fn replace(&mut self, place: SlabPlace, record: RecordRef<'_>) -> SlabPlace {
         let before = self.get(place);
         let layout = Layout::of(before.key(), record);
         let is_collection = before.entries().is_some();
@@ -300,9 +303,9 @@ impl Slab {
     /// Changes everything but the value and the key of the record at `place`. Returns its place.
     pub(super) fn restamp(
         &mut self,
-        place: Place,
+        place: SlabPlace,
         change: impl FnOnce(RecordRef<'_>) -> RecordRef<'_>,
-    ) -> Place {
+    ) -> SlabPlace {
         let packed = self.get(place);
         if packed.entries().is_some() {
             let changed = ReadyRecord::new(packed.key(), change(packed.record()));
@@ -323,7 +326,7 @@ impl Slab {
     }
 
     /// The bytes of the record at `place`.
-    pub(super) fn bytes_mut(&mut self, place: Place) -> &mut [u8] {
+    pub(super) fn bytes_mut(&mut self, place: SlabPlace) -> &mut [u8] {
         let length = self.get(place).len();
         match place.kind() {
             Kind::Short { segment, offset } => {
@@ -375,7 +378,7 @@ impl Slab {
     }
 
     /// Removes the record at `place`.
-    pub(super) fn remove(&mut self, place: Place) {
+    pub(super) fn remove(&mut self, place: SlabPlace) {
         match place.kind() {
             Kind::Short { segment, offset } => {
                 let index = segment;
@@ -401,12 +404,12 @@ impl Slab {
 
     /// Compacts the segments with too many holes. `moved` gets the key, the old place and the new place
     /// of each record. Call it after removals and replacements, while the old places are still in use.
-    pub(super) fn compact(&mut self, mut moved: impl FnMut(&[u8], Place, Place)) {
+    pub(super) fn compact(&mut self, mut moved: impl FnMut(&[u8], SlabPlace, SlabPlace)) {
         let Some(rest) = &mut self.rest else { return };
         for index in rest.sparse.drain(..) {
             let segment = &mut self.segments[index];
             segment.compact(|key, from, to| {
-                let place = |offset| Place::in_segment(index, offset);
+                let place = |offset| SlabPlace::in_segment(index, offset);
                 // Always `Some`: the segment had these places before.
                 if let (Some(from), Some(to)) = (place(from), place(to)) {
                     moved(key, from, to);
@@ -420,20 +423,20 @@ impl Slab {
 
     /// A segment with room for this many more bytes, and the place where they start. `None`: this slab
     /// can have no more segments.
-    fn place_for(&mut self, bytes: usize) -> Option<(Place, &mut Segment)> {
+    fn place_for(&mut self, bytes: usize) -> Option<(SlabPlace, &mut Segment)> {
         let fits = |segment: &Segment| segment.bytes.len() + bytes <= SEGMENT_BYTES;
         while !self.segments.get(self.open).is_some_and(fits) {
             match self.rest.as_mut().and_then(|rest| rest.roomy.pop()) {
                 Some(index) => self.open = index,
                 None => {
-                    Place::in_segment(self.segments.len(), 0)?;
+                    SlabPlace::in_segment(self.segments.len(), 0)?;
                     self.open = self.segments.len();
                     self.segments.push(Segment::default());
                 }
             }
         }
         let segment = &mut self.segments[self.open];
-        let place = Place::in_segment(self.open, segment.bytes.len())?;
+        let place = SlabPlace::in_segment(self.open, segment.bytes.len())?;
         segment.reserve(bytes);
         Some((place, segment))
     }
@@ -572,7 +575,7 @@ mod tests {
             steps in prop::collection::vec((0u16..400, prop_oneof![Just(None), (0usize..1_200).prop_map(Some)]), 1..1_500)
         ) {
             let mut slab = Slab::default();
-            let mut held: BTreeMap<Vec<u8>, (Place, Record)> = BTreeMap::new();
+            let mut held: BTreeMap<Vec<u8>, (SlabPlace, Record)> = BTreeMap::new();
             for (step, (key, length)) in steps.into_iter().enumerate() {
                 let key = key.to_string().into_bytes();
                 let before = held.remove(&key);

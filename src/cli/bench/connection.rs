@@ -18,13 +18,13 @@ use crate::env::{Clock, SystemClock};
 
 /// Where a connection's requests come from.
 #[derive(Debug)]
-pub(super) enum Source {
+pub(super) enum RequestSource {
     Mix(Mix),
     Sweep(Sweep),
     Trace(Replay),
 }
 
-impl Source {
+impl RequestSource {
     /// Fills a batch, and leaves it empty at the end of the load. Returns how many requests of the load it
     /// contains.
     async fn fill(&mut self, batch: &mut Batch, job: &Job, requests_max: usize) -> usize {
@@ -50,7 +50,7 @@ pub(super) struct Connection {
     /// Its number, from 0.
     pub(super) number: u64,
     pub(super) target: Target,
-    pub(super) source: Source,
+    pub(super) source: RequestSource,
     /// How many measured requests it may send; `None`: any number.
     pub(super) budget: Option<u64>,
     /// Notified when its next request is due.
@@ -62,7 +62,7 @@ pub(super) struct Connection {
 
 /// What all connections of a thread share.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct ThreadContext {
     pub(super) job: Arc<Job>,
     pub(super) password: Option<Arc<Password>>,
     pub(super) recorder: Arc<Recorder>,
@@ -80,7 +80,7 @@ pub(super) struct Times {
 
 /// The state of a connection at its end.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Ended {
+pub(super) struct ConnectionReport {
     /// Requests of the load that it sent, including the warm-up.
     pub(super) sent: u64,
     /// What is left of its budget.
@@ -90,7 +90,7 @@ pub(super) struct Ended {
 impl Connection {
     /// Connects before the run starts, so that connecting is not measured. A failure is counted, and the
     /// run tries again.
-    pub(super) async fn open(&mut self, shared: &Shared) {
+    pub(super) async fn open(&mut self, shared: &ThreadContext) {
         match Channel::open(&self.target, shared.password.as_deref(), &shared.client).await {
             Ok(socket) => self.socket = Some(socket),
             Err(loss) => {
@@ -101,7 +101,11 @@ impl Connection {
     }
 
     /// Sends batch after batch until the time, the budget or the load ends.
-    pub(super) async fn run(mut self, shared: Arc<Shared>, times: Times) -> Ended {
+    pub(super) async fn run(
+        mut self,
+        shared: Arc<ThreadContext>,
+        times: Times,
+    ) -> ConnectionReport {
         let job = &shared.job;
         let mut exchange = Exchange::new(shared.clock, job.read_bytes, job.wait);
         let mut batch = Batch::default();
@@ -147,14 +151,14 @@ impl Connection {
                 }
             }
         }
-        Ended {
+        ConnectionReport {
             sent,
             budget_left: self.budget.unwrap_or(0),
         }
     }
 
     /// How many requests the next batch may contain; `None` when the run of this connection is over.
-    async fn allowed(&self, shared: &Shared, times: &Times, sent: u64) -> Option<usize> {
+    async fn allowed(&self, shared: &ThreadContext, times: &Times, sent: u64) -> Option<usize> {
         let is_over = |now| times.until.is_some_and(|until| now >= until);
         let mut now = shared.clock.monotonic();
         let mut allowed = match self.budget {
@@ -183,7 +187,7 @@ impl Connection {
     }
 
     /// The open socket, or a new one; `None` if connecting has failed for too long.
-    async fn connected(&mut self, shared: &Shared, times: &Times) -> Option<Channel> {
+    async fn connected(&mut self, shared: &ThreadContext, times: &Times) -> Option<Channel> {
         if let Some(socket) = self.socket.take() {
             return Some(socket);
         }
@@ -209,7 +213,7 @@ impl Connection {
     }
 }
 
-fn count_loss(shared: &Shared, loss: &Loss) {
+fn count_loss(shared: &ThreadContext, loss: &Loss) {
     let mut tally = shared.recorder.tally();
     tally
         .connection_errors

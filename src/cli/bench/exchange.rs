@@ -10,7 +10,7 @@ use tokio::time::{Instant, Sleep};
 
 use super::pace::Schedule;
 use super::record::Tally;
-use super::scanner::{Malformed, Reply, Scanner};
+use super::scanner::{Malformed, ScannedReply, Scanner};
 use super::socket::{Channel, Loss, SILENCE_MAX, Socket};
 use super::workload::{Batch, Kind};
 use crate::client::{Client, Value};
@@ -308,14 +308,14 @@ enum Verdict {
     Failed(Vec<u8>),
 }
 
-fn judge(kind: Kind, reply: Reply<'_>) -> Result<Verdict, Malformed> {
+fn judge(kind: Kind, reply: ScannedReply<'_>) -> Result<Verdict, Malformed> {
     match (kind, reply) {
-        (_, Reply::Error(text)) => Ok(Verdict::Failed(text.to_owned())),
-        (Kind::Get, Reply::Bulk) => Ok(Verdict::Hit),
-        (Kind::Get, Reply::Null) => Ok(Verdict::Miss),
+        (_, ScannedReply::Error(text)) => Ok(Verdict::Failed(text.to_owned())),
+        (Kind::Get, ScannedReply::Bulk) => Ok(Verdict::Hit),
+        (Kind::Get, ScannedReply::Null) => Ok(Verdict::Miss),
         // A write may be `SET`, `SET NX` or `INCR`.
-        (Kind::Set, Reply::Simple | Reply::Null | Reply::Integer(_))
-        | (Kind::Del, Reply::Integer(_)) => Ok(Verdict::Done),
+        (Kind::Set, ScannedReply::Simple | ScannedReply::Null | ScannedReply::Integer(_))
+        | (Kind::Del, ScannedReply::Integer(_)) => Ok(Verdict::Done),
         // Any other type of reply belongs to another request: the stream is out of step.
         _ => Err(Malformed),
     }
@@ -323,7 +323,7 @@ fn judge(kind: Kind, reply: Reply<'_>) -> Result<Verdict, Malformed> {
 
 /// Judges the two replies of a write with a `WAIT` behind it; the first one gives `None`.
 fn judge_waited(
-    reply: Reply<'_>,
+    reply: ScannedReply<'_>,
     replicas: i64,
     write_reply: &mut Option<Option<Vec<u8>>>,
     kind: Kind,
@@ -337,9 +337,9 @@ fn judge_waited(
     };
     match (write_error, reply) {
         (Some(text), _) => Ok(Some(Verdict::Failed(text))),
-        (None, Reply::Error(text)) => Ok(Some(Verdict::Failed(text.to_owned()))),
-        (None, Reply::Integer(reached)) if reached >= replicas => Ok(Some(Verdict::Done)),
-        (None, Reply::Integer(reached)) => {
+        (None, ScannedReply::Error(text)) => Ok(Some(Verdict::Failed(text.to_owned()))),
+        (None, ScannedReply::Integer(reached)) if reached >= replicas => Ok(Some(Verdict::Done)),
+        (None, ScannedReply::Integer(reached)) => {
             let text = format!("WAIT reached {reached} of {replicas} replicas in 1 s");
             Ok(Some(Verdict::Failed(text.into_bytes())))
         }

@@ -34,7 +34,7 @@ pub(super) struct Plan {
 /// One load that all connections together put on a server.
 #[derive(Debug)]
 pub(super) struct Job {
-    pub(super) load: Load,
+    pub(super) load: Traffic,
     pub(super) commands: Commands,
     /// Requests per batch.
     pub(super) pipeline: usize,
@@ -54,7 +54,7 @@ pub(super) struct Job {
 
 /// Where requests come from.
 #[derive(Debug)]
-pub(super) enum Load {
+pub(super) enum Traffic {
     /// Random keys.
     Mix { ratio: Ratio, keys: Keys },
     /// A write or a delete of each key.
@@ -134,14 +134,14 @@ fn measure(args: &BenchArgs) -> Job {
         Duration::ZERO
     };
     let load = match &args.trace {
-        Some(path) => Load::Trace {
+        Some(path) => Traffic::Trace {
             path: path.clone(),
             writes: Writes {
                 value_size: args.value_size,
                 ttl: args.ttl,
             },
         },
-        None => Load::Mix {
+        None => Traffic::Mix {
             ratio: args.ratio,
             keys: Keys::new(args.keys, args.distribution),
         },
@@ -163,7 +163,7 @@ fn measure(args: &BenchArgs) -> Job {
 fn sweep(args: &BenchArgs, kind: Kind) -> Job {
     let pipeline = args.pipeline.max(SWEEP_PIPELINE);
     Job {
-        load: Load::Sweep {
+        load: Traffic::Sweep {
             kind,
             keys: args.keys,
         },

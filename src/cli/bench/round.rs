@@ -11,10 +11,10 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::args::{Target, TargetGroup};
-use super::connection::{Connection, Ended, Shared, Source, Times};
+use super::connection::{Connection, ConnectionReport, RequestSource, ThreadContext, Times};
 use super::exchange::Recorder;
 use super::pace::{Schedule, wake_when_due};
-use super::plan::{Job, Load, Plan};
+use super::plan::{Job, Plan, Traffic};
 use super::progress::{Progress, grouped};
 use super::record::Tally;
 use super::replay::{CHUNKS_WAITING_MAX, Chunk, Replay, deal};
@@ -62,8 +62,8 @@ pub(super) fn run(
     progress: &mut Progress<'_>,
 ) -> anyhow::Result<Outcome> {
     let mut trace = match &job.load {
-        Load::Trace { path, .. } => Some(Trace::open(path)?),
-        Load::Mix { .. } | Load::Sweep { .. } => None,
+        Traffic::Trace { path, .. } => Some(Trace::open(path)?),
+        Traffic::Mix { .. } | Traffic::Sweep { .. } => None,
     };
     let (connections, queues) = connections(plan, job, group);
     let alarms: Vec<_> = connections
@@ -101,10 +101,10 @@ fn deal_out(
     job: &Job,
 ) -> Result<u64, TraceError> {
     match &job.load {
-        Load::Trace { writes, .. } => {
+        Traffic::Trace { writes, .. } => {
             deal(trace, queues, *writes, job.requests.unwrap_or(u64::MAX))
         }
-        Load::Mix { .. } | Load::Sweep { .. } => Ok(0),
+        Traffic::Mix { .. } | Traffic::Sweep { .. } => Ok(0),
     }
 }
 
@@ -121,17 +121,17 @@ fn connections(
         .map(|(number, target)| {
             let mut budget = None;
             let source = match &job.load {
-                Load::Mix { ratio, keys } => {
+                Traffic::Mix { ratio, keys } => {
                     budget = job.requests.map(|all| share(all, number, plan.connections));
-                    Source::Mix(Mix::new(*ratio, keys.clone(), plan.seed, number))
+                    RequestSource::Mix(Mix::new(*ratio, keys.clone(), plan.seed, number))
                 }
-                Load::Sweep { kind, keys } => {
-                    Source::Sweep(Sweep::new(*kind, number, plan.connections, *keys))
+                Traffic::Sweep { kind, keys } => {
+                    RequestSource::Sweep(Sweep::new(*kind, number, plan.connections, *keys))
                 }
-                Load::Trace { .. } => {
+                Traffic::Trace { .. } => {
                     let (queue, chunks) = tokio::sync::mpsc::channel(CHUNKS_WAITING_MAX);
                     queues.push(queue);
-                    Source::Trace(Replay::new(chunks))
+                    RequestSource::Trace(Replay::new(chunks))
                 }
             };
             Connection {
@@ -158,7 +158,7 @@ struct Workers {
     recorders: Vec<Arc<Recorder>>,
     opened: mpsc::Receiver<()>,
     go: Vec<mpsc::Sender<Times>>,
-    ended: mpsc::Receiver<std::io::Result<Ended>>,
+    ended: mpsc::Receiver<std::io::Result<ConnectionReport>>,
     clock: SystemClock,
     started: Instant,
 }
@@ -187,7 +187,7 @@ impl Workers {
             workers.go.push(go);
             workers.recorders.push(Arc::clone(&recorder));
             let worker = Worker {
-                shared: Arc::new(Shared {
+                shared: Arc::new(ThreadContext {
                     job: Arc::clone(job),
                     password: plan.password.clone(),
                     client: OnceCell::new(),
@@ -236,8 +236,8 @@ impl Workers {
     }
 
     /// Waits until all threads have ended; calls `show` with a progress line once a second.
-    fn wait(&self, mut show: impl FnMut(&str)) -> anyhow::Result<Ended> {
-        let mut all = Ended::default();
+    fn wait(&self, mut show: impl FnMut(&str)) -> anyhow::Result<ConnectionReport> {
+        let mut all = ConnectionReport::default();
         let mut left = self.recorders.len();
         let mut before = 0;
         while left > 0 {
@@ -271,14 +271,14 @@ impl Workers {
 
 /// A thread and the connections it drives.
 struct Worker {
-    shared: Arc<Shared>,
+    shared: Arc<ThreadContext>,
     connections: Vec<Connection>,
     opened: mpsc::Sender<()>,
     times: mpsc::Receiver<Times>,
 }
 
 impl Worker {
-    fn run(self) -> std::io::Result<Ended> {
+    fn run(self) -> std::io::Result<ConnectionReport> {
         let Self {
             shared,
             mut connections,
@@ -295,14 +295,14 @@ impl Worker {
         // If another worker fails, `start` notices that no more messages will come.
         drop(opened);
         let Ok(times) = times.recv() else {
-            return Ok(Ended::default());
+            return Ok(ConnectionReport::default());
         };
         runtime.block_on(async {
             let mut tasks = JoinSet::new();
             for connection in connections {
                 tasks.spawn(connection.run(Arc::clone(&shared), times));
             }
-            let mut all = Ended::default();
+            let mut all = ConnectionReport::default();
             while let Some(ended) = tasks.join_next().await {
                 let ended = ended.map_err(std::io::Error::other)?;
                 all.sent += ended.sent;
@@ -326,7 +326,7 @@ fn outcome(
     workers: &Workers,
     times: &Times,
     job: &Job,
-    ended: Ended,
+    ended: ConnectionReport,
     dealt: Option<u64>,
 ) -> Outcome {
     let mut tally = Tally::new();

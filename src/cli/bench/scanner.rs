@@ -4,7 +4,7 @@ use thiserror::Error;
 
 /// One complete reply, with only what a load generator needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Reply<'a> {
+pub(super) enum ScannedReply<'a> {
     /// `+...`
     Simple,
     /// `-...`: the text after the sign.
@@ -37,7 +37,7 @@ impl Scanner {
         &mut self,
         input: &'a [u8],
         at: &mut usize,
-    ) -> Result<Option<Reply<'a>>, Malformed> {
+    ) -> Result<Option<ScannedReply<'a>>, Malformed> {
         if self.body_left > 0 {
             return Ok(self.pass_body(input, at));
         }
@@ -47,11 +47,11 @@ impl Scanner {
         *at += line.len() + 2;
         let (sign, text) = line.split_first().ok_or(Malformed)?;
         match sign {
-            b'+' => Ok(Some(Reply::Simple)),
-            b'-' => Ok(Some(Reply::Error(text))),
-            b':' => integer(text).map(|number| Some(Reply::Integer(number))),
+            b'+' => Ok(Some(ScannedReply::Simple)),
+            b'-' => Ok(Some(ScannedReply::Error(text))),
+            b':' => integer(text).map(|number| Some(ScannedReply::Integer(number))),
             b'$' => match integer(text)? {
-                -1 => Ok(Some(Reply::Null)),
+                -1 => Ok(Some(ScannedReply::Null)),
                 length => {
                     let length = usize::try_from(length).map_err(|_negative| Malformed)?;
                     if length > BODY_BYTES_MAX {
@@ -65,11 +65,11 @@ impl Scanner {
         }
     }
 
-    fn pass_body(&mut self, input: &[u8], at: &mut usize) -> Option<Reply<'static>> {
+    fn pass_body(&mut self, input: &[u8], at: &mut usize) -> Option<ScannedReply<'static>> {
         let passed = self.body_left.min(input.len() - *at);
         *at += passed;
         self.body_left -= passed;
-        (self.body_left == 0).then_some(Reply::Bulk)
+        (self.body_left == 0).then_some(ScannedReply::Bulk)
     }
 }
 
@@ -119,16 +119,16 @@ mod tests {
     const STREAM: &[u8] =
         b"+OK\r\n$5\r\nhe\r\nl\r\n$0\r\n\r\n$-1\r\n:3\r\n:-12\r\n-NOQUORUM 1 of 2\r\n+\r\n";
 
-    fn expected() -> Vec<Reply<'static>> {
+    fn expected() -> Vec<ScannedReply<'static>> {
         vec![
-            Reply::Simple,
-            Reply::Bulk,
-            Reply::Bulk,
-            Reply::Null,
-            Reply::Integer(3),
-            Reply::Integer(-12),
-            Reply::Error(b"NOQUORUM 1 of 2"),
-            Reply::Simple,
+            ScannedReply::Simple,
+            ScannedReply::Bulk,
+            ScannedReply::Bulk,
+            ScannedReply::Null,
+            ScannedReply::Integer(3),
+            ScannedReply::Integer(-12),
+            ScannedReply::Error(b"NOQUORUM 1 of 2"),
+            ScannedReply::Simple,
         ]
     }
 

@@ -10,13 +10,13 @@ use crate::model::lock;
 
 /// Counts the frames of peers that were answered at once.
 #[derive(Debug, Default)]
-pub(super) struct Load {
+pub(super) struct FrameLoad {
     frames: AtomicU64,
     /// How many there were at this time.
     seen: Mutex<Option<(u64, Instant)>>,
 }
 
-impl Load {
+impl FrameLoad {
     /// A frame was answered.
     pub(super) fn on_frame(&self) {
         self.frames.fetch_add(1, Ordering::Relaxed);
@@ -58,7 +58,7 @@ mod tests {
 
     #[test]
     fn copies_wait_only_while_there_are_requests() {
-        let (load, at) = (Load::default(), SystemClock.monotonic());
+        let (load, at) = (FrameLoad::default(), SystemClock.monotonic());
         let after = |ms| at + Duration::from_millis(ms);
         assert_eq!(load.pause(at, after(5)), Duration::ZERO);
         (0..10).for_each(|_| load.on_frame());

@@ -16,7 +16,7 @@ use tokio::time::sleep;
 
 pub use self::large::TAKING_BYTES_MAX;
 use self::large::Turns;
-use self::load::Load;
+use self::load::FrameLoad;
 use crate::command::{Change, Reply};
 use crate::env::Tasks;
 use crate::model::{ChannelKind, Database, DatabaseSet, Millis, Stamp};
@@ -50,7 +50,7 @@ pub struct PeerServer {
     keeper: OnceLock<Arc<RingKeeper>>,
     turns: Turns,
     page_reader: Arc<PageReader>,
-    load: Arc<Load>,
+    load: Arc<FrameLoad>,
     tasks: Tasks,
 }
 

@@ -51,7 +51,7 @@ pub(super) struct Budget {
 
 /// The part of one connection, returned on drop.
 #[derive(Debug)]
-pub(super) struct Share {
+pub(super) struct BudgetShare {
     of: Arc<Budget>,
     bytes: usize,
 }
@@ -63,28 +63,28 @@ impl Budget {
     }
 
     /// Takes so many bytes, if they are left.
-    pub(super) fn take(self: &Arc<Self>, bytes: usize) -> Option<Share> {
+    pub(super) fn take(self: &Arc<Self>, bytes: usize) -> Option<BudgetShare> {
         self.take_below(bytes, self.limit.bytes())
     }
 
     /// The same if a quarter stays free: one client must not slow down the pipelines of all others.
-    pub(super) fn take_spare(self: &Arc<Self>, bytes: usize) -> Option<Share> {
+    pub(super) fn take_spare(self: &Arc<Self>, bytes: usize) -> Option<BudgetShare> {
         self.take_below(bytes, self.limit.bytes() / 4 * 3)
     }
 
-    fn take_below(self: &Arc<Self>, bytes: usize, limit: usize) -> Option<Share> {
+    fn take_below(self: &Arc<Self>, bytes: usize, limit: usize) -> Option<BudgetShare> {
         let more = |taken: usize| Some(taken.saturating_add(bytes)).filter(|taken| *taken <= limit);
         let taken = self
             .taken
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
-        taken.ok().map(|_before| Share {
+        taken.ok().map(|_before| BudgetShare {
             of: Arc::clone(self),
             bytes,
         })
     }
 }
 
-impl Drop for Share {
+impl Drop for BudgetShare {
     fn drop(&mut self) {
         self.of.taken.fetch_sub(self.bytes, Ordering::Relaxed);
     }

@@ -12,7 +12,7 @@ use crate::env::Tasks;
 use crate::model::lock;
 
 /// A connection that has ended, and the guard that counts it.
-pub(super) type Ended = (Box<dyn Socket>, OpenConnection);
+pub(super) type EndedConnection = (Box<dyn Socket>, OpenConnection);
 
 /// Connections that wait to be closed: at most as many as may be open.
 #[derive(Default)]
@@ -20,14 +20,14 @@ pub(super) struct Closing(Mutex<Waiting>);
 
 #[derive(Default)]
 struct Waiting {
-    ended: Vec<Ended>,
+    ended: Vec<EndedConnection>,
     /// Whether a batch is being closed. Connections that end meanwhile form the next one.
     is_at_work: bool,
 }
 
 impl Closing {
     /// Closes a connection soon.
-    pub(super) fn close(self: &Arc<Self>, ended: Ended, tasks: &Tasks) {
+    pub(super) fn close(self: &Arc<Self>, ended: EndedConnection, tasks: &Tasks) {
         let mut waiting = lock(&self.0);
         waiting.ended.push(ended);
         if std::mem::replace(&mut waiting.is_at_work, true) {
@@ -43,7 +43,7 @@ impl Closing {
         });
     }
 
-    fn next(&self) -> Option<Vec<Ended>> {
+    fn next(&self) -> Option<Vec<EndedConnection>> {
         let mut waiting = lock(&self.0);
         let batch = std::mem::take(&mut waiting.ended);
         waiting.is_at_work = !batch.is_empty();

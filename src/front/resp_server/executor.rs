@@ -20,7 +20,7 @@ use super::prefetched::Prefetched;
 use super::replies;
 
 use super::scripts::NotRun;
-use super::session::{Next, Session, Step};
+use super::session::{Dispatch, Next, Session};
 use super::shapes::{WORK_OF_OTHERS, Wide, is_never_paused, work_of};
 use super::showing;
 use super::slowlog::SlowEntry;
@@ -258,8 +258,8 @@ impl Executor<'_> {
         }
         let kind = command.as_ref().ok().map(Command::kind);
         match self.next_step(command, request) {
-            Step::Run(command) => self.run(command, request.bytes).await,
-            Step::Simple(text) => {
+            Dispatch::Run(command) => self.run(command, request.bytes).await,
+            Dispatch::Simple(text) => {
                 self.flush().await;
                 if let Some(kind) = kind {
                     self.session.note(kind, self.now);
@@ -267,12 +267,12 @@ impl Executor<'_> {
                 self.reply().simple(text);
                 Next::Go
             }
-            Step::Refuse(text) => {
+            Dispatch::Refuse(text) => {
                 self.refuse(text).await;
                 Next::Go
             }
             // Boxed because the future is large and rarely needed.
-            Step::Transaction(queue) => Box::pin(self.run_transaction(&queue.requests)).await,
+            Dispatch::Transaction(queue) => Box::pin(self.run_transaction(&queue.requests)).await,
         }
     }
 
@@ -509,7 +509,7 @@ impl Executor<'_> {
         &mut self,
         command: Result<Command<'c>, CommandError>,
         request: Received<'_>,
-    ) -> Step<'c> {
+    ) -> Dispatch<'c> {
         let limit = self.limits().request_bytes_max;
         if self.session.is_queueing()
             && let Ok(Command::Data(_, DataCommand::NamedScript { script, .. })) = &command

@@ -17,7 +17,7 @@ use tokio::io::AsyncWrite;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::budget::{Memory, Share};
+use super::budget::{BudgetShare, Memory};
 use super::clients::Client;
 use super::socket::Socket;
 use super::unread::Reserved;
@@ -38,7 +38,7 @@ pub(super) struct Output {
     draining: watch::Receiver<bool>,
     memory: Memory,
     /// Set if it may use a large buffer.
-    large_buffer: Option<Share>,
+    large_buffer: Option<BudgetShare>,
     /// Room for the current reply, if that is long.
     reserved: Option<Reserved>,
     clock: Arc<dyn Clock>,

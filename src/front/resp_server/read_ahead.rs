@@ -16,7 +16,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::coop::poll_proceed;
 use tokio::time::{Sleep, sleep};
 
-use super::budget::{Budget, Share};
+use super::budget::{Budget, BudgetShare};
 use super::socket::Socket;
 
 /// A stream that reads while a write waits, as far as there is shared memory for it.
@@ -32,7 +32,7 @@ pub(super) struct ReadAhead<S> {
 /// Input that the connection has not asked for yet. It is never empty.
 struct Part {
     bytes: BytesMut,
-    _share: Share,
+    _share: BudgetShare,
 }
 
 impl<S: Socket> ReadAhead<S> {

@@ -51,7 +51,7 @@ pub(super) enum Next {
 
 /// What to do with a command.
 #[derive(Debug)]
-pub(super) enum Step<'a> {
+pub(super) enum Dispatch<'a> {
     Run(Command<'a>),
     /// Send this reply.
     Simple(&'static str),
@@ -199,60 +199,60 @@ impl Session {
         command: Result<Command<'a>, CommandError>,
         request: Received<'_>,
         queue_bytes_max: usize,
-    ) -> Step<'a> {
+    ) -> Dispatch<'a> {
         use SessionCommand as C;
         if !self.is_logged_in && !command.as_ref().is_ok_and(is_open_to_all) {
-            return Step::Refuse("NOAUTH Authentication required.".to_owned());
+            return Dispatch::Refuse("NOAUTH Authentication required.".to_owned());
         }
         match (command, &mut self.queue) {
             (Ok(Command::Session(_, C::Multi)), None) => {
                 self.queue = Some(Queue::default());
-                Step::Simple("OK")
+                Dispatch::Simple("OK")
             }
             (Ok(Command::Session(_, C::Multi)), Some(_)) => {
-                Step::Refuse("ERR MULTI calls can not be nested".to_owned())
+                Dispatch::Refuse("ERR MULTI calls can not be nested".to_owned())
             }
             (Err(CommandError::Arity(name)), queue) if name == CommandKind::Exec.name() => {
                 *queue = None;
                 self.watched.clear();
                 let why = "wrong number of arguments for 'exec' command";
-                Step::Refuse(format!("EXECABORT Transaction discarded because of: {why}"))
+                Dispatch::Refuse(format!("EXECABORT Transaction discarded because of: {why}"))
             }
             (Ok(Command::Session(_, C::Exec)), queue) => match queue.take() {
-                None => Step::Refuse("ERR EXEC without MULTI".to_owned()),
+                None => Dispatch::Refuse("ERR EXEC without MULTI".to_owned()),
                 Some(queue) if queue.is_aborted => {
                     self.watched.clear();
                     let text = "EXECABORT Transaction discarded because of previous errors.";
-                    Step::Refuse(text.to_owned())
+                    Dispatch::Refuse(text.to_owned())
                 }
-                Some(queue) => Step::Transaction(queue),
+                Some(queue) => Dispatch::Transaction(queue),
             },
             (Ok(Command::Session(_, C::Discard)), queue) => match queue.take() {
-                None => Step::Refuse("ERR DISCARD without MULTI".to_owned()),
+                None => Dispatch::Refuse("ERR DISCARD without MULTI".to_owned()),
                 Some(_) => {
                     self.watched.clear();
-                    Step::Simple("OK")
+                    Dispatch::Simple("OK")
                 }
             },
             (Ok(Command::Session(_, C::Watch(_))), Some(_)) => {
-                Step::Refuse("ERR WATCH inside MULTI is not allowed".to_owned())
+                Dispatch::Refuse("ERR WATCH inside MULTI is not allowed".to_owned())
             }
             // These take effect at once, transaction or not, as in Redis.
             (Ok(command @ Command::Session(_, C::Quit | C::Reset)), _) | (Ok(command), None) => {
-                Step::Run(command)
+                Dispatch::Run(command)
             }
-            (Err(error), None) => Step::Refuse(error.to_string()),
+            (Err(error), None) => Dispatch::Refuse(error.to_string()),
             (Err(error), Some(queue)) if error.discards_transaction() => {
                 queue.is_aborted = true;
-                Step::Refuse(error.to_string())
+                Dispatch::Refuse(error.to_string())
             }
             // If the command is not valid, `EXEC` replies with its error.
             (_, Some(queue)) => {
                 if queue.push(request, queue_bytes_max) {
-                    return Step::Simple("QUEUED");
+                    return Dispatch::Simple("QUEUED");
                 }
                 queue.is_aborted = true;
-                Step::Refuse(format!(
+                Dispatch::Refuse(format!(
                     "TOOBIG a transaction has at most {queue_bytes_max} bytes, and {} commands",
                     Queue::commands_max(queue_bytes_max)
                 ))

@@ -13,7 +13,7 @@ pub(super) type LevelsOf<'a> = &'a (dyn Fn(&[u8]) -> (Levels, bool) + Sync);
 
 /// One request on a key.
 #[derive(Debug)]
-pub(super) struct Step {
+pub(super) struct KeyStep {
     pub(super) key: Range<usize>,
     pub(super) verb: Verb,
 }
@@ -54,7 +54,7 @@ impl Span {
     }
 }
 
-impl Step {
+impl KeyStep {
     /// The request for the coordinator.
     pub(super) fn request(
         &self,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::runs::{Form, Place, Runs};
+use super::runs::{EntryPlace, Form, Runs};
 use super::sorted_by_name;
 
 /// The fields of a hash, which can be changed.
@@ -89,7 +89,7 @@ impl Fields {
     }
 
     /// The place of a field, or the one that it would have.
-    fn place(&self, field: &[u8]) -> Result<Place, Place> {
+    fn place(&self, field: &[u8]) -> Result<EntryPlace, EntryPlace> {
         let place = match self.is_sorted {
             true => self.runs.find(|(name, _)| name < field),
             false => {
@@ -112,7 +112,8 @@ impl Fields {
         if !self.runs.iter().is_sorted_by(|(a, _), (b, _)| a < b) {
             let before = self.runs.clone();
             let sorted = sorted_by_name(before.iter());
-            self.runs.splice(Place::default(), before.len(), &sorted);
+            self.runs
+                .splice(EntryPlace::default(), before.len(), &sorted);
         }
     }
 }

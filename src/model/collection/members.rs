@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::runs::{Form, Place, Runs};
+use super::runs::{EntryPlace, Form, Runs};
 
 /// The members of a set, sorted, so that each is found in O(log n) time.
 #[derive(Debug, Clone)]
@@ -39,7 +39,7 @@ impl Members {
     pub fn of_sorted<'a, M: Iterator<Item = &'a [u8]>>(members: M) -> Self {
         let members: Vec<_> = members.map(|member| (member, &[][..])).collect();
         let mut runs = Runs::new(Form::Names);
-        runs.splice(Place::default(), 0, &members);
+        runs.splice(EntryPlace::default(), 0, &members);
         Self { runs }
     }
 
@@ -104,7 +104,7 @@ impl Members {
     }
 
     /// The place of a member, or the one that it would have.
-    fn place(&self, member: &[u8]) -> Result<Place, Place> {
+    fn place(&self, member: &[u8]) -> Result<EntryPlace, EntryPlace> {
         let place = self.runs.find(|(other, _)| other < member);
         match self
             .runs

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::runs::{Form, Parts, Place, Replaced, Runs};
+use super::runs::{EntryPlace, Form, Parts, Replaced, Runs};
 use super::sorted_by_name;
 
 /// A score: any number except NaN.
@@ -137,7 +137,7 @@ impl Ranking {
         if self.names.is_none() {
             let mut names = Runs::new(Form::Pairs);
             let sorted = sorted_by_name(self.runs.iter());
-            names.splice(Place::default(), 0, &sorted);
+            names.splice(EntryPlace::default(), 0, &sorted);
             self.names = Some(Box::new(names));
         }
     }
@@ -243,7 +243,7 @@ impl Ranking {
         Some((entry.0, score_of(entry)))
     }
 
-    fn place(&self, score: Score, member: &[u8]) -> Place {
+    fn place(&self, score: Score, member: &[u8]) -> EntryPlace {
         self.runs
             .find(|entry| (score_of(entry), entry.0) < (score, member))
     }

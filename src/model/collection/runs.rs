@@ -183,7 +183,7 @@ impl Group {
 
 /// The position of an entry, or the end.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) struct Place {
+pub(super) struct EntryPlace {
     run: usize,
     /// The number of the entry in the run.
     entry: usize,
@@ -258,7 +258,7 @@ impl Runs {
     }
 
     pub(super) fn encode(&self) -> Bytes {
-        self.slice(Place::default(), self.len)
+        self.slice(EntryPlace::default(), self.len)
     }
 
     pub(super) fn parts(&self) -> Vec<Bytes> {
@@ -323,7 +323,7 @@ impl Runs {
     }
 
     /// The place of the entry with this number.
-    pub(super) fn place(&self, number: usize) -> Place {
+    pub(super) fn place(&self, number: usize) -> EntryPlace {
         let (mut left, mut run) = (number, 0);
         for group in &self.groups {
             if left >= group.len {
@@ -332,7 +332,7 @@ impl Runs {
             }
             for Run { entries, len } in &group.runs {
                 if left < *len as usize {
-                    return Place {
+                    return EntryPlace {
                         run,
                         entry: left,
                         at: self.skipped(entries, left),
@@ -341,9 +341,9 @@ impl Runs {
                 (left, run) = (left - *len as usize, run + 1);
             }
         }
-        Place {
+        EntryPlace {
             run,
-            ..Place::default()
+            ..EntryPlace::default()
         }
     }
 
@@ -355,7 +355,7 @@ impl Runs {
     }
 
     /// The number of the entry at this place.
-    pub(super) fn number(&self, place: Place) -> usize {
+    pub(super) fn number(&self, place: EntryPlace) -> usize {
         let (mut number, mut runs) = (place.entry, place.run);
         for group in &self.groups {
             if runs < group.runs.len() {
@@ -368,9 +368,9 @@ impl Runs {
     }
 
     /// The place so many entries behind another one.
-    fn advance(&self, place: Place, count: usize) -> Place {
+    fn advance(&self, place: EntryPlace, count: usize) -> EntryPlace {
         match self.run(place.run) {
-            Some(run) if place.entry + count < run.len as usize => Place {
+            Some(run) if place.entry + count < run.len as usize => EntryPlace {
                 run: place.run,
                 entry: place.entry + count,
                 at: place.at + self.skipped(&run.entries[place.at..], count),
@@ -380,7 +380,7 @@ impl Runs {
     }
 
     /// The first entry that is not before something. Those before it must be at the beginning.
-    pub(super) fn find(&self, mut is_before: impl FnMut(Parts<'_>) -> bool) -> Place {
+    pub(super) fn find(&self, mut is_before: impl FnMut(Parts<'_>) -> bool) -> EntryPlace {
         let mut begins_before = |run: &Run| {
             let first = Entries::of(self.form, &run.entries).next();
             first.is_some_and(&mut is_before)
@@ -389,7 +389,7 @@ impl Runs {
             .groups
             .partition_point(|group| group.runs.first().is_some_and(&mut begins_before));
         let Some(group) = group.checked_sub(1) else {
-            return Place::default();
+            return EntryPlace::default();
         };
         let runs = &self.groups[group].runs;
         let number = runs.partition_point(&mut begins_before).saturating_sub(1);
@@ -403,11 +403,11 @@ impl Runs {
         let before = self.groups[..group].iter().map(|group| group.runs.len());
         let run = before.sum::<usize>() + number;
         match rest.is_empty() {
-            true => Place {
+            true => EntryPlace {
                 run: run + 1,
-                ..Place::default()
+                ..EntryPlace::default()
             },
-            false => Place {
+            false => EntryPlace {
                 run,
                 entry,
                 at: entries.len() - rest.len(),
@@ -416,13 +416,13 @@ impl Runs {
     }
 
     /// The entry at this place.
-    pub(super) fn get(&self, place: Place) -> Option<Parts<'_>> {
+    pub(super) fn get(&self, place: EntryPlace) -> Option<Parts<'_>> {
         let run = self.run(place.run)?;
         Entries::of(self.form, &run.entries[place.at..]).next()
     }
 
     /// The entry at this place, shared.
-    pub(super) fn share(&self, place: Place) -> Option<(Bytes, Bytes)> {
+    pub(super) fn share(&self, place: EntryPlace) -> Option<(Bytes, Bytes)> {
         let run = self.run(place.run)?;
         let (name, value) = self.get(place)?;
         Some((run.entries.slice_ref(name), run.entries.slice_ref(value)))
@@ -430,11 +430,11 @@ impl Runs {
 
     /// All entries, in order.
     pub(super) fn iter(&self) -> impl Iterator<Item = Parts<'_>> + Clone {
-        self.iter_from(Place::default())
+        self.iter_from(EntryPlace::default())
     }
 
     /// The entries from this place on.
-    pub(super) fn iter_from(&self, place: Place) -> impl Iterator<Item = Parts<'_>> + Clone {
+    pub(super) fn iter_from(&self, place: EntryPlace) -> impl Iterator<Item = Parts<'_>> + Clone {
         let form = self.form;
         let mut runs = self.runs_from(place.run);
         let first = runs.next();
@@ -444,7 +444,7 @@ impl Runs {
     }
 
     /// So many entries from a place on, encoded. They are not copied if they are in one run.
-    pub(super) fn slice(&self, from: Place, count: usize) -> Bytes {
+    pub(super) fn slice(&self, from: EntryPlace, count: usize) -> Bytes {
         let end = self.advance(from, count);
         let runs = (from.run..=end.run).zip(self.runs_from(from.run));
         let parts = runs.filter_map(|(number, run)| {
@@ -466,7 +466,7 @@ impl Runs {
     }
 
     /// Removes so many entries from a place on, and adds others there.
-    pub(super) fn splice(&mut self, from: Place, removed: usize, added: &[Parts<'_>]) {
+    pub(super) fn splice(&mut self, from: EntryPlace, removed: usize, added: &[Parts<'_>]) {
         let end = self.advance(from, removed);
         let (mut first, mut last) = (from.run, end.run + usize::from(end.at > 0));
         let run = |number| Some(&self.run(number)?.entries);

@@ -33,7 +33,7 @@ pub(super) struct Doubtful<'a> {
 pub(super) struct Frames(BTreeMap<NodeTag, (Operations, Vec<usize>)>);
 
 /// A home's answer to one operation.
-pub(super) enum Reply {
+pub(super) enum EvictionReply {
     State(Option<HomeState>),
     /// So many replicas were changed.
     Changed(u64),
@@ -111,7 +111,7 @@ impl AntiEntropy {
         }
         for (home, number, reply) in self.send(frames).await {
             let of: &mut Doubtful<'_> = &mut doubtful[number];
-            if let Reply::State(state) = reply
+            if let EvictionReply::State(state) = reply
                 && let Some(place) = of.homes.iter().position(|&one| one == home)
             {
                 of.states[place] = state;
@@ -141,9 +141,9 @@ impl AntiEntropy {
         }
         for (_, number, reply) in self.send(frames).await {
             changed += match reply {
-                Reply::State(_) => 0,
-                Reply::Changed(count) => count,
-                Reply::Records(count, records) => {
+                EvictionReply::State(_) => 0,
+                EvictionReply::Changed(count) => count,
+                EvictionReply::Records(count, records) => {
                     self.restore_own(&doubtful[number], count, &records)
                 }
             };
@@ -230,7 +230,7 @@ impl AntiEntropy {
 
     /// Sends all frames, and collects the answers: each with its home and the number of its key. Then it pauses for as
     /// long as the rate limit requires.
-    pub(super) async fn send(&self, frames: Frames) -> Vec<(NodeTag, usize, Reply)> {
+    pub(super) async fn send(&self, frames: Frames) -> Vec<(NodeTag, usize, EvictionReply)> {
         let begun = self.parts.env.clock.monotonic();
         let deadline = begun + CALL_MAX;
         let (mut calls, mut bytes) = (Vec::new(), 0);
@@ -286,10 +286,10 @@ impl Frames {
     }
 }
 
-fn read_all(response: &mut Response<'_>) -> Result<(Vec<Reply>, usize), FrameError> {
+fn read_all(response: &mut Response<'_>) -> Result<(Vec<EvictionReply>, usize), FrameError> {
     let mut replies = Vec::new();
     for _ in 0..response.count {
-        let state = |state| Reply::State(Some(state).filter(|_| response.is_complete));
+        let state = |state| EvictionReply::State(Some(state).filter(|_| response.is_complete));
         replies.push(match response.answers.read()? {
             Answer::Summary(held) => state(HomeState {
                 held: held.map(|held| held.stamp),
@@ -300,11 +300,11 @@ fn read_all(response: &mut Response<'_>) -> Result<(Vec<Reply>, usize), FrameErr
                 floor: from_wire(floor),
                 ..HomeState::default()
             }),
-            Answer::Dropped(count) => Reply::Changed(count),
-            Answer::Applied(_) => Reply::Changed(1),
-            Answer::Page(count, records, _) => Reply::Records(count, records.to_vec()),
+            Answer::Dropped(count) => EvictionReply::Changed(count),
+            Answer::Applied(_) => EvictionReply::Changed(1),
+            Answer::Page(count, records, _) => EvictionReply::Records(count, records.to_vec()),
             // Refused, or not a valid answer.
-            _ => Reply::Changed(0),
+            _ => EvictionReply::Changed(0),
         });
     }
     Ok((replies, response.frame.len()))

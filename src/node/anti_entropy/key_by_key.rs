@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 use serde_bytes::Bytes as ByteSlice;
 
 use super::AntiEntropy;
-use super::evicted::{Doubtful, Frames, KEYS_A_CALL, Reply};
+use super::evicted::{Doubtful, EvictionReply, Frames, KEYS_A_CALL};
 use super::session::FRAME_BYTES;
 use crate::model::{PartitionId, RecordRef, Stamp, lock};
 use crate::protocol::HomeState;
@@ -106,7 +106,7 @@ impl AntiEntropy {
             }
         }
         for (_, _, reply) in self.send(frames).await {
-            if let Reply::Changed(count) = reply {
+            if let EvictionReply::Changed(count) = reply {
                 self.stats.fixed.fetch_add(count, Ordering::Relaxed);
             }
         }

@@ -16,7 +16,7 @@ use crate::model::{Epoch, HashedKey, NodeTag, PartitionId, RecordRef, Stamp, che
 use crate::net::{CallError, Lane, Operations, Response};
 use crate::node::call::call;
 use crate::node::replica::Written;
-use crate::protocol::{Differences, Exchange, STATE_BYTES, Step};
+use crate::protocol::{ComparisonStep, Differences, Exchange, STATE_BYTES};
 use crate::store::{States, Store};
 use crate::wire::{Answer, FrameError, FrameReader, Operation, Refusal, WireRecord};
 
@@ -38,7 +38,7 @@ struct Session {
     partition: PartitionId,
     key: SessionKey,
     exchange: Exchange,
-    step: Step,
+    step: ComparisonStep,
 }
 
 /// One key whose record must be transferred.
@@ -353,26 +353,26 @@ impl Session {
     fn request(&self, epoch: Epoch) -> Operation<'static> {
         let key = (self.key.0, self.key.1);
         match self.step {
-            Step::Symbols { from: 0, count } => {
+            ComparisonStep::Symbols { from: 0, count } => {
                 Operation::Compare(self.partition, key, epoch, count)
             }
-            Step::Symbols { from, count } => Operation::Symbols(key, from, count),
-            Step::States { after } => {
+            ComparisonStep::Symbols { from, count } => Operation::Symbols(key, from, count),
+            ComparisonStep::States { after } => {
                 let after = after.map(|item| (item.key, item.state));
                 Operation::States(self.partition, epoch, after)
             }
             // Not reached: a session that has ended sends no more requests.
-            Step::Done(_) => Operation::States(self.partition, epoch, None),
+            ComparisonStep::Done(_) => Operation::States(self.partition, epoch, None),
         }
     }
 
     /// Processes an answer. Returns the differences once they are known.
     fn on_answer(&mut self, answer: Got) -> Result<Option<Differences>, SessionError> {
         let step = match (&self.step, answer) {
-            (Step::Symbols { .. }, Got::Symbols(states, symbols)) => {
+            (ComparisonStep::Symbols { .. }, Got::Symbols(states, symbols)) => {
                 self.exchange.on_symbols(states, &symbols)
             }
-            (Step::States { .. }, Got::States(states, has_more)) => {
+            (ComparisonStep::States { .. }, Got::States(states, has_more)) => {
                 self.exchange.on_states(&states, has_more)
             }
             (_, Got::Refused(refusal)) => return Err(SessionError::Refused(refusal)),
@@ -380,7 +380,7 @@ impl Session {
         };
         self.step = step;
         Ok(match &self.step {
-            Step::Done(differences) => Some(differences.clone()),
+            ComparisonStep::Done(differences) => Some(differences.clone()),
             _ => None,
         })
     }

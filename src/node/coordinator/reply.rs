@@ -8,7 +8,7 @@ use crate::store::ExpiryChange;
 use crate::wire::{Answer, FrameError, Refusal, from_wire};
 
 /// An answer that no longer borrows from its frame.
-pub(super) enum Reply {
+pub(super) enum ReplicaReply {
     Read(ReadReply),
     Written(Written),
     Expiry {
@@ -18,7 +18,7 @@ pub(super) enum Reply {
     Failed(Option<Refusal>),
 }
 
-impl Reply {
+impl ReplicaReply {
     /// Reads the next answer of a response. A value that is not large is copied, if `has_room` for its length: as a slice,
     /// it would keep a buffer with many others in memory, for as long as its client does not read it.
     pub(super) fn read(

@@ -11,7 +11,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use super::gossip_id::GossipId;
-use super::refusals::Refusal;
+use super::refusals::GossipRefusal;
 use crate::model::{NodeId, NodeTag, lock};
 
 /// The nodes that chitchat knows, including those in messages that it is about to process.
@@ -92,17 +92,17 @@ impl KnownIds {
         &self,
         from: &NodeId,
         named: &[GossipId],
-    ) -> Result<BTreeSet<GossipId>, Refusal> {
+    ) -> Result<BTreeSet<GossipId>, GossipRefusal> {
         let mut state = lock(&self.state);
         let members_max = members_max(self.own.addr);
         let known_member = state.members.get(&from.tag());
         // A node that is not a member may itself be the one without room, and must not refuse the members.
         let is_member = state.members.contains_key(&self.own.tag);
-        let is_full = Refusal::RingIsFull { members_max };
+        let is_full = GossipRefusal::RingIsFull { members_max };
         match known_member {
             Some(member) if is_member && member != from => {
                 let member = member.clone();
-                return Err(Refusal::SameHash { member });
+                return Err(GossipRefusal::SameHash { member });
             }
             None if is_member && state.members.len() >= members_max => return Err(is_full),
             Some(_) | None => {}
@@ -112,7 +112,7 @@ impl KnownIds {
         match left_out.iter().any(|id| id.tag == from.tag()) {
             false => Ok(left_out),
             true if is_joining => Err(is_full),
-            true => Err(Refusal::NoRoomYet),
+            true => Err(GossipRefusal::NoRoomYet),
         }
     }
 }
@@ -203,7 +203,7 @@ mod tests {
         assert_eq!(known.admit(&name(1), &all), Ok(BTreeSet::new()));
         // One more joins.
         assert_eq!(known.admit(&name(999), &[id(999, 1)]), Ok(BTreeSet::new()));
-        let full = Err(Refusal::RingIsFull { members_max: 1_000 });
+        let full = Err(GossipRefusal::RingIsFull { members_max: 1_000 });
         assert_eq!(known.admit(&name(1_000), &[id(1_000, 1)]), full);
         // A member may name it, but it stays unknown.
         let named = [id(1, 1), id(1_000, 1)];
@@ -214,7 +214,7 @@ mod tests {
     #[test]
     fn members_that_are_down_keep_their_place() {
         let known = known(0..1_000);
-        let full = Err(Refusal::RingIsFull { members_max: 1_000 });
+        let full = Err(GossipRefusal::RingIsFull { members_max: 1_000 });
         assert_eq!(known.admit(&name(1_000), &[id(1_000, 1)]), full);
         assert_eq!(known.admit(&name(999), &[id(999, 1)]), Ok(BTreeSet::new()));
     }
@@ -234,7 +234,7 @@ mod tests {
         assert_eq!(left_out, Ok(BTreeSet::from([earlier])));
         for number in 150..1_000 {
             let refused = known.admit(&name(number), &[id(number, 2)]);
-            assert!(matches!(refused, Ok(_) | Err(Refusal::NoRoomYet)));
+            assert!(matches!(refused, Ok(_) | Err(GossipRefusal::NoRoomYet)));
         }
         assert!((DIGEST_BYTES_MAX - 52..=DIGEST_BYTES_MAX).contains(&bytes(&known)));
         // The earlier starts are forgotten.
@@ -267,7 +267,7 @@ mod tests {
         assert_eq!(known.admit(&member, &[id]), Ok(BTreeSet::new()));
         assert_eq!(
             known.admit(&other, &[id]),
-            Err(Refusal::SameHash { member })
+            Err(GossipRefusal::SameHash { member })
         );
     }
 }

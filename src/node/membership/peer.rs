@@ -27,7 +27,7 @@ pub(super) struct Peer {
     /// The hash of its setting `birth`, if it has one.
     pub(super) birth: Option<u64>,
     pub(super) live: bool,
-    pub(super) connection: Connection,
+    pub(super) connection: ConnectionState,
     pub(super) reachable: bool,
     pub(super) fetch_after: Option<Instant>,
     pub(super) greet_after: Option<Instant>,
@@ -37,7 +37,7 @@ pub(super) struct Peer {
 
 /// The state of the connection to a peer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(super) enum Connection {
+pub(super) enum ConnectionState {
     #[default]
     Never,
     Open,
@@ -73,12 +73,12 @@ impl Peer {
     }
 
     pub(super) fn is_connected(&self) -> bool {
-        self.connection == Connection::Open
+        self.connection == ConnectionState::Open
     }
 
     /// Whether its connection was lost a moment ago. It stays reachable while it reconnects.
     pub(super) fn was_lost_lately(&self, now: Instant) -> bool {
-        let Connection::LostAt(lost) = self.connection else {
+        let ConnectionState::LostAt(lost) = self.connection else {
             return false;
         };
         self.reachable && now.duration_since(lost) < LOST_GRACE

@@ -16,7 +16,7 @@ use crate::model::{NodeId, lock};
 
 /// Why a gossip message is refused.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub(super) enum Refusal {
+pub(super) enum GossipRefusal {
     #[error("{0}")]
     Invalid(&'static str),
     #[error(
@@ -61,16 +61,16 @@ impl Refusals {
     }
 
     /// Notes that a message was refused. Returns the reply, if the sender can do something about it.
-    pub(super) fn on_refused(&self, from: &NodeId, refusal: &Refusal) -> Option<Bytes> {
+    pub(super) fn on_refused(&self, from: &NodeId, refusal: &GossipRefusal) -> Option<Bytes> {
         self.count.fetch_add(1, Ordering::Relaxed);
         let reason = match refusal {
-            Refusal::Invalid(_) | Refusal::NoRoomYet => {
+            GossipRefusal::Invalid(_) | GossipRefusal::NoRoomYet => {
                 debug!(%from, %refusal, "refused a gossip message");
                 return None;
             }
-            Refusal::OtherName => None,
-            Refusal::SameHash { .. } => Some(SAME_HASH),
-            Refusal::RingIsFull { .. } => Some(RING_IS_FULL),
+            GossipRefusal::OtherName => None,
+            GossipRefusal::SameHash { .. } => Some(SAME_HASH),
+            GossipRefusal::RingIsFull { .. } => Some(RING_IS_FULL),
         };
         if self.is_due(format!("{from}: {refusal}")) {
             warn!(node = %from, "refused the gossip of a node: {refusal}");
@@ -151,13 +151,13 @@ mod tests {
         let refusals = Refusals::new(Arc::new(SystemClock));
         let from: NodeId = "n1".parse().unwrap();
         let reply = |refusal| refusals.on_refused(&from, &refusal);
-        assert_eq!(reply(Refusal::Invalid("malformed")), None);
-        assert_eq!(reply(Refusal::NoRoomYet), None);
-        assert_eq!(reply(Refusal::OtherName), None);
-        let full = reply(Refusal::RingIsFull { members_max: 1_000 });
+        assert_eq!(reply(GossipRefusal::Invalid("malformed")), None);
+        assert_eq!(reply(GossipRefusal::NoRoomYet), None);
+        assert_eq!(reply(GossipRefusal::OtherName), None);
+        let full = reply(GossipRefusal::RingIsFull { members_max: 1_000 });
         assert!(refusals.read_reply(&from, &full.unwrap()));
         let member = from.clone();
-        let same = reply(Refusal::SameHash { member });
+        let same = reply(GossipRefusal::SameHash { member });
         assert!(refusals.read_reply(&from, &same.unwrap()));
         assert!(!refusals.read_reply(&from, &[83, 176, 0, 0]));
         assert_eq!(refusals.count(), 5);

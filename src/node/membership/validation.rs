@@ -20,7 +20,7 @@ use chitchat::{ChitchatId, ChitchatMessage, Deserializable, Serializable};
 
 use super::gossip_id::GossipId;
 use super::known_ids::{KnownIds, Members};
-use super::refusals::Refusal;
+use super::refusals::GossipRefusal;
 use crate::model::NodeId;
 
 /// For fuzz targets: whether a node that knows only itself accepts a message from `from`.
@@ -43,20 +43,20 @@ pub(super) fn validate(
     from: &NodeId,
     body: &[u8],
     known: &KnownIds,
-) -> Result<ChitchatMessage, Refusal> {
+) -> Result<ChitchatMessage, GossipRefusal> {
     let kind = *body
         .get(HEADER_BYTES - 1)
-        .ok_or(Refusal::Invalid("shorter than a header"))?;
+        .ok_or(GossipRefusal::Invalid("shorter than a header"))?;
     let mut rest = &body[HEADER_BYTES..];
     let mut named = Vec::new();
     if kind == SYN || kind == SYN_ACK {
         named = digest_ids(&mut rest)?;
         if !named.iter().any(|id| id.tag == from.tag()) {
-            return Err(Refusal::OtherName);
+            return Err(GossipRefusal::OtherName);
         }
     }
     if kind == SYN_ACK || kind == ACK {
-        check_delta(rest, known).map_err(Refusal::Invalid)?;
+        check_delta(rest, known).map_err(GossipRefusal::Invalid)?;
     }
     let message = decode(body)?;
     let left_out = known.admit(from, &named)?;
@@ -66,22 +66,22 @@ pub(super) fn validate(
     decode(&without(body, &left_out).ok_or(MALFORMED_DIGEST)?)
 }
 
-fn decode(mut body: &[u8]) -> Result<ChitchatMessage, Refusal> {
+fn decode(mut body: &[u8]) -> Result<ChitchatMessage, GossipRefusal> {
     let message = ChitchatMessage::deserialize(&mut body)
-        .map_err(|_error| Refusal::Invalid("malformed message"))?;
+        .map_err(|_error| GossipRefusal::Invalid("malformed message"))?;
     match body.is_empty() {
         true => Ok(message),
-        false => Err(Refusal::Invalid("extra bytes after the message")),
+        false => Err(GossipRefusal::Invalid("extra bytes after the message")),
     }
 }
 
-fn digest_ids(digest: &mut &[u8]) -> Result<Vec<GossipId>, Refusal> {
+fn digest_ids(digest: &mut &[u8]) -> Result<Vec<GossipId>, GossipRefusal> {
     let nodes = u16::deserialize(digest).map_err(|_error| MALFORMED_DIGEST)?;
     let mut ids = Vec::new();
     for _ in 0..nodes {
         let id = digest_entry(digest).ok_or(MALFORMED_DIGEST)?;
         // Earlier versions name nodes in another way.
-        ids.push(GossipId::from_chitchat(&id).ok_or(Refusal::OtherName)?);
+        ids.push(GossipId::from_chitchat(&id).ok_or(GossipRefusal::OtherName)?);
     }
     Ok(ids)
 }
@@ -197,7 +197,7 @@ fn sane_version(bytes: &mut &[u8]) -> Option<u64> {
 }
 
 const HEADER_BYTES: usize = 4;
-const MALFORMED_DIGEST: Refusal = Refusal::Invalid("malformed digest");
+const MALFORMED_DIGEST: GossipRefusal = GossipRefusal::Invalid("malformed digest");
 
 const SYN: u8 = 0;
 const SYN_ACK: u8 = 1;
@@ -229,7 +229,11 @@ mod tests {
         KnownIds::new(id("self"), Members::new())
     }
 
-    fn validate(from: &str, body: &[u8], known: &KnownIds) -> Result<ChitchatMessage, Refusal> {
+    fn validate(
+        from: &str,
+        body: &[u8],
+        known: &KnownIds,
+    ) -> Result<ChitchatMessage, GossipRefusal> {
         super::validate(&from.parse().unwrap(), body, known)
     }
 
@@ -281,8 +285,8 @@ mod tests {
             Ok(ChitchatMessage::Syn { .. })
         ));
         let refused = |from: &str, names: &[&str]| validate(from, &syn(names), &known()).err();
-        assert_eq!(refused("c", &["a", "b"]), Some(Refusal::OtherName));
-        assert_eq!(refused("a", &[]), Some(Refusal::OtherName));
+        assert_eq!(refused("c", &["a", "b"]), Some(GossipRefusal::OtherName));
+        assert_eq!(refused("a", &[]), Some(GossipRefusal::OtherName));
     }
 
     #[test]
@@ -293,7 +297,7 @@ mod tests {
         (0..3).for_each(|number: u64| number.serialize(&mut bytes));
         "blue".serialize(&mut bytes);
         let refused = validate("a", &bytes, &known()).err();
-        assert_eq!(refused, Some(Refusal::OtherName));
+        assert_eq!(refused, Some(GossipRefusal::OtherName));
     }
 
     #[test]
@@ -321,7 +325,7 @@ mod tests {
         assert_eq!(accepted, syn(&crowd[..999]).len());
         assert!(matches!(
             validate("n1100", &syn(&["n1100"]), &known),
-            Err(Refusal::RingIsFull { .. })
+            Err(GossipRefusal::RingIsFull { .. })
         ));
         let again = length(validate("n0", &syn(&crowd), &known).unwrap());
         assert_eq!(again, accepted, "known nodes are still accepted");

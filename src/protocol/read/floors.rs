@@ -15,7 +15,7 @@ use crate::protocol::QuorumNotMet;
 
 /// What evictions mean for the reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub(super) enum FloorVerdict {
     /// Nothing: the read goes on as usual.
     Met,
     /// It depends on replicas that have not replied yet.
@@ -30,13 +30,13 @@ impl ReadOp {
     /// Whether the reply is that there is nothing, although a replica holds a record.
     #[must_use]
     pub fn is_evicted(&self) -> bool {
-        self.verdict == Verdict::Missing
+        self.verdict == FloorVerdict::Missing
     }
 
     /// Whether only an update can decide if the record was evicted.
     #[must_use]
     pub fn is_ambiguous(&self) -> bool {
-        self.verdict == Verdict::Ambiguous
+        self.verdict == FloorVerdict::Ambiguous
     }
 
     /// Whether a replica that holds nothing has evicted something.
@@ -52,16 +52,16 @@ impl ReadOp {
         newest: Option<Stamp>,
         is_over: bool,
         actions: &mut Vec<ReadAction>,
-    ) -> Verdict {
+    ) -> FloorVerdict {
         let is_held = |replica: &Replica| {
             replica.is_complete() && replica.held().is_some() && replica.holds(newest)
         };
         if newest.is_some() && self.count(is_held) >= self.plan.need {
-            return Verdict::Met;
+            return FloorVerdict::Met;
         }
         let newest = newest.filter(|_| !is_over);
         if newest.is_none() && !self.plan.strict {
-            return Verdict::Met;
+            return FloorVerdict::Met;
         }
         let is_late = self.is_late;
         let is_awaited = |replica: &Replica| replica.is_waited_for() && !is_late;
@@ -85,11 +85,11 @@ impl ReadOp {
         };
         if possible + stand_ins < needed {
             if newest.is_some() && !self.is_late && self.seek_all(actions) {
-                return Verdict::Open;
+                return FloorVerdict::Open;
             }
             return match self.plan.strict {
-                true => Verdict::Ambiguous,
-                false => Verdict::Missing,
+                true => FloorVerdict::Ambiguous,
+                false => FloorVerdict::Missing,
             };
         }
         let is_contacted =
@@ -100,21 +100,21 @@ impl ReadOp {
             self.contact(next, actions);
         }
         match newest {
-            Some(_) => Verdict::Met,
-            None if replied == needed => Verdict::Met,
-            None => Verdict::Open,
+            Some(_) => FloorVerdict::Met,
+            None if replied == needed => FloorVerdict::Met,
+            None => FloorVerdict::Open,
         }
     }
 
-    pub(super) fn finish_without(&mut self, verdict: Verdict, actions: &mut Vec<ReadAction>) {
+    pub(super) fn finish_without(&mut self, verdict: FloorVerdict, actions: &mut Vec<ReadAction>) {
         self.verdict = verdict;
         self.outcome = Some(match verdict {
-            Verdict::Ambiguous => Err(QuorumNotMet {
+            FloorVerdict::Ambiguous => Err(QuorumNotMet {
                 need: self.plan.need,
                 got: self.count(Replica::has_replied),
                 refusal: None,
             }),
-            Verdict::Met | Verdict::Open | Verdict::Missing => Ok(None),
+            FloorVerdict::Met | FloorVerdict::Open | FloorVerdict::Missing => Ok(None),
         });
         actions.push(ReadAction::Finished);
     }

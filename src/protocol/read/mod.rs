@@ -20,7 +20,7 @@ mod other_side;
 mod plan;
 mod replica;
 
-use self::floors::Verdict;
+use self::floors::FloorVerdict;
 pub(super) use self::replica::rank;
 use self::replica::{Replica, State, is_newer, rank_of};
 use super::quorum::{QuorumNotMet, Replicas, StandIn, count};
@@ -52,7 +52,7 @@ pub struct ReadOp {
     is_contended: bool,
     basis: Basis,
     /// What evictions mean for the reply.
-    verdict: Verdict,
+    verdict: FloorVerdict,
     fetches_left: u8,
 }
 
@@ -110,7 +110,7 @@ impl ReadOp {
             is_late: false,
             is_contended: false,
             basis: Basis::Complete,
-            verdict: Verdict::Met,
+            verdict: FloorVerdict::Met,
             fetches_left,
         };
         if plan.first < homes {
@@ -492,9 +492,9 @@ impl ReadOp {
         let is_judged = holders < self.plan.need || self.plan.strict;
         if is_judged && self.outcome.is_none() && self.has_floor() {
             match self.judge(newest, is_over, actions) {
-                Verdict::Met => {}
-                Verdict::Open => return,
-                verdict @ (Verdict::Missing | Verdict::Ambiguous) => {
+                FloorVerdict::Met => {}
+                FloorVerdict::Open => return,
+                verdict @ (FloorVerdict::Missing | FloorVerdict::Ambiguous) => {
                     return self.finish_without(verdict, actions);
                 }
             }

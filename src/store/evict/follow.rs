@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::atomic::Ordering;
 
-use super::super::slab::{Place, Slot};
+use super::super::slab::{SlabPlace, Slot};
 use super::super::{Group, Store, place_in_group, table_hash};
 use super::victims::{WINDOW, follow_hand, promote};
 use super::{KEY_SHIFT, KeyFilter, Leaving, raise_floors};
@@ -220,7 +220,7 @@ fn expect_late_writes(group: &mut Group, eviction: &Eviction<'_>, leaving: &[Lea
 }
 
 /// The records at these places, each with the hash of its key.
-fn leaving_at(group: &Group, places: Vec<(u64, Place)>) -> Vec<Leaving> {
+fn leaving_at(group: &Group, places: Vec<(u64, SlabPlace)>) -> Vec<Leaving> {
     let leaving = places.into_iter().filter_map(|(hash, place)| {
         let is_it = |slot: &Slot| slot.place() == place;
         let bucket = group.table.find_bucket_index(table_hash(hash), is_it)?;

@@ -18,12 +18,12 @@ use crate::net::LARGE_BYTES;
 use crate::node::coordinator::{Coordinator, Outcome, Stream, WINDOW_MAX};
 use crate::resp::Protocol;
 
-use super::budget::{Budget, Share};
+use super::budget::{Budget, BudgetShare};
 use super::counters::Counters;
 use super::output::Output;
 use super::replies::Shape;
 use super::shapes::{ValuesMax, Wide};
-use super::step::{LevelsOf, Span, Step, Verb};
+use super::step::{KeyStep, LevelsOf, Span, Verb};
 
 /// What a plan runs with.
 pub(super) struct RunContext<'a> {
@@ -38,7 +38,7 @@ pub(super) struct RunContext<'a> {
 pub(super) struct Plan {
     memory: Arc<Budget>,
     /// Shared memory, if the plan needs more than every connection may use.
-    share: Option<Share>,
+    share: Option<BudgetShare>,
     database: Database,
     buffer: Vec<u8>,
     /// The length of `buffer` in the last run.
@@ -48,7 +48,7 @@ pub(super) struct Plan {
     shared: Vec<Bytes>,
     /// Bytes of shared parts, updates and queries.
     apart_bytes: usize,
-    steps: Vec<Step>,
+    steps: Vec<KeyStep>,
     /// In the order of their steps.
     updates: Vec<Update>,
     /// Commands that are answered from a value.
@@ -140,7 +140,7 @@ impl Plan {
 
     /// How many bytes of values to read at a time: what every connection may, or more if the last run needed more and
     /// shared memory is left.
-    fn room_for_values(&self) -> (usize, Option<Share>) {
+    fn room_for_values(&self) -> (usize, Option<BudgetShare>) {
         if self.read_bytes <= OWN_BYTES_MAX {
             return (OWN_BYTES_MAX, None);
         }
@@ -154,7 +154,7 @@ impl Plan {
 
     /// How many bytes of values to read at a time, how many requests may be in progress at once, and the shared memory
     /// for both and for the plan.
-    fn room_to_run(&mut self, steps: usize) -> (usize, usize, [Option<Share>; 3]) {
+    fn room_to_run(&mut self, steps: usize) -> (usize, usize, [Option<BudgetShare>; 3]) {
         let plan = self.share.take();
         let (room, values) = self.room_for_values();
         let (window, requests) = self.window(steps);
@@ -163,7 +163,7 @@ impl Plan {
 
     /// How many requests may be in progress at once: what every connection may, or as many as needed if shared memory is
     /// left.
-    fn window(&self, steps: usize) -> (usize, Option<Share>) {
+    fn window(&self, steps: usize) -> (usize, Option<BudgetShare>) {
         if steps <= OWN_WINDOW {
             return (OWN_WINDOW, None);
         }
@@ -420,7 +420,7 @@ impl Plan {
 
     fn step(&mut self, key: &[u8], verb: Verb, shape: Shape) -> Shape {
         let key = self.copy(&self.database.key(key));
-        self.steps.push(Step { key, verb });
+        self.steps.push(KeyStep { key, verb });
         shape
     }
 
@@ -451,7 +451,7 @@ impl Plan {
 }
 
 /// The size of the values that this node holds for the keys that these steps update.
-fn held_by_updates(steps: &[Step], buffer: &Bytes, coordinator: &Coordinator) -> usize {
+fn held_by_updates(steps: &[KeyStep], buffer: &Bytes, coordinator: &Coordinator) -> usize {
     let updates = steps
         .iter()
         .filter(|step| matches!(step.verb, Verb::Update));
@@ -470,7 +470,7 @@ struct Run<'r, 'a, I> {
     protocol: Protocol,
     buffer: &'r Bytes,
     queries: &'r [Update],
-    steps: &'r [Step],
+    steps: &'r [KeyStep],
     /// Bytes of the replies to updates.
     replied_bytes: usize,
     /// About how many bytes of values were read.

@@ -12,7 +12,7 @@ use crate::front::resp_server::output::{BYTES_PER_COMMAND, Closed};
 use crate::front::resp_server::replies::{
     self, Outcomes, Shape, count_read, counts, encode, encode_value, value_bytes,
 };
-use crate::front::resp_server::step::Step;
+use crate::front::resp_server::step::KeyStep;
 
 /// The combined outcome of a command with several keys.
 #[derive(Default)]
@@ -312,7 +312,7 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
 
     /// Notifies subscribers of what a step has changed.
     fn note(&self, kind: CommandKind, step: usize, outcome: &Outcome) {
-        let Step { key, verb } = &self.steps[step];
+        let KeyStep { key, verb } = &self.steps[step];
         let key = &self.buffer[key.clone()];
         self.counters.note_change(kind, verb, key, outcome);
     }

@@ -1,6 +1,6 @@
 //! Passes the answers of replicas to the state machines.
 
-use super::{Batch, Expected, Op, Reply, State, What, has_later_write};
+use super::{Batch, Expected, Op, ReplicaReply, State, What, has_later_write};
 use crate::model::{Body, Prior, Stamp, Summary, Version};
 use crate::node::replica::Written;
 use crate::protocol::ReadReply;
@@ -9,9 +9,9 @@ use crate::wire::Refusal;
 
 impl Batch {
     /// Handles the answer of one replica to one operation.
-    pub(super) fn on_reply(&self, state: &mut State, expected: Expected, reply: Reply) {
+    pub(super) fn on_reply(&self, state: &mut State, expected: Expected, reply: ReplicaReply) {
         // This node will know the new homes in a moment.
-        let is_other_ring = matches!(reply, Reply::Failed(Some(Refusal::OtherRing)));
+        let is_other_ring = matches!(reply, ReplicaReply::Failed(Some(Refusal::OtherRing)));
         state.items[expected.item].is_to_retry |= is_other_ring;
         match &state.items[expected.item].operation {
             Op::Read(_) => self.on_read_reply(state, expected, reply),
@@ -20,14 +20,19 @@ impl Batch {
         }
     }
 
-    pub(super) fn on_read_reply(&self, state: &mut State, expected: Expected, mut reply: Reply) {
+    pub(super) fn on_read_reply(
+        &self,
+        state: &mut State,
+        expected: Expected,
+        mut reply: ReplicaReply,
+    ) {
         let Expected {
             item,
             replica,
             what,
         } = expected;
         let is_read = matches!(state.items[item].operation, Op::Read(_));
-        if let Reply::Read(read_reply) = &mut reply
+        if let ReplicaReply::Read(read_reply) = &mut reply
             && let Some(record) = &read_reply.record
         {
             let bytes = match record.body {
@@ -56,31 +61,32 @@ impl Batch {
             None => reply,
         };
         match (what, reply) {
-            (What::Held, Reply::Read(read_reply)) => match self.observe(read_reply.held) {
+            (What::Held, ReplicaReply::Read(read_reply)) => match self.observe(read_reply.held) {
                 Ok(()) => op.on_reply(replica, read_reply, &mut actions),
                 // A version that other replicas would refuse does not count as a reply.
                 Err(refusal) => op.on_failed(replica, Some(refusal), &mut actions),
             },
             // The replica holds something newer, which may be the result of an update of an older state than the one
             // read. Then the state read was never decided, and must not be returned. A strict read has to find out.
-            (What::Repaired, Reply::Written(Written::Superseded(_))) if op.is_strict() => {
+            (What::Repaired, ReplicaReply::Written(Written::Superseded(_))) if op.is_strict() => {
                 op.on_promised(replica, &mut actions);
                 is_contended = true;
             }
             // The replica holds something newer by now.
-            (What::Repaired, Reply::Written(Written::Superseded(by)))
+            (What::Repaired, ReplicaReply::Written(Written::Superseded(by)))
                 if is_read && op.on_overtaken(replica, by, &mut actions) => {}
             // An update is in progress there, perhaps of an older state than the one read. Unless a quorum
             // accepts the state read, it may be gone in a moment, and must not be returned. So the key is
             // read again, as an update. The same applies if the key changes faster than it can be read.
-            (What::Repaired, Reply::Written(Written::Promised(_) | Written::Superseded(_)))
-                if is_read =>
-            {
+            (
+                What::Repaired,
+                ReplicaReply::Written(Written::Promised(_) | Written::Superseded(_)),
+            ) if is_read => {
                 op.on_promised(replica, &mut actions);
                 is_contended = true;
             }
-            (What::Repaired, Reply::Written(_)) => op.on_repaired(replica, &mut actions),
-            (_, Reply::Failed(refusal)) => op.on_failed(replica, refusal, &mut actions),
+            (What::Repaired, ReplicaReply::Written(_)) => op.on_repaired(replica, &mut actions),
+            (_, ReplicaReply::Failed(refusal)) => op.on_failed(replica, refusal, &mut actions),
             // Not a valid answer to this request: the same as none.
             _ => op.on_failed(replica, None, &mut actions),
         }
@@ -88,7 +94,12 @@ impl Batch {
         self.perform_read(state, item, actions);
     }
 
-    pub(super) fn on_expire_reply(&self, state: &mut State, expected: Expected, reply: Reply) {
+    pub(super) fn on_expire_reply(
+        &self,
+        state: &mut State,
+        expected: Expected,
+        reply: ReplicaReply,
+    ) {
         let Expected {
             item,
             replica,
@@ -113,7 +124,7 @@ impl Batch {
             return;
         }
         match reply {
-            Reply::Expiry {
+            ReplicaReply::Expiry {
                 change:
                     ExpiryChange::Done {
                         now_held,
@@ -132,12 +143,12 @@ impl Batch {
                 op.read.on_reply(replica, read_reply, &mut actions);
                 self.perform_read(state, item, actions);
             }
-            Reply::Expiry {
+            ReplicaReply::Expiry {
                 change: ExpiryChange::Superseded { by },
                 ..
             } => self.restamp_expiry(state, expected, by),
             // It holds nothing, and has evicted something.
-            Reply::Read(read_reply) => {
+            ReplicaReply::Read(read_reply) => {
                 let mut actions = Vec::new();
                 op.read.on_reply(replica, read_reply, &mut actions);
                 self.perform_read(state, item, actions);
@@ -146,13 +157,18 @@ impl Batch {
         }
     }
 
-    pub(super) fn on_write_reply(&self, state: &mut State, expected: Expected, reply: Reply) {
+    pub(super) fn on_write_reply(
+        &self,
+        state: &mut State,
+        expected: Expected,
+        reply: ReplicaReply,
+    ) {
         let Expected {
             item,
             replica,
             what,
         } = expected;
-        let is_superseded = matches!(&reply, Reply::Written(Written::Superseded(_)));
+        let is_superseded = matches!(&reply, ReplicaReply::Written(Written::Superseded(_)));
         let is_overtaken = is_superseded && has_later_write(&state.items, item);
         let flushed = self.shared.replica.flush_of(&state.items[item].key);
         let Op::Write { op, payload } = &mut state.items[item].operation else {
@@ -164,7 +180,7 @@ impl Batch {
         }
         if let Some(sample) = &mut state.sample
             && sample.item == item
-            && matches!(reply, Reply::Written(_))
+            && matches!(reply, ReplicaReply::Written(_))
         {
             sample.on_arrival(replica, self.shared.env.clock.monotonic());
         }
@@ -174,28 +190,28 @@ impl Batch {
             None => reply,
         };
         match reply {
-            Reply::Written(Written::Applied(prior)) => {
+            ReplicaReply::Written(Written::Applied(prior)) => {
                 op.on_applied(replica, version, prior, &mut actions);
             }
             // A version that other replicas would refuse does not supersede this write.
-            Reply::Written(Written::Superseded(by)) if !self.is_sane(by) => {
+            ReplicaReply::Written(Written::Superseded(by)) if !self.is_sane(by) => {
                 op.on_failed(replica, version, Some(Refusal::ClockDrift), &mut actions);
             }
             // A delta is superseded if its key was flushed or evicted, as it could be a moment later.
-            Reply::Written(Written::Superseded(by))
+            ReplicaReply::Written(Written::Superseded(by))
                 if is_overtaken || payload.kind.is_mergeable() =>
             {
                 op.on_overtaken(replica, version, by, &mut actions);
             }
-            Reply::Written(Written::Superseded(by)) => {
+            ReplicaReply::Written(Written::Superseded(by)) => {
                 op.on_superseded(replica, version, by, &mut actions);
             }
-            Reply::Written(Written::Promised(ballot))
+            ReplicaReply::Written(Written::Promised(ballot))
                 if self.is_sane(Prior::of(ballot)) && !payload.kind.is_mergeable() =>
             {
                 op.on_promised(replica, version, ballot, &mut actions);
             }
-            Reply::Failed(refusal) => op.on_failed(replica, version, refusal, &mut actions),
+            ReplicaReply::Failed(refusal) => op.on_failed(replica, version, refusal, &mut actions),
             // Not a valid answer to this request: the same as none.
             _ => op.on_failed(replica, version, None, &mut actions),
         }
@@ -204,11 +220,11 @@ impl Batch {
 }
 
 /// A reply without flushed records: a replica that missed the flush still returns them.
-fn without_flushed(reply: Reply, up_to: Version) -> Reply {
+fn without_flushed(reply: ReplicaReply, up_to: Version) -> ReplicaReply {
     let is_flushed = |stamp: Stamp| stamp.value <= up_to;
     let held = |held: Option<Summary>| held.filter(|summary| !is_flushed(summary.stamp));
     match reply {
-        Reply::Read(read_reply) => Reply::Read(ReadReply {
+        ReplicaReply::Read(read_reply) => ReplicaReply::Read(ReadReply {
             held: held(read_reply.held),
             record: read_reply
                 .record
@@ -216,23 +232,23 @@ fn without_flushed(reply: Reply, up_to: Version) -> Reply {
             is_complete: read_reply.is_complete,
             floor: read_reply.floor,
         }),
-        Reply::Written(Written::Applied(prior)) if prior.stamp.is_some_and(is_flushed) => {
-            Reply::Written(Written::Applied(Prior::default()))
+        ReplicaReply::Written(Written::Applied(prior)) if prior.stamp.is_some_and(is_flushed) => {
+            ReplicaReply::Written(Written::Applied(Prior::default()))
         }
-        Reply::Expiry {
+        ReplicaReply::Expiry {
             change:
                 ExpiryChange::Done {
                     now_held,
                     expired_at_before,
                 },
             is_complete,
-        } => Reply::Expiry {
+        } => ReplicaReply::Expiry {
             change: ExpiryChange::Done {
                 now_held: held(now_held),
                 expired_at_before: expired_at_before.filter(|_| held(now_held).is_some()),
             },
             is_complete,
         },
-        Reply::Written(_) | Reply::Expiry { .. } | Reply::Failed(_) => reply,
+        ReplicaReply::Written(_) | ReplicaReply::Expiry { .. } | ReplicaReply::Failed(_) => reply,
     }
 }

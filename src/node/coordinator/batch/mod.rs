@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::item::{Deferred, ExpireOp, Item, Op, RetriedRequest, Start};
 use super::outbox::{Expected, Outbox, PeerBatch, What};
-use super::reply::Reply;
+use super::reply::ReplicaReply;
 use super::retries::Retries;
 use super::{Inner, Outcome, Ran, Request, RequestError};
 use crate::env::Now;
@@ -422,7 +422,7 @@ impl Batch {
             let is_to_retry = error == CallError::Unreachable && self.is_missed_for_a_moment(to);
             for expected in refused {
                 state.items[expected.item].is_to_retry |= is_to_retry;
-                self.on_reply(state, expected, Reply::Failed(None));
+                self.on_reply(state, expected, ReplicaReply::Failed(None));
             }
         }
     }
@@ -629,13 +629,13 @@ impl ReplySink for CallSink {
                     Some(op) if op.is_unneeded(bytes) => false,
                     _ => !item.may_be_deferred() || state.room.fits(bytes),
                 };
-                let reply = match response.as_mut().map(|of| Reply::read(of, has_room)) {
+                let reply = match response.as_mut().map(|of| ReplicaReply::read(of, has_room)) {
                     Some(Ok(reply)) => reply,
                     Some(Err(error)) => {
                         (response, malformed) = (None, Err(error));
-                        Reply::Failed(None)
+                        ReplicaReply::Failed(None)
                     }
-                    None => Reply::Failed(None),
+                    None => ReplicaReply::Failed(None),
                 };
                 batch.on_reply(state, expected, reply);
             }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::time::Instant;
 
-use super::{Batch, Expected, Op, Reply, State, What, count};
+use super::{Batch, Expected, Op, ReplicaReply, State, What, count};
 use crate::model::{Expiry, Millis, RecordRef, Version};
 use crate::net::LARGE_BYTES;
 use crate::node::coordinator::outbox::{Outbox, Own, ReplicaRequest};
@@ -87,7 +87,7 @@ impl Batch {
         outbox: &mut Outbox,
         room: &mut super::Room,
         wall: Millis,
-    ) -> Option<Reply> {
+    ) -> Option<ReplicaReply> {
         if request.to != self.shared.self_tag {
             outbox.push(request);
             return None;
@@ -96,7 +96,7 @@ impl Batch {
         let ring = CallerRing::of(Some(self.view.version()), &self.shared.view);
         if let Some(hint) = new_hint(&request.operation) {
             if service.refuses_hint(&ring, &request.operation, &hint) {
-                return Some(Reply::Failed(Some(Refusal::OtherRing)));
+                return Some(ReplicaReply::Failed(Some(Refusal::OtherRing)));
             }
             // This node is the stand-in itself. The reply waits for the disk.
             let kept = Box::pin(service.handoff.keep(&[hint]));
@@ -104,7 +104,7 @@ impl Batch {
             return None;
         }
         if let Some((record, is_complete)) = service.collection(&request.operation, &ring) {
-            return Some(Reply::Read(ReadReply {
+            return Some(ReplicaReply::Read(ReadReply {
                 held: Some(record.summary()),
                 record: Some(record),
                 is_complete,
@@ -122,7 +122,7 @@ impl Batch {
                     outbox.own.large.push((operation, request.expected));
                     None
                 }
-                Err(refusal) => Some(Reply::Failed(Some(refusal))),
+                Err(refusal) => Some(ReplicaReply::Failed(Some(refusal))),
             };
         }
         let context = Context {
@@ -132,7 +132,7 @@ impl Batch {
             is_own: true,
         };
         let reply = service.serve(&request.operation, &context, |answer, is_complete| {
-            Reply::of(answer, is_complete, |record| {
+            ReplicaReply::of(answer, is_complete, |record| {
                 // Checked before the record is copied.
                 room.fits(record.value_bytes()).then(|| record.to_record())
             })
@@ -150,12 +150,16 @@ impl Batch {
                 let keep = |value: &[u8]| freeing.free_aside(value.to_vec());
                 let keep = |record: RecordRef<'_>| Some(record.to_record_with(keep));
                 service.serve_large(&operation, Caller::own(wall), |answer, is_complete| {
-                    Reply::of(answer, is_complete, keep)
+                    ReplicaReply::of(answer, is_complete, keep)
                 })
             };
             tasks.spawn(async move {
                 let reply = batch.shared.env.tasks.offload(work).await;
-                batch.on_own_reply(expected, reply.unwrap_or(Reply::Failed(None)), deadline);
+                batch.on_own_reply(
+                    expected,
+                    reply.unwrap_or(ReplicaReply::Failed(None)),
+                    deadline,
+                );
             });
         }
         if !own.hints.is_empty() {
@@ -163,7 +167,7 @@ impl Batch {
             tasks.spawn(async move {
                 for (kept, expected) in own.hints {
                     for reply in kept.await {
-                        let reply = Reply::of(hint_answer(reply), false, |_| None);
+                        let reply = ReplicaReply::of(hint_answer(reply), false, |_| None);
                         batch.on_own_reply(expected, reply, deadline);
                     }
                 }
@@ -171,7 +175,7 @@ impl Batch {
         }
     }
 
-    fn on_own_reply(self: &Arc<Self>, expected: Expected, reply: Reply, deadline: Instant) {
+    fn on_own_reply(self: &Arc<Self>, expected: Expected, reply: ReplicaReply, deadline: Instant) {
         let now = self.shared.env.clock.now();
         self.with_state(now, deadline, |batch, state| {
             batch.on_reply(state, expected, reply);

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::birth::{Birth, Founding};
 use super::gossip_id::GossipId;
 use super::known_ids::{Members, members_max};
-use super::peer::{Connection, Peer};
+use super::peer::{ConnectionState, Peer};
 use super::published::{
     BIRTH_KEY, LOAD_KEY, Load, PARAMS_KEY, Params, RING_ID_KEY, RING_KEY, TABLE_KEY, parse_entry,
     parse_load,
@@ -344,11 +344,11 @@ impl Roster {
     pub(super) fn on_connected(&mut self, now: Instant, connected: &BTreeMap<NodeId, SocketAddr>) {
         for (id, peer) in &mut self.peers {
             if peer.is_connected() && !connected.contains_key(id) {
-                peer.connection = Connection::LostAt(now);
+                peer.connection = ConnectionState::LostAt(now);
             }
         }
         for id in connected.keys().filter(|id| **id != self.self_id) {
-            self.peers.entry(id.clone()).or_default().connection = Connection::Open;
+            self.peers.entry(id.clone()).or_default().connection = ConnectionState::Open;
         }
     }
 
