@@ -87,7 +87,7 @@ async fn wait_for_peers(mut view: watch::Receiver<Arc<View>>, quorum: Quorum, cl
 
 /// Whether enough homes of every partition can be reached. It is at least a majority, because this node holds nothing yet.
 fn has_quorums(view: &View, quorum: Quorum) -> bool {
-    let need = usize::from(quorum.r().max(quorum.w()).max(quorum.n() / 2 + 1));
+    let need = usize::from(quorum.r().max(quorum.w()).max(quorum.majority_of_n()));
     let is_up = |home: &&NodeTag| view.member(**home).is_some_and(|member| member.reachable);
     let has_quorum =
         |homes: &[NodeTag]| homes.iter().filter(is_up).count() >= need.min(homes.len());

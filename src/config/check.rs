@@ -7,7 +7,7 @@ use super::rules::COMMAND_VALUES;
 use super::settings::Draft;
 use super::source::Given;
 use super::value::HostPort;
-use crate::model::{Quorum, QuorumError};
+use crate::model::{Quorum, QuorumError, majority_u8};
 
 /// The result of these checks.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ impl Checker<'_> {
                     QuorumError::Write { .. } => "w",
                 };
                 let place = self.given.place(key);
-                let majority = (n / 2 + 1).to_string();
+                let majority = majority_u8(n).to_string();
                 let write = format!("{}, a majority", place.advice(key, &majority));
                 let fault = Fault::Quorum { error, write };
                 self.problems.push(Problem { place, fault });
@@ -72,7 +72,7 @@ impl Checker<'_> {
 
     fn doubtful_quorum(&mut self, quorum: Quorum) {
         let (n, r, w) = (quorum.n(), quorum.r(), quorum.w());
-        let majority = n / 2 + 1;
+        let majority = quorum.majority_of_n();
         if !quorum.reads_meet_writes() {
             let text = format!(
                 "r + w = {} is not more than n = {n}: a read may miss a write that was \

@@ -9,7 +9,9 @@ use std::time::Duration;
 use toml::de::{DeInteger, DeValue};
 
 use super::units::{self, ByteSize, UnitError};
-use crate::model::{EvictionPolicy, EvictionTurn, LevelError, Levels, MEMORY_MIN, NodeId};
+use crate::model::{
+    EvictionPolicy, EvictionTurn, LevelError, Levels, MEMORY_MIN, NodeId, majority_u8,
+};
 use crate::ring::{Role, VOTERS_MAX};
 
 /// The value as given for a key, before it is parsed as the key's type.
@@ -67,7 +69,7 @@ impl Replies {
     #[must_use]
     pub const fn of(self, n: u8) -> u8 {
         match self {
-            Self::Majority => n / 2 + 1,
+            Self::Majority => majority_u8(n),
             Self::Exactly(replies) => replies,
         }
     }

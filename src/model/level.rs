@@ -6,7 +6,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::Quorum;
+use super::{Quorum, majority_u8};
 
 /// A named consistency level: stronger guarantees cost more replies.
 ///
@@ -83,7 +83,7 @@ impl Level {
     const fn need(self, quorum: Quorum, configured: u8, in_zone: u8) -> Need {
         let count = match self {
             Self::One => 1,
-            Self::LocalQuorum if in_zone > 0 => in_zone / 2 + 1,
+            Self::LocalQuorum if in_zone > 0 => majority_u8(in_zone),
             Self::Quorum | Self::LocalQuorum => configured,
             Self::All => quorum.n(),
             Self::Linearizable => quorum.majority_of_n(),

@@ -50,7 +50,7 @@ pub use metric::{Metric, MetricValue};
 pub use node::{NODE_NAME_BYTES_MAX, NodeId, NodeIdError, NodeTag};
 pub use packed::{PART_OVERHEAD_BYTES, Packed, PackedParts, packed_bytes, put_part, split_part};
 pub use patch::{changes, difference, patched};
-pub use quorum::{Quorum, QuorumError, REPLICAS_MAX};
+pub use quorum::{Quorum, QuorumError, REPLICAS_MAX, majority, majority_u8};
 pub use record::{Body, Expiry, Prior, Record, RecordRef, Stamp, Summary, Version};
 pub use timed_hash::{FieldExpiries, encode_expiries, expiries_bytes, own_expiry, split_expiries};
 pub use transaction::{KeyLock, LockedValue, TransactionId};

@@ -61,7 +61,7 @@ impl Quorum {
 
     /// n copies; a majority for reads and for writes.
     pub const fn majority(n: u8) -> Result<Self, QuorumError> {
-        Self::new(n, n / 2 + 1, n / 2 + 1)
+        Self::new(n, majority_u8(n), majority_u8(n))
     }
 
     /// The number of copies of each record.
@@ -85,7 +85,7 @@ impl Quorum {
     /// More than half of n.
     #[must_use]
     pub const fn majority_of_n(self) -> u8 {
-        self.n / 2 + 1
+        majority_u8(self.n)
     }
 
     /// Whether every read quorum overlaps every write quorum: r + w > n.
@@ -93,6 +93,19 @@ impl Quorum {
     pub const fn reads_meet_writes(self) -> bool {
         self.r + self.w > self.n
     }
+}
+
+/// The smallest number that is more than half of `count`.
+#[must_use]
+pub const fn majority(count: usize) -> usize {
+    count / 2 + 1
+}
+
+/// [`majority`] of a number of copies.
+#[must_use]
+#[expect(clippy::cast_possible_truncation, reason = "it is at most 128")]
+pub const fn majority_u8(count: u8) -> u8 {
+    majority(count as usize) as u8
 }
 
 impl TryFrom<[u8; 3]> for Quorum {

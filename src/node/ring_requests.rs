@@ -8,7 +8,7 @@ use super::membership::{Directory, Wanted};
 use super::ring_error::{RingRequestError, listed, parse_name};
 use super::ring_outlook::{blocking_members, waiting_joins};
 use super::ring_progress::{RingChange, Stored};
-use crate::model::{NodeId, NodeTag, PartitionId, Quorum};
+use crate::model::{NodeId, NodeTag, PartitionId, Quorum, majority};
 use crate::ring::{FORCED_AHEAD, Member, MemberState, Phase, Role, Share, VOTERS_MAX, View};
 
 /// A request to change the ring.
@@ -384,7 +384,7 @@ impl RingDesk<'_> {
         let is_up = |tag| self.view.member(tag).is_some_and(|member| member.reachable);
         let voters = next.voters();
         let reached = voters.iter().filter(|(tag, _)| is_up(*tag)).count();
-        if reached < voters.len() / 2 + 1 {
+        if reached < majority(voters.len()) {
             let down = voters.iter().filter(|(tag, _)| !is_up(*tag));
             let down = down.filter_map(|(tag, _)| Some(self.view.member(*tag)?.id.clone()));
             return Err(RingRequestError::OthersDown(down.collect()));
@@ -543,7 +543,7 @@ fn why_undecidable(view: &View) -> Option<RingRequestError> {
     let voters = voters(view);
 
     let reached = voters.iter().filter(|member| member.reachable).count();
-    let need = voters.len() / 2 + 1;
+    let need = majority(voters.len());
     (reached < need).then_some(RingRequestError::NoMajority {
         reached,
         voters: voters.len(),

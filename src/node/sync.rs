@@ -49,7 +49,7 @@ use super::record_pages::RecordPage;
 use super::replica::Replica;
 use super::transfers::{CopyRounds, LONG_BYTES, PagePatience, Transfers};
 use crate::env::Env;
-use crate::model::{HlcTime, KeyHasher, NodeTag, PartitionId};
+use crate::model::{HlcTime, KeyHasher, NodeTag, PartitionId, majority_u8};
 use crate::net::{CallError, Lane, Operations, Response, Transport, time_budget};
 use crate::ring::{Member, MemberState, Phase, Role, View};
 use crate::store::Store;
@@ -220,7 +220,7 @@ pub fn head_start(
 
 /// How many complete sources are needed. With a single copy of each key, none.
 fn sources_needed(n: u8) -> usize {
-    let majority = n / 2 + 1;
+    let majority = majority_u8(n);
     usize::from((n - majority + 1).min(n - 1))
 }
 

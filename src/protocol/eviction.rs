@@ -4,7 +4,7 @@
 //! majority holds the newest version, the others get it back. If a majority cannot hold it, because too many homes have
 //! evicted versions as new, no read returns it any more, and its holders drop it.
 
-use crate::model::{Stamp, Version};
+use crate::model::{Stamp, Version, majority};
 
 /// What a home holds of a key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub enum Fate {
 #[must_use]
 pub fn fate_of(states: &[Option<HomeState>]) -> Fate {
     // A small ring has fewer than n homes.
-    let majority = states.len() / 2 + 1;
+    let majority = majority(states.len());
     let Some(newest) = states.iter().flatten().filter_map(|state| state.held).max() else {
         return Fate::Leave;
     };

@@ -168,7 +168,7 @@ fn has_fence(
     is_known: impl Fn(NodeTag) -> bool,
     is_removed: impl Fn(NodeTag) -> bool,
 ) -> bool {
-    is_fenced(view, quorum.n() / 2 + 1, &is_known)
+    is_fenced(view, quorum.majority_of_n(), &is_known)
         && is_fenced(view, smallest(quorum), |home| {
             is_known(home) || is_removed(home)
         })
@@ -176,13 +176,13 @@ fn has_fence(
 
 /// How many of the next homes of a partition must be complete: enough for every quorum.
 fn complete_needed(quorum: Quorum, next: &[NodeTag]) -> usize {
-    let need = quorum.r().max(quorum.w()).max(quorum.n() / 2 + 1);
+    let need = quorum.r().max(quorum.w()).max(quorum.majority_of_n());
     usize::from(need).min(next.len())
 }
 
 /// The size of the smallest quorum.
 fn smallest(quorum: Quorum) -> u8 {
-    quorum.r().min(quorum.w()).min(quorum.n() / 2 + 1)
+    quorum.r().min(quorum.w()).min(quorum.majority_of_n())
 }
 
 /// Whether fewer than `fewest` homes are left in earlier epochs, on both sides of each partition that moves.

@@ -471,7 +471,7 @@ mod tests {
                     members.for_each(|member| member.role = Role::Proxy);
                 }
                 let voters = Vec::from_iter(known.voters().into_iter().map(|(tag, _)| tag));
-                let need = u8::try_from(voters.len() / 2 + 1).unwrap();
+                let need = u8::try_from(crate::model::majority(voters.len())).unwrap();
                 let value = node
                     .decide(next.epoch, &voters, need, next.to_bytes().into(), 0)
                     .await;

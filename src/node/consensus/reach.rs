@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::parts::Parts;
 use crate::env::Env;
-use crate::model::{NodeTag, lock};
+use crate::model::{NodeTag, lock, majority};
 use crate::protocol::QuorumNotMet;
 use crate::ring::View;
 
@@ -56,7 +56,7 @@ pub(super) fn reach(view: &View, key_hash: u64, self_tag: NodeTag) -> QuorumNotM
     // While the homes change, a majority of both groups is needed.
     let of_others = others.map_or(u8::MAX, reachable);
     QuorumNotMet {
-        need: majority(homes.len().max(others.map_or(0, <[_]>::len))),
+        need: votes_needed(homes.len().max(others.map_or(0, <[_]>::len))),
         got: reachable(homes).min(of_others),
         refusal: None,
     }
@@ -73,9 +73,9 @@ pub(super) fn is_preferred_elsewhere(parts: &Parts, key_hash: u64) -> bool {
     })
 }
 
-fn majority(homes: usize) -> u8 {
+fn votes_needed(homes: usize) -> u8 {
     // At most REPLICAS_MAX = 16 of them.
-    u8::try_from(homes / 2 + 1).unwrap_or(u8::MAX)
+    u8::try_from(majority(homes)).unwrap_or(u8::MAX)
 }
 
 /// After a start or a pause, a node is seen by all others well within this time.

@@ -11,7 +11,9 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use super::retries::Retries;
 use super::{Coordinator, Inner, RequestError};
 use crate::env::Now;
-use crate::model::{Database, DatabaseSet, HlcTime, Millis, NodeTag, PartitionId, Version, lock};
+use crate::model::{
+    Database, DatabaseSet, HlcTime, Millis, NodeTag, PartitionId, Version, lock, majority,
+};
 use crate::net::{Operations, Response};
 use crate::node::call::Collector;
 use crate::node::holds::HOLD;
@@ -246,7 +248,7 @@ impl Inner {
     fn lacking(&self, view: &View, nodes: &Held) -> Option<(usize, usize)> {
         let quorum = self.config.quorum;
         let fewest = usize::from(quorum.r().min(quorum.w()));
-        let need = |homes: usize| (homes / 2 + 1).max((homes + 1).saturating_sub(fewest));
+        let need = |homes: usize| majority(homes).max((homes + 1).saturating_sub(fewest));
         let mut partitions = view.params().partitions.all();
         partitions.find_map(|partition| {
             let homes = view.homes(partition);

@@ -6,7 +6,7 @@ use serde_bytes::Bytes as ByteSlice;
 use tokio::time::timeout_at;
 
 use super::Coordinator;
-use crate::model::KeyUsage;
+use crate::model::{KeyUsage, majority};
 use crate::net::Operations;
 use crate::node::call::Collector;
 use crate::node::hedging::late_after;
@@ -42,7 +42,7 @@ impl Coordinator {
             }
         }
         drop(collector);
-        let need = homes.len() / 2 + 1;
+        let need = majority(homes.len());
         let late = now.monotonic + late_after(inner.hedging.slow_after(homes.iter().copied()));
         for replied in usize::from(homes.contains(&inner.self_tag))..homes.len() {
             let until = if replied < need { deadline } else { late };

@@ -14,7 +14,7 @@ use std::collections::BTreeSet;
 
 use thiserror::Error;
 
-use crate::model::NodeId;
+use crate::model::{NodeId, majority};
 use crate::ring::View;
 
 /// Who may decide the first epoch now.
@@ -144,7 +144,7 @@ impl Founding {
         }
         let is_there = |id: &NodeId| reachable.contains(&(id, own));
         let (voters, missing): (Vec<_>, Vec<_>) = self.list.iter().cloned().partition(is_there);
-        let (reached, need) = (voters.len(), self.list.len() / 2 + 1);
+        let (reached, need) = (voters.len(), majority(self.list.len()));
         match reached >= need {
             true => Birth::Listed { voters, need },
             false => Birth::Waits(BirthWait::NoMajority {

@@ -31,7 +31,7 @@ use super::replica::serve::ReplicaService;
 use super::ring_keeper::RingKeeper;
 use super::ring_requests::{RingDesk, RingRequest};
 use crate::env::Env;
-use crate::model::{Hlc, NodeId, NodeTag, Quorum};
+use crate::model::{Hlc, NodeId, NodeTag, Quorum, majority};
 use crate::net::{Lane, Operations, Transport};
 use crate::protocol::RingProgress;
 use crate::ring::{FORCED_AHEAD, MemberState, Phase, RingMember, RingRecord, Role, View};
@@ -483,7 +483,7 @@ impl Electorate {
     /// A majority of the voters that an epoch names decides the next one.
     fn after(record: &RingRecord) -> Self {
         let voters: Vec<NodeTag> = record.voters().into_iter().map(|(tag, _)| tag).collect();
-        let need = voters.len() / 2 + 1;
+        let need = majority(voters.len());
         Self { voters, need }
     }
 }
