@@ -10,6 +10,7 @@ use crate::model::{KeyUsage, majority};
 use crate::net::Operations;
 use crate::node::call::Collector;
 use crate::node::hedging::late_after;
+use crate::node::replica::serve::{CallerRing, Context};
 use crate::wire::{Answer, Operation, USAGE_SINCE};
 
 impl Coordinator {
@@ -25,18 +26,23 @@ impl Coordinator {
         let hashed = inner.hashed(&view, key);
         let homes = view.homes(hashed.partition);
         let mut operations = Operations::new(inner.replica.frame_context(now.wall));
-        operations.push(&Operation::Usage(ByteSlice::new(key)));
+        let operation = Operation::Usage(ByteSlice::new(key));
+        operations.push(&operation);
         let (collector, mut replies) = Collector::new(homes.len(), |response| {
-            Ok(match response.answers.read()? {
-                Answer::Usage(usage) => usage,
-                _ => None,
-            })
+            Ok(usage_in(&response.answers.read()?))
         });
         let deadline = now.monotonic + inner.config.timeout;
         let mut found = Vec::new();
         for &home in homes {
             if home == inner.self_tag {
-                found.extend(inner.replica.usage(hashed));
+                let context = Context {
+                    wall: now.wall,
+                    ring: &CallerRing::of(Some(view.version()), &inner.view),
+                    room: usize::MAX,
+                    is_own: true,
+                };
+                let service = &inner.service;
+                found.extend(service.serve(&operation, &context, |answer, _| usage_in(&answer)));
             } else {
                 collector.call(&inner.transport, home, &operations, deadline);
             }
@@ -56,5 +62,12 @@ impl Coordinator {
             && usage.summary.is_live(now.wall)
             && usage.summary.kind.is_clear(false))
         .then_some(usage)
+    }
+}
+
+const fn usage_in(answer: &Answer<'_>) -> Option<KeyUsage> {
+    match *answer {
+        Answer::Usage(usage) => usage,
+        _ => None,
     }
 }

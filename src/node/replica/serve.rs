@@ -165,8 +165,7 @@ impl Replica {
     }
 
     /// What eviction knows of a key.
-    #[must_use]
-    pub fn usage(&self, key: HashedKey<'_>) -> Option<KeyUsage> {
+    fn usage(&self, key: HashedKey<'_>) -> Option<KeyUsage> {
         self.store.usage(key)
     }
 }
