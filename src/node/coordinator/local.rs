@@ -11,7 +11,6 @@ use crate::model::{
 };
 use crate::node::admission::Admission;
 use crate::node::replica::Written;
-use crate::resp::LookAhead;
 use crate::ring::View;
 use crate::store::{ExpiryChange, PrefetchedHashes};
 use crate::wire::Refusal;
@@ -69,8 +68,10 @@ impl<'a> Local<'a> {
     }
 
     /// See [`Store::prefetch`](crate::store::Store::prefetch).
+    #[inline]
     #[must_use]
-    pub fn prefetch(&self, keys: LookAhead<'_>) -> PrefetchedHashes {
+    #[expect(single_use_lifetimes, reason = "it cannot be elided in `impl Trait`")]
+    pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> PrefetchedHashes {
         let keys = keys.map(|key| self.database.key(key));
         self.inner.replica.prefetch(keys)
     }
