@@ -68,7 +68,7 @@ struct InitArgs {
 #[derive(Debug, Args)]
 struct IssueArgs {
     #[command(flatten)]
-    who: Who,
+    holder: HolderArgs,
     /// Directory of the authority
     #[arg(long, value_name = "DIR", default_value = DIR)]
     dir: PathBuf,
@@ -101,7 +101,7 @@ struct RevokeArgs {
 
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
-struct Who {
+struct HolderArgs {
     /// For a node of the ring
     #[arg(long, value_name = "NAME")]
     node: Option<NodeId>,
@@ -227,7 +227,7 @@ fn init(args: &InitArgs, now: Millis, out: &mut dyn Write) -> anyhow::Result<()>
 
 fn issue(args: &IssueArgs, now: Millis, out: &mut dyn Write) -> anyhow::Result<()> {
     let authority = load(&args.dir)?;
-    let identity = args.who.identity(authority.cluster())?;
+    let identity = args.holder.identity(authority.cluster())?;
     let issued = authority.issue(&identity, &args.san, args.days, now)?;
     let target = args.out.as_ref().unwrap_or(&args.dir);
     let (existing, replaced) = match args.force {
@@ -271,7 +271,7 @@ fn load(dir: &Path) -> anyhow::Result<CertificateAuthority> {
     })
 }
 
-impl Who {
+impl HolderArgs {
     fn identity(&self, cluster: &str) -> anyhow::Result<Identity> {
         let named = [
             (Role::Node, &self.node),

@@ -64,7 +64,7 @@ pub enum RingCommand {
     Plan(PlanArgs),
     /// Abort the change of the ring that is in progress.
     #[command(after_help = "Examples:\n  quorate ring abort\n\n\
-        To take back another weight or zone, set the old value in the configuration of that node, and reload it.")]
+        To undo a change of weight or zone, set the old value in the configuration of that node, and reload it.")]
     Abort(ChangeArgs),
 }
 

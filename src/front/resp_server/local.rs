@@ -41,7 +41,7 @@ pub(super) fn run_local(
             return get(local, first(key), true, stats, reply).then_some(true);
         }
         DataCommand::MGet { keys } => {
-            let held = || keys.iter().filter_map(|key| local.look(key));
+            let held = || keys.iter().filter_map(|key| local.summary(key));
             let lengths = || held().filter_map(|held| held.value_bytes);
             if keys.len() > KEYS_MAX
                 || lengths().sum::<u64>() > VALUES_BYTES_MAX as u64
@@ -157,7 +157,7 @@ fn answer(
 
 /// Everything but the value; `None`: an update is needed.
 fn summary(local: &Local<'_>, key: &[u8]) -> Option<Outcome> {
-    let held = local.look(key);
+    let held = local.summary(key);
     let is_clear = held.is_none_or(|held| held.kind.is_clear(false));
     is_clear.then_some(Outcome::Summary(held))
 }

@@ -112,7 +112,7 @@ impl<'a> Local<'a> {
 
     /// Everything but the value, if there is a live one.
     #[must_use]
-    pub fn look(&self, key: &[u8]) -> Option<Summary> {
+    pub fn summary(&self, key: &[u8]) -> Option<Summary> {
         let key = self.database.key(key);
         let key = self.inner.hashed(&self.view, &key);
         let (summary, _floor) = self.inner.replica.summary_with_floor(key);

@@ -17,11 +17,11 @@ pub(super) struct Expected {
     pub(super) item: usize,
     /// Which replica of that item.
     pub(super) replica: usize,
-    pub(super) what: What,
+    pub(super) purpose: Purpose,
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) enum What {
+pub(super) enum Purpose {
     /// What a replica holds, for a read.
     Held,
     /// A read repair.

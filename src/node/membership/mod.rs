@@ -577,7 +577,7 @@ impl Inner {
         roster.retain(now);
         gossip.known_ids.refresh(ids.into_iter());
         let live = live.into_iter().filter_map(GossipId::from_chitchat);
-        if roster.is_outbid(now, live) {
+        if roster.is_superseded(now, live) {
             gossip.known_ids.set_impersonated();
         }
     }

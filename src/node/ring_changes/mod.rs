@@ -389,7 +389,7 @@ impl RingChanges {
                 }
                 Step::TakeBack => {
                     warn!(
-                        "the change of the ring is taken back until the members that are down are started or removed"
+                        "the change of the ring is rolled back until the members that are down are started or removed"
                     );
                     record.abort()
                 }

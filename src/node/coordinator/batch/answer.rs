@@ -1,6 +1,6 @@
 //! Passes the answers of replicas to the state machines.
 
-use super::{Batch, Expected, Op, ReplicaReply, State, What, has_later_write};
+use super::{Batch, Expected, Op, Purpose, ReplicaReply, State, has_later_write};
 use crate::model::{Body, Prior, Stamp, Summary, Version};
 use crate::node::replica::Written;
 use crate::protocol::ReadReply;
@@ -29,7 +29,7 @@ impl Batch {
         let Expected {
             item,
             replica,
-            what,
+            purpose,
         } = expected;
         let is_read = matches!(state.items[item].operation, Op::Read(_));
         if let ReplicaReply::Read(read_reply) = &mut reply
@@ -60,32 +60,36 @@ impl Batch {
             Some(up_to) => without_flushed(reply, up_to),
             None => reply,
         };
-        match (what, reply) {
-            (What::Held, ReplicaReply::Read(read_reply)) => match self.observe(read_reply.held) {
-                Ok(()) => op.on_reply(replica, read_reply, &mut actions),
-                // A version that other replicas would refuse does not count as a reply.
-                Err(refusal) => op.on_failed(replica, Some(refusal), &mut actions),
-            },
+        match (purpose, reply) {
+            (Purpose::Held, ReplicaReply::Read(read_reply)) => {
+                match self.observe(read_reply.held) {
+                    Ok(()) => op.on_reply(replica, read_reply, &mut actions),
+                    // A version that other replicas would refuse does not count as a reply.
+                    Err(refusal) => op.on_failed(replica, Some(refusal), &mut actions),
+                }
+            }
             // The replica holds something newer, which may be the result of an update of an older state than the one
             // read. Then the state read was never decided, and must not be returned. A strict read has to find out.
-            (What::Repaired, ReplicaReply::Written(Written::Superseded(_))) if op.is_strict() => {
+            (Purpose::Repaired, ReplicaReply::Written(Written::Superseded(_)))
+                if op.is_strict() =>
+            {
                 op.on_promised(replica, &mut actions);
                 is_contended = true;
             }
             // The replica holds something newer by now.
-            (What::Repaired, ReplicaReply::Written(Written::Superseded(by)))
+            (Purpose::Repaired, ReplicaReply::Written(Written::Superseded(by)))
                 if is_read && op.on_overtaken(replica, by, &mut actions) => {}
             // An update is in progress there, perhaps of an older state than the one read. Unless a quorum
             // accepts the state read, it may be gone in a moment, and must not be returned. So the key is
             // read again, as an update. The same applies if the key changes faster than it can be read.
             (
-                What::Repaired,
+                Purpose::Repaired,
                 ReplicaReply::Written(Written::Promised(_) | Written::Superseded(_)),
             ) if is_read => {
                 op.on_promised(replica, &mut actions);
                 is_contended = true;
             }
-            (What::Repaired, ReplicaReply::Written(_)) => op.on_repaired(replica, &mut actions),
+            (Purpose::Repaired, ReplicaReply::Written(_)) => op.on_repaired(replica, &mut actions),
             (_, ReplicaReply::Failed(refusal)) => op.on_failed(replica, refusal, &mut actions),
             // Not a valid answer to this request: the same as none.
             _ => op.on_failed(replica, None, &mut actions),
@@ -103,7 +107,7 @@ impl Batch {
         let Expected {
             item,
             replica,
-            what,
+            purpose,
         } = expected;
         let flushed = self.shared.replica.flush_of(&state.items[item].key);
         let Op::Expire(op) = &mut state.items[item].operation else {
@@ -116,7 +120,7 @@ impl Batch {
             Some(up_to) => without_flushed(reply, up_to),
             None => reply,
         };
-        let What::Expiry(version) = what else {
+        let Purpose::Expiry(version) = purpose else {
             return self.on_read_reply(state, expected, reply);
         };
         if op.expiry.version != version {
@@ -166,7 +170,7 @@ impl Batch {
         let Expected {
             item,
             replica,
-            what,
+            purpose,
         } = expected;
         let is_superseded = matches!(&reply, ReplicaReply::Written(Written::Superseded(_)));
         let is_overtaken = is_superseded && has_later_write(&state.items, item);
@@ -174,7 +178,9 @@ impl Batch {
         let Op::Write { op, payload } = &mut state.items[item].operation else {
             return;
         };
-        let What::Written(version) = what else { return };
+        let Purpose::Written(version) = purpose else {
+            return;
+        };
         if let Some(up_to) = flushed {
             op.on_flush(up_to);
         }

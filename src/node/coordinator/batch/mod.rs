@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use super::item::{Deferred, ExpireOp, Item, Op, RetriedRequest, Start};
-use super::outbox::{Expected, Outbox, PeerBatch, What};
+use super::outbox::{Expected, Outbox, PeerBatch, Purpose};
 use super::reply::ReplicaReply;
 use super::retries::Retries;
 use super::{Inner, Outcome, Ran, Request, RequestError};

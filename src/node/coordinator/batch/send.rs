@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::time::Instant;
 
-use super::{Batch, Expected, Op, ReplicaReply, State, What, count};
+use super::{Batch, Expected, Op, Purpose, ReplicaReply, State, count};
 use crate::model::{Expiry, Millis, RecordRef, Version};
 use crate::net::LARGE_BYTES;
 use crate::node::coordinator::outbox::{Outbox, Own, ReplicaRequest};
@@ -186,7 +186,7 @@ impl Batch {
         let expected = Expected {
             item,
             replica,
-            what: What::Held,
+            purpose: Purpose::Held,
         };
         let to = self.replica(state, item, replica);
         let stands_in = state.items[item].stand_in(replica).is_some();
@@ -226,7 +226,7 @@ impl Batch {
         let expected = Expected {
             item,
             replica,
-            what: What::Written(version),
+            purpose: Purpose::Written(version),
         };
         let quorum = self.shared.config.quorum;
         let record = RecordRef {
@@ -270,7 +270,7 @@ impl Batch {
         let expected = Expected {
             item,
             replica,
-            what: What::Expiry(expiry.version),
+            purpose: Purpose::Expiry(expiry.version),
         };
         let key = ByteSlice::new(&state.items[item].key);
         let operation = match stood_in_for {
@@ -305,7 +305,7 @@ impl Batch {
         let expected = Expected {
             item,
             replica,
-            what: What::Repaired,
+            purpose: Purpose::Repaired,
         };
         let key = ByteSlice::new(&state.items[item].key);
         let request = ReplicaRequest {

@@ -37,7 +37,7 @@ pub(super) struct Roster {
     self_id: NodeId,
     /// That of this node's gossip.
     incarnation: u64,
-    /// See [`Self::is_outbid`].
+    /// See [`Self::is_superseded`].
     outbid_since: Option<Instant>,
     /// The zone and weight in the settings of this node.
     configured: Option<Share>,
@@ -365,9 +365,9 @@ impl Roster {
     }
 
     /// Whether peers ignore this node, because they know a start of it with a greater number: the disk was emptied and the
-    /// clock is behind, or a second node had this name. While that one runs, the two must not outbid each other. So gossip
+    /// clock is behind, or a second node had this name. While that one runs, the two must not supersede each other. So gossip
     /// gets the time to find out whether it is among those that are `live`.
-    pub(super) fn is_outbid(
+    pub(super) fn is_superseded(
         &mut self,
         now: Instant,
         mut live: impl Iterator<Item = GossipId>,
