@@ -16,7 +16,7 @@ use tokio::runtime::{Handle, RuntimeMetrics};
 use tokio::time::Instant;
 
 use super::Clock;
-use crate::model::lock;
+use crate::model::{HistogramFamily, HistogramSeries, Metric, lock};
 
 /// The measured delays.
 #[derive(Debug)]
@@ -89,6 +89,33 @@ impl SchedulerWatch {
     #[must_use]
     pub fn stalled(&self) -> Duration {
         Duration::from_micros(self.stalled_us.load(Ordering::Relaxed))
+    }
+
+    /// Its metrics, without the delays.
+    #[must_use]
+    pub fn metrics(&self) -> Vec<Metric> {
+        vec![Metric::fraction(
+            "scheduler_stalled_seconds",
+            "How long a worker thread has been blocked at this moment, in seconds",
+            self.stalled().as_secs_f64(),
+        )]
+    }
+
+    /// The delays, as a metric.
+    #[must_use]
+    pub fn histograms(&self) -> HistogramFamily {
+        let all = [("worker", self.workers()), ("process", self.process())];
+        let series = all.map(|(of, delays)| HistogramSeries {
+            labels: vec![("of", of)],
+            counts: delays.counts().to_vec(),
+            sum_us: delays.sum_us(),
+        });
+        HistogramFamily {
+            name: "scheduler_delay_seconds",
+            help: "Scheduling delay of worker threads and of the whole process, in seconds",
+            bounds_us: &DELAY_BOUNDS_US,
+            series: series.into(),
+        }
     }
 
     /// The last delays of at least [`LONG_DELAY`], oldest first.

@@ -76,6 +76,30 @@ impl Metric {
     }
 }
 
+/// A metric that is a histogram of durations for each set of labels.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HistogramFamily {
+    /// Its name, without the program's prefix.
+    pub name: &'static str,
+    /// The help text.
+    pub help: &'static str,
+    /// The upper bounds of the buckets.
+    pub bounds_us: &'static [u64],
+    /// The histograms.
+    pub series: Vec<HistogramSeries>,
+}
+
+/// One histogram of a [`HistogramFamily`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HistogramSeries {
+    /// The labels: names and values.
+    pub labels: Vec<(&'static str, &'static str)>,
+    /// One bucket for each bound, and a last one for longer durations.
+    pub counts: Vec<u64>,
+    /// The sum of all durations.
+    pub sum_us: u64,
+}
+
 /// Declares the counters of a module, one on each line: the field, its name in `/metrics`, its labels
 /// and its help text.
 ///

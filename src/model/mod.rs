@@ -46,7 +46,7 @@ pub use memory::{
 };
 pub use mergeable::{Dot, DotRange, Dots, ENTRY_BYTES, Mark, Mergeable};
 pub(crate) use metric::counters;
-pub use metric::{Metric, MetricValue};
+pub use metric::{HistogramFamily, HistogramSeries, Metric, MetricValue};
 pub use node::{NODE_NAME_BYTES_MAX, NodeId, NodeIdError, NodeTag};
 pub use packed::{PART_OVERHEAD_BYTES, Packed, PackedParts, packed_bytes, put_part, split_part};
 pub use patch::{changes, difference, patched};

@@ -17,10 +17,9 @@ use prometheus_client::registry::Registry;
 
 pub use self::text::TextFormat;
 use super::certificates::CertificateWatch;
-use super::resp_server::{BOUNDS_US, RespServer};
-use crate::command::CommandKind;
-use crate::env::{DELAY_BOUNDS_US, SchedulerWatch};
-use crate::model::{Level, Metric, MetricValue};
+use super::resp_server::RespServer;
+use crate::env::SchedulerWatch;
+use crate::model::{HistogramFamily, Metric, MetricValue};
 use crate::net::Endpoint;
 use crate::node::status::NodeStatus;
 
@@ -51,7 +50,10 @@ impl Metrics {
         ];
         let mut registry = Registry::with_prefix("quorate");
         registry.register_collector(Box::new(Rows(rows.concat())));
-        registry.register_collector(Box::new(Histograms(self.clone())));
+        for family in [self.resp.stats().histograms(), self.scheduler.histograms()] {
+            registry.register_collector(Box::new(Histograms(family)));
+        }
+        registry.register_collector(Box::new(Rows(self.scheduler.metrics())));
         // Standard process metrics have no prefix.
         let mut standard = Registry::default();
         let rows = process::standard_metrics(status.started_at);
@@ -103,39 +105,19 @@ fn encode_value(value: MetricValue, encoder: MetricEncoder<'_>) -> fmt::Result {
     }
 }
 
-/// Encodes command latencies and scheduling delays.
+/// Encodes a family of histograms.
 #[derive(Debug)]
-struct Histograms(Metrics);
+struct Histograms(HistogramFamily);
 
 impl Collector for Histograms {
     fn encode(&self, mut out: DescriptorEncoder<'_>) -> fmt::Result {
-        let help = "Latency of commands, in seconds; pipelined commands that ran together count with their total";
-        let name = "request_seconds";
-        let mut family = out.encode_descriptor(name, help, None, MetricType::Histogram)?;
-        let levels = Level::EVERY.into_iter().map(Some).chain([None]);
-        for (kind, level) in levels.flat_map(|level| CommandKind::ALL.map(|kind| (kind, level))) {
-            let latencies = self.0.resp.stats().seconds(kind, level);
-            let counts = latencies.counts();
-            if counts.iter().any(|count| *count > 0) {
-                let level = level.map_or("none", Level::name);
-                let labels = [("command", kind.name()), ("level", level)];
-                let encoder = family.encode_family(&labels)?;
-                histogram(encoder, &BOUNDS_US, &counts, latencies.sum_us())?;
-            }
+        let Self(of) = self;
+        let mut family = out.encode_descriptor(of.name, of.help, None, MetricType::Histogram)?;
+        for series in &of.series {
+            let encoder = family.encode_family(&series.labels)?;
+            histogram(encoder, of.bounds_us, &series.counts, series.sum_us)?;
         }
-        let watch = &self.0.scheduler;
-        let help = "Scheduling delay of worker threads and of the whole process, in seconds";
-        let name = "scheduler_delay_seconds";
-        let mut family = out.encode_descriptor(name, help, None, MetricType::Histogram)?;
-        for (of, delays) in [("worker", watch.workers()), ("process", watch.process())] {
-            let labels = [("of", of)];
-            let encoder = family.encode_family(&labels)?;
-            histogram(encoder, &DELAY_BOUNDS_US, &delays.counts(), delays.sum_us())?;
-        }
-        let help = "How long a worker thread has been blocked at this moment, in seconds";
-        let name = "scheduler_stalled_seconds";
-        let encoder = out.encode_descriptor(name, help, None, MetricType::Gauge)?;
-        ConstGauge::new(watch.stalled().as_secs_f64()).encode(encoder)
+        Ok(())
     }
 }
 

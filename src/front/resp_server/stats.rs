@@ -9,7 +9,7 @@ use smallvec::SmallVec;
 
 use super::login::Login;
 use crate::command::CommandKind;
-use crate::model::{Level, Metric, lock};
+use crate::model::{HistogramFamily, HistogramSeries, Level, Metric, lock};
 
 /// Counters of the RESP server.
 #[derive(Debug)]
@@ -180,6 +180,32 @@ impl RespStats {
             &self.hits,
             &self.misses,
         ]
+    }
+
+    /// The latencies, of the commands and levels that have been used.
+    #[must_use]
+    pub fn histograms(&self) -> HistogramFamily {
+        let levels = Level::EVERY.into_iter().map(Some).chain([None]);
+        let all = levels.flat_map(|level| CommandKind::ALL.map(|kind| (kind, level)));
+        let series = all.filter_map(|(kind, level)| {
+            let latencies = self.seconds(kind, level);
+            let counts = latencies.counts();
+            let level = level.map_or("none", Level::name);
+            counts
+                .iter()
+                .any(|count| *count > 0)
+                .then(|| HistogramSeries {
+                    labels: vec![("command", kind.name()), ("level", level)],
+                    counts: counts.to_vec(),
+                    sum_us: latencies.sum_us(),
+                })
+        });
+        HistogramFamily {
+            name: "request_seconds",
+            help: "Latency of commands, in seconds; pipelined commands that ran together count with their total",
+            bounds_us: &BOUNDS_US,
+            series: series.collect(),
+        }
     }
 
     /// The metrics of the server, without the latencies.
