@@ -119,10 +119,7 @@ async fn a_dead_home_does_not_delay_a_proposer_that_is_preempted() {
 async fn a_dead_home_is_waited_for_only_once_for_a_lineage() {
     let (ring, [first, second, third]) = ring();
     let increment = || ring.run(first, Action::Update(Change::of("INCR key")));
-    for other in [first, second] {
-        ring.network
-            .cut(ring.nodes[other].tag, ring.nodes[third].tag);
-    }
+    ring.isolate(third);
     for round in 0..3 {
         // The result of an update that a read has copied.
         let wall = ring.nodes[second].clock.wall();
