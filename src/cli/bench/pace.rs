@@ -1,8 +1,9 @@
 //! The schedule of requests in a run with a fixed rate.
 
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -53,35 +54,81 @@ impl Schedule {
     }
 }
 
-/// Wakes each connection when its next request is due, until `stop`.
+/// Wakes these connections, by their numbers, when their next request is due. It ends only with an error.
 ///
-/// It needs its own thread: the runtime's timers have a resolution of a millisecond, which would show in
-/// the latency, and a busy loop would take CPU time from the server under test.
-pub(super) fn wake_when_due(
+/// It runs on the thread of the connections. Another thread would need a processor tens of thousands of times a second,
+/// and on a small machine the server would wait for it.
+pub(super) async fn wake_when_due(
     schedule: Schedule,
-    connections: &[Arc<Notify>],
+    connections: BTreeMap<u64, Arc<Notify>>,
     clock: &dyn Clock,
-    stop: &AtomicBool,
-) {
-    let mut woken = 0;
-    while !stop.load(Ordering::Relaxed) {
+) -> io::Result<Infallible> {
+    let (timer, mut woken) = (FineTimer::new()?, 0);
+    loop {
         let now = clock.monotonic();
         let due = schedule.due_in_all(now);
         // One notification is enough for all requests that a connection has due.
         for request in woken.max(due.saturating_sub(schedule.connections))..due {
-            let connection = usize::try_from(request % schedule.connections).unwrap_or(0);
-            connections[connection].notify_one();
+            if let Some(alarm) = connections.get(&(request % schedule.connections)) {
+                alarm.notify_one();
+            }
         }
         woken = due;
         let wait = schedule.request_due_at(due).saturating_duration_since(now);
-        thread::park_timeout(wait.min(STOP_CHECK));
+        timer.sleep(wait.max(WAIT_MIN)).await?;
+    }
+}
+
+/// The runtime's timers have a resolution of a millisecond, which would show in the latency.
+#[cfg(target_os = "linux")]
+struct FineTimer(tokio::net::unix::pipe::Receiver);
+
+#[cfg(target_os = "linux")]
+impl FineTimer {
+    fn new() -> io::Result<Self> {
+        use rustix::time::{TimerfdClockId, TimerfdFlags, timerfd_create};
+        let flags = TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC;
+        let timer = timerfd_create(TimerfdClockId::Monotonic, flags)?;
+        // It is no pipe, but becomes readable like one.
+        tokio::net::unix::pipe::Receiver::from_owned_fd_unchecked(timer).map(Self)
+    }
+
+    /// `wait` must not be zero, which would stop the timer.
+    async fn sleep(&self, wait: Duration) -> io::Result<()> {
+        use rustix::time::{Itimerspec, TimerfdTimerFlags, Timespec, timerfd_settime};
+        let once = Itimerspec {
+            it_interval: Timespec::default(),
+            it_value: wait.try_into().map_err(io::Error::other)?,
+        };
+        // This also clears the last expiry. So the timer is never read, and only the runtime has to forget that it could be.
+        let _cleared = self
+            .0
+            .try_io(|| Err::<(), _>(io::ErrorKind::WouldBlock.into()));
+        timerfd_settime(&self.0, TimerfdTimerFlags::empty(), &once)?;
+        self.0.readable().await
+    }
+}
+
+/// Other systems have only the runtime's timers.
+#[cfg(not(target_os = "linux"))]
+struct FineTimer;
+
+#[cfg(not(target_os = "linux"))]
+impl FineTimer {
+    const fn new() -> io::Result<Self> {
+        Ok(Self)
+    }
+
+    async fn sleep(&self, wait: Duration) -> io::Result<()> {
+        tokio::time::sleep(wait).await;
+        Ok(())
     }
 }
 
 const NANOS: u128 = 1_000_000_000;
 
-/// The longest delay until a stop is noticed at a low rate.
-const STOP_CHECK: Duration = Duration::from_millis(50);
+/// At high rates, requests are sent in small groups: a timer for each would cost more than the request.
+const WAIT_MIN: Duration = Duration::from_micros(50);
 
 #[cfg(test)]
 mod tests {
@@ -107,6 +154,29 @@ mod tests {
             }
             let shares: u64 = (0..connections).map(|each| schedule.due(each, at)).sum();
             prop_assert_eq!(shares, schedule.due_in_all(at));
+        }
+    }
+
+    #[tokio::test]
+    async fn a_connection_is_woken_for_each_request_and_never_early() {
+        let schedule = Schedule {
+            start: SystemClock.monotonic(),
+            rate: 2_000,
+            connections: 2,
+        };
+        let alarm = Arc::new(Notify::new());
+        let connections = [(1, Arc::clone(&alarm))].into();
+        let requests = async {
+            for nth in 0..20 {
+                alarm.notified().await;
+                assert!(SystemClock.monotonic() >= schedule.due_at(1, nth));
+            }
+        };
+        tokio::select! {
+            biased;
+            () = requests => {}
+            Err(error) = wake_when_due(schedule, connections, &SystemClock) => panic!("{error}"),
+            () = tokio::time::sleep(Duration::from_secs(60)) => panic!("it was not woken"),
         }
     }
 

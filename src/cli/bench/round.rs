@@ -1,6 +1,6 @@
 //! Runs one job on one target: starts threads and connections, and adds up their results.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, mpsc};
 use std::thread;
 use std::time::Duration;
@@ -66,11 +66,6 @@ pub(super) fn run(
         Traffic::Mix { .. } | Traffic::Sweep { .. } => None,
     };
     let (connections, queues) = connections(plan, job, group);
-    let alarms: Vec<_> = connections
-        .iter()
-        .map(|each| Arc::clone(&each.alarm))
-        .collect();
-    let stop = AtomicBool::new(false);
     thread::scope(|scope| {
         let dealer = trace.as_mut().map(|trace| {
             let job = &**job;
@@ -78,12 +73,7 @@ pub(super) fn run(
         });
         let mut workers = Workers::spawn(scope, plan, job, connections)?;
         let times = workers.start(plan, job);
-        if let Some(schedule) = times.schedule {
-            let (alarms, stop) = (&alarms, &stop);
-            scope.spawn(move || wake_when_due(schedule, alarms, &SystemClock, stop));
-        }
         let ended = workers.wait(|line| progress.show(&format!("{group}  {line}")));
-        stop.store(true, Ordering::Relaxed);
         progress.show("");
         // Its queues are closed now, so it ends.
         let dealt = match dealer.map(thread::ScopedJoinHandle::join) {
@@ -297,7 +287,9 @@ impl Worker {
         let Ok(times) = times.recv() else {
             return Ok(ConnectionReport::default());
         };
-        runtime.block_on(async {
+        let alarm = |connection: &Connection| (connection.number, Arc::clone(&connection.alarm));
+        let alarms = connections.iter().map(alarm).collect();
+        let load = async {
             let mut tasks = JoinSet::new();
             for connection in connections {
                 tasks.spawn(connection.run(Arc::clone(&shared), times));
@@ -309,6 +301,16 @@ impl Worker {
                 all.budget_left += ended.budget_left;
             }
             Ok(all)
+        };
+        runtime.block_on(async {
+            let Some(schedule) = times.schedule else {
+                return load.await;
+            };
+            tokio::select! {
+                biased;
+                ended = load => ended,
+                Err(error) = wake_when_due(schedule, alarms, &shared.clock) => Err(error),
+            }
         })
     }
 }
