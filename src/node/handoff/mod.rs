@@ -13,6 +13,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot};
 use tracing::{info, warn};
@@ -394,10 +395,13 @@ impl Handoff {
         self.queues().has_older(home, time, now)
     }
 
-    /// Whether the hints for this home can go nowhere: it is down, and so are most homes of their keys.
+    /// Whether the hints for this home have had nowhere to go for half a minute: it is down, and so are most homes of their keys.
     #[must_use]
     pub fn is_stranded(&self, home: NodeTag) -> bool {
-        self.progress().get(&home).is_some_and(|of| of.is_stranded)
+        /// Longer than a restart takes.
+        const STRANDED_AFTER: Duration = Duration::from_secs(30);
+        let since = self.progress().get(&home).and_then(|of| of.stranded_since);
+        since.is_some_and(|since| self.clock.monotonic() >= since + STRANDED_AFTER)
     }
 
     /// How many hints are stored.

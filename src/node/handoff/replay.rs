@@ -77,8 +77,8 @@ pub(super) struct Progress {
     since: Option<Instant>,
     lasted: Duration,
     pub(super) last_error: Option<String>,
-    /// The last attempt found no node that could take the hints of this one, which leaves.
-    pub(super) is_stranded: bool,
+    /// Since when no attempt has found a node that could take any of the hints of this one, which leaves.
+    pub(super) stranded_since: Option<Instant>,
     /// Attempts that failed in a row.
     failures: u32,
     /// When the next attempt may begin.
@@ -252,14 +252,18 @@ impl Replay {
                 "readdressed hints for a node that is removed or down to the other home nodes"
             );
         }
-        self.note_end(home, result);
+        self.note_end(home, result, readdressed);
     }
 
-    fn note_end(&self, home: NodeTag, result: Result<(), ReplayError>) {
+    fn note_end(&self, home: NodeTag, result: Result<(), ReplayError>, readdressed: usize) {
         let mut all = self.handoff.progress();
         let progress = all.entry(home).or_default();
         progress.is_running = false;
-        progress.is_stranded = matches!(result, Err(ReplayError::HomesDown));
+        let is_stranded = readdressed == 0 && matches!(result, Err(ReplayError::HomesDown));
+        let since = progress
+            .stranded_since
+            .unwrap_or_else(|| self.env.clock.monotonic());
+        progress.stranded_since = is_stranded.then_some(since);
         match result {
             Ok(()) => {
                 (progress.failures, progress.last_error) = (0, None);
@@ -401,11 +405,20 @@ impl Replay {
                 && taken.contains(&key_and_stamp(hint))
         };
         let hints: Vec<_> = hints.iter().copied().filter(is_shared).cloned().collect();
+        // A hint for one of these would be readdressed to `home` again, without end.
+        let is_gone = |other| is_removed(view.member(other)) || self.is_bypassed(&view, other);
+        // If `home` is being replaced by one of these, the other next homes must have the write instead.
+        let is_passed_by = |partition| {
+            let next = next_homes(&view, partition);
+            view.phase() == Phase::Copying
+                && !next.contains(&home)
+                && next.iter().any(|other| is_gone(*other))
+        };
         let (moved, done) = self.addressed(&view, &hints, |partition, other| {
             let is_next = view.is_other(partition, other) && !view.is_other(partition, home);
-            // A hint for one of these would be readdressed to `home` again, without end.
-            let is_gone = is_removed(view.member(other)) || self.is_bypassed(&view, other);
-            (is_next || is_former(partition)) && !is_gone
+            let stays = || next_homes(&view, partition).contains(&other);
+            (is_next || is_former(partition) || (is_passed_by(partition) && stays()))
+                && !is_gone(other)
         });
         if !moved.is_empty() {
             drop(self.handoff.readdress(home, &moved, &[]));
