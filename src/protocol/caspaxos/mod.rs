@@ -410,8 +410,7 @@ impl UpdateOp {
     }
 
     /// Whether a majority has promised, but the other homes were waited for.
-    #[must_use]
-    pub fn has_promises(&self) -> bool {
+    fn has_promises(&self) -> bool {
         let Phase::Preparing(votes) = &self.phase else {
             return false;
         };
@@ -628,6 +627,24 @@ impl UpdateOp {
     #[must_use]
     pub fn may_pass_next_round(&self) -> bool {
         self.is_preempted() || self.is_between_rings
+    }
+
+    /// Whether a majority has promised, and the other homes are waited for only because they may know a lineage.
+    #[must_use]
+    pub fn waits_for_lineage(&self) -> bool {
+        let Phase::Preparing(votes) = &self.phase else {
+            return false;
+        };
+        let informing = votes
+            .iter()
+            .enumerate()
+            .filter(|(home, _)| self.plan.informs(*home));
+        let known = || {
+            informing
+                .filter_map(|(_, vote)| vote.as_ref()?.yes())
+                .collect::<Replicas<_>>()
+        };
+        self.has_promises() && !is_doubtful(&known(), self.plan.need)
     }
 
     /// Whether a home has refused the present request.

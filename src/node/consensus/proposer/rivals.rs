@@ -58,11 +58,11 @@ impl Proposer {
             && is_preferred_elsewhere(parts, parts.hasher.hash(round.key))
     }
 
-    /// A home that is down must not hold up a round that needs all others: after a refusal, or because the promises of a
-    /// majority leave a doubt. Two proposers whose rounds all take that long would preempt each other without end.
+    /// A home that is down must not hold up a round that needs all others: after a refusal, or for a lineage that a
+    /// majority lacks. Two proposers whose rounds all take that long would preempt each other without end.
     pub(super) fn end_soon(&self, op: &UpdateOp, round: &mut Round<'_>) {
         let is_refused = op.is_refused();
-        if !(is_refused || op.has_promises()) || op.proposal().is_some_and(is_large) {
+        if !(is_refused || op.waits_for_lineage()) || op.proposal().is_some_and(is_large) {
             return;
         }
         let Parts {

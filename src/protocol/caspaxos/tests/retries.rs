@@ -26,6 +26,24 @@ fn a_home_that_has_refused_is_asked_again_for_the_lineage() {
 }
 
 #[test]
+fn a_wait_for_a_value_that_may_be_evicted_is_no_wait_for_a_lineage() {
+    let copied = Promise {
+        lineage: Lineage::unknown_until(HlcTime(20)),
+        ..holds(20, "6")
+    };
+    for (floor, is_for_lineage) in [(Version::default(), true), (version(25), false)] {
+        let mut op = begun(vec![incr(1)], 30);
+        op.on_promise(0, version(30), copied.clone());
+        assert!(!op.waits_for_lineage());
+        assert_eq!(
+            op.on_promise(1, version(30), Promise { floor, ..nothing() }),
+            None
+        );
+        assert_eq!(op.waits_for_lineage(), is_for_lineage);
+    }
+}
+
+#[test]
 fn a_home_that_always_refuses_is_not_asked_for_ever() {
     let mut op = UpdateOp::new(PLAN, vec![incr(1)]);
     let is_retried = |round: &u64| {
