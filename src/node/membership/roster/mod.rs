@@ -83,7 +83,7 @@ pub struct Candidate {
     pub entry: MemberEntry,
     /// Whether this node can reach it. True for this node itself.
     pub is_reachable: bool,
-    /// Whether gossip brings its heartbeats, maybe only through other nodes, and it is not about to stop.
+    /// Whether gossip brings its heartbeats, maybe only through other nodes, and it is neither about to stop nor kept out.
     pub is_alive: bool,
 }
 
@@ -614,7 +614,10 @@ impl Roster {
     }
 
     fn is_alive(&self, id: &NodeId) -> bool {
-        let is_alive = |peer: &Peer| peer.live && !peer.is_stopping();
+        let is_alive = |peer: &Peer| {
+            let is_foreign = peer.differs.is_some() || peer.other_ring(self.ring_id).is_some();
+            peer.live && !peer.is_stopping() && !is_foreign
+        };
         *id == self.self_id || self.peers.get(id).is_some_and(is_alive)
     }
 
