@@ -226,6 +226,7 @@ pub(super) fn anti_entropy_config(settings: &Settings) -> anti_entropy::Config {
         digest_interval: settings.digest_interval,
         bytes_per_s: settings.repair_bytes_per_s.0,
         tombstone_age: tombstone_age(settings),
+        quorum: settings.quorum(),
     }
 }
 

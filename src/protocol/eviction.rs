@@ -3,8 +3,10 @@
 //! Evictions are sent to all homes, so this is rare: a message was lost, a write was late, or a home was down. If a
 //! majority holds the newest version, the others get it back. If a majority cannot hold it, because too many homes have
 //! evicted versions as new, no read returns it any more, and its holders drop it.
+//!
+//! If w is less than a majority, a majority can miss an acknowledged write. Then it takes as many homes as a read does.
 
-use crate::model::{Stamp, Version, majority};
+use crate::model::{Quorum, Stamp, Version, majority};
 
 /// What a home holds of a key.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -30,9 +32,10 @@ pub enum Fate {
 
 /// Decides what becomes of a key. `None`: the home did not reply.
 #[must_use]
-pub fn fate_of(states: &[Option<HomeState>]) -> Fate {
+pub fn fate_of(states: &[Option<HomeState>], quorum: Quorum) -> Fate {
     // A small ring has fewer than n homes.
-    let majority = majority(states.len());
+    let to_meet_writes = (states.len() + 1).saturating_sub(quorum.w().into());
+    let need = majority(states.len()).max(to_meet_writes.min(quorum.r().into()));
     let Some(newest) = states.iter().flatten().filter_map(|state| state.held).max() else {
         return Fate::Leave;
     };
@@ -45,7 +48,7 @@ pub fn fate_of(states: &[Option<HomeState>]) -> Fate {
         .iter()
         .flatten()
         .filter(|state| state.held == Some(newest));
-    if holders.count() >= majority {
+    if holders.count() >= need {
         let barred = states.iter().enumerate();
         let barred = barred.filter_map(|(home, state)| state.filter(is_barred).map(|_| home));
         return Fate::Restore(barred.collect());
@@ -55,7 +58,7 @@ pub fn fate_of(states: &[Option<HomeState>]) -> Fate {
         .flatten()
         .filter(|state| is_barred(state))
         .count();
-    if states.iter().all(Option::is_some) && states.len() - barred < majority {
+    if states.iter().all(Option::is_some) && states.len() - barred < need {
         return Fate::Drop(newest.newest());
     }
     Fate::Leave
@@ -84,6 +87,7 @@ mod tests {
 
     #[test]
     fn a_majority_decides_what_becomes_of_a_key() {
+        let fate_of = |states: &[_]| fate_of(states, Quorum::majority(3).unwrap());
         for (states, fate) in [
             ([home(5, 0), home(5, 0), home(0, 9)], Fate::Restore(vec![2])),
             ([home(5, 0), home(5, 0), home(4, 0)], Fate::Restore(vec![])),
@@ -98,5 +102,19 @@ mod tests {
             assert_eq!(fate_of(&states), fate, "{states:?}");
         }
         assert_eq!(fate_of(&[home(5, 0)]), Fate::Restore(vec![]));
+    }
+
+    /// Regression test: with w = 1, two homes gave the third an older value than the one that it had evicted.
+    #[test]
+    fn a_majority_is_not_enough_if_it_can_miss_a_write() {
+        let states = [home(5, 0), home(5, 0), home(0, 9)];
+        let fate = |r, w| fate_of(&states, Quorum::new(3, r, w).unwrap());
+        assert_eq!(fate(3, 1), Fate::Drop(version(5)));
+        assert_eq!(fate(3, 2), Fate::Restore(vec![2]));
+        assert_eq!(
+            fate(1, 1),
+            Fate::Restore(vec![2]),
+            "no read is promised the last write"
+        );
     }
 }

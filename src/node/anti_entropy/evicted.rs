@@ -133,7 +133,7 @@ impl AntiEntropy {
         let mut frames = Frames::default();
         let mut changed = 0;
         for (number, of) in doubtful.iter().enumerate() {
-            match fate_of(&of.states) {
+            match fate_of(&of.states, self.parts.config.quorum) {
                 Fate::Leave => {}
                 Fate::Drop(up_to) => changed += self.drop_all(of, up_to, number, &mut frames),
                 Fate::Restore(barred) => self.restore(of, &barred, number, &mut frames),

@@ -54,7 +54,9 @@ use super::pace::Pace;
 use super::replica::Replica;
 use crate::digest::DigestSet;
 use crate::env::{Env, trim_memory};
-use crate::model::{Digest, Epoch, KeyHasher, Metric, NodeTag, PartitionId, counters, lock};
+use crate::model::{
+    Digest, Epoch, KeyHasher, Metric, NodeTag, PartitionId, Quorum, counters, lock,
+};
 use crate::net::Transport;
 use crate::protocol::Agreement;
 use crate::ring::{FORCED_AHEAD, Phase, View};
@@ -77,6 +79,8 @@ pub struct Config {
     pub bytes_per_s: u64,
     /// The age from which tombstones may be purged.
     pub tombstone_age: Duration,
+    /// How many homes reads and writes need.
+    pub quorum: Quorum,
 }
 
 /// The part of gossip that carries digests.
