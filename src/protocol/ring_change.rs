@@ -31,7 +31,7 @@
 //!   and the missing one counts as restarted empty.
 //! - *A change that cannot end* without members that are down ([`is_blocked`]) does not begin: requests would need a quorum
 //!   of next homes that has none, and the removal of those members would wait behind it. If they go down later, it is
-//!   taken back after half a minute. No administrator has decided that, so it gives up nothing: see [`may_take_back`].
+//!   rolled back after half a minute. No administrator has decided that, so it gives up nothing: see [`may_take_back`].
 //!   So a change that is switching stays where it is while the members that are down could form a quorum.
 //! - *Lost nodes that are removed* can be a quorum if r or w is less than a majority. After half a minute the change goes on
 //!   without them. It always waits for a majority of the homes: to remove so many at once takes `--force`.
