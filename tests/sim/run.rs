@@ -340,6 +340,10 @@ impl World {
         if !self.cluster().is_whole() || !self.cluster().is_complete() {
             return Err(format!("{NOT_CAUGHT_UP}{}", self.cluster().rings_text()));
         }
+        if self.is_sloppy && self.level == Level::Quorum {
+            // A lost message is a fault too. For a read it is a home that is down, and then a stand-in may reply.
+            self.cluster().network.lock().weather.loss = 0.0;
+        }
         sleep(Duration::from_secs(2)).await;
         let nodes = self.cluster().nodes.len();
         for key in 0..self.keys() {
