@@ -139,6 +139,7 @@ impl Swarm {
     }
 
     fn plan(&self, seed: u64, variant: Variant) -> Plan {
+        let tags_every_ms = self.think_ms * self.works.len() as u64;
         Plan {
             quorum: Quorum::majority(3).expect("three"),
             breakage: variant.breakage(),
@@ -151,10 +152,10 @@ impl Swarm {
             timeout: self.timeout,
             partitions: self.partitions,
             // Breakages are searched for without a limit: evictions would explain what they lose.
-            // Its hashes grow to some 30 kB, or to 200 kB if clients hardly pause, and are never evicted.
+            // Its hashes grow to some 30 kB, or to 200 kB if clients hardly pause or do little else, and are never evicted.
             memory: full::memory_of_seed(seed)
                 .filter(|_| variant == Variant::Usual)
-                .map(|memory| memory * if self.think_ms < 16 { 256 } else { 64 }),
+                .map(|memory| memory * if tags_every_ms < 64 { 256 } else { 64 }),
             has_small: false,
             has_ring_changes: ring::changes_in(seed, variant.target()),
             has_all_changes: variant == Variant::Usual,

@@ -406,7 +406,7 @@ impl World {
                 let mut seen = self.read_everywhere(work, key).await?;
                 seen.dedup();
                 // A plain write that has failed may be on one home. It takes effect when a read asks that one.
-                if work == Work::Flush && seen.len() == 2 {
+                if matches!(work, Work::Flush | Work::Add) && seen.len() == 2 {
                     seen.remove(0);
                     seen.extend(self.read_everywhere(work, key).await?);
                     seen.dedup();
