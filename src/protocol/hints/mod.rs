@@ -323,10 +323,19 @@ impl HintQueues {
             let missed = Missed::Write(merged);
             return self.replace(home, key, Hint { missed, ..hint });
         }
-        let is_older = |held: &Hint| held.missed.stamp() > hint.missed.stamp();
-        if !self.get(home, key).is_some_and(is_older) {
+        let held = self.get(home, key).map(|held| &held.missed);
+        // A change of expiry alone must not replace the value that it belongs to.
+        let missed = match (held, &hint.missed) {
+            (Some(held @ Missed::Expiry(_)), Missed::Write(record)) => {
+                Some(held.then_write(record.clone()))
+            }
+            (Some(held), other) if held.stamp() > other.stamp() => None,
+            (Some(held), Missed::Expiry(expiry)) => held.then_expiry(*expiry, hint.since),
+            (Some(_) | None, _) => Some(hint.missed),
+        };
+        if let Some(missed) = missed {
             // Hints that were accepted before are not refused if the limit is lower now.
-            self.replace(home, key, hint);
+            self.replace(home, key, Hint { missed, ..hint });
         }
     }
 

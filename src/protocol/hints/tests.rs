@@ -36,6 +36,25 @@ fn keep(queues: &mut HintQueues, key: &str, hlc: u64) -> Kept {
     queues.keep(HOME, key.as_bytes(), (&record(hlc, 10)).into(), Millis(hlc))
 }
 
+/// Regression test: the hint of a removed node replaced the value that another home was still to get.
+#[test]
+fn a_value_and_its_expiry_are_both_restored_in_any_order() {
+    let value = Missed::Write(record(5, 10));
+    let change = Missed::Expiry(MissedExpiry {
+        expiry: expiry(7, 900),
+        of: Some(version(5)),
+    });
+    for both in [[&value, &change], [&change, &value]] {
+        let mut queues = queues(10_000);
+        for missed in both {
+            let (missed, since) = (missed.clone(), Millis(7));
+            queues.restore(HOME, b"a", Hint { missed, since });
+        }
+        let held = queues.read(b"a").unwrap();
+        assert_eq!((held.version, held.expiry), (version(5), expiry(7, 900)));
+    }
+}
+
 /// Regression test: if no home had taken the value, the one that it had replaced came back when it expired.
 #[test]
 fn an_expired_value_that_hides_another_leaves_a_tombstone() {
