@@ -5,14 +5,18 @@
 //! is what the rate limit requires, or six times the time that the batch took, whichever is longer: a home
 //! that replies slowly is busy with its clients.
 //!
+//! Hints for a node that was removed go to the present homes of their keys, at the same pace. They are stored again only for
+//! the homes that do not acknowledge them.
+//!
 //! A node that leaves the ring cannot wait for a home that is down. It sends that one's hints to the other homes of their
 //! keys, from which the home gets them by sync or anti-entropy.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use serde_bytes::Bytes as ByteSlice;
 use thiserror::Error;
 use tokio::sync::watch;
@@ -204,33 +208,30 @@ impl Replay {
             true => None,
             false => self.clock_of(home).await,
         };
-        let mut readdressed = 0;
+        let (mut readdressed, mut recipients) = (0, Recipients::new());
         let result = loop {
-            let now = self.handoff.replica.now(self.env.clock.wall()).millis();
-            if theirs.is_some_and(|theirs| theirs > now.saturating_add(AHEAD_MAX)) {
-                // If this machine was suspended, its clock is behind, and its hints may be far too old. It is corrected
-                // soon, and then they are dropped.
+            if theirs.is_some_and(|theirs| self.is_behind(theirs)) {
                 break Err(ReplayError::ClockAhead);
             }
             if was_bypassed != is_bypassed() {
                 break Err(ReplayError::RingChanged);
             }
             let is_moved = was_bypassed || is_removed(self.view.borrow().member(home));
-            let batch = if is_moved { MOVED_BYTES } else { BATCH_BYTES };
-            let hints = self.handoff.queues().oldest(home, batch);
+            let hints = self.handoff.queues().oldest(home, BATCH_BYTES);
             if hints.is_empty() {
                 break Ok(());
             }
             let begun = self.env.clock.monotonic();
             if is_moved {
-                match self.readdress(home, &hints).await {
+                match self.readdress(home, &hints, &mut recipients).await {
                     0 if was_bypassed => break Err(ReplayError::HomesDown),
                     0 => break Err(ReplayError::RefusedHere),
                     count => readdressed += count,
                 }
-                let took = self.env.clock.monotonic().saturating_duration_since(begun);
-                // Meanwhile, others can store hints.
-                sleep(took.max(MOVE_PAUSE_MIN)).await;
+                let now = self.env.clock.monotonic();
+                let pause = now.saturating_duration_since(begun) * PAUSE_FACTOR;
+                let pause = pause.clamp(MOVE_PAUSE_MIN, MOVE_PAUSE_MAX);
+                sleep_until(pace.take(0, now).max(now + pause)).await;
                 continue;
             }
             let result = self.send_batch(home, &hints).await;
@@ -279,6 +280,13 @@ impl Replay {
         }
     }
 
+    /// Whether this node's clock is far behind that of a home. If this machine was suspended, its hints may be far too old.
+    /// The clock is corrected soon, and then they are dropped.
+    fn is_behind(&self, theirs: Millis) -> bool {
+        let now = self.handoff.replica.now(self.env.clock.wall()).millis();
+        theirs > now.saturating_add(AHEAD_MAX)
+    }
+
     /// The clock that a home has agreed on with others; `None`: it does not reply.
     async fn clock_of(&self, home: NodeTag) -> Option<Millis> {
         let wall = self.env.clock.wall();
@@ -322,18 +330,36 @@ impl Replay {
         if hints.is_empty() {
             return Ok((0, 0));
         }
+        let epoch = self.view.borrow().epoch();
+        let sent = hints.iter().map(|(key, missed)| (key, missed));
+        let (replied, bytes) = self.send(home, epoch, sent)?;
+        self.settle(home, &hints, &replied.await?, bytes)
+    }
+
+    /// Sends hints to a home. Returns its reply to each of them, and the bytes sent.
+    fn send<'a, H: Iterator<Item = (&'a bytes::Bytes, &'a Missed)>>(
+        &self,
+        home: NodeTag,
+        epoch: Option<u64>,
+        hints: H,
+    ) -> Result<
+        (
+            impl Future<Output = Result<Vec<Ack>, CallError>> + use<H>,
+            u64,
+        ),
+        CallError,
+    > {
         let mut operations = Operations::new(FrameContext {
             // If the home has lost the partition in a later epoch, it refuses: see `share`.
-            ring: self.view.borrow().epoch(),
-            ..self.handoff.replica.frame_context(wall)
+            ring: epoch,
+            ..self.handoff.replica.frame_context(self.env.clock.wall())
         });
-        let mut counts = Vec::with_capacity(hints.len());
-        for (key, missed) in &hints {
+        let mut counts = Vec::new();
+        for (key, missed) in hints {
             let before = operations.count();
             operations_of(key, missed).for_each(|operation| operations.push(&operation));
             counts.push(operations.count() - before);
         }
-        let bytes = operations.bytes() as u64;
         let deadline = self.env.clock.monotonic() + CALL_MAX;
         let read = move |response: &mut Response<'_>| read_acks(response, &counts);
         let replied = call(
@@ -343,9 +369,8 @@ impl Replay {
             &operations,
             deadline,
             read,
-        );
-        let acks = replied?.await?;
-        self.settle(home, &hints, &acks, bytes)
+        )?;
+        Ok((replied, operations.bytes() as u64))
     }
 
     /// Removes hints that were acknowledged, and those that the home will never accept.
@@ -438,6 +463,7 @@ impl Replay {
         &self,
         removed: NodeTag,
         hints: &[(bytes::Bytes, Missed)],
+        recipients: &mut Recipients,
     ) -> usize {
         let view = Arc::clone(&self.view.borrow());
         // Otherwise hints would go back and forth between two homes that are removed together.
@@ -463,13 +489,86 @@ impl Replay {
             let left = hints.iter().filter(is_left);
             left.for_each(|(key, _)| queues.postpone(removed, key));
         }
-        // A retry stores them again, which replaces them: a home has one hint per key.
-        if !moved.is_empty() || !done.is_empty() {
+        let moved = self.deliver(&view, moved, recipients).await;
+        if self.view.borrow().version() != view.version() {
+            // A new home may have copied the partition before they arrived. They stay, and go to the homes of that ring.
+            return done.len();
+        }
+        if moved.is_empty() {
+            self.handoff.remove(removed, &done);
+            let readdressed = &self.handoff.stats.readdressed;
+            readdressed.fetch_add(done.len() as u64, Ordering::Relaxed);
+        } else {
+            // A retry stores them again, which replaces them: a home has one hint per key.
             let stored = self.handoff.readdress(removed, &moved, &done);
             // Waits for the disk, so that its queue does not fill up. An error is in the journal's health.
             let _stored = stored.await;
         }
         done.len()
+    }
+
+    /// Sends hints to the homes that they are addressed to. Returns those that were not acknowledged and have not expired.
+    ///
+    /// To store them first would triple the work of the disk. And reads would not count these homes until the replay has ended.
+    async fn deliver<'a>(
+        &self,
+        view: &View,
+        hints: Vec<Addressed<'a>>,
+        recipients: &mut Recipients,
+    ) -> Vec<Addressed<'a>> {
+        let now = self.handoff.replica.now(self.env.clock.wall()).millis();
+        let mut of_homes: BTreeMap<NodeTag, Vec<Addressed<'a>>> = BTreeMap::new();
+        let mut left = Vec::new();
+        for hint @ (home, ..) in hints.into_iter().filter(|hint| !hint.2.is_over(now)) {
+            match view.member(home).is_some_and(|member| member.reachable) {
+                true => of_homes.entry(home).or_default().push(hint),
+                false => left.push(hint),
+            }
+        }
+        let deliveries = of_homes.into_iter().map(|(home, hints)| {
+            let is_willing = recipients.get(&home).copied();
+            async move {
+                let acks = self.offer(view, home, &hints, is_willing).await;
+                (home, hints, acks)
+            }
+        });
+        for (home, hints, acks) in join_all(deliveries).await {
+            recipients.insert(home, acks.is_some());
+            let mut acks = acks.into_iter().flatten();
+            left.extend(
+                hints
+                    .into_iter()
+                    .filter(|_| acks.next() != Some(Ack::Taken)),
+            );
+        }
+        left
+    }
+
+    /// Sends a home the hints of another one. `is_willing`: see [`Recipients`]. `None`: it has not replied, or was not asked.
+    async fn offer(
+        &self,
+        view: &View,
+        home: NodeTag,
+        hints: &[Addressed<'_>],
+        is_willing: Option<bool>,
+    ) -> Option<Vec<Ack>> {
+        let is_willing = match is_willing {
+            Some(is_willing) => is_willing,
+            None => !self.is_behind(self.clock_of(home).await?),
+        };
+        if !is_willing {
+            return None;
+        }
+        let sent = hints.iter().map(|(_, key, missed)| (*key, *missed));
+        let (replied, bytes) = self.send(home, view.epoch(), sent).ok()?;
+        let acks = replied.await.ok()?;
+        let taken = acks.iter().filter(|ack| **ack == Ack::Taken).count();
+        let stats = &self.handoff.stats;
+        stats.replayed.fetch_add(taken as u64, Ordering::Relaxed);
+        stats.replayed_bytes.fetch_add(bytes, Ordering::Relaxed);
+        // `replay` waits for it.
+        self.handoff.pace.take(bytes, self.env.clock.monotonic());
+        Some(acks)
     }
 
     /// Hints, addressed to those homes of their keys for which `is_wanted` is true. If this node is one of them, it applies
@@ -545,6 +644,10 @@ type HintSet<'a> = BTreeSet<(&'a [u8], Stamp)>;
 
 /// A hint for a home.
 type Addressed<'a> = (NodeTag, &'a bytes::Bytes, &'a Missed);
+
+/// The homes that one replay has sent hints of another home to, and whether they have replied. Those that have not are not waited
+/// for again.
+pub(super) type Recipients = BTreeMap<NodeTag, bool>;
 
 /// Whether a home will not come back, as far as the ring shows.
 fn is_removed(member: Option<&Member>) -> bool {
@@ -624,9 +727,10 @@ fn read_acks(response: &mut Response<'_>, operations: &[u32]) -> Result<Vec<Ack>
 
 /// About a millisecond of work for the home.
 const BATCH_BYTES: u64 = 16 * 1024;
-/// Less than a millisecond of work for this node.
-const MOVED_BYTES: u64 = 64 * 1024;
+/// Meanwhile, others can store hints.
 const MOVE_PAUSE_MIN: Duration = Duration::from_millis(1);
+/// One home that does not reply must not hold up the hints for all others.
+const MOVE_PAUSE_MAX: Duration = Duration::from_millis(250);
 const CALL_MAX: Duration = Duration::from_secs(5);
 /// Clocks that differ more are wrong, or one of the machines was suspended.
 const AHEAD_MAX: Duration = Duration::from_secs(60);

@@ -13,7 +13,9 @@ use crate::node::replica::serve::ReplicaService;
 use crate::node::replica::{Merging, SyncState};
 use crate::ring::{Member, MemberState, Partitions, Phase, RingParams};
 use crate::store::{Limits, Store};
-use crate::wire::{FrameError, FrameReader};
+use crate::wire::{
+    Answer, FrameError, FrameReader, Operation, ResponseHeader, encode, finish_frame, start_frame,
+};
 
 const HOME: NodeTag = NodeTag(5);
 
@@ -340,7 +342,8 @@ async fn a_hint_that_the_own_replica_refuses_for_now_stays_and_reaches_the_other
     let handoff = open_for(HOME);
     let replay = replay_of(&handoff, own.tag, Phase::Stable, vec![other.clone(), own]);
     for _attempt in 0..2 {
-        assert_eq!(replay.readdress(HOME, std::slice::from_ref(&hint)).await, 0);
+        let (hints, recipients) = (std::slice::from_ref(&hint), &mut replay::Recipients::new());
+        assert_eq!(replay.readdress(HOME, hints, recipients).await, 0);
         assert_eq!(handoff.summaries()[&other.tag].count, 1);
         assert_eq!(handoff.count(), 2);
     }
@@ -407,6 +410,66 @@ async fn a_replay_carries_the_epoch_of_its_sender() {
     let hints = [(Bytes::from("k"), Missed::Write(record(5, 9)))];
     assert!(replay.send_batch(home.tag, &hints).await.is_err());
     assert_eq!(*lock(&log.0), [Some(1)]);
+    replay.env.tasks.stop();
+}
+
+/// A home with this clock that acknowledges every write, and counts them.
+#[derive(Debug)]
+struct WillingHome(Millis, AtomicU64);
+
+impl PeerService for WillingHome {
+    fn serve(&self, frame: &Bytes, out: &mut Vec<u8>) -> Result<Option<LateResponse>, FrameError> {
+        let mut operations = FrameReader::new(frame);
+        let request = operations.read_request()?;
+        let header = ResponseHeader {
+            id: request.id,
+            count: request.count,
+            clock: HlcTime::default(),
+            flushes: None,
+            is_complete: true,
+        };
+        let start = start_frame(&header, out);
+        for _ in 0..request.count {
+            if matches!(operations.read()?, Operation::Clock) {
+                encode(&Answer::Clock(self.0, self.0), out);
+            } else {
+                self.1.fetch_add(1, Ordering::Relaxed);
+                encode(&Answer::Applied(Prior::default()), out);
+            }
+        }
+        finish_frame(start, out);
+        Ok(None)
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_hints_for_a_removed_node_are_stored_again_only_for_homes_that_do_not_get_them() {
+    let handoff = open(&MemoryDisk::default());
+    keep(&handoff, b"k", &record(5, 9)).await;
+    let members = ["willing", "ahead", "down"].map(|name| Member::new(name.parse().unwrap()));
+    let tags = members.each_ref().map(|member| member.tag);
+    let mut replay = replay_of(&handoff, NodeTag(1), Phase::Stable, members.to_vec());
+    let network = MemoryNetwork::new(replay.env.tasks.clone(), Duration::ZERO);
+    replay.transport = Arc::new(network.transport(NodeTag(1)));
+    let homes = [0, 3_600].map(|ahead_s| {
+        let clock = SystemClock
+            .wall()
+            .saturating_add(Duration::from_secs(ahead_s));
+        Arc::new(WillingHome(clock, AtomicU64::new(0)))
+    });
+    for (tag, home) in tags.iter().zip(&homes) {
+        network.connect(*tag, Arc::<WillingHome>::clone(home));
+    }
+    let hints = handoff.queues().oldest(HOME, u64::MAX);
+    let recipients = &mut replay::Recipients::new();
+    assert_eq!(replay.readdress(HOME, &hints, recipients).await, 1);
+    assert_eq!(homes.map(|home| home.1.load(Ordering::Relaxed)), [1, 0]);
+    let stored = handoff.summaries();
+    assert_eq!(
+        tags.map(|tag| stored.contains_key(&tag)),
+        [false, true, true]
+    );
+    assert!(!stored.contains_key(&HOME));
     replay.env.tasks.stop();
 }
 

@@ -408,12 +408,13 @@ impl ReplicaService {
                 .is_some_and(|m| m.state == MemberState::Leaving)
         };
         let is_waited_for = |home: &NodeTag| {
-            // A node that leaves is stopped afterwards, so it passes on the hints for homes that are down.
+            // A node that leaves is stopped afterwards, so it passes on the hints for homes that are down or removed.
             // It does not wait until that is possible: the removal of these homes would wait for the leave.
             let is_passed_on = is_leaving(self.self_tag) && !self.handoff.is_stranded(*home);
-            let matters = view
-                .member(*home)
-                .is_some_and(|m| m.reachable || m.state == MemberState::Leaving || is_passed_on);
+            let matters = is_passed_on
+                || view
+                    .member(*home)
+                    .is_some_and(|m| m.reachable || m.state == MemberState::Leaving);
             matters && self.handoff.has_older(*home, since)
         };
         let homes = self.handoff.summaries().into_keys();
