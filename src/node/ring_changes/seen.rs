@@ -270,12 +270,14 @@ impl Seen {
             entries
                 .any(|of| of.id == *id && of.state == MemberState::Left && of.successor.is_none())
         };
+        // Gossip from other nodes shows that it runs: only this node is cut off from it.
+        let is_alive = |id: &NodeId| nodes.iter().any(|of| of.entry.id == *id && of.is_alive);
         // The join of a lost node is aborted anyway.
         let members = record.members.iter();
         let members = members.filter(|member| member.state != MemberState::Joining);
         members
             .map(|member| &member.id)
-            .filter(|id| self.is_unreachable(id, now, min) && !is_requested(id))
+            .filter(|id| self.is_unreachable(id, now, min) && !is_alive(id) && !is_requested(id))
             .collect()
     }
 

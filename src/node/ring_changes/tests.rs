@@ -292,10 +292,14 @@ fn the_removal_of_a_lost_node_is_requested_once() {
     let lost = |of: &Leader| of.seen.lost(&of.record, &of.nodes, of.now, SECOND).len();
     let mut leader = Leader::of(&["a", "b", "c"]);
     leader.node("c").is_reachable = false;
+    leader.node("c").is_alive = false;
     leader.observe(SECOND);
     assert_eq!(lost(&leader), 0);
     leader.observe(SECOND);
     assert_eq!(lost(&leader), 1);
+    leader.node("c").is_alive = true;
+    assert_eq!(lost(&leader), 0, "only the link to it is cut");
+    leader.node("c").is_alive = false;
     leader.node("c").entry.state = MemberState::Left;
     assert_eq!(lost(&leader), 0);
 }
