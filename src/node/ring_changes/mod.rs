@@ -193,7 +193,11 @@ impl RingChanges {
                 self.propose(next, electorate, seen).await;
                 Duration::ZERO
             }
-            (None, Some(record)) if record.phase != Phase::Stable => PAUSE_IN_CHANGE,
+            (None, Some(record)) if record.phase != Phase::Stable => {
+                // A copy takes long, and to report its progress each node goes through all partitions.
+                let is_copying = seen.progress.values().any(|of| of.missing > 0);
+                if is_copying { PAUSE } else { PAUSE_IN_CHANGE }
+            }
             (None, _) => PAUSE,
         }
     }
