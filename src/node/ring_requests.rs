@@ -49,7 +49,10 @@ impl RingLoss {
         let partitions = view.params().partitions;
         let losing = |least: usize| {
             let is_hit = |partition: &PartitionId| {
-                let homes = view.homes(*partition);
+                // A forced removal ends a change: the homes are those before it again.
+                let before = view.others(*partition);
+                let before = before.filter(|_| view.phase() == Phase::Switching);
+                let homes = before.unwrap_or_else(|| view.homes(*partition));
                 homes.iter().filter(|home| lost.contains(home)).count() >= least.min(homes.len())
             };
             partitions.all().filter(is_hit).collect::<Vec<_>>()
@@ -662,6 +665,10 @@ mod tests {
         assert_eq!(loss(3, 3, &["n1", "n2"]), (0, 0));
         let (without_quorum, without_copy) = loss(4, 2, &["n1", "n2", "n3"]);
         assert!(without_quorum == 16 && (1..16).contains(&without_copy));
+        let (up, joining) = (MemberState::Up, MemberState::Joining);
+        let joined = view(Phase::Switching, &[up, up, up, joining, joining]);
+        let loss = RingLoss::of(&joined, 2, &["n1".to_owned(), "n2".to_owned()]);
+        assert_eq!(loss.without_quorum.len(), 16, "the join is given up too");
     }
 
     #[test]
