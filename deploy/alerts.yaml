@@ -98,6 +98,13 @@ groups:
           summary: "Clients use wrong passwords at {{ $labels.instance }}"
           description: "The log of the node shows their addresses."
       - alert: QuorateRingChangeStuck
+        expr: quorate_ring_stuck == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "A change of the ring of {{ $labels.instance }} cannot begin or makes no progress"
+          description: "`quorate doctor` says what it waits for, and what to do."
+      - alert: QuorateRingChangeSlow
         expr: quorate_ring_changing == 1
         for: 30m
         labels: {severity: warning}

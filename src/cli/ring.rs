@@ -395,7 +395,8 @@ fn wait(args: &ChangeArgs, awaited: &Awaited, out: &mut dyn Write) -> anyhow::Re
     let Awaited {
         joining, leaving, ..
     } = awaited;
-    let (mut shown, mut since) = (String::new(), SystemClock.monotonic());
+    let begun = SystemClock.monotonic();
+    let (mut shown, mut since) = (String::new(), begun);
     loop {
         let ring = ring(args)?;
         let staying = ring.nodes.iter().find(|node| leaving.contains(&node.id));
@@ -433,7 +434,10 @@ fn wait(args: &ChangeArgs, awaited: &Awaited, out: &mut dyn Write) -> anyhow::Re
                 writeln!(out, "{now}")?;
                 out.flush()?;
             }
-        } else if SystemClock.monotonic() >= since + NO_PROGRESS_MAX {
+        }
+        // Estimates change also if nothing moves. This request may be what a stalled change has waited for.
+        let is_stalled = ring.change.as_ref().is_some_and(|change| change.stalled);
+        if (if is_stalled { begun } else { since }).elapsed() >= NO_PROGRESS_MAX {
             bail!(
                 "no progress for {}: {now}. The ring will change as soon as it can; `quorate doctor` shows what it \
                  waits for, and `quorate ring abort` ends the change",

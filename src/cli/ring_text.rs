@@ -15,16 +15,25 @@ pub(super) fn change_text(change: &RingChange) -> String {
         total_bytes: total,
         eta_s,
         bytes_per_s,
+        hints,
+        stalled,
     } = change;
     let percent = (moved * 100).checked_div(*total).unwrap_or(100).min(100);
     let done = usize::try_from(percent / 5).unwrap_or(0);
     let rate = bytes_per_s.map_or_else(String::new, |rate| format!(", {}/s", bytes(rate)));
     let left = match eta_s {
+        _ if *stalled => ", no progress for a minute".to_owned(),
+        // All is copied, and the time for hints is not known.
+        Some(0) if *hints > 0 => String::new(),
         Some(seconds) if phase == "copying" => format!("{rate}, about {} left", duration(*seconds)),
         _ => String::new(),
     };
+    let hints = match hints {
+        0 => String::new(),
+        _ => format!(", hints to deliver: {hints}"),
+    };
     format!(
-        "{}: {phase} [{:-<20}] {} of {}{left}",
+        "{}: {phase} [{:-<20}] {} of {}{left}{hints}",
         reported_title(title, kind, nodes),
         "#".repeat(done),
         bytes(*moved),
@@ -148,6 +157,8 @@ mod tests {
             total_bytes: 200 << 20,
             eta_s: None,
             bytes_per_s: None,
+            hints: 0,
+            stalled: false,
         };
         assert_eq!(
             change_text(&change),
@@ -158,6 +169,15 @@ mod tests {
         assert_eq!(
             change_text(&change),
             "join of d, e: copying [#####---------------] 50.0 MiB of 200.0 MiB, 2.0 MiB/s, about 1m 15s left"
+        );
+        let stalled = RingChange {
+            hints: 7,
+            ..change.clone().with_stalled(true)
+        };
+        let text = change_text(&stalled);
+        assert!(
+            text.ends_with("200.0 MiB, no progress for a minute, hints to deliver: 7"),
+            "{text}"
         );
         (change.moved_bytes, change.total_bytes) = (0, 0);
         change.phase = "switching".to_owned();

@@ -509,7 +509,7 @@ mod tests {
         let stored = Stored {
             bytes: 3 * 256 * 1_000,
             copies: 3 * 256,
-            missing: 0,
+            ..Stored::default()
         };
         let sizes = CopySizes::default();
         let plan = |joining: &[&str], leaving: &[&str]| {

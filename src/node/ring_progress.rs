@@ -31,6 +31,12 @@ pub struct RingChange {
     /// The bytes copied in a second, on average; `null` if it is not known yet, or all are copied.
     #[serde(default)]
     pub bytes_per_s: Option<u64>,
+    /// About how many hints must be delivered before it can end.
+    #[serde(default)]
+    pub hints: u64,
+    /// For a minute, no partition was copied and the hints have not become fewer.
+    #[serde(default)]
+    pub stalled: bool,
 }
 
 /// The data of the ring, as its nodes have published it.
@@ -42,6 +48,8 @@ pub struct Stored {
     pub copies: u64,
     /// Copies of partitions that a change of the ring needs, and that are not complete yet.
     pub missing: u64,
+    /// The hints of the members whose hints a change waits for.
+    pub hints: u64,
 }
 
 impl Stored {
@@ -59,6 +67,13 @@ impl Stored {
                 let homes = view.homes_held(member.tag) as u64;
                 stored.bytes += load.bytes;
                 stored.copies += load.partitions.map_or(homes, u64::from);
+            }
+            let is_leaving = |member: &Member| member.state == MemberState::Leaving;
+            let mut homes = load.hints_for.iter().filter_map(|home| view.member(*home));
+            let is_waited_for =
+                is_leaving(member) || homes.any(|home| home.reachable || is_leaving(home));
+            if member.reachable && is_waited_for {
+                stored.hints += load.hints_held;
             }
             // Until it has published its progress in this ring, it has copied nothing.
             stored.missing += match load.ring == view.version() || view.phase() == Phase::Switching
@@ -86,23 +101,30 @@ struct Begun {
     version: u64,
     at: Instant,
     missing: u64,
-    /// How many copies are missing now, and since when.
-    last: (u64, Instant),
+    /// How many copies are missing now.
+    missing_now: u64,
+    /// The fewest hints since the last copy. Clients may cause new ones all the time.
+    hints: u64,
+    /// When one of the two has last changed.
+    advanced: Instant,
 }
 
 impl ChangeTimer {
-    /// Notes how many copies are missing in this version of the ring. Returns the time until there are none.
-    pub fn note(&self, version: u64, missing: u64, now: Instant) -> Option<Duration> {
+    /// Notes what is missing in this version of the ring. Returns the time until all copies are made.
+    pub fn note(&self, version: u64, stored: Stored, now: Instant) -> Option<Duration> {
+        let Stored { missing, hints, .. } = stored;
         let mut begun = lock(&self.0);
         let same = begun.filter(|begun| begun.version == version && begun.missing >= missing);
         let begun = begun.insert(same.unwrap_or(Begun {
             version,
             at: now,
             missing,
-            last: (missing, now),
+            missing_now: missing,
+            hints,
+            advanced: now,
         }));
-        if begun.last.0 != missing {
-            begun.last = (missing, now);
+        if begun.missing_now != missing || hints < begun.hints {
+            (begun.missing_now, begun.hints, begun.advanced) = (missing, hints, now);
         }
         let done = begun.missing - missing;
         let took = now.saturating_duration_since(begun.at).as_micros();
@@ -111,11 +133,11 @@ impl ChangeTimer {
         (done > 0 || missing == 0).then_some(left)
     }
 
-    /// Whether this version of the ring has lasted for a minute in which no partition was copied.
+    /// Whether this version of the ring has lasted for a minute without progress: see [`RingChange::stalled`].
     #[must_use]
     pub fn has_stalled(&self, version: u64, now: Instant) -> bool {
         lock(&self.0)
-            .is_some_and(|begun| begun.version == version && now >= begun.last.1 + STALLED_AFTER)
+            .is_some_and(|begun| begun.version == version && now >= begun.advanced + STALLED_AFTER)
     }
 }
 
@@ -169,7 +191,20 @@ impl RingChange {
             bytes_per_s: left
                 .filter(|left| !left.is_zero())
                 .map(|left| scaled(stored.missing, each / left.as_secs_f64())),
+            hints: stored.hints,
+            stalled: false,
         })
+    }
+
+    /// Sets whether it has stalled. Then it has no rate and no estimated end.
+    #[must_use]
+    pub fn with_stalled(self, stalled: bool) -> Self {
+        Self {
+            stalled,
+            eta_s: self.eta_s.filter(|_| !stalled),
+            bytes_per_s: self.bytes_per_s.filter(|_| !stalled),
+            ..self
+        }
     }
 }
 
@@ -266,14 +301,43 @@ mod tests {
     use crate::env::{Clock, SystemClock};
     use crate::ring::{Partitions, RingParams};
 
+    fn lacking(missing: u64, hints: u64) -> Stored {
+        Stored {
+            missing,
+            hints,
+            ..Stored::default()
+        }
+    }
+
+    #[test]
+    fn fewer_hints_than_before_are_progress() {
+        let (timer, start) = (ChangeTimer::default(), SystemClock.monotonic());
+        let later = start + STALLED_AFTER;
+        timer.note(2, lacking(0, 100), start);
+        for (hints, has_stalled) in [(150, true), (120, true), (99, false)] {
+            timer.note(2, lacking(0, hints), later);
+            assert_eq!(timer.has_stalled(2, later), has_stalled, "{hints}");
+        }
+    }
+
     #[test]
     fn the_remaining_time_follows_from_what_is_done() {
         let (timer, at) = (ChangeTimer::default(), SystemClock.monotonic());
         let after = |seconds| at + Duration::from_secs(seconds);
-        assert_eq!(timer.note(2, 100, at), None);
-        assert_eq!(timer.note(2, 75, after(10)), Some(Duration::from_secs(30)));
-        assert_eq!(timer.note(2, 0, after(30)), Some(Duration::ZERO));
-        assert_eq!(timer.note(3, 50, after(40)), None, "another change");
+        assert_eq!(timer.note(2, lacking(100, 0), at), None);
+        assert_eq!(
+            timer.note(2, lacking(75, 0), after(10)),
+            Some(Duration::from_secs(30))
+        );
+        assert_eq!(
+            timer.note(2, lacking(0, 0), after(30)),
+            Some(Duration::ZERO)
+        );
+        assert_eq!(
+            timer.note(3, lacking(50, 0), after(40)),
+            None,
+            "another change"
+        );
     }
 
     #[test]
@@ -288,7 +352,7 @@ mod tests {
         let stored = Stored {
             bytes: 1_000,
             copies: 1,
-            missing: 10,
+            ..lacking(10, 0)
         };
         let view = View::new(params, Vec::new()).turn(2, Phase::Copying, members.to_vec());
         let of = |left| RingChange::of(&view, stored, left).unwrap();
@@ -303,11 +367,11 @@ mod tests {
     fn a_change_has_stalled_after_a_minute_without_a_copy() {
         let (timer, start) = (ChangeTimer::default(), SystemClock.monotonic());
         let later = start + STALLED_AFTER;
-        timer.note(2, 100, start);
-        timer.note(2, 100, later);
+        timer.note(2, lacking(100, 0), start);
+        timer.note(2, lacking(100, 0), later);
         assert!(timer.has_stalled(2, later));
         assert!(!timer.has_stalled(3, later), "the next phase has begun");
-        timer.note(2, 99, later);
+        timer.note(2, lacking(99, 0), later);
         assert!(!timer.has_stalled(2, later));
     }
 }

@@ -413,9 +413,8 @@ impl NodeStatus {
             }
         });
         let stored = self.stored(&view, &loads);
-        let left = self
-            .change_timer
-            .note(view.version(), stored.missing, monotonic);
+        let left = self.change_timer.note(view.version(), stored, monotonic);
+        let has_stalled = self.change_timer.has_stalled(view.version(), monotonic);
         RingStatus {
             cluster: view.params().cluster.clone(),
             self_id: self.self_id.to_string(),
@@ -425,7 +424,7 @@ impl NodeStatus {
             w: config.quorum.w(),
             ring_version: format!("{:016x}", view.version()),
             ring_epoch: view.epoch().unwrap_or(0),
-            change: RingChange::of(&view, stored, left),
+            change: RingChange::of(&view, stored, left).map(|of| of.with_stalled(has_stalled)),
             last_change: self.last_change(),
             balance: view.balance(),
             nodes: nodes.collect(),
@@ -576,9 +575,9 @@ impl NodeStatus {
         self.last_change();
         let view = self.coordinator.view();
         if view.phase() != Phase::Stable {
-            let missing = self.stored(&view, &self.membership.loads()).missing;
+            let stored = self.stored(&view, &self.membership.loads());
             let now = self.env.clock.monotonic();
-            self.change_timer.note(view.version(), missing, now);
+            self.change_timer.note(view.version(), stored, now);
         }
     }
 

@@ -71,7 +71,7 @@ impl NodeStatus {
         rows
     }
 
-    fn ring_metrics(&self, view: &View) -> [Metric; 3] {
+    fn ring_metrics(&self, view: &View) -> [Metric; 4] {
         [
             Metric::gauge(
                 "ring_epoch",
@@ -82,6 +82,11 @@ impl NodeStatus {
                 "ring_changing",
                 "1 while nodes join, leave or change their share",
                 u64::from(view.phase() != Phase::Stable),
+            ),
+            Metric::gauge(
+                "ring_stuck",
+                "1 while a change of the ring cannot begin or makes no progress",
+                u64::from(self.stuck_change().is_some()),
             ),
             Metric::count(
                 "transfer_bytes",
