@@ -12,8 +12,17 @@ use crate::model::lock;
 #[derive(Debug, Default)]
 pub(super) struct FrameLoad {
     frames: AtomicU64,
-    /// How many there were at this time.
-    seen: Mutex<Option<(u64, Instant)>>,
+    last: Mutex<Option<Paused>>,
+}
+
+/// The last work for a copy.
+#[derive(Debug, Clone, Copy)]
+struct Paused {
+    /// How many frames were answered when it ended, and when that was.
+    frames: u64,
+    at: Instant,
+    /// The end of its pause.
+    until: Instant,
 }
 
 impl FrameLoad {
@@ -28,19 +37,25 @@ impl FrameLoad {
     }
 
     /// How long to wait after work for a copy that began at `begun` and has ended now. Not at all if there were hardly any
-    /// requests since the last call.
+    /// requests since the last call. Pauses follow each other: after a removal, all other nodes copy at the same time.
     pub(super) fn pause(&self, begun: Instant, now: Instant) -> Duration {
         let frames = self.frames();
-        let before = lock(&self.seen).replace((frames, now));
-        let Some((before, at)) = before else {
-            return Duration::ZERO;
-        };
-        let elapsed_ms = now.saturating_duration_since(at).as_millis().max(1);
-        let is_busy = u128::from(frames - before) * 1_000 >= elapsed_ms * BUSY_PER_S;
-        match is_busy {
-            true => (now.saturating_duration_since(begun) * PAUSE).min(PAUSE_MAX),
-            false => Duration::ZERO,
-        }
+        let mut last = lock(&self.last);
+        let pause = last.map_or(Duration::ZERO, |last| {
+            let elapsed_ms = now.saturating_duration_since(last.at).as_millis().max(1);
+            let served = u128::from(frames.saturating_sub(last.frames));
+            let own = match served * 1_000 >= elapsed_ms * BUSY_PER_S {
+                true => now.saturating_duration_since(begun) * PAUSE,
+                false => Duration::ZERO,
+            };
+            (last.until.saturating_duration_since(now) + own).min(PAUSE_MAX)
+        });
+        *last = Some(Paused {
+            frames,
+            at: now,
+            until: now + pause,
+        });
+        pause
     }
 }
 
@@ -49,7 +64,7 @@ const BUSY_PER_S: u128 = 300;
 /// Copies get one part in nine of the time.
 const PAUSE: u32 = 8;
 /// The caller waits for a second.
-const PAUSE_MAX: Duration = Duration::from_millis(200);
+const PAUSE_MAX: Duration = Duration::from_millis(300);
 
 #[cfg(test)]
 mod tests {
@@ -63,8 +78,11 @@ mod tests {
         assert_eq!(load.pause(at, after(5)), Duration::ZERO);
         (0..10).for_each(|_| load.on_frame());
         assert_eq!(load.pause(after(12), after(15)), Duration::from_millis(24));
-        assert_eq!(load.pause(after(16), after(17)), Duration::ZERO);
+        (0..10).for_each(|_| load.on_frame());
+        let of_another_copy = load.pause(after(16), after(17));
+        assert_eq!(of_another_copy, Duration::from_millis(22 + 8));
+        assert_eq!(load.pause(after(50), after(51)), Duration::ZERO);
         (0..9_000).for_each(|_| load.on_frame());
-        assert_eq!(load.pause(after(20), after(900)), PAUSE_MAX);
+        assert_eq!(load.pause(after(60), after(900)), PAUSE_MAX);
     }
 }
