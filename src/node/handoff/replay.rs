@@ -217,7 +217,8 @@ impl Replay {
                 break Err(ReplayError::RingChanged);
             }
             let is_moved = was_bypassed || is_removed(self.view.borrow().member(home));
-            let hints = self.handoff.queues().oldest(home, BATCH_BYTES);
+            let batch = if is_moved { MOVED_BYTES } else { BATCH_BYTES };
+            let hints = self.handoff.queues().oldest(home, batch);
             if hints.is_empty() {
                 break Ok(());
             }
@@ -727,6 +728,8 @@ fn read_acks(response: &mut Response<'_>, operations: &[u32]) -> Result<Vec<Ack>
 
 /// About a millisecond of work for the home.
 const BATCH_BYTES: u64 = 16 * 1024;
+/// Several homes share these.
+const MOVED_BYTES: u64 = 2 * BATCH_BYTES;
 /// Meanwhile, others can store hints.
 const MOVE_PAUSE_MIN: Duration = Duration::from_millis(1);
 /// One home that does not reply must not hold up the hints for all others.
