@@ -50,6 +50,8 @@ pub(crate) struct Cluster {
     restarted: Vec<Child>,
     /// See [`Self::switch_version`].
     is_previous_next: Option<bool>,
+    /// Other nodes that start get the two versions in turns.
+    pub(crate) is_mixed: bool,
     /// See [`Self::start_for_load`].
     permits: Vec<Permit>,
 }
@@ -141,6 +143,7 @@ impl Cluster {
             nodes,
             restarted: Vec::new(),
             is_previous_next: None,
+            is_mixed: true,
             permits: Vec::new(),
         })
     }
@@ -257,7 +260,7 @@ impl Cluster {
 
     /// The program for a node that is started now. If there is one of the previous version, they take turns.
     fn next_program(&mut self) -> Command {
-        let is_its_turn = self.restarted.len().is_multiple_of(2);
+        let is_its_turn = self.is_mixed && self.restarted.len().is_multiple_of(2);
         let is_previous = self.is_previous_next.take().unwrap_or(is_its_turn);
         match std::env::var_os(PREVIOUS) {
             Some(previous) if is_previous => without_settings(previous),

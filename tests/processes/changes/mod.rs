@@ -203,6 +203,15 @@ impl Ring {
 
     /// The next change of the script, of the kinds in `QUORATE_CHANGES_ONLY`.
     fn next(&mut self) -> Planned {
+        let mut members = self.members.iter().copied();
+        if !self.cluster.is_mixed
+            && let Some(node) = members.find(|node| self.cluster.runs_previous(*node))
+            && let Some(&change) = self.script.made.last()
+        {
+            // The upgrade follows the downgrade.
+            let node = Some(node);
+            return Planned { change, node };
+        }
         let only = std::env::var("QUORATE_CHANGES_ONLY").unwrap_or_default();
         let is_wanted = |change: Change| {
             only.is_empty() || only.split(',').any(|name| name == format!("{change:?}"))
@@ -497,6 +506,7 @@ fn a_ring_that_changes_all_the_time_fails_no_request_and_loses_nothing() {
     };
     let listed = Planned::listed();
     let mut ring = Ring::start(Cluster::start_for_load(3, settings), seed);
+    ring.cluster.is_mixed = variable("MIXED") != Some(0);
     let addresses = [0, 1].map(|node| ring.cluster.nodes[node].resp.clone());
     let work = Work::new(variable("RATE").unwrap_or(1_000), seed);
     let mut steps = Vec::new();

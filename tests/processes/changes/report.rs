@@ -42,8 +42,16 @@ pub(super) fn print(clients: &[Own], steps: &[Step]) {
     for (kind, steps) in kinds {
         print_row(clients, &steps, &format!("{} x", steps.len()), kind);
     }
-    let all: Vec<&Step> = steps.iter().collect();
+    let mut all: Vec<&Step> = steps.iter().collect();
     print_row(clients, &all, &format!("{} x", all.len()), "all");
+    // There the clients wait for their own node.
+    all.retain(|step| !step.kind.starts_with("TakeOver"));
+    print_row(
+        clients,
+        &all,
+        &format!("{} x", all.len()),
+        "all but TakeOver",
+    );
 }
 
 fn print_row(clients: &[Own], steps: &[&Step], first: &str, kind: &str) {
