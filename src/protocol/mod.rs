@@ -37,7 +37,7 @@ pub use merge::{
 pub use quorum::{JointVoters, QuorumNotMet, StandIn, Voters};
 pub use read::{OtherHomes, ReadAction, ReadOp, ReadPlan, ReadReply, StandIns, Want};
 pub use ring_change::{
-    RingProgress, RingProgresses, is_blocked, may_abort, may_advance, may_take_back,
+    RingProgress, RingProgresses, is_blocked, may_abort, may_advance, may_roll_back,
 };
 pub use staleness::{Samples, WriteSample};
 pub use write::{WriteAction, WriteOp, WritePlan};

@@ -31,7 +31,7 @@
 //!   and the missing one counts as restarted empty.
 //! - *A change that cannot end* without members that are down ([`is_blocked`]) does not begin: requests would need a quorum
 //!   of next homes that has none, and the removal of those members would wait behind it. If they go down later, it is
-//!   rolled back after half a minute. No administrator has decided that, so it gives up nothing: see [`may_take_back`].
+//!   rolled back after half a minute. No administrator has decided that, so it gives up nothing: see [`may_roll_back`].
 //!   So a change that is switching stays where it is while the members that are down could form a quorum.
 //! - *Lost nodes that are removed* can be a quorum if r or w is less than a majority. After half a minute the change goes on
 //!   without them. It always waits for a majority of the homes: to remove so many at once takes `--force`.
@@ -128,7 +128,7 @@ pub fn is_blocked(view: &View, quorum: Quorum, down: &BTreeSet<NodeTag>) -> bool
 /// If the change has just begun, no node has ever read from the next homes, and all have written to the present ones. So
 /// it needs no fence. Otherwise it needs the same one as a step forward.
 #[must_use]
-pub fn may_take_back(
+pub fn may_roll_back(
     view: &View,
     progress: &RingProgresses,
     quorum: Quorum,
@@ -349,10 +349,10 @@ mod tests {
             assert!(is_blocked(&view, all, &[b].into()));
             progress.remove(&b);
             // With r = 1, it could still serve reads.
-            assert!(!may_take_back(&view, &progress, all, false, |_| false));
-            assert!(may_take_back(&view, &progress, all, false, |tag| tag == b));
+            assert!(!may_roll_back(&view, &progress, all, false, |_| false));
+            assert!(may_roll_back(&view, &progress, all, false, |tag| tag == b));
             progress.remove(&c);
-            assert!(!may_take_back(&view, &progress, majority, false, |_| true));
+            assert!(!may_roll_back(&view, &progress, majority, false, |_| true));
         }
     }
 

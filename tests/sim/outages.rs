@@ -37,7 +37,7 @@ fn a_leave_that_would_break_the_quorum_is_refused() {
 }
 
 #[test]
-fn a_leave_is_taken_back_when_a_member_dies_and_goes_on_when_it_is_back() {
+fn a_leave_is_rolled_back_when_a_member_dies_and_goes_on_when_it_is_back() {
     run_seed(0, async {
         let mut cluster = ring_of(3, majority()).await;
         ask(&cluster, 0, leave(1)).await.unwrap();

@@ -391,7 +391,7 @@ impl RingChanges {
                     warn!("the change of the ring is aborted");
                     record.abort()
                 }
-                Step::TakeBack => {
+                Step::RollBack => {
                     warn!(
                         "the change of the ring is rolled back until the members that are down are started or removed"
                     );

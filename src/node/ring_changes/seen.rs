@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use crate::model::{NodeId, NodeTag, Quorum};
 use crate::node::membership::Candidate;
-use crate::protocol::{RingProgresses, is_blocked, may_abort, may_advance, may_take_back};
+use crate::protocol::{RingProgresses, is_blocked, may_abort, may_advance, may_roll_back};
 use crate::ring::{
     Difference, Member, MemberEntry, MemberState, Phase, RingMember, RingRecord, Share, View,
 };
@@ -51,7 +51,7 @@ pub(super) enum Step {
     Advance,
     Abort,
     /// Like `Abort`, because it cannot end without members that are lost. What was requested waits.
-    TakeBack,
+    RollBack,
 }
 
 impl Seen {
@@ -181,8 +181,8 @@ impl Seen {
             let is_removed =
                 |tag| lost.contains(&tag) && view.member(tag).is_some_and(|of| has_left(&of.id));
             let has_just_begun = record.has_just_begun();
-            return may_take_back(view, &self.progress, quorum, has_just_begun, is_removed)
-                .then_some(Step::TakeBack);
+            return may_roll_back(view, &self.progress, quorum, has_just_begun, is_removed)
+                .then_some(Step::RollBack);
         }
         let complete_for = now - self.complete_since.unwrap_or(now);
         let may = may_advance(view, &self.progress, quorum, complete_for, is_lost);

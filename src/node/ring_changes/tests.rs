@@ -250,7 +250,7 @@ fn a_switch_that_waits_for_a_lost_member_goes_back_when_that_one_is_removed() {
     assert_eq!(leader.step(ABANDON_AFTER), None);
     leader.node("c").entry.state = MemberState::Left;
     for _phase in 0..2 {
-        assert_eq!(leader.step(SECOND), Some(Step::TakeBack));
+        assert_eq!(leader.step(SECOND), Some(Step::RollBack));
         leader.record = leader.record.abort();
     }
     assert_eq!(leader.begin(SECOND), ["c", "d"]);
@@ -266,7 +266,7 @@ fn a_change_does_not_go_back_for_a_member_that_others_reach() {
     leader.observe(SECOND);
     assert_eq!(leader.step(2 * ABANDON_AFTER), None);
     leader.node("c").is_alive = false;
-    assert_eq!(leader.step(SECOND), Some(Step::TakeBack));
+    assert_eq!(leader.step(SECOND), Some(Step::RollBack));
 }
 
 #[test]

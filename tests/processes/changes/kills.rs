@@ -28,7 +28,7 @@ enum Victim {
 struct Counts {
     kills: u64,
     whole: u64,
-    taken_back: u64,
+    rolled_back: u64,
 }
 
 /// One change.
@@ -145,10 +145,10 @@ impl Run {
                 break;
             }
         }
-        let is_taken_back = self.end(plan, kills > 0, is_up);
+        let is_rolled_back = self.end(plan, kills > 0, is_up);
         self.ring.check_reports();
         self.check_keys(plan.witness, "quorum");
-        (plan.victim, kills, is_taken_back)
+        (plan.victim, kills, is_rolled_back)
     }
 
     /// Kills the victim. Returns whether it was restarted.
@@ -303,7 +303,7 @@ fn name(node: usize) -> String {
 }
 
 #[test]
-fn a_change_ends_whole_or_is_taken_back_whichever_node_is_killed() {
+fn a_change_ends_whole_or_is_rolled_back_whichever_node_is_killed() {
     let wanted = variable("VICTIMS").unwrap_or(1);
     let seed = variable("SEED").unwrap_or_else(|| SystemClock.wall().0);
     println!("QUORATE_CHANGES_SEED={seed}");
@@ -319,12 +319,12 @@ fn a_change_ends_whole_or_is_taken_back_whichever_node_is_killed() {
     let cluster = |number: u64| {
         let mut run = Run::start(seed + number);
         while kills() < wanted {
-            let (victim, kills, is_taken_back) = run.change();
+            let (victim, kills, is_rolled_back) = run.change();
             let mut counts = counts.lock().unwrap();
             let counts = counts.entry(victim).or_default();
             counts.kills += kills;
-            counts.whole += u64::from(kills > 0 && !is_taken_back);
-            counts.taken_back += u64::from(is_taken_back);
+            counts.whole += u64::from(kills > 0 && !is_rolled_back);
+            counts.rolled_back += u64::from(is_rolled_back);
         }
         run.ring.agree();
         for member in &run.ring.members {
@@ -343,7 +343,7 @@ fn a_change_ends_whole_or_is_taken_back_whichever_node_is_killed() {
     for (victim, of) in counts.lock().unwrap().iter() {
         println!(
             "{victim:?}: {} kills; {} changes ended whole, {} were aborted",
-            of.kills, of.whole, of.taken_back
+            of.kills, of.whole, of.rolled_back
         );
     }
 }
