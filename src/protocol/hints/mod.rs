@@ -329,8 +329,11 @@ impl HintQueues {
             (Some(held @ Missed::Expiry(_)), Missed::Write(record)) => {
                 Some(held.then_write(record.clone()))
             }
+            (Some(held), Missed::Expiry(missed)) => {
+                let is_newer = missed.expiry.version >= held.stamp().newest();
+                held.then_expiry(*missed, hint.since).filter(|_| is_newer)
+            }
             (Some(held), other) if held.stamp() > other.stamp() => None,
-            (Some(held), Missed::Expiry(expiry)) => held.then_expiry(*expiry, hint.since),
             (Some(_) | None, _) => Some(hint.missed),
         };
         if let Some(missed) = missed {

@@ -44,9 +44,13 @@ fn a_value_and_its_expiry_are_both_restored_in_any_order() {
         expiry: expiry(7, 900),
         of: Some(version(5)),
     });
-    for both in [[&value, &change], [&change, &value]] {
+    let earlier = Missed::Expiry(MissedExpiry {
+        expiry: expiry(6, 100),
+        of: Some(version(5)),
+    });
+    for all in [[&value, &change, &earlier], [&change, &earlier, &value]] {
         let mut queues = queues(10_000);
-        for missed in both {
+        for missed in all {
             let (missed, since) = (missed.clone(), Millis(7));
             queues.restore(HOME, b"a", Hint { missed, since });
         }
