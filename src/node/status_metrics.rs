@@ -72,6 +72,12 @@ impl NodeStatus {
     }
 
     fn ring_metrics(&self, view: &View) -> [Metric; 4] {
+        // A change can go on while members are down.
+        let now = self.env.clock.monotonic();
+        let is_stuck = match view.phase() {
+            Phase::Stable => self.stuck_change().is_some(),
+            Phase::Copying | Phase::Switching => self.change_timer.has_stalled(view.version(), now),
+        };
         [
             Metric::gauge(
                 "ring_epoch",
@@ -86,7 +92,7 @@ impl NodeStatus {
             Metric::gauge(
                 "ring_stuck",
                 "1 while a change of the ring cannot begin or makes no progress",
-                u64::from(self.stuck_change().is_some()),
+                u64::from(is_stuck),
             ),
             Metric::count(
                 "transfer_bytes",
