@@ -22,6 +22,7 @@ use super::membership::{
 use super::replica::{Replica, Voting};
 use super::ring_error::RingRequestError;
 use super::ring_outcome::{ChangeWatch, EndedChange};
+use super::ring_outlook::waiting_joins;
 use super::ring_plan::{PlanRequest, RingPlan};
 use super::ring_progress::{ChangeTimer, RingChange, Stored, SyncProgress};
 use super::ring_requests::{RingDesk, RingLoss, RingRequest, StuckRing};
@@ -31,7 +32,7 @@ use crate::model::{
     ClockDrift, Database, HlcTime, KeyHasher, Millis, NodeId, NodeTag, PartitionId, Version,
 };
 use crate::net::{days_left, utc_text};
-use crate::ring::{Member, MemberState, Phase, View};
+use crate::ring::{Member, MemberState, Phase, Role, View};
 use crate::store::Store;
 use crate::wire::WIRE_VERSION;
 
@@ -205,6 +206,9 @@ pub enum NotReady {
     /// It started a moment ago.
     #[error("the node is not a voter on atomic updates yet")]
     NoVoter,
+    /// The ring cannot spare a member until this node is one.
+    #[error("the node is still joining, and r and w need all present members")]
+    Joining,
     /// It copies what it may have lost.
     #[error("{partitions} {} still syncing", if *partitions == 1 { "partition is" } else { "partitions are" })]
     Syncing {
@@ -661,12 +665,33 @@ impl NodeStatus {
         if reachable < need {
             return Err(NotReady::Alone { reachable, need });
         }
+        if reachable == need && self.is_joining(&view) {
+            // In a rolling restart with leaves, the next node could not leave, and would be stopped all the same.
+            return Err(NotReady::Joining);
+        }
         // Rolling restarts wait for this. There is a time limit, because the nodes to copy from may be down.
         match (self.syncing_partitions(), self.has_votes()) {
             (0, true) => Ok(()),
             _ if self.stuck_for() >= STUCK_MAX => Ok(()),
             (0, false) => Err(NotReady::NoVoter),
             (partitions, _) => Err(NotReady::Syncing { partitions }),
+        }
+    }
+
+    /// Whether this node is about to get data in a ring, or is getting it. Not if that has made no progress for a minute.
+    fn is_joining(&self, view: &View) -> bool {
+        match view.member(self.self_id.tag()).map(|own| own.state) {
+            Some(MemberState::Joining) => {
+                let now = self.env.clock.monotonic();
+                !self.change_timer.has_stalled(view.version(), now)
+            }
+            Some(MemberState::Up | MemberState::Leaving | MemberState::Left) => false,
+            None => {
+                let nodes = self.membership.candidates();
+                let mut waiting = waiting_joins(view, &nodes).map(|node| &node.entry);
+                self.uptime_s() < STUCK_MAX.as_secs()
+                    && waiting.any(|node| node.id == self.self_id && node.role == Role::Member)
+            }
         }
     }
 

@@ -146,7 +146,7 @@ fn the_ring_changes_without_a_failed_request() {
 #[test]
 fn nodes_that_vanish_leave_the_ring() {
     let settings = ["on_shutdown=leave", "auto_remove_after=2s"];
-    let cluster = Cluster::start(4, &settings);
+    let mut cluster = Cluster::start(4, &settings);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
     let () = cluster.connect(0).set("key", "value").unwrap();
     signal(cluster.nodes[3].pid, "-TERM");
@@ -166,6 +166,15 @@ fn nodes_that_vanish_leave_the_ring() {
     let plan: serde_json::Value = serde_json::from_str(&plan).unwrap_or_default();
     assert!(is_done && plan["members"] == 3, "{plan}");
     assert_eq!(plan["partitions"], 4_096, "the third copy of everything");
+    // In a rolling restart, the next node is stopped as soon as this one is ready.
+    cluster.restart(3);
+    eventually("it is ready", PATIENCE, || {
+        cluster.ask(3, &["health", "--ready"]).1
+    });
+    assert_eq!(
+        members(&cluster, 3).unwrap(),
+        ["node-0", "node-1", "node-3"]
+    );
 }
 
 /// The number of partitions that each member holds.
