@@ -3,6 +3,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -376,6 +377,10 @@ impl Service {
 
 /// Leaves the ring. Clients are still served meanwhile.
 pub(super) async fn leave(status: &NodeStatus, wait_max: Duration) {
+    if status.is_stopping.load(Ordering::Relaxed) {
+        // It was drained. The other nodes must send it requests again to get its data.
+        status.drain(false).await;
+    }
     if let Err(why) = status.change_ring(RingRequest::Leave(None)).await {
         return warn!(%why, "this node stays in the ring (on_shutdown)");
     }

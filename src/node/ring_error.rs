@@ -151,6 +151,11 @@ pub enum RingRequestError {
     /// A node cannot replace itself.
     #[error("start `{0}` with an empty data directory: it takes its own place again")]
     SameNode(NodeId),
+    /// A new node can take only one place.
+    #[error(
+        "`{0}` is to replace `{1}` already: choose another name, or cancel that with `quorate ring abort`"
+    )]
+    ReplacesAnother(NodeId, NodeId),
     /// A removal is possible without force.
     #[error("most nodes can be reached, so nothing has to be forced: leave out --force")]
     ForceNotNeeded,

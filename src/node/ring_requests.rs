@@ -314,6 +314,17 @@ impl RingDesk<'_> {
         if new == old {
             return Err(RingRequestError::SameNode(old));
         }
+        let mut nodes = self
+            .directory
+            .candidates()
+            .into_iter()
+            .map(|node| node.entry);
+        let is_other = |id: &NodeId| *id != old && self.view.member(id.tag()).is_some();
+        if let Some(other) =
+            nodes.find(|of| of.successor.as_ref() == Some(&new) && is_other(&of.id))
+        {
+            return Err(RingRequestError::ReplacesAnother(new, other.id));
+        }
         // If the new node has joined already, it keeps its own place.
         let is_member = self.view.member(new.tag()).is_some();
         self.set_wanted(

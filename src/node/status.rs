@@ -495,6 +495,13 @@ impl NodeStatus {
     /// Says why it is not possible, and what to do.
     pub async fn change_ring(&self, request: RingRequest) -> Result<(), RingRequestError> {
         let (own, view) = (self.self_id.clone(), self.coordinator.view());
+        if let RingRequest::Leave(name) = &request
+            && name.as_ref().is_none_or(|name| name == own.as_str())
+            && self.is_stopping.load(Ordering::Relaxed)
+        {
+            // The others would take it for down, and not wait for its hints.
+            return Err(RingRequestError::IsDraining(own));
+        }
         let quorum = self.coordinator.config().quorum;
         let directory = Arc::clone(&self.membership);
         let submit = move || {

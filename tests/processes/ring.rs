@@ -149,6 +149,9 @@ fn nodes_that_vanish_leave_the_ring() {
     let mut cluster = Cluster::start(4, &settings);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
     let () = cluster.connect(0).set("key", "value").unwrap();
+    assert!(cluster.ask(3, &["drain"]).1);
+    let (text, is_done) = cluster.ask(3, &["ring", "leave"]);
+    assert!(!is_done && text.contains("is draining"), "{text}");
     signal(cluster.nodes[3].pid, "-TERM");
     eventually("the stopped node has left", PATIENCE, || {
         members(&cluster, 0).is_some_and(|names| names == ["node-0", "node-1", "node-2"])
@@ -171,10 +174,7 @@ fn nodes_that_vanish_leave_the_ring() {
     eventually("it is ready", PATIENCE, || {
         cluster.ask(3, &["health", "--ready"]).1
     });
-    assert_eq!(
-        members(&cluster, 3).unwrap(),
-        ["node-0", "node-1", "node-3"]
-    );
+    assert!(partitions(&cluster, 3).get("node-3") > Some(&0));
 }
 
 /// The number of partitions that each member holds.
@@ -324,6 +324,19 @@ fn impossible_changes_are_refused_with_the_reason() {
         "`node-1` is up: use `quorate ring leave node-1`",
     );
     refused(&["ring", "abort"], "the ring is not changing");
+    assert!(
+        cluster
+            .ask(0, &["ring", "replace", "node-0", "new", "--no-wait"])
+            .1
+    );
+    refused(
+        &["ring", "replace", "node-1", "new"],
+        "is to replace `node-0` already",
+    );
+    assert!(cluster.ask(0, &["ring", "abort"]).1);
+    eventually("the last node knows that it is cancelled", PATIENCE, || {
+        cluster.ring_status(2)["nodes"][0]["leaves"] == false
+    });
     let (text, is_done) = cluster.ask(2, &["ring", "leave"]);
     assert!(
         is_done && text.contains("done: the ring has 2 nodes"),
