@@ -451,6 +451,8 @@ async fn the_hints_for_a_removed_node_are_stored_again_only_for_homes_that_do_no
     let mut replay = replay_of(&handoff, NodeTag(1), Phase::Stable, members.to_vec());
     let network = MemoryNetwork::new(replay.env.tasks.clone(), Duration::ZERO);
     replay.transport = Arc::new(network.transport(NodeTag(1)));
+    // Replies reach only nodes that are connected.
+    network.connect(NodeTag(1), Arc::new(EpochLog::default()));
     let homes = [0, 3_600].map(|ahead_s| {
         let clock = SystemClock
             .wall()
