@@ -646,8 +646,8 @@ type HintSet<'a> = BTreeSet<(&'a [u8], Stamp)>;
 /// A hint for a home.
 type Addressed<'a> = (NodeTag, &'a bytes::Bytes, &'a Missed);
 
-/// The homes that one replay has sent hints of another home to, and whether they have replied. Those that have not are not waited
-/// for again.
+/// The homes to which a replay has sent readdressed hints, and whether each has replied. The replay does not wait for a silent
+/// home again: it stores that home's hints.
 pub(super) type Recipients = BTreeMap<NodeTag, bool>;
 
 /// Whether a home will not come back, as far as the ring shows.

@@ -329,6 +329,12 @@ impl HintQueues {
             (Some(held @ Missed::Expiry(_)), Missed::Write(record)) => {
                 Some(held.then_write(record.clone()))
             }
+            (Some(held @ Missed::Expiry(own)), Missed::ExpiryThenWrite(other, record)) => {
+                match own.expiry.version > other.expiry.version {
+                    true => Some(held.then_write(record.clone())),
+                    false => Some(hint.missed),
+                }
+            }
             (Some(held), Missed::Expiry(missed)) => {
                 let is_newer = missed.expiry.version >= held.stamp().newest();
                 held.then_expiry(*missed, hint.since).filter(|_| is_newer)

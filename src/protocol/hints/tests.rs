@@ -59,6 +59,26 @@ fn a_value_and_its_expiry_are_both_restored_in_any_order() {
     }
 }
 
+/// Regression test: the change of expiry counted as newer than the whole hint.
+#[test]
+fn a_change_of_expiry_does_not_hide_a_restored_hint_that_has_both() {
+    let change = |at, of| MissedExpiry {
+        expiry: expiry(at, 900),
+        of: Some(version(of)),
+    };
+    let both = Missed::ExpiryThenWrite(Box::new(change(8, 6)), record(5, 10));
+    for (held_at, newest) in [(7, 8), (9, 9)] {
+        let mut queues = queues(10_000);
+        for missed in [Missed::Expiry(change(held_at, 6)), both.clone()] {
+            let since = Millis(9);
+            queues.restore(HOME, b"a", Hint { missed, since });
+        }
+        let held = &queues.get(HOME, b"a").unwrap().missed;
+        assert_eq!(held.write().map(|of| of.version), Some(version(5)));
+        assert_eq!(held.expiry(), Some(change(newest, 6)));
+    }
+}
+
 /// Regression test: if no home had taken the value, the one that it had replaced came back when it expired.
 #[test]
 fn an_expired_value_that_hides_another_leaves_a_tombstone() {
