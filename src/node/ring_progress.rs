@@ -65,7 +65,7 @@ impl Stored {
             // After a restart, new writes fill partitions that are not complete.
             if !load.is_syncing {
                 let homes = view.homes_held(member.tag) as u64;
-                stored.bytes += load.bytes;
+                stored.bytes = stored.bytes.saturating_add(load.bytes);
                 stored.copies += load.partitions.map_or(homes, u64::from);
             }
             let is_leaving = |member: &Member| member.state == MemberState::Leaving;
@@ -73,14 +73,14 @@ impl Stored {
             let is_waited_for =
                 is_leaving(member) || homes.any(|home| home.reachable || is_leaving(home));
             if member.reachable && is_waited_for {
-                stored.hints += load.hints_held;
+                stored.hints = stored.hints.saturating_add(load.hints_held);
             }
             // Until it has published its progress in this ring, it has copied nothing.
-            stored.missing += match load.ring == view.version() || view.phase() == Phase::Switching
-            {
+            let missing = match load.ring == view.version() || view.phase() == Phase::Switching {
                 true => load.missing,
                 false => view.new_copies_by(member.tag),
             };
+            stored.missing = stored.missing.saturating_add(missing);
         }
         stored
     }
@@ -301,12 +301,37 @@ mod tests {
     use crate::env::{Clock, SystemClock};
     use crate::ring::{Partitions, RingParams};
 
+    fn params() -> RingParams {
+        RingParams {
+            cluster: "blue".to_owned(),
+            partitions: Partitions::new(256).unwrap(),
+            n: 3,
+        }
+    }
+
     fn lacking(missing: u64, hints: u64) -> Stored {
         Stored {
             missing,
             hints,
             ..Stored::default()
         }
+    }
+
+    #[test]
+    fn sums_of_what_peers_publish_do_not_overflow() {
+        let mut members = ["a", "b"].map(|name| Member::new(name.parse().unwrap()));
+        members[0].state = MemberState::Leaving;
+        members[1].state = MemberState::Leaving;
+        let view = View::new(params(), Vec::new()).turn(2, Phase::Copying, members.to_vec());
+        let load = Load {
+            bytes: u64::MAX,
+            hints_held: u64::MAX,
+            missing: u64::MAX,
+            ring: 2,
+            ..Load::default()
+        };
+        let stored = Stored::of(&view, |_| Some(&load));
+        assert_eq!([stored.bytes, stored.hints, stored.missing], [u64::MAX; 3]);
     }
 
     #[test]
@@ -344,17 +369,12 @@ mod tests {
     fn the_rate_is_right_in_the_last_second() {
         let mut members = ["a", "b", "c", "d"].map(|name| Member::new(name.parse().unwrap()));
         members[3].state = MemberState::Joining;
-        let params = RingParams {
-            cluster: "blue".to_owned(),
-            partitions: Partitions::new(256).unwrap(),
-            n: 3,
-        };
         let stored = Stored {
             bytes: 1_000,
             copies: 1,
             ..lacking(10, 0)
         };
-        let view = View::new(params, Vec::new()).turn(2, Phase::Copying, members.to_vec());
+        let view = View::new(params(), Vec::new()).turn(2, Phase::Copying, members.to_vec());
         let of = |left| RingChange::of(&view, stored, left).unwrap();
         let change = of(Some(Duration::from_millis(250)));
         assert_eq!(change.total_bytes - change.moved_bytes, 10_000);

@@ -174,8 +174,7 @@ impl Seen {
         }
         let lost = record.members.iter().map(|member| &member.id);
         // If only this node is cut off from them, another one leads too, and would begin the change again.
-        let is_alive = |id: &NodeId| entry(id).is_some_and(|node| node.is_alive);
-        let lost = lost.filter(|id| self.is_unreachable(id, now, ABANDON_AFTER) && !is_alive(id));
+        let lost = lost.filter(|id| self.is_down(id, nodes, now, ABANDON_AFTER));
         let lost: BTreeSet<NodeTag> = lost.map(NodeId::tag).collect();
         if is_blocked(view, quorum, &lost) {
             let is_removed =
@@ -257,6 +256,12 @@ impl Seen {
             .is_some_and(|since| now >= *since + min)
     }
 
+    /// Whether a node has been unreachable for so long, and gossip from other nodes does not show that it runs.
+    fn is_down(&self, id: &NodeId, nodes: &[Candidate], now: Instant, min: Duration) -> bool {
+        let is_alive = |node: &Candidate| node.entry.id == *id && node.is_alive;
+        self.is_unreachable(id, now, min) && !nodes.iter().any(is_alive)
+    }
+
     /// The members that have been unreachable for so long, and whose removal was not requested yet.
     pub(super) fn lost<'a>(
         &self,
@@ -270,14 +275,12 @@ impl Seen {
             entries
                 .any(|of| of.id == *id && of.state == MemberState::Left && of.successor.is_none())
         };
-        // Gossip from other nodes shows that it runs: only this node is cut off from it.
-        let is_alive = |id: &NodeId| nodes.iter().any(|of| of.entry.id == *id && of.is_alive);
         // The join of a lost node is aborted anyway.
         let members = record.members.iter();
         let members = members.filter(|member| member.state != MemberState::Joining);
         members
             .map(|member| &member.id)
-            .filter(|id| self.is_unreachable(id, now, min) && !is_alive(id) && !is_requested(id))
+            .filter(|id| self.is_down(id, nodes, now, min) && !is_requested(id))
             .collect()
     }
 

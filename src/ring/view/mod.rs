@@ -155,6 +155,8 @@ pub struct View {
     params: Arc<RingParams>,
     version: u64,
     members: Vec<Member>,
+    /// The tags of `members` in rising order, each with its index. Every request looks up its homes.
+    by_tag: Arc<[(NodeTag, usize)]>,
     is_whole: bool,
     has_zones: bool,
     homes: Homes,
@@ -264,6 +266,12 @@ impl Homes {
     }
 }
 
+fn by_tag(members: &[Member]) -> Arc<[(NodeTag, usize)]> {
+    let mut tags = Vec::from_iter(members.iter().map(|member| member.tag).zip(0..));
+    tags.sort_unstable();
+    tags.into()
+}
+
 fn has_zones(members: &[Member]) -> bool {
     members.windows(2).any(|pair| pair[0].zone != pair[1].zone)
 }
@@ -282,6 +290,7 @@ impl View {
             version: version(&params, &members),
             is_whole: members.iter().all(|member| member.reachable),
             has_zones: has_zones(&members),
+            by_tag: by_tag(&members),
             homes: Homes::new(&params, Phase::Stable, &members, None),
             params: Arc::new(params),
             members,
@@ -320,6 +329,7 @@ impl View {
             version,
             is_whole: members.iter().all(|member| member.reachable),
             has_zones: has_zones(&members),
+            by_tag: by_tag(&members),
             members,
             homes,
             former,
@@ -389,7 +399,9 @@ impl View {
     /// The member with this tag.
     #[must_use]
     pub fn member(&self, tag: NodeTag) -> Option<&Member> {
-        self.members.iter().find(|member| member.tag == tag)
+        let place = self.by_tag.partition_point(|(of, _)| *of < tag);
+        let (_, index) = self.by_tag.get(place).filter(|(of, _)| *of == tag)?;
+        self.members.get(*index)
     }
 
     /// The home nodes of a partition that reads ask: n of them, or all nodes that hold data if there are fewer.
