@@ -15,7 +15,7 @@ use crate::env::Durability;
 use crate::front::doctor;
 use crate::front::listen_address::ListenAddress;
 use crate::front::resp_server::{self, LevelRules, Password, SlowRules};
-use crate::model::{Conflicts, Millis};
+use crate::model::{Conflicts, Level, Millis};
 use crate::net::{
     self, CredentialFiles, Credentials, TlsError, certificate_end, load_chain, load_key,
 };
@@ -217,7 +217,18 @@ pub(super) fn handoff_config(settings: &Settings) -> handoff::Config {
             config::HintSync::Always => Durability::Synced,
             config::HintSync::Interval => Durability::Written,
         },
+        w: largest_w(settings),
         replay_bytes_per_s: settings.hint_replay_bytes_per_s.0,
+    }
+}
+
+/// The most acknowledgements that a write needs at one of the configured levels.
+fn largest_w(settings: &Settings) -> u8 {
+    let of_prefixes = settings.keyspace_levels.iter().map(|of| of.levels);
+    let mut levels = of_prefixes.chain([settings.resp_level, settings.resp_socket_level]);
+    match levels.any(|levels| levels.write == Level::All) {
+        true => settings.quorum().n(),
+        false => settings.quorum().w(),
     }
 }
 

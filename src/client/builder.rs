@@ -280,6 +280,7 @@ fn without_data(
             window: Duration::ZERO,
         },
         durability: Durability::Written,
+        w: 1,
         replay_bytes_per_s: 1,
     };
     let handoff = Handoff::open(

@@ -76,6 +76,8 @@ impl Changes {
 pub enum Durability {
     /// After they are synced to disk: they survive a power failure.
     Synced,
+    /// The same, but the sync may be put off for 15 ms, so that later changes share it.
+    SyncedSoon,
     /// After they are written to the operating system: they survive a crash of this process. They
     /// are synced to disk within 200 ms.
     Written,

@@ -432,7 +432,7 @@ impl PeerServer {
                 hints.push(hint);
             }
         }
-        let stored = self.service.handoff.keep(&hints);
+        let stored = self.service.keep_hints(&hints);
         // A stand-in never has all writes of a key.
         header.is_complete = false;
         let replica = Arc::clone(&self.service.replica);

@@ -8,6 +8,7 @@ mod flushes;
 mod owed;
 pub mod replay;
 mod report;
+mod spare;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -46,6 +47,8 @@ pub struct Config {
     pub limits: HintLimits,
     /// How durable a hint must be before it is acknowledged.
     pub durability: Durability,
+    /// How many acknowledgements a write needs at most, at the configured levels.
+    pub w: u8,
     /// The rate limit of the replay to all homes together, in bytes per second.
     pub replay_bytes_per_s: u64,
 }
@@ -206,6 +209,14 @@ impl Handoff {
         self: &Arc<Self>,
         hints: &[NewHint<'_>],
     ) -> impl Future<Output = Vec<HintReply>> + Send + use<> {
+        self.keep_as(hints, self.config.durability)
+    }
+
+    fn keep_as(
+        self: &Arc<Self>,
+        hints: &[NewHint<'_>],
+        durability: Durability,
+    ) -> impl Future<Output = Vec<HintReply>> + Send + use<> {
         let wall = self.clock.wall();
         let mut replies = Vec::with_capacity(hints.len());
         let (mut numbers, mut undo) = (Vec::new(), Vec::new());
@@ -254,7 +265,7 @@ impl Handoff {
                 // An error means that the caller no longer waits.
                 let _sent: Result<(), bool> = sender.send(result.is_ok());
             });
-            let queued = self.journal.commit(changes, self.config.durability, done);
+            let queued = self.journal.commit(changes, durability, done);
             if queued.is_err() {
                 self.forget(&undo_now);
                 self.stats

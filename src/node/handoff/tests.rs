@@ -78,6 +78,7 @@ fn open_with(disk: &dyn Disk, bytes_max: u64) -> Arc<Handoff> {
             window: Duration::from_secs(60),
         },
         durability: Durability::Synced,
+        w: 2,
         replay_bytes_per_s: 1_000,
     };
     let replica = Replica::new(

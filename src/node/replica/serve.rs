@@ -544,6 +544,15 @@ impl ReplicaService {
         key.is_ok_and(|key| self.has_other_homes(ring, operation, key))
     }
 
+    /// Stores hints as a stand-in. The future resolves to the results once they are on disk.
+    pub fn keep_hints(
+        &self,
+        hints: &[NewHint<'_>],
+    ) -> impl Future<Output = Vec<HintReply>> + Send + use<> {
+        let view = Arc::clone(&self.view.borrow());
+        self.handoff.keep_in(&view, &self.hasher, hints)
+    }
+
     /// Refuses a version that this node itself created and no other node would accept.
     pub(super) fn check(&self, version: Version, is_own: bool) -> Result<(), Refusal> {
         if is_own && !self.replica.may_keep(version, self.clock.monotonic()) {

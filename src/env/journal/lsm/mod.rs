@@ -72,6 +72,8 @@ struct Worker {
     shared: Arc<Shared>,
     /// Something was written but is not synced yet.
     unsynced_since: Option<Instant>,
+    /// Until then, jobs that are [`Durability::SyncedSoon`] wait for others.
+    gather_until: Instant,
     /// About how many bytes the next start has to read, obsolete entries included.
     written_bytes: usize,
     /// When to reopen the database after a failure, and how long to wait before the next attempt.
@@ -206,6 +208,7 @@ impl Worker {
             tree: None,
             shared: Arc::default(),
             unsynced_since: None,
+            gather_until: SystemClock.monotonic(),
             written_bytes: 0,
             retry_at: SystemClock.monotonic(),
             retry_after: RETRY_MIN,
@@ -355,17 +358,39 @@ impl Worker {
         }
     }
 
+    /// A job, and the following ones that can share its sync.
+    fn gather(&self, first: Job, jobs: &Receiver<Job>) -> Vec<Job> {
+        let is = |job: &Job, durability| job.durability == durability;
+        let (mut group, mut bytes) = (Vec::new(), 0);
+        let (mut may_wait, mut is_urgent) = (false, false);
+        let mut next = Some(first);
+        while let Some(job) = next {
+            bytes += job.bytes;
+            may_wait |= is(&job, Durability::SyncedSoon);
+            is_urgent |= is(&job, Durability::Synced);
+            group.push(job);
+            let left = self
+                .gather_until
+                .saturating_duration_since(SystemClock.monotonic());
+            next = match may_wait && !is_urgent {
+                _ if bytes >= GROUP_BYTES_MAX => None,
+                true => jobs.recv_timeout(left).ok(),
+                false => jobs.try_recv().ok(),
+            };
+        }
+        group
+    }
+
     /// Commits a job, and all others that are queued, with one sync.
     fn commit(&mut self, first: Job, jobs: &Receiver<Job>) {
-        let mut bytes = first.bytes;
-        let mut group = vec![first];
-        while bytes < GROUP_BYTES_MAX
-            && let Ok(job) = jobs.try_recv()
-        {
-            bytes += job.bytes;
-            group.push(job);
+        let group = self.gather(first, jobs);
+        let bytes: usize = group.iter().map(|job| job.bytes).sum();
+        let is_synced = group
+            .iter()
+            .any(|job| job.durability != Durability::Written);
+        if is_synced {
+            self.gather_until = SystemClock.monotonic() + GATHER_MAX;
         }
-        let is_synced = group.iter().any(|job| job.durability == Durability::Synced);
         if self.tree.is_none() {
             self.open_again();
         }
@@ -678,6 +703,8 @@ pub const JOURNAL_QUEUE_BYTES_MAX: usize = 64 << 20;
 const GROUP_BYTES_MAX: usize = 4 << 20;
 /// The maximum memory of a journal besides its queue: the cache, and two tables (one is being written).
 pub const JOURNAL_BYTES_MAX: u64 = CACHE_BYTES + 2 * MEMTABLE_BYTES;
+/// With the sync itself, still less than the 25 ms after which a coordinator asks another stand-in.
+const GATHER_MAX: Duration = Duration::from_millis(15);
 const SYNC_INTERVAL: Duration = Duration::from_millis(200);
 const RETRY_MIN: Duration = Duration::from_secs(1);
 const RETRY_MAX: Duration = Duration::from_secs(10);

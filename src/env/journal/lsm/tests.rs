@@ -50,6 +50,34 @@ fn copy(from: &Path, to: &Path) {
 }
 
 #[test]
+fn only_jobs_that_may_wait_wait_for_later_ones() {
+    use Durability::{Synced, SyncedSoon, Written};
+    let job = |durability| Job {
+        changes: Changes::default(),
+        durability,
+        done: Box::new(|_| {}),
+        bytes: 1,
+    };
+    let mut worker = Worker::new(PathBuf::new());
+    worker.gather_until += Duration::from_secs(3_600);
+    let (queue, jobs) = channel();
+    for durability in [Synced, Written] {
+        assert_eq!(worker.gather(job(durability), &jobs).len(), 1);
+    }
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            for durability in [SyncedSoon, Written, Synced] {
+                thread::park_timeout(GATHER_MAX);
+                assert!(queue.send(job(durability)).is_ok());
+            }
+        });
+        assert_eq!(worker.gather(job(SyncedSoon), &jobs).len(), 4);
+    });
+    worker.gather_until = SystemClock.monotonic();
+    assert_eq!(worker.gather(job(SyncedSoon), &jobs).len(), 1);
+}
+
+#[test]
 fn a_compacted_journal_has_its_entries_and_no_obsolete_ones() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("hints");

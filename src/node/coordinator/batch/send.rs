@@ -99,7 +99,7 @@ impl Batch {
                 return Some(ReplicaReply::Failed(Some(Refusal::OtherRing)));
             }
             // This node is the stand-in itself. The reply waits for the disk.
-            let kept = Box::pin(service.handoff.keep(&[hint]));
+            let kept = Box::pin(service.keep_hints(&[hint]));
             outbox.own.hints.push((kept, request.expected));
             return None;
         }
