@@ -102,7 +102,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "A change of the ring of {{ $labels.instance }} cannot begin or makes no progress"
+          summary: "A change of the ring of {{ $labels.instance }} is stuck, or nodes disagree about the ring"
           description: "`quorate doctor` says what it waits for, and what to do."
       - alert: QuorateRingChangeSlow
         expr: quorate_ring_changing == 1

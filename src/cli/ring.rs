@@ -50,7 +50,8 @@ pub enum RingCommand {
         after_help = "Examples:\n  quorate ring remove cache-3\n  quorate ring remove --force cache-3 cache-4\n\n\
         --force is for when most nodes are lost for good. What only they held is lost too, and so is what they\n\
         accept from clients if they still run somewhere. The epoch of the ring jumps by more than a million,\n\
-        so that the new ring wins against any that the lost nodes decide."
+        so that the new ring wins against any that the lost nodes decide. Without names it gives all nodes the ring\n\
+        of this one: use that only if `quorate doctor` advises it."
     )]
     Remove(RemoveArgs),
     /// Let a new node take the place of another one. Only the data of that one moves.
@@ -291,6 +292,9 @@ fn abort(args: &ChangeArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     if !args.admin.json {
         for title in &aborted {
             writeln!(out, "aborting the {title}")?;
+        }
+        if aborted.is_empty() {
+            writeln!(out, "cancelling a join or a change of share that waits")?;
         }
         if before.change.as_ref().is_some_and(|of| of.kind == "share") {
             writeln!(

@@ -126,6 +126,13 @@ impl RingKeeper {
         self.record.borrow().clone()
     }
 
+    /// The [fingerprint](RingRecord::fingerprint) of this epoch; `None` if it is not the newest one.
+    #[must_use]
+    pub fn fingerprint(&self, epoch: u64) -> Option<u32> {
+        let record = self.record().filter(|record| record.epoch == epoch)?;
+        Some(record.fingerprint())
+    }
+
     /// Whether this node belongs to another ring than the one with this ID.
     #[must_use]
     pub fn is_of_other_ring(&self, ring_id: u64) -> bool {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use super::membership::Candidate;
+use super::membership::{Candidate, Directory};
 use crate::model::{NodeId, Quorum};
 use crate::protocol::is_blocked;
 use crate::ring::{Member, MemberState, Phase, Share, View};
@@ -18,6 +18,22 @@ pub(super) fn waiting_joins<'a>(
             && node.entry.state != MemberState::Left
             && view.member(node.entry.id.tag()).is_none()
     })
+}
+
+/// The members that act by another value of the present epoch than this node. Only a voter that has forgotten its votes can
+/// cause that: one whose data directory was restored from a backup.
+pub(super) fn forked_members(view: &View, directory: &dyn Directory) -> Vec<NodeId> {
+    let keeper = directory.keeper();
+    let Some(own) = keeper.and_then(|keeper| keeper.fingerprint(view.version())) else {
+        return Vec::new();
+    };
+    let loads = directory.loads().into_iter();
+    let forked = loads.filter(|(id, load)| {
+        load.ring == view.version()
+            && load.ring_hash.is_some_and(|theirs| theirs != own)
+            && view.member(id.tag()).is_some_and(|member| member.reachable)
+    });
+    forked.map(|(id, _)| id).collect()
 }
 
 /// The members that are down and stay, if the next change cannot end without them; otherwise none. In that change these

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::membership::{Directory, Wanted};
 use super::ring_error::{RingRequestError, listed, parse_name};
-use super::ring_outlook::{blocking_members, waiting_joins};
+use super::ring_outlook::{blocking_members, forked_members, waiting_joins};
 use super::ring_progress::{RingChange, Stored};
 use crate::model::{NodeId, NodeTag, PartitionId, Quorum, majority};
 use crate::ring::{FORCED_AHEAD, Member, MemberState, Phase, Role, Share, VOTERS_MAX, View};
@@ -85,9 +85,22 @@ impl StuckRing {
             ),
             advice: format!(
                 "start {names}. If they are lost for good, run `quorate ring remove {}`, and add nodes if too few are \
-                 left. The change then begins by itself; `quorate ring abort` cancels a leave",
+                 left. The change then begins by itself; `quorate ring abort` cancels it",
                 listed(down, " ")
             ),
+        }
+    }
+
+    /// These members have another value of the present epoch.
+    fn forked(others: &[NodeId]) -> Self {
+        Self {
+            why: format!(
+                "this node and {} have different rings with the same epoch, so reads may miss writes: was a data_dir \
+                 restored from a backup?",
+                listed(others, ", ")
+            ),
+            advice: "run `quorate ring remove --force` without names on one node: all nodes then take its ring"
+                .to_owned(),
         }
     }
 
@@ -146,6 +159,12 @@ impl RingDesk<'_> {
         if let RingRequest::RemoveForced(names) = request {
             return self.remove_forced(names);
         }
+        if let RingRequest::Leave(name) = request {
+            let name = name.as_deref().unwrap_or_else(|| self.own.as_str());
+            if self.cancel_joins(|id| id.as_str() == name) {
+                return Ok(());
+            }
+        }
         if let Some(why) = self.why_no_majority() {
             return Err(why);
         }
@@ -177,6 +196,10 @@ impl RingDesk<'_> {
     /// Why the ring does not change although it should. `has_stalled`: nothing was copied for a minute.
     #[must_use]
     pub fn why_stuck(&self, has_stalled: bool) -> Option<StuckRing> {
+        let forked = forked_members(self.view, self.directory);
+        if !forked.is_empty() {
+            return Some(StuckRing::forked(&forked));
+        }
         let Some(change) = RingChange::of(self.view, Stored::default(), None) else {
             return self.why_nothing_begins();
         };
@@ -357,7 +380,8 @@ impl RingDesk<'_> {
             let share = Share::of(&member.zone, member.weight);
             self.directory.revert_share(&member.id, share);
         }
-        if !is_changing && waiting.is_empty() && shares.is_empty() {
+        // A join that waits has nothing to do with the other changes, so it is cancelled only if there are none.
+        if !is_changing && waiting.is_empty() && shares.is_empty() && !self.cancel_joins(|_| true) {
             return Err(RingRequestError::NotChanging);
         }
         for member in self.view.members() {
@@ -371,8 +395,21 @@ impl RingDesk<'_> {
         Ok(())
     }
 
+    /// Cancels the joins of these nodes, if they have not begun. Returns whether there were any.
+    fn cancel_joins(&self, is_meant: impl Fn(&NodeId) -> bool) -> bool {
+        let nodes = self.directory.candidates();
+        let mut is_cancelled = false;
+        for node in waiting_joins(self.view, &nodes).filter(|node| is_meant(&node.entry.id)) {
+            is_cancelled |= self.directory.set_wanted(&node.entry.id, Wanted::Leaves);
+        }
+        is_cancelled
+    }
+
     fn remove_forced(&self, names: &[String]) -> Result<(), RingRequestError> {
-        if self.why_no_majority().is_none() && why_immovable(self.view, None).is_none() {
+        let mends_fork = names.is_empty() && !forked_members(self.view, self.directory).is_empty();
+        let is_blocked =
+            self.why_no_majority().is_some() || why_immovable(self.view, None).is_some();
+        if !is_blocked && !mends_fork {
             return Err(RingRequestError::ForceNotNeeded);
         }
         let mut lost = Vec::new();
@@ -389,7 +426,7 @@ impl RingDesk<'_> {
         // If two sides of a split do this at the same time, one of them wins.
         let mut next = record.without(&lost, FORCED_AHEAD + self.own.tag().0 % FORCED_AHEAD);
         let disks = self.new_disks();
-        if lost.is_empty() && disks.is_empty() {
+        if lost.is_empty() && disks.is_empty() && !mends_fork {
             return Err(RingRequestError::NoneNamed);
         }
         for member in &mut next.members {

@@ -264,6 +264,7 @@ impl NodeStatus {
     #[must_use]
     pub fn load(&self) -> Load {
         let homes = self.handoff.summaries().into_keys();
+        let (ring, keeper) = (self.coordinator.view().version(), self.membership.keeper());
         Load {
             keys: self.store.keys(),
             bytes: self.store.bytes(),
@@ -275,16 +276,14 @@ impl NodeStatus {
             started_at: self.started_at,
             version: env!("CARGO_PKG_VERSION").to_owned(),
             wire_version: WIRE_VERSION,
-            ring: self.coordinator.view().version(),
+            ring,
+            ring_hash: keeper.as_ref().and_then(|keeper| keeper.fingerprint(ring)),
             certificate_until: *self.certificate_until.borrow(),
             settings: self.settings,
             flushes: self.flushes(),
             is_stopping: false,
             key_events: 0,
-            new_disk: self
-                .membership
-                .keeper()
-                .and_then(|keeper| keeper.new_disk()),
+            new_disk: keeper.and_then(|keeper| keeper.new_disk()),
             is_syncing: self.syncing_partitions() > 0,
             missing: self.missing_partitions(),
         }

@@ -91,7 +91,7 @@ impl NodeStatus {
             ),
             Metric::gauge(
                 "ring_stuck",
-                "1 while a change of the ring cannot begin or makes no progress",
+                "1 while a change of the ring cannot begin or makes no progress, or nodes disagree about the ring",
                 u64::from(is_stuck),
             ),
             Metric::count(

@@ -16,8 +16,9 @@
 //!   cannot begin a second ring, and its records do not count, because each start copies them again. It takes over the
 //!   present epoch from any node that it reaches. But until then, together with nodes that have missed the same epochs, it
 //!   can decide one of these a second time, or form a quorum behind a fence. And if an epoch is being decided, it can vote
-//!   against its own earlier vote. Two values of one epoch are not noticed: each node keeps the first one that it gets.
-//!   A comparison with what peers remember would not help: the harm is done while those that know better are out of reach.
+//!   against its own earlier vote. A comparison with what peers remember would not prevent that: the harm is done while
+//!   those that know better are out of reach. But two values of one epoch do not stay unnoticed. Nodes gossip a fingerprint of
+//!   theirs, and `doctor` reports a difference. Any later epoch, also a forced one, replaces both.
 //! - *Two changes asked for at once*: a change begins only when the one before has ended. Nodes that come and go
 //!   meanwhile are in the next one together.
 //! - *The voters change too*: each epoch names those that decide the next one.

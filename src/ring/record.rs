@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::content::{bytes_hash, packed};
+use super::content::{bytes_hash, content_hash, packed};
 use super::{MemberState, Phase, Role, Share};
 use crate::model::{NodeId, NodeTag};
 
@@ -224,6 +224,18 @@ impl RingRecord {
         voters.sort_unstable();
         voters.truncate(VOTERS_MAX);
         voters
+    }
+
+    /// A hash of what decides the homes and the voters. It tells two values of one epoch apart, and is the same in all versions.
+    #[must_use]
+    pub fn fingerprint(&self) -> u32 {
+        let members = self.members.iter().map(|of| {
+            let next = of.next.as_ref().map(|next| (&next.zone, next.weight));
+            let share = (&of.zone, of.weight, of.place, next);
+            (&of.id, of.disk, of.role, of.state, share)
+        });
+        let [a, b, c, d, ..] = content_hash(&(self.phase, Vec::from_iter(members))).to_le_bytes();
+        u32::from_le_bytes([a, b, c, d])
     }
 
     /// Encodes it, for the disk and for peers.

@@ -1,11 +1,11 @@
-//! Scripted runs with the real membership: changes of the ring while a member is down, and changes that are taken back.
+//! Scripted runs with the real membership: changes of the ring while a member is down, and changes that are rolled back.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::model::{Level, Quorum};
+use quorate::model::{Level, MetricValue, Quorum};
 use quorate::node::coordinator::{Action, Outcome, Request};
 use quorate::node::ring_error::RingRequestError;
 use quorate::node::ring_requests::RingRequest;
@@ -48,9 +48,11 @@ fn a_leave_is_rolled_back_when_a_member_dies_and_goes_on_when_it_is_back() {
         until(&mut cluster, "it is taken back", |of| !is_copying(of)).await;
         rests(&cluster).await;
         assert!(stuck(&cluster, 0).contains("waits for n2"));
+        assert_eq!(stuck_metric(&cluster, 0), MetricValue::Gauge(1));
         cluster.start_node(2, &Memory::Kept);
         until(&mut cluster, "it has left", |of| members(of) == "n0 n2").await;
         agree(&mut cluster).await;
+        assert_eq!(stuck_metric(&cluster, 0), MetricValue::Gauge(0));
         check_keys(&cluster, 0).await;
     });
 }
@@ -73,6 +75,57 @@ fn a_join_that_needs_a_dead_member_waits_for_its_removal() {
             check_keys(&cluster, new).await;
         });
     }
+}
+
+/// Regression test: both requests were refused, and the node joined later.
+#[test]
+fn a_join_that_waits_can_be_cancelled() {
+    for (at, request) in [(0, RingRequest::Abort), (3, RingRequest::Leave(None))] {
+        run_seed(0, async move {
+            let mut cluster = ring_of(3, Quorum::new(3, 2, 3).unwrap()).await;
+            let before = epoch(&cluster, 0);
+            lose(&mut cluster, 2).await;
+            add(&mut cluster);
+            sleep(Duration::from_secs(20)).await;
+            ask(&cluster, at, request).await.unwrap();
+            sleep(Duration::from_secs(5)).await;
+            assert_eq!(stuck(&cluster, 0), "");
+            cluster.nodes[2].is_dead = false;
+            cluster.start_node(2, &Memory::Kept);
+            sleep(Duration::from_secs(20)).await;
+            assert_eq!(epoch(&cluster, 0), before);
+            ask(&cluster, 3, RingRequest::Join).await.unwrap();
+            until(&mut cluster, "it joins", |of| members(of) == "n0 n1 n2 n3").await;
+        });
+    }
+}
+
+/// A voter whose disk was restored from a backup can help to decide an epoch a second time.
+#[test]
+fn two_values_of_one_epoch_are_reported_and_can_be_mended() {
+    run_seed(0, async {
+        let cluster = ring_of(4, majority()).await;
+        let keeper = |node| cluster.status(node).unwrap().membership.keeper().unwrap();
+        let mut one = (*keeper(0).record().unwrap()).clone();
+        one.past.insert(0, (one.epoch, one.members.clone()));
+        one.epoch += 1;
+        let mut other = one.clone();
+        other.members[3].weight = 3;
+        (0..3).for_each(|node| keeper(node).receive(one.clone()));
+        keeper(3).receive(other);
+        sleep(Duration::from_secs(10)).await;
+        assert!(stuck(&cluster, 0).contains("and n3 have different rings"));
+        assert!(stuck(&cluster, 3).contains("and n0, n1, n2 have different rings"));
+        let force = || ask(&cluster, 0, RingRequest::RemoveForced(Vec::new()));
+        force().await.unwrap();
+        sleep(Duration::from_secs(20)).await;
+        for node in 0..4 {
+            assert_eq!(keeper(node).record(), keeper(0).record());
+            assert_eq!(stuck(&cluster, node), "");
+            check_keys(&cluster, node).await;
+        }
+        assert_eq!(force().await, Err(RingRequestError::ForceNotNeeded));
+    });
 }
 
 #[test]
@@ -288,6 +341,11 @@ fn is_copying(cluster: &Cluster) -> bool {
 fn members(cluster: &Cluster) -> String {
     let members = cluster.view().members().iter();
     Vec::from_iter(members.map(|member| member.id.as_str())).join(" ")
+}
+
+fn stuck_metric(cluster: &Cluster, node: usize) -> MetricValue {
+    let mut rows = cluster.status(node).unwrap().metrics().into_iter();
+    rows.find(|row| row.name == "ring_stuck").unwrap().value
 }
 
 /// What `doctor` says about the ring.

@@ -63,6 +63,9 @@ pub struct Load {
     /// The version of its ring: equal on all nodes that agree on the placement of keys.
     #[serde(default)]
     pub ring: u64,
+    /// The [fingerprint](crate::ring::RingRecord::fingerprint) of that epoch.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ring_hash: Option<u32>,
     /// When its certificate expires.
     #[serde(default)]
     pub certificate_until: Option<Millis>,
@@ -214,7 +217,7 @@ pub(super) fn parse_load(text: &str) -> Option<Load> {
 
 /// This many tags of up to twenty digits fit into the gossip entry of a node. If more homes than this are down
 /// at once, reads may miss the hints of some.
-pub const HINTS_FOR_MAX: usize = 41;
+pub const HINTS_FOR_MAX: usize = 39;
 /// Enough for a name, a zone and three addresses of reasonable length.
 const ENTRY_BYTES_MAX: usize = 2_048;
 
@@ -237,9 +240,17 @@ mod tests {
             started_at: Millis(1 << 41),
             version: "0.10.10".to_owned(),
             ring: number,
+            ring_hash: Some(u32::MAX),
             new_disk: Some(number),
             certificate_until: Some(Millis(1 << 41)),
             flushes: vec![(15, 1 << 57, number); 16],
+            key_events: u16::MAX,
+            settings: Shared {
+                r: 10,
+                w: 10,
+                hint_window_ms: 1 << 32,
+                clock_drift_ms: 1 << 22,
+            },
             ..Load::default()
         };
         assert_eq!(parse_load(&load_text(&load)), Some(load));
