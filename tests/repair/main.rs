@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate::model::{Body, Millis, PartitionId, Record, Version};
 use quorate::net::{LateResponse, PeerService};
 use quorate::node::anti_entropy::RepairReport;
-use quorate::ring::FORCED_AHEAD;
+use quorate::ring::{FORCED_AHEAD, Phase};
 use quorate::wire::{FrameError, FrameReader, Operation, RequestHeader};
 
 use self::pair::{Pair, TOMBSTONE_AGE};
@@ -299,6 +299,31 @@ async fn tombstones_are_purged_when_all_homes_agree_and_no_hints_are_pending() {
     }
     assert_eq!(tombstones(), [0, 0]);
     assert_eq!(report(&pair, 0).tombstones_purged, 1);
+}
+
+/// A next home may still copy a record that the tombstone has replaced.
+#[tokio::test(start_paused = true)]
+async fn no_tombstone_is_purged_while_the_ring_changes() {
+    let pair = Pair::new(16, 1 << 20);
+    for side in 0..2 {
+        pair.put(side, "key", &Record::tombstone(pair.version(1)));
+    }
+    let phases = [
+        (Phase::Copying, 1),
+        (Phase::Switching, 1),
+        (Phase::Stable, 0),
+    ];
+    for (epoch, (phase, left)) in (2..).zip(phases) {
+        pair.turn_to(epoch, phase, &["a", "b"]);
+        for name in ["a", "b"] {
+            pair.publish(name, epoch, false);
+        }
+        for _ in 0..TOMBSTONE_AGE.as_millis() / 4_096 + 30 {
+            pair.pass().await;
+        }
+        let tombstones = [0, 1].map(|side| pair.sides[side].store.tombstones());
+        assert_eq!(tombstones, [left; 2], "{phase:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

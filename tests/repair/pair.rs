@@ -186,11 +186,13 @@ impl Pair {
 
     /// Begins a stable epoch of the ring, with members that are all reachable.
     pub(crate) fn turn(&self, epoch: u64, names: &[&str]) {
+        self.turn_to(epoch, Phase::Stable, names);
+    }
+
+    /// The same in any phase.
+    pub(crate) fn turn_to(&self, epoch: u64, phase: Phase, names: &[&str]) {
         let members = names.iter().map(|name| member(&name.parse().unwrap()));
-        let view = self
-            .view
-            .borrow()
-            .turn(epoch, Phase::Stable, members.collect());
+        let view = self.view.borrow().turn(epoch, phase, members.collect());
         self.view.send_replace(Arc::new(view));
     }
 
