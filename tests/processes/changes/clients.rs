@@ -30,11 +30,17 @@ struct Counter {
     incremented: AtomicU64,
     /// Increments that failed, and may have taken effect.
     uncertain: AtomicU64,
+    /// The greatest reply so far.
+    greatest: AtomicU64,
+    /// For each number, whether it was a reply.
+    replies: Mutex<Vec<bool>>,
 }
 
 /// What one client has written to its own keys, and how long its requests took.
 pub(super) struct Own {
     client: usize,
+    /// The node that it is connected to.
+    pub(super) node: usize,
     /// The number that each key holds. 0: none yet. `None`: a write failed, so it is not known.
     keys: Vec<Option<u64>>,
     /// When each request was sent, and its latency.
@@ -80,6 +86,10 @@ impl Work {
         self.begun.elapsed()
     }
 
+    pub(super) fn is_stopped(&self) -> bool {
+        self.stop.load(Ordering::Relaxed)
+    }
+
     pub(super) fn failures(&self) -> Vec<String> {
         self.failures.lock().unwrap().clone()
     }
@@ -95,13 +105,14 @@ impl Work {
         addresses: &[String],
     ) -> Vec<ScopedJoinHandle<'scope, Own>> {
         let client = |client: usize| {
-            let addr = addresses[client % addresses.len()].clone();
-            scope.spawn(move || self.client(client, &addr))
+            let node = client % addresses.len();
+            let addr = addresses[node].clone();
+            scope.spawn(move || self.client(client, node, &addr))
         };
         (0..CLIENTS).map(client).collect()
     }
 
-    fn client(&self, client: usize, addr: &str) -> Own {
+    fn client(&self, client: usize, node: usize, addr: &str) -> Own {
         let rng = SeededRng::from_seed(self.seed ^ client as u64);
         let below = |end: usize| usize::try_from(rng.next_u64() % end as u64).unwrap();
         let mut quorum = Client::new(addr, None);
@@ -111,11 +122,12 @@ impl Work {
         );
         let mut own = Own {
             client,
+            node,
             keys: vec![Some(0); KEYS_OF_CLIENT],
             latencies: Vec::new(),
         };
         let mut next = self.pause().mul_f64(rng.fraction());
-        while !self.stop.load(Ordering::Relaxed) {
+        while !self.is_stopped() {
             std::thread::park_timeout(next.saturating_sub(self.elapsed()));
             let from = self.elapsed();
             let kind = rng.fraction();
@@ -170,15 +182,28 @@ impl Work {
         let _noted = self.history.operate(client, key, is_write, run);
     }
 
-    fn count(&self, connection: &mut Client, counter: usize) {
-        let done = self.command(connection, &format!("INCR count:{counter}"));
-        let counter = &self.counters[counter];
-        let counted = if done.is_ok() {
-            &counter.incremented
-        } else {
-            &counter.uncertain
+    /// Increments are linearizable if no two get the same reply, and each gets more than all that ended before it began.
+    fn count(&self, connection: &mut Client, number: usize) {
+        let counter = &self.counters[number];
+        let before = counter.greatest.load(Ordering::SeqCst);
+        let Ok(reply) = self.command(connection, &format!("INCR count:{number}")) else {
+            counter.uncertain.fetch_add(1, Ordering::Relaxed);
+            return;
         };
-        counted.fetch_add(1, Ordering::Relaxed);
+        let reply: u64 = reply.unwrap().parse().unwrap();
+        counter.incremented.fetch_add(1, Ordering::Relaxed);
+        counter.greatest.fetch_max(reply, Ordering::SeqCst);
+        let (mut replies, place) = (
+            counter.replies.lock().unwrap(),
+            usize::try_from(reply).unwrap(),
+        );
+        let length = replies.len().max(place + 1);
+        replies.resize(length, false);
+        if std::mem::replace(&mut replies[place], true) {
+            self.fail(format!("count:{number} replied {reply} twice"));
+        } else if reply <= before {
+            self.fail(format!("count:{number} replied {reply} after {before}"));
+        }
     }
 
     /// A key that only this client reads and writes.

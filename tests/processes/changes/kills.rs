@@ -119,21 +119,25 @@ impl Run {
         let before = epoch(&self.ring, 0);
         let plan = self.begin();
         println!("{plan:?} in {:?}", self.ring.members);
-        // Only the asker can lose the request, before the change has begun.
-        if plan.victim != Victim::Asker {
-            eventually("the change begins", SETTLED_MAX, || {
-                epoch(&self.ring, plan.witness) > before
-            });
+        // Sometimes the asker dies before the change has begun, perhaps with the request. That kill does not count.
+        if plan.victim == Victim::Asker && self.ring.below(2) == 0 {
+            self.kill(plan);
+            let is_out = || !self.is_member(plan.witness, plan.moving);
+            self.request(
+                plan.witness,
+                RingRequest::Leave(Some(name(plan.moving))),
+                is_out,
+            );
         }
-        let is_on = |ring: &Ring| {
-            let status = ring.status(plan.witness).unwrap();
-            status.ring_epoch == before || status.change.is_some()
-        };
+        eventually("the change begins", SETTLED_MAX, || {
+            epoch(&self.ring, plan.witness) > before
+        });
+        let is_on = |ring: &Ring| ring.status(plan.witness).unwrap().change.is_some();
         let (mut kills, mut is_up) = (0, true);
         // Always the same node: records are in memory only, and two nodes may have the only copies of a write.
         while kills < KILLS_MAX && is_up {
             // In a leave, all members copy at the same time. After a kill, the change waits for the restart.
-            let is_short = kills == 0 && !plan.is_join && plan.victim != Victim::Asker;
+            let is_short = kills == 0 && !plan.is_join;
             self.write_for(plan.witness, KILLED_AFTER / if is_short { 4 } else { 1 });
             if !is_on(&self.ring) {
                 break;
@@ -182,12 +186,7 @@ impl Run {
             }
             // A node that starts wants to be a member.
             Victim::Leaver => was_killed && is_up,
-            Victim::Asker => {
-                // The request may have died with it. If it has not, this one changes nothing.
-                self.request(witness, RingRequest::Leave(Some(name(moving))), is_out);
-                false
-            }
-            Victim::Joiner | Victim::Source => plan.is_join,
+            Victim::Joiner | Victim::Source | Victim::Asker => plan.is_join,
         };
         self.ring
             .members

@@ -2,6 +2,7 @@
 //! several at once. Meanwhile clients compare what they read with what they wrote. See tests/README.md.
 
 mod clients;
+mod host;
 mod kills;
 mod report;
 
@@ -15,7 +16,7 @@ use quorate::front::doctor::Severity;
 use quorate::node::status::{NodeRow, NodeState, RingStatus};
 
 use self::clients::Work;
-use self::report::Step;
+use self::report::{Report, Step};
 use crate::checker::check_linearizable;
 use crate::common::{Cluster, OTHER, PATIENCE, PREVIOUS, eventually, json};
 use crate::takeover::take_over;
@@ -236,7 +237,10 @@ impl Ring {
         );
         let (from, previous) = (work.elapsed(), self.with_previous_version());
         println!("{:7.1} s: {kind}, {:?}", from.as_secs_f64(), self.members);
-        self.make(planned, is_disturbed);
+        let taken_over = (change == Change::TakeOver)
+            .then(|| planned.node.unwrap_or_else(|| self.below(WITH_CLIENTS)));
+        let node = taken_over.or(planned.node);
+        self.make(Planned { change, node }, is_disturbed);
         let during = from..work.elapsed();
         if is_disturbed {
             self.check_reports();
@@ -254,6 +258,7 @@ impl Ring {
             after: during.end..during.end + QUIET,
             during,
             members: self.members.len(),
+            taken_over,
         }
     }
 
@@ -302,9 +307,8 @@ impl Ring {
                 self.cluster.restart(leaving);
             }
             Change::TakeOver => {
-                let replaced = node.unwrap_or_else(|| self.below(WITH_CLIENTS));
-                self.cluster.switch_version(replaced);
-                take_over(&mut self.cluster, replaced);
+                self.cluster.switch_version(leaving);
+                take_over(&mut self.cluster, leaving);
             }
             Change::Leave => {}
         }
@@ -510,8 +514,9 @@ fn a_ring_that_changes_all_the_time_fails_no_request_and_loses_nothing() {
     let addresses = [0, 1].map(|node| ring.cluster.nodes[node].resp.clone());
     let work = Work::new(variable("RATE").unwrap_or(1_000), seed);
     let mut steps = Vec::new();
-    let clients = std::thread::scope(|scope| {
+    let (clients, stolen) = std::thread::scope(|scope| {
         let clients = work.start(scope, &addresses);
+        let host = scope.spawn(|| host::Stolen::watch(&work));
         let stop = work.stop_on_drop();
         if let Some(percent) = variable("LOAD") {
             ring.set_load(&work, percent);
@@ -527,12 +532,10 @@ fn a_ring_that_changes_all_the_time_fails_no_request_and_loses_nothing() {
         }
         std::thread::park_timeout(QUIET);
         drop(stop);
-        clients
-            .into_iter()
-            .map(|client| client.join().unwrap())
-            .collect::<Vec<_>>()
+        let clients = clients.into_iter().map(|client| client.join().unwrap());
+        (clients.collect::<Vec<_>>(), host.join().unwrap())
     });
-    report::print(&clients, &steps);
+    Report::new(&clients, &stolen).print(&steps);
     ring.agree();
     for member in &ring.members {
         work.check_keys(&clients, &ring.cluster.nodes[*member].resp);
