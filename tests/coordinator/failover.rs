@@ -2,7 +2,9 @@
 
 use quorate::command::{Change, Reply};
 use quorate::model::{HlcTime, Version};
+use quorate::net::{CallError, Lane, Operations, Response, Transport};
 use quorate::store::Promised;
+use quorate::wire::{Answer, Operation, from_wire, to_wire};
 
 use super::*;
 
@@ -141,6 +143,53 @@ async fn a_dead_home_is_waited_for_only_once_for_a_lineage() {
         );
         wait(200).await;
     }
+}
+
+/// Regression test: in a rolling upgrade, the clients of such a proposer waited until all nodes agreed on the first home.
+#[tokio::test(start_paused = true)]
+async fn a_busy_proposer_yields_to_one_of_the_previous_version() {
+    let (ring, [first, second, third]) = ring();
+    ring.nodes[first].replica.set_oldest_connection(11);
+    let events = async {
+        let mut ballot = Version {
+            hlc: HlcTime::from_millis(ring.nodes[second].clock.wall()),
+            node: ring.nodes[second].tag.of_updates(),
+        };
+        // As the previous version does it: the pauses double, and each ballot just exceeds the one that was seen.
+        for pause_ms in [2, 4, 8, 16] {
+            let Some(by) = preempted_by(&ring, [second, first], ballot).await else {
+                return wait(200).await;
+            };
+            ballot.hlc = HlcTime(by.hlc.0 + 1);
+            wait(pause_ms).await;
+        }
+        panic!("it has lost every round");
+    };
+    let longest = longest_during(&ring, [first, third], events).await;
+    assert!(longest < STALL_MAX / 2, "{longest:?}");
+}
+
+/// Requests a promise. `None`: it was given.
+async fn preempted_by(ring: &Ring, [from, to]: [usize; 2], ballot: Version) -> Option<Version> {
+    let mut operations = Operations::default();
+    let (key, version) = (serde_bytes::Bytes::new(b"key"), ring.view.version());
+    operations.push(&Operation::Promise(key, to_wire(ballot), version));
+    let (reply_to, reply) = tokio::sync::oneshot::channel();
+    let sink = move |response: Result<Response<'_>, CallError>| {
+        let by = match response.unwrap().answers.read()? {
+            Answer::Preempted(by) => Some(from_wire(by)),
+            Answer::Promise(..) => None,
+            other => panic!("{other:?}"),
+        };
+        reply_to.send(by).unwrap();
+        Ok(())
+    };
+    let transport = ring.network.transport(ring.nodes[from].tag);
+    let (to, end) = (ring.nodes[to].tag, SystemClock.monotonic() + STALL_MAX);
+    transport
+        .call(to, Lane::Foreground, &operations, end, Box::new(sink))
+        .unwrap();
+    reply.await.unwrap()
 }
 
 const STALL_MAX: Duration = Duration::from_millis(100);

@@ -3,7 +3,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use bytes::Bytes;
+use tokio::time::{Instant, sleep};
 
 use super::Proposer;
 use super::held::RESERVED_AHEAD;
@@ -56,6 +57,28 @@ impl Proposer {
             && op.is_preempted()
             && op.rounds() >= PREEMPTED_MAX
             && is_preferred_elsewhere(parts, parts.hasher.hash(round.key))
+    }
+
+    /// Waits until a proposer that cannot overtake this one has had its turn, or has given up.
+    pub(super) async fn yield_to_starving(&self, key: &Bytes) {
+        let Parts {
+            env, replica, view, ..
+        } = &*self.0.parts;
+        let key = self.hashed(key, &view.borrow());
+        let begun = env.clock.monotonic();
+        if !replica.has_starving(key.hash, begun) {
+            return;
+        }
+        let held = || replica.summary(key).map(|held| held.stamp);
+        let before = held();
+        loop {
+            sleep(YIELD_POLL).await;
+            let now = env.clock.monotonic();
+            if held() != before || !replica.has_starving(key.hash, now) || now >= begun + YIELD_MAX
+            {
+                return;
+            }
+        }
     }
 
     /// A home that is down must not hold up a round that needs all others: after a refusal, or for a lineage that a
@@ -125,5 +148,8 @@ impl Proposer {
 
 /// Rounds of pauses that double: some ten milliseconds.
 const PREEMPTED_MAX: u32 = 5;
+const YIELD_POLL: Duration = Duration::from_millis(1);
+/// More than the longest pause of the other proposer.
+const YIELD_MAX: Duration = Duration::from_millis(60);
 /// About how long a request takes to reach a busy home.
 const ON_THE_WAY: Duration = Duration::from_millis(3);
