@@ -18,14 +18,16 @@ impl Handoff {
         hasher: &KeyHasher,
         hints: &[NewHint<'_>],
     ) -> impl Future<Output = Vec<HintReply>> + Send + use<> {
-        let owed = self.summaries();
-        let is_spare = |hint: &NewHint<'_>| {
-            // Hints for a node show that it is down before gossip does.
-            let is_down = |home| home == hint.home || owed.contains_key(&home);
-            has_quorum(view, hasher.hash(hint.key), self.config.w, is_down)
+        let are_spare = || {
+            let owed = self.summaries();
+            hints.iter().all(|hint| {
+                // Hints for a node show that it is down before gossip does.
+                let is_down = |home| home == hint.home || owed.contains_key(&home);
+                has_quorum(view, hasher.hash(hint.key), self.config.w, is_down)
+            })
         };
         let durability = match self.config.durability {
-            Durability::Synced if hints.iter().all(is_spare) => Durability::SyncedSoon,
+            Durability::Synced if are_spare() => Durability::SyncedSoon,
             durability => durability,
         };
         self.keep_as(hints, durability)
