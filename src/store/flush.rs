@@ -9,11 +9,10 @@ use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
 
-use super::packed::Packed;
-use super::{Group, Held, Store};
+use super::{Held, Store};
 use crate::model::{
-    Database, DatabaseSet, Flushes, HashedKey, Millis, PartitionId, Prior, Stamp, Version,
-    read_lock, write_lock,
+    Database, DatabaseSet, Flushes, Millis, PartitionId, Prior, Stamp, Version, read_lock,
+    write_lock,
 };
 
 /// The last flush of each database.
@@ -249,24 +248,6 @@ impl Store {
         }
         counts
     }
-
-    /// The record of a key, unless it was flushed.
-    pub(super) fn find_in<'a>(&self, group: &'a Group, key: HashedKey<'_>) -> Option<Packed<'a>> {
-        let (_, found) = group.find(key)?;
-        (!self.flushes.covers(key.bytes, found.stamp())).then_some(found)
-    }
-
-    /// The same, and eviction counts it as a use. A read does this once, and so does each round of an update.
-    #[inline(always)]
-    pub(super) fn use_in<'a>(&self, group: &'a Group, key: HashedKey<'_>) -> Option<Packed<'a>> {
-        let (slot, found) = group.find(key)?;
-        slot.add_use();
-        // Usually nothing was flushed, and the stamp need not be read.
-        let flush = self.flushes.of(key.bytes);
-        flush
-            .is_none_or(|by| found.stamp().value > by)
-            .then_some(found)
-    }
 }
 
 #[cfg(test)]
@@ -277,7 +258,7 @@ mod tests {
 
     use super::super::{Applied, ExpiryChange, Limits};
     use super::*;
-    use crate::model::{Digest, Expiry, HlcTime, KeyHasher, NodeTag, Record};
+    use crate::model::{Digest, Expiry, HashedKey, HlcTime, KeyHasher, NodeTag, Record};
 
     fn version(hlc: u64) -> Version {
         Version {

@@ -188,6 +188,24 @@ impl Store {
         read(found, floor)
     }
 
+    /// The record of a key, unless it was flushed.
+    fn find_in<'a>(&self, group: &'a Group, key: HashedKey<'_>) -> Option<Packed<'a>> {
+        let (_, found) = group.find(key)?;
+        (!self.flushes.covers(key.bytes, found.stamp())).then_some(found)
+    }
+
+    /// The same, and eviction counts it as a use. A read does this once, and so does each round of an update.
+    #[inline(always)]
+    fn use_in<'a>(&self, group: &'a Group, key: HashedKey<'_>) -> Option<Packed<'a>> {
+        let (slot, found) = group.find(key)?;
+        slot.add_use();
+        // Usually nothing was flushed, and the stamp need not be read.
+        let flush = self.flushes.of(key.bytes);
+        flush
+            .is_none_or(|by| found.stamp().value > by)
+            .then_some(found)
+    }
+
     /// What eviction knows of a key. Unlike a read, this does not count as a use.
     #[must_use]
     pub fn usage(&self, key: HashedKey<'_>) -> Option<KeyUsage> {

@@ -12,6 +12,7 @@ mod sync_state;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 
+use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::{debug, warn};
@@ -26,8 +27,8 @@ use super::holds::Holds;
 use super::peer_clocks::PeerClocks;
 use crate::env::{Now, give_way};
 use crate::model::{
-    ClockDrift, Database, Expiry, HashedKey, Hlc, HlcTime, MemoryLimit, Millis, NodeTag,
-    PartitionId, Prior, Record, RecordRef, Stamp, Summary, Version,
+    ClockDrift, Database, Expiry, HashedKey, Hlc, HlcTime, KeyLock, Kind, MemoryLimit, Millis,
+    NodeTag, PartitionId, Prior, Record, RecordRef, Stamp, Summary, Version,
 };
 use crate::protocol::MissedExpiry;
 use crate::store::{
@@ -128,6 +129,57 @@ impl Replica {
         read: impl FnOnce(Option<RecordRef<'_>>, Version) -> T,
     ) -> T {
         self.store.read_with_floor(key, Millis(0), read)
+    }
+
+    /// The record of a key, if its value is a large collection: see [`Store::collection`].
+    #[must_use]
+    pub fn collection(&self, key: HashedKey<'_>) -> Option<Record> {
+        self.store.collection(key, Millis(0))
+    }
+
+    /// The summary of the record held for a key, and the eviction floor of its partition.
+    #[must_use]
+    pub fn summary_with_floor(&self, key: HashedKey<'_>) -> (Option<Summary>, Version) {
+        self.store.summary_with_floor(key, Millis(0))
+    }
+
+    /// Some keys that transactions have locked before this time, if there may be any. `group` is the next one to look at.
+    #[must_use]
+    pub fn locked(&self, group: u16, before: Millis) -> Vec<(Bytes, KeyLock)> {
+        self.store.locked(group, before)
+    }
+
+    /// How many groups there are to look at; none if no key can be locked.
+    #[must_use]
+    pub fn groups_with_locks(&self) -> u16 {
+        match self.store.take_has_locked() {
+            true => self.store.groups(),
+            false => 0,
+        }
+    }
+
+    /// Whether [`Replica::collection`] returns a record.
+    #[must_use]
+    pub fn collection_kind(&self, key: HashedKey<'_>) -> Option<Kind> {
+        self.store.collection_kind(key)
+    }
+
+    /// The least version of the messages of all nodes. Until all of them are upgraded, some values cannot be written.
+    #[must_use]
+    pub fn oldest_peer(&self) -> u32 {
+        let published = self.oldest_peer.load(Ordering::Relaxed);
+        published.min(self.oldest_connection.load(Ordering::Relaxed))
+    }
+
+    /// Sets the least version that was negotiated on the open connections to peers.
+    pub fn set_oldest_connection(&self, wire_version: u32) {
+        self.oldest_connection
+            .store(wire_version, Ordering::Relaxed);
+    }
+
+    /// Sets what the other nodes have published.
+    pub fn set_oldest_peer(&self, wire_version: u32) {
+        self.oldest_peer.store(wire_version, Ordering::Relaxed);
     }
 
     /// See [`Store::eviction_floor`].

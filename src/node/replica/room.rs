@@ -14,13 +14,11 @@ use thiserror::Error;
 use tokio::sync::Notify;
 use tracing::warn;
 
-use bytes::Bytes;
-
 use super::{Replica, Written};
 use crate::env::Clock;
 use crate::model::{
-    Database, Epoch, EvictionPolicy, EvictionTurn, HashedKey, KeyLock, Kind, MemoryLimit, Metric,
-    Millis, NodeTag, PartitionId, Record, RecordRef, Summary, Version, lock,
+    Database, Epoch, EvictionPolicy, EvictionTurn, HashedKey, Kind, MemoryLimit, Metric, Millis,
+    NodeTag, PartitionId, RecordRef, Version, lock,
 };
 use crate::store::{EvictedRecords, Eviction};
 use crate::wire::Refusal;
@@ -116,57 +114,6 @@ pub struct Evicted {
 }
 
 impl Replica {
-    /// The record of a key, if its value is a large collection: see [`Store::collection`](crate::store::Store::collection).
-    #[must_use]
-    pub fn collection(&self, key: HashedKey<'_>) -> Option<Record> {
-        self.store.collection(key, Millis(0))
-    }
-
-    /// The summary of the record held for a key, and the eviction floor of its partition.
-    #[must_use]
-    pub fn summary_with_floor(&self, key: HashedKey<'_>) -> (Option<Summary>, Version) {
-        self.store.summary_with_floor(key, Millis(0))
-    }
-
-    /// Some keys that transactions have locked before this time, if there may be any. `group` is the next one to look at.
-    #[must_use]
-    pub fn locked(&self, group: u16, before: Millis) -> Vec<(Bytes, KeyLock)> {
-        self.store.locked(group, before)
-    }
-
-    /// How many groups there are to look at; none if no key can be locked.
-    #[must_use]
-    pub fn groups_with_locks(&self) -> u16 {
-        match self.store.take_has_locked() {
-            true => self.store.groups(),
-            false => 0,
-        }
-    }
-
-    /// Whether [`Replica::collection`] returns a record.
-    #[must_use]
-    pub fn collection_kind(&self, key: HashedKey<'_>) -> Option<Kind> {
-        self.store.collection_kind(key)
-    }
-
-    /// The least version of the messages of all nodes. Until all of them are upgraded, some values cannot be written.
-    #[must_use]
-    pub fn oldest_peer(&self) -> u32 {
-        let published = self.oldest_peer.load(Ordering::Relaxed);
-        published.min(self.oldest_connection.load(Ordering::Relaxed))
-    }
-
-    /// Sets the least version that was negotiated on the open connections to peers.
-    pub fn set_oldest_connection(&self, wire_version: u32) {
-        self.oldest_connection
-            .store(wire_version, Ordering::Relaxed);
-    }
-
-    /// Sets what the other nodes have published.
-    pub fn set_oldest_peer(&self, wire_version: u32) {
-        self.oldest_peer.store(wire_version, Ordering::Relaxed);
-    }
-
     /// See [`Store::forget_promises`](crate::store::Store::forget_promises).
     #[cfg(feature = "testing")]
     pub fn forget_promises(&self) {
