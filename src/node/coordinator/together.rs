@@ -259,13 +259,13 @@ pub(super) struct KeyScript {
 
 /// The script that a change runs.
 pub(super) fn script_of(key: &Bytes, change: &Change) -> Option<KeyScript> {
-    match change {
-        Change::Update(Update::Script(script)) => Some(KeyScript {
-            key: key.clone(),
-            script: script.clone(),
-        }),
-        _ => None,
-    }
+    let Change::Update(Update::Script(script)) = change else {
+        return None;
+    };
+    Some(KeyScript {
+        key: key.clone(),
+        script: script.clone(),
+    })
 }
 
 /// They take less than a millisecond.

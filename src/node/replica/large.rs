@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::serve::{
-    Caller, CallerRing, ReplicaService, accept_answer, evicted_answer, write_answer,
+    Caller, CallerRing, ReplicaService, accept_answer, evicted_answer, not_on_one_key, write_answer,
 };
 use crate::env::give_way;
 use crate::model::{
@@ -101,7 +101,21 @@ impl ReplicaService {
             Operation::AcceptChange(bytes, proposal, base, ring) => {
                 LargeOperation::AcceptChange(key(bytes)?, accepting(proposal, ring), base)
             }
-            _ => return Err(Refusal::Busy),
+            Operation::Read(..)
+            | Operation::Summary(..)
+            | Operation::Expire(..)
+            | Operation::Scan(..)
+            | Operation::Hint(..)
+            | Operation::HintExpiry(..)
+            | Operation::HintedRead(..)
+            | Operation::HintedSummary(..)
+            | Operation::Promise(..)
+            | Operation::Release(..)
+            | Operation::Update(..)
+            | Operation::Restore(..)
+            | Operation::Issue(..)
+            | Operation::Usage(..)
+            | not_on_one_key!() => return Err(Refusal::Busy),
         })
     }
 

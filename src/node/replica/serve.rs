@@ -52,6 +52,8 @@ macro_rules! not_on_one_key {
     };
 }
 
+pub(super) use not_on_one_key;
+
 /// A pattern for the operations that [`ReplicaService::serve`] does not run.
 macro_rules! served_elsewhere {
     () => {
