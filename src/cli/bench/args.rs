@@ -188,10 +188,25 @@ pub(super) enum Distribution {
     },
 }
 
-impl FromStr for TargetGroup {
-    type Err = String;
+/// Why the value of an argument is invalid.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum ArgError {
+    #[error("`{0}` is neither HOST:PORT nor the path of a Unix socket (a path has a `/`)")]
+    Target(String),
+    #[error("`{0}` is not GET:SET, two numbers up to {RATIO_MAX}, for example 9:1")]
+    Ratio(String),
+    #[error("0:0 gives no requests; use for example 1:1")]
+    NoRequests,
+    #[error("`{0}` is not uniform, zipf or zipf:ALPHA")]
+    Distribution(String),
+    #[error("the alpha of `{0}` must be above 0 and at most {ZIPF_ALPHA_MAX}")]
+    Alpha(String),
+}
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for TargetGroup {
+    type Err = ArgError;
+
+    fn from_str(text: &str) -> Result<Self, ArgError> {
         text.split(',')
             .map(str::parse)
             .collect::<Result<_, _>>()
@@ -200,9 +215,9 @@ impl FromStr for TargetGroup {
 }
 
 impl FromStr for Target {
-    type Err = String;
+    type Err = ArgError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ArgError> {
         if text.contains('/') {
             return Ok(Self::Unix(PathBuf::from(text)));
         }
@@ -210,34 +225,30 @@ impl FromStr for Target {
             Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => {
                 Ok(Self::Tcp(text.to_owned()))
             }
-            _ => Err(format!(
-                "`{text}` is neither HOST:PORT nor the path of a Unix socket (a path has a `/`)"
-            )),
+            _ => Err(ArgError::Target(text.to_owned())),
         }
     }
 }
 
 impl FromStr for Ratio {
-    type Err = String;
+    type Err = ArgError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ArgError> {
         let parsed = text
             .split_once(':')
             .and_then(|(gets, sets)| Some((gets.parse().ok()?, sets.parse().ok()?)));
         match parsed {
-            Some((0, 0)) => Err("0:0 gives no requests; use for example 1:1".to_owned()),
+            Some((0, 0)) => Err(ArgError::NoRequests),
             Some((gets, sets)) if gets <= RATIO_MAX && sets <= RATIO_MAX => Ok(Self { gets, sets }),
-            _ => Err(format!(
-                "`{text}` is not GET:SET, two numbers up to {RATIO_MAX}, for example 9:1"
-            )),
+            _ => Err(ArgError::Ratio(text.to_owned())),
         }
     }
 }
 
 impl FromStr for Distribution {
-    type Err = String;
+    type Err = ArgError;
 
-    fn from_str(text: &str) -> Result<Self, String> {
+    fn from_str(text: &str) -> Result<Self, ArgError> {
         let (name, alpha) = match text.split_once(':') {
             Some((name, alpha)) => (name, Some(alpha)),
             None => (text, None),
@@ -249,10 +260,8 @@ impl FromStr for Distribution {
                 .ok()
                 .filter(|alpha| *alpha > 0.0 && *alpha <= ZIPF_ALPHA_MAX)
                 .map(|alpha| Self::Zipf { alpha })
-                .ok_or_else(|| {
-                    format!("the alpha of `{text}` must be above 0 and at most {ZIPF_ALPHA_MAX}")
-                }),
-            _ => Err(format!("`{text}` is not uniform, zipf or zipf:ALPHA")),
+                .ok_or_else(|| ArgError::Alpha(text.to_owned())),
+            _ => Err(ArgError::Distribution(text.to_owned())),
         }
     }
 }

@@ -2,6 +2,7 @@
 //! the [`Meter`].
 
 use std::cell::Cell;
+use std::ops::Range;
 use std::rc::Rc;
 
 use mlua::{Error, Lua, LuaString, MultiValue, Result, Value};
@@ -232,14 +233,14 @@ fn find(lua: &Lua, args: &Args<'_>, is_find: bool, meter: &Meter) -> Result<Mult
         return Ok(found);
     };
     let captures = if is_find {
-        found.push_back(number(all.0 + 1));
-        found.push_back(number(all.1));
+        found.push_back(number(all.start + 1));
+        found.push_back(number(all.end));
         matcher.level()
     } else {
         matcher.level().max(1)
     };
     for index in 0..captures {
-        found.push_back(captured(lua, &text, &matcher, index, all)?);
+        found.push_back(captured(lua, &text, &matcher, index, &all)?);
     }
     Ok(found)
 }
@@ -254,7 +255,7 @@ fn captured(
     text: &[u8],
     matcher: &Matcher<'_>,
     index: usize,
-    all: (usize, usize),
+    all: &Range<usize>,
 ) -> Result<Value> {
     Ok(match matcher.capture(index, all).map_err(broken)? {
         Capture::Place(place) => number(place),
@@ -277,9 +278,9 @@ fn gmatch_step(
     let Some(all) = matcher.search(from).map_err(broken)? else {
         return Ok(found);
     };
-    found.push_back(number(if all.1 == all.0 { all.1 + 1 } else { all.1 }));
+    found.push_back(number(if all.is_empty() { all.end + 1 } else { all.end }));
     for index in 0..matcher.level().max(1) {
-        found.push_back(captured(lua, &text, &matcher, index, all)?);
+        found.push_back(captured(lua, &text, &matcher, index, &all)?);
     }
     Ok(found)
 }
@@ -302,10 +303,10 @@ fn gsub_step(
     let Some(all) = matcher.search(from).map_err(broken)? else {
         return Ok(found);
     };
-    found.push_back(number(all.0));
-    found.push_back(number(all.1));
+    found.push_back(number(all.start));
+    found.push_back(number(all.end));
     for index in 0..matcher.level().max(1) {
-        found.push_back(captured(lua, &text, &matcher, index, all)?);
+        found.push_back(captured(lua, &text, &matcher, index, &all)?);
     }
     Ok(found)
 }
@@ -330,7 +331,7 @@ fn gsub(
         let before = out.len();
         if let Some(end) = end {
             count += 1.0;
-            replace_by(&mut out, &text, &matcher, (at, end), &by, meter)?;
+            replace_by(&mut out, &text, &matcher, &(at..end), &by, meter)?;
         }
         match end {
             Some(end) if end > at => at = end,
@@ -365,7 +366,7 @@ fn replace_by(
     out: &mut Vec<u8>,
     text: &[u8],
     matcher: &Matcher<'_>,
-    all: (usize, usize),
+    all: &Range<usize>,
     by: &[u8],
     meter: &Meter,
 ) -> Result<()> {
@@ -376,7 +377,7 @@ fn replace_by(
             continue;
         }
         match bytes.next().copied().unwrap_or(0) {
-            b'0' => out.extend_from_slice(&text[all.0..all.1]),
+            b'0' => out.extend_from_slice(&text[all.clone()]),
             digit if digit.is_ascii_digit() => {
                 match matcher
                     .capture(usize::from(digit - b'1'), all)

@@ -3,6 +3,8 @@
 //! Each step is counted. The time of Lua's own matcher can grow with a high power of the length of
 //! the text, and it cannot be interrupted. Matches and captures are the same as in Lua.
 
+use std::ops::Range;
+
 use super::limit::{Ended, Meter};
 
 /// Why matching a pattern failed.
@@ -77,10 +79,10 @@ impl<'a> Matcher<'a> {
     }
 
     /// The start and end of the first match that begins at `from` or later.
-    pub(super) fn search(&mut self, from: usize) -> Result<Option<(usize, usize)>, PatternError> {
+    pub(super) fn search(&mut self, from: usize) -> Result<Option<Range<usize>>, PatternError> {
         for start in from..=self.text.len() {
             if let Some(end) = self.match_at(start)? {
-                return Ok(Some((start, end)));
+                return Ok(Some(start..end));
             }
             if self.is_anchored {
                 break;
@@ -108,11 +110,11 @@ impl<'a> Matcher<'a> {
     pub(super) fn capture(
         &self,
         index: usize,
-        all: (usize, usize),
+        all: &Range<usize>,
     ) -> Result<Capture, PatternError> {
         if index >= self.level {
             return match index {
-                0 => Ok(Capture::Part(all.0, all.1)),
+                0 => Ok(Capture::Part(all.start, all.end)),
                 _ => Err(PatternError::Malformed("invalid capture index")),
             };
         }
