@@ -34,7 +34,7 @@
 //! | eviction floor | the newest version that a replica has evicted from a partition; it takes no older record of a missing key |
 //! | ghost | the hash of a key that was evicted not long ago; if the key is written again, it is kept for longer |
 //! | ring epoch | the number of one agreed table of members; a change of the ring makes the next one |
-//! | syncing, complete | a replica that may lack something that it acknowledged; one that has caught up |
+//! | syncing, complete | a replica that may lack something that it acknowledged; one that has it all again |
 //!
 //! # Internals
 //!

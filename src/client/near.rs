@@ -63,7 +63,7 @@ pub(super) struct Ticket {
     key_hash: u64,
     number: u64,
     read_at: Instant,
-    /// The read may have missed a write of which no home will tell again, so leases do not prolong its result.
+    /// The read may have missed a write that no home will report again, so leases do not prolong its result.
     pub(super) may_be_stale: bool,
 }
 

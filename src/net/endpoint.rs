@@ -99,7 +99,7 @@ impl Endpoint {
             dialling_second: configs.dialling_second,
             generation: 0,
         };
-        let (gossip_in, gossip_out) = mpsc::channel(GOSSIP_INBOX_MAX);
+        let (gossip_in, gossip_out) = mpsc::channel(RECEIVED_GOSSIP_MAX);
         Ok(Self(Arc::new(Hub {
             quic,
             background_port: background.local_addr().ok().map(|address| address.port()),
@@ -445,5 +445,5 @@ fn open(socket: UdpSocket, server: quinn::ServerConfig) -> Result<quinn::Endpoin
     quic::open(socket, Some(server)).map_err(NetError::Runtime)
 }
 
-const GOSSIP_INBOX_MAX: usize = 1_024;
+const RECEIVED_GOSSIP_MAX: usize = 1_024;
 const FETCH_TABLE_MAX: Duration = Duration::from_secs(5);

@@ -178,7 +178,7 @@ impl GossipNet for MemoryGossipEnd {
             .dial(self, to)
             .and_then(|to| state.nodes.get(&to).map(|node| node.queue.clone()));
         if let Some(queue) = found {
-            // With a full inbox the message is lost, as with a full queue to a peer.
+            // If the queue is full, the message is lost, as on a real connection.
             drop(queue.try_send(GossipMessage {
                 from: self.id.clone(),
                 from_addr: self.addr,
@@ -229,5 +229,5 @@ fn pair(one: &NodeId, other: &NodeId) -> (NodeId, NodeId) {
     (lesser.clone(), greater.clone())
 }
 
-/// The same as the size of the endpoint's gossip inbox; further messages are lost.
+/// The same as the size of the endpoint's queue of gossip; further messages are lost.
 const QUEUE_MESSAGES_MAX: usize = 1_024;

@@ -1,6 +1,6 @@
 //! Sends keyspace notifications, and finds the keys that have expired.
 //!
-//! Each home of a key could tell that it has expired. The first one that can be reached does, after a read of the other
+//! Each home of a key could report that it has expired. The first one that can be reached does, after a read of the other
 //! homes has shown that the key was not written since.
 
 use std::sync::Arc;

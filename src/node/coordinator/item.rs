@@ -317,7 +317,7 @@ impl Item {
         }
     }
 
-    /// Whether only an update can tell what the client wants to know. It waits for the end of a transaction that has locked
+    /// Whether only an update can find out what the client wants to know. It waits for the end of a transaction that has locked
     /// the key, and finds out when a hash expires whose fields expire, too.
     fn is_unclear(&self) -> bool {
         let (held, has_value) = match &self.operation {

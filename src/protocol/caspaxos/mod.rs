@@ -396,7 +396,7 @@ impl UpdateOp {
         self.evaluate(newest, Basis::Promised { is_decided })
     }
 
-    /// Whether only a home that has refused can know the updates in the newest state, and may tell in the next round. If
+    /// Whether only a home that has refused can know the updates in the newest state, and may reply in the next round. If
     /// that state was accepted again without its lineage, nobody could find out any more whether they were applied.
     fn misses_lineage(&self) -> bool {
         let Phase::Preparing(votes) = &self.phase else {

@@ -1,4 +1,4 @@
-//! Tells another home which records were evicted, in about one bit for each record that might have been.
+//! Reports to another home which records were evicted, in about one bit for each record that might have been.
 //!
 //! A list takes four bytes per evicted key, for each home: 7 % of a record with 100 bytes. But the other home holds the
 //! same records, so it only needs a function that says of each whether it was evicted. That is a ribbon (Dillinger,

@@ -50,11 +50,11 @@
 //!   compared with the version of the value that arrives. Once a partition has a floor, freeing an expired record raises
 //!   it too: the record that it replaced may have been evicted here, and still be held elsewhere.
 //! - **Crashes.** Floors are in memory, like records. A node that has lost them is syncing, and is not counted among the
-//!   r replicas until it has caught up. (A read that cannot reach r complete replicas promises less: see `CONSISTENCY.md`.)
+//!   r replicas until it is complete. (A read that cannot reach r complete replicas promises less: see `CONSISTENCY.md`.)
 //! - **Catch-up.** A syncing node copies from enough homes to meet one of each write quorum. From each it takes over the
 //!   floor, and drops the records up to that floor which that home does not hold ([`Store::merge_floor`]). So each
 //!   version that was acknowledged is either copied or below its floor.
-//! - **Ring views.** A new home catches up in the same way before it is complete, so the floor moves with the partition.
+//! - **Ring views.** A new home syncs in the same way before it is complete, so the floor moves with the partition.
 //!   An eviction that is sent by an outdated view may miss a home. That home just keeps a record, which it may.
 //! - **`FLUSHDB`.** A flush is a second bound, per database, which also drops what is held. It refuses older records by
 //!   itself, so freeing flushed records needs no floor, and it never lowers one.
