@@ -9,7 +9,9 @@ use serde_json::{Map, Value, json};
 
 use super::admin::AdminArgs;
 use super::ring_plan::{PlanArgs, plan};
-use super::ring_text::{change_text, nodes_text, outside_text, pending_titles, shortage_text};
+use super::ring_text::{
+    change_text, few_copies_text, nodes_text, outside_text, pending_titles, shortage_text,
+};
 use super::table::{Table, TableStyle, WideArgs, bytes, duration};
 use crate::env::{Clock, SystemClock};
 use crate::front::admin::{AdminReply, AdminRequest};
@@ -218,12 +220,14 @@ fn remove(args: &RemoveArgs, out: &mut dyn Write) -> anyhow::Result<()> {
 
 /// A warning if too few nodes for r and w are left without the lost ones.
 fn shortage_without(ring: &RingStatus, lost: &[String]) -> Option<String> {
+    shortage_text(holding_data(ring, lost), ring.r.max(ring.w).into())
+}
+
+/// How many nodes hold data, without the lost ones.
+fn holding_data(ring: &RingStatus, lost: &[String]) -> usize {
     let with_data = Role::Member.to_string();
     let stays = |node: &&NodeRow| node.role == with_data && !lost.contains(&node.id);
-    shortage_text(
-        ring.nodes.iter().filter(stays).count(),
-        ring.r.max(ring.w).into(),
-    )
+    ring.nodes.iter().filter(stays).count()
 }
 
 /// Prints what a forced removal gives up.
@@ -385,8 +389,12 @@ fn finish(args: &ChangeArgs, awaited: &Awaited, out: &mut dyn Write) -> anyhow::
     }
     fields.insert("done".to_owned(), (!args.no_wait).into());
     if !args.no_wait {
-        let count = wait(args, awaited, out)?;
+        let ring = wait(args, awaited, out)?;
+        let count = ring.nodes.len();
         if !args.admin.json {
+            if let Some(warning) = few_copies_text(holding_data(&ring, &[]), ring.n.into()) {
+                writeln!(out, "warning: {warning}")?;
+            }
             return Ok(writeln!(out, "done: the ring has {}", nodes_text(count))?);
         }
         fields.insert("nodes".to_owned(), count.into());
@@ -394,8 +402,8 @@ fn finish(args: &ChangeArgs, awaited: &Awaited, out: &mut dyn Write) -> anyhow::
     Ok(writeln!(out, "{}", Value::Object(fields))?)
 }
 
-/// Prints the progress of a change until it has ended. Returns how many nodes the ring has then.
-fn wait(args: &ChangeArgs, awaited: &Awaited, out: &mut dyn Write) -> anyhow::Result<usize> {
+/// Prints the progress of a change until it has ended. Returns the ring as it is then.
+fn wait(args: &ChangeArgs, awaited: &Awaited, out: &mut dyn Write) -> anyhow::Result<RingStatus> {
     let Awaited {
         joining, leaving, ..
     } = awaited;
@@ -406,7 +414,7 @@ fn wait(args: &ChangeArgs, awaited: &Awaited, out: &mut dyn Write) -> anyhow::Re
         let staying = ring.nodes.iter().find(|node| leaving.contains(&node.id));
         let is_member = |id: &String| ring.nodes.iter().any(|node| node.id == *id);
         if ring.change.is_none() && staying.is_none() && joining.iter().all(is_member) {
-            return Ok(ring.nodes.len());
+            return Ok(ring);
         }
         if let Some(node) =
             staying.filter(|node| ring.change.is_none() && node.leaves == Some(false))

@@ -95,6 +95,16 @@ pub(super) fn shortage_text(rest: usize, need: usize) -> Option<String> {
     })
 }
 
+/// What follows if only `nodes` hold data, and each key should have `n` copies; `None` if they are enough.
+pub(super) fn few_copies_text(nodes: usize, n: usize) -> Option<String> {
+    (nodes < n).then(|| {
+        format!(
+            "each key has only {nodes} of its {n} copies, so fewer nodes may fail: add {}",
+            nodes_text(n - nodes)
+        )
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -138,6 +148,7 @@ mod tests {
 
     #[test]
     fn too_few_nodes_are_a_warning() {
+        assert_eq!(few_copies_text(3, 3), None);
         assert_eq!(shortage_text(2, 2), None);
         assert_eq!(
             shortage_text(1, 3).unwrap(),

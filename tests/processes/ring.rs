@@ -342,6 +342,7 @@ fn impossible_changes_are_refused_with_the_reason() {
         is_done && text.contains("done: the ring has 2 nodes"),
         "{text}"
     );
+    assert!(text.contains("only 2 of its 3 copies"), "{text}");
     let (text, _) = cluster.ask(2, &["ring", "status"]);
     assert!(
         text.contains("last change: leave of node-2: done"),
