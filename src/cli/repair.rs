@@ -94,9 +94,10 @@ fn show(args: &StatusArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     }
     writeln!(
         out,
-        "{} agrees in {} of {} partitions with their other home nodes; {} differences found, {} \
-         records repaired; {} sessions exchanged {} to compare and {} of records; {} tombstones \
-         purged, {} records damaged",
+        "{} agrees in {} of {} comparisons (per partition and other home node)\n\
+         {} differences found, {} records repaired\n\
+         {} sessions exchanged {} to compare and {} of records\n\
+         {} tombstones purged, {} records damaged",
         report.self_id,
         report.in_agreement,
         report.total,
@@ -108,6 +109,14 @@ fn show(args: &StatusArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         report.tombstones_purged,
         report.damaged_records,
     )?;
+    let is_awaited =
+        |peer: &PeerRepair| peer.reachable && peer.partitions > 0 && peer.compared_s_ago.is_none();
+    if report.peers.iter().any(is_awaited) {
+        writeln!(
+            out,
+            "some peers were not compared yet: that takes some seconds after a start"
+        )?;
+    }
     let mut table = Table::new(&[
         "PEER",
         "REACHABLE",
