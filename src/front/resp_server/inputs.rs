@@ -3,6 +3,7 @@
 //! Each client may have one request of maximum size, and there may be many clients. Beyond a limit, the clients with
 //! the largest incomplete commands are closed, so that the others can continue.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -20,6 +21,8 @@ pub(super) struct Inputs {
     /// One permit, for the client that gets the next free memory for a large request. The others wait in order of
     /// arrival.
     next: Semaphore,
+    /// How many clients have got memory after a wait.
+    served: AtomicUsize,
 }
 
 /// The input memory of one client, until this is dropped.
@@ -38,6 +41,7 @@ impl Default for Inputs {
         Self {
             held: AtomicUsize::new(0),
             next: Semaphore::new(1),
+            served: AtomicUsize::new(0),
         }
     }
 }
@@ -77,19 +81,27 @@ impl<'a> HeldInput<'a> {
         !self.client.is_over_input()
     }
 
-    /// Waits until there is room for `more` bytes, in order of arrival. But not for ever: other clients may never complete
-    /// their large requests.
+    /// Waits until there is room for `more` bytes, in order of arrival. But only while the queue moves, and not for ever:
+    /// other clients may never complete their large requests.
     pub(super) async fn wait_for_room(&self, more: usize, all_max: usize) {
         if self.has_room(more, all_max) && self.inputs.next.available_permits() > 0 {
             return;
         }
-        let turn = async {
+        let served = &self.inputs.served;
+        let mut turn = pin!(async {
             let _next = self.inputs.next.acquire().await;
             while !self.has_room(more, all_max) {
                 sleep(ROOM_WAIT).await;
             }
-        };
-        drop(timeout(ROOM_WAIT_MAX, turn).await);
+            served.fetch_add(1, Ordering::Relaxed);
+        });
+        for _ in 0..ROOM_WAITS_MAX {
+            let before = served.load(Ordering::Relaxed);
+            let has_room = timeout(STANDSTILL_MAX, turn.as_mut()).await.is_ok();
+            if has_room || served.load(Ordering::Relaxed) == before {
+                return;
+            }
+        }
     }
 
     fn has_room(&self, more: usize, all_max: usize) -> bool {
@@ -114,7 +126,9 @@ impl Drop for HeldInput<'_> {
 /// About the time that a large value takes on a fast link.
 const ROOM_WAIT: Duration = Duration::from_millis(20);
 /// Enough for many large requests.
-const ROOM_WAIT_MAX: Duration = Duration::from_secs(10);
+const STANDSTILL_MAX: Duration = Duration::from_secs(10);
+/// A minute in all.
+const ROOM_WAITS_MAX: usize = 6;
 /// Time to write one line to a client that may not be reading.
 pub(super) const EXPLAIN_MAX: Duration = Duration::from_millis(10);
 /// Sent to a client that is closed for this reason.
@@ -175,6 +189,21 @@ mod tests {
         // The second client never completes its request.
         third.wait_for_room(60, 100).await;
         assert!((now() - start).as_secs() <= 11);
+    }
+
+    /// Regression test: on a busy machine, the last clients of a queue gave up together, and were closed.
+    #[tokio::test(start_paused = true)]
+    async fn no_client_is_closed_while_the_queue_moves() {
+        let (inputs, clients) = (Inputs::default(), Clients::default());
+        let send = async |number: u8| {
+            let client = clients.register(number.to_string(), String::new(), Millis(0));
+            let mut held = HeldInput::new(&inputs, &clients, client);
+            held.wait_for_room(60, 100).await;
+            assert!(held.set(60, 100));
+            sleep(STANDSTILL_MAX / 3).await;
+            assert!(held.set(60, 100));
+        };
+        futures_util::future::join_all((0..10).map(send)).await;
     }
 
     /// Regression test: of many clients that waited, one could be unlucky for ten seconds.
