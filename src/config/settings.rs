@@ -271,6 +271,10 @@ settings! {
 
         /// How many threads serve requests. 0: one per processor.
         pub threads: u32 = 0, like 2, within 0 to 1024;
+
+        /// The niceness of the threads for large values, repairs and copies. With 10 they get a tenth
+        /// of a busy processor, with 1 nearly half. Lower it if the machine is always busy.
+        pub background_nice: u32 = 10, like 1, within 1 to 19;
     }
 
     "Log" {

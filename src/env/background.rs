@@ -5,7 +5,7 @@
 
 use std::cell::Cell;
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::Duration;
 
 use rustix::process::setpriority_process;
@@ -20,18 +20,21 @@ thread_local! {
 
 /// See [`hurry_background`].
 static IS_HURRIED: AtomicBool = AtomicBool::new(false);
+/// The niceness of these threads, by which they are found again. At first it is one that no thread has.
+static NICE: AtomicI32 = AtomicI32::new(i32::MAX);
 
-/// Makes the calling thread one for background work.
+/// Makes the calling thread one for background work, with this niceness. It must be the same for all of them.
 ///
 /// # Errors
 /// When the system does not allow it. Then requests may have to wait longer.
-pub fn become_background() -> io::Result<()> {
+pub fn become_background(nice: i32) -> io::Result<()> {
     if IS_HURRIED.load(Ordering::Relaxed) {
         return Ok(());
     }
     GAVE_WAY_AT.set(Some(SystemClock.monotonic()));
+    NICE.store(nice, Ordering::Relaxed);
     // On Linux, this concerns only the calling thread.
-    setpriority_process(None, NICE)?;
+    setpriority_process(None, nice)?;
     #[cfg(target_os = "linux")]
     set_slices(0, LONG_SLICE_NANOS)?;
     Ok(())
@@ -54,7 +57,7 @@ fn hurry_threads() -> io::Result<()> {
     let threads = std::fs::read_dir("/proc/self/task")?.flatten();
     for number in threads.filter_map(|thread| thread.file_name().to_str()?.parse().ok()) {
         let thread = Pid::from_raw(number);
-        if getpriority_process(thread) == Ok(NICE) {
+        if getpriority_process(thread) == Ok(NICE.load(Ordering::Relaxed)) {
             // It may have ended just now.
             let _ended = set_slices(number, SHORT_SLICE_NANOS);
             // Unlike shorter slices, this needs a privilege.
@@ -82,7 +85,7 @@ fn set_slices(thread: libc::pid_t, nanos: u64) -> io::Result<()> {
         size: 0,
         sched_policy: 0,
         sched_flags: 0,
-        sched_nice: NICE,
+        sched_nice: NICE.load(Ordering::Relaxed),
         sched_priority: 0,
         sched_runtime: nanos,
         sched_deadline: 0,
@@ -95,8 +98,6 @@ fn set_slices(thread: libc::pid_t, nanos: u64) -> io::Result<()> {
     }
 }
 
-/// With this niceness, a thread gets about a tenth of a processor that others want too.
-const NICE: i32 = 10;
 #[cfg(target_os = "linux")]
 const LONG_SLICE_NANOS: u64 = 20_000_000;
 /// The shortest that Linux accepts.

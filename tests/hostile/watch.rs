@@ -49,7 +49,9 @@ pub(crate) fn run() {
     let options = Options::read();
     println!("hostile clients: QUORATE_HOSTILE_SEED={}", options.seed);
     // One serving thread per node: if it is blocked, that shows at once, on a machine of any size.
-    let cluster = Cluster::start(3, &["threads=1", "connections_max=20000"]);
+    // The default niceness, unlike in other tests: it is a part of the defence.
+    let settings = ["threads=1", "connections_max=20000", "background_nice=10"];
+    let cluster = Cluster::start(3, &settings);
     let canary = |name, node: usize| Canary::start(name, &cluster.nodes[node].resp);
     let canaries = vec![canary("attacked", 0), canary("other", 1)];
     let pulse = Pulse::start(cluster.nodes.iter().map(|node| node.pid).collect());

@@ -41,6 +41,9 @@ pub(crate) const FEW_PARTITIONS: &str = "partitions=256";
 /// write of the largest value may take: with this 2 s, not 5 s. It also limits the time for each page of a sync to that.
 pub(crate) const QUICK_RESTART: &str = "max_value_bytes=4MiB";
 
+/// Tests keep all processors busy. With the default, large values, repairs and copies would hardly get any.
+const BUSY_MACHINE: &str = "background_nice=1";
+
 /// A cluster started by `quorate dev`, stopped when dropped.
 pub(crate) struct Cluster {
     dev: Child,
@@ -108,6 +111,13 @@ impl Cluster {
         command.args(["dev", "--nodes", &nodes.to_string()]);
         command.arg("--dir").arg(dir.path().join("c"));
         command.args(["--resp-port", &free_ports(nodes).to_string()]);
+        // Other programs are there to be measured as users run them, or may not have this setting.
+        if [OTHER, PREVIOUS]
+            .iter()
+            .all(|name| std::env::var_os(name).is_none())
+        {
+            command.args(["--set", BUSY_MACHINE]);
+        }
         settings
             .iter()
             .for_each(|setting| _ = command.args(["--set", setting]));

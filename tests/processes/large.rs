@@ -87,6 +87,20 @@ fn large_values_of_many_clients_are_all_read() {
     });
 }
 
+#[test]
+fn their_threads_have_the_configured_niceness() {
+    let cluster = Cluster::start(1, &["background_nice=19"]);
+    let has_it = |thread: std::fs::DirEntry| {
+        let stat = std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
+        // Field 19 in proc_pid_stat(5).
+        stat.contains("(background)") && stat.split(' ').nth(18) == Some("19")
+    };
+    eventually("a thread has it", TURNS_MAX, || {
+        let threads = std::fs::read_dir(format!("/proc/{}/task", cluster.nodes[0].pid));
+        threads.unwrap().flatten().any(has_it)
+    });
+}
+
 /// Regression test: the text was copied on the thread that serves other requests.
 #[test]
 fn a_large_text_is_echoed_alone_and_in_a_transaction() {

@@ -118,7 +118,7 @@ fn prepare(settings: &Settings) -> anyhow::Result<Process> {
         env: system_env(settings, Arc::clone(&disk))?,
         disk,
         runtime: runtime(settings.threads)?,
-        background: background_runtime(settings.threads)?,
+        background: background_runtime(settings)?,
     })
 }
 
@@ -249,12 +249,13 @@ fn runtime(threads: u32) -> anyhow::Result<Runtime> {
 }
 
 /// The threads for large values and background work. They yield to those for requests.
-fn background_runtime(threads: u32) -> anyhow::Result<Runtime> {
+fn background_runtime(settings: &Settings) -> anyhow::Result<Runtime> {
+    let nice = i32::try_from(settings.background_nice)?;
     tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(thread_count(threads)?)
+        .worker_threads(thread_count(settings.threads)?)
         .thread_name("background")
-        .on_thread_start(|| {
-            if let Err(error) = become_background() {
+        .on_thread_start(move || {
+            if let Err(error) = become_background(nice) {
                 debug!(%error, "background work may delay requests");
             }
         })
