@@ -24,7 +24,7 @@ fn main() {
         .filter(|(of, _)| *of == run)
         .map(|(_, what)| what)
         .collect();
-    println!("\nCI runs more seeds and sequences than this: tests/README.md has the variables.");
+    println!("\nCI runs more seeds, deliberate errors and kills than this: see tests/README.md.");
     if skipped.is_empty() {
         println!("skipped: nothing");
     } else {

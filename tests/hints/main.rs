@@ -172,7 +172,7 @@ fn start(round: u64, dir: &Path) -> (Child, impl Iterator<Item = String>, u64, B
 #[test]
 fn no_acknowledged_hint_is_lost_to_a_kill() {
     let rounds = std::env::var("QUORATE_KILL_ROUNDS").ok();
-    let rounds: u64 = rounds.and_then(|text| text.parse().ok()).unwrap_or(200);
+    let rounds: u64 = rounds.and_then(|text| text.parse().ok()).unwrap_or(40);
     let dir = tempfile::tempdir().unwrap();
     let rng = SeededRng::from_seed(9);
     let (mut kept, mut all, mut torn) = (0, 0, 0);

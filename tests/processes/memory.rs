@@ -253,6 +253,8 @@ fn clients_that_read_nothing_do_not_take_the_memory_of_a_node() {
                 let resident = cluster.metric(node, "quorate_process_resident_memory_bytes");
                 most = most.max(resident.unwrap());
             }
+            // Without a pause, the metrics would take the processors from the writes.
+            thread::park_timeout(Duration::from_millis(20));
         }
         most
     });

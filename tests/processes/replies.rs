@@ -64,8 +64,8 @@ impl Client {
         }
     }
 
-    /// Sends a command and returns the raw reply.
-    fn call(&mut self, words: &[Vec<u8>]) -> Vec<u8> {
+    /// Sends a command to both servers at the same time, and returns their raw replies.
+    fn call_both(&mut self, other: &mut Self, words: &[Vec<u8>]) -> (Vec<u8>, Vec<u8>) {
         let mut request = format!("*{}\r\n", words.len()).into_bytes();
         for word in words {
             request.extend(format!("${}\r\n", word.len()).into_bytes());
@@ -73,13 +73,18 @@ impl Client {
             request.extend(b"\r\n");
         }
         self.stream.write_all(&request).unwrap();
+        other.stream.write_all(&request).unwrap();
+        (self.reply_to(&request), other.reply_to(&request))
+    }
+
+    fn reply_to(&mut self, request: &[u8]) -> Vec<u8> {
         loop {
             if let Some((_, length)) = decode(&self.input).unwrap() {
                 return self.input.drain(..length).collect();
             }
-            let mut bytes = [0; 65_536];
+            let mut bytes = [0; 4_096];
             let count = self.stream.read(&mut bytes).unwrap();
-            assert!(count > 0, "closed after {:?}", shown(&request));
+            assert!(count > 0, "closed after {:?}", shown(request));
             self.input.extend(&bytes[..count]);
         }
     }
@@ -195,12 +200,12 @@ fn replies_are_those_of_redis() {
         let mut theirs = Client::connect(&redis.address);
         let mut ours = Client::connect(&cluster.nodes[0].resp);
         let hello = [b"HELLO".to_vec(), protocol.as_bytes().to_vec()];
-        let _greetings = (theirs.call(&hello), ours.call(&hello));
+        let _greetings = theirs.call_both(&mut ours, &hello);
         for (number, case) in all[..cases].iter().enumerate() {
             let number = number * runs.len() + run;
             for command in case {
                 let command = words(command, number);
-                let (expected, got) = (theirs.call(&command), ours.call(&command));
+                let (expected, got) = theirs.call_both(&mut ours, &command);
                 // Quorate does not allow empty keys. This is documented.
                 if got.starts_with(b"-ERR key is empty") {
                     break;

@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use redis::{Commands, RedisResult};
 
-use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually, json, quorate, signal};
+use crate::common::{
+    Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, eventually, json, quorate, signal,
+};
 
 /// Five nodes, three copies, all of which must acknowledge a write.
 fn cluster() -> Cluster {
-    Cluster::start_for_load(5, &["n=3", "r=2", "w=3", LOAD_TIMEOUT])
+    Cluster::start_for_load(5, &["n=3", "r=2", "w=3", FEW_PARTITIONS, LOAD_TIMEOUT])
 }
 
 fn hints(cluster: &Cluster, node: usize) -> Option<u64> {

@@ -109,7 +109,7 @@ fn check_ring_changes(reports: &[Report]) {
         }
         println!("changes of the ring with {name}: {changes:?}");
         // Only one seed in ten has gossip, so a shorter series could miss a kind by chance.
-        if reports.len() as u64 >= SEEDS {
+        if reports.len() as u64 >= SEEDS_FOR_ALL_CHANGES {
             for change in Change::ALL {
                 assert!(changes.contains_key(&change), "no {change:?} with {name}");
             }
@@ -145,59 +145,67 @@ fn is_noticed(family: Family, breakage: Breakage, seeds: u64) {
     println!("{breakage:?}: noticed by seed {seed} of {family:?}, {why}");
 }
 
-fn all_are_noticed(family: Family, breakages: impl IntoIterator<Item = Breakage>) {
-    for breakage in breakages {
+/// The first breakage of a list, or all of them if that is wanted. Some are noticed only after hundreds of seeds.
+fn wanted<T>(breakages: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
+    let wants_all = std::env::var_os("QUORATE_SIM_ALL_BREAKAGES").is_some();
+    breakages
+        .into_iter()
+        .take(if wants_all { usize::MAX } else { 1 })
+}
+
+fn are_noticed(family: Family, breakages: impl IntoIterator<Item = Breakage>) {
+    for breakage in wanted(breakages) {
         is_noticed(family, breakage, BREAKAGE_SEEDS_MAX);
     }
 }
 
 #[test]
-fn every_breakage_of_requests_is_noticed() {
-    all_are_noticed(Family::Levels, Breakage::OF_REQUESTS);
+fn breakages_of_requests_are_noticed() {
+    are_noticed(Family::Levels, Breakage::OF_REQUESTS);
 }
 
 #[test]
-fn every_breakage_of_ring_changes_is_noticed() {
-    all_are_noticed(Family::Levels, Breakage::OF_RING);
+fn breakages_of_ring_changes_are_noticed() {
+    are_noticed(Family::Levels, Breakage::OF_RING);
 }
 
 #[test]
-fn every_breakage_of_repair_is_noticed() {
-    all_are_noticed(Family::Zombies, Breakage::OF_REPAIR);
+fn breakages_of_repair_are_noticed() {
+    are_noticed(Family::Zombies, Breakage::OF_REPAIR);
 }
 
 #[test]
-fn every_breakage_of_updates_is_noticed() {
-    all_are_noticed(Family::Updates, Breakage::OF_UPDATES);
+fn breakages_of_updates_are_noticed() {
+    are_noticed(Family::Updates, Breakage::OF_UPDATES);
 }
 
 #[test]
-fn every_breakage_of_transactions_is_noticed() {
-    all_are_noticed(Family::Transfers, Breakage::OF_TRANSACTIONS);
+fn breakages_of_transactions_are_noticed() {
+    are_noticed(Family::Transfers, Breakage::OF_TRANSACTIONS);
 }
 
 #[test]
-fn every_breakage_of_evictions_is_noticed() {
-    all_are_noticed(Family::Evictions, Breakage::OF_EVICTIONS);
+fn breakages_of_evictions_are_noticed() {
+    are_noticed(Family::Evictions, Breakage::OF_EVICTIONS);
 }
 
 #[test]
-fn every_breakage_of_the_mix_is_noticed() {
-    all_are_noticed(Family::Mixed, Breakage::OF_MIX);
+fn breakages_of_the_mix_are_noticed() {
+    are_noticed(Family::Mixed, Breakage::OF_MIX);
 }
 
 #[test]
-fn every_breakage_with_a_scenario_is_noticed() {
-    for (breakage, family) in Breakage::WITH_SCENARIO {
+fn breakages_with_a_scenario_are_noticed() {
+    for (breakage, family) in wanted(Breakage::WITH_SCENARIO) {
         is_noticed(family, breakage, SCENARIO_SEEDS_MAX);
     }
 }
 
 #[test]
-fn every_scenario_passes_without_its_breakage() {
+fn scenarios_pass_without_their_breakages() {
     let seeds = variable("QUORATE_SIM_CONTROL_SEEDS").unwrap_or(CONTROL_SEEDS);
     let first = variable("QUORATE_SIM_FIRST").unwrap_or(0);
-    for (breakage, family) in Breakage::WITH_SCENARIO {
+    for (breakage, family) in wanted(Breakage::WITH_SCENARIO) {
         if let Some((seed, why)) = family.first_to_fail_control(breakage, first..first + seeds) {
             panic!("seed {seed} of {family:?} with QUORATE_SIM_CONTROL={breakage:?}: {why}");
         }
@@ -311,8 +319,8 @@ fn merging_loses_no_write_and_brings_none_back() {
 }
 
 #[test]
-fn every_breakage_of_merging_is_noticed() {
-    all_are_noticed(Family::Merging, Breakage::OF_MERGING);
+fn breakages_of_merging_are_noticed() {
+    are_noticed(Family::Merging, Breakage::OF_MERGING);
 }
 
 #[test]
@@ -322,15 +330,16 @@ fn a_record_altered_in_memory_is_found_and_healed() {
     }
 }
 
-// With these values the whole test binary takes about two minutes on two cores. CI runs more: tests/README.md.
-const SEEDS: u64 = 300;
-const ZOMBIE_SEEDS: u64 = 100;
-const UPDATE_SEEDS: u64 = 20;
-const MIXED_SEEDS: u64 = 20;
-const TRANSFER_SEEDS: u64 = 20;
-const MERGING_SEEDS: u64 = 30;
-const EVICTION_SEEDS: u64 = 60;
+// With these values the whole test binary takes about a minute on two cores. CI runs more: tests/README.md.
+const SEEDS: u64 = 60;
+const ZOMBIE_SEEDS: u64 = 20;
+const UPDATE_SEEDS: u64 = 10;
+const MIXED_SEEDS: u64 = 10;
+const TRANSFER_SEEDS: u64 = 10;
+const MERGING_SEEDS: u64 = 10;
+const EVICTION_SEEDS: u64 = 10;
 const CONTROL_SEEDS: u64 = 4;
+const SEEDS_FOR_ALL_CHANGES: u64 = 300;
 const BREAKAGE_SEEDS_MAX: u64 = 1_000;
 /// At least one seed in ten detects a breakage in its scenario. If none of these does, the scenario must be changed.
 const SCENARIO_SEEDS_MAX: u64 = 100;

@@ -313,7 +313,7 @@ fn replay_of(
 }
 
 /// Regression test: it was removed in the first case, and not forwarded in the second.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_hint_that_the_own_replica_refuses_for_now_stays_and_reaches_the_other_homes() {
     let [other, own] = ["a", "b"].map(|name| Member::new(name.parse().unwrap()));
     // Too far ahead of this node's clock.

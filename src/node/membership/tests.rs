@@ -640,29 +640,38 @@ pub(super) fn digest_set(partitions: u16, random: &SeededRng) -> DigestSet {
 /// Checks the numbers in the documentation of `anti_entropy`.
 #[tokio::test(start_paused = true)]
 async fn digests_cost_gossip_what_was_computed() {
-    for (nodes, partitions) in [(3_u16, 4_096_u16), (10, 1_229), (50, 246)] {
-        let without = bytes_a_second(nodes, partitions, false, false).await;
-        let steady = bytes_a_second(nodes, partitions, true, false).await;
-        let changing = bytes_a_second(nodes, partitions, true, true).await;
-        let others = f64::from(nodes - 1);
-        // Twelve characters compress to nine bytes: chitchat's compression undoes base64.
-        let computed = others * f64::from(partitions) * 9.0 / Epoch::DURATION.as_secs_f64();
-        let heads = others * HEAD_BYTES / Epoch::DURATION.as_secs_f64();
-        println!(
-            "{nodes} nodes: {without:.0} B/s without digests, {steady:.0} with steady ones \
-             (+{:.0}, heads {heads:.0}), {changing:.0} with changing ones (+{:.0}, computed \
-             {computed:.0})",
-            steady - without,
-            changing - without
-        );
-        // A node may receive the same digests from several peers in one round.
-        let ratio = (changing - without) / computed;
-        assert!((0.9..4.0).contains(&ratio), "{nodes} nodes: {ratio}");
-        assert!(
-            steady - without < 4.0 * heads + 0.03 * without,
-            "{nodes} nodes"
-        );
-    }
+    check_cost_of_digests(3, 4_096).await;
+    check_cost_of_digests(10, 1_229).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "takes as long as hundreds of other tests; `.ci/run` runs it"]
+async fn digests_cost_fifty_nodes_what_was_computed() {
+    check_cost_of_digests(50, 246).await;
+}
+
+async fn check_cost_of_digests(nodes: u16, partitions: u16) {
+    let without = bytes_a_second(nodes, partitions, false, false).await;
+    let steady = bytes_a_second(nodes, partitions, true, false).await;
+    let changing = bytes_a_second(nodes, partitions, true, true).await;
+    let others = f64::from(nodes - 1);
+    // Twelve characters compress to nine bytes: chitchat's compression undoes base64.
+    let computed = others * f64::from(partitions) * 9.0 / Epoch::DURATION.as_secs_f64();
+    let heads = others * HEAD_BYTES / Epoch::DURATION.as_secs_f64();
+    println!(
+        "{nodes} nodes: {without:.0} B/s without digests, {steady:.0} with steady ones \
+         (+{:.0}, heads {heads:.0}), {changing:.0} with changing ones (+{:.0}, computed \
+         {computed:.0})",
+        steady - without,
+        changing - without
+    );
+    // A node may receive the same digests from several peers in one round.
+    let ratio = (changing - without) / computed;
+    assert!((0.9..4.0).contains(&ratio), "{nodes} nodes: {ratio}");
+    assert!(
+        steady - without < 4.0 * heads + 0.03 * without,
+        "{nodes} nodes"
+    );
 }
 
 /// A node's name, key, head and versions in a delta.
