@@ -8,14 +8,15 @@ use serde_bytes::Bytes as ByteSlice;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
-use super::answer::{HomeReply, failed, home_reply};
+use super::answer::{HomeReply, home_reply};
 use super::outbox::Outbox;
 use super::parts::Parts;
 use super::reply_queue::{ReplyQueue, Waiting};
 use crate::model::{Body, Database, HashedKey, NodeTag, RecordRef, Stamp, Version};
 use crate::net::LARGE_BYTES;
 use crate::node::joint::voters;
-use crate::node::replica::serve::{Caller, CallerRing, Context, accept_answer};
+use crate::node::replica::own::{NO_VALUE, OwnReply, OwnRequest, SlowOperation};
+use crate::node::replica::serve::{CallerRing, accept_answer};
 use crate::protocol::{JointVoters, Proposed, Voters};
 use crate::ring::View;
 use crate::wire::{CHANGES_SINCE, Operation, WireProposal, to_wire};
@@ -103,23 +104,58 @@ impl<'a> Homes<'a> {
         let request = Operation::Promise(key, to_wire(ballot), self.ring);
         let to = self.waiting_for(asked, ballot, queue);
         self.outbox.send(to, &request, &NO_VALUE, deadline);
-        let home = self.own().filter(|home| asked.contains(*home))?;
-        Some(self.serve(&request, home, ballot))
+        self.own().filter(|home| asked.contains(*home))?;
+        self.serve(&request, &NO_VALUE, ballot, queue)
     }
 
-    /// Runs an operation on this node's own copy, as one of the homes.
-    fn serve(&self, operation: &Operation<'_>, home: usize, ballot: Version) -> HomeReply {
-        let context = Context {
-            wall: self.parts.env.clock.wall(),
+    /// Runs an operation, with the value in it, on this node's own copy if it is a home. Returns the reply, unless that
+    /// comes later through `queue`.
+    fn serve(
+        &self,
+        operation: &Operation<'_>,
+        value: &Bytes,
+        ballot: Version,
+        queue: &ReplyQueue,
+    ) -> Option<HomeReply> {
+        let home = self.own()?;
+        let request = OwnRequest {
+            operation,
+            value,
             // These operations carry their own ring version.
             ring: &CallerRing::default(),
-            room: usize::MAX,
-            is_own: true,
+            wall: self.parts.env.clock.wall(),
         };
-        let service = &self.parts.service;
-        service.serve(operation, &context, |answer, _| {
+        let served = self.parts.service.serve_own(request, |answer, _| {
             home_reply(home, ballot, answer, |record| record.to_record())
-        })
+        });
+        match served {
+            OwnReply::Now(reply) => Some(reply),
+            OwnReply::Collection { record, .. } => Some(HomeReply::Fetched {
+                home,
+                ballot,
+                record: Some(record),
+            }),
+            OwnReply::Later(operation) => {
+                self.finish_own(operation, self.waiting(home, ballot, queue));
+                None
+            }
+        }
+    }
+
+    fn finish_own(&self, operation: SlowOperation, waiting: Waiting) {
+        let (parts, tasks) = (Arc::clone(self.parts), self.parts.env.tasks.clone());
+        let (home, ballot) = (waiting.home, waiting.ballot);
+        // The number of these tasks is bounded: one per update of a large value in progress.
+        self.parts.env.tasks.spawn(async move {
+            let finished = operation.finish(&parts.service, &parts.env.tasks, move |answer, _| {
+                let keep = |value: &[u8]| tasks.free_aside(value.to_vec());
+                home_reply(home, ballot, answer, |record| record.to_record_with(keep))
+            });
+            match finished.await {
+                Some(reply) => waiting.queue.push(reply),
+                None => waiting.fail(),
+            }
+        });
     }
 
     /// Fetches the large value that a home has promised with.
@@ -133,56 +169,13 @@ impl<'a> Homes<'a> {
         let Some(&tag) = self.homes.get(home) else {
             return;
         };
-        if tag != self.parts.self_tag {
-            let request = Operation::ReadLarge(ByteSlice::new(self.key.bytes));
-            let waiting = Waiting {
-                home,
-                ballot,
-                queue: queue.clone(),
-            };
-            return Outbox::send_alone(self.parts, tag, &request, deadline, waiting);
-        }
-        if let Some(record) = self.parts.replica.collection(self.key) {
-            return queue.push(HomeReply::Fetched {
-                home,
-                ballot,
-                record: Some(record),
-            });
-        }
         let read = Operation::ReadLarge(ByteSlice::new(self.key.bytes));
-        self.serve_large(&read, &NO_VALUE, home, ballot, queue);
-    }
-
-    /// Like `serve`, for an operation that transfers a large value. Its reply comes later, through `queue`.
-    fn serve_large(
-        &self,
-        operation: &Operation<'_>,
-        value: &Bytes,
-        home: usize,
-        ballot: Version,
-        queue: &ReplyQueue,
-    ) {
-        let service = Arc::clone(&self.parts.service);
-        let ring = CallerRing::default();
-        let operation = match service.large(operation, &ring, |part| sharing(value, part)) {
-            Ok(operation) => operation,
-            Err(refusal) => return queue.push(failed(home, ballot, Some(refusal))),
-        };
-        let tasks = self.parts.env.tasks.clone();
-        let (wall, queue) = (self.parts.env.clock.wall(), queue.clone());
-        self.parts.env.tasks.spawn(async move {
-            let freeing = tasks.clone();
-            // The number of these tasks is bounded: one per update of a large value in progress.
-            let work = move || {
-                let keep = |value: &[u8]| freeing.free_aside(value.to_vec());
-                let keep = |record: RecordRef<'_>| record.to_record_with(keep);
-                service.serve_large(&operation, Caller::own(wall), |answer, _| {
-                    home_reply(home, ballot, answer, keep)
-                })
-            };
-            let served = tasks.offload(work).await;
-            queue.push(served.unwrap_or_else(|_ended| failed(home, ballot, None)));
-        });
+        if !self.is_own(home) {
+            let waiting = self.waiting(home, ballot, queue);
+            Outbox::send_alone(self.parts, tag, &read, deadline, waiting);
+        } else if let Some(reply) = self.serve(&read, &NO_VALUE, ballot, queue) {
+            queue.push(reply);
+        }
     }
 
     /// Sends a result to the other homes, to be accepted. If it is long, they get only what has changed.
@@ -261,11 +254,7 @@ impl<'a> Homes<'a> {
             ));
         }
         let (accept, value) = self.accept(proposed, lineage);
-        if is_large(proposed) {
-            self.serve_large(&accept, value, home, ballot, queue);
-            return None;
-        }
-        Some(self.serve(&accept, home, ballot))
+        self.serve(&accept, value, ballot, queue)
     }
 
     /// The operation that sends a result, and the value in it.
@@ -361,13 +350,3 @@ pub(super) fn held_bytes(parts: &Parts, key: &[u8]) -> usize {
 
 /// Below this length, updates need no turn among the large ones, even if many are applied together.
 const SHORT_BYTES: u64 = (LARGE_BYTES / 128) as u64;
-
-static NO_VALUE: Bytes = Bytes::new();
-
-/// A part of an operation: the value is shared and not copied.
-fn sharing(value: &Bytes, part: &[u8]) -> Bytes {
-    match part.as_ptr() == value.as_ptr() && part.len() == value.len() {
-        true => value.clone(),
-        false => Bytes::copy_from_slice(part),
-    }
-}

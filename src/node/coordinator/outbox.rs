@@ -1,13 +1,10 @@
 //! The operations that a batch sends to its peers, one frame per peer.
 
-use std::pin::Pin;
-
 use bytes::Bytes;
 
 use crate::model::{NodeTag, Version};
 use crate::net::{LARGE_BYTES, Lane, Operations};
-use crate::node::handoff::HintReply;
-use crate::node::replica::large::LargeOperation;
+use crate::node::replica::own::{SlowOperation, transfers_large};
 use crate::wire::{OPERATIONS_MAX, Operation, RESPONSE_VALUES_BYTES_MAX};
 
 /// What the answer to one operation is for.
@@ -44,17 +41,6 @@ pub(super) struct ReplicaRequest<'a> {
     pub(super) expected: Expected,
 }
 
-impl ReplicaRequest<'_> {
-    /// Whether it has a large value, or its reply may have one: then it is sent alone.
-    pub(super) const fn is_large(&self) -> bool {
-        let is_read = matches!(
-            self.operation,
-            Operation::ReadLarge(_) | Operation::HintedReadLarge(_)
-        );
-        is_read || self.value.len() >= LARGE_BYTES
-    }
-}
-
 /// Operations for one peer, and what their answers are for.
 #[derive(Debug)]
 pub(super) struct PeerBatch {
@@ -80,21 +66,7 @@ impl PeerBatch {
 }
 
 /// Operations on this node itself that take a while.
-#[derive(Default)]
-pub(super) struct Own {
-    /// Operations for a background thread.
-    pub(super) large: Vec<(LargeOperation, Expected)>,
-    /// Hints that are being stored.
-    pub(super) hints: Vec<(Storing, Expected)>,
-}
-
-type Storing = Pin<Box<dyn Future<Output = Vec<HintReply>> + Send>>;
-
-impl Own {
-    pub(super) const fn is_empty(&self) -> bool {
-        self.large.is_empty() && self.hints.is_empty()
-    }
-}
+pub(super) type Own = Vec<(SlowOperation, Expected)>;
 
 /// Collects operations in batches, one or more per peer.
 #[derive(Default)]
@@ -126,7 +98,8 @@ impl Outbox {
 
     /// The batch that an operation is sent in.
     fn batch(&mut self, request: &ReplicaRequest<'_>) -> &mut PeerBatch {
-        let (to, is_urgent, is_large) = (request.to, request.is_urgent, request.is_large());
+        let (to, is_urgent) = (request.to, request.is_urgent);
+        let is_large = transfers_large(&request.operation, request.value);
         let has_hints = matches!(
             request.operation,
             Operation::Hint(..) | Operation::HintExpiry(..)

@@ -10,7 +10,8 @@ use crate::model::{KeyUsage, majority};
 use crate::net::Operations;
 use crate::node::call::Collector;
 use crate::node::hedging::late_after;
-use crate::node::replica::serve::{CallerRing, Context};
+use crate::node::replica::own::{NO_VALUE, OwnReply, OwnRequest};
+use crate::node::replica::serve::CallerRing;
 use crate::wire::{Answer, Operation, USAGE_SINCE};
 
 impl Coordinator {
@@ -35,14 +36,18 @@ impl Coordinator {
         let mut found = Vec::new();
         for &home in homes {
             if home == inner.self_tag {
-                let context = Context {
-                    wall: now.wall,
+                let request = OwnRequest {
+                    operation: &operation,
+                    value: &NO_VALUE,
                     ring: &CallerRing::of(Some(view.version()), &inner.view),
-                    room: usize::MAX,
-                    is_own: true,
+                    wall: now.wall,
                 };
-                let service = &inner.service;
-                found.extend(service.serve(&operation, &context, |answer, _| usage_in(&answer)));
+                let served = inner
+                    .service
+                    .serve_own(request, |answer, _| usage_in(&answer));
+                if let OwnReply::Now(usage) = served {
+                    found.extend(usage);
+                }
             } else {
                 collector.call(&inner.transport, home, &operations, deadline);
             }

@@ -4,6 +4,7 @@ mod flushes;
 pub mod large;
 mod late_writes;
 mod merge;
+pub(super) mod own;
 mod room;
 pub mod serve;
 mod starving;

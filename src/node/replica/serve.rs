@@ -325,8 +325,7 @@ impl ReplicaService {
 
     /// The record that a read of this node itself returns, if it is a large collection, and whether this node's copy is
     /// complete. It is not copied.
-    #[must_use]
-    pub fn collection(
+    pub(super) fn collection(
         &self,
         operation: &Operation<'_>,
         ring: &CallerRing,

@@ -367,7 +367,7 @@ impl Batch {
         loop {
             let (batches, own) = state.outbox.take();
             if !own.is_empty() {
-                self.carry_out(own, deadline);
+                self.finish_own(own, deadline);
             }
             if batches.is_empty() {
                 break;

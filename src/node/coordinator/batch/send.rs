@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
+use futures_util::future::join_all;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::time::Instant;
 
@@ -10,11 +10,11 @@ use super::{Batch, Expected, Op, Purpose, ReplicaReply, State, count};
 use crate::model::{Expiry, Millis, RecordRef, Version};
 use crate::net::LARGE_BYTES;
 use crate::node::coordinator::outbox::{Outbox, Own, ReplicaRequest};
-
-use crate::node::replica::serve::{Caller, CallerRing, Context, hint_answer, new_hint};
+use crate::node::replica::own::{NO_VALUE, OwnReply, OwnRequest};
+use crate::node::replica::serve::CallerRing;
 use crate::protocol::{ReadOp, ReadReply};
 use crate::store::PREFETCH_KEYS;
-use crate::wire::{Operation, Refusal, to_wire};
+use crate::wire::{Operation, to_wire};
 
 impl Batch {
     pub(super) fn start_all(&self, state: &mut State) {
@@ -92,94 +92,54 @@ impl Batch {
             outbox.push(request);
             return None;
         }
-        let service = &self.shared.service;
-        let ring = CallerRing::of(Some(self.view.version()), &self.shared.view);
-        if let Some(hint) = new_hint(&request.operation) {
-            if service.refuses_hint(&ring, &request.operation, &hint) {
-                return Some(ReplicaReply::Failed(Some(Refusal::OtherRing)));
-            }
-            // This node is the stand-in itself. The reply waits for the disk.
-            let kept = Box::pin(service.keep_hints(&[hint]));
-            outbox.own.hints.push((kept, request.expected));
-            return None;
-        }
-        if let Some((record, is_complete)) = service.collection(&request.operation, &ring) {
-            return Some(ReplicaReply::Read(ReadReply {
-                held: Some(record.summary()),
-                record: Some(record),
-                is_complete,
-                floor: Version::default(),
-            }));
-        }
-        if request.is_large() || service.merges_large(&request.operation) {
-            let value = request.value;
-            let keep = |part: &[u8]| match part.as_ptr() == value.as_ptr() {
-                true if part.len() == value.len() => value.clone(),
-                _ => Bytes::copy_from_slice(part),
-            };
-            return match service.large(&request.operation, &ring, keep) {
-                Ok(operation) => {
-                    outbox.own.large.push((operation, request.expected));
-                    None
-                }
-                Err(refusal) => Some(ReplicaReply::Failed(Some(refusal))),
-            };
-        }
-        let context = Context {
+        let own = OwnRequest {
+            operation: &request.operation,
+            value: request.value,
+            ring: &CallerRing::of(Some(self.view.version()), &self.shared.view),
             wall,
-            ring: &ring,
-            room: usize::MAX,
-            is_own: true,
         };
-        let reply = service.serve(&request.operation, &context, |answer, is_complete| {
+        let served = self.shared.service.serve_own(own, |answer, is_complete| {
             ReplicaReply::of(answer, is_complete, |record| {
                 // Checked before the record is copied.
                 room.fits(record.value_bytes()).then(|| record.to_record())
             })
         });
-        Some(reply)
+        match served {
+            OwnReply::Now(reply) => Some(reply),
+            OwnReply::Collection {
+                record,
+                is_complete,
+            } => Some(ReplicaReply::Read(ReadReply {
+                held: Some(record.summary()),
+                record: Some(record),
+                is_complete,
+                floor: Version::default(),
+            })),
+            OwnReply::Later(operation) => {
+                outbox.own.push((operation, request.expected));
+                None
+            }
+        }
     }
 
-    /// Runs the operations on this node itself that take a while. Their replies are handled like those of peers.
-    pub(super) fn carry_out(self: &Arc<Self>, own: Own, deadline: Instant) {
-        let tasks = &self.shared.env.tasks;
-        for (operation, expected) in own.large {
-            let (batch, service) = (Arc::clone(self), Arc::clone(&self.shared.service));
-            let (wall, freeing) = (self.now(), tasks.clone());
-            let work = move || {
-                let keep = |value: &[u8]| freeing.free_aside(value.to_vec());
-                let keep = |record: RecordRef<'_>| Some(record.to_record_with(keep));
-                service.serve_large(&operation, Caller::own(wall), |answer, is_complete| {
-                    ReplicaReply::of(answer, is_complete, keep)
-                })
-            };
-            tasks.spawn(async move {
-                let reply = batch.shared.env.tasks.offload(work).await;
-                batch.on_own_reply(
-                    expected,
-                    reply.unwrap_or(ReplicaReply::Failed(None)),
-                    deadline,
-                );
-            });
-        }
-        if !own.hints.is_empty() {
+    /// Completes the operations on this node itself that take a while. Their replies are handled like those of peers.
+    pub(super) fn finish_own(self: &Arc<Self>, own: Own, deadline: Instant) {
+        let all = join_all(own.into_iter().map(|(operation, expected)| {
             let batch = Arc::clone(self);
-            tasks.spawn(async move {
-                for (kept, expected) in own.hints {
-                    for reply in kept.await {
-                        let reply = ReplicaReply::of(hint_answer(reply), false, |_| None);
-                        batch.on_own_reply(expected, reply, deadline);
-                    }
-                }
-            });
-        }
-    }
-
-    fn on_own_reply(self: &Arc<Self>, expected: Expected, reply: ReplicaReply, deadline: Instant) {
-        let now = self.shared.env.clock.now();
-        self.with_state(now, deadline, |batch, state| {
-            batch.on_reply(state, expected, reply);
-        });
+            async move {
+                let (service, env) = (&batch.shared.service, &batch.shared.env);
+                let tasks = env.tasks.clone();
+                let finished = operation.finish(service, &env.tasks, move |answer, is_complete| {
+                    let keep = |value: &[u8]| tasks.free_aside(value.to_vec());
+                    ReplicaReply::of(answer, is_complete, |of| Some(of.to_record_with(keep)))
+                });
+                let reply = finished.await.unwrap_or(ReplicaReply::Failed(None));
+                batch.with_state(env.clock.now(), deadline, |batch, state| {
+                    batch.on_reply(state, expected, reply);
+                });
+            }
+        }));
+        self.shared.env.tasks.spawn(async { drop(all.await) });
     }
 
     pub(super) fn send_read(&self, state: &mut State, item: usize, replica: usize, whole: bool) {
@@ -322,5 +282,3 @@ impl Batch {
         }
     }
 }
-
-static NO_VALUE: Bytes = Bytes::new();

@@ -17,8 +17,8 @@ use crate::node::call::call;
 use crate::node::coordinator::RequestError;
 use crate::node::coordinator::retries::Retries;
 use crate::node::hedging::late_after;
-
-use crate::node::replica::serve::{Caller, CallerRing, Context};
+use crate::node::replica::own::{NO_VALUE, OwnReply, OwnRequest};
+use crate::node::replica::serve::CallerRing;
 use crate::protocol::{MergeRead, MergeReply, QuorumNotMet, Source};
 use crate::ring::View;
 use crate::wire::{Answer, Operation, Refusal, StatePart, StateWanted, from_wire};
@@ -223,33 +223,23 @@ impl<'a> Reading<'a> {
 
     fn serve_here(&self, operation: &Operation<'_>) -> BoxFuture<'static, Received> {
         let inner = Arc::clone(self.merger.inner);
-        let ring = CallerRing::of(Some(self.view.version()), &inner.view);
-        let wall = inner.env.clock.wall();
+        let request = OwnRequest {
+            operation,
+            value: &NO_VALUE,
+            ring: &CallerRing::of(Some(self.view.version()), &inner.view),
+            wall: inner.env.clock.wall(),
+        };
         let keep = |answer: Answer<'_>, is_complete| {
             Received::of(answer, is_complete, Bytes::copy_from_slice)
         };
-        if !inner.service.merges_large(operation) {
-            let context = Context {
-                wall,
-                ring: &ring,
-                room: usize::MAX,
-                is_own: true,
-            };
-            return Box::pin(std::future::ready(
-                inner.service.serve(operation, &context, keep),
-            ));
-        }
-        let large = inner
-            .service
-            .large(operation, &ring, Bytes::copy_from_slice);
-        let service = Arc::clone(&inner.service);
-        let serve = move || match large {
-            Ok(large) => service.serve_large(&large, Caller::own(wall), keep),
-            Err(refusal) => Received::Failed(Some(refusal)),
-        };
+        let served = inner.service.serve_own(request, keep);
         Box::pin(async move {
-            let served = inner.env.tasks.compute(serve).await;
-            served.unwrap_or(Received::Failed(Some(Refusal::Busy)))
+            let received = match served {
+                OwnReply::Now(received) => Some(received),
+                OwnReply::Later(slow) => slow.finish(&inner.service, &inner.env.tasks, keep).await,
+                OwnReply::Collection { .. } => None,
+            };
+            received.unwrap_or(Received::Failed(Some(Refusal::Busy)))
         })
     }
 
