@@ -101,8 +101,8 @@ struct Progress {
     homes: BTreeMap<PartitionId, Copying>,
     /// Since when nodes that are being removed have been unreachable.
     leaving: BTreeMap<NodeTag, Instant>,
-    /// The last known homes of the partitions that this node is not a home of.
-    of_others: BTreeMap<PartitionId, Vec<NodeTag>>,
+    /// The view that was followed last.
+    followed: Option<View>,
     patience: PagePatience,
 }
 
@@ -237,11 +237,16 @@ impl SyncTask {
             0 => self.env.clock.monotonic(),
             _ => self.begins_at,
         };
+        let mut ring = self.view.borrow().version();
         while timeout_at(begins_at, view.changed())
             .await
             .is_ok_and(|changed| changed.is_ok())
         {
-            self.follow(&Arc::clone(&view.borrow_and_update()), &mut progress);
+            let view = Arc::clone(&view.borrow_and_update());
+            // Each peer that connects changes the view too, while the clients of a take-over wait.
+            if std::mem::replace(&mut ring, view.version()) != ring {
+                self.follow(&view, &mut progress);
+            }
         }
         loop {
             let view = Arc::clone(&self.view.borrow_and_update());
@@ -308,16 +313,17 @@ impl SyncTask {
         // A node that sees nobody is cut off itself.
         let lost = lost.filter(|_| !progress.holders.is_empty());
         let lost_nodes: BTreeSet<NodeTag> = lost.map(|(tag, _)| *tag).collect();
+        let followed = progress.followed.replace(view.clone());
         for partition in view.params().partitions.all() {
             let homes = view.writers(partition);
             if !homes.contains(&self.self_tag) {
-                let before = progress.of_others.insert(partition, homes.to_vec());
-                let stays = before.is_some_and(|before| before == homes);
+                let stays = followed
+                    .as_ref()
+                    .is_some_and(|of| of.writers(partition) == homes);
                 self.replica.set_former(partition, view.version(), stays);
                 progress.homes.remove(&partition);
                 continue;
             }
-            progress.of_others.remove(&partition);
             if self.replica.is_complete(partition) {
                 continue;
             }
