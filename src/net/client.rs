@@ -66,7 +66,7 @@ impl ClientEndpoint {
     pub fn new(credentials: &Credentials, env: &Env) -> Result<Self, TlsError> {
         let tls = quic_client(credentials, &Protocol::Client.alpns())?;
         let mut dialling = quinn::ClientConfig::new(tls);
-        dialling.transport_config(Arc::new(quic::transport_config()));
+        dialling.transport_config(Arc::new(quic::transport_config(None)));
         Ok(Self {
             env: env.clone(),
             dialling,

@@ -83,7 +83,7 @@ pub struct Endpoint(pub(super) Arc<Hub>);
 impl Endpoint {
     /// Opens the socket. Nothing is accepted before [`Endpoint::serve`].
     pub fn bind(config: &Config, credentials: &Credentials, env: &Env) -> Result<Self, NetError> {
-        let configs = quic_configs(credentials)?;
+        let configs = quic_configs(credentials, Some(config.listen))?;
         let socket = bind(config.listen, "quic_listen")?;
         let socket_buffers = socket_buffers(&socket);
         let quic = open(socket, configs.first)?;
@@ -165,7 +165,7 @@ impl Endpoint {
     /// is no longer trusted are disconnected unless a new connection shows that they have another
     /// certificate.
     pub fn renew(&self, credentials: &Credentials) -> Result<(), NetError> {
-        let configs = quic_configs(credentials)?;
+        let configs = quic_configs(credentials, self.local_addr().ok())?;
         {
             let mut trust = write_lock(&self.0.trust);
             let is_new = !credentials.has_certificate_of(&trust.credentials);
@@ -411,8 +411,11 @@ struct QuicConfigs {
     dialling_second: quinn::ClientConfig,
 }
 
-fn quic_configs(credentials: &Credentials) -> Result<QuicConfigs, NetError> {
-    let transport = Arc::new(transport_config());
+fn quic_configs(
+    credentials: &Credentials,
+    local: Option<SocketAddr>,
+) -> Result<QuicConfigs, NetError> {
+    let transport = Arc::new(transport_config(local));
     let server = |protocols: &[Protocol]| {
         let alpns: Vec<_> = protocols.iter().flat_map(|of| of.alpns()).collect();
         let mut server = quinn::ServerConfig::with_crypto(quic_server(credentials, &alpns)?);

@@ -36,9 +36,15 @@ fn endpoint_config() -> EndpointConfig {
     config
 }
 
-pub(super) fn transport_config() -> TransportConfig {
+/// `local`: the address that the socket is bound to, if it is known.
+pub(super) fn transport_config(local: Option<SocketAddr>) -> TransportConfig {
     let mut packets = MtuDiscoveryConfig::default();
     packets.upper_bound(PACKET_BYTES_MAX);
+    if local.is_some_and(|local| local.ip().is_loopback()) {
+        // The largest size fits, and is then the only one that is tried. A search would send nine probes, whose padding
+        // the peer parses byte by byte.
+        packets.minimum_change(PACKET_BYTES_MAX / 2);
+    }
     let mut congestion = CubicConfig::default();
     // As much as one lane may have in flight. A slow start is not needed in a data centre, and a window of two large
     // packets would delay pipelines until each is acknowledged.

@@ -181,6 +181,20 @@ async fn peers_that_dial_each_other_share_one_connection() {
 }
 
 #[tokio::test]
+async fn one_probe_finds_the_packet_size_of_loopback() {
+    let authority = authority();
+    let ((a, _a_tasks), (b, _b_tasks)) = (endpoint(&authority, "a"), endpoint(&authority, "b"));
+    meet(&a, &b).await;
+    eventually("the packets are large after one probe", || {
+        a.0.peers.all().iter().any(|link| {
+            let path = link.connection.stats().path;
+            path.current_mtu == 6_500 && path.sent_plpmtud_probes == path.lost_plpmtud_probes + 1
+        })
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_peer_of_another_ring_gets_no_requests() {
     let authority = authority();
     let ((a, _a_tasks), (b, _b_tasks)) = (endpoint(&authority, "a"), endpoint(&authority, "b"));
@@ -477,7 +491,7 @@ async fn send_as_client(
     let credentials = credentials(authority, Role::Client, "app");
     let tls = quic_client(&credentials, &alpn::Protocol::Client.alpns());
     let mut config = quinn::ClientConfig::new(tls.unwrap());
-    config.transport_config(Arc::new(quic::transport_config()));
+    config.transport_config(Arc::new(quic::transport_config(None)));
     let socket = quic::open(quic::bind(([127, 0, 0, 1], 0).into()).unwrap(), None).unwrap();
     let connecting = socket.connect_with(config, node.local_addr().unwrap(), SERVER_NAME);
     let (mut send, recv) = connecting.unwrap().await.unwrap().open_bi().await.unwrap();
