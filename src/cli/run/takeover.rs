@@ -130,6 +130,7 @@ pub(super) fn release(settings: &Settings, disk: &RealDisk, handover: Handover) 
     if wait_until(deadline, || disk.close()) {
         Takeover::release();
         info!("the new process can begin to write hints");
+        std::thread::park_timeout(EXIT_DELAY);
     }
 }
 
@@ -148,3 +149,5 @@ fn wait_until(deadline: Instant, is_met: impl Fn() -> bool) -> bool {
 /// journal, so a slow disk must have time for them.
 const RELEASE_MAX: Duration = Duration::from_secs(2);
 const RELEASE_POLL: Duration = Duration::from_micros(200);
+/// To free the memory of this process takes a processor for a while. The new one needs it first: clients wait for its start.
+const EXIT_DELAY: Duration = Duration::from_millis(150);
