@@ -13,7 +13,7 @@ use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::thread;
 use std::time::Duration;
@@ -36,6 +36,8 @@ use crate::model::{MemoryLimit, MemoryPart, MemoryShare, lock};
 pub(in crate::env) struct LsmJournal {
     queue: Sender<Job>,
     shared: Arc<Shared>,
+    /// It is parked while it gathers jobs.
+    worker: thread::Thread,
 }
 
 /// Shows whether the thread of a journal still has the database open.
@@ -137,7 +139,7 @@ impl LsmJournal {
         let (queue, jobs) = channel();
         let name = "journal".to_owned();
         let dir = worker.dir.clone();
-        thread::Builder::new()
+        let spawned = thread::Builder::new()
             .name(name)
             .spawn(move || {
                 first(&mut worker);
@@ -148,7 +150,12 @@ impl LsmJournal {
                 path: dir,
                 cause,
             })?;
-        Ok(Self { queue, shared })
+        let worker = spawned.thread().clone();
+        Ok(Self {
+            queue,
+            shared,
+            worker,
+        })
     }
 
     pub(in crate::env) fn thread(&self) -> JournalThread {
@@ -169,7 +176,7 @@ impl Journal for LsmJournal {
         if self.shared.queued_bytes.load(Ordering::Relaxed) + bytes > queued_max {
             return Err(JournalBusy);
         }
-        self.shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
+        let queued = self.shared.queued_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
         let job = Job {
             changes,
             durability,
@@ -177,7 +184,11 @@ impl Journal for LsmJournal {
             bytes,
         };
         // Cannot fail: the thread runs until this end of the queue is dropped.
-        self.queue.send(job).map_err(|_ended| JournalBusy)
+        self.queue.send(job).map_err(|_ended| JournalBusy)?;
+        if durability == Durability::Synced || queued >= GROUP_BYTES_MAX {
+            self.worker.unpark();
+        }
+        Ok(())
     }
 
     fn limit_memory(&self, limit: &Arc<MemoryLimit>) {
@@ -236,7 +247,7 @@ impl Worker {
                         drop(tree);
                         found.entries.append(&mut rescued.entries);
                         info!(dir = %self.dir.display(), bytes = before.bytes, left = found.bytes(), "rewriting the journal, most of it is obsolete");
-                        self.begin_anew(&found);
+                        self.recreate(&found);
                     } else {
                         self.tree = Some(tree);
                     }
@@ -245,7 +256,7 @@ impl Worker {
                     drop(tree);
                     found = before.found;
                     self.log_damage(&why, &found);
-                    self.begin_anew(&found);
+                    self.recreate(&found);
                 }
             },
             Err(OpenError::Locked) => {
@@ -265,7 +276,7 @@ impl Worker {
                 found = before.found;
                 damaged = damaged.max(1);
                 self.log_damage(&why, &found);
-                self.begin_anew(&found);
+                self.recreate(&found);
             }
         }
         rescued.entries.append(&mut interrupted);
@@ -286,7 +297,7 @@ impl Worker {
     }
 
     /// Moves the database aside and creates a new one with these entries.
-    fn begin_anew(&mut self, found: &Found) {
+    fn recreate(&mut self, found: &Found) {
         let aside = self.aside();
         if aside.exists() {
             remove(&aside);
@@ -314,7 +325,7 @@ impl Worker {
         let tree = self.tree.as_ref();
         if let Some(found) = tree.and_then(|tree| tree.entries_within(bytes_max)) {
             self.tree = None;
-            self.begin_anew(&found);
+            self.recreate(&found);
         }
     }
 
@@ -369,16 +380,27 @@ impl Worker {
             may_wait |= is(&job, Durability::SyncedSoon);
             is_urgent |= is(&job, Durability::Synced);
             group.push(job);
-            let left = self
-                .gather_until
-                .saturating_duration_since(SystemClock.monotonic());
             next = match may_wait && !is_urgent {
                 _ if bytes >= GROUP_BYTES_MAX => None,
-                true => jobs.recv_timeout(left).ok(),
+                true => self.next_to_gather(jobs),
                 false => jobs.try_recv().ok(),
             };
         }
         group
+    }
+
+    /// The next job that arrives before `gather_until`. It does not wait on the queue, because then each job would wake
+    /// this thread, and take the processor from requests.
+    fn next_to_gather(&self, jobs: &Receiver<Job>) -> Option<Job> {
+        loop {
+            let now = SystemClock.monotonic();
+            match jobs.try_recv() {
+                Err(TryRecvError::Empty) if now < self.gather_until => {
+                    thread::park_timeout(self.gather_until - now);
+                }
+                received => return received.ok(),
+            }
+        }
     }
 
     /// Commits a job, and all others that are queued, with one sync.

@@ -64,11 +64,17 @@ fn only_jobs_that_may_wait_wait_for_later_ones() {
     for durability in [Synced, Written] {
         assert_eq!(worker.gather(job(durability), &jobs).len(), 1);
     }
+    let journal = LsmJournal {
+        queue,
+        shared: Arc::default(),
+        worker: thread::current(),
+    };
     thread::scope(|scope| {
         scope.spawn(|| {
             for durability in [SyncedSoon, Written, Synced] {
                 thread::park_timeout(GATHER_MAX);
-                assert!(queue.send(job(durability)).is_ok());
+                let Job { changes, done, .. } = job(durability);
+                assert!(journal.commit(changes, durability, done).is_ok());
             }
         });
         assert_eq!(worker.gather(job(SyncedSoon), &jobs).len(), 4);
