@@ -292,6 +292,8 @@ impl Ring {
                     nodes.any(|node| node.id == name && !node.reachable)
                 };
                 eventually("it is seen as down", PATIENCE, || {
+                    // As in `settle`: to ask more often would slow down the requests that are measured.
+                    std::thread::park_timeout(POLL);
                     (0..WITH_CLIENTS).all(is_down)
                 });
                 self.ask(&["ring", "remove", &name, "--no-wait"]);
