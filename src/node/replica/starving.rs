@@ -55,10 +55,9 @@ impl Replica {
     /// Whether a proposer of this key keeps being refused, and is about to try again. One that is refused only once hands
     /// its updates over to the first home.
     pub(in crate::node) fn has_starving(&self, key_hash: u64, now: Instant) -> bool {
-        self.oldest_peer() < OVERTAKING_SINCE
-            && lock(&self.refused_ballots.0)[class(key_hash)].is_some_and(|last| {
-                last.key_hash == key_hash && last.rounds > 1 && now < last.retried_by()
-            })
+        lock(&self.refused_ballots.0)[class(key_hash)].is_some_and(|last| {
+            last.key_hash == key_hash && last.rounds > 1 && now < last.retried_by()
+        })
     }
 }
 

@@ -18,6 +18,7 @@ use crate::node::consensus::routes::Route;
 use crate::node::hedging::late_after;
 use crate::node::ring_wait::wait_for_ring;
 use crate::protocol::UpdateOp;
+use crate::wire::OVERTAKING_SINCE;
 
 impl Proposer {
     /// Sets whether this node is about to stop.
@@ -64,6 +65,9 @@ impl Proposer {
         let Parts {
             env, replica, view, ..
         } = &*self.0.parts;
+        if replica.oldest_peer() >= OVERTAKING_SINCE {
+            return;
+        }
         let key = self.hashed(key, &view.borrow());
         let begun = env.clock.monotonic();
         if !replica.has_starving(key.hash, begun) {
