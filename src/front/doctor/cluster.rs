@@ -153,7 +153,10 @@ impl Doctor {
             let still = self.other_rings();
             differing.retain(|id| still.contains(id));
         }
-        if let Some(stuck) = self.status.stuck_change() {
+        // It may compute a placement, which takes 20 ms in a large ring.
+        let status = self.status.clone();
+        let stuck = self.status.env.tasks.offload(move || status.stuck_change());
+        if let Ok(Some(stuck)) = stuck.await {
             return vec![Finding::problem(CHECK, stuck.why, stuck.advice)];
         }
         if differing.is_empty() {
