@@ -10,7 +10,8 @@ use serde_json::{Map, Value, json};
 use super::admin::AdminArgs;
 use super::ring_plan::{PlanArgs, plan};
 use super::ring_text::{
-    change_text, few_copies_text, nodes_text, outside_text, pending_titles, shortage_text,
+    cancelled_joins, change_text, few_copies_text, nodes_text, outside_text, pending_titles,
+    shortage_text,
 };
 use super::table::{Table, TableStyle, WideArgs, bytes, duration};
 use crate::env::{Clock, SystemClock};
@@ -286,19 +287,21 @@ fn abort(args: &ChangeArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     let shall_leave = |node: &NodeRow| node.leaves == Some(true);
     let mut before = ring(args)?;
     submit(args, RingRequest::Abort)?;
-    let after = ring(args)?.nodes.into_iter().filter(shall_leave);
-    let mut awaited = Awaited::without(after.map(|node| node.id).collect());
+    let after = ring(args)?;
+    let leaving = after.nodes.iter().filter(|node| shall_leave(node));
+    let mut awaited = Awaited::without(leaving.map(|node| node.id.clone()).collect());
     // The removal of a node that is down may have waited for the change. It goes on.
     before
         .nodes
         .retain(|node| !awaited.leaving.contains(&node.id));
-    let aborted = pending_titles(&before);
+    let mut aborted = pending_titles(&before);
+    aborted.extend(cancelled_joins(&before, &after));
     if !args.admin.json {
         for title in &aborted {
             writeln!(out, "aborting the {title}")?;
         }
         if aborted.is_empty() {
-            writeln!(out, "cancelling a join or a change of share that waits")?;
+            writeln!(out, "cancelling a change that has not begun")?;
         }
         if before.change.as_ref().is_some_and(|of| of.kind == "share") {
             writeln!(
@@ -676,6 +679,9 @@ fn write_head(ring: &RingStatus, out: &mut dyn Write) -> anyhow::Result<()> {
     }
     if let Some(change) = change {
         writeln!(out, "the ring is changing: {}", change_text(change))?;
+    }
+    if !ring.waiting.is_empty() {
+        writeln!(out, "waiting to join: {}", ring.waiting.join(", "))?;
     }
     Ok(())
 }

@@ -57,6 +57,13 @@ pub(super) fn pending_titles(ring: &RingStatus) -> Vec<String> {
     titles.chain(waiting).collect()
 }
 
+/// The joins that waited before `ring abort`, and have neither begun nor still wait after it.
+pub(super) fn cancelled_joins(before: &RingStatus, after: &RingStatus) -> Vec<String> {
+    let goes_on = |id| after.waiting.contains(id) || after.nodes.iter().any(|node| node.id == *id);
+    let cancelled = before.waiting.iter().filter(|id| !goes_on(id));
+    cancelled.map(|id| format!("join of {id}")).collect()
+}
+
 /// Why the node that reports has no row; `None` if it has one.
 pub(super) fn outside_text(ring: &RingStatus) -> Option<String> {
     if ring.nodes.iter().any(|node| node.id == ring.self_id) {
@@ -144,6 +151,14 @@ mod tests {
         assert_eq!(pending_titles(&ring), ["leave of a"]);
         ring.nodes[0].replaced_by = Some("b".to_owned());
         assert_eq!(pending_titles(&ring), ["replacement of a by b"]);
+    }
+
+    #[test]
+    fn a_join_that_has_begun_or_still_waits_is_not_cancelled() {
+        let (mut before, mut after) = (seen_by("a"), seen_by("a"));
+        before.waiting = ["a", "b", "c"].map(str::to_owned).into();
+        after.waiting = vec!["c".to_owned()];
+        assert_eq!(cancelled_joins(&before, &after), ["join of b"]);
     }
 
     #[test]

@@ -114,6 +114,9 @@ pub struct RingStatus {
     /// Nodes of the cluster that are kept out of the ring.
     #[serde(default)]
     pub refused: Vec<RefusedRow>,
+    /// Nodes whose join has not begun yet.
+    #[serde(default)]
+    pub waiting: Vec<String>,
 }
 
 /// One node of a [`RingStatus`].
@@ -433,7 +436,15 @@ impl NodeStatus {
             nodes: nodes.collect(),
             ready: self.readiness().is_ok(),
             refused: self.refused(),
+            waiting: self.waiting_to_join(&view),
         }
+    }
+
+    fn waiting_to_join(&self, view: &View) -> Vec<String> {
+        let nodes = self.membership.candidates();
+        waiting_joins(view, &nodes)
+            .map(|node| node.entry.id.to_string())
+            .collect()
     }
 
     /// Notes the newest epoch, and returns the last change that has ended.

@@ -381,6 +381,14 @@ fn a_slow_join_is_aborted() {
     eventually("it copies", PATIENCE, || {
         cluster.metric(0, "quorate_ring_changing") == Some(1)
     });
+    cluster.join(1);
+    eventually("the next join waits", PATIENCE, || {
+        cluster.ring_status(0)["waiting"] == serde_json::json!(["node-4"])
+    });
+    cluster.end(4);
+    eventually("a stopped node does not wait", PATIENCE, || {
+        (0..3).all(|node| cluster.ring_status(node)["waiting"] == serde_json::json!([]))
+    });
     let (text, is_done) = cluster.ask(0, &["ring", "abort"]);
     assert!(is_done && text.contains("the ring has 3 nodes"), "{text}");
     assert!(text.contains("aborting the join of node-3"), "{text}");
