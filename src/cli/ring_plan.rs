@@ -114,6 +114,13 @@ fn write_plan(plan: &RingPlan, style: TableStyle, out: &mut dyn Write) -> anyhow
         plan.balance_after,
         plan.balance_before
     )?;
+    if let missing @ 1.. = plan.missing_copies {
+        writeln!(
+            out,
+            "warning: each key would lack {missing} of its copies until you add {}",
+            nodes_text(missing)
+        )?;
+    }
     write_estimates(plan, out)
 }
 

@@ -106,7 +106,8 @@ pub(super) fn shortage_text(rest: usize, need: usize) -> Option<String> {
 pub(super) fn few_copies_text(nodes: usize, n: usize) -> Option<String> {
     (nodes < n).then(|| {
         format!(
-            "each key has only {nodes} of its {n} copies, so fewer nodes may fail: add {}",
+            "with {}, each key has only {nodes} of its {n} copies: add {}",
+            nodes_text(nodes),
             nodes_text(n - nodes)
         )
     })

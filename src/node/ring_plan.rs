@@ -69,6 +69,9 @@ pub struct RingPlan {
     /// What `eta_s` is based on; `null` from earlier versions.
     #[serde(default)]
     pub rate: Option<PlannedRate>,
+    /// How many of its n copies each key would lack, because too few nodes would hold data.
+    #[serde(default)]
+    pub missing_copies: usize,
 }
 
 /// The speed that a plan expects of each node.
@@ -171,6 +174,7 @@ impl RingPlan {
         let after = view.turn(view.version().wrapping_add(2), Phase::Stable, after);
         Ok(Self {
             members: after.members().len(),
+            missing_copies: usize::from(view.params().n) - after.homes(PartitionId(0)).len(),
             balance_before: view.balance(),
             balance_after: after.balance(),
             partitions: copies,

@@ -369,6 +369,8 @@ fn impossible_changes_are_refused_with_the_reason() {
 fn a_slow_join_is_aborted() {
     let mut cluster = Cluster::start_for_load(3, &["transfer_bytes_per_s=1MiB", LOAD_TIMEOUT]);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
+    let (plan, _) = cluster.ask(0, &["ring", "plan", "--leave", "node-2"]);
+    assert!(plan.contains("would lack 1 of its copies"), "{plan}");
     let value = vec![b'v'; 40_000];
     let mut connection = cluster.connect(0);
     (0..1_000).for_each(|key| connection.set::<_, _, ()>(key, &value).unwrap());
