@@ -476,6 +476,18 @@ async fn the_hints_for_a_removed_node_are_stored_again_only_for_homes_that_do_no
     replay.env.tasks.stop();
 }
 
+#[tokio::test]
+async fn only_a_node_that_leaves_waits_for_its_hints_for_a_former_member() {
+    let handoff = open(&MemoryDisk::default());
+    keep(&handoff, b"k", &record(5, 9)).await;
+    for (state, awaited) in [(MemberState::Up, 0), (MemberState::Leaving, 1)] {
+        let mut members = ["a", "b", "c"].map(|name| Member::new(name.parse().unwrap()));
+        members[0].state = state;
+        let replay = replay_of(&handoff, members[0].tag, Phase::Copying, members.to_vec());
+        assert_eq!(replay.service.ring_progress(0).hints, awaited, "{state:?}");
+    }
+}
+
 /// They used to be copied all at once, under a lock that writes need.
 #[tokio::test(start_paused = true)]
 async fn the_hints_for_a_removed_node_are_readdressed_in_small_batches() {
