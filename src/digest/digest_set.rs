@@ -54,6 +54,12 @@ impl DigestSet {
         packed
     }
 
+    /// How many pages it takes.
+    #[must_use]
+    pub fn page_count(&self) -> usize {
+        self.digests.len().div_ceil(PAGE)
+    }
+
     /// The digest epoch in a head.
     #[must_use]
     pub fn epoch_of(head: &str) -> Option<Epoch> {

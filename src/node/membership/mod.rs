@@ -28,6 +28,7 @@
 
 mod birth;
 mod config;
+mod digest_pages;
 mod directory;
 mod gossip_id;
 mod incarnation;
@@ -65,6 +66,7 @@ use tracing::{error, info, warn};
 pub use self::birth::{Birth, BirthWait, Seeds};
 pub use self::config::Config;
 use self::config::own_entry;
+use self::digest_pages::DigestPages;
 pub use self::directory::{Directory, Published};
 use self::gossip_id::GossipId;
 use self::incarnation::{incarnation_max, next_incarnation, plausible};
@@ -72,8 +74,8 @@ use self::known_ids::{KnownIds, Members};
 #[cfg(any(test, feature = "testing"))]
 pub use self::memory::{DigestSets, MemoryBoard, MemoryDirectory};
 use self::published::{
-    BACKGROUND_KEY, BIRTH_KEY, DIGESTS_KEY, LOAD_KEY, PARAMS_KEY, Params, RING_ID_KEY, RING_KEY,
-    TABLE_KEY, complete_in, entry_text, load_text, page_key,
+    BACKGROUND_KEY, BIRTH_KEY, LOAD_KEY, PARAMS_KEY, Params, RING_ID_KEY, RING_KEY, TABLE_KEY,
+    complete_in, entry_text, load_text,
 };
 pub use self::published::{HINTS_FOR_MAX, Load, Shared};
 use self::refusals::Refusals;
@@ -135,10 +137,7 @@ struct Inner {
     roster: Mutex<Roster>,
     view: watch::Sender<Arc<View>>,
     load: Mutex<Load>,
-    /// The digests to publish.
-    digest_set: Mutex<Option<Arc<DigestSet>>>,
-    /// The digests that were published last, and under which incarnation.
-    published: Mutex<Option<(u64, Arc<DigestSet>)>>,
+    digests: Mutex<DigestPages>,
     refusals: Arc<Refusals>,
     is_first_start: bool,
     keeper: Arc<RingKeeper>,
@@ -203,8 +202,7 @@ impl Membership {
             roster: Mutex::new(roster),
             view: watch::Sender::new(Arc::new(view)),
             load: Mutex::new(Load::at_start()),
-            digest_set: Mutex::default(),
-            published: Mutex::default(),
+            digests: Mutex::default(),
             refusals,
             is_first_start,
             keeper,
@@ -328,7 +326,7 @@ impl Directory for Membership {
 
 impl DigestGossip for Membership {
     fn publish(&self, digest_set: Arc<DigestSet>) {
-        *lock(&self.0.digest_set) = Some(digest_set);
+        lock(&self.0.digests).set(digest_set);
     }
 
     fn received(&self) -> BTreeMap<NodeTag, Arc<DigestSet>> {
@@ -698,24 +696,11 @@ impl Inner {
         }
     }
 
-    /// Publishes the digests if there are new ones. The head comes last.
     fn publish_digests(&self, chitchat: &mut Chitchat, incarnation: u64) {
-        let digest_set = lock(&self.digest_set);
-        let Some(digest_set) = digest_set.clone() else {
-            return;
-        };
-        let mut published = lock(&self.published);
-        let before = published.as_ref().filter(|(of, _)| *of == incarnation);
-        if before.is_some_and(|(_, before)| before.epoch == digest_set.epoch) {
-            return;
+        let (mut digests, now) = (lock(&self.digests), self.env.clock.monotonic());
+        while let Some(entry) = digests.next_due(incarnation, now) {
+            chitchat.self_node_state().set(entry.key, entry.value);
         }
-        let packed = digest_set.pack(before.map(|(_, digest_set)| &**digest_set));
-        let state = chitchat.self_node_state();
-        for (number, page) in packed.pages {
-            state.set(page_key(number), page);
-        }
-        state.set(DIGESTS_KEY, packed.head);
-        *published = Some((incarnation, digest_set));
     }
 
     fn roster(&self) -> std::sync::MutexGuard<'_, Roster> {
