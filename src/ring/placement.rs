@@ -16,7 +16,10 @@
 //!
 //! All arithmetic is on integers, so that equal members lead to equal homes on every machine.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
+
+use smallvec::SmallVec;
 
 use crate::model::{NodeTag, PartitionId};
 
@@ -153,6 +156,10 @@ impl Orders {
             first: Vec::new(),
             starts: vec![0],
         };
+        let are_equal = orders
+            .members
+            .windows(2)
+            .all(|of| of[0].weight == of[1].weight);
         let mut first = Vec::new();
         for partition in partitions.all() {
             let seed = seed(partition);
@@ -160,13 +167,13 @@ impl Orders {
             let few = hashes.zip(&least_hashes).zip(0u32..);
             let few = few.filter(|((hash, least), _)| hash >= least);
             first.clear();
-            first.extend(few.map(|((hash, _), member)| {
-                (
-                    minus_log2(hash) / orders.members[member as usize].weight,
-                    member,
-                )
-            }));
-            first.sort_unstable();
+            first.extend(few.map(|((hash, _), member)| (hash, member)));
+            if !(are_equal && sort_by_hash(&mut first)) {
+                for (rank, member) in &mut first {
+                    (*rank, _) = orders.cost(partition, *member as usize);
+                }
+                first.sort_unstable();
+            }
             orders.first.extend(first.iter().map(|(_, member)| member));
             orders.starts.push(orders.first.len());
         }
@@ -205,6 +212,15 @@ impl Orders {
     }
 }
 
+/// Sorts members of equal weight by falling hashes. That is the order of their costs and needs no logarithms, unless two hashes
+/// are so close that their costs may be rounded to the same number. Returns whether none are.
+fn sort_by_hash(hashes: &mut [(u64, u32)]) -> bool {
+    hashes.sort_unstable_by_key(|(hash, _)| Reverse(*hash));
+    hashes
+        .windows(2)
+        .all(|of| of[0].0 - of[1].0 >= DISTINCT_HASHES)
+}
+
 /// The homes while they are assigned.
 struct Deal {
     /// The zone of each member.
@@ -213,7 +229,7 @@ struct Deal {
     /// The maximum number of partitions of which each member may be a home.
     caps: Vec<u64>,
     held: Vec<u64>,
-    homes: Vec<Vec<usize>>,
+    homes: Vec<SmallVec<[usize; 3]>>,
 }
 
 impl Deal {
@@ -240,7 +256,7 @@ impl Deal {
             zone_count: weights.len(),
             caps: members.iter().map(cap).collect(),
             held: vec![0; members.len()],
-            homes: vec![Vec::with_capacity(homes_each); partitions.count() as usize],
+            homes: vec![SmallVec::new(); partitions.count() as usize],
         }
     }
 
@@ -347,6 +363,9 @@ const SPARE_PERCENT: u128 = 10;
 const SPARE_HOMES: u64 = 12;
 /// The number of members of each order that are sorted at once, on average.
 const FIRST_MEMBERS: usize = 24;
+/// The logarithms of two hashes with this distance differ by more than 2^-16. That is 2^32 in the units of a cost, and so more than
+/// any weight by which they are divided.
+const DISTINCT_HASHES: u64 = 1 << 48;
 /// Separates the hashes that round from those that order.
 const ROUNDING: u64 = 0x726f_756e_6469_6e67;
 
@@ -376,6 +395,21 @@ mod tests {
 
     fn all() -> impl Iterator<Item = PartitionId> {
         Partitions::new(Q).unwrap().all()
+    }
+
+    #[test]
+    fn members_of_equal_weight_are_in_the_order_of_their_costs() {
+        for (count, weight) in [(7, 1), (24, u32::MAX), (300, 100)] {
+            let mut members = equal(count);
+            members.iter_mut().for_each(|member| member.weight = weight);
+            let orders = Orders::new(&members, Partitions::new(Q).unwrap());
+            let is_sorted = |of| {
+                orders
+                    .first(of)
+                    .is_sorted_by_key(|member| orders.cost(of, member))
+            };
+            assert!(all().all(is_sorted), "{count} members of weight {weight}");
+        }
     }
 
     /// Homes in `after` that were not homes before, over all partitions.
