@@ -14,7 +14,7 @@ use super::near::NearCache;
 use super::requests::IN_FLIGHT_MAX;
 use super::routes::Routes;
 use super::topology::{Nodes, Topology};
-use crate::env::{Clock, Durability, Env, MemoryDisk, SeededRng, SystemClock, Tasks};
+use crate::env::{Clock, Durability, Env, NoDisk, SeededRng, SystemClock, Tasks};
 use crate::model::{Hlc, KeyHasher, NodeTag};
 use crate::net::{ClientEndpoint, CredentialFiles, Credentials, Dialler, Role, TlsError};
 use crate::node::coordinator::{self, Coordinator};
@@ -142,7 +142,7 @@ impl ClientBuilder {
             clock: Arc::new(SystemClock),
             rng: SeededRng::from_system()?,
             tasks: Tasks::new(),
-            disk: Arc::new(MemoryDisk::default()),
+            disk: Arc::new(NoDisk),
         };
         if self.seeds.is_empty() {
             self.seeds.push(LOCAL_NODE.to_owned());

@@ -13,8 +13,10 @@ mod journal;
 mod listeners;
 mod long_turns;
 mod memory;
+#[cfg(any(test, feature = "testing"))]
 mod memory_disk;
 mod moving;
+mod no_disk;
 #[cfg(feature = "server")]
 mod real_disk;
 mod rng;
@@ -28,6 +30,7 @@ pub use allocator::Allocator;
 pub use background::{become_background, give_way, hurry_background};
 pub use clock::{Clock, Now, SystemClock};
 pub use disk::{Disk, DiskError};
+#[cfg(any(test, feature = "testing"))]
 pub use journal::MemoryJournal;
 #[doc(hidden)]
 #[cfg(feature = "server")]
@@ -44,8 +47,10 @@ pub use memory::{
     available_bytes, control_group_bytes, limit_arenas, resident_bytes, trim_after_growth,
     trim_memory,
 };
+#[cfg(any(test, feature = "testing"))]
 pub use memory_disk::MemoryDisk;
 pub use moving::RunsOn;
+pub(crate) use no_disk::NoDisk;
 #[cfg(feature = "server")]
 pub use real_disk::RealDisk;
 pub use rng::SeededRng;

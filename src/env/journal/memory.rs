@@ -1,4 +1,4 @@
-//! A journal in memory, for native clients and tests.
+//! A journal in memory, for tests.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
