@@ -58,6 +58,8 @@ pub(super) struct Roster {
     ring_id: Option<u64>,
     /// When this node began to listen to others.
     began: Option<Instant>,
+    /// When a member was greeted last: see [`Todo::greet`].
+    greeted_at: Option<Instant>,
     /// How long gossip needs from then on to know which nodes are alive.
     pub(super) first_rounds: Duration,
     /// Whether keys have no homes while no ring is known.
@@ -190,6 +192,7 @@ impl Roster {
             ring: BTreeSet::new(),
             ring_id: None,
             began: None,
+            greeted_at: None,
             first_rounds: FIRST_ROUNDS,
             waits_for_ring: false,
             founding: Founding::default(),
@@ -453,13 +456,14 @@ impl Roster {
                 todo.fetch = Some(id.clone());
             }
             // Otherwise the sides of a long split, whose common seeds were removed, would never gossip again.
-            if todo.greet.is_none()
+            if self.greeted_at.is_none_or(|at| at + GREET_PAUSE <= now)
                 && peer.is_connected()
                 && peer.gossiped_at.is_none_or(|at| at + GREET_INTERVAL <= now)
                 && peer.greet_after.is_none_or(|after| after <= now)
                 && let Some(entry) = self.table.get(id)
             {
                 peer.greet_after = Some(now + GREET_INTERVAL);
+                self.greeted_at = Some(now);
                 todo.greet = Some(entry.quic);
             }
         }
@@ -685,6 +689,8 @@ const FIRST_ROUNDS: Duration = Duration::from_secs(2);
 const KEEP_LAST: Duration = Duration::from_secs(60);
 /// Several gossip rounds: within them, connected nodes usually receive news of each other.
 const GREET_INTERVAL: Duration = Duration::from_secs(2);
+/// Between the greetings of different members. Otherwise each would send a node that has just started the same 64 KiB.
+const GREET_PAUSE: Duration = Duration::from_millis(90);
 /// Two gossip rounds: enough time for the new digest of a changed table to arrive.
 const FETCH_INTERVAL: Duration = Duration::from_millis(600);
 

@@ -85,6 +85,20 @@ fn being_named_in_gossip_is_not_enough() {
 }
 
 #[test]
+fn members_that_connect_together_are_greeted_one_after_the_other() {
+    let (mut roster, now) = (roster(), SystemClock.monotonic());
+    let others = [entry("a", 2), entry("b", 3)];
+    let mut table = MemberTable::default();
+    others
+        .iter()
+        .for_each(|of| _ = table.merge_entry(of.clone()));
+    roster.on_table(&table);
+    roster.on_connected(now, &others.clone().map(|of| (of.id, of.quic)).into());
+    let greeted = [now, now, now + GREET_PAUSE].map(|now| roster.conclude(now).greet);
+    assert_eq!(greeted, [Some(others[0].quic), None, Some(others[1].quic)]);
+}
+
+#[test]
 fn a_node_cannot_publish_the_entry_of_another() {
     let mut roster = roster();
     let now = SystemClock.monotonic();
