@@ -148,6 +148,7 @@ pub enum AdminRequest {
 
 /// The answer to an [`AdminRequest`].
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "each is encoded at once")]
 pub enum AdminReply {
     /// To `RingStatus`.
     RingStatus(RingStatus),
