@@ -12,7 +12,7 @@ use crate::config::Settings;
 use crate::env::{Clock, Env, bind_when_free};
 use crate::model::{MemoryLimit, Millis, NodeTag, Quorum};
 use crate::net::{self, Credentials, Endpoint, NetError, PeerService};
-use crate::node::membership::Membership;
+use crate::node::membership::{Membership, PreparedRing};
 use crate::ring::View;
 
 /// A node with its connections to the others.
@@ -32,6 +32,7 @@ impl Joined {
         env: &Env,
         credentials: &Credentials,
         memory: Arc<MemoryLimit>,
+        ring: Option<PreparedRing>,
     ) -> anyhow::Result<Self> {
         let net_config = net::Config {
             memory: Arc::clone(&memory),
@@ -42,7 +43,7 @@ impl Joined {
         let bind = async || Endpoint::bind(&net_config, credentials, env);
         let endpoint = bind_when_free(bind, NetError::is_in_use).await?;
         let config = parts::membership_config(settings)?;
-        let membership = Membership::start(config, env, Arc::new(endpoint.clone())).await?;
+        let membership = Membership::start(config, env, Arc::new(endpoint.clone()), ring).await?;
         let until = watch::Sender::new(Some(credentials.not_after()));
         let mut node = assemble(
             settings,
@@ -174,7 +175,7 @@ mod tests {
             tasks: Tasks::new(),
             disk: Arc::new(MemoryDisk::default()),
         };
-        let joined = Joined::start(&settings, &env, &own, Arc::default()).await;
+        let joined = Joined::start(&settings, &env, &own, Arc::default(), None).await;
         let Joined { node, endpoint, .. } = &joined.unwrap();
         let oldest = || node.status.replica.oldest_peer();
         assert_eq!(oldest(), WIRE_VERSION);

@@ -29,7 +29,7 @@ use crate::front::resp_server::{self, LocalFacts, NodeFacts, RespServer};
 use crate::front::takeover::{Handover, Takeover};
 use crate::model::{MemoryLimit, MemoryUse, Millis};
 use crate::net::{Credentials, Endpoint, utc_text};
-use crate::node::membership::Membership;
+use crate::node::membership::{Membership, PreparedRing};
 use crate::node::pubsub::Channels;
 use crate::node::ring_requests::RingRequest;
 use crate::node::status::NodeStatus;
@@ -62,12 +62,14 @@ pub struct Preloaded {
     trust: TrustFiles,
     credentials: Credentials,
     configured_memory: Option<u64>,
+    ring: Option<PreparedRing>,
 }
 
 impl Preloaded {
-    /// Reads the certificates and the memory limit.
-    pub fn read(settings: &Settings, now: Millis) -> anyhow::Result<Self> {
+    /// Reads the certificates, the memory limit and the ring. Fails if a node could not start with these files.
+    pub fn read(settings: &Settings, disk: &dyn Disk, now: Millis) -> anyhow::Result<Self> {
         Ok(Self {
+            ring: Membership::prepare(disk, &parts::membership_config(settings)?.params)?,
             // Recorded before the files are read, so that later changes are noticed.
             trust: TrustFiles::new(settings)?,
             credentials: parts::credentials(settings, now)?,
@@ -98,12 +100,6 @@ impl Stopped {
 }
 
 impl Service {
-    /// Checks that a node could start with the files in its data directory. Another process may be using them.
-    pub fn check_data_dir(settings: &Settings, disk: &dyn Disk) -> anyhow::Result<()> {
-        let params = parts::membership_config(settings)?.params;
-        Ok(Membership::check_files(disk, &params)?)
-    }
-
     /// Starts a node with the network and the files of this machine.
     pub async fn start(
         settings: &Settings,
@@ -115,6 +111,7 @@ impl Service {
             trust,
             credentials,
             configured_memory,
+            ring,
         } = preloaded;
         let memory = Arc::new(MemoryLimit::new(configured_memory));
         let Joined {
@@ -122,7 +119,7 @@ impl Service {
             membership,
             endpoint,
             until,
-        } = Joined::start(settings, env, &credentials, memory).await?;
+        } = Joined::start(settings, env, &credentials, memory, ring).await?;
         env.tasks.spawn(trim_after_growth(env.tasks.clone()));
         env.tasks.spawn(measure_memory(node.status.clone()));
         let certificates = Arc::new(CertificateWatch::default());

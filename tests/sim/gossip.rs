@@ -61,7 +61,7 @@ pub(crate) fn start(
     let end = Arc::new(gossip.join(id, config.quic));
     // With seeds that are addresses it has nothing to wait for.
     let starting = pin!(tokio::task::unconstrained(Membership::start(
-        config, env, end
+        config, env, end, None
     )));
     let Poll::Ready(started) = starting.poll(&mut Context::from_waker(Waker::noop())) else {
         panic!("the start of gossip waits for something");

@@ -67,7 +67,7 @@ pub fn run(args: &RunArgs) -> anyhow::Result<()> {
     // Another process may pass thousands of connections.
     raise_file_limit();
     let served = prepare(&settings).and_then(|process| {
-        let preloaded = Preloaded::read(&settings, SystemClock.wall())?;
+        let preloaded = Preloaded::read(&settings, &*process.disk, SystemClock.wall())?;
         // Only now, so that the old process goes on if this one cannot start.
         let listeners = listeners(args, &settings, &process.disk)?;
         let serving = serve(args, &settings, &log, &process, preloaded, listeners);
@@ -113,7 +113,6 @@ struct Process {
 fn prepare(settings: &Settings) -> anyhow::Result<Process> {
     check_files(settings, SystemClock.wall())?;
     let disk = Arc::new(RealDisk::open(&settings.data_dir).context("data_dir")?);
-    Service::check_data_dir(settings, &*disk)?;
     Ok(Process {
         env: system_env(settings, Arc::clone(&disk))?,
         disk,

@@ -86,7 +86,8 @@ pub use self::table_file::OtherCopies;
 use self::table_file::{TABLE_FILE, TableFile, check_copies};
 #[doc(hidden)]
 pub use self::validation::is_trusted;
-use self::views::{gained, log_changes};
+pub use self::views::PreparedRing;
+use self::views::{first_view, gained, log_changes};
 use super::anti_entropy::DigestGossip;
 use super::ring_keeper::{RingKeeper, RingKeeperError, TWO_RINGS_ADVICE};
 use crate::digest::DigestSet;
@@ -153,11 +154,13 @@ struct Gossip {
 }
 
 impl Membership {
-    /// Reads the member table, adds this node to it and starts to gossip.
+    /// Reads the member table, adds this node to it and starts to gossip. `prepared`: from [`Self::prepare`], with the same
+    /// parameters.
     pub async fn start(
         config: Config,
         env: &Env,
         net: Arc<dyn GossipNet>,
+        prepared: Option<PreparedRing>,
     ) -> Result<Self, MembershipError> {
         let params = &config.params;
         let remembered = read_table(&*env.disk, params)?;
@@ -174,11 +177,7 @@ impl Membership {
         check_copies(&*env.disk, params.n, keeper.record().as_deref())?;
         let view = match keeper.record() {
             None => View::new(params.clone(), roster.members()),
-            Some(record) => {
-                let members = roster.members_in(&record);
-                let none = View::new(params.clone(), Vec::new());
-                none.turn(record.epoch, record.phase, members)
-            }
+            Some(record) => first_view(params, &record, roster.members_in(&record), prepared),
         };
         let table_file = TableFile::new(Arc::clone(&env.disk), params.clone());
         // Otherwise it is saved in the background: clients may be waiting, and the disk may be full. Even without it, the
@@ -218,10 +217,15 @@ impl Membership {
     }
 
     /// Checks that the files in a data directory can be used with these parameters. Another process may be using them.
-    pub fn check_files(disk: &dyn Disk, params: &RingParams) -> Result<(), MembershipError> {
+    /// Returns the ring in them, if there is one.
+    pub fn prepare(
+        disk: &dyn Disk,
+        params: &RingParams,
+    ) -> Result<Option<PreparedRing>, MembershipError> {
         read_table(disk, params)?;
         let ring = RingKeeper::stored(disk)?;
-        Ok(check_copies(disk, params.n, ring.as_ref())?)
+        check_copies(disk, params.n, ring.as_ref())?;
+        Ok(ring.map(|record| PreparedRing::new(params, record)))
     }
 
     /// Stops gossiping. The node stays in the ring.

@@ -42,7 +42,7 @@ impl Node {
             tasks: Tasks::inline(),
             disk,
         };
-        let membership = Membership::start(config(number), &env, Arc::new(net))
+        let membership = Membership::start(config(number), &env, Arc::new(net), None)
             .await
             .unwrap();
         let served = membership.clone();

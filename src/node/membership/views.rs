@@ -1,9 +1,53 @@
-//! What is different from one view of the ring to the next.
+//! The first view of the ring, and what is different from one view to the next.
 
 use tracing::info;
 
 use crate::model::{NodeTag, PartitionId};
-use crate::ring::{Member, Phase, RingRecord, View};
+use crate::ring::{Member, Phase, RingMember, RingParams, RingRecord, View};
+
+/// The stored ring, with its partitions placed before the node starts. A placement takes milliseconds, and the clients of a
+/// process that is taken over would wait for it.
+#[derive(Debug, Clone)]
+pub struct PreparedRing {
+    record: RingRecord,
+    view: View,
+}
+
+impl PreparedRing {
+    pub(super) fn new(params: &RingParams, record: RingRecord) -> Self {
+        let member = |of: &RingMember| as_decided(of, Member::new(of.id.clone()));
+        let members = record.members.iter().map(member).collect();
+        let view = first_view(params, &record, members, None);
+        Self { record, view }
+    }
+}
+
+/// The view with which a node starts. `prepared` is ignored if the ring has changed since.
+pub(super) fn first_view(
+    params: &RingParams,
+    record: &RingRecord,
+    members: Vec<Member>,
+    prepared: Option<PreparedRing>,
+) -> View {
+    let before = match prepared {
+        Some(prepared) if prepared.record == *record => prepared.view,
+        Some(_) | None => View::new(params.clone(), Vec::new()),
+    };
+    before.turn(record.epoch, record.phase, members)
+}
+
+/// A member with the properties that an epoch gives it, and the others from `known`.
+pub(super) fn as_decided(decided: &RingMember, known: Member) -> Member {
+    Member {
+        zone: decided.zone.clone(),
+        weight: decided.weight,
+        role: decided.role,
+        state: decided.state,
+        place: decided.place,
+        next: decided.next.clone(),
+        ..known
+    }
+}
 
 /// The partitions of which a node becomes a home, or was none for some time since the ring that it knew before.
 pub(super) fn gained<'a>(
@@ -60,7 +104,7 @@ pub(super) fn log_changes(before: &View, after: &View) {
 mod tests {
     use super::*;
     use crate::model::NodeId;
-    use crate::ring::{Difference, MemberState, Partitions, RingMember, RingParams, Role};
+    use crate::ring::{Difference, MemberState, Partitions, Role};
 
     const PARTITIONS: u32 = 64;
 
@@ -127,6 +171,28 @@ mod tests {
         let (view, tag) = (view(record), id(name).tag());
         let all = view.params().partitions.all();
         all.partition(|partition| view.homes(*partition).contains(&tag))
+    }
+
+    #[test]
+    fn a_prepared_ring_is_used_only_if_the_ring_is_still_the_same() {
+        let mut records = epochs().to_vec();
+        // Another ring with the same number of the epoch.
+        records.push(RingRecord::first(8, ["a", "b", "e"].map(member).to_vec()));
+        for stored in &records {
+            let prepared = PreparedRing::new(view(stored).params(), stored.clone());
+            for present in &records {
+                let expected = view(present);
+                let (params, members) = (expected.params(), expected.members().to_vec());
+                let first = first_view(params, present, members, Some(prepared.clone()));
+                for partition in params.partitions.all() {
+                    assert_eq!(first.homes(partition), expected.homes(partition));
+                    assert_eq!(first.others(partition), expected.others(partition));
+                    let is_reused =
+                        std::ptr::eq(first.homes(partition), prepared.view.homes(partition));
+                    assert_eq!(is_reused, stored == present);
+                }
+            }
+        }
     }
 
     #[test]

@@ -25,6 +25,7 @@ use super::published::{
     BIRTH_KEY, LOAD_KEY, Load, PARAMS_KEY, Params, RING_ID_KEY, RING_KEY, TABLE_KEY, parse_entry,
     parse_load,
 };
+use super::views::as_decided;
 use crate::digest::DigestSet;
 use crate::model::{NodeId, NodeTag};
 use crate::ring::{
@@ -641,16 +642,8 @@ impl Roster {
             let entry = self.table.get(&member.id);
             let reachable = self.is_reachable(&member.id);
             let known = entry.map(|entry| entry.to_member(reachable));
-            Member {
-                zone: member.zone.clone(),
-                weight: member.weight,
-                role: member.role,
-                state: member.state,
-                place: member.place,
-                next: member.next.clone(),
-                reachable,
-                ..known.unwrap_or_else(|| Member::new(member.id.clone()))
-            }
+            let known = known.unwrap_or_else(|| Member::new(member.id.clone()));
+            as_decided(member, Member { reachable, ..known })
         };
         record.members.iter().map(member).collect()
     }
