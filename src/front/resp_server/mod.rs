@@ -83,7 +83,7 @@ use rustls::ServerConfig;
 use thiserror::Error;
 use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsAcceptor;
 use tracing::{debug, warn};
@@ -227,6 +227,8 @@ struct Shared {
     closes_soon: watch::Sender<Option<Instant>>,
     /// Whether each connection is closed with its next reply.
     draining: watch::Sender<bool>,
+    /// Wakes [`RespServer::drain`] when no connection is left.
+    last_closed: Notify,
     logins: Logins,
     slow: SlowLog,
     env: Env,
@@ -289,6 +291,7 @@ impl RespServer {
             config: watch::Sender::new(Arc::new(config)),
             closes_soon: watch::Sender::new(None),
             draining: watch::Sender::new(false),
+            last_closed: Notify::new(),
             logins: Logins::new().ok_or(RespServerError::NoRandomness)?,
             slow: SlowLog::default(),
             env: env.clone(),
@@ -341,7 +344,7 @@ impl RespServer {
     pub async fn drain(&self, wait_max: Duration) -> bool {
         let all_closed = async || {
             while self.0.stats.connections_open.load(Ordering::Relaxed) > 0 {
-                tokio::time::sleep(DRAIN_POLL).await;
+                self.0.last_closed.notified().await;
             }
         };
         let closed = async {
@@ -535,8 +538,12 @@ impl Shared {
         let stats = &self.stats;
         stats.connections_accepted.fetch_add(1, Ordering::Relaxed);
         let connections_max = self.config.borrow().connections_max;
-        if stats.connections_open.fetch_add(1, Ordering::Relaxed) >= connections_max {
-            stats.connections_open.fetch_sub(1, Ordering::Relaxed);
+        let one_more = |open| (open < connections_max).then_some(open + 1);
+        let counted =
+            stats
+                .connections_open
+                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more);
+        if counted.is_err() {
             stats.connections_refused.fetch_add(1, Ordering::Relaxed);
             // It fits in the send buffer of a new socket, so this does not wait for the client.
             let sent = timeout(TELL_MAX, stream.write_all(TOO_MANY)).await;
@@ -611,10 +618,10 @@ impl Drop for OpenConnection {
     fn drop(&mut self) {
         self.shared.clients.forget(&self.client);
         self.shared.channels.forget(self.client.id);
-        self.shared
-            .stats
-            .connections_open
-            .fetch_sub(1, Ordering::Relaxed);
+        let open = &self.shared.stats.connections_open;
+        if open.fetch_sub(1, Ordering::Relaxed) == 1 {
+            self.shared.last_closed.notify_one();
+        }
     }
 }
 
@@ -684,7 +691,6 @@ const UNSENT_BYTES_MAX: u32 = 128 * 1024;
 const SILENCE_MAX: Duration = Duration::from_secs(300);
 const TELL_MAX: Duration = Duration::from_millis(10);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-const DRAIN_POLL: Duration = Duration::from_millis(2);
 const TLS_HANDSHAKE_MAX: Duration = Duration::from_secs(10);
 /// Connections that have not logged in; each may take some 32 KiB.
 const UNAUTHENTICATED_MAX: usize = 2_048;
