@@ -259,6 +259,10 @@ impl Hub {
             }
         };
         tokio::join!(biased; adopting, run_link(&self, &link, outbox));
+        if link.has_goodbye() {
+            let addr = link.connection.remote_address();
+            lock(&self.dials).on_goodbye(addr, self.env.clock.monotonic());
+        }
         self.peers.forget(&link);
         link.on_closed();
     }

@@ -88,6 +88,17 @@ impl DialBook {
         due
     }
 
+    /// The node at this address has stopped. A process that takes over from it dials all peers at once. If they did the same,
+    /// its clients would wait for twice as many handshakes.
+    pub(super) fn on_goodbye(&mut self, addr: SocketAddr, now: Instant) {
+        // It has no entry if it was the one that dialled.
+        self.want(addr, None, now);
+        if let Some(entry) = self.entries.get_mut(&addr) {
+            entry.wanted = false;
+            entry.not_before = entry.not_before.max(now + BACKOFF_MIN);
+        }
+    }
+
     /// Records the result of an attempt.
     pub(super) fn on_result(&mut self, addr: SocketAddr, is_connected: bool, now: Instant) {
         let Some(entry) = self.entries.get_mut(&addr) else {
@@ -148,6 +159,17 @@ mod tests {
         book.want(addr(1), None, now);
         now += BACKOFF_MIN;
         assert_eq!(book.take_due(now).len(), 1);
+    }
+
+    #[test]
+    fn a_node_that_has_stopped_is_dialled_only_on_request_and_after_a_pause() {
+        let mut book = DialBook::new(SeededRng::from_seed(1));
+        let now = SystemClock.monotonic();
+        book.on_goodbye(addr(1), now);
+        book.on_goodbye(addr(2), now);
+        book.want(addr(1), None, now);
+        assert!(book.take_due(now + BACKOFF_MIN / 2).is_empty());
+        assert_eq!(book.take_due(now + BACKOFF_MIN), [(addr(1), None)]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -149,6 +149,14 @@ impl Link {
         self.connection.close_reason().is_none()
     }
 
+    /// Whether the peer has closed it because it stops.
+    pub(super) fn has_goodbye(&self) -> bool {
+        matches!(
+            self.connection.close_reason(),
+            Some(quinn::ConnectionError::ApplicationClosed(close)) if close.error_code == CloseCode::Shutdown.into()
+        )
+    }
+
     /// It notices the end a moment later than [`Link::is_open`], but does not wait for the thread that runs the connection.
     pub(super) fn has_ended(&self) -> bool {
         self.has_ended.load(Ordering::Relaxed)
