@@ -13,8 +13,10 @@ use super::published::{DIGESTS_KEY, page_key};
 use crate::digest::DigestSet;
 
 /// The digests of this node on their way into gossip.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct DigestPages {
+    /// The time for a set in which all pages have changed.
+    spread: Duration,
     newest: Option<Arc<DigestSet>>,
     /// The run of gossip that `queued` and `queue` are for.
     incarnation: u64,
@@ -32,6 +34,20 @@ pub(super) struct DigestEntry {
 }
 
 impl DigestPages {
+    pub(super) fn new(gossip_interval: Duration) -> Self {
+        Self {
+            spread: match gossip_interval < SPREAD / 2 {
+                true => SPREAD,
+                // There are no rounds to spread them over, and every round could come while a set is incomplete.
+                false => Duration::ZERO,
+            },
+            newest: None,
+            incarnation: 0,
+            queued: None,
+            queue: VecDeque::new(),
+        }
+    }
+
     /// These digests are published after those that are in progress.
     pub(super) fn set(&mut self, digest_set: Arc<DigestSet>) {
         self.newest = Some(digest_set);
@@ -56,7 +72,7 @@ impl DigestPages {
 
     fn enqueue(&mut self, digest_set: Arc<DigestSet>, now: Instant) {
         let packed = digest_set.pack(self.queued.as_deref());
-        let pause = SPREAD / u32::try_from(digest_set.page_count().max(1)).unwrap_or(u32::MAX);
+        let pause = self.spread / u32::try_from(digest_set.page_count().max(1)).unwrap_or(u32::MAX);
         let mut due = now;
         for (place, (number, value)) in (0..).zip(packed.pages) {
             due = now + pause * place;
@@ -69,8 +85,7 @@ impl DigestPages {
     }
 }
 
-/// The time for a set in which all pages have changed. Peers can read a set only from its head until the first page of the
-/// next one, so most of a digest epoch must be left.
+/// Peers can read a set only from its head until the first page of the next one, so most of a digest epoch must be left.
 const SPREAD: Duration = Duration::from_millis(1_600);
 
 #[cfg(test)]
@@ -92,8 +107,22 @@ mod tests {
     }
 
     #[test]
+    fn with_rare_gossip_a_set_is_never_incomplete() {
+        let (mut pages, now) = (
+            DigestPages::new(Duration::from_secs(4)),
+            SystemClock.monotonic(),
+        );
+        pages.set(digests(1, 0));
+        let last = std::iter::from_fn(|| pages.next_due(1, now)).last();
+        assert_eq!(last.unwrap().key, DIGESTS_KEY);
+    }
+
+    #[test]
     fn pages_are_spread_over_time_and_peers_read_only_whole_sets() {
-        let (mut pages, start) = (DigestPages::default(), SystemClock.monotonic());
+        let (mut pages, start) = (
+            DigestPages::new(Duration::from_millis(300)),
+            SystemClock.monotonic(),
+        );
         let mut runs = BTreeMap::<u64, BTreeMap<String, String>>::new();
         // Returns how many entries are published, and what a peer reads then.
         let mut publish = |digest_set: &Arc<DigestSet>, incarnation, ms| {

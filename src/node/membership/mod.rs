@@ -193,6 +193,7 @@ impl Membership {
         // Boxed, so that the future of the whole node stays small.
         let gossip = Box::pin(Gossip::start(first, &net, &queue, &refusals)).await?;
         let inner = Arc::new(Inner {
+            digests: Mutex::new(DigestPages::new(config.gossip_interval)),
             config,
             env: env.clone(),
             net,
@@ -201,7 +202,6 @@ impl Membership {
             roster: Mutex::new(roster),
             view: watch::Sender::new(Arc::new(view)),
             load: Mutex::new(Load::at_start()),
-            digests: Mutex::default(),
             refusals,
             is_first_start,
             keeper,
