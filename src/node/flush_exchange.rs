@@ -53,27 +53,18 @@ impl Transport for FlushExchange {
         sink: Box<dyn ReplySink>,
     ) -> Result<(), CallError> {
         let known = Arc::clone(&self.known);
-        let sink = Box::new(MergeSink { known, sink });
-        self.transport.call(to, lane, operations, deadline, sink)
-    }
-}
-
-struct MergeSink {
-    known: Arc<Known>,
-    sink: Box<dyn ReplySink>,
-}
-
-impl ReplySink for MergeSink {
-    fn on_reply(self: Box<Self>, reply: Result<Response<'_>, CallError>) -> Result<(), FrameError> {
-        let Self { known, sink } = *self;
-        let Known { replica, clock } = &*known;
-        if let Ok(response) = &reply
-            && let Err(malformed) = replica.merge_flushes(response.flushes, || clock.wall())
-        {
-            // The caller sees a lost connection; the error ends the connection to the malfunctioning peer.
-            sink.on_reply(Err(CallError::ConnectionLost))?;
-            return Err(malformed.into());
-        }
-        sink.on_reply(reply)
+        let merge = move |reply: Result<Response<'_>, CallError>| -> Result<(), FrameError> {
+            let Known { replica, clock } = &*known;
+            if let Ok(response) = &reply
+                && let Err(malformed) = replica.merge_flushes(response.flushes, || clock.wall())
+            {
+                // The caller sees a lost connection; the error ends the connection to the malfunctioning peer.
+                sink.on_reply(Err(CallError::ConnectionLost))?;
+                return Err(malformed.into());
+            }
+            sink.on_reply(reply)
+        };
+        self.transport
+            .call(to, lane, operations, deadline, Box::new(merge))
     }
 }
