@@ -3,6 +3,7 @@
 use std::io::Write;
 use std::path::PathBuf;
 
+use anyhow::Context;
 use clap::{Args, Subcommand};
 
 use super::bounds::Bounds;
@@ -32,7 +33,11 @@ pub enum ConfigCommand {
 #[derive(Debug, Args)]
 pub struct CheckArgs {
     /// The configuration file
-    file: PathBuf,
+    #[arg(required_unless_present = "config")]
+    file: Option<PathBuf>,
+    /// The same, written as for `quorate run`
+    #[arg(long, value_name = "FILE", conflicts_with = "file")]
+    config: Option<PathBuf>,
     /// Override a key of the file and the environment; can be repeated
     #[arg(long = "set", value_name = "KEY=VALUE")]
     set: Vec<String>,
@@ -46,7 +51,9 @@ pub fn run(command: &ConfigCommand, out: &mut dyn Write) -> anyhow::Result<()> {
     match command {
         ConfigCommand::Default => write!(out, "{}", Settings::render_default())?,
         ConfigCommand::Check(args) => {
-            let sources = Sources::read(Some(&args.file), args.set.clone())?;
+            let file = args.file.as_ref().or(args.config.as_ref());
+            let file = file.context("name the configuration file")?;
+            let sources = Sources::read(Some(file), args.set.clone())?;
             let Checked { warnings, settings } = Settings::load(&sources)?;
             for warning in &warnings {
                 writeln!(out, "warning: {warning}")?;
@@ -61,7 +68,7 @@ pub fn run(command: &ConfigCommand, out: &mut dyn Write) -> anyhow::Result<()> {
                 )?;
             }
             let unchecked = check_machine(&settings, args.settings_only)?;
-            writeln!(out, "{}: the configuration is good", args.file.display())?;
+            writeln!(out, "{}: the configuration is good", file.display())?;
             writeln!(out, "not checked: {}", unchecked.join("; "))?;
             write!(out, "{}", Bounds::of(&settings, available_bytes()))?;
             writeln!(

@@ -375,7 +375,7 @@ fn certificates_of_other_tools_are_taken() {
             file("node.key")
         );
         fs::write(&config, text).unwrap();
-        quorate(&["config", "check", &config])
+        quorate(&["config", "check", "--config", &config])
     };
     let good = check("blue");
     assert!(good.status.success(), "{}", text(&good.stderr));
