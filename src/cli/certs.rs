@@ -40,6 +40,7 @@ enum CertsCommand {
     #[command(
         after_help = "Copy ca.crl to every node and set crl_file. Nodes notice a new list by themselves, \
         and disconnect the holders of revoked certificates.\n\nExamples:\n  quorate certs revoke certs/node-2.pem\n  \
+        quorate certs revoke --node node-2\n  \
         quorate certs revoke --dir certs   (only renews the date of the list)"
     )]
     Revoke(RevokeArgs),
@@ -91,6 +92,9 @@ struct RevokeArgs {
     /// Certificates to revoke
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
+    /// Revoke NAME.pem in --dir, whichever role it has; can be repeated
+    #[arg(long = "node", visible_aliases = ["client", "admin"], value_name = "NAME")]
+    names: Vec<NodeId>,
     /// Directory of the authority and its revocation list
     #[arg(long, value_name = "DIR", default_value = DIR)]
     dir: PathBuf,
@@ -144,9 +148,13 @@ pub fn run(args: &CertsArgs, now: Millis, out: &mut dyn Write) -> anyhow::Result
 fn revoke(args: &RevokeArgs, now: Millis, out: &mut dyn Write) -> anyhow::Result<()> {
     let authority = load(&args.dir)?;
     let mut certificates = Vec::new();
-    for file in &args.files {
+    let named = args
+        .names
+        .iter()
+        .map(|name| args.dir.join(format!("{name}.pem")));
+    for file in args.files.iter().cloned().chain(named) {
         // The first is that of the holder; the others are intermediate certificates.
-        let chain = load_chain(file)?;
+        let chain = load_chain(&file)?;
         let first = chain.first().context("the file contains no certificate")?;
         certificates.push((file, first.clone()));
     }
@@ -688,7 +696,9 @@ mod tests {
         for name in ["a", "b"] {
             certs(&format!("issue --node {name} --dir DIR"), dir.path()).unwrap();
         }
-        certs("revoke --dir DIR DIR/a.pem", dir.path()).unwrap();
+        let error = certs("revoke --dir DIR --node b --client c", dir.path()).unwrap_err();
+        assert!(error.to_string().contains("c.pem"), "{error}");
+        certs("revoke --dir DIR --node a", dir.path()).unwrap();
         let table = certs("show --dir DIR", dir.path()).unwrap();
         let is_revoked: Vec<_> = table.lines().map(|line| line.contains("revoked")).collect();
         // The header, a, b, ca.
