@@ -1,4 +1,6 @@
-//! Updates through a node that cannot reach a majority of a key's homes.
+//! Requests through a node that cannot reach a majority of a key's homes, or does not know them yet.
+
+use quorate::ring::Phase;
 
 use super::*;
 
@@ -32,6 +34,35 @@ async fn an_update_waits_only_for_homes_that_were_reachable_a_moment_ago() {
     assert_eq!((why.got, why.need), (1, 2));
     // In virtual time: a tenth of the request timeout, and some margin.
     assert!(begun.elapsed() < Duration::from_millis(200));
+}
+
+/// Regression test: it paused for a change of the ring that it knew already.
+#[tokio::test(start_paused = true)]
+async fn a_write_that_former_homes_refuse_is_repeated_at_once() {
+    let delay = Duration::from_millis(2);
+    let ring = Ring::in_zones(&[""; 4], Quorum::majority(3).unwrap(), delay);
+    let leaver = ring.first_home();
+    let mut members = ring.view.members().to_vec();
+    let before = Arc::new(ring.view.turn(1, Phase::Stable, members.clone()));
+    members.retain(|member| member.tag != ring.nodes[leaver].tag);
+    let after = Arc::new(before.turn(2, Phase::Stable, members));
+    for node in &ring.nodes {
+        node.view.send_replace(Arc::clone(&after));
+    }
+    let view = &ring.nodes[leaver].view;
+    view.send_replace(before);
+    let news = async {
+        tokio::time::sleep(delay).await;
+        view.send_replace(after);
+    };
+    let begun = SystemClock.monotonic();
+    tokio::join!(ring.set(leaver, "new"), news);
+    assert_eq!(
+        begun.elapsed(),
+        4 * delay,
+        "two round trips in virtual time"
+    );
+    assert_eq!(ring.get(leaver).await, Some(Bytes::from_static(b"new")));
 }
 
 fn write(text: &'static str) -> Action {

@@ -51,6 +51,15 @@ impl<'a> Retries<'a> {
         is_news && self.pause().await
     }
 
+    /// Like [`Self::pause`], after an attempt in the ring of this version. Mostly this node gets to know the next ring before
+    /// the refusals of its homes arrive. Then there is nothing to wait for.
+    pub(super) async fn pause_in(&mut self, ring: u64) -> bool {
+        if self.inner.view.borrow().version() != ring {
+            return self.inner.env.clock.monotonic() < self.deadline;
+        }
+        self.pause().await
+    }
+
     /// Waits before the next attempt. Returns `false` if there is no time left.
     pub(super) async fn pause(&mut self) -> bool {
         let now = self.inner.env.clock.monotonic();

@@ -111,9 +111,10 @@ impl Proposer {
         });
     }
 
-    /// Waits for about this time, randomly varied because other proposers may be retrying as well.
+    /// Waits for about this time, randomly varied because other proposers may be retrying as well. A change of the
+    /// ring ends the pause, also one that came during the round.
     async fn pause(&self, about: Duration, round: &Round<'_>) {
-        if about.is_zero() {
+        if about.is_zero() || self.0.parts.view.borrow().version() != round.homes.ring() {
             return;
         }
         let env = &self.0.parts.env;

@@ -174,7 +174,7 @@ impl Batch {
                     Box::pin(Self::attempt(shared, requests, budget)).await
                 }
             };
-            let is_again = !tried.again.is_empty() && retries.pause().await;
+            let is_again = !tried.again.is_empty() && retries.pause_in(tried.ring).await;
             ran.sloppy_writes += tried.sloppy_writes;
             let deferred = tried.deferred.into_iter();
             ran.deferred
@@ -266,14 +266,13 @@ impl Batch {
         let mut ran = Ran::new(state.items.len());
         collect(&state.items, budget.room, now, &mut ran);
         let has_failed = |outcome: &Outcome| matches!(outcome, Outcome::Failed(_));
+        let reads = |item: &Item| matches!(item.operation, Op::Read(_));
         let is_read = match ran.outcomes.iter().any(has_failed) {
-            true => {
-                let is_read = |item: &Item| matches!(item.operation, Op::Read(_));
-                state.items.iter().map(is_read).collect()
-            }
+            true => state.items.iter().map(reads).collect(),
             false => Vec::new(),
         };
         let tried = Tried {
+            ring: batch.view.version(),
             outcomes: ran.outcomes,
             deferred: ran.deferred,
             prevented: ran.prevented,
@@ -667,6 +666,8 @@ struct Budget {
 
 /// The results of one attempt.
 struct Tried {
+    /// The version of the ring whose homes were asked.
+    ring: u64,
     outcomes: Vec<Outcome>,
     /// Reads to be repeated, with their numbers.
     deferred: Vec<(usize, Request, Deferred)>,

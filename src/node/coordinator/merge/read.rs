@@ -86,7 +86,8 @@ impl Merger<'_> {
                 let mut homes = reading.homes.into_iter();
                 return Ok((read, homes.find(|home| reading.replied.contains(home))));
             }
-            if !((reading.is_to_retry || has_moved) && retries.pause().await) {
+            let ring = reading.view.version();
+            if !((reading.is_to_retry || has_moved) && retries.pause_in(ring).await) {
                 stats.reads.not_met.fetch_add(1, Ordering::Relaxed);
                 stats.quorums_not_met.fetch_add(1, Ordering::Relaxed);
                 return Err(Stopped::Failed(RequestError::Read(QuorumNotMet {
