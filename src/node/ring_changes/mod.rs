@@ -476,6 +476,7 @@ impl RingChanges {
             received,
             self.request_progress(&nodes, Some(&decided), seen)
         );
+        sleep(EPOCH_MIN).await;
     }
 
     fn now(&self) -> Instant {
@@ -507,6 +508,8 @@ const MISSED_AFTER: Duration = Duration::from_secs(1);
 const SENDERS: u64 = 5;
 const PAUSE: Duration = Duration::from_millis(300);
 const PAUSE_IN_CHANGE: Duration = Duration::from_millis(50);
+/// Requests that were refused because of one epoch end before the next one refuses them again.
+const EPOCH_MIN: Duration = Duration::from_millis(100);
 /// A node that does not reply delays a round by this much.
 const PROGRESS_MAX: Duration = Duration::from_secs(1);
 /// Nodes that are started together see each other within this time.
