@@ -107,8 +107,16 @@ impl SlowOperation {
             Self::Hint(stored) => return Some(reply(hint_answer(stored.await.pop()?), false)),
             Self::Large(operation) => operation,
         };
-        // The others were admitted by the length of their values, which bounds their number.
-        let needs_turn = matches!(*operation, LargeOperation::State(..));
+        // Transfers of large values were admitted by their length, which bounds their number. Short operations on large
+        // mergeable values were not.
+        let needs_turn = match &*operation {
+            LargeOperation::State(..) => true,
+            LargeOperation::Write(_, record, _) => record.value_bytes() < LARGE_BYTES,
+            LargeOperation::Read(_)
+            | LargeOperation::HintedRead(_)
+            | LargeOperation::Accept(..)
+            | LargeOperation::AcceptChange(..) => false,
+        };
         let (service, caller) = (Arc::clone(service), Caller::own(service.clock.wall()));
         let work = move || service.serve_large(&operation, caller, reply);
         match needs_turn {
