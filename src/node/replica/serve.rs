@@ -600,7 +600,13 @@ impl ReplicaService {
                 reply(answer, true)
             });
         let answer = match promised {
-            Ok(Promised::Promised(replied)) => return replied,
+            Ok(Promised::Promised(replied)) => {
+                if !context.is_own {
+                    let now = || self.clock.monotonic();
+                    self.replica.note_promised(key.hash, ballot, now);
+                }
+                return replied;
+            }
             Ok(Promised::Refused { by }) => {
                 if !context.is_own {
                     let now = self.clock.monotonic();

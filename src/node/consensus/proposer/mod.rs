@@ -145,9 +145,7 @@ impl Proposer {
     async fn work(&self, key: Bytes, wake: Arc<Notify>) {
         let (mut held_promise, mut turns) = (None::<HeldPromise>, 0_u32);
         loop {
-            if turns > 0 {
-                self.yield_to_starving(&key).await;
-            }
+            self.yield_to_starving(&key).await;
             let batch = self.take(&key);
             if !batch.is_empty() {
                 held_promise = self.apply(&key, batch, held_promise, turns > 0).await;

@@ -60,29 +60,26 @@ impl Proposer {
             && is_preferred_elsewhere(parts, parts.hasher.hash(round.key))
     }
 
-    /// Waits until a proposer that cannot overtake this one has had its turn, or has given up.
-    pub(super) async fn yield_to_starving(&self, key: &Bytes) {
+    /// Waits until a proposer that cannot overtake this one has had its turn, or has given up. Returns how long that took.
+    pub(super) async fn yield_to_starving(&self, key: &Bytes) -> Duration {
         let Parts {
             env, replica, view, ..
         } = &*self.0.parts;
         if replica.oldest_peer() >= OVERTAKING_SINCE {
-            return;
+            return Duration::ZERO;
         }
         let key = self.hashed(key, &view.borrow());
-        let begun = env.clock.monotonic();
-        if !replica.has_starving(key.hash, begun) {
-            return;
-        }
-        let held = || replica.summary(key).map(|held| held.stamp);
-        let before = held();
-        loop {
+        let held = || replica.summary(key).map(|held| held.stamp.value);
+        let (before, begun) = (held(), env.clock.monotonic());
+        let mut now = begun;
+        while replica.has_starving(key.hash, before, now)
+            && held() == before
+            && now < begun + YIELD_MAX
+        {
             sleep(YIELD_POLL).await;
-            let now = env.clock.monotonic();
-            if held() != before || !replica.has_starving(key.hash, now) || now >= begun + YIELD_MAX
-            {
-                return;
-            }
+            now = env.clock.monotonic();
         }
+        now - begun
     }
 
     /// A home that is down must not hold up a round that needs all others: after a refusal, or for a lineage that a
@@ -137,11 +134,15 @@ impl Proposer {
         let parts = &self.0.parts;
         let is_reserved = op.is_preempted() && past.hlc.millis() > parts.env.clock.wall();
         self.pause(pause, round).await;
+        let yielded = self.yield_to_starving(round.key).await;
         if !is_reserved {
             return past;
         }
         let wall = parts.env.clock.wall();
-        let by_now = past.hlc.millis().saturating_add(2 * pause + ON_THE_WAY);
+        let by_now = past
+            .hlc
+            .millis()
+            .saturating_add(yielded + 2 * pause + ON_THE_WAY);
         let hlc =
             HlcTime::from_millis(by_now.min(wall.saturating_add(RESERVED_AHEAD + ON_THE_WAY)));
         match parts.clock.check(hlc, wall) {
