@@ -47,10 +47,10 @@ impl DialBook {
             return false;
         }
         if self.entries.len() >= ENTRIES_MAX {
-            // Gossip can name more addresses than exist: those that wait for their backoff are
-            // dropped, and are added again when a connection to them is requested.
+            // Gossip can name more addresses than exist, and nodes come and go. Those that are idle or wait for their backoff
+            // are dropped, and are added again when a connection to them is requested.
             self.entries
-                .retain(|_, entry| entry.under_way || entry.not_before <= now);
+                .retain(|_, entry| entry.under_way || (entry.wanted && entry.not_before <= now));
         }
         let has_room = self.entries.len() < ENTRIES_MAX;
         if has_room {
@@ -170,6 +170,19 @@ mod tests {
         book.want(addr(1), None, now);
         assert!(book.take_due(now + BACKOFF_MIN / 2).is_empty());
         assert_eq!(book.take_due(now + BACKOFF_MIN), [(addr(1), None)]);
+    }
+
+    /// Regression test: once so many nodes had come and gone, no new one was dialled.
+    #[test]
+    fn addresses_of_former_nodes_make_room() {
+        let mut book = DialBook::new(SeededRng::from_seed(1));
+        let now = SystemClock.monotonic();
+        for port in (1..).take(ENTRIES_MAX) {
+            book.on_goodbye(addr(port), now);
+        }
+        let (new, later) = (addr(u16::MAX), now + 2 * BACKOFF_MIN);
+        assert!(book.want(new, None, later));
+        assert_eq!(book.take_due(later), [(new, None)]);
     }
 
     #[tokio::test(start_paused = true)]
