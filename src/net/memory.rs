@@ -10,7 +10,9 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::transport::{CallError, Lane, Operations, PeerService, ReplySink, Response, Transport};
+use super::transport::{
+    CallError, Lane, OlderConnection, Operations, PeerService, ReplySink, Response, Transport,
+};
 use crate::env::Tasks;
 use crate::model::{NodeTag, lock};
 use crate::wire::{FrameReader, ResponseHeader, finish_frame, split_frame, start_frame};
@@ -29,6 +31,7 @@ struct State {
     /// Pairs of sender and receiver.
     cut: BTreeSet<(NodeTag, NodeTag)>,
     unconnected: BTreeSet<NodeTag>,
+    older: BTreeMap<NodeTag, OlderConnection>,
     /// The transfer rate of each frame.
     bytes_per_s: Option<u32>,
 }
@@ -82,6 +85,11 @@ impl MemoryNetwork {
             true => unconnected.remove(&node),
             false => unconnected.insert(node),
         };
+    }
+
+    /// Lets all connections to a node appear to be such. Its frames stay the same.
+    pub fn set_older(&self, node: NodeTag, connection: OlderConnection) {
+        self.lock().older.insert(node, connection);
     }
 
     /// Limits the transfer rate of each frame from now on.
@@ -173,6 +181,10 @@ impl Transport for MemoryTransport {
             }
         });
         Ok(())
+    }
+
+    fn older_connection(&self, to: NodeTag) -> Option<OlderConnection> {
+        self.network.lock().older.get(&to).copied()
     }
 }
 

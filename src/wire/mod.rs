@@ -65,6 +65,9 @@ pub const NEGOTIATED_SINCE: u32 = 12;
 /// The first version whose proposers can overtake the ballots that a busy one keeps reserving.
 pub const OVERTAKING_SINCE: u32 = 12;
 
+/// The first version whose nodes refuse to propose for others while they start or stop.
+pub const REFUSING_SINCE: u32 = 12;
+
 /// The first version whose nodes know values of this kind.
 #[must_use]
 pub const fn first_version_with(kind: Kind) -> u32 {

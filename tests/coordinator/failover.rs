@@ -2,7 +2,7 @@
 
 use quorate::command::{Change, Reply};
 use quorate::model::{HlcTime, Version};
-use quorate::net::{CallError, Lane, Operations, Response, Transport};
+use quorate::net::{CallError, Lane, OlderConnection, Operations, Response, Transport};
 use quorate::store::Promised;
 use quorate::wire::{Answer, Operation, from_wire, to_wire};
 
@@ -10,7 +10,11 @@ use super::*;
 
 /// Three nodes, and their numbers in the order of the key's preference list.
 fn ring() -> (Ring, [usize; 3]) {
-    let ring = Ring::new(3, 2, 2);
+    ring_with_delay(Duration::from_millis(1))
+}
+
+fn ring_with_delay(delay: Duration) -> (Ring, [usize; 3]) {
+    let ring = Ring::with_delay(3, 2, 2, delay);
     let homes = ring.view.homes(ring.key().partition);
     let number = |place: usize| ring.nodes.iter().position(|node| node.tag == homes[place]);
     let order = [0, 1, 2].map(|place| number(place).unwrap());
@@ -73,6 +77,33 @@ async fn all_nodes_leave_a_first_home_and_return_to_it_at_about_the_same_time() 
     };
     let longest = longest_during(&ring, [first, third], events).await;
     assert!(longest < STALL_MAX, "{longest:?}");
+}
+
+/// Lets gossip show to only one node that another one is down.
+fn seems_down(ring: &Ring, down: usize, to: usize) {
+    let view = ring.view.with_reachability(|id| *id != ring.nodes[down].id);
+    ring.nodes[to].view.send_replace(Arc::new(view));
+}
+
+/// Regression test: two homes proposed until gossip had shown to all nodes that it was back.
+#[tokio::test(start_paused = true)]
+async fn all_nodes_return_to_a_first_home_of_the_previous_version_at_the_same_time() {
+    let (ring, [first, second, third]) = ring();
+    seems_down(&ring, first, second);
+    seems_down(&ring, first, third);
+    let events = async {
+        let connection = OlderConnection {
+            wire_version: 11,
+            since: SystemClock.monotonic(),
+        };
+        ring.network.set_older(ring.nodes[first].tag, connection);
+        assert_eq!(proposers(&ring).await, [second], "it is still starting");
+        wait(200).await;
+        ring.nodes[third].view.send_replace(Arc::clone(&ring.view));
+        assert_eq!(proposers(&ring).await, [first]);
+    };
+    let longest = longest_during(&ring, [second, third], events).await;
+    assert!(longest < STALL_MAX / 2, "{longest:?}");
 }
 
 #[tokio::test(start_paused = true)]

@@ -50,7 +50,7 @@ pub(in crate::node) use self::decide::Proposing;
 pub use self::large::UPDATED_BYTES_MAX;
 pub(in crate::node) use self::parts::Parts;
 pub use self::proposer::{Proposer, ProposerStats};
-use self::reach::{LastChange, reach};
+use self::reach::{LastChange, may_propose, reach};
 use self::request::{CallOutcome, Replied, read_updated};
 use self::routes::Route;
 pub(in crate::node) use self::steps::LockWait;
@@ -503,10 +503,8 @@ impl Updater {
                 false => is_late || silent.contains(&home),
             }
         };
-        let can_be_asked = |&&home: &&NodeTag| {
-            let is_reachable = view.member(home).is_some_and(|member| member.reachable);
-            !tried.contains(&home) && (is_reachable || home == parts.self_tag)
-        };
+        let can_be_asked =
+            |&&home: &&NodeTag| !tried.contains(&home) && may_propose(parts, &view, home, now);
         let homes = view.homes(partition).iter();
         let mut homes: Vec<NodeTag> = homes.filter(can_be_asked).copied().collect();
         // The sort is stable: otherwise the order of the preference list is kept.

@@ -15,6 +15,7 @@ use crate::env::Env;
 use crate::model::{NodeTag, lock, majority};
 use crate::protocol::QuorumNotMet;
 use crate::ring::View;
+use crate::wire::REFUSING_SINCE;
 
 /// When the ring, or the reachability of its members, last changed.
 #[derive(Debug)]
@@ -65,12 +66,26 @@ pub(super) fn reach(view: &View, key_hash: u64, self_tag: NodeTag) -> QuorumNotM
 /// Whether another home comes before this node when nodes choose which one applies the updates of a key.
 pub(super) fn is_preferred_elsewhere(parts: &Parts, key_hash: u64) -> bool {
     let view = Arc::clone(&parts.view.borrow());
-    let silent = parts.hedging.silent(parts.env.clock.monotonic());
+    let now = parts.env.clock.monotonic();
+    let silent = parts.hedging.silent(now);
     let homes = view.homes(view.params().partitions.of(key_hash)).iter();
     let mut before = homes.take_while(|home| **home != parts.self_tag);
-    before.any(|&home| {
-        view.member(home).is_some_and(|member| member.reachable) && !silent.contains(&home)
-    })
+    before.any(|&home| may_propose(parts, &view, home, now) && !silent.contains(&home))
+}
+
+/// Whether this node would send updates to a home.
+///
+/// Nodes learn from gossip that a home stops or is back, but some hundred milliseconds apart. Two homes would
+/// propose meanwhile, and preempt each other. So a home refuses updates at these times, and all nodes learn it at once.
+/// One of an earlier version does not. For that, what counts is its connection, which all nodes get and lose together.
+pub(super) fn may_propose(parts: &Parts, view: &View, home: NodeTag, now: Instant) -> bool {
+    let never_refuses = || {
+        let connection = parts.transport.older_connection(home);
+        connection.is_some_and(|of| of.wire_version < REFUSING_SINCE && of.since + STARTING <= now)
+    };
+    home == parts.self_tag
+        || view.member(home).is_some_and(|member| member.reachable)
+        || never_refuses()
 }
 
 fn votes_needed(homes: usize) -> u8 {
@@ -80,3 +95,5 @@ fn votes_needed(homes: usize) -> u8 {
 
 /// After a start or a pause, a node is seen by all others well within this time.
 const RECENT: Duration = Duration::from_secs(5);
+/// A node connects while it starts. After this time it has started, but gossip has not shown that yet.
+const STARTING: Duration = Duration::from_millis(200);
