@@ -106,6 +106,19 @@ async fn all_nodes_return_to_a_first_home_of_the_previous_version_at_the_same_ti
     assert!(longest < STALL_MAX / 2, "{longest:?}");
 }
 
+/// Regression test: with round trips as slow as on a busy machine, one of them lost round after round, and paused longer
+/// each time.
+#[tokio::test(start_paused = true)]
+async fn two_homes_that_both_propose_take_turns() {
+    for delay in (1..=7).map(Duration::from_millis) {
+        let (ring, [first, second, _]) = ring_with_delay(delay);
+        seems_down(&ring, first, second);
+        let longest = longest_during(&ring, [first, second], wait(10_000)).await;
+        let round_trip = 2 * delay;
+        assert!(longest < 5 * round_trip, "{longest:?} with {round_trip:?}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_next_home_replaces_a_proposer_that_has_died() {
     let (ring, [first, second, third]) = ring();

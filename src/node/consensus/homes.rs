@@ -289,11 +289,12 @@ impl<'a> Homes<'a> {
 
     /// Whether a majority may hold this state. Not if this node is a home and holds a different one.
     pub(super) fn may_be_held(&self, stamp: Option<Stamp>) -> bool {
-        let held = || {
-            let replica = &self.parts.replica;
-            replica.summary(self.key).map(|held| held.stamp)
-        };
-        self.own().is_none() || held() == stamp
+        self.own().is_none() || self.held() == stamp
+    }
+
+    /// What this node's copy holds.
+    pub(super) fn held(&self) -> Option<Stamp> {
+        self.parts.replica.summary(self.key).map(|held| held.stamp)
     }
 
     /// This node's number among the homes, if it is one. If the ring has changed since, it refuses like any other home:

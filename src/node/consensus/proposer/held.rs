@@ -6,7 +6,7 @@ use super::Proposer;
 use crate::model::{HlcTime, NodeTag, Version, lock};
 use crate::node::consensus::round::Round;
 use crate::node::replica::writer_after;
-use crate::protocol::HeldPromise;
+use crate::protocol::{HeldPromise, UpdateAction, UpdateOp, Voters};
 
 /// The last time for which a ballot was reserved since the last reset of the clock.
 #[derive(Debug, Default)]
@@ -54,10 +54,30 @@ impl Proposer {
         })
     }
 
+    /// Begins with a ballot that was promised in advance, if there is one that can be used.
+    pub(super) fn first_action(
+        &self,
+        op: &mut UpdateOp,
+        round: &Round<'_>,
+        held_promise: Option<HeldPromise>,
+    ) -> UpdateAction {
+        if let Some(held_promise) = held_promise {
+            if self.is_usable(&held_promise, round) {
+                return op.begin_with_promise(held_promise, self.now());
+            }
+            // An unused promise must not block other proposers.
+            round.homes.release(Voters::EVERYONE, held_promise.ballot());
+        }
+        UpdateAction::Retry {
+            past: Version::default(),
+            pause: Duration::ZERO,
+        }
+    }
+
     /// Whether a ballot that was promised in advance can be used. It must be recent, and this node
     /// must still hold the same state. After a plain write, homes would refuse a result based on
     /// the earlier state, and it would be unknown whether some had accepted it.
-    pub(super) fn is_usable(&self, held_promise: &HeldPromise, round: &Round<'_>) -> bool {
+    fn is_usable(&self, held_promise: &HeldPromise, round: &Round<'_>) -> bool {
         let parts = &self.0.parts;
         if !round.homes.may_be_held(held_promise.stamp()) {
             return false;

@@ -18,6 +18,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{timeout, timeout_at};
 
 use self::held::Reserved;
+use self::rivals::{Retry, Rival};
 pub use self::stats::ProposerStats;
 use super::answer::HomeReply;
 use super::budget::Budget;
@@ -324,22 +325,8 @@ impl Proposer {
         held_promise: Option<HeldPromise>,
     ) {
         let clock = &self.0.parts.env.clock;
-        let again = UpdateAction::Retry {
-            past: Version::default(),
-            pause: Duration::ZERO,
-        };
-        let mut action = match held_promise {
-            Some(held_promise) if self.is_usable(&held_promise, round) => {
-                op.begin_with_promise(held_promise, self.now())
-            }
-            Some(held_promise) => {
-                // An unused promise must not block other proposers.
-                round.homes.release(Voters::EVERYONE, held_promise.ballot());
-                again
-            }
-            None => again,
-        };
-        let mut is_first = true;
+        let mut action = self.first_action(op, round, held_promise);
+        let (mut is_first, mut rival) = (true, Rival::default());
         loop {
             let own = match action {
                 UpdateAction::Finished => return,
@@ -350,7 +337,9 @@ impl Proposer {
                     let leaves = self.leaves_to_others(op, round);
                     if !is_first && !leaves {
                         self.0.stats.retries.fetch_add(1, Ordering::Relaxed);
-                        past = self.back_off(op, round, past, pause).await;
+                        past = self
+                            .back_off(op, round, Retry { past, pause }, &mut rival)
+                            .await;
                     }
                     if leaves || clock.monotonic() >= round.budget.deadline() {
                         op.on_deadline();

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Proposer;
 use super::held::RESERVED_AHEAD;
-use crate::model::{HlcTime, Version, lock};
+use crate::model::{HlcTime, Stamp, Version, lock};
 use crate::node::consensus::budget::ROUNDS;
 use crate::node::consensus::homes::is_large;
 use crate::node::consensus::parts::Parts;
@@ -17,7 +17,7 @@ use crate::node::consensus::round::Round;
 use crate::node::consensus::routes::Route;
 use crate::node::hedging::late_after;
 use crate::node::ring_wait::wait_for_ring;
-use crate::protocol::UpdateOp;
+use crate::protocol::{UpdateOp, Voters};
 use crate::wire::OVERTAKING_SINCE;
 
 impl Proposer {
@@ -60,13 +60,13 @@ impl Proposer {
             && is_preferred_elsewhere(parts, parts.hasher.hash(round.key))
     }
 
-    /// Waits until a proposer that cannot overtake this one has had its turn, or has given up. Returns how long that took.
-    pub(super) async fn yield_to_starving(&self, key: &Bytes) -> Duration {
+    /// Waits until a proposer that cannot overtake this one has had its turn, or has given up.
+    pub(super) async fn yield_to_starving(&self, key: &Bytes) {
         let Parts {
             env, replica, view, ..
         } = &*self.0.parts;
         if replica.oldest_peer() >= OVERTAKING_SINCE {
-            return Duration::ZERO;
+            return;
         }
         let key = self.hashed(key, &view.borrow());
         let held = || replica.summary(key).map(|held| held.stamp.value);
@@ -79,7 +79,6 @@ impl Proposer {
             sleep(YIELD_POLL).await;
             now = env.clock.monotonic();
         }
-        now - begun
     }
 
     /// A home that is down must not hold up a round that needs all others: after a refusal, or for a lineage that a
@@ -122,33 +121,57 @@ impl Proposer {
 
     /// Pauses before another round. Returns what its ballot must exceed.
     ///
-    /// A busy proposer reserves ballots ahead of the clock, and has reserved later ones during the pause. A ballot that
-    /// exceeds only the one that was seen would lose every round.
+    /// Pauses double so that proposers that preempt each other get out of step. That does not help against one that keeps
+    /// succeeding: it would only keep the key for longer. And it reserves ballots ahead of the clock, so one that exceeds
+    /// only what was seen would lose every round.
     pub(super) async fn back_off(
         &self,
         op: &UpdateOp,
         round: &Round<'_>,
-        past: Version,
-        pause: Duration,
+        retry: Retry,
+        rival: &mut Rival,
     ) -> Version {
+        let Retry { past, pause } = retry;
         let parts = &self.0.parts;
+        let has_won = op.is_preempted() && rival.has_won(round.homes.held(), op.ballot());
         let is_reserved = op.is_preempted() && past.hlc.millis() > parts.env.clock.wall();
+        let pause = match has_won {
+            true => pause.min(PAUSE_AFTER_LOSS),
+            false => pause,
+        };
         self.pause(pause, round).await;
-        let yielded = self.yield_to_starving(round.key).await;
-        if !is_reserved {
+        self.yield_to_starving(round.key).await;
+        if !(is_reserved || (has_won && op.rounds() > 1)) {
             return past;
         }
+        // Above what the rival will have reserved when the request reaches the homes.
+        let peers = round.homes.peers(Voters::EVERYONE).map(|(_, tag)| tag);
+        let on_the_way = parts.hedging.slow_after(peers);
+        let ahead = RESERVED_AHEAD + on_the_way.clamp(ON_THE_WAY_MIN, ON_THE_WAY_MAX);
         let wall = parts.env.clock.wall();
-        let by_now = past
-            .hlc
-            .millis()
-            .saturating_add(yielded + 2 * pause + ON_THE_WAY);
-        let hlc =
-            HlcTime::from_millis(by_now.min(wall.saturating_add(RESERVED_AHEAD + ON_THE_WAY)));
+        let hlc = HlcTime::from_millis(wall.saturating_add(ahead));
         match parts.clock.check(hlc, wall) {
             Ok(()) => past.max(Version { hlc, ..past }),
             Err(_too_far_ahead) => past,
         }
+    }
+}
+
+/// See [`UpdateAction::Retry`](crate::protocol::UpdateAction::Retry).
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Retry {
+    pub(super) past: Version,
+    pub(super) pause: Duration,
+}
+
+/// The last result of another proposer that this node's copy has shown.
+#[derive(Debug, Default)]
+pub(super) struct Rival(Option<Stamp>);
+
+impl Rival {
+    /// Whether there is a new one. `own`: the ballot of the round that has failed.
+    fn has_won(&mut self, held: Option<Stamp>, own: Version) -> bool {
+        held.is_some_and(|held| held.value != own && self.0.replace(held) != Some(held))
     }
 }
 
@@ -157,5 +180,9 @@ const PREEMPTED_MAX: u32 = 5;
 const YIELD_POLL: Duration = Duration::from_millis(1);
 /// More than the longest pause of the other proposer.
 const YIELD_MAX: Duration = Duration::from_millis(60);
+/// As long as the first pause.
+const PAUSE_AFTER_LOSS: Duration = Duration::from_millis(2);
 /// About how long a request takes to reach a busy home.
-const ON_THE_WAY: Duration = Duration::from_millis(3);
+const ON_THE_WAY_MIN: Duration = Duration::from_millis(3);
+/// A ballot moves the hybrid clock ahead, and keys expire that much early.
+const ON_THE_WAY_MAX: Duration = Duration::from_millis(20);
