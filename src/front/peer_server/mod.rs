@@ -304,11 +304,9 @@ impl PeerServer {
         else {
             return Ok(Err(Answer::Refused(Refusal::NoVote)));
         };
-        let held = self
-            .service
-            .replica
-            .summary(hashed)
-            .and_then(|held| held.value_bytes);
+        let replica = &self.service.replica;
+        replica.note_handed_over(hashed.hash, updates.coordinator);
+        let held = replica.summary(hashed).and_then(|held| held.value_bytes);
         // Only if the value is much larger than the coordinator expects: otherwise it would retry whenever an update
         // has made the value a little larger.
         if let Some(bytes) = held

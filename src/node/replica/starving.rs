@@ -69,6 +69,12 @@ impl RefusedBallots {
         }
     }
 
+    fn on_handed_over(&self, key_hash: u64, coordinator: NodeTag) {
+        let proposer = coordinator.of_updates();
+        lock(&self.0)[class(key_hash)]
+            .take_if(|last| (last.key_hash, last.proposer) == (key_hash, proposer));
+    }
+
     fn has_starving(&self, key_hash: u64, held: Option<Version>, now: Instant) -> bool {
         let last = lock(&self.0)[class(key_hash)];
         last.is_some_and(|last| last.key_hash == key_hash && last.is_starving(held, now))
@@ -94,6 +100,13 @@ impl Replica {
     ) {
         if self.oldest_peer() < OVERTAKING_SINCE {
             self.refused_ballots.on_promised(key_hash, ballot, now());
+        }
+    }
+
+    /// A peer has sent its updates of a key to this node, so it does not try again itself.
+    pub fn note_handed_over(&self, key_hash: u64, coordinator: NodeTag) {
+        if self.oldest_peer() < OVERTAKING_SINCE {
+            self.refused_ballots.on_handed_over(key_hash, coordinator);
         }
     }
 
@@ -154,5 +167,17 @@ mod tests {
         refused.on_refused(KEY, ballot(5), now);
         assert!(starves(6, now));
         assert!(!starves(6, now + RETRY_MAX));
+    }
+
+    /// Regression test: this node waited for its next round, while it waited for this node's reply.
+    #[test]
+    fn a_proposer_that_has_handed_over_is_not_waited_for() {
+        let (refused, now) = (RefusedBallots::default(), SystemClock.monotonic());
+        refused.on_refused(KEY, ballot(1), now);
+        refused.on_refused(KEY, ballot(2), now);
+        refused.on_handed_over(KEY, NodeTag(8));
+        assert!(refused.has_starving(KEY, None, now));
+        refused.on_handed_over(KEY, ballot(2).node.of_plain_writes());
+        assert!(!refused.has_starving(KEY, None, now));
     }
 }
