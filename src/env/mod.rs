@@ -26,7 +26,7 @@ mod watchdog;
 mod when_woken;
 
 #[cfg(feature = "server")]
-pub use allocator::Allocator;
+pub use allocator::{Allocator, reuse_freed_blocks};
 pub use background::{become_background, give_way, hurry_background};
 pub use clock::{Clock, Now, SystemClock};
 pub use disk::{Disk, DiskError};

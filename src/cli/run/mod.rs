@@ -21,7 +21,8 @@ use self::takeover::{check_addresses, release, suggest_take_over, take_over};
 use crate::app::{Preloaded, Service, Stopped, admin_socket, check_files};
 use crate::config::{Checked, LogFormat, OnShutdown, Settings, Sources};
 use crate::env::{
-    Clock, Env, Listeners, RealDisk, SeededRng, SystemClock, Tasks, become_background, limit_arenas,
+    Clock, Env, Listeners, RealDisk, SeededRng, SystemClock, Tasks, become_background,
+    limit_arenas, reuse_freed_blocks,
 };
 
 /// Arguments of `run`.
@@ -242,6 +243,8 @@ fn runtime(threads: u32) -> anyhow::Result<Runtime> {
         builder.worker_threads(threads);
     }
     builder
+        // Unlike `on_thread_start`, not for the threads that come and go for blocking work.
+        .on_thread_park(reuse_freed_blocks)
         .enable_all()
         .build()
         .context("cannot start the runtime")
