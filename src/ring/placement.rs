@@ -473,6 +473,21 @@ mod tests {
     }
 
     #[test]
+    fn with_fewer_zones_than_copies_each_zone_has_one() {
+        for (in_first, count) in [(1, 4), (2, 4), (3, 7), (2, 20)] {
+            let mut members = equal(count);
+            members[..in_first].iter_mut().for_each(|of| of.zone = "a");
+            let zone = |tag| members.iter().find(|m| m.tag == tag).unwrap().zone;
+            let placement = place(&members, 3);
+            for partition in all() {
+                let homes = placement.homes(partition).iter();
+                let distinct: BTreeSet<&str> = homes.map(|&tag| zone(tag)).collect();
+                assert_eq!(distinct.len(), 2, "{in_first} of {count} members");
+            }
+        }
+    }
+
+    #[test]
     fn weights_are_shares() {
         let mut members = equal(9);
         members[0].weight = 3;
@@ -527,17 +542,48 @@ mod tests {
         }
     }
 
-    #[test]
-    fn homes_are_fixed_for_ever() {
-        // If this changes, the wire version must change too: nodes of both versions would disagree.
-        let homes = place(&equal(5), 3).homes(PartitionId(7)).to_vec();
-        let tags: Vec<_> = equal(5).iter().map(|member| member.tag).collect();
-        let numbers: Vec<_> = homes
-            .iter()
-            .map(|home| tags.iter().position(|tag| tag == home).unwrap())
-            .collect();
-        assert_eq!(numbers, HOMES_OF_7);
+    /// Rings with each feature of the placement.
+    fn varied_rings() -> [Vec<Candidate<'static>>; 7] {
+        let with = |count, change: fn(usize, &mut Candidate<'static>)| {
+            let mut members = equal(count);
+            let numbered = members.iter_mut().enumerate();
+            numbered.for_each(|(number, member)| change(number, member));
+            members
+        };
+        [
+            equal(5),
+            equal(100),
+            equal(600),
+            with(9, |number, of| of.weight = [1, 2, 5][number % 3]),
+            with(7, |number, of| of.zone = ["a", "b"][number % 2]),
+            with(30, |number, of| {
+                (of.zone, of.weight) = (["a", "b", "c"][number % 3], [1, 3][number % 2]);
+            }),
+            with(6, |number, of| of.place.0 ^= u64::from(number == 2)),
+        ]
     }
 
-    const HOMES_OF_7: [usize; 3] = [4, 2, 1];
+    /// A hash of the homes of all partitions, in order.
+    fn fingerprint(members: &[Candidate<'_>]) -> u64 {
+        let placement = place(members, 3);
+        let homes = all().flat_map(|partition| placement.homes(partition).to_vec());
+        homes.fold(0, |hash, home| mix(hash ^ home.0))
+    }
+
+    /// If this changes, nodes of both versions disagree on the homes of keys, and cannot be in one ring.
+    #[test]
+    fn homes_are_fixed_for_ever() {
+        let found = varied_rings().map(|members| fingerprint(&members));
+        assert_eq!(found, FINGERPRINTS_OF_VERSION_11);
+    }
+
+    const FINGERPRINTS_OF_VERSION_11: [u64; 7] = [
+        0xac42_5a59_9602_5136,
+        0xd9e2_9bbc_7ff8_df2d,
+        0x11bc_32ee_9802_53bb,
+        0x6505_57cd_fad9_ca83,
+        0x7dba_59ca_e1f6_f76e,
+        0xc804_15ba_b410_70f9,
+        0xd19e_58ac_2b25_7bf8,
+    ];
 }
