@@ -132,6 +132,33 @@ mod tests {
         }
     }
 
+    /// The bytes are from the journal of such a node, after `SET golden-a value PXAT 4102444800000`.
+    #[test]
+    fn an_entry_of_version_11_is_read_and_written_alike() {
+        const ENTRY: &[u8] =
+            b"\xf1qHint\x01\xe5\x10\0\0\0\x36\0\0\0\x9b\x7c\xa0\x94\x0d\xf9\xf5\x3a\
+            \x52\x31\x50\x12\x46\x97\xa4\x5cgolden-a\
+            \x93\x01\xcf\0\0\x01\xa2\xbf\x25\xd6\x05\x81\xa1w\x96\
+            \x92\xcf\x01\xa2\xbf\x25\xd6\x05\0\0\xcf\xb7\x38\xba\x5c\xb0\x6d\x68\0\
+            \xc0\xcf\0\0\x03\xbb\x2c\xc3\xd8\0\xc4\x05value\xc2\xa1s";
+        #[cfg(feature = "server")]
+        assert_eq!(crate::env::count_entries(ENTRY), (1, 0));
+        let (key, value) = ENTRY[24..].split_at(16);
+        let (home, of, hint) = read(key, value).unwrap();
+        let version = Version {
+            hlc: HlcTime(0x01a2_bf25_d605_0000),
+            node: NodeTag(0xb738_ba5c_b06d_6800),
+        };
+        let expires_at = Some(Millis(4_102_444_800_000));
+        let record = Record::value(version, expires_at, Bytes::from_static(b"value"));
+        assert_eq!(
+            (of, &hint.missed),
+            (&b"golden-a"[..], &Missed::Write(record))
+        );
+        assert_eq!(journal_key(home, of), key);
+        assert_eq!(journal_value(&hint), value);
+    }
+
     #[test]
     fn entries_of_earlier_releases_are_read() {
         #[derive(Serialize)]
