@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::membership::Load;
 use crate::model::{NodeTag, PartitionId, lock};
-use crate::ring::{Member, MemberState, Phase, View};
+use crate::ring::{Member, MemberState, Phase, View, replaced_home};
 
 /// A change of the ring that is in progress. Field names are part of the JSON output: do not change them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,10 +75,11 @@ impl Stored {
             if member.reachable && is_waited_for {
                 stored.hints = stored.hints.saturating_add(load.hints_held);
             }
-            // Until it has published its progress in this ring, it has copied nothing.
-            let missing = match load.ring == view.version() || view.phase() == Phase::Switching {
-                true => load.missing,
-                false => view.new_copies_by(member.tag),
+            // Until it has published its progress in this ring, the phase shows how much it has copied.
+            let missing = match (load.ring == view.version(), view.phase()) {
+                (true, _) => load.missing,
+                (false, Phase::Switching) => 0,
+                (false, Phase::Stable | Phase::Copying) => view.new_copies_by(member.tag),
             };
             stored.missing = stored.missing.saturating_add(missing);
         }
@@ -260,12 +261,22 @@ pub fn reported_title(title: &str, kind: &str, nodes: &[String]) -> String {
 /// homes that are up: see [`sync`](super::sync).
 pub(super) fn sources(view: &View, partition: PartitionId, next: NodeTag) -> Vec<NodeTag> {
     let is_up = |tag: &NodeTag| view.member(*tag).is_some_and(|member| member.reachable);
-    if let Some(replaced) = view.replaced_by(partition, next).filter(is_up) {
+    let [before, after] = sides(view, partition);
+    if let Some(replaced) = replaced_home(before, after, next).filter(is_up) {
         return vec![replaced];
     }
-    let others = view.homes(partition).iter().copied();
-    let others = others.filter(|home| is_up(home) && *home != next);
-    others.collect()
+    let others = before.iter().filter(|home| is_up(home) && **home != next);
+    others.copied().collect()
+}
+
+/// The homes of a partition before and after the change.
+fn sides(view: &View, partition: PartitionId) -> [&[NodeTag]; 2] {
+    let homes = view.homes(partition);
+    let others = view.others(partition).unwrap_or(homes);
+    match view.phase() {
+        Phase::Stable | Phase::Copying => [homes, others],
+        Phase::Switching => [others, homes],
+    }
 }
 
 /// How many nodes a new home copies a partition from, on average.
@@ -273,8 +284,8 @@ pub(super) fn sources(view: &View, partition: PartitionId, next: NodeTag) -> Vec
 fn copied_from(view: &View) -> f64 {
     let partitions = view.params().partitions.all();
     let counts = partitions.flat_map(|partition| {
-        let next = view.others(partition).unwrap_or_default().iter();
-        let new = next.filter(move |next| !view.homes(partition).contains(next));
+        let [before, after] = sides(view, partition);
+        let new = after.iter().filter(|next| !before.contains(next));
         new.map(move |new| sources(view, partition, *new).len())
     });
     let (copies, sources) = counts.fold((0, 0), |(copies, all), of| (copies + 1, all + of));
@@ -381,6 +392,28 @@ mod tests {
         assert_eq!((change.eta_s, change.bytes_per_s), (Some(0), Some(40_000)));
         assert_eq!(of(None).bytes_per_s, None);
         assert_eq!(of(Some(Duration::ZERO)).bytes_per_s, None);
+    }
+
+    /// Regression test: the total of a removal halved at the switch, and the bar went back.
+    #[test]
+    fn the_total_stays_the_same_and_is_reached_at_the_switch() {
+        let mut members = ["a", "b", "c", "d", "e"].map(|name| Member::new(name.parse().unwrap()));
+        (members[4].state, members[4].reachable) = (MemberState::Leaving, false);
+        let load = Load {
+            bytes: 1_000_000,
+            partitions: Some(100),
+            missing: 10,
+            ring: 2,
+            ..Load::default()
+        };
+        let of = |epoch, phase| {
+            let view = View::new(params(), Vec::new()).turn(epoch, phase, members.to_vec());
+            RingChange::of(&view, Stored::of(&view, |_| Some(&load)), None).unwrap()
+        };
+        let (copying, switching) = (of(2, Phase::Copying), of(3, Phase::Switching));
+        assert!(copying.moved_bytes < copying.total_bytes);
+        assert_eq!(switching.total_bytes, copying.total_bytes);
+        assert_eq!(switching.moved_bytes, switching.total_bytes);
     }
 
     #[test]

@@ -276,6 +276,15 @@ fn has_zones(members: &[Member]) -> bool {
     members.windows(2).any(|pair| pair[0].zone != pair[1].zone)
 }
 
+/// Which of the homes before a change this one of those after it replaces: see [`View::replaced_by`].
+#[must_use]
+pub fn replaced_home(before: &[NodeTag], after: &[NodeTag], next: NodeTag) -> Option<NodeTag> {
+    let mut new = after.iter().filter(|home| !before.contains(home));
+    let place = new.position(|new| *new == next)?;
+    let mut leaving = before.iter().filter(|home| !after.contains(home));
+    leaving.nth(place).copied()
+}
+
 /// Whether these are the same nodes, in any order.
 fn is_same(some: &[NodeTag], others: &[NodeTag]) -> bool {
     some.len() == others.len() && some.iter().all(|tag| others.contains(tag))
@@ -437,11 +446,7 @@ impl View {
     /// own, so if all copy from these, as many homes know a write after the change as before.
     #[must_use]
     pub fn replaced_by(&self, partition: PartitionId, next: NodeTag) -> Option<NodeTag> {
-        let (homes, others) = (self.homes(partition), self.others(partition)?);
-        let mut new = others.iter().filter(|other| !homes.contains(other));
-        let place = new.position(|new| *new == next)?;
-        let mut leaving = homes.iter().filter(|home| !others.contains(home));
-        leaving.nth(place).copied()
+        replaced_home(self.homes(partition), self.others(partition)?, next)
     }
 
     /// While the ring changes: how many partitions nodes become homes of, over all nodes.
