@@ -155,13 +155,13 @@ fn check_another_n(cluster: &mut Cluster) {
     assert_eq!(refused.status.code(), Some(78), "a restart does not help");
     cluster.empty(2);
     cluster.restart(2);
-    for node in [0, 2] {
+    for (node, advice) in [(0, "give it"), (2, "probably this one,")] {
         eventually("another n is named", PATIENCE, || {
             let (text, is_well) = cluster.doctor(node);
             !is_well
                 && text.contains("kept out of the ring")
                 && text.contains("n=2")
-                && text.contains("give it the same n")
+                && text.contains(&format!("{advice} the same n"))
         });
     }
     let (status, _) = cluster.ask(0, &["ring", "status"]);

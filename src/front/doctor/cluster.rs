@@ -38,15 +38,22 @@ impl Doctor {
             findings.push(Finding::problem(CHECK, found, advice));
         }
         let incompatible = self.status.membership.incompatible_peers();
-        let nodes = self.status.coordinator.view().members().len();
+        let view = self.status.coordinator.view();
+        let nodes = view.members().len();
+        let odd_one = match view.epoch() {
+            Some(_) => "it",
+            None => "the node that differs from the rest, probably this one,",
+        };
         findings.extend(two_rings(&incompatible, nodes, self.status.store.keys()));
         for peer in incompatible.iter().filter(|peer| !peer.is_of_other_ring) {
             let found = format!(
                 "{} has different parameters and is kept out of the ring: `{}` there, `{}` here",
                 peer.id, peer.theirs, peer.ours
             );
-            let advice = "give it the same n and partitions as the others, and the same release of \
-                          quorate if `wire` differs, then restart it";
+            let advice = format!(
+                "give {odd_one} the same n and partitions as the others, and the same release of \
+                 quorate if `wire` differs, then restart it"
+            );
             findings.push(Finding::problem("parameters", found, advice));
         }
         if findings.is_empty() {

@@ -78,7 +78,8 @@ pub enum BirthWait {
     /// The seeds name other nodes, but this one sees none.
     #[error(
         "this node has reached none of its seeds: start them, and check that `seeds` has their `quic_listen` \
-         addresses, that UDP gets through, and that their logs do not say that they refuse this node"
+         addresses, that UDP gets through, that they have the same `n` and `partitions`, and that their logs do not say \
+         that they refuse this node"
     )]
     NoSeedReached,
     /// This node is its only seed, and sees no other one.
