@@ -29,8 +29,12 @@ use crate::model::{
 /// The version of everything peers must agree on: frames, gossip, hashes, placement.
 ///
 /// Nodes of different versions are in one ring if each is at least the [`WIRE_VERSION_OLDEST`] of the other, so that a
-/// cluster can be upgraded node by node. A change that older nodes do not understand raises both. `frames_stay_the_same`
-/// fails when the encoding changes.
+/// cluster can be upgraded node by node. `frames_stay_the_same` fails when the encoding changes.
+///
+/// A new operation, answer or field raises this version, and is sent only when all nodes know it: see the constants that end
+/// in `_SINCE`. Structs are encoded as arrays, so a new field comes last, and is left out while it has its default. Only a
+/// change that cannot wait for that raises the oldest version too. A field of the JSON in gossip needs no new version, if it
+/// has a default and earlier nodes can do without it.
 pub const WIRE_VERSION: u32 = 12;
 /// The oldest version that this one works with.
 pub const WIRE_VERSION_OLDEST: u32 = 9;
