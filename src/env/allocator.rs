@@ -92,7 +92,7 @@ thread_local! {
     static IS_REUSING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Small blocks of the same size: this number and one more times [`STEP_BYTES`].
+/// A size class of small blocks. Those of class 0 have [`STEP_BYTES`], and each further class adds as many.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Class(usize);
 

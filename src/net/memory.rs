@@ -87,7 +87,7 @@ impl MemoryNetwork {
         };
     }
 
-    /// Lets all connections to a node appear to be such. Its frames stay the same.
+    /// Makes a node appear to have an earlier wire version. Its frames stay the same.
     pub fn set_older(&self, node: NodeTag, connection: OlderConnection) {
         self.lock().older.insert(node, connection);
     }

@@ -108,6 +108,8 @@ async fn all_nodes_return_to_a_first_home_of_the_previous_version_at_the_same_ti
 
 /// Regression test: with round trips as slow as on a busy machine, one of them lost round after round, and paused longer
 /// each time.
+///
+/// This holds for equal round trips of up to 14 ms. With 16 ms, or if they vary, an update can still take ten of them or more.
 #[tokio::test(start_paused = true)]
 async fn two_homes_that_both_propose_take_turns() {
     for delay in (1..=7).map(Duration::from_millis) {

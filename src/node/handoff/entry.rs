@@ -132,7 +132,7 @@ mod tests {
         }
     }
 
-    /// The bytes are from the journal of such a node, after `SET golden-a value PXAT 4102444800000`.
+    /// The bytes are from the journal of a node with wire version 11, after `SET golden-a value PXAT 4102444800000`.
     #[test]
     fn an_entry_of_version_11_is_read_and_written_alike() {
         const ENTRY: &[u8] =
