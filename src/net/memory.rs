@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::transport::{
     CallError, Lane, OlderConnection, Operations, PeerService, ReplySink, Response, Transport,
 };
-use crate::env::Tasks;
+use crate::env::{SeededRng, Tasks};
 use crate::model::{NodeTag, lock};
 use crate::wire::{FrameReader, ResponseHeader, finish_frame, split_frame, start_frame};
 
@@ -34,6 +34,8 @@ struct State {
     older: BTreeMap<NodeTag, OlderConnection>,
     /// The transfer rate of each frame.
     bytes_per_s: Option<u32>,
+    /// The most that is added to the delay of a frame, and what draws it.
+    jitter: Option<(Duration, SeededRng)>,
 }
 
 /// One node's end of a [`MemoryNetwork`].
@@ -97,13 +99,24 @@ impl MemoryNetwork {
         self.lock().bytes_per_s = Some(bytes_per_s);
     }
 
+    /// Adds a random time of up to `most` to the delay of each frame from now on.
+    pub fn set_jitter(&self, most: Duration, seed: u64) {
+        self.lock().jitter = Some((most, SeededRng::from_seed(seed)));
+    }
+
+    fn jitter(&self) -> Duration {
+        let state = self.lock();
+        let jitter = state.jitter.as_ref();
+        jitter.map_or(Duration::ZERO, |(most, rng)| most.mul_f64(rng.fraction()))
+    }
+
     /// Waits for as long as a frame of this size takes.
     async fn travel(&self, bytes: usize) {
         let rate = self.lock().bytes_per_s;
         let transfer = rate.map_or(Duration::ZERO, |rate| {
             Duration::from_millis(bytes as u64 * 1_000 / u64::from(rate.max(1)))
         });
-        sleep(self.delay + transfer).await;
+        sleep(self.delay + self.jitter() + transfer).await;
     }
 
     fn service(&self, from: NodeTag, to: NodeTag) -> Option<Arc<dyn PeerService>> {
