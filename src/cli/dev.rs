@@ -315,7 +315,7 @@ fn add(args: &AddArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     let names = planned.iter().map(|node| format!("{}\n", node.id));
     fs::write(dir.join(ADDED_FILE), names.collect::<String>())?;
     kill_process(pid, Signal::USR1).with_context(none)?;
-    let deadline = SystemClock.monotonic() + MEET_MAX;
+    let mut deadline = SystemClock.monotonic() + MEET_MAX;
     loop {
         let mut replies = before.iter().filter_map(|node| {
             let stream = std::os::unix::net::UnixStream::connect(&node.socket).ok()?;
@@ -327,6 +327,10 @@ fn add(args: &AddArgs, out: &mut dyn Write) -> anyhow::Result<()> {
                 |new: &Planned| ring.nodes.iter().any(|node| node.id == new.id.as_str());
             if ring.change.is_none() && planned.iter().all(has_joined) {
                 return print_ring(&ring, out);
+            }
+            // Copying gives way to requests, and can take minutes.
+            if ring.change.is_some_and(|change| !change.stalled) {
+                deadline = SystemClock.monotonic() + MEET_MAX;
             }
         }
         for node in read_cluster_file(&dir)?.nodes.iter().skip(before.len()) {
@@ -340,7 +344,7 @@ fn add(args: &AddArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         }
         ensure!(
             SystemClock.monotonic() < deadline,
-            "the new nodes have not joined within {} s: see `quorate ring status`, and the logs in {}",
+            "the join has made no progress for {} s: see `quorate ring status`, and the logs in {}",
             MEET_MAX.as_secs(),
             dir.display()
         );
