@@ -41,6 +41,12 @@ impl Voters {
         self.0 & Self::bit(replica) != 0
     }
 
+    /// These and one more.
+    #[must_use]
+    pub const fn with(self, replica: usize) -> Self {
+        Self(self.0 | Self::bit(replica))
+    }
+
     /// All that are not among these.
     #[must_use]
     pub const fn others(self) -> Self {

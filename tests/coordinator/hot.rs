@@ -88,6 +88,44 @@ async fn a_key_that_is_written_continuously_can_be_read() {
     }
 }
 
+/// Regression test: a read chased the newest result from home to home, and then waited for its turn among the updates.
+#[tokio::test(start_paused = true)]
+async fn a_linearizable_read_of_a_key_that_is_updated_continuously_takes_few_round_trips() {
+    let (delay, jitter) = (Duration::from_millis(1), Duration::from_millis(6));
+    let round_trip = 2 * delay + jitter;
+    let ring = Ring::in_zones(&[""; 5], Quorum::new(3, 2, 2).unwrap(), delay);
+    ring.network.set_jitter(jitter, 1);
+    let update = async |node| loop {
+        ring.run(node, Action::Update(Change::of("INCR key"))).await;
+    };
+    let reads = async {
+        settle().await;
+        let (mut times, mut last) = (Vec::new(), 0);
+        for number in 0..2_000 {
+            let begun = SystemClock.monotonic();
+            let read = ring.run_at(Level::Linearizable, number % 5, Action::Get);
+            let Outcome::Value(Some(value)) = read.await else {
+                panic!("read {number} has failed");
+            };
+            times.push(begun.elapsed());
+            let count: u64 = str::from_utf8(&value).unwrap().parse().unwrap();
+            assert!(count >= last, "{count} after {last}");
+            last = count;
+        }
+        times.sort_unstable();
+        times
+    };
+    let times = tokio::select! {
+        biased;
+        times = reads => times,
+        () = update(0) => Vec::new(),
+        () = update(1) => Vec::new(),
+    };
+    let (p99, longest) = (times[1_980], times[1_999]);
+    assert!(p99 < 4 * round_trip, "{p99:?}");
+    assert!(longest < 7 * round_trip, "{longest:?}");
+}
+
 /// Increments the key from one value to another through this node, one increment after the other.
 async fn count(ring: &Ring, node: usize, values: std::ops::Range<i64>) {
     for before in values {

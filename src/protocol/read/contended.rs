@@ -2,12 +2,20 @@
 //!
 //! If only some replicas hold the result of an update, its proposer is probably still sending it to the others. A read
 //! that copied it there would not copy the [lineage](crate::protocol::Lineage). If the proposer was interrupted, it could
-//! then not find out whether the update was applied. So the read asks the others once more. If they still lack the result,
-//! the caller reads the key by an update, which decides what the state is.
+//! then not find out whether the update was applied. So the read writes nothing. It asks the homes again, a few times, and
+//! returns any state that a majority has reported, in whichever rounds, even if a newer one was seen.
+//!
+//! Such a state is decided, because a majority has accepted it. Nothing newer was decided before the read began, because
+//! one of these homes would have reported that. A read that had got only these replies would return the same.
+//!
+//! If there is no such state, the caller reads the key by an update, which decides what the state is.
 
-use super::replica::Replica;
-use super::{ReadAction, ReadOp};
-use crate::model::Stamp;
+use super::replica::{Replica, State, rank, rank_of};
+use super::reports::{Reports, SHORT_BYTES_MAX};
+use super::{Answered, OtherHomes, ReadAction, ReadOp};
+use crate::model::{Stamp, Summary};
+use crate::protocol::Voters;
+use crate::protocol::quorum::count;
 
 impl ReadOp {
     /// Whether an update has prevented the read. The caller can find out the state by an update of its own.
@@ -25,39 +33,108 @@ impl ReadOp {
             })
     }
 
-    /// Asks replicas again that lack the newest state. Returns `false` if all of them were asked twice.
-    pub(super) fn reads_again(
-        &mut self,
-        newest: Option<Stamp>,
-        is_over: bool,
-        actions: &mut Vec<ReadAction>,
-    ) -> bool {
+    /// The replies differ because of such an update: from now on, all of them are counted.
+    pub(super) fn start_counting(&mut self, actions: &mut Vec<ReadAction>) {
         if self.outcome.is_some() {
-            return true;
+            return;
         }
-        let before = actions.len();
-        for (number, replica) in self.replicas.iter_mut().enumerate() {
-            let lacks_it = replica.has_replied() && !replica.agrees(newest, is_over);
-            if lacks_it && !replica.is_barred(newest) && !replica.is_read_again {
-                replica.is_read_again = true;
-                replica.ask_again();
-                actions.push(ReadAction::Contact { replica: number });
+        let mut reports = Reports::default();
+        for (number, replica) in self.replicas.iter().enumerate() {
+            if let Some(held) = replica.held() {
+                reports.add(number, held, replica.is_complete());
             }
         }
-        if actions.len() > before {
-            return true;
+        if let Some(record) = &self.record {
+            reports.keep(record);
         }
-        self.is_contended = true;
-        if self.count(|replica| replica.agrees(newest, is_over)) >= self.plan.need {
-            // Only the other side of a change lacks it.
-            return false;
+        self.reports = Some(Box::new(reports));
+        self.act_on_reports(actions);
+    }
+
+    pub(super) fn act_on_reports(&mut self, actions: &mut Vec<ReadAction>) {
+        if self.outcome.is_some() {
+            return;
         }
-        if let Some(next) = self.next_idle() {
-            self.contact(next, actions);
-        } else if !self.replicas.iter().any(Replica::is_waited_for) {
+        if let Some((held, answered)) = self.decided() {
+            self.answered = answered;
+            self.outcome = Some(Ok(Some(held)));
+            return actions.push(ReadAction::Finished);
+        }
+        if !self.has_quorum(actions) || self.is_round_open() {
+            return;
+        }
+        if self.reports.as_deref_mut().is_some_and(Reports::next_round) {
+            self.read_again(actions);
+        } else {
+            self.is_contended = true;
             self.fail(actions);
         }
-        false
+    }
+
+    /// The newest state that a majority has reported, on both sides while the homes change, and whose record is here.
+    fn decided(&self) -> Option<(Summary, Answered)> {
+        let is_majority = |of: Voters, among: Voters, replicas: usize| {
+            let counts = |number| of.contains(number) && among.contains(number);
+            count(0..replicas, counts) >= self.plan.need
+        };
+        let others = self.plan.others;
+        let states = self.reports.as_ref()?.states().filter(|state| {
+            is_majority(state.complete, self.plan.voters, self.homes)
+                && (others == OtherHomes::NONE
+                    || is_majority(state.holders, others.voters, self.homes()))
+        });
+        let answers = states.filter_map(|state| {
+            let answered = if let Some(record) = &state.record {
+                Answered::Earlier(Box::new(record.clone()))
+            } else if self.record.as_ref().map(rank_of) == Some(rank(&state.held)) {
+                Answered::Newest
+            } else if self.wants_record() && state.held.is_live(self.plan.now) {
+                return None;
+            } else {
+                Answered::Nothing
+            };
+            Some((state.held, answered))
+        });
+        answers.max_by_key(|(held, _)| rank(held))
+    }
+
+    /// Whether replies are still needed although a majority of the homes that are read has replied.
+    fn is_round_open(&self) -> bool {
+        let lacks_others = self.on_other_side(Replica::has_replied) < self.plan.need
+            && self.on_other_side(Replica::is_waited_for) > 0;
+        lacks_others || (self.is_long() && self.replicas.iter().any(Replica::is_fetched_from))
+    }
+
+    /// Asks all homes again. Each sends a short value along, because it may hold the next one when it is fetched. A long one
+    /// is fetched from one home.
+    fn read_again(&mut self, actions: &mut Vec<ReadAction>) {
+        let is_short = !self.is_long();
+        let newest = self.newest().as_ref().map(rank);
+        let is_source = |of: &Replica| !of.fetching && of.held().as_ref().map(rank) == newest;
+        let source = self.replicas.iter().position(is_source);
+        let wants_record = self.wants_record();
+        let source = source.filter(|_| wants_record && !is_short && !self.has_record(newest));
+        for (number, replica) in self.replicas.iter_mut().enumerate() {
+            if !matches!(replica.state, State::Idle | State::Holds { .. }) {
+                continue;
+            }
+            // The reply of the source stays: it shows the driver how long the value is.
+            if source != Some(number) {
+                replica.ask_again();
+            }
+            if replica.fetching {
+                continue;
+            }
+            replica.fetching = (wants_record && is_short) || source == Some(number);
+            actions.push(match replica.fetching {
+                true => ReadAction::Fetch { replica: number },
+                false => ReadAction::Contact { replica: number },
+            });
+        }
+    }
+
+    fn is_long(&self) -> bool {
+        self.newest().and_then(|held| held.value_bytes) > Some(SHORT_BYTES_MAX as u64)
     }
 }
 
@@ -66,47 +143,148 @@ const IN_PROGRESS_MS_MAX: u64 = 2_000;
 
 #[cfg(test)]
 mod tests {
+    use super::super::reports::ROUNDS_MAX;
     use super::super::tests::{plan, state_reply, summary};
-    use super::super::{ReadAction, ReadOp, ReadPlan, Want};
+    use super::super::{ReadPlan, ReadReply, Want};
+    use super::*;
     use crate::model::Record;
 
+    const FINISHED: [ReadAction; 1] = [ReadAction::Finished];
+
     /// A linearizable read that asks all three homes, and home 0 for the record.
-    fn read() -> ReadOp {
+    fn read(others: OtherHomes) -> ReadOp {
         let plan = ReadPlan {
             strict: true,
+            others,
             ..plan(2, Want::Record)
         };
         ReadOp::new(3, plan)
     }
 
-    /// A home replies with the result of an update at this time.
-    fn updated(op: &mut ReadOp, home: usize, hlc: u64) -> Vec<ReadAction> {
+    /// The result of an update at this time.
+    fn result(hlc: u64, bytes: usize) -> Record {
         let mut version = summary(hlc).unwrap().stamp.value;
         version.node = version.node.of_updates();
-        let record = Record::value(version, None, "value".into());
+        Record::value(version, None, vec![0; bytes].into())
+    }
+
+    fn reply(op: &mut ReadOp, home: usize, record: Record, is_complete: bool) -> Vec<ReadAction> {
         let held = Some(record.summary());
-        let record = op.is_read_in_full(home).then_some(record);
+        let reply = ReadReply {
+            is_complete,
+            ..state_reply(held, op.is_read_in_full(home).then_some(record))
+        };
         let mut actions = Vec::new();
-        op.on_reply(home, state_reply(held, record), &mut actions);
+        op.on_reply(home, reply, &mut actions);
         actions
+    }
+
+    fn updated(op: &mut ReadOp, home: usize, hlc: u64) -> Vec<ReadAction> {
+        reply(op, home, result(hlc, 1), true)
+    }
+
+    fn fetches<const N: usize>(homes: [usize; N]) -> [ReadAction; N] {
+        homes.map(|replica| ReadAction::Fetch { replica })
     }
 
     #[test]
     fn a_home_that_was_late_is_waited_for_when_it_is_asked_again() {
-        let mut op = read();
+        let mut op = read(OtherHomes::NONE);
         op.on_late(1, &mut Vec::new());
         updated(&mut op, 0, 5);
-        assert_eq!(updated(&mut op, 1, 3), [ReadAction::Contact { replica: 1 }]);
+        assert_eq!(updated(&mut op, 1, 3), fetches([0, 1]));
         assert!(op.replicas[1].is_waited_for());
     }
 
     /// Regression test: the read waited until its deadline for a home that had stopped after its first reply.
     #[test]
-    fn no_home_is_asked_again_if_a_majority_holds_the_result() {
-        let mut op = read();
+    fn no_home_is_waited_for_if_a_majority_has_reported_the_result() {
+        let mut op = read(OtherHomes::NONE);
         updated(&mut op, 0, 3);
-        assert_eq!(updated(&mut op, 1, 5), [ReadAction::Fetch { replica: 1 }]);
+        assert_eq!(updated(&mut op, 1, 5), fetches([0, 1]));
         assert_eq!(updated(&mut op, 2, 5), []);
-        assert_eq!(updated(&mut op, 1, 5), [ReadAction::Finished]);
+        assert_eq!(updated(&mut op, 1, 5), FINISHED);
+        assert_eq!(op.answered(), Some(&result(5, 1)));
+    }
+
+    #[test]
+    fn a_result_that_only_one_home_holds_is_neither_returned_nor_waited_for() {
+        let mut op = read(OtherHomes::NONE);
+        updated(&mut op, 0, 3);
+        updated(&mut op, 1, 5);
+        assert_eq!(updated(&mut op, 1, 5), []);
+        assert_eq!(updated(&mut op, 2, 3), FINISHED);
+        assert_eq!(op.answered(), Some(&result(3, 1)));
+    }
+
+    #[test]
+    fn a_home_that_is_always_ahead_counts_with_its_earlier_reply() {
+        let mut op = read(OtherHomes::NONE);
+        updated(&mut op, 0, 5);
+        updated(&mut op, 1, 3);
+        assert_eq!(updated(&mut op, 0, 7), []);
+        assert_eq!(updated(&mut op, 1, 5), FINISHED);
+        assert_eq!(op.answered(), Some(&result(5, 1)));
+    }
+
+    #[test]
+    fn a_home_counts_once_and_only_if_it_is_complete() {
+        let mut op = read(OtherHomes::NONE);
+        updated(&mut op, 0, 5);
+        updated(&mut op, 1, 3);
+        assert_eq!(reply(&mut op, 2, result(3, 1), false), []);
+        assert_eq!(updated(&mut op, 0, 5), []);
+        assert_eq!(updated(&mut op, 1, 3), fetches([0, 1, 2]));
+        assert_eq!(op.outcome(), None);
+    }
+
+    #[test]
+    fn an_update_must_decide_if_the_homes_never_agree() {
+        for (step, rounds) in [(0, 2), (10, u64::from(ROUNDS_MAX))] {
+            let mut op = read(OtherHomes::NONE);
+            for round in 0..=rounds {
+                assert_eq!(updated(&mut op, 0, round * step + 5), []);
+                let actions = updated(&mut op, 1, round * step + 3);
+                assert_eq!(actions == FINISHED, round == rounds);
+            }
+            assert!(op.is_contended() && matches!(op.outcome(), Some(Err(_))));
+        }
+    }
+
+    #[test]
+    fn a_flushed_state_is_not_returned() {
+        let mut op = read(OtherHomes::NONE);
+        updated(&mut op, 0, 3);
+        updated(&mut op, 1, 5);
+        op.on_flush(result(4, 1).version);
+        assert_eq!(updated(&mut op, 2, 3), []);
+    }
+
+    #[test]
+    fn while_the_homes_change_both_sides_must_have_reported_it() {
+        let voters = Voters::those(4, |home| home > 0);
+        let mut op = read(OtherHomes { voters, more: 1 });
+        updated(&mut op, 0, 5);
+        updated(&mut op, 2, 3);
+        assert_eq!(updated(&mut op, 1, 5), fetches([0, 1, 2, 3]));
+        assert_eq!(updated(&mut op, 0, 5), []);
+        assert_eq!(reply(&mut op, 3, result(5, 1), false), FINISHED);
+    }
+
+    #[test]
+    fn a_long_value_is_fetched_from_one_home() {
+        let long = |hlc| result(hlc, SHORT_BYTES_MAX + 1);
+        let mut op = read(OtherHomes::NONE);
+        reply(&mut op, 0, long(3), true);
+        let asked = [
+            ReadAction::Contact { replica: 0 },
+            ReadAction::Fetch { replica: 1 },
+        ];
+        assert_eq!(reply(&mut op, 1, long(5), true), asked);
+        assert_eq!(op.newest(), Some(long(5).summary()));
+        assert_eq!(reply(&mut op, 0, long(5), true), []);
+        assert_eq!(reply(&mut op, 2, long(5), true), []);
+        assert_eq!(reply(&mut op, 1, long(5), true), FINISHED);
+        assert_eq!(op.answered(), Some(&long(5)));
     }
 }

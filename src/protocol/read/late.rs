@@ -13,7 +13,7 @@ impl ReadOp {
     /// The caller has taken the outcome. From now on a long record is kept only while a repair needs it. If a late home
     /// turns out to be stale, it is fetched again.
     pub fn release_record(&mut self) {
-        self.answered = Answered::Released;
+        (self.answered, self.reports) = (Answered::Released, None);
         self.drop_unneeded_record();
     }
 
@@ -73,7 +73,7 @@ mod tests {
     use super::super::tests::{plan, reply, state_reply, summary};
     use super::super::{OtherHomes, ReadAction, ReadOp, ReadPlan, Want};
     use super::RELEASED_BYTES_MIN;
-    use crate::model::Record;
+    use crate::model::{Millis, Record};
     use crate::protocol::Voters;
 
     fn late(op: &mut ReadOp, home: usize) -> Vec<ReadAction> {
@@ -118,6 +118,8 @@ mod tests {
                 3,
                 ReadPlan {
                     strict,
+                    // Long after these updates.
+                    now: Millis(60_000),
                     ..plan(2, Want::Record)
                 },
             );

@@ -19,10 +19,12 @@ mod late;
 mod other_side;
 mod plan;
 mod replica;
+mod reports;
 
 use self::floors::FloorVerdict;
 pub(super) use self::replica::rank;
 use self::replica::{Replica, State, is_newer, rank_of};
+use self::reports::Reports;
 use super::quorum::{QuorumNotMet, Replicas, StandIn, count};
 use crate::model::{Prior, Record, Stamp, Summary, Version};
 use crate::wire::Refusal;
@@ -50,6 +52,8 @@ pub struct ReadOp {
     is_late: bool,
     /// An update has kept a replica from accepting a repair. The caller can find out the state by an update of its own.
     is_contended: bool,
+    /// Boxed: they are only counted while an update of the key is in progress.
+    reports: Option<Box<Reports>>,
     basis: Basis,
     /// What evictions mean for the reply.
     verdict: FloorVerdict,
@@ -63,6 +67,8 @@ enum Answered {
     Newest,
     /// This one: a newer one was seen later.
     Earlier(Box<Record>),
+    /// None: the reply has no value.
+    Nothing,
     /// None any more: see [`ReadOp::release_record`].
     Released,
 }
@@ -109,6 +115,7 @@ impl ReadOp {
             has_disagreed: false,
             is_late: false,
             is_contended: false,
+            reports: None,
             basis: Basis::Complete,
             verdict: FloorVerdict::Met,
             fetches_left,
@@ -173,6 +180,10 @@ impl ReadOp {
         self.replicas[replica].is_fetch_late = false;
         let is_owed = !self.plan.strict && self.plan.owed.contains(replica);
         let is_complete = is_complete && !is_owed;
+        if let (Some(reports), Some(held)) = (&mut self.reports, held) {
+            reports.add(replica, held, is_complete);
+            record.iter().for_each(|record| reports.keep(record));
+        }
         let stamp = held.map(|summary| summary.stamp);
         // Replies can overtake each other: a replica never holds an older state than it reported
         // before. But it may have evicted that state.
@@ -200,6 +211,9 @@ impl ReadOp {
     /// the flush, and are treated as if they held nothing.
     pub fn on_flush(&mut self, up_to: Version) {
         let is_flushed = |stamp: Stamp| stamp.value <= up_to;
+        if let Some(reports) = &mut self.reports {
+            reports.on_flush(up_to);
+        }
         for replica in &mut self.replicas {
             if let State::Holds { held, .. } = &mut replica.state {
                 *held = held.filter(|summary| !is_flushed(summary.stamp));
@@ -455,7 +469,7 @@ impl ReadOp {
         match &self.answered {
             Answered::Newest => self.record.as_ref(),
             Answered::Earlier(record) => Some(record),
-            Answered::Released => None,
+            Answered::Nothing | Answered::Released => None,
         }
     }
 
@@ -466,7 +480,10 @@ impl ReadOp {
     }
 
     fn advance(&mut self, actions: &mut Vec<ReadAction>) {
-        self.act_on_replies(actions);
+        match self.reports {
+            Some(_) => self.act_on_reports(actions),
+            None => self.act_on_replies(actions),
+        }
         self.drop_unneeded_record();
     }
 
@@ -499,6 +516,9 @@ impl ReadOp {
                 }
             }
         }
+        if disagree && self.is_recent_update(newest) {
+            return self.start_counting(actions);
+        }
         let value_missing = self.wants_record() && self.outcome.is_none() && !is_over;
         if newest.is_some() && (disagree || value_missing) && !self.has_record(newest_rank) {
             if !self.replicas.iter().any(Replica::is_fetched_from) {
@@ -514,15 +534,7 @@ impl ReadOp {
             }
             return;
         }
-        if disagree && self.is_recent_update(newest) {
-            // What a majority holds is decided, whatever the others do.
-            let is_decided = holders >= self.plan.need && self.plan.others == OtherHomes::NONE;
-            if !is_decided
-                && (self.reads_again(newest, is_over, actions) || holders < self.plan.need)
-            {
-                return;
-            }
-        } else if disagree {
+        if disagree {
             self.repair_stale(newest, is_over, actions);
             if holders < self.plan.need && self.is_left_to_update() {
                 return self.fail(actions);

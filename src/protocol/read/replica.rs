@@ -16,8 +16,6 @@ pub(super) struct Replica {
     pub(super) fetching: bool,
     /// It has not sent the record for so long that another replica is asked for it.
     pub(super) is_fetch_late: bool,
-    /// It was asked a second time, because it lacked the result of an update.
-    pub(super) is_read_again: bool,
     /// Being repaired to this stamp.
     pub(super) repairing: Option<Stamp>,
     /// It has not acknowledged the repair for so long that others are asked.

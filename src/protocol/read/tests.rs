@@ -567,7 +567,7 @@ fn a_linearizable_read_does_not_copy_the_result_of_an_update_in_progress() {
         op.on_reply(replica, state_reply(held, Some(record)), &mut actions);
         actions
     };
-    let again = [ReadAction::Contact { replica: 1 }];
+    let again = [0, 1].map(|replica| ReadAction::Fetch { replica });
     // By the second reply, it has arrived.
     let mut op = ReadOp::new(3, plan);
     reply(&mut op, 0, 5);
@@ -579,9 +579,8 @@ fn a_linearizable_read_does_not_copy_the_result_of_an_update_in_progress() {
     reply(&mut op, 0, 5);
     assert_eq!(reply(&mut op, 1, 3), again);
     assert_eq!(reply(&mut op, 1, 3), []);
-    assert_eq!(reply(&mut op, 2, 3), [ReadAction::Contact { replica: 2 }]);
     assert_eq!(reply(&mut op, 2, 3), [ReadAction::Finished]);
-    assert!(op.is_contended() && matches!(op.outcome(), Some(Err(_))));
+    assert_eq!(op.answered(), Some(&updated(3)));
 }
 
 #[test]
