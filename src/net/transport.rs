@@ -236,6 +236,8 @@ pub struct OlderConnection {
     pub wire_version: u32,
     /// Since when there has been one without interruption.
     pub since: Instant,
+    /// When the latest one was made. The peer may have restarted then, before the end of the earlier one was noticed.
+    pub latest: Instant,
 }
 
 /// Receives the response to a call. Runs on the lane's task, so it must not block.

@@ -52,6 +52,7 @@ impl ConnectedVersions {
                 OlderConnection {
                     wire_version,
                     since,
+                    latest: now,
                 },
             );
             self.change(|state| state.older.push(connection));
@@ -65,7 +66,8 @@ impl ConnectedVersions {
     /// See [`Transport::older_connection`](super::Transport::older_connection).
     pub(super) fn older(&self, peer: NodeTag) -> Option<OlderConnection> {
         let state = lock(&self.0);
-        let (_, connection) = state.older.iter().find(|(of, _)| *of == peer)?;
+        let of_peer = state.older.iter().filter(|(of, _)| *of == peer);
+        let (_, connection) = of_peer.max_by_key(|(_, connection)| connection.latest)?;
         (!state.of_other_rings.contains(&peer)).then_some(*connection)
     }
 
@@ -112,6 +114,7 @@ mod tests {
         let later = now + Duration::from_secs(1);
         let first = versions.count(peer, WIRE_VERSION - 1, now);
         let second = versions.count(peer, WIRE_VERSION - 1, later);
+        assert_eq!(versions.older(peer).map(|of| of.latest), Some(later));
         drop(first);
         assert_eq!(since(), Some(now));
         versions.on_other_rings(&[peer]);

@@ -85,6 +85,34 @@ fn seems_down(ring: &Ring, down: usize, to: usize) {
     ring.nodes[to].view.send_replace(Arc::new(view));
 }
 
+fn starts_as_previous_version(ring: &Ring, node: usize) {
+    let now = SystemClock.monotonic();
+    let connection = OlderConnection {
+        wire_version: 11,
+        since: now,
+        latest: now,
+    };
+    ring.network.set_older(ring.nodes[node].tag, connection);
+}
+
+/// Regression test: it was back with an empty disk, replied to all other requests, and was waited for as if it was busy.
+#[tokio::test(start_paused = true)]
+async fn a_first_home_of_the_previous_version_that_cannot_decide_yet_is_given_up_soon() {
+    let (ring, [first, second, third]) = ring();
+    let events = async {
+        starts_as_previous_version(&ring, first);
+        // Updates that were sent before have ended with the earlier process.
+        wait(10).await;
+        ring.network.set_connected(ring.nodes[first].tag, false);
+        for node in [second, third].repeat(100) {
+            Box::pin(ring.run(node, Action::Summary)).await;
+            wait(2).await;
+        }
+    };
+    let longest = longest_during(&ring, [second, third], events).await;
+    assert!(longest < STALL_MAX, "{longest:?}");
+}
+
 /// Regression test: two homes proposed until gossip had shown to all nodes that it was back.
 #[tokio::test(start_paused = true)]
 async fn all_nodes_return_to_a_first_home_of_the_previous_version_at_the_same_time() {
@@ -92,11 +120,7 @@ async fn all_nodes_return_to_a_first_home_of_the_previous_version_at_the_same_ti
     seems_down(&ring, first, second);
     seems_down(&ring, first, third);
     let events = async {
-        let connection = OlderConnection {
-            wire_version: 11,
-            since: SystemClock.monotonic(),
-        };
-        ring.network.set_older(ring.nodes[first].tag, connection);
+        starts_as_previous_version(&ring, first);
         assert_eq!(proposers(&ring).await, [second], "it is still starting");
         wait(200).await;
         ring.nodes[third].view.send_replace(Arc::clone(&ring.view));

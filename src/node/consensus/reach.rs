@@ -88,6 +88,13 @@ pub(super) fn may_propose(parts: &Parts, view: &View, home: NodeTag, now: Instan
         || never_refuses()
 }
 
+/// Whether a home may take updates although it does not know the ring yet. One of an earlier version does that after a start
+/// with an empty disk, and then tries in vain to decide them.
+pub(super) fn may_lack_ring(parts: &Parts, home: NodeTag, now: Instant) -> bool {
+    let connection = parts.transport.older_connection(home);
+    connection.is_some_and(|of| of.wire_version < REFUSING_SINCE && now < of.latest + RING_KNOWN)
+}
+
 fn votes_needed(homes: usize) -> u8 {
     // At most REPLICAS_MAX = 16 of them.
     u8::try_from(majority(homes)).unwrap_or(u8::MAX)
@@ -97,3 +104,5 @@ fn votes_needed(homes: usize) -> u8 {
 const RECENT: Duration = Duration::from_secs(5);
 /// A node connects while it starts. After this time it has started, but gossip has not shown that yet.
 const STARTING: Duration = Duration::from_millis(200);
+/// A node with an empty disk learns the ring about a second after its start.
+const RING_KNOWN: Duration = Duration::from_secs(2);
