@@ -4,7 +4,8 @@
 //! state seen, once r replicas are known to hold it or something newer. A replica that returned an
 //! older state is repaired first, so that no later read with r > n / 2 returns older data (the
 //! write-back of Attiya, Bar-Noy, Dolev, *Sharing Memory Robustly*, 1995, done only if replies differ).
-//! Replicas that reply later are repaired after the reply.
+//! Replicas that reply later are repaired after the reply. A linearizable read of a key that is being
+//! updated repairs nothing, and may return an older state: see `contended.rs`.
 //!
 //! If stand-ins may take writes for homes, a home for which other nodes hold hints may have missed an
 //! acknowledged write. Such a home is *owed* hints. Like a home that restarted without its data, it is
@@ -52,7 +53,7 @@ pub struct ReadOp {
     is_late: bool,
     /// An update has kept a replica from accepting a repair. The caller can find out the state by an update of its own.
     is_contended: bool,
-    /// Boxed: they are only counted while an update of the key is in progress.
+    /// Which homes have reported which states, if an update in progress has made their replies differ. Boxed: that is rare.
     reports: Option<Box<Reports>>,
     basis: Basis,
     /// What evictions mean for the reply.
