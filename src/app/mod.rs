@@ -363,17 +363,13 @@ fn peer_server(
     service: Arc<ReplicaService>,
     channels: Arc<Channels>,
 ) -> Arc<PeerServer> {
-    let table = Arc::clone(&status.membership);
     let server = PeerServer::new(
         service,
         Responder::new(Arc::clone(&status.store)),
-        Box::new(move || table.table_bytes()),
+        Arc::clone(&status.membership),
         status.env.tasks.clone(),
     );
     server.set_channels(channels);
-    if let Some(keeper) = status.membership.keeper() {
-        server.set_keeper(keeper);
-    }
     server.set_proposer(status.coordinator.updater().proposer().clone());
     Arc::new(server)
 }

@@ -164,6 +164,23 @@ impl RingKeeper {
         }
     }
 
+    /// Whether this node may act by an epoch that a peer has sent.
+    ///
+    /// An epoch does not say how many copies a key has, and a node with another n would place keys differently. Peers send
+    /// epochs as soon as a member is connected, which can be before gossip has shown its new parameters. So the first epoch
+    /// needs evidence that they are the same: it names this data directory, or `has_peer_in_ring`. The sender tries again.
+    #[must_use]
+    pub fn may_receive(
+        &self,
+        record: &RingRecord,
+        has_peer_in_ring: impl FnOnce() -> bool,
+    ) -> bool {
+        let own = record.member(&self.own);
+        self.record().is_some()
+            || own.is_some_and(|own| own.disk == self.disk_id)
+            || has_peer_in_ring()
+    }
+
     /// Takes over an epoch that was decided, if it is newer. It blocks for the disk.
     pub fn receive(&self, record: RingRecord) {
         let vote = self.vote_lock();
@@ -370,6 +387,31 @@ mod tests {
         })
     }
 
+    fn member(disk: u64) -> RingMember {
+        RingMember {
+            id: "a".parse().unwrap(),
+            disk,
+            role: Role::Member,
+            zone: String::new(),
+            weight: 1,
+            state: MemberState::Up,
+            place: None,
+            next: None,
+        }
+    }
+
+    #[test]
+    fn the_first_epoch_needs_evidence_of_the_same_parameters() {
+        let keeper = open(&Arc::default());
+        let with_disk = |disk| RingRecord::first(1, vec![member(disk)]);
+        let (own, emptied) = (with_disk(keeper.disk_id()), with_disk(2));
+        assert!(!keeper.may_receive(&emptied, || false));
+        assert!(keeper.may_receive(&emptied, || true));
+        assert!(keeper.may_receive(&own, || false));
+        keeper.receive(emptied.clone());
+        assert!(keeper.may_receive(&emptied.advance(), || false));
+    }
+
     #[test]
     fn votes_and_epochs_survive_a_restart() {
         let disk = Arc::new(MemoryDisk::default());
@@ -392,16 +434,6 @@ mod tests {
         });
         assert_eq!(promise(&keeper, 2, 9), "Refused(OtherRing)");
         // Once an epoch is decided, its voters decide the next one.
-        let member = |disk| RingMember {
-            id: "a".parse().unwrap(),
-            disk,
-            role: Role::Member,
-            zone: String::new(),
-            weight: 1,
-            state: MemberState::Up,
-            place: None,
-            next: None,
-        };
         let first = RingRecord::first(1, vec![member(disk_id)]);
         keeper.receive(first.clone());
         assert_eq!(promise(&keeper, 1, 9), "Refused(OtherRing)");

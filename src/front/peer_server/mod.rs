@@ -24,11 +24,12 @@ use crate::net::{LARGE_BYTES, LateResponse, PeerService};
 use crate::node::anti_entropy::Responder;
 use crate::node::consensus::Proposer;
 use crate::node::key_pages::{KeysWanted, key_pages};
+use crate::node::membership::Directory;
 use crate::node::pubsub::Channels;
 use crate::node::record_pages::{PageReader, RecordPages};
 use crate::node::replica::Replica;
 use crate::node::replica::serve::{CallerRing, Context, ReplicaService, hint_answer, new_hint};
-use crate::node::ring_keeper::{RingKeeper, ring_ballot};
+use crate::node::ring_keeper::ring_ballot;
 use crate::protocol::{RingProgress, UpdateId, Updated, Updates};
 use crate::ring::RingRecord;
 use crate::store::{PREFETCH_KEYS, ScanSlice};
@@ -37,17 +38,13 @@ use crate::wire::{
     ResponseFrame, ResponseHeader, WireUpdates, encode, frame_bytes_max, from_wire,
 };
 
-/// Where a node's encoded member table comes from.
-pub type MemberTableSource = Box<dyn Fn() -> Bytes + Send + Sync>;
-
 /// Runs the operations that peers request from this node as a replica.
 pub struct PeerServer {
     service: Arc<ReplicaService>,
     responder: Responder,
-    member_table: MemberTableSource,
+    directory: Arc<dyn Directory>,
     proposer: OnceLock<Proposer>,
     channels: OnceLock<Arc<Channels>>,
-    keeper: OnceLock<Arc<RingKeeper>>,
     turns: Turns,
     page_reader: Arc<PageReader>,
     load: Arc<FrameLoad>,
@@ -60,17 +57,16 @@ impl PeerServer {
     pub fn new(
         service: Arc<ReplicaService>,
         responder: Responder,
-        member_table: MemberTableSource,
+        directory: Arc<dyn Directory>,
         tasks: Tasks,
     ) -> Self {
         let turns = Turns::new(service.replica.memory());
         Self {
             service,
             responder,
-            member_table,
+            directory,
             proposer: OnceLock::new(),
             channels: OnceLock::new(),
-            keeper: OnceLock::new(),
             turns,
             page_reader: Arc::default(),
             load: Arc::default(),
@@ -95,7 +91,7 @@ impl PeerServer {
                 encode(&Answer::Refused(Refusal::Busy), out);
             }
             Operation::Members => {
-                let table = (self.member_table)();
+                let table = self.directory.table_bytes();
                 encode(&Answer::Members(ByteSlice::new(&table)), out);
             }
             Operation::Clock => encode(&Answer::Clock(clock.machine_wall(), clock.wall()), out),
@@ -334,7 +330,7 @@ impl PeerServer {
     /// Answers a question about the ring. Its epochs and votes are written to the disk first.
     fn ring(&self, frame: &Bytes, mut header: ResponseHeader<'static>) -> LateResponse {
         header.is_complete = false;
-        let (frame, keeper) = (frame.clone(), self.keeper.get().cloned());
+        let (frame, directory) = (frame.clone(), Arc::clone(&self.directory));
         let (service, tasks) = (Arc::clone(&self.service), self.tasks.clone());
         Box::pin(async move {
             let replica = Arc::clone(&service.replica);
@@ -345,14 +341,18 @@ impl PeerServer {
                 let mut operations = FrameReader::new(&frame);
                 let header = operations.read::<RequestHeader<'_>>();
                 let operation = header.and_then(|_| operations.read::<Operation<'_>>());
-                let (Ok(operation), Some(keeper)) = (operation, keeper) else {
+                let (Ok(operation), Some(keeper)) = (operation, directory.keeper()) else {
                     encode(&Answer::Refused(Refusal::Busy), &mut answer);
                     return answer;
                 };
                 if let Operation::Ring(news) = operation {
                     let news = news.and_then(|news| RingRecord::from_bytes(news));
                     let ring_id = news.as_ref().map(|news| news.ring);
-                    news.into_iter().for_each(|news| keeper.receive(news));
+                    if let Some(news) = news
+                        && keeper.may_receive(&news, || directory.has_peer_in_ring())
+                    {
+                        keeper.receive(news);
+                    }
                     if ring_id.is_some_and(|ring_id| keeper.is_of_other_ring(ring_id)) {
                         // The caller would take the epoch of this ring for one of its own.
                         encode(&Answer::Refused(Refusal::OtherRing), &mut answer);
@@ -386,12 +386,6 @@ impl PeerServer {
             finish(response, &replica, false, &mut out);
             out
         })
-    }
-
-    /// Sets where the epochs of the ring are kept. Until then, questions about them are refused.
-    pub fn set_keeper(&self, keeper: Arc<RingKeeper>) {
-        // Later calls have no effect.
-        let _set = self.keeper.set(keeper);
     }
 
     /// How many frames were answered at once since the start.

@@ -48,6 +48,11 @@ pub trait Directory: DigestGossip {
         None
     }
 
+    /// Whether a node with the same parameters as this one has published that it acts by an epoch.
+    fn has_peer_in_ring(&self) -> bool {
+        false
+    }
+
     /// Who may decide the first epoch, while this node knows none.
     fn birth(&self) -> Birth {
         Birth::Unlisted(Seeds::None)

@@ -298,6 +298,10 @@ impl Directory for Membership {
         Some(Arc::clone(&self.0.keeper))
     }
 
+    fn has_peer_in_ring(&self) -> bool {
+        self.0.roster().has_peer_in_ring()
+    }
+
     fn birth(&self) -> Birth {
         self.0.roster().birth()
     }

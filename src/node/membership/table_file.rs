@@ -37,8 +37,7 @@ impl TableFile {
             let bytes = table.to_bytes(&self.params.cluster, self.params.partitions.count());
             self.disk.write(TABLE_FILE, &bytes)?;
             *saved = digest;
-            // Only nodes with the same n enter the table. A node that has met none may have the wrong one, although it
-            // knows the ring: an epoch can arrive before the parameters of its sender.
+            // Only nodes with the same n enter the table. A node that has met none may have the wrong one.
             if table.entries().nth(1).is_some() {
                 store_copies(&*self.disk, self.params.n);
             }

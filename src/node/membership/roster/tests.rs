@@ -2,7 +2,7 @@ use super::super::peer::LOST_GRACE;
 use super::super::published::{entry_text, load_text};
 use super::*;
 use crate::env::{Clock, SystemClock};
-use crate::ring::{Partitions, Role};
+use crate::ring::{Partitions, Role, View};
 
 fn params() -> RingParams {
     let partitions = Partitions::new(64).unwrap();
@@ -141,6 +141,36 @@ fn other_parameters_are_refused_and_reported_once() {
     );
     assert!(!roster.is_reachable(&id("odd")));
     assert_eq!(names(&roster), ["self"]);
+}
+
+#[test]
+fn only_a_peer_with_the_same_parameters_and_an_epoch_is_in_a_ring() {
+    let is_in_ring = |params: &str, ring| {
+        let (mut roster, entry) = (roster(), entry("peer", 2));
+        let load = Load {
+            ring,
+            ..Load::default()
+        };
+        let value = |key: &str| match key {
+            RING_KEY => Some(entry_text(&entry)),
+            PARAMS_KEY => Some(params.to_owned()),
+            LOAD_KEY => Some(load_text(&load)),
+            _ => None,
+        };
+        let gossiped = Gossiped {
+            id: GossipId::new(&entry.id, 1, entry.quic),
+            version: 1,
+            live: true,
+            value: &value,
+        };
+        roster.on_gossip(SystemClock.monotonic(), &gossiped);
+        roster.has_peer_in_ring()
+    };
+    let undecided = View::new(params(), Vec::new()).version();
+    assert!(is_in_ring(&ours(), 1));
+    assert!(!is_in_ring(&ours().replace("n=3", "n=2"), 1));
+    assert!(!is_in_ring(&ours(), undecided));
+    assert!(!is_in_ring(&ours(), 0), "it has just started");
 }
 
 #[test]
