@@ -6,6 +6,7 @@
 mod entry;
 mod flushes;
 mod owed;
+mod progress;
 pub mod replay;
 mod report;
 mod spare;
@@ -22,7 +23,7 @@ use tracing::{info, warn};
 #[doc(hidden)]
 pub use self::entry::is_hint_entry;
 pub use self::owed::Owed;
-use self::replay::Progress;
+use self::progress::Progress;
 pub use self::report::{HintsReport, HomeHints};
 use super::pace::Pace;
 use super::replica::{Replica, Written};

@@ -70,42 +70,6 @@ pub(super) enum ReplayError {
     Call(#[from] CallError),
 }
 
-/// The progress of the replay to one home.
-#[derive(Debug, Clone, Default)]
-pub(super) struct Progress {
-    /// Whether a task is replaying to this home now.
-    is_running: bool,
-    /// Hints, bytes and duration of the current or last replay.
-    pub(super) replayed: u64,
-    bytes: u64,
-    since: Option<Instant>,
-    lasted: Duration,
-    pub(super) last_error: Option<String>,
-    /// Since when no attempt has found a node that could take any of the hints of this one, which leaves.
-    pub(super) stranded_since: Option<Instant>,
-    /// Attempts that failed in a row.
-    failures: u32,
-    /// When the next attempt may begin.
-    next: Option<Instant>,
-    /// Since when the home has not been a member of the ring.
-    absent: Option<Instant>,
-}
-
-impl Progress {
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        clippy::cast_precision_loss,
-        reason = "a rough figure for display"
-    )]
-    pub(super) fn bytes_per_s(&self) -> u64 {
-        if !self.is_running || self.lasted.is_zero() {
-            return 0;
-        }
-        (self.bytes as f64 / self.lasted.as_secs_f64()) as u64
-    }
-}
-
 impl Handoff {
     /// Replays the hints for a home now, without waiting for the next regular attempt. `false` if there are none.
     pub fn replay_now(&self, home: NodeTag) -> bool {
