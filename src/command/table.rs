@@ -5,7 +5,7 @@
 
 use super::expiry::Unit;
 use super::hashes::HashSetReply;
-use super::joint::Combined;
+use super::joint::sets::Combined;
 use super::lists::End;
 use super::scripting::Access;
 use super::sorted_sets::By;
@@ -68,7 +68,7 @@ macro_rules! commands {
     ($($kind:ident $name:literal $arity:literal $length:ident ($first:literal $last:literal $step:literal $(numkeys $numkeys:literal)?)
         [$($flag:ident)*] [$($category:ident)*]
         $group:ident $since:literal $complexity:literal $summary:literal
-        => $about:ident $module:ident::$parse:ident($($with:expr),*);)*) => {
+        => $about:ident $($parser:ident)::+($($with:expr),*);)*) => {
         /// A command. Its number can be used as an index for counters.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         #[repr(u8)]
@@ -106,7 +106,7 @@ macro_rules! commands {
 
         pub(super) fn parse(call: Call<'_>) -> Result<Command<'_>, CommandError> {
             match call.kind {
-                $(CommandKind::$kind => $module::$parse(call $(, $with)*)
+                $(CommandKind::$kind => $($parser)::+(call $(, $with)*)
                     .map(|command| Command::$about(call.kind, command)),)*
             }
         }
@@ -177,7 +177,7 @@ commands! {
         => Data strings::set_many();
     MSetNx "msetnx" -3 many (1 -1 2) [write denyoom] [write string slow]
         string "1.0.1" "O(1)" "Sets several values if none of the keys exists."
-        => Data joint::set_all_absent();
+        => Data joint::keys::set_all_absent();
     PSetEx "psetex" 4 few (1 1 1) [write denyoom] [write string slow]
         string "2.6.0" "O(1)" "Sets a value and its expiry, in milliseconds from now."
         => Data strings::set_for(Unit::MILLIS);
@@ -201,7 +201,7 @@ commands! {
         => Data strings::range();
     Lcs "lcs" -3 few (1 2 1) [readonly] [read string slow]
         string "7.0.0" "O(N*M) where N and M are the lengths" "Finds the longest common subsequence of two values."
-        => Data joint::longest();
+        => Data joint::subsequence::longest();
 
     // Bits of strings
     BitCount "bitcount" -2 few (1 1 1) [readonly] [read bitmap slow]
@@ -215,7 +215,7 @@ commands! {
         => Data bits::fields(true);
     BitOp "bitop" -4 few (2 -1 1) [write denyoom] [write bitmap slow]
         bitmap "2.6.0" "O(N)" "Combines the bits of values."
-        => Data joint::combine_bits();
+        => Data joint::bits::combine();
     BitPos "bitpos" -3 few (1 1 1) [readonly] [read bitmap slow]
         bitmap "2.8.7" "O(N)" "Finds the first bit that is set, or is not."
         => Data bits::find();
@@ -371,19 +371,19 @@ commands! {
         => Data sets::length();
     SDiff "sdiff" -2 few (1 -1 1) [readonly] [read set slow]
         set "1.0.0" "O(N) where N is the size of all sets" "Returns the members of a set that others do not have."
-        => Data joint::combine_sets(Combined::Difference, false);
+        => Data joint::sets::combine(Combined::Difference, false);
     SDiffStore "sdiffstore" -3 few (1 -1 1) [write denyoom] [write set slow]
         set "1.0.0" "O(N) where N is the size of all sets" "Stores the members of a set that others do not have."
-        => Data joint::combine_sets(Combined::Difference, true);
+        => Data joint::sets::combine(Combined::Difference, true);
     SInter "sinter" -2 few (1 -1 1) [readonly] [read set slow]
         set "1.0.0" "O(N*M) where N is the size of the smallest of M sets" "Returns the members that all sets have."
-        => Data joint::combine_sets(Combined::Intersection, false);
+        => Data joint::sets::combine(Combined::Intersection, false);
     SInterCard "sintercard" -3 few (0 0 0 numkeys 1) [readonly movablekeys] [read set slow]
         set "7.0.0" "O(N*M) where N is the size of the smallest of M sets" "Counts the members that all sets have."
-        => Data joint::count_sets();
+        => Data joint::sets::count();
     SInterStore "sinterstore" -3 few (1 -1 1) [write denyoom] [write set slow]
         set "1.0.0" "O(N*M) where N is the size of the smallest of M sets" "Stores the members that all sets have."
-        => Data joint::combine_sets(Combined::Intersection, true);
+        => Data joint::sets::combine(Combined::Intersection, true);
     SIsMember "sismember" 3 few (1 1 1) [readonly fast] [read set fast]
         set "1.0.0" "O(N) where N is the size of the set" "Checks whether a set has a member."
         => Data sets::contains();
@@ -395,7 +395,7 @@ commands! {
         => Data sets::contains_many();
     SMove "smove" 4 few (1 2 1) [write fast] [write set fast]
         set "1.0.0" "O(N) where N is the size of the sets" "Moves a member from one set to another."
-        => Data joint::move_member();
+        => Data joint::sets::move_member();
     SPop "spop" -2 few (1 1 1) [write fast] [write set fast]
         set "1.0.0" "O(N) where N is the size of the set" "Removes random members of a set, and returns them."
         => Data sets::pop();
@@ -410,10 +410,10 @@ commands! {
         => Data sets::scan();
     SUnion "sunion" -2 few (1 -1 1) [readonly] [read set slow]
         set "1.0.0" "O(N) where N is the size of all sets" "Returns the members of all sets."
-        => Data joint::combine_sets(Combined::Union, false);
+        => Data joint::sets::combine(Combined::Union, false);
     SUnionStore "sunionstore" -3 few (1 -1 1) [write denyoom] [write set slow]
         set "1.0.0" "O(N) where N is the size of all sets" "Stores the members of all sets."
-        => Data joint::combine_sets(Combined::Union, true);
+        => Data joint::sets::combine(Combined::Union, true);
 
     // Sorted sets
     ZAdd "zadd" -4 list (1 1 1) [write denyoom fast] [write sortedset fast]
@@ -427,22 +427,22 @@ commands! {
         => Data sorted_sets::count(By::Score);
     ZDiff "zdiff" -3 few (0 0 0 numkeys 1) [readonly movablekeys] [read sortedset slow]
         sorted_set "6.2.0" "O(N) where N is the size of all sets" "Returns the members of a sorted set that others do not have."
-        => Data joint::combine_ranked(Combined::Difference, false);
+        => Data joint::sorted_sets::combine(Combined::Difference, false);
     ZDiffStore "zdiffstore" -4 few (1 1 1 numkeys 2) [write denyoom movablekeys] [write sortedset slow]
         sorted_set "6.2.0" "O(N) where N is the size of all sets" "Stores the members of a sorted set that others do not have."
-        => Data joint::combine_ranked(Combined::Difference, true);
+        => Data joint::sorted_sets::combine(Combined::Difference, true);
     ZIncrBy "zincrby" 4 few (1 1 1) [write denyoom fast] [write sortedset fast]
         sorted_set "1.2.0" "O(N) where N is the size of the set" "Adds to the score of a member."
         => Data sorted_sets::increment();
     ZInter "zinter" -3 few (0 0 0 numkeys 1) [readonly movablekeys] [read sortedset slow]
         sorted_set "6.2.0" "O(N) where N is the size of all sets" "Returns the members that all sorted sets have."
-        => Data joint::combine_ranked(Combined::Intersection, false);
+        => Data joint::sorted_sets::combine(Combined::Intersection, false);
     ZInterCard "zintercard" -3 few (0 0 0 numkeys 1) [readonly movablekeys] [read sortedset slow]
         sorted_set "7.0.0" "O(N) where N is the size of all sets" "Counts the members that all sorted sets have."
-        => Data joint::count_ranked();
+        => Data joint::sorted_sets::count();
     ZInterStore "zinterstore" -4 few (1 1 1 numkeys 2) [write denyoom movablekeys] [write sortedset slow]
         sorted_set "2.0.0" "O(N) where N is the size of all sets" "Stores the members that all sorted sets have."
-        => Data joint::combine_ranked(Combined::Intersection, true);
+        => Data joint::sorted_sets::combine(Combined::Intersection, true);
     ZLexCount "zlexcount" 4 few (1 1 1) [readonly fast] [read sortedset fast]
         sorted_set "2.8.9" "O(N) where N is the size of the set" "Counts the members with names in a range."
         => Data sorted_sets::count(By::Name);
@@ -469,7 +469,7 @@ commands! {
         => Data sorted_sets::range_by(By::Score, false);
     ZRangeStore "zrangestore" -5 few (1 2 1) [write denyoom] [write sortedset slow]
         sorted_set "6.2.0" "O(N) where N is the size of the set" "Stores the members in a range of ranks, scores or names."
-        => Data joint::store_range();
+        => Data joint::sorted_sets::store_range();
     ZRank "zrank" -3 few (1 1 1) [readonly fast] [read sortedset fast]
         sorted_set "2.0.0" "O(N) where N is the size of the set" "Returns the rank of a member, from the least score on."
         => Data sorted_sets::rank(false);
@@ -505,15 +505,15 @@ commands! {
         => Data sorted_sets::score();
     ZUnion "zunion" -3 few (0 0 0 numkeys 1) [readonly movablekeys] [read sortedset slow]
         sorted_set "6.2.0" "O(N) where N is the size of all sets" "Returns the members of all sorted sets."
-        => Data joint::combine_ranked(Combined::Union, false);
+        => Data joint::sorted_sets::combine(Combined::Union, false);
     ZUnionStore "zunionstore" -4 few (1 1 1 numkeys 2) [write denyoom movablekeys] [write sortedset slow]
         sorted_set "2.0.0" "O(N) where N is the size of all sets" "Stores the members of all sorted sets."
-        => Data joint::combine_ranked(Combined::Union, true);
+        => Data joint::sorted_sets::combine(Combined::Union, true);
 
     // Keys
     Copy "copy" -3 few (1 2 1) [write denyoom] [keyspace write slow]
         generic "6.2.0" "O(1)" "Writes a value under another key."
-        => Data joint::copy();
+        => Data joint::keys::copy();
     Del "del" -2 many (1 -1 1) [write] [keyspace write slow]
         generic "1.0.0" "O(N) where N is the number of keys" "Deletes one or more keys."
         => Data keys::delete();
@@ -540,10 +540,10 @@ commands! {
         => Ring keys::random();
     Rename "rename" 3 few (1 2 1) [write] [keyspace write slow]
         generic "1.0.0" "O(1)" "Renames a key."
-        => Data joint::rename(false);
+        => Data joint::keys::rename(false);
     RenameNx "renamenx" 3 few (1 2 1) [write fast] [keyspace write fast]
         generic "1.0.0" "O(1)" "Renames a key if the new name is free."
-        => Data joint::rename(true);
+        => Data joint::keys::rename(true);
     Scan "scan" -2 few (0 0 0) [readonly] [keyspace read slow]
         generic "2.8.0" "O(1) for a page" "Returns the keys of the whole ring, a page at a time."
         => Ring keys::scan();

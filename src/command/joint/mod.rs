@@ -3,21 +3,16 @@
 //! Keys may be on different nodes. So the node that receives such a command runs it as a transaction: see
 //! `node/transactions`.
 
-mod bits;
-mod keys;
-mod sets;
-mod sorted_sets;
+pub(super) mod bits;
+pub(super) mod keys;
+pub(super) mod sets;
+pub(super) mod sorted_sets;
 mod states;
-mod subsequence;
+pub(super) mod subsequence;
 
 use bytes::Bytes;
 
-pub(super) use self::bits::combine as combine_bits;
-pub(super) use self::keys::{copy, rename, set_all_absent};
-pub(super) use self::sets::{Combined, combine as combine_sets, count as count_sets, move_member};
-pub(super) use self::sorted_sets::{combine as combine_ranked, count as count_ranked, store_range};
 pub use self::states::{Listing, Listings, States};
-pub(super) use self::subsequence::longest;
 
 use self::bits::BitsJoint;
 use self::sets::SetsJoint;
