@@ -96,8 +96,9 @@ pub fn keys_in(args: Args<'_>) -> Result<Vec<&[u8]>, CommandError> {
         Some(place) => {
             let count = integer(args.word(place)).and_then(|count| usize::try_from(count).ok());
             // As in Redis, a wrong number means that there are no keys.
-            let count = count.filter(|count| *count < args.len() - place);
-            (place + 1..place + 1 + count.unwrap_or(0)).step_by(1)
+            let words = count.and_then(|count| count.checked_mul(step));
+            let words = words.filter(|words| *words < args.len() - place);
+            (place + 1..place + 1 + words.unwrap_or(0)).step_by(step)
         }
         None if has_subcommands => (2..3).step_by(1),
         None => (usize::from(facts.first_key.unsigned_abs())..last + 1).step_by(step),

@@ -1,15 +1,53 @@
 //! Commands on several keys with any type of value.
 
+use std::ops::Range;
+
 use bytes::Bytes;
 
 use super::super::strings::set_absent as set_absent_alone;
 use super::super::{
-    Call, CommandError, Condition, Context, DataCommand, KeyUpdate, Reply, SetIf, StringUpdate,
+    Call, CommandError, Condition, Context, DataCommand, KeyUpdate, NewExpiry, Reply, SetIf,
+    StringUpdate,
 };
 use super::{JointOperation, States, keys_from};
 use crate::model::Database;
 
 type Replied = Result<Reply, Reply>;
+
+/// A write of strings to all keys, or to none.
+#[derive(Debug, Clone)]
+pub(in crate::command) struct SetAll {
+    /// A value for each key.
+    pub(super) values: Vec<Bytes>,
+    expiry: NewExpiry,
+    /// Whether each key must have a value, or must have none. `None`: either.
+    must_exist: Option<bool>,
+}
+
+impl SetAll {
+    pub(super) fn apply(
+        &self,
+        keys: &[Bytes],
+        states: &mut States,
+        context: Context<'_>,
+    ) -> Replied {
+        if let Some(must_exist) = self.must_exist {
+            for key in keys {
+                if states.get(key)?.known().is_some() != must_exist {
+                    return Ok(Reply::Integer(0));
+                }
+            }
+        }
+        for (key, value) in keys.iter().zip(&self.values) {
+            let set = StringUpdate::Set(SetIf {
+                expiry: self.expiry,
+                ..SetIf::plain(value.clone(), None)
+            });
+            set.apply(states.get(key)?, context)?;
+        }
+        Ok(Reply::Integer(1))
+    }
+}
 
 pub(super) fn get(keys: &[Bytes], states: &mut States) -> Replied {
     let values = keys.iter().map(|key| {
@@ -48,19 +86,6 @@ pub(super) fn exists(keys: &[Bytes], states: &mut States) -> Replied {
         found += i64::from(states.get(key)?.known().is_some());
     }
     Ok(Reply::Integer(found))
-}
-
-pub(super) fn set_absent(
-    keys: &[Bytes],
-    values: &[Bytes],
-    states: &mut States,
-    context: Context<'_>,
-) -> Replied {
-    if exists(keys, states)? != Reply::Integer(0) {
-        return Ok(Reply::Integer(0));
-    }
-    set(keys, values, states, context)?;
-    Ok(Reply::Integer(1))
 }
 
 pub(super) fn rename_in(from: &[u8], to: &[u8], if_absent: bool, states: &mut States) -> Replied {
@@ -142,12 +167,26 @@ pub(in crate::command) fn set_all_absent(call: Call<'_>) -> Result<DataCommand<'
     if call.len().is_multiple_of(2) {
         return Err(call.unpaired());
     }
-    let places = (1..call.len()).step_by(2);
+    set_all(call, 1..call.len(), NewExpiry::Never, Some(false))
+}
+
+/// The command that writes the pairs of keys and values at these positions.
+fn set_all<'a>(
+    call: Call<'a>,
+    pairs: Range<usize>,
+    expiry: NewExpiry,
+    must_exist: Option<bool>,
+) -> Result<DataCommand<'a>, CommandError> {
+    let places = pairs.step_by(2);
     let keys = places.clone().map(|place| {
         call.key(place)?;
         Ok(call.bytes(place))
     });
     let keys = keys.collect::<Result<Vec<_>, CommandError>>()?;
-    let values = places.map(|place| call.bytes(place + 1)).collect();
-    Ok(JointOperation::SetAbsent(values).on(keys))
+    let set = SetAll {
+        values: places.map(|place| call.bytes(place + 1)).collect(),
+        expiry,
+        must_exist,
+    };
+    Ok(JointOperation::SetAll(set).on(keys))
 }

@@ -15,6 +15,7 @@ use bytes::Bytes;
 pub use self::states::{Listing, Listings, States};
 
 use self::bits::BitsJoint;
+use self::keys::SetAll;
 use self::sets::SetsJoint;
 use self::sorted_sets::RankedJoint;
 use self::subsequence::Subsequence;
@@ -44,8 +45,8 @@ pub(super) enum JointOperation {
     Delete,
     /// `EXISTS`
     Exists,
-    /// `MSETNX`, with a value for each key
-    SetAbsent(Vec<Bytes>),
+    /// A write of all keys or none.
+    SetAll(SetAll),
     /// `RENAME`; `RENAMENX` with `true`
     Rename(bool),
     /// `COPY`: to another database, if there is one; whether an existing value is replaced.
@@ -84,7 +85,7 @@ impl Joint {
             | JointOperation::Set(_)
             | JointOperation::Delete
             | JointOperation::Exists
-            | JointOperation::SetAbsent(_)
+            | JointOperation::SetAll(_)
             | JointOperation::Rename(_)
             | JointOperation::Copy(None, _)
             | JointOperation::MoveElement(..)
@@ -112,7 +113,7 @@ impl Joint {
             | JointOperation::Set(_)
             | JointOperation::Delete
             | JointOperation::Exists
-            | JointOperation::SetAbsent(_)
+            | JointOperation::SetAll(_)
             | JointOperation::Rename(_)
             | JointOperation::Copy(..)
             | JointOperation::MoveElement(..)
@@ -134,7 +135,7 @@ impl Joint {
             | JointOperation::Set(_)
             | JointOperation::Delete
             | JointOperation::Exists
-            | JointOperation::SetAbsent(_)
+            | JointOperation::SetAll(_)
             | JointOperation::Rename(_)
             | JointOperation::Copy(..)
             | JointOperation::MoveElement(..)
@@ -160,7 +161,7 @@ impl Joint {
             | JointOperation::Set(_)
             | JointOperation::Delete
             | JointOperation::Exists
-            | JointOperation::SetAbsent(_)
+            | JointOperation::SetAll(_)
             | JointOperation::Rename(_)
             | JointOperation::Copy(..)
             | JointOperation::MoveElement(..)
@@ -192,7 +193,7 @@ impl Joint {
             JointOperation::Script(script) => script.is_read_only,
             JointOperation::Set(_)
             | JointOperation::Delete
-            | JointOperation::SetAbsent(_)
+            | JointOperation::SetAll(_)
             | JointOperation::Rename(_)
             | JointOperation::Copy(..)
             | JointOperation::MoveElement(..)
@@ -218,7 +219,7 @@ impl Joint {
         let keys: usize = self.keys.iter().map(Bytes::len).sum();
         keys + match &self.operation {
             JointOperation::One(update) => update.bytes(),
-            JointOperation::Set(values) | JointOperation::SetAbsent(values) => {
+            JointOperation::Set(values) | JointOperation::SetAll(SetAll { values, .. }) => {
                 values.iter().map(Bytes::len).sum()
             }
             JointOperation::Script(script) => script.bytes(),
@@ -246,9 +247,7 @@ impl Joint {
             JointOperation::Set(values) => keys::set(&self.keys, values, states, context),
             JointOperation::Delete => keys::delete(&self.keys, states),
             JointOperation::Exists => keys::exists(&self.keys, states),
-            JointOperation::SetAbsent(values) => {
-                keys::set_absent(&self.keys, values, states, context)
-            }
+            JointOperation::SetAll(set) => set.apply(&self.keys, states, context),
             JointOperation::Rename(if_absent) => {
                 keys::rename_in(self.key(0), self.key(1), *if_absent, states)
             }
