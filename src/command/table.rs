@@ -175,6 +175,9 @@ commands! {
     MSet "mset" -3 many (1 -1 2) [write denyoom] [write string slow]
         string "1.0.1" "O(N) where N is the number of keys" "Sets the values of one or more keys, each by itself."
         => Data strings::set_many();
+    MSetEx "msetex" -4 many (0 0 2 numkeys 1) [write denyoom movablekeys] [write string slow]
+        string "8.4.0" "O(N) where N is the number of keys" "Sets several values together, with one expiry."
+        => Data joint::keys::set_all_for();
     MSetNx "msetnx" -3 many (1 -1 2) [write denyoom] [write string slow]
         string "1.0.1" "O(1)" "Sets several values if none of the keys exists."
         => Data joint::keys::set_all_absent();

@@ -4,6 +4,8 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::super::error::OPTIONS_MAX;
+use super::super::expiry::ExpiryOption;
 use super::super::strings::set_absent as set_absent_alone;
 use super::super::{
     Call, CommandError, Condition, Context, DataCommand, KeyUpdate, NewExpiry, Reply, SetIf,
@@ -168,6 +170,42 @@ pub(in crate::command) fn set_all_absent(call: Call<'_>) -> Result<DataCommand<'
         return Err(call.unpaired());
     }
     set_all(call, 1..call.len(), NewExpiry::Never, Some(false))
+}
+
+/// `MSETEX numkeys key value [key value]... [NX | XX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
+pub(in crate::command) fn set_all_for(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+    let count = usize::try_from(call.integer(1).unwrap_or(0)).unwrap_or(0);
+    if count == 0 {
+        return Err(CommandError::NoKeys);
+    }
+    if count > (call.len() - 2) / 2 {
+        return Err(CommandError::Syntax);
+    }
+    let pairs = 2..2 + 2 * count;
+    // Options may be repeated, but not without limit: they are parsed at once.
+    if call.len() - pairs.end > OPTIONS_MAX {
+        return Err(CommandError::Syntax);
+    }
+    let (mut expiry, mut keeps, mut must_exist, mut place) = (None, false, None, pairs.end);
+    while place < call.len() {
+        match call.upper(place).as_slice() {
+            b"NX" if must_exist != Some(true) => must_exist = Some(false),
+            b"XX" if must_exist != Some(false) => must_exist = Some(true),
+            b"KEEPTTL" if expiry.is_none() => keeps = true,
+            _ if keeps => return Err(CommandError::Syntax),
+            _ => {
+                expiry = Some(ExpiryOption::at(place, call, expiry)?);
+                place += 1;
+            }
+        }
+        place += 1;
+    }
+    let expiry = match expiry {
+        Some(expiry) => NewExpiry::At(expiry.read("msetex")?),
+        None if keeps => NewExpiry::Keep,
+        None => NewExpiry::Never,
+    };
+    set_all(call, pairs, expiry, must_exist)
 }
 
 /// The command that writes the pairs of keys and values at these positions.
