@@ -311,6 +311,66 @@ fn long_values_change_together_and_what_is_too_long_is_refused() {
 }
 
 /// Regression test: a script that was refused got the reply of the next command, and each command that of the one after it.
+/// The Redis that replies are compared with is too old for this command.
+#[test]
+fn msetex_writes_all_keys_or_none() {
+    let cluster = settled(3);
+    let mut clients = [cluster.connect(0), cluster.connect(1), cluster.connect(2)];
+    let steps = [
+        ("MSETEX 2 a 1 b 2 XX", "0"),
+        ("MSETEX 2 a 1 b 2 NX PXAT 4102444800000", "1"),
+        ("PEXPIRETIME b", "4102444800000"),
+        ("MSETEX 2 c 3 b 3 NX", "0"),
+        ("MSETEX 2 a 3 c 3 XX", "0"),
+        ("MGET a b c", "1 2 nil"),
+        ("MSETEX 2 a 4 c 4 KEEPTTL", "1"),
+        ("PEXPIRETIME a", "4102444800000"),
+        ("TTL c", "-1"),
+        ("MSETEX 2 a 5 a 6 xx", "1"),
+        ("MGET a c", "6 4"),
+        ("TTL a", "-1"),
+        ("MSETEX 1 b 7 EXAT 1", "1"),
+        ("EXISTS b", "0"),
+        ("RPUSH list x", "1"),
+        ("MSETEX 1 list EX EX 1000", "1"),
+        ("GET list", "EX"),
+        ("PERSIST list", "1"),
+        ("EVAL return(redis.call('msetex',2,'d',1,'e',2)) 0", "1"),
+        ("MGET d e", "1 2"),
+        ("COMMAND GETKEYS MSETEX 2 a 1 b 2 EX 5", "a b"),
+        ("MSETEX 0 a 1", "numkeys should be greater than 0"),
+        ("MSETEX 2 a 1 b", "syntax error"),
+        ("MSETEX 9223372036854775807 a 1", "syntax error"),
+        ("MSETEX 1 a 1 NX XX", "syntax error"),
+        ("MSETEX 1 a 1 EX 1 KEEPTTL", "syntax error"),
+        ("MSETEX 1 a 1 KEEPTTL EX 1", "syntax error"),
+        (
+            "MSETEX 1 a 1 EX 0",
+            "invalid expire time in 'msetex' command",
+        ),
+        ("GET a", "6"),
+    ];
+    for (number, (line, expected)) in steps.into_iter().enumerate() {
+        let words: Vec<&str> = line.split(' ').collect();
+        let reply = redis::cmd(words[0])
+            .arg(&words[1..])
+            .query(&mut clients[number % 3]);
+        let text = match reply {
+            Ok(reply) => text_of(&reply),
+            Err(error) => error.detail().unwrap_or_default().to_owned(),
+        };
+        assert_eq!(text, expected, "{line}");
+    }
+}
+
+fn text_of(reply: &redis::Value) -> String {
+    match reply {
+        redis::Value::Nil => "nil".to_owned(),
+        redis::Value::Array(all) => Vec::from_iter(all.iter().map(text_of)).join(" "),
+        other => redis::from_redis_value_ref(other).unwrap(),
+    }
+}
+
 #[test]
 fn each_command_gets_its_own_reply_if_a_script_is_unknown() {
     let cluster = settled(1);
