@@ -122,8 +122,8 @@ fn module_of(path: &str) -> Module {
     path.split("::").map(str::to_owned).collect()
 }
 
-/// The files from which each file imports. A name that a `mod.rs` re-exports counts for the file that defines it. A
-/// parent and its child may import from each other: that is no circle.
+/// The files from which each file imports. A name that a `mod.rs` re-exports counts for the file that defines it. A child
+/// may import from its parent, as the second file with methods of a type must. That does not count.
 fn imports(files: &BTreeMap<Module, String>) -> BTreeMap<Module, BTreeSet<Module>> {
     let uses = files
         .iter()
@@ -149,8 +149,12 @@ fn imports(files: &BTreeMap<Module, String>) -> BTreeMap<Module, BTreeSet<Module
         None
     };
     let from = |(module, uses): (&&Module, &Vec<(Module, bool)>)| {
-        let taken = uses.iter().filter_map(|(path, _)| defines(path));
-        let taken = taken.filter(|other| !other.starts_with(module) && !module.starts_with(other));
+        let is_reexport = |path: &Module, is_public: bool| is_public && path.starts_with(module);
+        let used = uses
+            .iter()
+            .filter(|(path, is_public)| !is_reexport(path, *is_public));
+        let taken = used.filter_map(|(path, _)| defines(path));
+        let taken = taken.filter(|other| !module.starts_with(other));
         ((*module).clone(), taken.collect())
     };
     uses.iter().map(from).collect()
@@ -467,6 +471,16 @@ fn circles_and_names_are_found() {
     let (child, user) = (("a::b::d", "use super::Y;"), ("a::c", "use super::b::Y;"));
     assert_eq!(round(&[("a::b", "use self::d::Z;"), child, user]), None);
     assert_eq!(round(&[("a::b", "use super::c::X;"), child, user]), Some(2));
+    // From a parent through its child and another file.
+    let outside = ("a::b::d", "use crate::a::c::X;");
+    assert_eq!(
+        round(&[("a::b", "use self::d::Z;"), outside, user]),
+        Some(3)
+    );
+    assert_eq!(
+        round(&[("a::b", "pub use self::d::Z;"), outside, user]),
+        None
+    );
     // Without a `use`, and with a `use` of the module itself.
     for code in [
         "fn f() { super::c::g(); }",
