@@ -234,10 +234,9 @@ pub trait Transport: Debug + Send + Sync + 'static {
 pub struct OlderConnection {
     /// The newest version that both sides have.
     pub wire_version: u32,
-    /// Since when there has been one without interruption.
+    /// When it was made. Of several, the latest one counts: the peer may have restarted before the end of an earlier one
+    /// was noticed.
     pub since: Instant,
-    /// When the latest one was made. The peer may have restarted then, before the end of the earlier one was noticed.
-    pub latest: Instant,
 }
 
 /// Receives the response to a call. Runs on the lane's task, so it must not block.

@@ -45,14 +45,11 @@ impl ConnectedVersions {
         now: Instant,
     ) -> Option<Counted<'_>> {
         (wire_version < WIRE_VERSION).then(|| {
-            // If both sides have dialled, the later connection may replace the first one.
-            let since = self.older(peer).map_or(now, |first| first.since);
             let connection = (
                 peer,
                 OlderConnection {
                     wire_version,
-                    since,
-                    latest: now,
+                    since: now,
                 },
             );
             self.change(|state| state.older.push(connection));
@@ -67,7 +64,7 @@ impl ConnectedVersions {
     pub(super) fn older(&self, peer: NodeTag) -> Option<OlderConnection> {
         let state = lock(&self.0);
         let of_peer = state.older.iter().filter(|(of, _)| *of == peer);
-        let (_, connection) = of_peer.max_by_key(|(_, connection)| connection.latest)?;
+        let (_, connection) = of_peer.max_by_key(|(_, connection)| connection.since)?;
         (!state.of_other_rings.contains(&peer)).then_some(*connection)
     }
 
@@ -107,16 +104,16 @@ mod tests {
     use crate::env::{Clock, SystemClock};
 
     #[test]
-    fn a_connection_that_replaces_another_has_the_age_of_the_first() {
+    fn the_latest_connection_of_a_peer_counts() {
         let (versions, peer) = (ConnectedVersions::default(), NodeTag(1));
         let since = || versions.older(peer).map(|connection| connection.since);
         let now = SystemClock.monotonic();
         let later = now + Duration::from_secs(1);
         let first = versions.count(peer, WIRE_VERSION - 1, now);
         let second = versions.count(peer, WIRE_VERSION - 1, later);
-        assert_eq!(versions.older(peer).map(|of| of.latest), Some(later));
+        assert_eq!(since(), Some(later));
         drop(first);
-        assert_eq!(since(), Some(now));
+        assert_eq!(since(), Some(later));
         versions.on_other_rings(&[peer]);
         assert_eq!(since(), None);
         versions.on_other_rings(&[]);

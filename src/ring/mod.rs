@@ -14,5 +14,5 @@ pub use placement::{Candidate, Placement};
 pub use record::{Difference, FORCED_AHEAD, RingMember, RingRecord, VOTERS_MAX, free_place};
 pub use table::{MemberEntry, MemberTable, TableError};
 pub use view::{
-    Member, MemberState, Phase, RingParams, Role, Share, View, epoch_of, replaced_home,
+    Member, MemberState, Phase, RingParams, Role, Share, UNDECIDED, View, epoch_of, replaced_home,
 };

@@ -3,6 +3,7 @@
 use quorate::command::{Change, Reply};
 use quorate::model::{HlcTime, Version};
 use quorate::net::{CallError, Lane, OlderConnection, Operations, Response, Transport};
+use quorate::ring::Phase;
 use quorate::store::Promised;
 use quorate::wire::{Answer, Operation, from_wire, to_wire};
 
@@ -85,44 +86,63 @@ fn seems_down(ring: &Ring, down: usize, to: usize) {
     ring.nodes[to].view.send_replace(Arc::new(view));
 }
 
+/// The same as [`ring`], with an epoch. Also returns the view of a node that has not received it.
+fn decided_ring() -> (Ring, [usize; 3], Arc<View>) {
+    let (mut ring, order) = ring();
+    let decided = ring
+        .view
+        .turn(1, Phase::Stable, ring.view.members().to_vec());
+    let undecided = std::mem::replace(&mut ring.view, Arc::new(decided));
+    for node in &ring.nodes {
+        node.view.send_replace(Arc::clone(&ring.view));
+    }
+    (ring, order, undecided)
+}
+
 fn starts_as_previous_version(ring: &Ring, node: usize) {
-    let now = SystemClock.monotonic();
     let connection = OlderConnection {
         wire_version: 11,
-        since: now,
-        latest: now,
+        since: SystemClock.monotonic(),
     };
     ring.network.set_older(ring.nodes[node].tag, connection);
 }
 
 /// Regression test: it was back with an empty disk, replied to all other requests, and was waited for as if it was busy.
 #[tokio::test(start_paused = true)]
-async fn a_first_home_of_the_previous_version_that_cannot_decide_yet_is_given_up_soon() {
-    let (ring, [first, second, third]) = ring();
+async fn a_first_home_of_the_previous_version_gets_no_updates_until_it_knows_the_ring() {
+    let (ring, [first, second, third], undecided) = decided_ring();
+    starts_as_previous_version(&ring, first);
     let events = async {
+        assert_eq!(proposers(&ring).await, [first]);
+        // Updates that were sent before end with the earlier process.
+        let proposer = ring.nodes[first].coordinator.updater().proposer();
+        proposer.set_stopping(true);
+        wait(100).await;
+        let view = &ring.nodes[first].view;
+        view.send_replace(undecided);
+        proposer.set_stopping(false);
         starts_as_previous_version(&ring, first);
-        // Updates that were sent before have ended with the earlier process.
-        wait(10).await;
-        ring.network.set_connected(ring.nodes[first].tag, false);
-        for node in [second, third].repeat(100) {
-            Box::pin(ring.run(node, Action::Summary)).await;
-            wait(2).await;
+        for _ in 0..30 {
+            assert_eq!(proposers(&ring).await, [second]);
         }
+        view.send_replace(Arc::clone(&ring.view));
+        wait(30).await;
+        assert_eq!(proposers(&ring).await, [first]);
     };
     let longest = longest_during(&ring, [second, third], events).await;
-    assert!(longest < STALL_MAX, "{longest:?}");
+    assert!(longest < STALL_MAX / 2, "{longest:?}");
 }
 
-/// Regression test: two homes proposed until gossip had shown to all nodes that it was back.
+/// Regression test: two homes proposed until gossip had shown to all nodes that it was back, and later for 200 ms.
 #[tokio::test(start_paused = true)]
 async fn all_nodes_return_to_a_first_home_of_the_previous_version_at_the_same_time() {
-    let (ring, [first, second, third]) = ring();
+    let (ring, [first, second, third], _) = decided_ring();
     seems_down(&ring, first, second);
     seems_down(&ring, first, third);
     let events = async {
+        assert_eq!(proposers(&ring).await, [second]);
         starts_as_previous_version(&ring, first);
-        assert_eq!(proposers(&ring).await, [second], "it is still starting");
-        wait(200).await;
+        wait(20).await;
         ring.nodes[third].view.send_replace(Arc::clone(&ring.view));
         assert_eq!(proposers(&ring).await, [first]);
     };

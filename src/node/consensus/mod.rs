@@ -18,6 +18,7 @@ mod budget;
 mod decide;
 mod homes;
 mod large;
+mod older_homes;
 mod outbox;
 mod parts;
 mod proposer;
@@ -48,9 +49,10 @@ use self::begun::Begun;
 #[cfg(feature = "server")]
 pub(in crate::node) use self::decide::Proposing;
 pub use self::large::UPDATED_BYTES_MAX;
+pub(in crate::node) use self::older_homes::OlderHomes;
 pub(in crate::node) use self::parts::Parts;
 pub use self::proposer::{Proposer, ProposerStats};
-use self::reach::{LastChange, may_lack_ring, may_propose, reach};
+use self::reach::{LastChange, may_propose, reach};
 use self::request::{CallOutcome, Replied, read_updated};
 use self::routes::Route;
 pub(in crate::node) use self::steps::LockWait;
@@ -504,7 +506,7 @@ impl Updater {
             }
         };
         let can_be_asked =
-            |&&home: &&NodeTag| !tried.contains(&home) && may_propose(parts, &view, home, now);
+            |&&home: &&NodeTag| !tried.contains(&home) && may_propose(parts, &view, home);
         let homes = view.homes(partition).iter();
         let mut homes: Vec<NodeTag> = homes.filter(can_be_asked).copied().collect();
         // The sort is stable: otherwise the order of the preference list is kept.
@@ -525,9 +527,6 @@ impl Updater {
 
     /// Until when to wait for a home before the next one is tried. Large values get more time.
     fn patience(&self, home: NodeTag, now: Instant, attempt: &Attempt) -> Instant {
-        if may_lack_ring(&self.0.parts, home, now) {
-            return now + attempt.time(STARTING_PATIENCE);
-        }
         let slow = self.0.parts.hedging.slow_after([home].into_iter());
         // A home that is silent is given up earlier. One that is only busy would compete with the next one.
         let least = PATIENCE_MIN.min(self.0.parts.timeout / 5);
@@ -758,8 +757,6 @@ const TOGETHER_BYTES_MAX: usize = 1024 * 1024;
 /// round trips to replicas, and waits for others of its key.
 const PATIENCE: u32 = 2;
 const PATIENCE_MIN: Duration = Duration::from_millis(200);
-/// For a home that may lack the ring. Its latency says little: the first replies of a new process are slow.
-const STARTING_PATIENCE: Duration = Duration::from_millis(50);
 /// For this long fewer homes than a majority may appear reachable: gossip may be wrong for a moment.
 const CUT_OFF_FOR: Duration = Duration::from_millis(100);
 /// Ballots that are promised in advance are further ahead than this, by more than clocks usually differ.

@@ -70,29 +70,27 @@ pub(super) fn is_preferred_elsewhere(parts: &Parts, key_hash: u64) -> bool {
     let silent = parts.hedging.silent(now);
     let homes = view.homes(view.params().partitions.of(key_hash)).iter();
     let mut before = homes.take_while(|home| **home != parts.self_tag);
-    before.any(|&home| may_propose(parts, &view, home, now) && !silent.contains(&home))
+    before.any(|&home| may_propose(parts, &view, home) && !silent.contains(&home))
 }
 
 /// Whether this node would send updates to a home.
 ///
 /// Nodes learn from gossip that a home stops or is back, but some hundred milliseconds apart. Two homes would
 /// propose meanwhile, and preempt each other. So a home refuses updates at these times, and all nodes learn it at once.
-/// One of an earlier version does not. For that, what counts is its connection, which all nodes get and lose together.
-pub(super) fn may_propose(parts: &Parts, view: &View, home: NodeTag, now: Instant) -> bool {
-    let never_refuses = || {
-        let connection = parts.transport.older_connection(home);
-        connection.is_some_and(|of| of.wire_version < REFUSING_SINCE && of.since + STARTING <= now)
-    };
-    home == parts.self_tag
-        || view.member(home).is_some_and(|member| member.reachable)
-        || never_refuses()
-}
-
-/// Whether a home may take updates although it does not know the ring yet. One of an earlier version does that after a start
-/// with an empty disk, and then tries in vain to decide them.
-pub(super) fn may_lack_ring(parts: &Parts, home: NodeTag, now: Instant) -> bool {
+/// One of an earlier version does not. For that, what counts is its connection, which all nodes get and lose together, and
+/// whether it is ready: see `older_homes.rs`.
+pub(super) fn may_propose(parts: &Parts, view: &View, home: NodeTag) -> bool {
+    if home == parts.self_tag {
+        return true;
+    }
     let connection = parts.transport.older_connection(home);
-    connection.is_some_and(|of| of.wire_version < REFUSING_SINCE && now < of.latest + RING_KNOWN)
+    match connection.filter(|of| of.wire_version < REFUSING_SINCE) {
+        Some(older) => {
+            let now = parts.env.clock.now();
+            parts.older_homes.is_ready(home, older.since, now)
+        }
+        None => view.member(home).is_some_and(|member| member.reachable),
+    }
 }
 
 fn votes_needed(homes: usize) -> u8 {
@@ -102,7 +100,3 @@ fn votes_needed(homes: usize) -> u8 {
 
 /// After a start or a pause, a node is seen by all others well within this time.
 const RECENT: Duration = Duration::from_secs(5);
-/// A node connects while it starts. After this time it has started, but gossip has not shown that yet.
-const STARTING: Duration = Duration::from_millis(200);
-/// A node with an empty disk learns the ring about a second after its start.
-const RING_KNOWN: Duration = Duration::from_secs(2);

@@ -632,7 +632,7 @@ pub const fn epoch_of(version: u64) -> Option<u64> {
 }
 
 /// Versions of rings that were not decided have this bit. Those of others are the numbers of their epochs.
-const UNDECIDED: u64 = 1 << 63;
+pub const UNDECIDED: u64 = 1 << 63;
 
 /// One epoch takes a partition from a home, the next lets it copy the partition again, and in the third reads ask it.
 const RETURN_EPOCHS: u64 = 3;
