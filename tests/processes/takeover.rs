@@ -16,7 +16,7 @@ use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, QUORATE, eventually, quorat
 /// A client that notices before a command that its connection has ended, as the pools of client libraries do. It never
 /// repeats a command.
 pub(crate) struct Client {
-    addr: String,
+    pub(crate) addr: String,
     /// The first command of each connection.
     first: Option<&'static str>,
     connection: Option<BufReader<TcpStream>>,

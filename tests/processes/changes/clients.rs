@@ -152,7 +152,8 @@ impl Work {
         let done = connection.command(command);
         let took = (self.elapsed() - from).as_secs_f64();
         let short: String = command.chars().take(40).collect();
-        let what = format!("{:.3} s, after {took:.3} s: {short}", from.as_secs_f64());
+        let (from, addr) = (from.as_secs_f64(), &connection.addr);
+        let what = format!("{from:.3} s, after {took:.3} s at {addr}: {short}");
         match &done {
             Err(error) => self.fail(format!("{what}: {error}")),
             Ok(_) if took >= SLOW => println!("{what}"),
