@@ -319,10 +319,10 @@ impl Service {
         // First the other nodes stop sending requests to this one. Meanwhile its own clients are
         // still served.
         drop(timeout(wait_max, status.drain(true)).await);
+        // Now, while no client waits. Later hints are synced below, or when the journal is closed.
+        drop(timeout(wait_max, status.handoff.compact()).await);
         let has_successor = self.takeover.is_requested();
         if has_successor {
-            // Now, while no client waits. Later hints are synced when the journal is closed.
-            drop(timeout(wait_max, status.handoff.compact()).await);
             // Their tasks must end before the ports are free.
             hurry_background();
         }

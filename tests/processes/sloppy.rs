@@ -1,5 +1,6 @@
 //! Homes that die during writes, and stand-ins that die while they hold hints.
 
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -130,6 +131,33 @@ fn no_write_fails_when_a_home_dies_and_it_gets_all_it_missed() {
         });
         read_at_one(&cluster, 2, 0..keys);
     }
+}
+
+/// Regression test: the next process read them while clients waited at the socket of systemd, for 50 ms per megabyte.
+#[test]
+fn a_node_that_stops_drops_replayed_hints_from_its_disk() {
+    let mut cluster = cluster();
+    let (left, value) = ([0, 1, 3, 4], "replayed".repeat(512));
+    cluster.kill(2);
+    let mut writer = cluster.connect(0);
+    for number in 0..300 {
+        let () = writer.set(format!("key:{number}"), &value).unwrap();
+    }
+    let stand_in = left.into_iter().max_by_key(|&node| hints(&cluster, node));
+    let stand_in = stand_in.unwrap();
+    cluster.restart(2);
+    eventually("hints are replayed", PATIENCE, || {
+        all_hints(&cluster, &left) == Some(0)
+    });
+    let data = cluster.nodes[stand_in].config.with_file_name("data");
+    let is_on_disk = || {
+        let mut grep = Command::new("grep");
+        grep.args(["-rqF", "replayed"]).arg(&data);
+        grep.status().unwrap().success()
+    };
+    assert!(is_on_disk());
+    cluster.end(stand_in);
+    assert!(!is_on_disk());
 }
 
 #[test]

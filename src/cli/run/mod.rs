@@ -193,7 +193,7 @@ async fn serve(
     } else {
         Duration::ZERO
     };
-    notify::stopping(4 * settings.shutdown_timeout + leaving_max);
+    notify::stopping(5 * settings.shutdown_timeout + leaving_max);
     let stopped = node.stop(settings.shutdown_timeout).await;
     info!("stopped");
     Ok(stopped)

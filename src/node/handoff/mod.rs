@@ -465,8 +465,8 @@ impl Handoff {
         }
     }
 
-    /// Like [`Self::flush`], and drops replayed hints from the disk: a process that takes over would read all of them while
-    /// clients wait.
+    /// Like [`Self::flush`], and drops replayed hints from the disk: the next process would read all of them while clients
+    /// wait.
     pub async fn compact(&self) {
         self.journal.compact();
         self.flush().await;
