@@ -310,7 +310,6 @@ fn long_values_change_together_and_what_is_too_long_is_refused() {
     assert_eq!(moved, (1, 1));
 }
 
-/// Regression test: a script that was refused got the reply of the next command, and each command that of the one after it.
 /// The Redis that replies are compared with is too old for this command.
 #[test]
 fn msetex_writes_all_keys_or_none() {
@@ -371,6 +370,7 @@ fn text_of(reply: &redis::Value) -> String {
     }
 }
 
+/// Regression test: a script that was refused got the reply of the next command, and each command that of the one after it.
 #[test]
 fn each_command_gets_its_own_reply_if_a_script_is_unknown() {
     let cluster = settled(1);
