@@ -416,7 +416,12 @@ impl Node {
             match work {
                 Work::Sync => {
                     if let Some(sync) = self.sync.take() {
-                        tasks.spawn(sync.run());
+                        let handoff = Arc::clone(&status.handoff);
+                        tasks.spawn(async move {
+                            // A complete home knows the flushes that it has acknowledged.
+                            handoff.loaded().await;
+                            sync.run().await;
+                        });
                     }
                 }
                 Work::Replay => {

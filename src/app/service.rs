@@ -26,7 +26,7 @@ use crate::front::doctor::{Doctor, ReloadWatch};
 use crate::front::http;
 use crate::front::metrics::Metrics;
 use crate::front::resp_server::{self, LocalFacts, NodeFacts, RespServer};
-use crate::front::takeover::{Handover, Takeover};
+use crate::front::takeover::Takeover;
 use crate::model::{MemoryLimit, MemoryUse, Millis};
 use crate::net::{Credentials, Endpoint, utc_text};
 use crate::node::membership::{Membership, PreparedRing};
@@ -82,20 +82,20 @@ impl Preloaded {
 #[derive(Debug)]
 pub struct Stopped {
     _records: Arc<Store>,
-    /// `None`: no other process takes over.
-    handover: Option<Handover>,
+    /// The connections of clients. `None`: no other process takes over.
+    connections: Option<Vec<MovedConnection>>,
 }
 
 impl Stopped {
     /// Whether another process waits to take over.
     #[must_use]
     pub const fn has_successor(&self) -> bool {
-        self.handover.is_some()
+        self.connections.is_some()
     }
 
-    /// What that process is to get; returned once.
-    pub const fn take_handover(&mut self) -> Option<Handover> {
-        self.handover.take()
+    /// The connections that the other process is to get; returned once.
+    pub const fn take_connections(&mut self) -> Option<Vec<MovedConnection>> {
+        self.connections.take()
     }
 }
 
@@ -331,8 +331,7 @@ impl Service {
             drop(timeout(wait_max, status.handoff.flush()).await);
         }
         self.membership.stop();
-        let have_ended = status.env.tasks.shutdown(wait_max).await;
-        if !have_ended {
+        if !status.env.tasks.shutdown(wait_max).await {
             warn!("stopped before all background tasks had ended (shutdown_timeout)");
         }
         debug!("all tasks have ended");
@@ -341,18 +340,10 @@ impl Service {
             true => self.endpoint.close_soon().await,
             false => self.endpoint.close().await,
         }
-        // The request may have come while this node was stopping.
-        let handover = self.takeover.is_requested().then(|| {
-            // A task that still runs could change them.
-            let hints = have_ended.then(|| status.handoff.journal_entries(SENT_HINT_BYTES_MAX));
-            Handover {
-                connections,
-                hints: hints.flatten(),
-            }
-        });
         Stopped {
             _records: Arc::clone(&status.store),
-            handover,
+            // The request may have come while this node was stopping.
+            connections: self.takeover.is_requested().then_some(connections),
         }
     }
 
@@ -569,8 +560,6 @@ async fn measure_memory(status: NodeStatus) {
     }
 }
 
-/// A process that takes over reads more hints than this from disk: to send them needs several copies, and memory may be full.
-const SENT_HINT_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// Within this time, clients can fill some megabytes with anything but records.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 /// The same close to the limit.

@@ -21,7 +21,7 @@ pub struct RealDisk {
     dir: PathBuf,
     journals: Mutex<Vec<JournalThread>>,
     /// By name: see [`Self::inherit_journal`].
-    inherited: Mutex<BTreeMap<String, (Found, UnixStream)>>,
+    inherited: Mutex<BTreeMap<String, UnixStream>>,
     /// Each write of a file holds it for reading.
     writing: RwLock<()>,
     is_closed: AtomicBool,
@@ -54,10 +54,10 @@ impl RealDisk {
         Ok(disk)
     }
 
-    /// Takes over a journal with these entries from another process, which ends `until_closed` when it has closed the journal.
-    /// [`Disk::journal`] then waits neither for that process nor for the disk.
-    pub fn inherit_journal(&self, name: &str, found: Found, until_closed: UnixStream) {
-        lock(&self.inherited).insert(name.to_owned(), (found, until_closed));
+    /// Takes over a journal from another process, which ends `until_closed` when it has closed the journal.
+    /// [`Disk::journal`] then waits neither for that process nor for the disk: see [`Journal::restore_later`].
+    pub fn inherit_journal(&self, name: &str, until_closed: UnixStream) {
+        lock(&self.inherited).insert(name.to_owned(), until_closed);
     }
 
     /// Refuses further writes of files. Returns whether none is in progress. Journals may still be open.
@@ -127,10 +127,10 @@ impl Disk for RealDisk {
         let dir = self.dir.join(name);
         let inherited = lock(&self.inherited).remove(name);
         let (journal, found) = match inherited {
-            Some((found, mut until_closed)) => {
+            Some(mut until_closed) => {
                 // After an error, the lock of the database still keeps this process out for as long as necessary.
                 let wait = move || drop(io::copy(&mut until_closed, &mut io::sink()));
-                (LsmJournal::open_later(dir, wait)?, found)
+                (LsmJournal::open_later(dir, wait)?, Found::default())
             }
             None => LsmJournal::open(dir)?,
         };

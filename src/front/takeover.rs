@@ -5,10 +5,9 @@
 //! connections of its clients too, as far as they can move. The connection stays open until its ports, its data directory
 //! and its place in the ring are free, at the latest until it has ended.
 //!
-//! To close the journal of hints and to open it again takes several syncs. So that clients do not wait for them, the old
-//! process sends the entries of the journal as soon as everything else is free. The new one begins with these, and opens the
-//! journal in the background when the connection has ended. The previous version ignores this message, because no socket
-//! comes with it, and does not send it. Then the new process waits for the end of the connection and reads the journal.
+//! To close the journal of hints and to read it again takes long. So that clients do not wait for that, the old process sends
+//! a message as soon as everything else is free. The new one begins then, and reads the journal in the background when the
+//! connection has ended. The previous version ignores this message, because no socket comes with it, and does not send it.
 
 use std::io::{self, IoSlice, IoSliceMut, Read, Write};
 use std::mem::MaybeUninit;
@@ -23,20 +22,10 @@ use rustix::net::{
     RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, SendAncillaryBuffer,
     SendAncillaryMessage, SendFlags, recvmsg, sendmsg,
 };
-use serde_bytes::ByteBuf;
 use tokio::sync::watch;
 use tracing::warn;
 
-use crate::env::{Found, Listeners, MovedConnection};
-
-/// What a process that has stopped passes to the new one.
-#[derive(Debug, Default)]
-pub struct Handover {
-    /// The connections of its clients.
-    pub connections: Vec<MovedConnection>,
-    /// The entries of its journal of hints. `None`: the new process must read them from disk.
-    pub hints: Option<Found>,
-}
+use crate::env::{Listeners, MovedConnection};
 
 /// The old process's side.
 #[derive(Debug)]
@@ -122,17 +111,17 @@ impl Takeover {
         sent.is_ok()
     }
 
-    /// Lets the new process begin with these entries, after [`Self::send_connections`]. The ports and files of this one must be
-    /// free, except for the journal. Blocks the thread.
-    pub fn send_hints(hints: Found) {
+    /// Lets the new process begin, after [`Self::send_connections`]. The ports and files of this one must be free, except for
+    /// the journal. Blocks the thread.
+    pub fn send_begin() {
         if let Some(stream) = SUCCESSOR.get()
-            && let Err(error) = write_hints(stream, hints)
+            && let Err(error) = write_begin(stream)
         {
-            warn!(%error, "cannot send the hints: the new process reads them from disk");
+            warn!(%error, "the new process waits until the hints are on disk");
         }
     }
 
-    /// Lets the new process begin before this one has ended. Its ports and files must be free.
+    /// Lets the new process use everything before this one has ended. Its ports and files must be free.
     pub fn release() {
         if let Some(stream) = SUCCESSOR.get() {
             // Otherwise the end of this process does the same.
@@ -204,31 +193,16 @@ fn send_connection(mut stream: &UnixStream, connection: &MovedConnection) -> io:
 }
 
 /// Sends a message like that of a connection, but without a socket.
-fn write_hints(mut stream: &UnixStream, hints: Found) -> io::Result<()> {
-    let as_bytes = |(key, value)| (ByteBuf::from(key), ByteBuf::from(value));
-    let entries: Vec<_> = hints.entries.into_iter().map(as_bytes).collect();
-    let entries = rmp_serde::to_vec(&entries).map_err(io::Error::other)?;
-    let length = u32::try_from(HINTS_MARK.len() + entries.len()).map_err(io::Error::other)?;
-    stream.write_all(&[&length.to_be_bytes(), HINTS_MARK, &entries].concat())
+fn write_begin(mut stream: &UnixStream) -> io::Result<()> {
+    let length = u32::try_from(BEGIN.len()).map_err(io::Error::other)?;
+    stream.write_all(&[&length.to_be_bytes(), BEGIN].concat())
 }
 
-/// `None`: it is another message, or incomplete.
-fn decode_hints(message: &[u8]) -> Option<Found> {
-    let entries: Vec<(ByteBuf, ByteBuf)> =
-        rmp_serde::from_slice(message.strip_prefix(HINTS_MARK)?).ok()?;
-    let entries = entries
-        .into_iter()
-        .map(|(key, value)| (key.into_vec(), value.into_vec()));
-    Some(Found {
-        entries: entries.collect(),
-    })
-}
-
-/// Receives the connections of clients, until the old process has sent its hints or has stopped.
+/// Receives the connections of clients, until the old process lets this one begin or has stopped.
 ///
 /// # Errors
 /// Those of the socket. The connections that are complete are kept.
-pub fn receive_handover(mut stream: &UnixStream, handover: &mut Handover) -> io::Result<()> {
+pub fn receive_connections(mut stream: &UnixStream, connections: &mut Vec<MovedConnection>) -> io::Result<()> {
     loop {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);
@@ -247,16 +221,15 @@ pub fn receive_handover(mut stream: &UnixStream, handover: &mut Handover) -> io:
         let mut part = stream.take(u32::from_be_bytes(length).into());
         part.read_to_end(&mut state)?;
         if let Some(socket) = sockets {
-            handover.connections.push(MovedConnection { socket, state });
-        } else if let Some(hints) = decode_hints(&state) {
-            handover.hints = Some(hints);
+            connections.push(MovedConnection { socket, state });
+        } else if state == BEGIN {
             return Ok(());
         }
     }
 }
 
-/// The state of a connection never begins like this. It also arrives without a socket if this process has too many files.
-const HINTS_MARK: &[u8] = b"\0hints-1";
+/// The state of a connection is never like this. It also arrives without a socket if this process has too many files.
+const BEGIN: &[u8] = b"\0begin";
 const SEND_MAX: Duration = Duration::from_secs(1);
 /// RESP over TCP and Unix sockets, and HTTP.
 const SOCKETS_MAX: usize = 3;
@@ -265,47 +238,27 @@ const SOCKETS_MAX: usize = 3;
 mod tests {
     use super::*;
 
-    fn hints() -> Found {
-        Found {
-            entries: vec![(b"key".to_vec(), vec![200; 50])],
-        }
-    }
-
-    fn received(stream: &UnixStream) -> Handover {
-        stream
-            .set_read_timeout(Some(Duration::from_secs(60)))
-            .unwrap();
-        let mut handover = Handover::default();
-        receive_handover(stream, &mut handover).unwrap();
-        handover
-    }
-
     #[test]
-    fn the_new_process_begins_when_it_has_the_hints() {
+    fn the_new_process_begins_before_the_connection_has_ended() {
         let (old, new) = UnixStream::pair().unwrap();
         let connection = MovedConnection {
             socket: UnixStream::pair().unwrap().0.into(),
             state: b"state".to_vec(),
         };
         send_connection(&old, &connection).unwrap();
-        write_hints(&old, hints()).unwrap();
-        let handover = received(&new);
-        assert_eq!(handover.connections[0].state, b"state");
-        assert_eq!(handover.hints, Some(hints()));
+        write_begin(&old).unwrap();
+        new.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        let mut connections = Vec::new();
+        receive_connections(&new, &mut connections).unwrap();
+        assert_eq!(connections[0].state, b"state");
     }
 
     #[test]
-    fn hints_that_are_missing_or_incomplete_are_read_from_disk() {
-        let (old, mut new) = UnixStream::pair().unwrap();
-        write_hints(&old, hints()).unwrap();
-        old.shutdown(Shutdown::Both).unwrap();
-        let mut message = Vec::new();
-        new.read_to_end(&mut message).unwrap();
-        for length in std::iter::once(0).chain(size_of::<u32>()..message.len()) {
-            let (mut old, new) = UnixStream::pair().unwrap();
-            old.write_all(&message[..length]).unwrap();
-            old.shutdown(Shutdown::Both).unwrap();
-            assert_eq!(received(&new).hints, None, "{length}");
-        }
+    fn other_messages_without_a_socket_are_ignored() {
+        let (mut old, new) = UnixStream::pair().unwrap();
+        old.write_all(b"\0\0\0\x05state").unwrap();
+        new.set_nonblocking(true).unwrap();
+        let waits = receive_connections(&new, &mut Vec::new()).unwrap_err();
+        assert_eq!(waits.kind(), io::ErrorKind::WouldBlock);
     }
 }

@@ -9,6 +9,7 @@ use redis::{Commands, RedisResult};
 use crate::common::{
     Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, eventually, json, quorate, signal,
 };
+use crate::takeover::take_over;
 
 /// Five nodes, three copies, all of which must acknowledge a write.
 fn cluster() -> Cluster {
@@ -158,6 +159,27 @@ fn a_node_that_stops_drops_replayed_hints_from_its_disk() {
     assert!(is_on_disk());
     cluster.end(stand_in);
     assert!(!is_on_disk());
+}
+
+#[test]
+fn a_process_that_takes_over_has_the_hints_and_replays_them() {
+    let mut cluster = cluster();
+    let (left, value) = ([0, 1, 3, 4], "v".repeat(1_024));
+    cluster.kill(2);
+    let mut writer = cluster.connect(0);
+    for number in 0..300 {
+        let () = writer.set(format!("key:{number}"), &value).unwrap();
+    }
+    let stand_in = left.into_iter().max_by_key(|&node| hints(&cluster, node));
+    let stand_in = stand_in.unwrap();
+    let held = hints(&cluster, stand_in);
+    assert!(held > Some(0));
+    take_over(&mut cluster, stand_in);
+    assert!(hints(&cluster, stand_in) >= held);
+    cluster.restart(2);
+    eventually("hints are replayed", PATIENCE, || {
+        all_hints(&cluster, &left) == Some(0)
+    });
 }
 
 #[test]

@@ -198,8 +198,7 @@ fn a_process_is_replaced_without_a_failed_command() {
         clients.go_on(200);
     }
     let log = cluster.log(0);
-    assert!(log.contains("the new process can begin"), "{log}");
-    assert!(log.contains("received the hints of the old"), "{log}");
+    assert!(log.contains("the new process can read the hints"), "{log}");
     assert_eq!(clients.finish(), Vec::<String>::new());
 }
 

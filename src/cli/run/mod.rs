@@ -86,8 +86,8 @@ pub fn run(args: &RunArgs) -> anyhow::Result<()> {
             true => error,
             false => suggest_take_over(error, &settings),
         })?;
-        if let Some(handover) = stopped.take_handover() {
-            release(&settings, &process.disk, handover);
+        if let Some(connections) = stopped.take_connections() {
+            release(&settings, &process.disk, connections);
         }
         Ok(())
     });

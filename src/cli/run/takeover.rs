@@ -12,9 +12,9 @@ use tracing::{info, warn};
 
 use crate::app::{admin_socket, listen_addresses};
 use crate::config::Settings;
-use crate::env::{Clock, Listeners, RealDisk, SystemClock};
+use crate::env::{Clock, Listeners, MovedConnection, RealDisk, SystemClock};
 use crate::front::admin::{self, AdminReply, AdminRequest};
-use crate::front::takeover::{Handover, Takeover, receive_handover, receive_sockets};
+use crate::front::takeover::{Takeover, receive_connections, receive_sockets};
 use crate::net::NetError;
 use crate::node::handoff::JOURNAL;
 
@@ -60,7 +60,7 @@ pub(super) fn suggest_take_over(error: anyhow::Error, settings: &Settings) -> an
 }
 
 /// Takes over from the process that serves this admin socket, and waits until it has stopped. Blocks the thread. `None`:
-/// there is no such process. Its journal of hints may still be open: then `disk` gets the entries.
+/// there is no such process. Its journal of hints may still be open: `disk` reads it in the background.
 ///
 /// # Errors
 /// When the process does not hand over, or does not end within `wait_max`.
@@ -89,9 +89,9 @@ pub(super) fn take_over(
         }
     }
     let sockets = receive_sockets(&stream)?;
-    let mut handover = Handover::default();
+    let mut connections = Vec::new();
     // It ends when the other process has stopped.
-    if let Err(error) = receive_handover(&stream, &mut handover) {
+    if let Err(error) = receive_connections(&stream, &mut connections) {
         if error.kind() == io::ErrorKind::WouldBlock {
             // It has not ended in time.
             return Err(error);
@@ -99,19 +99,16 @@ pub(super) fn take_over(
         warn!(%error, "some clients of the old process are disconnected");
         stream.read_to_end(&mut Vec::new())?;
     }
-    if let Some(hints) = handover.hints {
-        info!("received the hints of the old process");
-        disk.inherit_journal(JOURNAL, hints, stream);
-    }
+    disk.inherit_journal(JOURNAL, stream);
     Ok(Some(
-        Listeners::inherited(sockets).with_moved(handover.connections),
+        Listeners::inherited(sockets).with_moved(connections),
     ))
 }
 
 /// The old process's side, after its node has stopped: lets the new one begin as soon as the ports and files are free.
 /// Otherwise clients would also wait until the memory of this process is freed, which takes long if it has much.
-pub(super) fn release(settings: &Settings, disk: &RealDisk, handover: Handover) {
-    let are_sent = Takeover::send_connections(handover.connections);
+pub(super) fn release(settings: &Settings, disk: &RealDisk, connections: Vec<MovedConnection>) {
+    let are_sent = Takeover::send_connections(connections);
     let background = u16::try_from(settings.quic_background_port).unwrap_or(0);
     let addresses = [
         settings.quic_listen,
@@ -124,12 +121,12 @@ pub(super) fn release(settings: &Settings, disk: &RealDisk, handover: Handover) 
     }) {
         return;
     }
-    if let Some(hints) = handover.hints.filter(|_| are_sent) {
-        Takeover::send_hints(hints);
+    if are_sent {
+        Takeover::send_begin();
     }
     if wait_until(deadline, || disk.close()) {
         Takeover::release();
-        info!("the new process can begin to write hints");
+        info!("the new process can read the hints");
         std::thread::park_timeout(EXIT_DELAY);
     }
 }

@@ -43,6 +43,12 @@ pub trait Journal: Debug + Send + Sync + 'static {
         done: Committed,
     ) -> Result<(), JournalBusy>;
 
+    /// Returns `false` if the journal was read when it was opened. Otherwise that happens in the background, and `restore`
+    /// gets the entries on another thread. No commit is written before it has returned. Call this once.
+    fn restore_later(&self, _restore: Restore) -> bool {
+        false
+    }
+
     /// From now on, what is queued for the disk takes only a part of this limit.
     fn limit_memory(&self, _limit: &Arc<MemoryLimit>) {}
 
@@ -55,6 +61,9 @@ pub trait Journal: Debug + Send + Sync + 'static {
 
 /// Called when changes are on disk or could not be written.
 pub type Committed = Box<dyn FnOnce(Result<(), JournalFailed>) + Send>;
+
+/// Called with the entries of a journal that was read in the background.
+pub type Restore = Box<dyn FnOnce(Found) + Send>;
 
 /// A set of changes.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -104,8 +113,8 @@ pub struct JournalHealth {
     pub failures: u64,
     /// The number of entries that were ignored because their checksum is wrong.
     pub damaged: u64,
-    /// Incremented when the journal was reopened after a failure or a take-over, and may lack entries. Its user must
-    /// then write all entries again.
+    /// Incremented when the journal was reopened after a failure, and may lack entries. Its user must then write all
+    /// entries again.
     pub generation: u64,
 }
 

@@ -5,6 +5,7 @@
 
 mod entry;
 mod flushes;
+mod load;
 mod owed;
 mod progress;
 pub mod replay;
@@ -17,8 +18,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use tokio::sync::{Notify, oneshot};
-use tracing::{info, warn};
+use tokio::sync::{Notify, oneshot, watch};
+use tracing::warn;
 
 #[doc(hidden)]
 pub use self::entry::is_hint_entry;
@@ -28,10 +29,10 @@ pub use self::report::{HintsReport, HomeHints};
 use super::pace::Pace;
 use super::replica::{Replica, Written};
 use crate::env::{
-    Changes, Clock, Disk, DiskError, Durability, Found, Journal, JournalFailed, JournalHealth,
+    Changes, Clock, Disk, DiskError, Durability, Journal, JournalFailed, JournalHealth,
 };
 use crate::model::{
-    Database, Flushes, MemoryShare, Metric, Millis, NodeTag, Prior, Record, RecordRef, Stamp,
+    Flushes, MemoryShare, Metric, Millis, NodeTag, Prior, Record, RecordRef, Stamp,
     Summary, counters, lock,
 };
 use crate::protocol::{
@@ -61,8 +62,8 @@ pub struct Handoff {
     /// Checks hints by the same rules as any write.
     replica: Arc<Replica>,
     journal: Arc<dyn Journal>,
-    /// Whether the journal has entries in an unknown format, which are not in memory.
-    has_unreadable: bool,
+    /// Whether the hints of the journal are in memory.
+    is_loaded: watch::Sender<bool>,
     /// Held while both the queues and the journal are changed, so that both see the same order of changes.
     order: Mutex<()>,
     queues: Mutex<HintQueues>,
@@ -127,7 +128,8 @@ pub enum HintReply {
 }
 
 impl Handoff {
-    /// Loads the hints and flushes that this node had stored on disk.
+    /// Loads the hints and flushes that this node had stored on disk. After a take-over this goes on in the background: see
+    /// [`Self::loaded`].
     ///
     /// # Errors
     /// When another process has the journal open.
@@ -139,64 +141,23 @@ impl Handoff {
     ) -> Result<Arc<Self>, DiskError> {
         let (journal, found) = disk.journal(JOURNAL)?;
         journal.limit_memory(replica.memory());
-        let [mut flushed, shared] = flushes::found_flushes(&found);
-        let wall = clock.wall();
-        let of_others = shared
-            .iter()
-            .map(|(d, up_to)| replica.flush_shared(d, up_to, wall));
-        let own = flushed
-            .iter()
-            .map(|(d, up_to)| replica.flush(d, up_to, wall));
-        for refusal in of_others.chain(own).filter_map(Result::err) {
-            warn!(%refusal, "ignored a flush found on disk: it is too far ahead of this node's clock");
-        }
-        flushed.merge(&shared);
-        let mut queues = HintQueues::new(config.limits);
-        let mut unreadable = 0;
-        let mut outdated = Changes::default();
-        for (key, value) in &found.entries {
-            match entry::read(key, value) {
-                // Flushed, even if the clock now refuses that flush.
-                Some((_, of, hint))
-                    if hint.missed.is_flushed(flushed.of(Database::split(of).0)) =>
-                {
-                    outdated.removes.push(key.clone());
-                }
-                Some((home, key, hint)) => queues.restore(home, key, hint),
-                None if flushes::is_flushes(key) => {}
-                None => unreadable += 1,
-            }
-        }
-        if !outdated.removes.is_empty() {
-            // If this fails, the next start finds them again.
-            let done = Box::new(|_result| {});
-            let _busy = journal.commit(outdated, Durability::Written, done);
-        }
-        if unreadable > 0 {
-            warn!(unreadable, "skipped hints in an unknown format");
-        }
-        if queues.count() > 0 {
-            info!(
-                hints = queues.count(),
-                bytes = queues.bytes(),
-                "loaded hints from disk"
-            );
-        }
-        Ok(Arc::new(Self {
+        let handoff = Arc::new(Self {
             pace: Pace::new(config.replay_bytes_per_s),
             config,
             clock,
             replica,
             journal,
-            has_unreadable: unreadable > 0,
+            is_loaded: watch::Sender::new(false),
             order: Mutex::default(),
-            queues: Mutex::new(queues),
+            queues: Mutex::new(HintQueues::new(config.limits)),
             progress: Mutex::default(),
-            dropped: Mutex::new(flushed),
+            dropped: Mutex::default(),
             changed: Notify::new(),
             wake: Notify::new(),
             stats: HandoffStats::default(),
-        }))
+        });
+        handoff.load(&found);
+        Ok(handoff)
     }
 
     /// Changes the rate limit of the replay.
@@ -470,20 +431,6 @@ impl Handoff {
     pub async fn compact(&self) {
         self.journal.compact();
         self.flush().await;
-    }
-
-    /// The entries of the journal, from memory, for a process that takes over. `None`: that process must read them from disk,
-    /// because the hints take more than `bytes_max`, or the disk may have entries that are unknown here.
-    #[must_use]
-    pub fn journal_entries(&self, bytes_max: u64) -> Option<Found> {
-        let _order = lock(&self.order);
-        if self.has_unreadable || self.journal.health().error.is_some() || self.bytes() > bytes_max
-        {
-            return None;
-        }
-        let mut entries = self.flushes_entry().puts;
-        entries.extend(self.hint_entries());
-        Some(Found { entries })
     }
 
     /// Waits until the first hint is stored or the last one is removed.

@@ -87,6 +87,7 @@ impl Handoff {
 impl Replay {
     /// Replays hints for as long as the environment's tasks run.
     pub async fn run(mut self) {
+        self.handoff.loaded().await;
         let replica = &self.handoff.replica;
         self.transport = FlushExchange::over(self.transport, replica, &self.env.clock);
         let mut expire_at = self.env.clock.monotonic();

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::*;
-use crate::env::{Committed, Env, Found, JournalBusy, MemoryDisk, SeededRng, SystemClock, Tasks};
-use crate::model::{Conflicts, Expiry, Hlc, HlcTime, KeyHasher, Version};
+use crate::env::{Committed, Env, Found, JournalBusy, MemoryDisk, Restore, SeededRng, SystemClock, Tasks};
+use crate::model::{Conflicts, Database, Expiry, Hlc, HlcTime, KeyHasher, Version};
 use crate::net::{LateResponse, MemoryNetwork, PeerService};
 use crate::node::replica::serve::ReplicaService;
 use crate::node::replica::{Merging, SyncState};
@@ -19,12 +19,20 @@ use crate::wire::{
 
 const HOME: NodeTag = NodeTag(5);
 
-/// A disk whose journal fails or is busy on request.
-#[derive(Debug, Default, Clone)]
+/// A disk whose journal fails, is busy or is read later on request.
+#[derive(Default, Clone)]
 struct BadDisk {
     files: Arc<MemoryDisk>,
     fails: Arc<AtomicBool>,
     is_busy: Arc<AtomicBool>,
+    is_read_later: Arc<AtomicBool>,
+    restore: Arc<Mutex<Option<Restore>>>,
+}
+
+impl fmt::Debug for BadDisk {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.files.fmt(f)
+    }
 }
 
 #[derive(Debug)]
@@ -60,6 +68,11 @@ impl Journal for BadJournal {
             return Ok(());
         }
         self.1.commit(changes, durability, done)
+    }
+
+    fn restore_later(&self, restore: Restore) -> bool {
+        *lock(&self.0.restore) = Some(restore);
+        self.0.is_read_later.load(Ordering::Relaxed)
     }
 
     fn health(&self) -> JournalHealth {
@@ -522,31 +535,39 @@ async fn the_hints_for_a_removed_node_are_readdressed_in_small_batches() {
 }
 
 #[tokio::test]
-async fn the_entries_for_another_process_are_those_of_the_journal() {
-    let disk = MemoryDisk::default();
-    let handoff = open(&disk);
-    let flushed = handoff
-        .replica
-        .flush(Database::default(), version(1), Millis(0));
-    assert_eq!(flushed, Ok(true));
-    assert!(handoff.keep_flushes().await);
-    keep(&handoff, b"key", &record(5, 10)).await;
-    assert_eq!(handoff.journal_entries(0), None, "too many");
-    let mut entries = handoff.journal_entries(10_000).unwrap().entries;
-    entries.sort();
-    drop(handoff);
-    let (journal, mut found) = disk.journal(JOURNAL).unwrap();
-    found.entries.sort();
-    assert_eq!(entries, found.entries);
-    assert!(entries.len() >= 2, "a flush and a hint");
-
-    let unknown = Changes {
-        puts: vec![(b"new".to_vec(), Vec::new())],
-        removes: Vec::new(),
+async fn what_is_stored_while_the_journal_is_read_does_not_replace_what_it_has() {
+    let disk = BadDisk::default();
+    let [first, second] = [0, 1].map(|number| Database::try_from(number).unwrap());
+    let flush = async |handoff: &Handoff, database| {
+        let flushed = handoff.replica.flush(database, version(1), Millis(0));
+        assert_eq!(flushed, Ok(true));
+        assert!(handoff.keep_flushes().await);
     };
-    journal
-        .commit(unknown, Durability::Synced, Box::new(|_| {}))
-        .unwrap();
-    drop(journal);
-    assert_eq!(open(&disk).journal_entries(10_000), None);
+    let before = open(&disk);
+    flush(&before, first).await;
+    for key in [&b"newer on disk"[..], b"older on disk", b"only on disk"] {
+        keep(&before, key, &record(5, 10)).await;
+    }
+    let (_journal, found) = disk.files.journal(JOURNAL).unwrap();
+
+    disk.is_read_later.store(true, Ordering::Relaxed);
+    let handoff = open(&disk);
+    flush(&handoff, second).await;
+    keep(&handoff, b"newer on disk", &record(4, 10)).await;
+    keep(&handoff, b"older on disk", &record(6, 10)).await;
+    assert!(!handoff.is_loaded());
+    assert_eq!(handoff.summary(b"only on disk"), None);
+    let restore = lock(&disk.restore).take().unwrap();
+    restore(found);
+    handoff.loaded().await;
+
+    disk.is_read_later.store(false, Ordering::Relaxed);
+    for handoff in [handoff, open(&disk)] {
+        let held = |key: &[u8]| handoff.summary(key).map(|held| held.stamp.value);
+        assert_eq!(held(b"newer on disk"), Some(version(5)));
+        assert_eq!(held(b"older on disk"), Some(version(6)));
+        assert_eq!(held(b"only on disk"), Some(version(5)));
+        let flushes = handoff.replica.flushes();
+        assert_eq!([first, second].map(|of| flushes.of(of)), [version(1); 2]);
+    }
 }

@@ -418,8 +418,10 @@ impl ReplicaService {
                     .is_some_and(|m| m.reachable || m.state == MemberState::Leaving);
             matters && self.handoff.has_older(*home, since)
         };
+        // Read first: hints that are loaded afterwards would be missing below.
+        let is_loaded = self.handoff.is_loaded();
         let homes = self.handoff.summaries().into_keys();
-        let hints = homes.filter(is_waited_for).count() as u64;
+        let hints = homes.filter(is_waited_for).count() as u64 + u64::from(!is_loaded);
         RingProgress {
             epoch: view.epoch().unwrap_or(0),
             disk,

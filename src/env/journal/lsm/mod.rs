@@ -26,7 +26,7 @@ use tracing::{error, info, warn};
 use super::frame::{frame, search, unframe};
 use super::sparse::read_used;
 use super::{
-    Changes, Committed, Durability, Found, Journal, JournalBusy, JournalFailed, JournalHealth,
+    Changes, Committed, Durability, Found, Journal, JournalBusy, JournalFailed, JournalHealth, Restore,
 };
 use crate::env::{Clock, DiskError, SystemClock};
 use crate::model::{MemoryLimit, MemoryPart, MemoryShare, lock};
@@ -38,6 +38,8 @@ pub(in crate::env) struct LsmJournal {
     shared: Arc<Shared>,
     /// It is parked while it gathers jobs.
     worker: thread::Thread,
+    /// The thread waits for this when it has read the entries: see [`Self::open_later`].
+    restore: Option<Sender<Restore>>,
 }
 
 /// Shows whether the thread of a journal still has the database open.
@@ -111,8 +113,8 @@ impl LsmJournal {
         Ok((Self::spawn(worker, |_| {})?, found))
     }
 
-    /// The same for a user who knows the entries already. It returns at once: the journal's thread calls `until_closed`, which
-    /// waits for another process to close the database, and then opens it. Commits wait in the queue meanwhile.
+    /// The same, but it returns at once. The journal's thread calls `until_closed`, which waits for another process to close
+    /// the database, and then reads it: see [`Journal::restore_later`].
     ///
     /// # Errors
     /// If there is no thread for it.
@@ -120,13 +122,21 @@ impl LsmJournal {
         dir: PathBuf,
         until_closed: impl FnOnce() + Send + 'static,
     ) -> Result<Self, DiskError> {
-        Self::spawn(Worker::new(dir), |worker| {
+        let (restore, restore_rx) = channel::<Restore>();
+        let journal = Self::spawn(Worker::new(dir), move |worker| {
             until_closed();
-            match worker.start() {
-                // The other process may have ended before it had written everything.
-                Ok(_found) => worker.shared.health().generation += 1,
-                Err(error) => worker.fail(&error.to_string()),
+            let found = worker.start().unwrap_or_else(|error| {
+                worker.fail(&error.to_string());
+                Files::search(&worker.dir).found
+            });
+            // An error: the journal was dropped.
+            if let Ok(restore) = restore_rx.recv() {
+                restore(found);
             }
+        })?;
+        Ok(Self {
+            restore: Some(restore),
+            ..journal
         })
     }
 
@@ -155,6 +165,7 @@ impl LsmJournal {
             queue,
             shared,
             worker,
+            restore: None,
         })
     }
 
@@ -189,6 +200,11 @@ impl Journal for LsmJournal {
             self.worker.unpark();
         }
         Ok(())
+    }
+
+    fn restore_later(&self, restore: Restore) -> bool {
+        let to_thread = self.restore.as_ref();
+        to_thread.is_some_and(|to_thread| to_thread.send(restore).is_ok())
     }
 
     fn limit_memory(&self, limit: &Arc<MemoryLimit>) {

@@ -159,6 +159,7 @@ fn commits_wait_until_another_process_has_closed_the_journal() {
         }
     };
     let new = LsmJournal::open_later(dir.clone(), until_closed).unwrap();
+    let found = restored(&new);
     let (sender, receiver) = sync_channel(1);
     let done = Box::new(move |result| sender.send(result).unwrap());
     let changes = Changes {
@@ -170,18 +171,28 @@ fn commits_wait_until_another_process_has_closed_the_journal() {
     receiver.try_recv().unwrap_err();
     drop(old);
     assert_eq!(receiver.recv_timeout(Duration::from_secs(30)), Ok(Ok(())));
-    assert_eq!(new.health().generation, 1);
+    assert_eq!(found.try_recv().unwrap().entries, puts(0..10).puts);
     drop(new);
     assert_eq!(reopen(&dir).1.entries, puts(1..11).puts);
+}
+
+/// The entries of a journal that is read in the background.
+fn restored(journal: &LsmJournal) -> Receiver<Found> {
+    let (sender, receiver) = sync_channel(1);
+    assert!(journal.restore_later(Box::new(move |found| sender.send(found).unwrap())));
+    receiver
 }
 
 #[test]
 fn a_journal_that_another_process_does_not_close_is_not_written() {
     let dir = tempfile::tempdir().unwrap();
     let dir = dir.path().join("hints");
-    let (_old, _) = reopen(&dir);
+    let (old, _) = reopen(&dir);
+    commit(&old, puts(0..3)).unwrap();
     let new = LsmJournal::open_later(dir, || {}).unwrap();
-    assert_eq!(commit(&new, puts(0..1)), Err(JournalFailed));
+    let found = restored(&new);
+    assert_eq!(commit(&new, puts(3..4)), Err(JournalFailed));
+    assert_eq!(found.try_recv().unwrap().entries, puts(0..3).puts);
     assert!(new.health().error.is_some());
 }
 
