@@ -243,7 +243,7 @@ pub fn client_frame(input: &[u8]) {
         let (server, frame) = (client_server(), Bytes::copy_from_slice(input));
         for _ in 0..2 {
             let mut out = Vec::new();
-            match server.serve(&frame, &mut out) {
+            match server.serve(NodeTag::default(), &frame, &mut out) {
                 Ok(Some(late)) => out = late.await,
                 Ok(None) => {}
                 Err(_malformed) => return,

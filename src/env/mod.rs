@@ -36,7 +36,8 @@ pub use journal::MemoryJournal;
 #[cfg(feature = "server")]
 pub use journal::count_entries;
 pub use journal::{
-    Changes, Committed, Durability, Found, Journal, JournalBusy, JournalFailed, JournalHealth, Restore,
+    Changes, Committed, Durability, Found, Journal, JournalBusy, JournalFailed, JournalHealth,
+    Restore,
 };
 #[cfg(feature = "server")]
 pub use journal::{JOURNAL_BYTES_MAX, JOURNAL_QUEUE_BYTES_MAX};

@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::peer_server::{PeerServer, check_frame};
+use super::peer_server::{PeerServer, Requester, check_frame};
 use crate::model::{Flushes, NodeTag, PartitionId};
 use crate::net::{
     CLIENTS_MAX, CallError, FrameContext, Lane, LateResponse, Operations, PeerService, Response,
@@ -177,7 +177,12 @@ impl Parts {
 }
 
 impl PeerService for ClientServer {
-    fn serve(&self, frame: &Bytes, out: &mut Vec<u8>) -> Result<Option<LateResponse>, FrameError> {
+    fn serve(
+        &self,
+        _from: NodeTag,
+        frame: &Bytes,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<LateResponse>, FrameError> {
         let mut operations = FrameReader::new(frame);
         let request = operations.read_request()?;
         let late = match (request.count, operations.read()?) {
@@ -210,7 +215,7 @@ impl PeerService for ClientServer {
                 return self
                     .parts
                     .peer_server
-                    .serve_only(frame, out, |one| one.is_for_clients());
+                    .serve_for(Requester::Client, frame, out);
             }
         };
         let refuse =

@@ -202,7 +202,10 @@ fn write_begin(mut stream: &UnixStream) -> io::Result<()> {
 ///
 /// # Errors
 /// Those of the socket. The connections that are complete are kept.
-pub fn receive_connections(mut stream: &UnixStream, connections: &mut Vec<MovedConnection>) -> io::Result<()> {
+pub fn receive_connections(
+    mut stream: &UnixStream,
+    connections: &mut Vec<MovedConnection>,
+) -> io::Result<()> {
     loop {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);

@@ -143,6 +143,7 @@ async fn serve_one(
     let served = serve_lane(
         &mut recv,
         &mut send,
+        link.id.tag(),
         &*service,
         hub.frame_bytes_max,
         &frames,

@@ -134,7 +134,7 @@ impl MemoryNetwork {
         self.travel(request.len()).await;
         let service = self.service(from, to)?;
         let mut out = Vec::new();
-        if let Some(late) = service.serve(&request, &mut out).ok()? {
+        if let Some(late) = service.serve(from, &request, &mut out).ok()? {
             out = late.await;
         }
         self.travel(out.len()).await;

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::refusals::RefusalReason;
 use super::*;
 use crate::env::{Clock, Env, MemoryDisk, SeededRng, SystemClock, Tasks};
-use crate::model::{HlcTime, NodeId, lock};
+use crate::model::{HlcTime, NodeId, NodeTag, lock};
 use crate::wire::{
     Answer, FrameError, FrameReader, Operation, RequestHeader, ResponseHeader, WIRE_VERSION,
     encode, finish_frame, start_frame,
@@ -23,7 +23,12 @@ use crate::wire::{
 struct Echo(&'static str, Arc<AtomicU32>);
 
 impl PeerService for Echo {
-    fn serve(&self, frame: &Bytes, out: &mut Vec<u8>) -> Result<Option<LateResponse>, FrameError> {
+    fn serve(
+        &self,
+        _from: NodeTag,
+        frame: &Bytes,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<LateResponse>, FrameError> {
         let mut operations = FrameReader::new(frame);
         let RequestHeader { id, count, .. } = operations.read()?;
         let start = start_frame(
@@ -469,7 +474,12 @@ struct LargeAnswers {
 }
 
 impl PeerService for LargeAnswers {
-    fn serve(&self, _: &Bytes, _: &mut Vec<u8>) -> Result<Option<LateResponse>, FrameError> {
+    fn serve(
+        &self,
+        _from: NodeTag,
+        _: &Bytes,
+        _: &mut Vec<u8>,
+    ) -> Result<Option<LateResponse>, FrameError> {
         let made = Arc::clone(&self.made);
         Ok(Some(Box::pin(async move {
             made.fetch_add(1, Ordering::Relaxed);

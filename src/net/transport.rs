@@ -312,12 +312,17 @@ pub enum CallError {
 
 /// Processes the request frames of peers.
 pub trait PeerService: Debug + Send + Sync + 'static {
-    /// Processes one request frame. Appends the response frame to `out`, or returns a future that
-    /// yields it later.
+    /// Processes one request frame of a node or a native client. Appends the response frame to `out`, or returns a future
+    /// that yields it later.
     ///
     /// # Errors
     /// If the frame is malformed. The connection is then closed, and the peer gets the reason.
-    fn serve(&self, frame: &Bytes, out: &mut Vec<u8>) -> Result<Option<LateResponse>, FrameError>;
+    fn serve(
+        &self,
+        from: NodeTag,
+        frame: &Bytes,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<LateResponse>, FrameError>;
 
     /// These frames are served next. A service can load what they need together.
     fn prefetch(&self, _frames: &[Bytes]) {}

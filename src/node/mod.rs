@@ -23,6 +23,8 @@ pub mod key_pages;
 #[cfg(feature = "server")]
 pub mod membership;
 pub mod notifier;
+#[cfg(feature = "server")]
+pub mod outdated_peers;
 mod pace;
 mod peer_clocks;
 pub mod pubsub;

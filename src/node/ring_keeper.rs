@@ -12,6 +12,7 @@ use thiserror::Error;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
+use super::outdated_peers::OutdatedPeers;
 use crate::env::{Disk, DiskError, SeededRng};
 use crate::model::{NodeId, PartitionId, Record, RecordRef, Version, lock};
 use crate::ring::RingRecord;
@@ -29,6 +30,7 @@ pub struct RingKeeper {
     vote: Mutex<Vote>,
     record: watch::Sender<Option<Arc<RingRecord>>>,
     on_gain: OnceLock<OnGain>,
+    outdated: OutdatedPeers,
 }
 
 /// The names of the members, for the log.
@@ -99,6 +101,7 @@ impl RingKeeper {
             vote: Mutex::new(vote),
             record: watch::Sender::new(record.map(Arc::new)),
             on_gain: OnceLock::new(),
+            outdated: OutdatedPeers::default(),
         };
         if stored.is_none() {
             keeper.save(&keeper.vote_lock(), None)?;
@@ -137,6 +140,12 @@ impl RingKeeper {
     #[must_use]
     pub fn is_of_other_ring(&self, ring_id: u64) -> bool {
         self.record().is_some_and(|known| known.ring != ring_id)
+    }
+
+    /// The peers that have missed the newest epoch.
+    #[must_use]
+    pub const fn outdated(&self) -> &OutdatedPeers {
+        &self.outdated
     }
 
     /// The number of the data directory.

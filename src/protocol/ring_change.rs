@@ -44,8 +44,9 @@
 //!   takes its write only if it is a home by its own epoch too, and reports to a read whether it is complete. That report
 //!   could be wrong only if it has lost the partition and got it back, which takes three epochs: so it refuses reads from
 //!   that far ahead. Votes on updates and copies of partitions need equal epochs.
-//! - *A refusal does not contain the epoch.* The node that decided it sends it to all others at once, so the caller has it
-//!   within milliseconds and retries. Only one that this node cannot reach waits for gossip, for a second or two.
+//! - *The epoch travels beside a refusal, not in it.* That of a large ring has tens of kilobytes, and many requests are refused
+//!   at once. So a home sends it once, in a request of its own, which the previous version understands too. The caller stores
+//!   it, and retries within the same request.
 //! - *Promises and lineages are not copied.* A new home promises no ballot from before its copy, and treats updates from
 //!   before a record's version as possibly applied. Of evicted keys it gets the floor.
 //! - *Requests do not carry the ID of the ring.* They go only to members of the caller's ring. Nodes publish the ID in

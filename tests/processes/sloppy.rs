@@ -9,7 +9,6 @@ use redis::{Commands, RedisResult};
 use crate::common::{
     Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, eventually, json, quorate, signal,
 };
-use crate::takeover::take_over;
 
 /// Five nodes, three copies, all of which must acknowledge a write.
 fn cluster() -> Cluster {
@@ -174,8 +173,13 @@ fn a_process_that_takes_over_has_the_hints_and_replays_them() {
     let stand_in = stand_in.unwrap();
     let held = hints(&cluster, stand_in);
     assert!(held > Some(0));
-    take_over(&mut cluster, stand_in);
-    assert!(hints(&cluster, stand_in) >= held);
+    cluster.take_over(stand_in);
+    eventually("it has loaded the hints", PATIENCE, || {
+        cluster.log(stand_in).contains("loaded hints from disk")
+    });
+    eventually("it has all of them", PATIENCE, || {
+        hints(&cluster, stand_in) >= held
+    });
     cluster.restart(2);
     eventually("hints are replayed", PATIENCE, || {
         all_hints(&cluster, &left) == Some(0)

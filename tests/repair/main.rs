@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use quorate::model::{Body, Millis, PartitionId, Record, Version};
+use quorate::model::{Body, Millis, NodeTag, PartitionId, Record, Version};
 use quorate::net::{LateResponse, PeerService};
 use quorate::node::anti_entropy::RepairReport;
 use quorate::ring::{FORCED_AHEAD, Phase};
@@ -146,14 +146,19 @@ struct Restarting {
 }
 
 impl PeerService for Restarting {
-    fn serve(&self, frame: &Bytes, out: &mut Vec<u8>) -> Result<Option<LateResponse>, FrameError> {
+    fn serve(
+        &self,
+        from: NodeTag,
+        frame: &Bytes,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<LateResponse>, FrameError> {
         let step = |left: u64| left.checked_sub(1);
         let left = self
             .frames_left
             .fetch_update(Ordering::Relaxed, Ordering::Relaxed, step);
         match left {
-            Ok(_) => self.before.serve(frame, out),
-            Err(_) => self.after.serve(frame, out),
+            Ok(_) => self.before.serve(from, frame, out),
+            Err(_) => self.after.serve(from, frame, out),
         }
     }
 }
@@ -204,6 +209,7 @@ async fn a_session_is_repeated_after_the_peer_stops_replying_during_it() {
     impl PeerService for Mute {
         fn serve(
             &self,
+            from: NodeTag,
             frame: &Bytes,
             out: &mut Vec<u8>,
         ) -> Result<Option<LateResponse>, FrameError> {
@@ -211,7 +217,7 @@ async fn a_session_is_repeated_after_the_peer_stops_replying_during_it() {
             let _header: RequestHeader<'_> = operations.read()?;
             match operations.read()? {
                 Operation::Write(..) => Ok(Some(Box::pin(std::future::pending()))),
-                _ => self.0.serve(frame, out),
+                _ => self.0.serve(from, frame, out),
             }
         }
     }

@@ -187,6 +187,35 @@ fn a_node_that_the_first_one_cannot_reach_gets_the_epochs_from_others() {
     });
 }
 
+/// Regression test: it got each epoch only when gossip had shown for a second that it was behind, and its requests failed.
+#[test]
+fn a_home_that_refuses_a_request_sends_the_epoch() {
+    run_seed(0, async {
+        let mut cluster = unstarted(5, plan(), Contacts::new(&[0, 1], &[0, 1, 2]));
+        start(&mut cluster, 0..4);
+        let has_ring =
+            |cluster: &Cluster| (0..4).all(|node| why_not_ready(cluster, node).is_empty());
+        until(&mut cluster, "four are ready", has_ring).await;
+        let before = epoch(&cluster, 0).unwrap();
+        cluster.cut(0, 3, true);
+        cluster.cut(3, 0, true);
+        until(&mut cluster, "it is noticed", |cluster| {
+            reached(cluster, 3) == 3
+        })
+        .await;
+        start(&mut cluster, 4..5);
+        let deadline = now() + Duration::from_secs(120);
+        let mut longest = Duration::ZERO;
+        while epoch(&cluster, 3) < Some(before + 3) {
+            let begun = now();
+            assert!(begun < deadline, "the join does not end");
+            fill(&cluster, 3).await;
+            longest = longest.max(now() - begun);
+        }
+        assert!(longest < Duration::from_millis(300), "{longest:?}");
+    });
+}
+
 pub(crate) fn plan() -> Plan {
     Plan {
         membership: Membership::Gossip,

@@ -335,7 +335,7 @@ impl Network {
             return Some(broken_response(breakage, response));
         }
         let mut out = Vec::new();
-        if let Some(late) = service.serve(request, &mut out).ok()? {
+        if let Some(late) = service.serve(from, request, &mut out).ok()? {
             out = late.await;
             // The response was delayed, and the node may have died meanwhile.
             let state = self.lock();

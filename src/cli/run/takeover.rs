@@ -100,9 +100,7 @@ pub(super) fn take_over(
         stream.read_to_end(&mut Vec::new())?;
     }
     disk.inherit_journal(JOURNAL, stream);
-    Ok(Some(
-        Listeners::inherited(sockets).with_moved(connections),
-    ))
+    Ok(Some(Listeners::inherited(sockets).with_moved(connections)))
 }
 
 /// The old process's side, after its node has stopped: lets the new one begin as soon as the ports and files are free.

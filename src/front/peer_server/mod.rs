@@ -4,6 +4,7 @@ mod channels;
 mod flushes;
 mod large;
 mod load;
+mod requester;
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -17,9 +18,10 @@ use tokio::time::sleep;
 pub use self::large::TAKING_BYTES_MAX;
 use self::large::Turns;
 use self::load::FrameLoad;
+pub(super) use self::requester::Requester;
 use crate::command::{Change, Reply};
 use crate::env::Tasks;
-use crate::model::{ChannelKind, Database, DatabaseSet, Millis, Stamp};
+use crate::model::{ChannelKind, Database, DatabaseSet, Millis, NodeTag, Stamp};
 use crate::net::{LARGE_BYTES, LateResponse, PeerService};
 use crate::node::anti_entropy::Responder;
 use crate::node::consensus::Proposer;
@@ -563,11 +565,11 @@ impl PeerServer {
     }
 
     /// Serves a frame, up to an operation that its sender may not use.
-    pub(super) fn serve_only(
+    pub(super) fn serve_for(
         &self,
+        requester: Requester,
         frame: &Bytes,
         out: &mut Vec<u8>,
-        is_allowed: impl Fn(&Operation<'_>) -> bool,
     ) -> Result<Option<LateResponse>, FrameError> {
         let mut operations = FrameReader::new(frame);
         let request = operations.read_request()?;
@@ -594,10 +596,11 @@ impl PeerServer {
                 self.read_ahead(&mut operations, count - number, &mut ahead)?;
             }
             let operation = &ahead[place];
-            if !is_allowed(operation) {
+            if requester == Requester::Client && !operation.is_for_clients() {
                 return Err(FrameError::Forbidden);
             }
             if number == 0 {
+                self.check_epoch(requester, request.ring, operation);
                 let late = self.serve_late(frame, operation, &ring, header, wall);
                 match late? {
                     Late::Response(late) => {
@@ -644,8 +647,13 @@ impl PeerServer {
 }
 
 impl PeerService for PeerServer {
-    fn serve(&self, frame: &Bytes, out: &mut Vec<u8>) -> Result<Option<LateResponse>, FrameError> {
-        self.serve_only(frame, out, |_| true)
+    fn serve(
+        &self,
+        from: NodeTag,
+        frame: &Bytes,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<LateResponse>, FrameError> {
+        self.serve_for(Requester::Node(from), frame, out)
     }
 
     /// Clients without a pipeline cause a frame for each request.

@@ -27,7 +27,7 @@ use super::transport::{
     CallError, LARGE_BYTES, Operations, PeerService, ReplySink, Response, time_budget,
 };
 use crate::env::give_way;
-use crate::model::{Announced, MemoryLimit, MemoryPart, MemoryShare, lock};
+use crate::model::{Announced, MemoryLimit, MemoryPart, MemoryShare, NodeTag, lock};
 use crate::store::PREFETCH_KEYS;
 use crate::wire::{
     self, FrameError, FrameReader, LENGTH_BYTES, RequestHeader, ResponseHeader, finish_frame,
@@ -528,6 +528,7 @@ impl fmt::Debug for LaneQueue {
 pub(super) async fn serve_lane(
     recv: &mut RecvStream,
     send: &mut SendStream,
+    from: NodeTag,
     service: &dyn PeerService,
     frame_bytes_max: usize,
     frames: &Arc<Frames>,
@@ -575,7 +576,7 @@ pub(super) async fn serve_lane(
             if out.is_empty() {
                 out.reserve(RESPONSES_BYTES_USUAL);
             }
-            if let Some(response) = service.serve(&frame, &mut out)? {
+            if let Some(response) = service.serve(from, &frame, &mut out)? {
                 if service.is_bulk(&frame) {
                     bulk.push_back(response);
                 } else {

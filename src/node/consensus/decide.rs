@@ -557,6 +557,7 @@ mod tests {
     impl PeerService for Voter {
         fn serve(
             &self,
+            _from: NodeTag,
             frame: &Bytes,
             _out: &mut Vec<u8>,
         ) -> Result<Option<LateResponse>, FrameError> {
@@ -577,6 +578,7 @@ mod tests {
     impl PeerService for SlowVoter {
         fn serve(
             &self,
+            _from: NodeTag,
             frame: &Bytes,
             _out: &mut Vec<u8>,
         ) -> Result<Option<LateResponse>, FrameError> {

@@ -32,8 +32,8 @@ use crate::env::{
     Changes, Clock, Disk, DiskError, Durability, Journal, JournalFailed, JournalHealth,
 };
 use crate::model::{
-    Flushes, MemoryShare, Metric, Millis, NodeTag, Prior, Record, RecordRef, Stamp,
-    Summary, counters, lock,
+    Flushes, MemoryShare, Metric, Millis, NodeTag, Prior, Record, RecordRef, Stamp, Summary,
+    counters, lock,
 };
 use crate::protocol::{
     Ended, Hint, HintLimits, HintQueues, HintSummary, Kept, Missed, MissedExpiry,

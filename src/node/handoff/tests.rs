@@ -6,7 +6,9 @@ use bytes::Bytes;
 use tokio::sync::watch;
 
 use super::*;
-use crate::env::{Committed, Env, Found, JournalBusy, MemoryDisk, Restore, SeededRng, SystemClock, Tasks};
+use crate::env::{
+    Committed, Env, Found, JournalBusy, MemoryDisk, Restore, SeededRng, SystemClock, Tasks,
+};
 use crate::model::{Conflicts, Database, Expiry, Hlc, HlcTime, KeyHasher, Version};
 use crate::net::{LateResponse, MemoryNetwork, PeerService};
 use crate::node::replica::serve::ReplicaService;
@@ -404,7 +406,12 @@ async fn of_a_batch_only_hints_that_the_own_replica_refuses_stay() {
 struct EpochLog(Mutex<Vec<Option<u64>>>);
 
 impl PeerService for EpochLog {
-    fn serve(&self, frame: &Bytes, _out: &mut Vec<u8>) -> Result<Option<LateResponse>, FrameError> {
+    fn serve(
+        &self,
+        _from: NodeTag,
+        frame: &Bytes,
+        _out: &mut Vec<u8>,
+    ) -> Result<Option<LateResponse>, FrameError> {
         let epoch = FrameReader::new(frame).read_request()?.ring;
         lock(&self.0).push(epoch);
         Ok(None)
@@ -432,7 +439,12 @@ async fn a_replay_carries_the_epoch_of_its_sender() {
 struct WillingHome(Millis, AtomicU64);
 
 impl PeerService for WillingHome {
-    fn serve(&self, frame: &Bytes, out: &mut Vec<u8>) -> Result<Option<LateResponse>, FrameError> {
+    fn serve(
+        &self,
+        _from: NodeTag,
+        frame: &Bytes,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<LateResponse>, FrameError> {
         let mut operations = FrameReader::new(frame);
         let request = operations.read_request()?;
         let header = ResponseHeader {

@@ -2,8 +2,8 @@
 //!
 //! One node does this for all, the first member by name that it can reach. If several do at the same time, as on the two
 //! sides of a split, nothing goes wrong: what an epoch is like is decided by consensus. The steps are in
-//! [`RingRecord`], and [`may_advance`](crate::protocol::may_advance) has the conditions. That node sends each epoch to all others. If gossip shows that one
-//! has missed it, any node that reaches it sends it again.
+//! [`RingRecord`], and [`may_advance`](crate::protocol::may_advance) has the conditions. That node sends each epoch to all others. If a request or gossip shows
+//! that one has missed it, any node that reaches it sends it again.
 //!
 //! A new ring begins when nodes have seen each other for a while. Until then keys have no homes, except on a node that is
 //! meant to be alone: see [`View::waits_for_ring`]. [`Birth`] says which nodes decide it.
@@ -120,6 +120,10 @@ impl RingChanges {
     /// Runs for as long as the environment's tasks run.
     pub async fn run(self) {
         self.check_role();
+        tokio::join!(self.run_rounds(), self.inform_outdated());
+    }
+
+    async fn run_rounds(&self) {
         let (mut seen, mut lagging) = (Seen::default(), Lagging::new());
         let mut record = self.proposing.keeper.watch();
         let mut logged = None;
@@ -128,6 +132,39 @@ impl RingChanges {
             let pause = self.round(&mut seen, &mut lagging).await;
             // A new epoch may come from another node.
             let _news = timeout(pause, record.changed()).await;
+        }
+    }
+
+    /// Sends the epoch to nodes whose requests are for an earlier one. These are refused, and retried when it has arrived.
+    async fn inform_outdated(&self) {
+        let keeper = &self.proposing.keeper;
+        let mut epochs = keeper.watch();
+        let mut informed = BTreeMap::<NodeTag, Instant>::new();
+        loop {
+            tokio::select! {
+                biased;
+                Ok(()) = epochs.changed() => {
+                    sleep(SPREAD_USUAL).await;
+                    informed.clear();
+                    // Most of them have it by now. The others send further requests.
+                    keeper.outdated().take();
+                    continue;
+                }
+                () = keeper.outdated().added() => {}
+            }
+            let now = self.now();
+            informed.retain(|_, at| now < *at + PAUSE);
+            let mut peers = keeper.outdated().take();
+            peers.retain(|peer| !informed.contains_key(peer));
+            if peers.is_empty() {
+                continue;
+            }
+            informed.extend(peers.iter().map(|&peer| (peer, now)));
+            let mut nodes = self.directory.candidates();
+            nodes.retain(|node| peers.contains(&node.entry.id.tag()));
+            let record = keeper.record();
+            self.request_progress(&nodes, record.as_deref(), &mut Seen::default())
+                .await;
         }
     }
 
@@ -503,6 +540,9 @@ impl fmt::Debug for RingChanges {
 
 /// Nodes publish a new epoch within a second.
 const LAG_MAX: Duration = Duration::from_secs(5);
+/// Within this time, the node that has decided an epoch has sent it to all that it can reach. If each node sent it to each
+/// other one meanwhile, that would only add to their load.
+const SPREAD_USUAL: Duration = Duration::from_millis(30);
 const MISSED_AFTER: Duration = Duration::from_secs(1);
 /// About so many nodes send an epoch to one that has missed it, in each round.
 const SENDERS: u64 = 5;

@@ -625,7 +625,7 @@ pub(crate) async fn stand_in_as_home(
     finish_frame(start, &mut instead);
     let request = Bytes::from(instead).slice(LENGTH_BYTES..);
     let mut out = Vec::new();
-    if let Some(late) = service.serve(&request, &mut out).ok()? {
+    if let Some(late) = service.serve(NodeTag::default(), &request, &mut out).ok()? {
         out = late.await;
     }
     let mut reader = FrameReader::new(&out[LENGTH_BYTES..]);
@@ -696,7 +696,7 @@ fn serve(
     finish_frame(start, &mut request);
     let mut out = Vec::new();
     let request = Bytes::from(request).slice(LENGTH_BYTES..);
-    let late = service.serve(&request, &mut out);
+    let late = service.serve(NodeTag::default(), &request, &mut out);
     if let Some(late) = late.expect("a well-formed request") {
         // Here, work in the background is done at once.
         let mut late = pin!(late);

@@ -26,7 +26,8 @@ use tracing::{error, info, warn};
 use super::frame::{frame, search, unframe};
 use super::sparse::read_used;
 use super::{
-    Changes, Committed, Durability, Found, Journal, JournalBusy, JournalFailed, JournalHealth, Restore,
+    Changes, Committed, Durability, Found, Journal, JournalBusy, JournalFailed, JournalHealth,
+    Restore,
 };
 use crate::env::{Clock, DiskError, SystemClock};
 use crate::model::{MemoryLimit, MemoryPart, MemoryShare, lock};

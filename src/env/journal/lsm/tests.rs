@@ -68,6 +68,7 @@ fn only_jobs_that_may_wait_wait_for_later_ones() {
         queue,
         shared: Arc::default(),
         worker: thread::current(),
+        restore: None,
     };
     thread::scope(|scope| {
         scope.spawn(|| {
