@@ -113,7 +113,9 @@ impl PeerServer {
                 self.list_channels(kind, pattern, after.map(|after| &after[..]), out);
             }
             Operation::Subscribers(kind, names) => self.count_subscribers(kind, names, out),
-            Operation::Hold(databases, number) => self.hold(databases, number, context.wall, out),
+            Operation::Hold(databases, number) => {
+                self.hold(databases, number, context.now.wall, out);
+            }
             Operation::Read(_)
             | Operation::Summary(_)
             | Operation::HintedRead(_)
@@ -574,8 +576,8 @@ impl PeerServer {
         let mut operations = FrameReader::new(frame);
         let request = operations.read_request()?;
         let count = request.count;
-        let wall = self.service.clock.wall();
-        let replica = &self.service.replica;
+        let (now, replica) = (self.service.clock.now(), &self.service.replica);
+        let wall = now.wall;
         replica.note_clock(request.clock, wall);
         // Before any operation runs: a caller that knows of a flush must not see the values that it removed.
         replica.merge_flushes(request.flushes.map(|flushes| &flushes[..]), || wall)?;
@@ -615,7 +617,7 @@ impl PeerServer {
                 }
             }
             let context = Context {
-                wall,
+                now,
                 ring: &ring,
                 room: RESPONSE_VALUES_BYTES_MAX.saturating_sub(started.bytes(out)),
                 is_own: false,

@@ -12,6 +12,7 @@ use super::answer::{HomeReply, home_reply};
 use super::outbox::Outbox;
 use super::parts::Parts;
 use super::reply_queue::{ReplyQueue, Waiting};
+use crate::env::Now;
 use crate::model::{Body, Database, HashedKey, NodeTag, RecordRef, Stamp, Version};
 use crate::net::LARGE_BYTES;
 use crate::node::joint::voters;
@@ -30,6 +31,8 @@ pub(super) struct Homes<'a> {
     voters: JointVoters,
     /// The ring in which these are the homes.
     ring: u64,
+    /// The time of the present step. It is read once for all keys that are decided together.
+    pub(super) now: Now,
 }
 
 impl<'a> Homes<'a> {
@@ -38,8 +41,10 @@ impl<'a> Homes<'a> {
         outbox: &'a Outbox,
         view: &View,
         key: HashedKey<'a>,
+        now: Now,
     ) -> Self {
         Self {
+            now,
             parts,
             outbox,
             homes: SmallVec::from_slice(view.writers(key.partition)),
@@ -56,8 +61,7 @@ impl<'a> Homes<'a> {
     /// The home with this number has not voted, and probably will not for a while.
     pub(super) fn on_no_vote(&self, home: usize) {
         if let Some(&tag) = self.homes.get(home).filter(|_| !self.is_own(home)) {
-            let now = self.parts.env.clock.monotonic();
-            self.parts.hedging.on_no_vote(tag, now);
+            self.parts.hedging.on_no_vote(tag, self.now.monotonic);
         }
     }
 
@@ -72,12 +76,7 @@ impl<'a> Homes<'a> {
 
     /// A majority that is likely to reply soon, with this node if it is a home, and after how long it counts as slow.
     /// `None`: all homes have to be asked.
-    pub(super) fn fastest(
-        &self,
-        view: &View,
-        need: u8,
-        now: Instant,
-    ) -> Option<(Voters, Duration)> {
+    pub(super) fn fastest(&self, view: &View, need: u8) -> Option<(Voters, Duration)> {
         if self.voters.others.is_some() || usize::from(need) >= self.homes.len() {
             return None;
         }
@@ -87,7 +86,7 @@ impl<'a> Homes<'a> {
         let (peers, slow_after) =
             self.parts
                 .hedging
-                .fastest(peers.filter(is_reachable), count, now)?;
+                .fastest(peers.filter(is_reachable), count, self.now.monotonic)?;
         let is_asked = |home| self.is_own(home) || peers.contains(&self.homes[home]);
         Some((Voters::those(self.homes.len(), is_asked), slow_after))
     }
@@ -123,7 +122,7 @@ impl<'a> Homes<'a> {
             value,
             // These operations carry their own ring version.
             ring: &CallerRing::default(),
-            wall: self.parts.env.clock.wall(),
+            now: self.now,
         };
         let served = self.parts.service.serve_own(request, |answer, _| {
             home_reply(home, ballot, answer, |record| record.to_record())
@@ -244,7 +243,7 @@ impl<'a> Homes<'a> {
         let (home, ballot) = (self.own()?, proposed.record.version);
         if let Body::Large(large) = &proposed.record.body {
             let service = &self.parts.service;
-            let wall = self.parts.env.clock.wall();
+            let wall = self.now.wall;
             let accepted = service.accept_collection(self.key, proposed, large, self.ring, wall);
             return Some(home_reply(
                 home,

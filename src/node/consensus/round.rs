@@ -38,7 +38,8 @@ pub(super) struct Round<'a> {
 
 impl Round<'_> {
     /// A request starts that sends this many bytes to each home.
-    pub(super) fn begin_request(&mut self, now: Instant, bytes: usize) {
+    pub(super) fn begin_request(&mut self, bytes: usize) {
+        let now = self.homes.now.monotonic;
         self.budget.on_move(bytes);
         self.end = self.budget.round_end(now, bytes);
         self.earliest_end = now;
@@ -49,7 +50,8 @@ impl Round<'_> {
     }
 
     /// A value of this length is fetched for the current request.
-    pub(super) fn extend(&mut self, now: Instant, bytes: usize) {
+    pub(super) fn extend(&mut self, bytes: usize) {
+        let now = self.homes.now.monotonic;
         self.budget.on_move(bytes);
         self.end = self.end.max(self.budget.round_end(now, bytes));
         self.earliest_end = self.end;
@@ -65,7 +67,8 @@ impl Round<'_> {
     /// A home has accepted the current result. Returns whether the first acknowledgement is so old
     /// that its home may have lost its data since and may vote again. Then the homes must be asked
     /// again what they hold.
-    pub(super) fn on_acknowledged(&mut self, now: Instant, timeout: Duration) -> bool {
+    pub(super) fn on_acknowledged(&mut self, timeout: Duration) -> bool {
+        let now = self.homes.now.monotonic;
         let first = *self.first_acknowledged.get_or_insert(now);
         self.acknowledged = self.acknowledged.saturating_add(1);
         now.saturating_duration_since(first) > timeout

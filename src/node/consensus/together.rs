@@ -25,6 +25,7 @@ use super::proposer::Proposer;
 use super::reach::reach;
 use super::reply_queue::ReplyQueue;
 use super::round::Round;
+use crate::env::Now;
 use crate::model::Version;
 use crate::net::LARGE_BYTES;
 use crate::protocol::{UpdateAction, UpdateOp, Updated, Updates, Voters};
@@ -66,7 +67,8 @@ struct Batch<'a, R> {
     left: usize,
     replies: ReplyQueue,
     view: Arc<View>,
-    begun: Instant,
+    /// When it began, or was last woken.
+    now: Now,
     /// When the homes that were asked first count as slow; `None`: all were asked.
     slow_at: Option<Instant>,
     report: R,
@@ -96,7 +98,7 @@ impl Proposer {
             left: 0,
             replies: ReplyQueue::with_capacity(count),
             view: Arc::clone(&parts.view.borrow()),
-            begun: parts.env.clock.monotonic(),
+            now: parts.env.clock.now(),
             slow_at: None,
             report,
         };
@@ -120,6 +122,7 @@ impl Proposer {
                 return;
             };
             batch.replies.take_all(&mut arrived, end).await;
+            batch.now = parts.env.clock.now();
             match arrived.is_empty() {
                 true => self.on_slow_together(end, &mut batch),
                 false => self.on_replies_together(&mut arrived, &mut batch),
@@ -147,7 +150,7 @@ impl Proposer {
                 return;
             };
             if let Some(number) = batch.number_of(&reply)
-                && let Some(item) = &mut batch.items[number]
+                && let Some(item) = batch.resume(number)
                 && self.on_reply_together(item, reply) == Step::Ended
             {
                 self.end_item(number, batch);
@@ -159,7 +162,7 @@ impl Proposer {
     fn on_slow_together(&self, now: Instant, batch: &mut Batch<'_, impl FnMut(usize, Tried)>) {
         let are_first_slow = batch.slow_at.take_if(|at| *at <= now).is_some();
         for number in 0..batch.items.len() {
-            let Some(item) = &mut batch.items[number] else {
+            let Some(item) = batch.resume(number) else {
                 continue;
             };
             if item.round.end <= now {
@@ -189,20 +192,22 @@ impl Proposer {
         batch: &mut Batch<'a, impl FnMut(usize, Tried)>,
     ) -> Result<(), Updates> {
         let (parts, outbox) = self.parts();
-        let (view, begun, replies) = (&batch.view, batch.begun, &batch.replies);
+        let (view, now, replies) = (&batch.view, batch.now, &batch.replies);
+        let begun = now.monotonic;
         let hashed = self.hashed(key, view);
         let reach = reach(view, hashed.hash, parts.self_tag);
         if reach.got < reach.need {
             return Err(updates);
         }
-        let Ok(ballot) = self.stamp_past(Version {
+        let past = Version {
             hlc: updates.begun,
             ..Version::default()
-        }) else {
+        };
+        let Ok(ballot) = self.stamp_past(past, now) else {
             return Err(updates);
         };
-        let homes = Homes::new(parts, outbox, view, hashed);
-        let fastest = homes.fastest(view, reach.need, begun);
+        let homes = Homes::new(parts, outbox, view, hashed, now);
+        let fastest = homes.fastest(view, reach.need);
         let mut op = UpdateOp::new(self.plan(&homes, reach.need), vec![updates]);
         let mut round = Round {
             key,
@@ -219,8 +224,8 @@ impl Proposer {
             first_acknowledged: None,
             own_waits: false,
         };
-        op.begin(ballot, self.now());
-        round.begin_request(begun, 0);
+        op.begin(ballot, now.wall);
+        round.begin_request(0);
         let asked = fastest.map_or(Voters::EVERYONE, |(homes, _)| homes);
         // The others get at least half of the round.
         let wait_max = round.end.saturating_duration_since(begun) / 2;
@@ -335,7 +340,14 @@ impl Proposer {
     }
 }
 
-impl<R> Batch<'_, R> {
+impl<'a, R> Batch<'a, R> {
+    /// An item that has not ended, for its next step.
+    fn resume(&mut self, number: usize) -> Option<&mut Item<'a>> {
+        let item = self.items[number].as_deref_mut()?;
+        item.round.homes.now = self.now;
+        Some(item)
+    }
+
     /// The item that a reply is for.
     fn number_of(&self, reply: &HomeReply) -> Option<usize> {
         self.ballots.binary_search(&reply.ballot()).ok()

@@ -40,7 +40,7 @@ impl Coordinator {
                     operation: &operation,
                     value: &NO_VALUE,
                     ring: &CallerRing::of(Some(view.version()), &inner.view),
-                    wall: now.wall,
+                    now,
                 };
                 let served = inner
                     .service

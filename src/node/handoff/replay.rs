@@ -570,7 +570,7 @@ impl Replay {
     /// Delivers a hint to this node's own replica.
     fn apply(&self, key: &[u8], missed: &Missed) -> Ack {
         let context = Context {
-            wall: self.env.clock.wall(),
+            now: self.env.clock.now(),
             ring: &CallerRing::default(),
             room: 0,
             is_own: false,

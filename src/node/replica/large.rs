@@ -6,6 +6,7 @@ use bytes::Bytes;
 use super::serve::{
     Caller, CallerRing, ReplicaService, accept_answer, evicted_answer, not_on_one_key, write_answer,
 };
+use crate::env::Now;
 use crate::env::give_way;
 use crate::model::{
     Body, Collection, HashedKey, LargeCollection, Millis, OwnedKey, Record, RecordRef, Stamp,
@@ -280,7 +281,8 @@ impl ReplicaService {
         ring: u64,
         Caller { wall, is_own }: Caller,
     ) -> Result<Accepted, Refusal> {
-        let voting = self.voting(key, ring, wall)?;
+        let monotonic = self.clock.monotonic();
+        let voting = self.voting(key, ring, Now { wall, monotonic })?;
         self.check(proposal.record.version, is_own)?;
         if entries.bytes() > self.replica.value_bytes_max() {
             return Err(Refusal::TooBig);
@@ -299,7 +301,8 @@ impl ReplicaService {
         let (key, proposal) = (key.hashed(), accepting.proposal());
         let ready = ReadyRecord::in_parts(key.bytes, proposal.record, give_way);
         // Checked after the value was copied, because the ring may have changed meanwhile.
-        let voting = self.voting(key, accepting.ring, wall)?;
+        let monotonic = self.clock.monotonic();
+        let voting = self.voting(key, accepting.ring, Now { wall, monotonic })?;
         self.check(accepting.record.version, is_own)?;
         self.replica
             .accept_ready(key, proposal, Some(ready), voting)

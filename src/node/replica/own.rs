@@ -8,8 +8,8 @@ use futures_util::future::BoxFuture;
 
 use super::large::LargeOperation;
 use super::serve::{Caller, CallerRing, Context, ReplicaService, hint_answer, new_hint};
-use crate::env::Tasks;
-use crate::model::{Millis, Record};
+use crate::env::{Now, Tasks};
+use crate::model::Record;
 use crate::net::LARGE_BYTES;
 use crate::node::handoff::HintReply;
 use crate::wire::{Answer, Operation, Refusal};
@@ -22,7 +22,7 @@ pub(in crate::node) struct OwnRequest<'a> {
     pub(in crate::node) value: &'a Bytes,
     /// The ring by which this node was chosen.
     pub(in crate::node) ring: &'a CallerRing,
-    pub(in crate::node) wall: Millis,
+    pub(in crate::node) now: Now,
 }
 
 /// What has become of an [`OwnRequest`].
@@ -59,7 +59,7 @@ impl ReplicaService {
             };
         }
         let context = Context {
-            wall: request.wall,
+            now: request.now,
             ring,
             room: usize::MAX,
             is_own: true,

@@ -94,7 +94,7 @@ pub struct ReplicaService {
 #[derive(Debug)]
 pub struct Context<'a> {
     /// When it arrived.
-    pub wall: Millis,
+    pub now: Now,
     /// The ring by which the caller chose the home nodes.
     pub ring: &'a CallerRing,
     /// How many more bytes fit into the reply.
@@ -131,7 +131,7 @@ impl Caller {
 impl Context<'_> {
     const fn caller(&self) -> Caller {
         Caller {
-            wall: self.wall,
+            wall: self.now.wall,
             is_own: self.is_own,
         }
     }
@@ -185,7 +185,7 @@ impl ReplicaService {
         context: &Context<'_>,
         mut reply: impl FnMut(Answer<'_>, bool) -> T,
     ) -> T {
-        let wall = context.wall;
+        let wall = context.now.wall;
         let mut refuse = |refusal| reply(Answer::Refused(refusal), true);
         let key = match key_of(operation).map(|key| self.hashed(key)) {
             Some(Ok(key)) => key,
@@ -368,7 +368,7 @@ impl ReplicaService {
     ) -> Answer<'static> {
         let changed = self
             .check(change.expiry.version, context.is_own)
-            .and_then(|()| self.replica.change_expiry_of(key, change, context.wall));
+            .and_then(|()| self.replica.change_expiry_of(key, change, context.now.wall));
         let evicted = match changed {
             // Read after the change, so that it includes whatever was evicted before.
             Ok(ExpiryChange::Done { now_held: None, .. }) => {
@@ -573,7 +573,7 @@ impl ReplicaService {
         context: &Context<'_>,
         mut reply: impl FnMut(Answer<'_>, bool) -> T,
     ) -> T {
-        let voting = match self.voting(key, ring, context.wall) {
+        let voting = match self.voting(key, ring, context.now) {
             Ok(voting) => voting,
             Err(refusal) => return reply(Answer::Refused(refusal), true),
         };
@@ -630,7 +630,7 @@ impl ReplicaService {
         ring: u64,
         context: &Context<'_>,
     ) -> Result<Accepted, Refusal> {
-        let voting = self.voting(key, ring, context.wall)?;
+        let voting = self.voting(key, ring, context.now)?;
         let proposal = proposed(&proposal);
         self.check(proposal.record.version, context.is_own)?;
         self.replica.accept(key, proposal, voting)
@@ -641,15 +641,14 @@ impl ReplicaService {
         &self,
         key: HashedKey<'_>,
         ring: u64,
-        wall: Millis,
+        now: Now,
     ) -> Result<Voting, Refusal> {
         let view = self.view.borrow();
         if ring != view.version() {
             return Err(Refusal::OtherRing);
         }
-        let monotonic = self.clock.monotonic();
         Ok(Voting {
-            now: Now { wall, monotonic },
+            now,
             is_other: view.is_other(key.partition, self.self_tag),
         })
     }

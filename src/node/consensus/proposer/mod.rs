@@ -31,7 +31,7 @@ use super::reply_queue::ReplyQueue;
 use super::round::Round;
 use super::routes::Routes;
 use crate::command::Limit;
-use crate::env::ComputeError;
+use crate::env::{ComputeError, Now};
 use crate::model::{HashedKey, HlcTime, Record, Version, lock};
 use crate::protocol::{
     Evaluated, HeldPromise, Lineage, Promise, Proposed, UpdateAction, UpdateOp, UpdatePlan,
@@ -187,7 +187,8 @@ impl Proposer {
     fn release(&self, key: &Bytes, held_promise: &HeldPromise) {
         let parts = &self.0.parts;
         let view = Arc::clone(&parts.view.borrow());
-        let homes = Homes::new(parts, &self.0.outbox, &view, self.hashed(key, &view));
+        let (key, now) = (self.hashed(key, &view), parts.env.clock.now());
+        let homes = Homes::new(parts, &self.0.outbox, &view, key, now);
         homes.release(Voters::EVERYONE, held_promise.ballot());
     }
 
@@ -255,8 +256,8 @@ impl Proposer {
             }
             return held_promise;
         }
-        let homes = Homes::new(parts, &self.0.outbox, &view, hashed);
-        let begun = parts.env.clock.monotonic();
+        let homes = Homes::new(parts, &self.0.outbox, &view, hashed, parts.env.clock.now());
+        let begun = homes.now.monotonic;
         let plan = self.plan(&homes, reach.need);
         let (updates, senders): (Vec<_>, Vec<_>) = timely
             .into_iter()
@@ -312,7 +313,7 @@ impl Proposer {
         if view.version() != round.homes.ring() {
             let key = self.hashed(round.key, &view);
             round.need = reach(&view, key.hash, parts.self_tag).need;
-            round.homes = Homes::new(parts, &self.0.outbox, &view, key);
+            round.homes = Homes::new(parts, &self.0.outbox, &view, key, round.homes.now);
             op.on_other_homes(self.plan(&round.homes, round.need));
         }
     }
@@ -328,6 +329,7 @@ impl Proposer {
         let mut action = self.first_action(op, round, held_promise);
         let (mut is_first, mut rival) = (true, Rival::default());
         loop {
+            round.homes.now = clock.now();
             let own = match action {
                 UpdateAction::Finished => return,
                 UpdateAction::Retry { mut past, pause } => {
@@ -346,7 +348,7 @@ impl Proposer {
                         return;
                     }
                     self.follow_ring(op, round);
-                    let ballot = match self.stamp_past(past) {
+                    let ballot = match self.stamp_past(past, clock.now()) {
                         Ok(ballot) => ballot,
                         Err(refusal) => {
                             op.on_refused(refusal);
@@ -363,7 +365,7 @@ impl Proposer {
                 }
                 UpdateAction::Promise => {
                     self.0.stats.prepares.fetch_add(1, Ordering::Relaxed);
-                    round.begin_request(clock.monotonic(), 0);
+                    round.begin_request(0);
                     let Round {
                         homes,
                         replies,
@@ -399,7 +401,7 @@ impl Proposer {
         let whole = proposed.record.value_bytes();
         let bytes = change.map_or(whole, |(_, change)| change.len());
         let has_change = change.is_some();
-        round.begin_request(self.0.parts.env.clock.monotonic(), bytes);
+        round.begin_request(bytes);
         let lineage = proposed.lineage.encode();
         round
             .homes
@@ -455,7 +457,7 @@ impl Proposer {
     fn judge(&self, op: &mut UpdateOp, evaluated: Evaluated, round: &Round<'_>) -> UpdateAction {
         let ballot = op.ballot();
         // Checked before anything is proposed: then it is certain that nothing was changed.
-        let wall = self.0.parts.env.clock.wall();
+        let wall = round.homes.now.wall;
         let replica = &self.0.parts.replica;
         if first_version_with(evaluated.kind()) > replica.oldest_peer() {
             return op.on_refused(Refusal::EarlierVersion);
@@ -473,7 +475,9 @@ impl Proposer {
     /// Waits for replies of homes, until one of them requires an action.
     async fn wait_for_reply(&self, op: &mut UpdateOp, round: &mut Round<'_>) -> UpdateAction {
         loop {
-            let action = match round.replies.next(round.end).await {
+            let reply = round.replies.next(round.end).await;
+            round.homes.now = self.0.parts.env.clock.now();
+            let action = match reply {
                 Some(answer) => self.on_reply(op, answer, round),
                 None if round.end >= round.budget.deadline() => Some(op.on_deadline()),
                 None => op.on_slow(),
@@ -536,9 +540,7 @@ impl Proposer {
                 ballot,
                 is_next_promised,
             } => {
-                if ballot == op.ballot()
-                    && round.on_acknowledged(parts.env.clock.monotonic(), parts.timeout)
-                {
+                if ballot == op.ballot() && round.on_acknowledged(parts.timeout) {
                     return op.on_slow();
                 }
                 let action = op.on_accepted(home, ballot, is_next_promised);
@@ -589,7 +591,7 @@ impl Proposer {
     /// Sends a home the whole record, because it does not have the one whose difference it was sent.
     fn send_whole(&self, home: usize, proposed: &Proposed, round: &mut Round<'_>) {
         let bytes = proposed.record.value_bytes();
-        round.extend(self.0.parts.env.clock.monotonic(), bytes);
+        round.extend(bytes);
         round
             .homes
             .send_whole(home, proposed, round.end, &round.replies);
@@ -692,7 +694,7 @@ impl Proposer {
 
     fn fetch(&self, ballot: Version, home: usize, bytes: usize, round: &mut Round<'_>) {
         if !round.homes.is_own(home) {
-            round.extend(self.0.parts.env.clock.monotonic(), bytes);
+            round.extend(bytes);
         }
         round.homes.fetch(home, ballot, round.end, &round.replies);
     }
@@ -709,20 +711,15 @@ impl Proposer {
         parts.clock.read(parts.env.clock.wall()).millis()
     }
 
-    fn stamp(&self) -> Version {
+    pub(super) fn stamp_past(&self, past: Version, now: Now) -> Result<Version, Refusal> {
         let parts = &self.0.parts;
-        Version {
-            hlc: parts.clock.tick(parts.env.clock.wall()),
-            node: parts.replica.writer(parts.writer).of_updates(),
-        }
-    }
-
-    pub(super) fn stamp_past(&self, past: Version) -> Result<Version, Refusal> {
         self.observe_moment(past.hlc)?;
-        let ballot = self.stamp();
-        let now = self.0.parts.env.clock.monotonic();
+        let ballot = Version {
+            hlc: parts.clock.tick(now.wall),
+            node: parts.replica.writer(parts.writer).of_updates(),
+        };
         // No other home would promise it, and in this node's copy it would block other proposers.
-        if !self.0.parts.replica.may_keep(ballot, now) {
+        if !parts.replica.may_keep(ballot, now.monotonic) {
             return Err(Refusal::ClockDrift);
         }
         Ok(ballot)

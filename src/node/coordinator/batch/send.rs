@@ -7,7 +7,8 @@ use serde_bytes::Bytes as ByteSlice;
 use tokio::time::Instant;
 
 use super::{Batch, Expected, Op, Purpose, ReplicaReply, State, count};
-use crate::model::{Expiry, Millis, RecordRef, Version};
+use crate::env::Now;
+use crate::model::{Expiry, RecordRef, Version};
 use crate::net::LARGE_BYTES;
 use crate::node::coordinator::outbox::{Outbox, Own, ReplicaRequest};
 use crate::node::replica::own::{NO_VALUE, OwnReply, OwnRequest};
@@ -86,7 +87,7 @@ impl Batch {
         request: &ReplicaRequest<'_>,
         outbox: &mut Outbox,
         room: &mut super::Room,
-        wall: Millis,
+        now: Now,
     ) -> Option<ReplicaReply> {
         if request.to != self.shared.self_tag {
             outbox.push(request);
@@ -96,7 +97,7 @@ impl Batch {
             operation: &request.operation,
             value: request.value,
             ring: &CallerRing::of(Some(self.view.version()), &self.shared.view),
-            wall,
+            now,
         };
         let served = self.shared.service.serve_own(own, |answer, is_complete| {
             ReplicaReply::of(answer, is_complete, |record| {
@@ -169,8 +170,7 @@ impl Batch {
             value: &NO_VALUE,
             expected,
         };
-        let wall = state.now.wall;
-        let reply = self.send_to(&request, &mut state.outbox, &mut state.room, wall);
+        let reply = self.send_to(&request, &mut state.outbox, &mut state.room, state.now);
         if let Some(reply) = reply {
             self.on_reply(state, expected, reply);
         }
@@ -211,8 +211,7 @@ impl Batch {
             value: payload.value.as_ref().unwrap_or(&NO_VALUE),
             expected,
         };
-        let wall = state.now.wall;
-        let reply = self.send_to(&request, &mut state.outbox, &mut state.room, wall);
+        let reply = self.send_to(&request, &mut state.outbox, &mut state.room, state.now);
         if let Some(reply) = reply {
             self.on_reply(state, expected, reply);
         }
@@ -249,8 +248,7 @@ impl Batch {
             value: &NO_VALUE,
             expected,
         };
-        let wall = state.now.wall;
-        let reply = self.send_to(&request, &mut state.outbox, &mut state.room, wall);
+        let reply = self.send_to(&request, &mut state.outbox, &mut state.room, state.now);
         if let Some(reply) = reply {
             self.on_reply(state, expected, reply);
         }
@@ -275,8 +273,7 @@ impl Batch {
             value: record.whole().unwrap_or(&NO_VALUE),
             expected,
         };
-        let wall = state.now.wall;
-        let reply = self.send_to(&request, &mut state.outbox, &mut state.room, wall);
+        let reply = self.send_to(&request, &mut state.outbox, &mut state.room, state.now);
         if let Some(reply) = reply {
             self.on_reply(state, expected, reply);
         }

@@ -228,7 +228,7 @@ impl<'a> Reading<'a> {
             operation,
             value: &NO_VALUE,
             ring: &CallerRing::of(Some(self.view.version()), &inner.view),
-            wall: inner.env.clock.wall(),
+            now: inner.env.clock.now(),
         };
         let keep = |answer: Answer<'_>, is_complete| {
             Received::of(answer, is_complete, Bytes::copy_from_slice)
