@@ -208,7 +208,7 @@ impl Node {
             leave(&self.status, self.settings.leave_timeout).await;
         }
         drop(timeout(wait_max, self.status.drain(true)).await);
-        drop(timeout(wait_max, self.status.handoff.flush()).await);
+        drop(timeout(wait_max, self.status.handoff.compact()).await);
         self.membership.stop();
         let _have_ended = self.status.env.tasks.shutdown(wait_max).await;
         // Closed last, so that no task opens new connections.
