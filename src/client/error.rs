@@ -66,9 +66,10 @@ impl Error {
                 Self::Unavailable(error.to_string())
             }
             RequestError::Overloaded | RequestError::Update(UpdateError::Busy) => Self::Busy,
-            RequestError::Merge(_) | RequestError::Update(UpdateError::Mergeable) => {
-                Self::Refused(error_text(error))
-            }
+            RequestError::Merge(_)
+            | RequestError::Update(
+                UpdateError::Mergeable | UpdateError::TooManyKeys(_) | UpdateError::TooManyBytes(_),
+            ) => Self::Refused(error_text(error)),
         }
     }
 

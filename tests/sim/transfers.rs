@@ -351,7 +351,9 @@ const fn fate(error: UpdateError) -> Fate {
         UpdateError::NotApplied(_)
         | UpdateError::Busy
         | UpdateError::Locked
-        | UpdateError::Mergeable => Fate::NotApplied,
+        | UpdateError::Mergeable
+        | UpdateError::TooManyKeys(_)
+        | UpdateError::TooManyBytes(_) => Fate::NotApplied,
         UpdateError::Uncertain => Fate::Open,
         UpdateError::AnswerLost => Fate::Made,
     }

@@ -96,6 +96,15 @@ pub enum UpdateError {
         "a mergeable key (keyspace_conflict) cannot be part of an atomic update; nothing was changed"
     )]
     Mergeable,
+    /// A transaction has more keys than this limit.
+    #[error("at most {0} keys can be used atomically: use fewer at a time; nothing was changed")]
+    TooManyKeys(usize),
+    /// The values of a transaction's keys have more bytes than this limit.
+    #[error(
+        "the values of these keys have more than the {0} bytes that can be used atomically: use fewer keys at a time; \
+         nothing was changed"
+    )]
+    TooManyBytes(usize),
 }
 
 /// Sends updates to the homes that apply them. Clones share their queues.

@@ -50,7 +50,8 @@ pub fn error_text(error: RequestError) -> String {
         }
         RequestError::Merge(MergeError::Unsupported(_))
         | RequestError::Update(UpdateError::Mergeable) => format!("WRONGTYPE {error}"),
-        RequestError::Merge(MergeError::TooBig(_) | MergeError::Members) => {
+        RequestError::Merge(MergeError::TooBig(_) | MergeError::Members)
+        | RequestError::Update(UpdateError::TooManyKeys(_) | UpdateError::TooManyBytes(_)) => {
             format!("TOOBIG {error}")
         }
         RequestError::Merge(MergeError::Siblings(_)) => format!("SIBLINGS {error}"),

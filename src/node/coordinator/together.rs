@@ -160,13 +160,14 @@ impl Coordinator {
         database: Database,
         pattern: &[u8],
     ) -> Result<Vec<Bytes>, RequestError> {
-        let too_many = RequestError::Update(UpdateError::NotApplied(QuorumNotMet {
-            need: 1,
-            got: 0,
-            refusal: Some(Refusal::TooBig),
-        }));
         let Ok(pattern) = Pattern::new(pattern) else {
-            return Err(too_many);
+            return Err(RequestError::Update(UpdateError::NotApplied(
+                QuorumNotMet {
+                    need: 1,
+                    got: 0,
+                    refusal: Some(Refusal::TooBig),
+                },
+            )));
         };
         let (mut found, mut cursor, mut steps) = (Vec::new(), 0, 0);
         loop {
@@ -182,7 +183,7 @@ impl Coordinator {
                 }
             }
             if found.len() > KEYS_MAX {
-                return Err(too_many);
+                return Err(UpdateError::TooManyKeys(KEYS_MAX).into());
             }
             if page.next == 0 {
                 return Ok(found);

@@ -185,7 +185,7 @@ impl Transactions {
         let mut conflicts = 0;
         loop {
             if work.keys.len() > KEYS_MAX {
-                return Err(refused(Refusal::TooBig));
+                return Err(UpdateError::TooManyKeys(KEYS_MAX));
             }
             for key in &work.keys {
                 self.0.parts.updater.check_key(key)?;
@@ -274,9 +274,10 @@ impl Transactions {
     fn check_read(&self, bytes: usize) -> Result<(), UpdateError> {
         let replica = &self.0.parts.replica;
         // A command with a source and a target always fits.
-        match bytes <= self.memory_share().max(2 * replica.value_bytes_max()) {
+        let bytes_max = self.memory_share().max(2 * replica.value_bytes_max());
+        match bytes <= bytes_max {
             true => Ok(()),
-            false => Err(refused(Refusal::TooBig)),
+            false => Err(UpdateError::TooManyBytes(bytes_max)),
         }
     }
 
@@ -666,7 +667,9 @@ const fn not_applied(error: UpdateError) -> UpdateError {
         UpdateError::NotApplied(_)
         | UpdateError::Busy
         | UpdateError::Locked
-        | UpdateError::Mergeable => error,
+        | UpdateError::Mergeable
+        | UpdateError::TooManyKeys(_)
+        | UpdateError::TooManyBytes(_) => error,
         UpdateError::Uncertain | UpdateError::AnswerLost => UpdateError::NotApplied(QuorumNotMet {
             need: 1,
             got: 0,
