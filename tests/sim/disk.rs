@@ -1,6 +1,7 @@
 //! A disk that fails.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,8 +10,9 @@ use std::time::Duration;
 
 use quorate::env::{
     Changes, Committed, Disk, DiskError, Durability, Found, Journal, JournalBusy, JournalFailed,
-    JournalHealth, MemoryDisk,
+    JournalHealth, MemoryDisk, Restore,
 };
+use quorate::model::lock;
 use tokio::time::sleep;
 
 use crate::network::spawn;
@@ -79,10 +81,16 @@ impl Disk for SimDisk {
         // Entries that were not synced when the previous process died are lost.
         entries.written.clear();
         entries.epoch += 1;
-        let found = Found {
+        let mut found = Found {
             entries: entries.synced.clone().into_iter().collect(),
         };
+        // As after a take-over.
+        let is_read_later = entries.epoch.is_multiple_of(3);
         drop(entries);
+        *lock(&self.journal.0.unread) = is_read_later.then(|| Unread {
+            found: std::mem::take(&mut found),
+            commits: Vec::new(),
+        });
         Ok((Arc::new(self.journal.clone()), found))
     }
 }
@@ -96,6 +104,19 @@ struct Inner {
     entries: Mutex<Entries>,
     fails: AtomicBool,
     lies: AtomicBool,
+    unread: Mutex<Option<Unread>>,
+}
+
+/// A journal that is read in the background, and the commits that wait for that.
+struct Unread {
+    found: Found,
+    commits: Vec<(Changes, Durability, Committed)>,
+}
+
+impl fmt::Debug for Unread {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Unread").finish_non_exhaustive()
+    }
 }
 
 #[derive(Debug, Default)]
@@ -134,6 +155,10 @@ impl Journal for SimJournal {
         durability: Durability,
         done: Committed,
     ) -> Result<(), JournalBusy> {
+        if let Some(unread) = &mut *lock(&self.0.unread) {
+            unread.commits.push((changes, durability, done));
+            return Ok(());
+        }
         let this = self.clone();
         let mut entries = self.entries();
         entries.commits += 1;
@@ -168,6 +193,26 @@ impl Journal for SimJournal {
             }
         });
         Ok(())
+    }
+
+    fn restore_later(&self, restore: Restore) -> bool {
+        let Some(found) = lock(&self.0.unread).as_ref().map(|of| of.found.clone()) else {
+            return false;
+        };
+        let (this, entries) = (self.clone(), self.entries());
+        let (epoch, takes) = (entries.epoch, 20 << (entries.commits % 8));
+        spawn(async move {
+            sleep(Duration::from_millis(takes)).await;
+            if this.entries().epoch != epoch {
+                return;
+            }
+            restore(found);
+            let unread = lock(&this.0.unread).take();
+            for (changes, durability, done) in unread.into_iter().flat_map(|of| of.commits) {
+                this.commit(changes, durability, done).expect("never busy");
+            }
+        });
+        true
     }
 
     fn health(&self) -> JournalHealth {

@@ -513,6 +513,23 @@ async fn only_a_node_that_leaves_waits_for_its_hints_for_a_former_member() {
     }
 }
 
+#[tokio::test]
+async fn a_change_of_the_ring_waits_until_the_journal_is_read() {
+    let disk = BadDisk::default();
+    disk.is_read_later.store(true, Ordering::Relaxed);
+    let members = ["a", "b", "c"].map(|name| Member::new(name.parse().unwrap()));
+    let replay = replay_of(
+        &open(&disk),
+        members[0].tag,
+        Phase::Copying,
+        members.to_vec(),
+    );
+    assert_eq!(replay.service.ring_progress(0).hints, 1);
+    let restore = lock(&disk.restore).take().unwrap();
+    restore(Found::default());
+    assert_eq!(replay.service.ring_progress(0).hints, 0);
+}
+
 /// They used to be copied all at once, under a lock that writes need.
 #[tokio::test(start_paused = true)]
 async fn the_hints_for_a_removed_node_are_readdressed_in_small_batches() {
