@@ -11,6 +11,8 @@ pub mod consensus;
 pub mod coordinator;
 #[cfg(feature = "server")]
 pub mod copy_sizes;
+#[cfg(feature = "server")]
+pub mod epoch_gaps;
 pub mod evictor;
 mod flush_exchange;
 pub mod handoff;
@@ -23,8 +25,6 @@ pub mod key_pages;
 #[cfg(feature = "server")]
 pub mod membership;
 pub mod notifier;
-#[cfg(feature = "server")]
-pub mod outdated_peers;
 mod pace;
 mod peer_clocks;
 pub mod pubsub;

@@ -12,7 +12,7 @@ use thiserror::Error;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
-use super::outdated_peers::OutdatedPeers;
+use super::epoch_gaps::EpochGaps;
 use crate::env::{Disk, DiskError, SeededRng};
 use crate::model::{NodeId, PartitionId, Record, RecordRef, Version, lock};
 use crate::ring::RingRecord;
@@ -30,7 +30,7 @@ pub struct RingKeeper {
     vote: Mutex<Vote>,
     record: watch::Sender<Option<Arc<RingRecord>>>,
     on_gain: OnceLock<OnGain>,
-    outdated: OutdatedPeers,
+    gaps: EpochGaps,
 }
 
 /// The names of the members, for the log.
@@ -101,7 +101,7 @@ impl RingKeeper {
             vote: Mutex::new(vote),
             record: watch::Sender::new(record.map(Arc::new)),
             on_gain: OnceLock::new(),
-            outdated: OutdatedPeers::default(),
+            gaps: EpochGaps::default(),
         };
         if stored.is_none() {
             keeper.save(&keeper.vote_lock(), None)?;
@@ -142,10 +142,10 @@ impl RingKeeper {
         self.record().is_some_and(|known| known.ring != ring_id)
     }
 
-    /// The peers that have missed the newest epoch.
+    /// The peers that act by another epoch.
     #[must_use]
-    pub const fn outdated(&self) -> &OutdatedPeers {
-        &self.outdated
+    pub const fn gaps(&self) -> &EpochGaps {
+        &self.gaps
     }
 
     /// The number of the data directory.

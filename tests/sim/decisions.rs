@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate::command::Change;
 use quorate::model::{Level, Quorum};
 use quorate::node::coordinator::{Action, Outcome, Request};
 use quorate::node::ring_error::RingRequestError;
@@ -189,31 +190,56 @@ fn a_node_that_the_first_one_cannot_reach_gets_the_epochs_from_others() {
 
 /// Regression test: it got each epoch only when gossip had shown for a second that it was behind, and its requests failed.
 #[test]
-fn a_home_that_refuses_a_request_sends_the_epoch() {
-    run_seed(0, async {
-        let mut cluster = unstarted(5, plan(), Contacts::new(&[0, 1], &[0, 1, 2]));
-        start(&mut cluster, 0..4);
-        let has_ring =
-            |cluster: &Cluster| (0..4).all(|node| why_not_ready(cluster, node).is_empty());
-        until(&mut cluster, "four are ready", has_ring).await;
-        let before = epoch(&cluster, 0).unwrap();
-        cluster.cut(0, 3, true);
-        cluster.cut(3, 0, true);
-        until(&mut cluster, "it is noticed", |cluster| {
-            reached(cluster, 3) == 3
-        })
-        .await;
-        start(&mut cluster, 4..5);
-        let deadline = now() + Duration::from_secs(120);
-        let mut longest = Duration::ZERO;
-        while epoch(&cluster, 3) < Some(before + 3) {
-            let begun = now();
-            assert!(begun < deadline, "the join does not end");
-            fill(&cluster, 3).await;
-            longest = longest.max(now() - begun);
-        }
-        assert!(longest < Duration::from_millis(300), "{longest:?}");
-    });
+fn a_coordinator_that_has_missed_an_epoch_gets_it_from_a_home() {
+    let set = Action::Set {
+        value: Bytes::from_static(b"value"),
+        expires_at: None,
+    };
+    run_seed(0, miss_an_epoch(3, set));
+}
+
+#[test]
+fn a_home_that_has_missed_an_epoch_gets_it_from_a_proposer() {
+    run_seed(0, miss_an_epoch(1, Action::Update(Change::Delete)));
+}
+
+/// n0 decides an epoch, and dies before it has sent it to n3. A request through `node` must succeed soon.
+async fn miss_an_epoch(node: usize, action: Action) {
+    let plan = Plan {
+        partitions: 32,
+        ..plan()
+    };
+    let mut cluster = unstarted(5, plan, Contacts::new(&[0, 1], &[0, 1, 2]));
+    start(&mut cluster, 0..4);
+    let are_ready = |cluster: &Cluster| (0..4).all(|node| why_not_ready(cluster, node).is_empty());
+    until(&mut cluster, "four are ready", are_ready).await;
+    let before = epoch(&cluster, 0);
+    // Gossip gets through, so n3 does not seem to be down.
+    cluster.network.cut(cluster.tag(0), cluster.tag(3), true);
+    start(&mut cluster, 4..5);
+    let has_begun = |cluster: &Cluster| epoch(cluster, 1) > before;
+    until(&mut cluster, "the join begins", has_begun).await;
+    cluster.kill(0);
+    assert_eq!(epoch(&cluster, 3), before);
+    // With these homes, n1 and n3 need each other. They change too, so n1 refuses writes for the earlier epoch.
+    let view = cluster.status(1).unwrap().coordinator.view();
+    let is_fit = |key: &String| {
+        let writers = view.writers(cluster.hashed(key.as_bytes()).partition);
+        let is_writer = |node| writers.contains(&cluster.tag(node));
+        (0..5).all(|node| is_writer(node) == (node != 2))
+    };
+    let key = (0..1_000).map(|key| format!("key-{key}")).find(is_fit);
+    let request = Request {
+        key: key.unwrap().into(),
+        action,
+        level: Level::Quorum,
+        is_sloppy: false,
+    };
+    let begun = now();
+    let outcome = cluster.door(node).unwrap().run(request).await.unwrap();
+    assert!(!matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
+    let took = now() - begun;
+    assert!(took < Duration::from_millis(400), "{took:?}");
 }
 
 pub(crate) fn plan() -> Plan {

@@ -1,4 +1,4 @@
-//! Who has sent a frame, and whether it has missed an epoch of the ring.
+//! Who has sent a frame, and by which epoch of the ring it acts.
 
 use super::PeerServer;
 use crate::model::NodeTag;
@@ -13,8 +13,8 @@ pub(in crate::front) enum Requester {
 }
 
 impl PeerServer {
-    /// If a node's frame is for an earlier epoch, that node will be sent the present one. `epoch` is that of the frame's
-    /// header. Proposers leave it out, and name one in each operation.
+    /// If a node's frame is for another epoch, whichever of the two is behind will get the later one. `epoch` is that of the
+    /// frame's header. Proposers leave it out, and name one in each operation.
     pub(super) fn check_epoch(
         &self,
         requester: Requester,
@@ -27,11 +27,14 @@ impl PeerServer {
             | Operation::AcceptChange(.., epoch) => Some(epoch),
             _ => epoch,
         };
-        if let Requester::Node(node) = requester
-            && epoch.is_some_and(|epoch| epoch < self.service.view.borrow().version())
+        let (Requester::Node(node), Some(epoch)) = (requester, epoch) else {
+            return;
+        };
+        let own = self.service.view.borrow().version();
+        if epoch != own
             && let Some(keeper) = self.directory.keeper()
         {
-            keeper.outdated().add(node);
+            keeper.gaps().on_request(node, epoch, own);
         }
     }
 }

@@ -8,6 +8,7 @@
 //! A new ring begins when nodes have seen each other for a while. Until then keys have no homes, except on a node that is
 //! meant to be alone: see [`View::waits_for_ring`]. [`Birth`] says which nodes decide it.
 
+mod missed;
 mod seen;
 #[cfg(test)]
 mod tests;
@@ -120,7 +121,7 @@ impl RingChanges {
     /// Runs for as long as the environment's tasks run.
     pub async fn run(self) {
         self.check_role();
-        tokio::join!(self.run_rounds(), self.inform_outdated());
+        tokio::join!(self.run_rounds(), self.send_missed(), self.fetch_missed());
     }
 
     async fn run_rounds(&self) {
@@ -132,39 +133,6 @@ impl RingChanges {
             let pause = self.round(&mut seen, &mut lagging).await;
             // A new epoch may come from another node.
             let _news = timeout(pause, record.changed()).await;
-        }
-    }
-
-    /// Sends the epoch to nodes whose requests are for an earlier one. These are refused, and retried when it has arrived.
-    async fn inform_outdated(&self) {
-        let keeper = &self.proposing.keeper;
-        let mut epochs = keeper.watch();
-        let mut informed = BTreeMap::<NodeTag, Instant>::new();
-        loop {
-            tokio::select! {
-                biased;
-                Ok(()) = epochs.changed() => {
-                    sleep(SPREAD_USUAL).await;
-                    informed.clear();
-                    // Most of them have it by now. The others send further requests.
-                    keeper.outdated().take();
-                    continue;
-                }
-                () = keeper.outdated().added() => {}
-            }
-            let now = self.now();
-            informed.retain(|_, at| now < *at + PAUSE);
-            let mut peers = keeper.outdated().take();
-            peers.retain(|peer| !informed.contains_key(peer));
-            if peers.is_empty() {
-                continue;
-            }
-            informed.extend(peers.iter().map(|&peer| (peer, now)));
-            let mut nodes = self.directory.candidates();
-            nodes.retain(|node| peers.contains(&node.entry.id.tag()));
-            let record = keeper.record();
-            self.request_progress(&nodes, record.as_deref(), &mut Seen::default())
-                .await;
         }
     }
 
@@ -540,9 +508,6 @@ impl fmt::Debug for RingChanges {
 
 /// Nodes publish a new epoch within a second.
 const LAG_MAX: Duration = Duration::from_secs(5);
-/// Within this time, the node that has decided an epoch has sent it to all that it can reach. If each node sent it to each
-/// other one meanwhile, that would only add to their load.
-const SPREAD_USUAL: Duration = Duration::from_millis(30);
 const MISSED_AFTER: Duration = Duration::from_secs(1);
 /// About so many nodes send an epoch to one that has missed it, in each round.
 const SENDERS: u64 = 5;
