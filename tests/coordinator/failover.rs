@@ -114,6 +114,7 @@ async fn a_first_home_of_the_previous_version_gets_no_updates_until_it_knows_the
     starts_as_previous_version(&ring, first);
     let events = async {
         assert_eq!(proposers(&ring).await, [first]);
+        wait(1_000).await;
         // Updates that were sent before end with the earlier process.
         let proposer = ring.nodes[first].coordinator.updater().proposer();
         proposer.set_stopping(true);
@@ -148,6 +149,18 @@ async fn all_nodes_return_to_a_first_home_of_the_previous_version_at_the_same_ti
     };
     let longest = longest_during(&ring, [second, third], events).await;
     assert!(longest < STALL_MAX / 2, "{longest:?}");
+}
+
+/// Regression test: each connection was probed, and meanwhile the next home proposed too.
+#[tokio::test(start_paused = true)]
+async fn a_second_connection_to_a_first_home_of_the_previous_version_changes_nothing() {
+    let (ring, [first, second, third], _) = decided_ring();
+    starts_as_previous_version(&ring, first);
+    let events = async {
+        starts_as_previous_version(&ring, first);
+        assert_eq!(proposers(&ring).await, [first]);
+    };
+    longest_during(&ring, [second, third], events).await;
 }
 
 /// Regression test: with round trips as slow as on a busy machine, one of them lost round after round, and paused longer

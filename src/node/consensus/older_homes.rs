@@ -2,7 +2,7 @@
 //!
 //! Such a home never refuses them. It connects while it starts, and with an empty disk it learns the ring a second later.
 //! Until then it would try in vain to decide them. From then on it proposes for its own clients, and would compete with the
-//! home that the other nodes use. Gossip shows that too late, so each new connection is probed.
+//! home that the other nodes use. Gossip shows that too late, so it is probed when it has connected.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -49,7 +49,10 @@ impl OlderHomes {
     pub(super) fn is_ready(&self, home: NodeTag, connected: Instant, now: Now) -> bool {
         let mut probes = lock(&self.probes);
         let probe = probes.entry(home).or_default();
-        if probe.confirmed.is_some_and(|at| at >= connected) {
+        if probe
+            .confirmed
+            .is_some_and(|at| at + DUPLICATES_WITHIN >= connected)
+        {
             return true;
         }
         if probe
@@ -91,6 +94,9 @@ impl OlderHomes {
 }
 
 const ANY_KEY: &[u8] = b"probe";
+/// A node that starts and its peers dial each other, so a second connection often follows the first. It leads to the same
+/// process. While it was probed, one node would send updates to the next home and the others would not.
+const DUPLICATES_WITHIN: Duration = Duration::from_secs(1);
 /// About a round trip on a busy machine. For this long, two homes may propose.
 const PROBE_PAUSE: Duration = Duration::from_millis(10);
 /// Longer than any round trip. It limits the probes that wait for a silent home to a hundred.
