@@ -3,8 +3,8 @@
 //! That takes tens of milliseconds per megabyte. A process that takes over from another one has clients that wait, so it
 //! serves them first, and loads in the background. Until it is done:
 //!
-//! - It stores new hints, and acknowledges them when the journal is open. Reads do not find the old ones, as if this node
-//!   were still down.
+//! - It stores new hints, and acknowledges them when the journal is open. Reads do not find the old ones, so a sloppy
+//!   read may be stale.
 //! - It replays nothing, and a change of the ring waits for it, because it does not know yet which hints it holds.
 //! - It does not sync, so it is not complete: a complete home must know the flushes that it has acknowledged.
 
@@ -120,5 +120,5 @@ impl Handoff {
     }
 }
 
-/// Requests that store or read hints wait for about a tenth of a millisecond.
+/// Requests that store or read hints wait for the locks while this many are restored.
 const RESTORED_TOGETHER: usize = 128;
