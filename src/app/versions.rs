@@ -36,7 +36,7 @@ impl PeerVersions {
     pub(super) fn open(own: NodeTag, disk: &dyn Disk, is_first_start: bool) -> Self {
         let stored = disk.read(FILE).ok().flatten();
         let stored = stored.and_then(|bytes| Some(u32::from_le_bytes(bytes.try_into().ok()?)));
-        // The previous version does not write the file.
+        // Without the file, nothing is known of the members.
         let unknown = WIRE_VERSION - u32::from(!is_first_start);
         Self {
             own,

@@ -118,14 +118,17 @@ impl BitsUpdate {
         }
     }
 
-    /// The first version of the wire format that has it.
+    /// The oldest supported wire version that has it.
     pub(super) const fn wire_version(&self) -> u32 {
         match self {
-            Self::Get(..) | Self::Set(..) | Self::Count(..) | Self::CountWrong(..) => 9,
-            Self::Position(..)
+            Self::Get(..)
+            | Self::Set(..)
+            | Self::Count(..)
+            | Self::CountWrong(..)
+            | Self::Position(..)
             | Self::PositionWrong(..)
             | Self::ReadFields(..)
-            | Self::Fields(..) => 10,
+            | Self::Fields(..) => 12,
         }
     }
 }

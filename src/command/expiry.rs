@@ -188,10 +188,10 @@ impl ExpiryUpdate {
         }
     }
 
-    /// The first version of the wire format that has it.
+    /// The oldest supported wire version that has it.
     pub(super) const fn wire_version(&self) -> u32 {
         match self {
-            Self::Expire(..) | Self::Persist => 9,
+            Self::Expire(..) | Self::Persist => 12,
         }
     }
 }

@@ -11,7 +11,6 @@ use super::{
     TtlFormat,
 };
 use crate::model::{Fields, Millis, Packed};
-use crate::wire::TRANSACTIONS_SINCE;
 
 /// An operation on fields of a hash and when they expire.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -140,7 +139,7 @@ impl FieldsUpdate {
         .inspect(|_| state.drop_expired_fields(now))
     }
 
-    /// The first version of the wire format that has it.
+    /// The oldest supported wire version that has it.
     pub(super) const fn wire_version(&self) -> u32 {
         match self {
             Self::Expire(..)
@@ -148,7 +147,7 @@ impl FieldsUpdate {
             | Self::Persist(..)
             | Self::Get(..)
             | Self::Take(..)
-            | Self::Set(..) => TRANSACTIONS_SINCE,
+            | Self::Set(..) => 12,
         }
     }
 }

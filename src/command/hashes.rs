@@ -205,7 +205,7 @@ impl HashUpdate {
         }
     }
 
-    /// The first version of the wire format that has it.
+    /// The oldest supported wire version that has it.
     pub(super) const fn wire_version(&self) -> u32 {
         match self {
             Self::Get(..)
@@ -221,8 +221,8 @@ impl HashUpdate {
             | Self::SetAbsent(..)
             | Self::Delete(..)
             | Self::Add(..)
-            | Self::AddDecimal(..) => 9,
-            Self::Pick(..) => 10,
+            | Self::AddDecimal(..)
+            | Self::Pick(..) => 12,
         }
     }
 }

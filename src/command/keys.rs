@@ -157,10 +157,10 @@ impl KeyUpdate {
         }
     }
 
-    /// The first version of the wire format that has it.
+    /// The oldest supported wire version that has it.
     pub(super) const fn wire_version(&self) -> u32 {
         match self {
-            Self::Delete(..) | Self::Object(..) => 9,
+            Self::Delete(..) | Self::Object(..) => 12,
         }
     }
 }

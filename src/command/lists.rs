@@ -192,7 +192,7 @@ impl ListUpdate {
         }
     }
 
-    /// The first version of the wire format that has it.
+    /// The oldest supported wire version that has it.
     pub(super) const fn wire_version(&self) -> u32 {
         match self {
             Self::Push(..)
@@ -205,7 +205,7 @@ impl ListUpdate {
             | Self::Insert(..)
             | Self::Remove(..)
             | Self::Trim(..)
-            | Self::Find(..) => 10,
+            | Self::Find(..) => 12,
         }
     }
 }

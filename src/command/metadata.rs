@@ -108,10 +108,10 @@ impl MetadataQuery {
         }
     }
 
-    /// The first version of the wire format that has it.
+    /// The oldest supported wire version that has it.
     pub(super) const fn wire_version(&self) -> u32 {
         match self {
-            Self::Ttl(..) | Self::Type | Self::Length | Self::Usage(..) | Self::Exists(..) => 9,
+            Self::Ttl(..) | Self::Type | Self::Length | Self::Usage(..) | Self::Exists(..) => 12,
         }
     }
 }

@@ -87,7 +87,7 @@ pub use self::sorted_sets::{
 pub use self::state::{Context, State};
 pub use self::strings::{NewExpiry, SetIf, SetReply, StringUpdate};
 pub use self::table::{CommandFacts, CommandKind};
-pub use self::update::{Change, Copied, LIVE_TRANSACTIONS_SINCE, Needs, Update};
+pub use self::update::{Change, Copied, Needs, Update};
 use crate::model::{ChannelKind, Level, check_key};
 use crate::resp::{Args, integer};
 

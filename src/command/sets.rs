@@ -96,7 +96,7 @@ impl SetUpdate {
         }
     }
 
-    /// The first version of the wire format that has it.
+    /// The oldest supported wire version that has it.
     pub(super) const fn wire_version(&self) -> u32 {
         match self {
             Self::Add(..)
@@ -107,7 +107,7 @@ impl SetUpdate {
             | Self::Length
             | Self::Take(..)
             | Self::Pick(..)
-            | Self::Scan(..) => 10,
+            | Self::Scan(..) => 12,
         }
     }
 }

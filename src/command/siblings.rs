@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 
 use super::expiry::{ExpiryArg, ExpiryOption};
 use super::{Call, CommandError, DataCommand};
-use crate::wire::MERGING_SINCE;
 
 /// An operation on the siblings of a key. The coordinator carries it out, without consensus.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,10 +29,10 @@ impl SiblingsUpdate {
         }
     }
 
-    /// The first version of the wire format that has it.
+    /// The oldest supported wire version that has it.
     pub(super) const fn wire_version(&self) -> u32 {
         match self {
-            Self::Get | Self::Put(..) | Self::Remove(..) => MERGING_SINCE,
+            Self::Get | Self::Put(..) | Self::Remove(..) => 12,
         }
     }
 }

@@ -238,7 +238,7 @@ impl StringUpdate {
         }
     }
 
-    /// The first version of the wire format that has it.
+    /// The oldest supported wire version that has it.
     pub(super) const fn wire_version(&self) -> u32 {
         match self {
             Self::Get
@@ -251,7 +251,7 @@ impl StringUpdate {
             | Self::Add(..)
             | Self::AddDecimal(..)
             | Self::Append(..)
-            | Self::SetRange(..) => 9,
+            | Self::SetRange(..) => 12,
         }
     }
 }

@@ -10,7 +10,6 @@ use super::{
     StringUpdate, script,
 };
 use crate::model::{Collection, Database, Flushes, KeyLock, Kind, Millis, TransactionId, Version};
-use crate::wire::TRANSACTIONS_SINCE;
 
 /// The operation of a command on its key: a read or a change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -212,7 +211,7 @@ impl Update {
         }
     }
 
-    /// The first version of the wire format that has it. Nodes of earlier versions cannot read it.
+    /// The oldest supported wire version that has it. Nodes of earlier versions cannot read it.
     #[must_use]
     pub const fn wire_version(&self) -> u32 {
         match self {
@@ -227,7 +226,7 @@ impl Update {
             Self::SortedSet(update) => update.wire_version(),
             Self::List(update) => update.wire_version(),
             Self::Siblings(update) => update.wire_version(),
-            Self::Script(_) => 9,
+            Self::Script(_) => 12,
         }
     }
 
@@ -520,10 +519,17 @@ impl Change {
     #[must_use]
     pub fn wire_version(&self) -> u32 {
         let own = match self {
-            Self::LiveTransaction(..) => LIVE_TRANSACTIONS_SINCE,
-            Self::Step(_) | Self::Together(_) | Self::ReadAfter(_) => TRANSACTIONS_SINCE,
-            Self::Read | Self::Set(..) | Self::Delete | Self::Put(_) | Self::Expire(_) => 9,
-            Self::Update(_) | Self::Transaction(..) => 9,
+            Self::LiveTransaction(..)
+            | Self::Step(_)
+            | Self::Together(_)
+            | Self::ReadAfter(_)
+            | Self::Read
+            | Self::Set(..)
+            | Self::Delete
+            | Self::Put(_)
+            | Self::Expire(_)
+            | Self::Update(_)
+            | Self::Transaction(..) => 12,
         };
         let versions = self.updates().iter().map(Update::wire_version);
         versions.fold(own, u32::max)
@@ -641,8 +647,6 @@ fn transaction(updates: &[Update], state: &mut State, context: Context<'_>) -> R
     Reply::Array(replies)
 }
 
-/// The first version of the wire format that has [`Change::LiveTransaction`].
-pub const LIVE_TRANSACTIONS_SINCE: u32 = 10;
 const OVERHEAD_BYTES: usize = 32;
 /// The maximum size of the replies of a transaction, in addition to one value of the maximum size.
 /// With this limit they fit into a frame between nodes.

@@ -72,7 +72,7 @@ impl Flushes {
         self.encode_from(all.filter(|(_, up_to)| *up_to > none), of_all)
     }
 
-    /// The same for nodes and files of version 10 and earlier: seventeen bytes for each flushed database.
+    /// The form in files: seventeen bytes for each flushed database.
     #[must_use]
     pub fn encode_each(&self) -> Option<Bytes> {
         self.encode_from(None, Version::default())

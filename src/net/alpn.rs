@@ -1,10 +1,9 @@
 //! The names of the protocols in TLS (ALPN). With them, the two sides of a connection agree on its wire version.
 //!
 //! Each side lists a name for each version that it works with, such as `quorate-peer/12`, and the accepting side chooses
-//! the newest that both have. Programs from before [`NEGOTIATED_SINCE`] know only the names that end in `/1`. These stand
-//! for the last version before it: if a node is older still, gossip shows that.
+//! the newest that both have.
 
-use crate::wire::{NEGOTIATED_SINCE, WIRE_VERSION, WIRE_VERSION_OLDEST};
+use crate::wire::{WIRE_VERSION, WIRE_VERSION_OLDEST};
 
 /// What a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,9 +34,7 @@ impl Protocol {
 
     fn wire_versions(self) -> impl Iterator<Item = u32> {
         let oldest = match self {
-            Self::Peer | Self::Second | Self::Client => {
-                WIRE_VERSION_OLDEST.max(NEGOTIATED_SINCE - 1)
-            }
+            Self::Peer | Self::Second | Self::Client => WIRE_VERSION_OLDEST,
             Self::Admin => WIRE_VERSION,
         };
         (oldest..=WIRE_VERSION).rev()
@@ -50,9 +47,7 @@ impl Protocol {
             Self::Client => "client",
             Self::Admin => return ADMIN_ALPN.to_vec(),
         };
-        let is_named = wire_version >= NEGOTIATED_SINCE;
-        let number = if is_named { wire_version } else { 1 };
-        format!("quorate-{name}/{number}").into_bytes()
+        format!("quorate-{name}/{wire_version}").into_bytes()
     }
 }
 
@@ -91,8 +86,8 @@ pub(super) fn no_common_version(error: &quinn::ConnectionError) -> Option<String
     })
 }
 
-/// The protocol between nodes, as programs name it that do not negotiate its version.
-pub const PEER_ALPN: &[u8] = b"quorate-peer/1";
+/// The protocol between nodes, in the oldest version that this program works with.
+pub const PEER_ALPN: &[u8] = b"quorate-peer/12";
 
 /// The protocol for administrators of the cluster.
 pub const ADMIN_ALPN: &[u8] = b"quorate-admin/1";
@@ -108,9 +103,9 @@ mod tests {
             (Protocol::Second, "quorate-background"),
             (Protocol::Client, "quorate-client"),
         ] {
-            let names = [12, 1].map(|number| format!("{name}/{number}").into_bytes());
+            let names = [13, 12].map(|number| format!("{name}/{number}").into_bytes());
             assert_eq!(protocol.alpns(), names);
-            for (alpn, wire_version) in names.iter().zip([12, 11]) {
+            for (alpn, wire_version) in names.iter().zip([13, 12]) {
                 let parsed = Negotiated::parse(alpn).unwrap();
                 assert_eq!(parsed.protocol, protocol);
                 assert_eq!(parsed.wire_version, wire_version);

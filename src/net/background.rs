@@ -88,9 +88,7 @@ impl Hub {
 
     /// Uses the second connection until it ends.
     async fn run_second(self: &Arc<Self>, first: &Link, link: Arc<Link>) {
-        let _counted = self
-            .versions
-            .count(link.id.tag(), link.wire_version, link.since);
+        let _counted = self.versions.count(link.id.tag(), link.wire_version);
         let open = Second::Open {
             link: Arc::clone(&link),
             used_at: self.env.clock.monotonic(),
@@ -113,7 +111,7 @@ impl Hub {
     ) {
         let service = lock(&self.services).peers.clone();
         let link = self.second_link(id.clone(), connection, id.tag(), generation);
-        let _counted = self.versions.count(id.tag(), link.wire_version, link.since);
+        let _counted = self.versions.count(id.tag(), link.wire_version);
         self.serve_calls(link, service, &self.frames).await;
     }
 

@@ -249,9 +249,7 @@ impl Hub {
         };
         let (link, outbox) = Link::new(id, connection, made, self.frame_bytes_max, &self.frames);
         let link = Arc::new(link);
-        let _counted = self
-            .versions
-            .count(link.id.tag(), link.wire_version, link.since);
+        let _counted = self.versions.count(link.id.tag(), link.wire_version);
         let adopting = async {
             if let Some(first) = self.peers.namesake(&link) {
                 self.wait_for_namesake(&first, &link).await;

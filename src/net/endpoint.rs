@@ -26,8 +26,7 @@ use super::quic::{self, SOCKET_BUFFER_BYTES, socket_buffers, transport_config};
 use super::refusals::{Refusals, RefusedConnection};
 use super::tls::{quic_client, quic_server};
 use super::transport::{
-    AdminService, CallError, Lane, OlderConnection, Operations, PeerService, ReplySink, Response,
-    Transport,
+    AdminService, CallError, Lane, Operations, PeerService, ReplySink, Response, Transport,
 };
 use super::trust::{Credentials, TlsError};
 use super::versions::ConnectedVersions;
@@ -302,10 +301,6 @@ impl Transport for Endpoint {
             deadline,
             sink,
         )
-    }
-
-    fn older_connection(&self, to: NodeTag) -> Option<OlderConnection> {
-        self.0.versions.older(to)
     }
 }
 

@@ -10,9 +10,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::transport::{
-    CallError, Lane, OlderConnection, Operations, PeerService, ReplySink, Response, Transport,
-};
+use super::transport::{CallError, Lane, Operations, PeerService, ReplySink, Response, Transport};
 use crate::env::{SeededRng, Tasks};
 use crate::model::{NodeTag, lock};
 use crate::wire::{FrameReader, ResponseHeader, finish_frame, split_frame, start_frame};
@@ -31,7 +29,6 @@ struct State {
     /// Pairs of sender and receiver.
     cut: BTreeSet<(NodeTag, NodeTag)>,
     unconnected: BTreeSet<NodeTag>,
-    older: BTreeMap<NodeTag, OlderConnection>,
     /// The transfer rate of each frame.
     bytes_per_s: Option<u32>,
     /// The most that is added to the delay of a frame, and what draws it.
@@ -87,11 +84,6 @@ impl MemoryNetwork {
             true => unconnected.remove(&node),
             false => unconnected.insert(node),
         };
-    }
-
-    /// Makes a node appear to have an earlier wire version. Its frames stay the same.
-    pub fn set_older(&self, node: NodeTag, connection: OlderConnection) {
-        self.lock().older.insert(node, connection);
     }
 
     /// Limits the transfer rate of each frame from now on.
@@ -194,10 +186,6 @@ impl Transport for MemoryTransport {
             }
         });
         Ok(())
-    }
-
-    fn older_connection(&self, to: NodeTag) -> Option<OlderConnection> {
-        self.network.lock().older.get(&to).copied()
     }
 }
 

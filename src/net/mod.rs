@@ -54,7 +54,7 @@ pub use tls::{
 };
 pub use transport::{
     AdminAnswer, AdminService, CallError, FrameContext, LARGE_BYTES, Lane, LateResponse,
-    OlderConnection, Operations, PeerService, ReplySink, Response, Transport, time_budget,
+    Operations, PeerService, ReplySink, Response, Transport, time_budget,
 };
 pub use trust::{
     AuthorityError, CertificateAuthority, CertificateFacts, CredentialFiles, Credentials, DAYS_MAX,

@@ -1,6 +1,4 @@
 //! Two connections under one name, at two addresses: of two nodes, or of one that has several addresses or has moved.
-//!
-//! Nodes from before [`NEGOTIATED_SINCE`] take the streams of this module for malformed, so they get none.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,7 +12,6 @@ use super::hub::Hub;
 use super::peers::{Link, RACE_WINDOW, RETIRED_MAX};
 use super::refusals::RefusalReason;
 use crate::model::lock;
-use crate::wire::NEGOTIATED_SINCE;
 
 impl Hub {
     /// Waits until `new` may replace `first`, or has ended. If they lead to two nodes that both go on running, it refuses
@@ -50,9 +47,7 @@ impl Hub {
         let reason =
             format!("a node named `{id}` runs already, at {at}: give one of them another name");
         self.refuse(&new.connection, &RefusalReason::plain(reason));
-        if first.wire_version >= NEGOTIATED_SINCE {
-            let _may_be_lost = timeout(NOTICE_MAX, send_notice(first, second_at)).await;
-        }
+        let _may_be_lost = timeout(NOTICE_MAX, send_notice(first, second_at)).await;
     }
 
     /// Replies to a stream of the kind [`PROCESS`].
@@ -80,10 +75,6 @@ impl Hub {
 async fn may_be_one_process(first: &Link, new: &Link) -> bool {
     if first.wire_version != new.wire_version {
         return false;
-    }
-    if first.wire_version < NEGOTIATED_SINCE {
-        // There is no way to find out, and a node with several addresses must not be refused.
-        return true;
     }
     let (one, other) = tokio::join!(process_of(first), process_of(new));
     one.is_some() && one == other

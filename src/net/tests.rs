@@ -407,9 +407,9 @@ async fn a_downgraded_peer_is_known_before_its_connection_is_used() {
     let (authority, noted) = (authority(), Arc::<AtomicU32>::default());
     let (a, _a_tasks) = endpoint_at([127, 0, 0, 1], &authority, Echo("a", Arc::clone(&noted)));
     let oldest = || noted.load(Ordering::Relaxed);
-    for wire_version in [WIRE_VERSION, 11, WIRE_VERSION] {
+    for wire_version in [WIRE_VERSION, 12, WIRE_VERSION] {
         let (b, _b_tasks) = endpoint(&authority, "b");
-        if wire_version == 11 {
+        if wire_version == 12 {
             accept_only(&b, &[PEER_ALPN]);
         }
         eventually("it is connected", || {

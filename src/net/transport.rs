@@ -222,21 +222,6 @@ pub trait Transport: Debug + Send + Sync + 'static {
         deadline: Instant,
         sink: Box<dyn ReplySink>,
     ) -> Result<(), CallError>;
-
-    /// The connection to a peer, if there is one and the peer has an earlier wire version than this node.
-    fn older_connection(&self, _to: NodeTag) -> Option<OlderConnection> {
-        None
-    }
-}
-
-/// The connection to a peer with an earlier wire version.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct OlderConnection {
-    /// The newest version that both sides have.
-    pub wire_version: u32,
-    /// When it was made. Of several, the latest one counts: the peer may have restarted before the end of an earlier one
-    /// was noticed.
-    pub since: Instant,
 }
 
 /// Receives the response to a call. Runs on the lane's task, so it must not block.

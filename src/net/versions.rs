@@ -4,9 +4,7 @@
 
 use std::sync::{Arc, Mutex};
 
-use tokio::time::Instant;
-
-use super::transport::{OlderConnection, PeerService};
+use super::transport::PeerService;
 use crate::model::{NodeTag, lock};
 use crate::wire::WIRE_VERSION;
 
@@ -17,7 +15,7 @@ pub(super) struct ConnectedVersions(Mutex<State>);
 #[derive(Debug, Default)]
 struct State {
     /// One for each connection with an earlier version than this node's.
-    older: Vec<(NodeTag, OlderConnection)>,
+    older: Vec<(NodeTag, u32)>,
     /// These get no requests, so their versions do not matter.
     of_other_rings: Vec<NodeTag>,
     service: Option<Arc<dyn PeerService>>,
@@ -27,7 +25,7 @@ struct State {
 #[derive(Debug)]
 pub(super) struct Counted<'a> {
     versions: &'a ConnectedVersions,
-    connection: (NodeTag, OlderConnection),
+    connection: (NodeTag, u32),
 }
 
 impl ConnectedVersions {
@@ -38,34 +36,15 @@ impl ConnectedVersions {
 
     /// Counts a connection that is not used yet. When this returns, the service knows its version.
     #[must_use]
-    pub(super) fn count(
-        &self,
-        peer: NodeTag,
-        wire_version: u32,
-        now: Instant,
-    ) -> Option<Counted<'_>> {
+    pub(super) fn count(&self, peer: NodeTag, wire_version: u32) -> Option<Counted<'_>> {
         (wire_version < WIRE_VERSION).then(|| {
-            let connection = (
-                peer,
-                OlderConnection {
-                    wire_version,
-                    since: now,
-                },
-            );
+            let connection = (peer, wire_version);
             self.change(|state| state.older.push(connection));
             Counted {
                 versions: self,
                 connection,
             }
         })
-    }
-
-    /// See [`Transport::older_connection`](super::Transport::older_connection).
-    pub(super) fn older(&self, peer: NodeTag) -> Option<OlderConnection> {
-        let state = lock(&self.0);
-        let of_peer = state.older.iter().filter(|(of, _)| *of == peer);
-        let (_, connection) = of_peer.max_by_key(|(_, connection)| connection.since)?;
-        (!state.of_other_rings.contains(&peer)).then_some(*connection)
     }
 
     /// Sets which peers belong to other rings.
@@ -78,7 +57,7 @@ impl ConnectedVersions {
         change(&mut state);
         let older = state.older.iter();
         let of_ring = older.filter(|(peer, _)| !state.of_other_rings.contains(peer));
-        let oldest = of_ring.fold(WIRE_VERSION, |oldest, (_, of)| oldest.min(of.wire_version));
+        let oldest = of_ring.fold(WIRE_VERSION, |oldest, (_, of)| oldest.min(*of));
         // Reported while the lock is held, so that an older state never replaces a newer one.
         if let Some(service) = &state.service {
             service.on_oldest_connection(oldest);
@@ -93,32 +72,5 @@ impl Drop for Counted<'_> {
                 state.older.swap_remove(at);
             }
         });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-    use crate::env::{Clock, SystemClock};
-
-    #[test]
-    fn the_latest_connection_of_a_peer_counts() {
-        let (versions, peer) = (ConnectedVersions::default(), NodeTag(1));
-        let since = || versions.older(peer).map(|connection| connection.since);
-        let now = SystemClock.monotonic();
-        let later = now + Duration::from_secs(1);
-        let first = versions.count(peer, WIRE_VERSION - 1, now);
-        let second = versions.count(peer, WIRE_VERSION - 1, later);
-        assert_eq!(since(), Some(later));
-        drop(first);
-        assert_eq!(since(), Some(later));
-        versions.on_other_rings(&[peer]);
-        assert_eq!(since(), None);
-        versions.on_other_rings(&[]);
-        drop(second);
-        let _upgraded = versions.count(peer, WIRE_VERSION, later);
-        assert_eq!(since(), None);
     }
 }

@@ -37,7 +37,7 @@ use crate::model::{Epoch, NodeTag, PartitionId, Version};
 use crate::net::{CallError, Lane, Operations, Response, Transport};
 use crate::ring::View;
 use crate::store::{EvictedRecords, EvictionCheck, KeyFilter};
-use crate::wire::{Answer, FILTERS_SINCE, Operation, WireEviction, to_wire};
+use crate::wire::{Answer, Operation, WireEviction, to_wire};
 
 /// The task that evicts records of one node.
 #[derive(Debug)]
@@ -120,7 +120,6 @@ impl Evictor {
                 of_homes.entry(home).or_default().add(partition, key);
             }
         }
-        let may_filter = self.replica.oldest_peer() >= FILTERS_SINCE;
         // Homes of the same partitions get the same message.
         let mut encoded: BTreeMap<u16, Keys> = BTreeMap::new();
         let message = Message {
@@ -138,7 +137,7 @@ impl Evictor {
                 return;
             };
             let keys = encoded.entry(check.partitions);
-            let keys = keys.or_insert_with(|| Keys::new(&evicted.records, check, may_filter));
+            let keys = keys.or_insert_with(|| Keys::new(&evicted.records, check));
             let (message, keys) = (message.clone(), keys.clone());
             self.env.tasks.spawn(async move {
                 message.deliver(home, keys).await;
@@ -174,7 +173,7 @@ enum Short {
 }
 
 impl Keys {
-    fn new(records: &EvictedRecords, check: EvictionCheck, may_filter: bool) -> Self {
+    fn new(records: &EvictedRecords, check: EvictionCheck) -> Self {
         let of_home = |keys: &[(PartitionId, u32)]| -> Vec<u32> {
             let covered = keys
                 .iter()
@@ -186,7 +185,7 @@ impl Keys {
         let short = records.staying.as_ref().and_then(|staying| {
             let rest = of_home(&staying.rest);
             let list_bytes = size_of::<u32>() * evicted.len().min(rest.len());
-            let filtered = staying.filtered.as_ref().filter(|_| may_filter);
+            let filtered = staying.filtered.as_ref();
             let filter = filtered.and_then(|(scope, keys)| {
                 let keys = of_home(keys);
                 let is_shorter = KeyFilter::bytes_for(evicted.len() + keys.len()) < list_bytes;
@@ -261,9 +260,6 @@ impl Message {
     }
 
     async fn send(&self, home: NodeTag, keys: &Keys, short: Option<&Short>) -> Sent {
-        // An older node may have connected since.
-        let may_filter = self.replica.oldest_peer() >= FILTERS_SINCE;
-        let short = short.filter(|short| may_filter || matches!(short, Short::Rest(_)));
         let bytes = match short {
             Some(Short::Rest(bytes) | Short::Filter(bytes)) => bytes,
             None => &keys.evicted,

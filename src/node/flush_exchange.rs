@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::replica::Replica;
 use crate::env::Clock;
 use crate::model::NodeTag;
-use crate::net::{CallError, Lane, OlderConnection, Operations, ReplySink, Response, Transport};
+use crate::net::{CallError, Lane, Operations, ReplySink, Response, Transport};
 use crate::wire::FrameError;
 
 /// A transport that merges the flushes of each response into the local replica.
@@ -66,9 +66,5 @@ impl Transport for FlushExchange {
         };
         self.transport
             .call(to, lane, operations, deadline, Box::new(merge))
-    }
-
-    fn older_connection(&self, to: NodeTag) -> Option<OlderConnection> {
-        self.transport.older_connection(to)
     }
 }

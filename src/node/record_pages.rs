@@ -27,9 +27,7 @@ use super::replica::Replica;
 use crate::env::give_way;
 use crate::model::{Digest, PartitionId, Version, lock};
 use crate::store::{KeyList, ScanSlice, Store};
-use crate::wire::{
-    Answer, FrameReader, SEALED_SINCE, Seal, WireRecord, encode, from_wire, to_wire,
-};
+use crate::wire::{Answer, FrameReader, Seal, WireRecord, encode, from_wire, to_wire};
 
 /// A page of one partition.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -189,9 +187,7 @@ impl PageReader {
     #[must_use]
     pub fn read(&self, replica: &Replica, wanted: &[ScanSlice], ring: u64) -> RecordPages {
         let mut read = read_pages(replica, wanted, ring, &mut lock(&self.unfinished));
-        if replica.oldest_peer() >= SEALED_SINCE {
-            seal(&mut read.pages);
-        }
+        seal(&mut read.pages);
         read
     }
 }

@@ -32,13 +32,13 @@ struct State {
     of: Flushes,
     /// Of these flushes, or the ones before them, those that other nodes have applied too.
     shared: Flushes,
-    /// The encoded flushes, which are sent with every frame; and for nodes of version 10 and earlier.
-    encoded: [Option<Bytes>; 2],
+    /// The encoded flushes, which are sent with every frame.
+    encoded: Option<Bytes>,
 }
 
 impl State {
     fn encode(&mut self) {
-        self.encoded = [self.of.encode(), self.of.encode_each()];
+        self.encoded = self.of.encode();
     }
 }
 
@@ -164,19 +164,14 @@ impl Store {
         self.flushes.state().of
     }
 
-    /// The same, encoded in the short form or for each database; `None`: there was none.
+    /// The same, encoded; `None`: there was none.
     #[must_use]
     #[inline]
-    pub fn encoded_flushes(&self, is_short: bool) -> Option<Bytes> {
+    pub fn encoded_flushes(&self) -> Option<Bytes> {
         if !self.flushes.is_any.load(Ordering::Acquire) {
             return None;
         }
-        let [short, each] = &self.flushes.state().encoded;
-        if is_short {
-            short.clone()
-        } else {
-            each.clone()
-        }
+        self.flushes.state().encoded.clone()
     }
 
     /// The newest flush of the database of this key.

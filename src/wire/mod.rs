@@ -35,53 +35,12 @@ use crate::model::{
 /// in `_SINCE`. Structs are encoded as arrays, so a new field comes last, and is left out while it has its default. Only a
 /// change that cannot wait for that raises the oldest version too. A field of the JSON in gossip needs no new version, if it
 /// has a default and earlier nodes can do without it.
-pub const WIRE_VERSION: u32 = 12;
+pub const WIRE_VERSION: u32 = 13;
 /// The oldest version that this one works with.
-pub const WIRE_VERSION_OLDEST: u32 = 9;
+pub const WIRE_VERSION_OLDEST: u32 = 12;
 
-/// The first version whose nodes know [`Operation::AcceptChange`].
-pub const CHANGES_SINCE: u32 = 10;
-/// The first version whose nodes know [`Operation::Channels`], [`Operation::Subscribers`] and
-/// [`Operation::PublishSharded`].
-pub const CHANNELS_SINCE: u32 = 10;
-
-/// The first version whose nodes know the short form of [`Flushes::encode`](crate::model::Flushes::encode).
-pub const SHORT_FLUSHES_SINCE: u32 = 11;
-
-/// The first version whose nodes know transactions on several keys.
-pub const TRANSACTIONS_SINCE: u32 = 11;
-
-/// The first version whose nodes know mergeable values.
-pub const MERGING_SINCE: u32 = 12;
-
-/// The first version whose nodes answer [`Operation::Usage`].
-pub const USAGE_SINCE: u32 = 12;
-
-/// The first version whose nodes know [`Answer::SealedPage`].
-pub const SEALED_SINCE: u32 = 12;
-
-/// The first version whose nodes know [`WireEviction::is_filter`].
-pub const FILTERS_SINCE: u32 = 12;
-
-/// The first version whose programs name their versions in the handshake of a connection.
-pub const NEGOTIATED_SINCE: u32 = 12;
-
-/// The first version whose proposers can overtake the ballots that a busy one keeps reserving.
-pub const OVERTAKING_SINCE: u32 = 12;
-
-/// The first version whose nodes refuse to propose for others while they start or stop.
-pub const REFUSING_SINCE: u32 = 12;
-
-/// The first version whose nodes know values of this kind.
-#[must_use]
-pub const fn first_version_with(kind: Kind) -> u32 {
-    match kind {
-        Kind::String | Kind::Hash => 9,
-        Kind::Set | Kind::SortedSet | Kind::List => 10,
-        Kind::Locked | Kind::TimedHash => TRANSACTIONS_SINCE,
-        Kind::Siblings | Kind::Counter | Kind::MergeableSet => MERGING_SINCE,
-    }
-}
+/// The first version whose nodes put all writes of a key in one order.
+pub const ORDER_SINCE: u32 = 13;
 
 /// The maximum size of all values in one response frame, in bytes. For further values the replica
 /// replies with summaries. Many large values are then fetched a few at a time, so that the size of
@@ -320,7 +279,7 @@ pub struct WireEviction<'a> {
     /// `Some`: these keys stay, and all others of some partitions are dropped. A bit for each partition of the group, the
     /// number of records that are dropped, and the sum of their keys.
     pub all_but: Option<(u16, u32, u64)>,
-    /// With `all_but`: `keys` is no list, but a filter (`store::KeyFilter`). Since [`FILTERS_SINCE`].
+    /// With `all_but`: `keys` is no list, but a filter (`store::KeyFilter`).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_filter: bool,
 }

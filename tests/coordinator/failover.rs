@@ -2,10 +2,7 @@
 
 use quorate::command::{Change, Reply};
 use quorate::model::{HlcTime, Version};
-use quorate::net::{CallError, Lane, OlderConnection, Operations, Response, Transport};
-use quorate::ring::Phase;
 use quorate::store::Promised;
-use quorate::wire::{Answer, Operation, from_wire, to_wire};
 
 use super::*;
 
@@ -84,83 +81,6 @@ async fn all_nodes_leave_a_first_home_and_return_to_it_at_about_the_same_time() 
 fn seems_down(ring: &Ring, down: usize, to: usize) {
     let view = ring.view.with_reachability(|id| *id != ring.nodes[down].id);
     ring.nodes[to].view.send_replace(Arc::new(view));
-}
-
-/// The same as [`ring`], with an epoch. Also returns the view of a node that has not received it.
-fn decided_ring() -> (Ring, [usize; 3], Arc<View>) {
-    let (mut ring, order) = ring();
-    let decided = ring
-        .view
-        .turn(1, Phase::Stable, ring.view.members().to_vec());
-    let undecided = std::mem::replace(&mut ring.view, Arc::new(decided));
-    for node in &ring.nodes {
-        node.view.send_replace(Arc::clone(&ring.view));
-    }
-    (ring, order, undecided)
-}
-
-fn starts_as_previous_version(ring: &Ring, node: usize) {
-    let connection = OlderConnection {
-        wire_version: 11,
-        since: SystemClock.monotonic(),
-    };
-    ring.network.set_older(ring.nodes[node].tag, connection);
-}
-
-/// Regression test: it was back with an empty disk, replied to all other requests, and was waited for as if it was busy.
-#[tokio::test(start_paused = true)]
-async fn a_first_home_of_the_previous_version_gets_no_updates_until_it_knows_the_ring() {
-    let (ring, [first, second, third], undecided) = decided_ring();
-    starts_as_previous_version(&ring, first);
-    let events = async {
-        assert_eq!(proposers(&ring).await, [first]);
-        wait(1_000).await;
-        // Updates that were sent before end with the earlier process.
-        let proposer = ring.nodes[first].coordinator.updater().proposer();
-        proposer.set_stopping(true);
-        wait(100).await;
-        let view = &ring.nodes[first].view;
-        view.send_replace(undecided);
-        proposer.set_stopping(false);
-        starts_as_previous_version(&ring, first);
-        for _ in 0..30 {
-            assert_eq!(proposers(&ring).await, [second]);
-        }
-        view.send_replace(Arc::clone(&ring.view));
-        wait(30).await;
-        assert_eq!(proposers(&ring).await, [first]);
-    };
-    let longest = longest_during(&ring, [second, third], events).await;
-    assert!(longest < STALL_MAX / 2, "{longest:?}");
-}
-
-/// Regression test: two homes proposed until gossip had shown to all nodes that it was back, and later for 200 ms.
-#[tokio::test(start_paused = true)]
-async fn all_nodes_return_to_a_first_home_of_the_previous_version_at_the_same_time() {
-    let (ring, [first, second, third], _) = decided_ring();
-    seems_down(&ring, first, second);
-    seems_down(&ring, first, third);
-    let events = async {
-        assert_eq!(proposers(&ring).await, [second]);
-        starts_as_previous_version(&ring, first);
-        wait(20).await;
-        ring.nodes[third].view.send_replace(Arc::clone(&ring.view));
-        assert_eq!(proposers(&ring).await, [first]);
-    };
-    let longest = longest_during(&ring, [second, third], events).await;
-    assert!(longest < STALL_MAX / 2, "{longest:?}");
-}
-
-/// Regression test: each connection was probed, and meanwhile the next home proposed too.
-#[tokio::test(start_paused = true)]
-async fn a_second_connection_to_a_first_home_of_the_previous_version_changes_nothing() {
-    let (ring, [first, second, third], _) = decided_ring();
-    starts_as_previous_version(&ring, first);
-    let events = async {
-        starts_as_previous_version(&ring, first);
-        assert_eq!(proposers(&ring).await, [first]);
-    };
-    longest_during(&ring, [second, third], events).await;
 }
 
 /// Regression test: with round trips as slow as on a busy machine, one of them lost round after round, and paused longer
@@ -246,53 +166,6 @@ async fn a_dead_home_is_waited_for_only_once_for_a_lineage() {
         );
         wait(200).await;
     }
-}
-
-/// Regression test: in a rolling upgrade, the clients of such a proposer waited until all nodes agreed on the first home.
-#[tokio::test(start_paused = true)]
-async fn a_busy_proposer_yields_to_one_of_the_previous_version() {
-    let (ring, [first, second, third]) = ring();
-    ring.nodes[first].replica.set_oldest_connection(11);
-    let events = async {
-        let mut ballot = Version {
-            hlc: HlcTime::from_millis(ring.nodes[second].clock.wall()),
-            node: ring.nodes[second].tag.of_updates(),
-        };
-        // As the previous version does it: the pauses double, and each ballot just exceeds the one that was seen.
-        for pause_ms in [2, 4, 8, 16] {
-            let Some(by) = preempted_by(&ring, [second, first], ballot).await else {
-                return wait(200).await;
-            };
-            ballot.hlc = HlcTime(by.hlc.0 + 1);
-            wait(pause_ms).await;
-        }
-        panic!("it has lost every round");
-    };
-    let longest = longest_during(&ring, [first, third], events).await;
-    assert!(longest < STALL_MAX / 2, "{longest:?}");
-}
-
-/// Requests a promise. `None`: it was given.
-async fn preempted_by(ring: &Ring, [from, to]: [usize; 2], ballot: Version) -> Option<Version> {
-    let mut operations = Operations::default();
-    let (key, version) = (serde_bytes::Bytes::new(b"key"), ring.view.version());
-    operations.push(&Operation::Promise(key, to_wire(ballot), version));
-    let (reply_to, reply) = tokio::sync::oneshot::channel();
-    let sink = move |response: Result<Response<'_>, CallError>| {
-        let by = match response.unwrap().answers.read()? {
-            Answer::Preempted(by) => Some(from_wire(by)),
-            Answer::Promise(..) => None,
-            other => panic!("{other:?}"),
-        };
-        reply_to.send(by).unwrap();
-        Ok(())
-    };
-    let transport = ring.network.transport(ring.nodes[from].tag);
-    let (to, end) = (ring.nodes[to].tag, SystemClock.monotonic() + STALL_MAX);
-    transport
-        .call(to, Lane::Foreground, &operations, end, Box::new(sink))
-        .unwrap();
-    reply.await.unwrap()
 }
 
 const STALL_MAX: Duration = Duration::from_millis(100);

@@ -177,7 +177,7 @@ impl SortedSetUpdate {
         }
     }
 
-    /// The first version of the wire format that has it.
+    /// The oldest supported wire version that has it.
     pub(super) const fn wire_version(&self) -> u32 {
         match self {
             Self::Add(..)
@@ -192,7 +192,7 @@ impl SortedSetUpdate {
             | Self::RemoveRange(..)
             | Self::Pop(..)
             | Self::Pick(..)
-            | Self::Scan(..) => 10,
+            | Self::Scan(..) => 12,
         }
     }
 }

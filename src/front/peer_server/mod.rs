@@ -305,7 +305,6 @@ impl PeerServer {
             return Ok(Err(Answer::Refused(Refusal::NoVote)));
         };
         let replica = &self.service.replica;
-        replica.note_handed_over(hashed.hash, updates.coordinator);
         let held = replica.summary(hashed).and_then(|held| held.value_bytes);
         // Only if the value is much larger than the coordinator expects: otherwise it would retry whenever an update
         // has made the value a little larger.

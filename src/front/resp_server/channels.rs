@@ -67,9 +67,6 @@ pub(super) async fn publish(
     message: Bytes,
     shared: &Shared,
 ) -> Reply {
-    if kind == ChannelKind::Shard && !shared.coordinator.knows_channels() {
-        return Reply::error(EARLIER);
-    }
     let channel = Bytes::copy_from_slice(channel);
     let now = shared.env.clock.monotonic();
     let own = shared.channels.publish(kind, &channel, &message, now);
@@ -118,8 +115,6 @@ async fn names(
     }
 }
 
-const EARLIER: &str =
-    "ERR sharded channels exist when all nodes are upgraded; nobody received the message";
 /// Names in one reply.
 const NAMES_BYTES_MAX: usize = 32 * 1024 * 1024;
 const NAME_OVERHEAD_BYTES: usize = 64;

@@ -11,14 +11,12 @@ use super::ring_wide::{failure, run_update};
 use super::scripts::NotRun;
 use super::session::{Next, WATCHED_MAX, Watched};
 use crate::command::{
-    Change, Command, CommandKind, Commands, Joint, Keys, LIVE_TRANSACTIONS_SINCE, Reply,
-    RingCommand, SessionCommand,
+    Change, Command, CommandKind, Commands, Joint, Keys, Reply, RingCommand, SessionCommand,
 };
 use crate::model::{Database, Level};
 use crate::net::LARGE_BYTES;
 use crate::node::coordinator::{Action, Outcome, Request, Together, error_text};
 use crate::resp::{QueueReader, Received, RequestQueue};
-use crate::wire::TRANSACTIONS_SINCE;
 
 /// Commands of a transaction that are executed together, before anything else.
 struct Part {
@@ -195,8 +193,7 @@ impl Executor<'_> {
         }
         let is_snapshot = self.session.levels().shown().read == Level::Linearizable;
         // Changes of mergeable values have no order that a transaction could keep.
-        let is_possible = self.shared.coordinator.oldest_peer() >= TRANSACTIONS_SINCE
-            && (mergeable == 0 || mergeable < keys);
+        let is_possible = mergeable == 0 || mergeable < keys;
         let makes_difference = commands > 1 && (!is_read || is_snapshot);
         !watched.is_empty() || (is_possible && makes_difference)
     }
@@ -269,7 +266,7 @@ impl Executor<'_> {
     /// Executes commands together. Replies with an array, an error, or something else if a watched key has changed.
     async fn transact(&mut self, part: Part) -> Reply {
         let coordinator = &self.shared.coordinator;
-        let part = match of_one_key(part, coordinator.oldest_peer()) {
+        let part = match of_one_key(part) {
             Ok((key, change)) => {
                 let bytes = coordinator.updater().proposer().held_bytes(&key);
                 if bytes >= LARGE_BYTES {
@@ -310,7 +307,7 @@ impl Executor<'_> {
 }
 
 /// The same as an update of one key, which takes fewer messages.
-fn of_one_key(mut part: Part, oldest_peer: u32) -> Result<(Bytes, Change), Part> {
+fn of_one_key(mut part: Part) -> Result<(Bytes, Change), Part> {
     let mut keys = part
         .commands
         .iter()
@@ -323,26 +320,22 @@ fn of_one_key(mut part: Part, oldest_peer: u32) -> Result<(Bytes, Change), Part>
     let is_one = keys.all(|other| other == key);
     drop(keys);
     // A script may use other keys than the one that it names.
-    let names_all_keys =
-        |joint: &Joint| joint.script().is_none() || oldest_peer < TRANSACTIONS_SINCE;
+    let names_all_keys = |joint: &Joint| joint.script().is_none();
     let mut joints = part.commands.iter().map(|(_, joint)| joint);
     let all_have_one = joints.all(|joint| joint.has_one_key() && names_all_keys(joint));
     // Only a transaction sees that a key still does not exist, although it was deleted since.
     let is_missing = part.watched.iter().any(|watched| !watched.is_live);
-    let is_watched = part.watched.len() > 1 || (is_missing && oldest_peer >= TRANSACTIONS_SINCE);
+    let is_watched = part.watched.len() > 1 || is_missing;
     if !is_one || !all_have_one || is_watched {
         return Err(part);
     }
     let commands = part.commands.drain(..);
     let updates = commands.filter_map(|(_, joint)| Some(joint.into_update()?.1));
     let updates = updates.collect();
-    // Nodes of an earlier version know only the second one, which does not notice that the value has expired.
     let change = match part.watched.pop() {
         None => Change::Together(updates),
         Some(watched) => match watched.version {
-            Some(version) if watched.is_live && oldest_peer >= LIVE_TRANSACTIONS_SINCE => {
-                Change::LiveTransaction(version, updates)
-            }
+            Some(version) if watched.is_live => Change::LiveTransaction(version, updates),
             version => Change::Transaction(version, updates),
         },
     };

@@ -20,7 +20,7 @@ use crate::node::replica::own::{NO_VALUE, OwnReply, OwnRequest, SlowOperation};
 use crate::node::replica::serve::{CallerRing, accept_answer};
 use crate::protocol::{JointVoters, Proposed, Voters};
 use crate::ring::View;
-use crate::wire::{CHANGES_SINCE, Operation, WireProposal, to_wire};
+use crate::wire::{Operation, WireProposal, to_wire};
 
 /// The home nodes of a key.
 pub(super) struct Homes<'a> {
@@ -186,14 +186,14 @@ impl<'a> Homes<'a> {
         queue: &ReplyQueue,
     ) {
         let to = self.waiting_for(Voters::EVERYONE, proposed.record.version, queue);
-        if let Some((base, change)) = self.change(proposed) {
+        if let Some((base, change)) = &proposed.change {
             let record = RecordRef {
                 value: Some(change),
                 ..proposed.record.header()
             };
             let proposal = WireProposal::new(record, lineage, proposed.next).on(proposed.base);
             let key = ByteSlice::new(self.key.bytes);
-            let accept = Operation::AcceptChange(key, proposal, base, self.ring);
+            let accept = Operation::AcceptChange(key, proposal, *base, self.ring);
             for (tag, waiting) in to {
                 Outbox::send_alone(self.parts, tag, &accept, deadline, waiting);
             }
@@ -201,12 +201,6 @@ impl<'a> Homes<'a> {
         }
         let (accept, value) = self.accept(proposed, lineage);
         self.outbox.send(to, &accept, value, deadline);
-    }
-
-    /// What the other homes get instead of the whole value, and of which state they must hold that.
-    pub(super) fn change<'b>(&self, proposed: &'b Proposed) -> Option<(Stamp, &'b Bytes)> {
-        let (base, change) = proposed.change.as_ref()?;
-        (self.parts.replica.oldest_peer() >= CHANGES_SINCE).then_some((*base, change))
     }
 
     /// Sends the whole result to a home that does not hold the state that was changed.

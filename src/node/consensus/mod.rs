@@ -18,7 +18,6 @@ mod budget;
 mod decide;
 mod homes;
 mod large;
-mod older_homes;
 mod outbox;
 mod parts;
 mod proposer;
@@ -49,7 +48,6 @@ use self::begun::Begun;
 #[cfg(feature = "server")]
 pub(in crate::node) use self::decide::Proposing;
 pub use self::large::UPDATED_BYTES_MAX;
-pub(in crate::node) use self::older_homes::OlderHomes;
 pub(in crate::node) use self::parts::Parts;
 pub use self::proposer::{Proposer, ProposerStats};
 use self::reach::{LastChange, may_propose, reach};

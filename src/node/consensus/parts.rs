@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
-use super::older_homes::OlderHomes;
 use crate::env::Env;
 use crate::model::{Hlc, KeyHasher, NodeTag};
 use crate::net::Transport;
@@ -30,5 +29,4 @@ pub(in crate::node) struct Parts {
     pub(in crate::node) hasher: KeyHasher,
     pub(in crate::node) transport: Arc<dyn Transport>,
     pub(in crate::node) hedging: Arc<Hedging>,
-    pub(in crate::node) older_homes: OlderHomes,
 }

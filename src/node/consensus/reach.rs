@@ -15,7 +15,6 @@ use crate::env::Env;
 use crate::model::{NodeTag, lock, majority};
 use crate::protocol::QuorumNotMet;
 use crate::ring::View;
-use crate::wire::REFUSING_SINCE;
 
 /// When the ring, or the reachability of its members, last changed.
 #[derive(Debug)]
@@ -77,20 +76,8 @@ pub(super) fn is_preferred_elsewhere(parts: &Parts, key_hash: u64) -> bool {
 ///
 /// Nodes learn from gossip that a home stops or is back, but some hundred milliseconds apart. Two homes would
 /// propose meanwhile, and preempt each other. So a home refuses updates at these times, and all nodes learn it at once.
-/// One of an earlier version does not. For that, what counts is its connection, which all nodes get and lose together, and
-/// whether it is ready: see `older_homes.rs`.
 pub(super) fn may_propose(parts: &Parts, view: &View, home: NodeTag) -> bool {
-    if home == parts.self_tag {
-        return true;
-    }
-    let connection = parts.transport.older_connection(home);
-    match connection.filter(|of| of.wire_version < REFUSING_SINCE) {
-        Some(older) => {
-            let now = parts.env.clock.now();
-            parts.older_homes.is_ready(home, older.since, now)
-        }
-        None => view.member(home).is_some_and(|member| member.reachable),
-    }
+    home == parts.self_tag || view.member(home).is_some_and(|member| member.reachable)
 }
 
 fn votes_needed(homes: usize) -> u8 {

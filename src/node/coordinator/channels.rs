@@ -9,7 +9,7 @@ use super::Coordinator;
 use crate::command::CHANNEL_BYTES_MAX;
 use crate::model::{ChannelKind, NodeTag, Published};
 use crate::net::{Operations, Response};
-use crate::wire::{Answer, CHANNELS_SINCE, FrameError, FrameReader, Operation, encode};
+use crate::wire::{Answer, FrameError, FrameReader, Operation, encode};
 
 /// Names of channels that clients of one node are subscribed to, in order.
 #[derive(Debug, Default)]
@@ -46,12 +46,7 @@ impl Coordinator {
     /// Sends these messages to the other reachable members. Each receiver yields the members that have delivered some.
     pub(super) fn send_all(&self, messages: &[Published]) -> Vec<mpsc::Receiver<(NodeTag, ())>> {
         let (inner, view) = (&self.0, self.view());
-        // Older nodes do not know sharded channels.
-        let knows_all = self.knows_channels();
-        let has_readers = |message: &&Published| {
-            message.channel.len() <= CHANNEL_BYTES_MAX
-                && (knows_all || message.kind != ChannelKind::Shard)
-        };
+        let has_readers = |message: &&Published| message.channel.len() <= CHANNEL_BYTES_MAX;
         let sent = messages.chunks(MESSAGES_A_FRAME).map(|some| {
             let mut operations = self.operations();
             for message in some.iter().filter(has_readers) {
@@ -69,9 +64,6 @@ impl Coordinator {
         pattern: &[u8],
         after: Option<&Bytes>,
     ) -> Vec<ChannelNames> {
-        if !self.knows_channels() {
-            return Vec::new();
-        }
         let mut operations = self.operations();
         let after = after.map(|after| ByteSlice::new(after));
         operations.push(&Operation::Channels(kind, ByteSlice::new(pattern), after));
@@ -94,7 +86,7 @@ impl Coordinator {
     /// How many clients of the other reachable members are subscribed to each of these channels.
     pub async fn subscribers(&self, kind: ChannelKind, names: &[&[u8]]) -> Vec<u64> {
         let mut sums = vec![0; names.len()];
-        if !self.knows_channels() || names.is_empty() {
+        if names.is_empty() {
             return sums;
         }
         // Longer names have no subscribers. They would make the frame too long, which closes the connection.
@@ -119,12 +111,6 @@ impl Coordinator {
             }
         }
         sums
-    }
-
-    /// Whether all members know sharded channels, and queries about channels.
-    #[must_use]
-    pub fn knows_channels(&self) -> bool {
-        self.oldest_peer() >= CHANNELS_SINCE
     }
 
     fn operations(&self) -> Operations {

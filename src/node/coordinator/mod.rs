@@ -343,7 +343,6 @@ impl Coordinator {
             hasher,
             transport: Arc::clone(&transport),
             hedging: Arc::clone(&hedging),
-            older_homes: consensus::OlderHomes::new(Arc::clone(&replica), Arc::clone(&transport)),
         });
         let transactions = Transactions::new(transactions::Parts {
             updater: updater.clone(),

@@ -12,7 +12,7 @@ use crate::node::call::Collector;
 use crate::node::hedging::late_after;
 use crate::node::replica::own::{NO_VALUE, OwnReply, OwnRequest};
 use crate::node::replica::serve::CallerRing;
-use crate::wire::{Answer, Operation, USAGE_SINCE};
+use crate::wire::{Answer, Operation};
 
 impl Coordinator {
     /// What the homes of a key know of its use. Unlike a read, this does not count as a use.
@@ -20,9 +20,6 @@ impl Coordinator {
     /// `None`: the key has no value, or too few homes have answered. A read tells these apart.
     pub async fn usage(&self, key: &[u8]) -> Option<KeyUsage> {
         let inner = &self.0;
-        if inner.replica.oldest_peer() < USAGE_SINCE {
-            return None;
-        }
         let (view, now) = (Arc::clone(&inner.view.borrow()), inner.env.clock.now());
         let hashed = inner.hashed(&view, key);
         let homes = view.homes(hashed.partition);

@@ -8,7 +8,7 @@ use super::Replica;
 use crate::env::Now;
 use crate::model::{Database, DatabaseSet, Flushes, HlcTime, Millis, NotFlushes, Stamp, Version};
 use crate::net::FrameContext;
-use crate::wire::{HoldWords, Refusal, SHORT_FLUSHES_SINCE};
+use crate::wire::{HoldWords, Refusal};
 
 impl Replica {
     /// Flushes everything in a database that was written up to a version. The memory is freed in
@@ -138,8 +138,7 @@ impl Replica {
     /// The known flushes in the wire format; `None` if there are none.
     #[must_use]
     pub fn encoded_flushes(&self) -> Option<Bytes> {
-        self.store
-            .encoded_flushes(self.oldest_peer() >= SHORT_FLUSHES_SINCE)
+        self.store.encoded_flushes()
     }
 
     /// Up to which version each database was flushed.

@@ -7,7 +7,6 @@ mod merge;
 pub(super) mod own;
 mod room;
 pub mod serve;
-mod starving;
 mod sync_state;
 
 use std::sync::Arc;
@@ -22,7 +21,6 @@ use self::late_writes::LateWrites;
 pub use self::merge::Merging;
 use self::room::Room;
 pub use self::room::{Evicted, EvictionTurns, Followed};
-use self::starving::RefusedBallots;
 pub use self::sync_state::{SyncState, Voting, voting_delay};
 use super::holds::Holds;
 use super::peer_clocks::PeerClocks;
@@ -50,7 +48,6 @@ pub struct Replica {
     drift_refusals: AtomicU64,
     room: Room,
     late_writes: LateWrites,
-    refused_ballots: RefusedBallots,
     /// How often the clock was reset to the wall clock: resets started, and finished.
     clock_drops: AtomicU64,
     clock_drops_done: AtomicU64,
@@ -103,7 +100,6 @@ impl Replica {
             drift_refusals: AtomicU64::new(0),
             room: Room::default(),
             late_writes: LateWrites::default(),
-            refused_ballots: RefusedBallots::default(),
             clock_drops: AtomicU64::new(0),
             clock_drops_done: AtomicU64::new(0),
             shared: AtomicU64::new(0),

@@ -603,19 +603,9 @@ impl ReplicaService {
             });
         let answer = match promised {
             Ok(Promised::Promised(replied)) => {
-                if !context.is_own {
-                    let now = || self.clock.monotonic();
-                    self.replica.note_promised(key.hash, ballot, now);
-                }
                 return replied;
             }
-            Ok(Promised::Refused { by }) => {
-                if !context.is_own {
-                    let now = self.clock.monotonic();
-                    self.replica.note_preempted(key.hash, ballot, now);
-                }
-                Answer::Preempted(to_wire(by))
-            }
+            Ok(Promised::Refused { by }) => Answer::Preempted(to_wire(by)),
             Ok(Promised::Full) => Answer::Refused(Refusal::Busy),
             Err(refusal) => Answer::Refused(refusal),
         };

@@ -69,7 +69,7 @@ use crate::model::{
     TransactionId, Version, counters,
 };
 use crate::protocol::QuorumNotMet;
-use crate::wire::{Refusal, TRANSACTIONS_SINCE};
+use crate::wire::Refusal;
 
 /// What a transaction does with the states of its keys. It may run several times, each time on other states. `Err`: nothing
 /// is written, and this is the reply.
@@ -166,9 +166,6 @@ impl Transactions {
     /// If it was not committed, or this is not known.
     pub async fn run(&self, work: Work) -> Result<Reply, UpdateError> {
         let parts = &self.0.parts;
-        if parts.replica.oldest_peer() < TRANSACTIONS_SINCE {
-            return Err(refused(Refusal::EarlierVersion));
-        }
         let (reply_to, reply) = oneshot::channel();
         let this = self.clone();
         // In a task of its own: if the client disconnects, it must not stay half done.

@@ -35,12 +35,6 @@ pub struct Evaluated {
 }
 
 impl Evaluated {
-    /// The type of the new value.
-    #[must_use]
-    pub const fn kind(&self) -> Kind {
-        self.proposed.record.kind
-    }
-
     /// By how many bytes the new value is longer than the old one. At least 1 if there was none; 0 for the end of a
     /// transaction, which is applied even if there is no memory left: the key would stay locked.
     #[must_use]

@@ -38,7 +38,7 @@ use crate::protocol::{
     Updated, Updates, Voters,
 };
 use crate::ring::View;
-use crate::wire::{Refusal, first_version_with};
+use crate::wire::Refusal;
 
 /// Applies updates. Clones share their queues.
 #[derive(Clone)]
@@ -146,7 +146,6 @@ impl Proposer {
     async fn work(&self, key: Bytes, wake: Arc<Notify>) {
         let (mut held_promise, mut turns) = (None::<HeldPromise>, 0_u32);
         loop {
-            self.yield_to_starving(&key).await;
             let batch = self.take(&key);
             if !batch.is_empty() {
                 held_promise = self.apply(&key, batch, held_promise, turns > 0).await;
@@ -397,7 +396,7 @@ impl Proposer {
         if proposed.base.is_some() {
             stats.fast_accepts.fetch_add(1, Ordering::Relaxed);
         }
-        let change = round.homes.change(proposed);
+        let change = proposed.change.as_ref();
         let whole = proposed.record.value_bytes();
         let bytes = change.map_or(whole, |(_, change)| change.len());
         let has_change = change.is_some();
@@ -459,9 +458,6 @@ impl Proposer {
         // Checked before anything is proposed: then it is certain that nothing was changed.
         let wall = round.homes.now.wall;
         let replica = &self.0.parts.replica;
-        if first_version_with(evaluated.kind()) > replica.oldest_peer() {
-            return op.on_refused(Refusal::EarlierVersion);
-        }
         if !replica.make_room(evaluated.growth(), wall) {
             return op.on_refused(match replica.memory().is_too_big(evaluated.growth()) {
                 true => Refusal::ExceedsMemory,

@@ -3,8 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::Proposer;
 use super::held::RESERVED_AHEAD;
@@ -18,7 +17,6 @@ use crate::node::consensus::routes::Route;
 use crate::node::hedging::late_after;
 use crate::node::ring_wait::wait_for_ring;
 use crate::protocol::{UpdateOp, Voters};
-use crate::wire::OVERTAKING_SINCE;
 
 impl Proposer {
     /// Sets whether this node is about to stop.
@@ -58,27 +56,6 @@ impl Proposer {
             && op.is_preempted()
             && op.rounds() >= PREEMPTED_MAX
             && is_preferred_elsewhere(parts, parts.hasher.hash(round.key))
-    }
-
-    /// Waits until a proposer that cannot overtake this one has had its turn, or has given up.
-    pub(super) async fn yield_to_starving(&self, key: &Bytes) {
-        let Parts {
-            env, replica, view, ..
-        } = &*self.0.parts;
-        if replica.oldest_peer() >= OVERTAKING_SINCE {
-            return;
-        }
-        let key = self.hashed(key, &view.borrow());
-        let held = || replica.summary(key).map(|held| held.stamp.value);
-        let (before, begun) = (held(), env.clock.monotonic());
-        let mut now = begun;
-        while replica.has_starving(key.hash, before, now)
-            && held() == before
-            && now < begun + YIELD_MAX
-        {
-            sleep(YIELD_POLL).await;
-            now = env.clock.monotonic();
-        }
     }
 
     /// A home that is down must not hold up a round that needs all others: after a refusal, or for a lineage that a
@@ -140,7 +117,6 @@ impl Proposer {
             false => pause,
         };
         self.pause(pause, round).await;
-        self.yield_to_starving(round.key).await;
         if !(is_reserved || (has_won && op.rounds() > 1)) {
             return past;
         }
@@ -177,9 +153,6 @@ impl Rival {
 
 /// Rounds of pauses that double: some ten milliseconds.
 const PREEMPTED_MAX: u32 = 5;
-const YIELD_POLL: Duration = Duration::from_millis(1);
-/// More than the longest pause of the other proposer.
-const YIELD_MAX: Duration = Duration::from_millis(60);
 /// As long as the first pause.
 const PAUSE_AFTER_LOSS: Duration = Duration::from_millis(2);
 /// About how long a request takes to reach a busy home.

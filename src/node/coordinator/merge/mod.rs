@@ -21,7 +21,7 @@ use crate::node::call::call;
 use crate::node::consensus::UpdateError;
 use crate::node::hedging::late_after;
 use crate::protocol::{EditLimits, MergeError, QuorumNotMet};
-use crate::wire::{Answer, DotsWanted, MERGING_SINCE, Operation, Refusal};
+use crate::wire::{Answer, DotsWanted, Operation, Refusal};
 
 /// One request in progress.
 struct Merger<'a> {
@@ -141,9 +141,6 @@ impl Merger<'_> {
     /// Does everything but the write, which has an admission of its own.
     async fn prepare(&self, action: Action) -> Result<Prepared, Stopped> {
         let Self { inner, kind, .. } = *self;
-        if inner.replica.oldest_peer() < MERGING_SINCE {
-            return Err(refused(Refusal::EarlierVersion));
-        }
         let limits = EditLimits {
             siblings_max: inner.service.merging.conflicts.siblings_max,
             bytes_max: inner.replica.value_bytes_max() / MERGED_GROWTH_MAX,
