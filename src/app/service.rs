@@ -408,7 +408,7 @@ async fn start_servers(
     let facts = Arc::new(Facts {
         status: status.clone(),
         channels: Arc::clone(&node.channels),
-        endpoint: endpoint.clone(),
+        endpoint: Some(endpoint.clone()),
     });
     let resp = RespServer::start(
         resp_config,
@@ -459,12 +459,41 @@ async fn start_servers(
     Ok((resp, reloads))
 }
 
+#[cfg(feature = "testing")]
+impl Node {
+    /// Starts a RESP server without sockets, for [`RespServer::connect`].
+    pub fn serve_resp(
+        &self,
+        settings: &Settings,
+    ) -> impl Future<Output = anyhow::Result<RespServer>> + use<> {
+        let config = parts::resp_config(settings);
+        let facts = Arc::new(Facts {
+            status: self.status.clone(),
+            channels: Arc::clone(&self.channels),
+            endpoint: None,
+        });
+        async move {
+            let config = resp_server::Config {
+                listen: None,
+                socket: None,
+                ..config?
+            };
+            let NodeStatus {
+                env, coordinator, ..
+            } = facts.status.clone();
+            let (channels, listeners) = (Arc::clone(&facts.channels), Listeners::default());
+            Ok(RespServer::start(config, &env, coordinator, facts, channels, &listeners).await?)
+        }
+    }
+}
+
 /// The information about the node that the RESP server needs.
 #[derive(Debug)]
 struct Facts {
     status: NodeStatus,
     channels: Arc<Channels>,
-    endpoint: Endpoint,
+    /// `None` on a simulated network.
+    endpoint: Option<Endpoint>,
 }
 
 impl NodeFacts for Facts {
@@ -491,7 +520,10 @@ impl NodeFacts for Facts {
         uses.extend([
             (MemoryUse::Hints, self.status.handoff.bytes()),
             (MemoryUse::Messages, self.channels.bytes()),
-            (MemoryUse::Peers, self.endpoint.frame_bytes()),
+            (
+                MemoryUse::Peers,
+                self.endpoint.as_ref().map_or(0, Endpoint::frame_bytes),
+            ),
         ]);
         uses
     }

@@ -323,6 +323,20 @@ impl RespServer {
         Ok(Self(shared))
     }
 
+    /// Opens a connection in memory, and returns the client's end.
+    #[cfg(feature = "testing")]
+    pub async fn connect(&self) -> tokio::io::DuplexStream {
+        let (client, server) = tokio::io::duplex(64 * 1024);
+        let ends = Ends {
+            peer: "memory:0".to_owned(),
+            peer_ip: None,
+            local: "memory:0".to_owned(),
+            door: Door::Tcp,
+        };
+        self.0.serve(server, ends, None).await;
+        client
+    }
+
     /// Applies new settings. Open connections use them from their next command on. The listening addresses do not
     /// change.
     pub fn reload(&self, config: Config) -> Result<(), RespServerError> {

@@ -66,5 +66,5 @@ impl Socket for UnixStream {
     }
 }
 
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
 impl Socket for tokio::io::DuplexStream {}
