@@ -473,6 +473,7 @@ async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>, channels: A
         status.env.tasks.spawn(versions.store(&status.env));
     }
     let mut ring = directory.view();
+    let started_at = status.load().started_at;
     loop {
         status.membership.publish_load(Load {
             key_events: channels.key_events().own().bits(),
@@ -484,6 +485,12 @@ async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>, channels: A
         let (loads, mut key_events) = (directory.loads(), 0);
         for (id, load) in &loads {
             key_events |= load.key_events;
+            if let Some(change) = load.policy {
+                status
+                    .replica
+                    .memory()
+                    .follow_ring_policy(change, started_at);
+            }
             held.extend(load.hints_for.iter().map(|&home| (id.tag(), home)));
             status.follow_flushes(&load.flushes);
         }
@@ -491,6 +498,16 @@ async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>, channels: A
         let published = loads.iter().map(|(id, load)| (id.tag(), load.wire_version));
         let oldest = versions.on_gossip(&view, published);
         status.replica.set_oldest_peer(oldest);
+        let place = view
+            .members()
+            .iter()
+            .filter(|member| member.tag < own)
+            .count();
+        status
+            .env
+            .tasks
+            .watchdog()
+            .set_place(place, view.members().len());
         let wanted = EventClasses::of_bits(key_events);
         let events = channels.key_events();
         events.follow(wanted);

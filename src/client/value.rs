@@ -32,7 +32,9 @@ impl Value {
     pub(super) fn of(reply: Reply) -> Result<Self, Error> {
         Ok(match reply {
             Reply::Error(text) => return Err(Error::Refused(text)),
-            Reply::Seen(..) | Reply::Step(_) => return Err(Error::unexpected()),
+            Reply::Seen(..) | Reply::Step(_) | Reply::Reported(..) => {
+                return Err(Error::unexpected());
+            }
             Reply::Nil | Reply::NoArray => Self::Nil,
             Reply::Ok => Self::Status("OK".to_owned()),
             Reply::Status(text) => Self::Status(text),

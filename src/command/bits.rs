@@ -1,10 +1,10 @@
 //! Commands on the bits of strings.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::fields::{self, BITS_MAX, FieldAction, FieldOperation};
-use super::strings::bounds;
+use super::strings::{bounds, edit};
 use super::{Call, CommandError, Context, DataCommand, Reply, State};
 
 /// An operation on the bits of a string. Bit 0 is the highest bit of the first byte.
@@ -145,15 +145,11 @@ fn set_bit(
         return Err(Reply::too_long(context.value_bytes_max));
     };
     let before = bit(&held, offset);
-    let mut value = BytesMut::from(&held[..]);
-    value.resize(held.len().max(at + 1), 0);
-    let mask = 1 << (7 - offset % 8);
-    if is_set {
-        value[at] |= mask;
-    } else {
-        value[at] &= !mask;
+    if before != is_set || at >= held.len() {
+        drop(held);
+        let flipped = u8::from(before != is_set) << (7 - offset % 8);
+        edit(state, at + 1, context, |value| value[at] ^= flipped)?;
     }
-    state.rewrite(&value, context)?;
     Ok(before.into())
 }
 

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use siphasher::sip::SipHasher13;
 
 use super::draw::distinct;
-use super::{Context, Pattern, Reply, ScanPage, Show, Shown, State};
+use super::{Context, Cursor, Pattern, Reply, ScanPage, Show, Shown, State};
 use crate::model::{Collected, Form, Parts};
 
 /// Reads a collection. Without a value it is empty.
@@ -63,9 +63,10 @@ pub(super) fn change<C: Collected>(
 pub(super) fn scan<C: Collected>(page: &ScanPage, state: &mut State) -> Result<Reply, Reply> {
     let pattern = page.pattern.as_deref().map(Pattern::new).transpose();
     let pattern = pattern.map_err(|error| Reply::Error(format!("ERR {error}")))?;
+    let Cursor(start) = Cursor::of_client(page.cursor, f64::MANTISSA_DIGITS);
     read::<C>(state, |collection| {
         let placed = collection.entries().map(|entry| (place_of(entry.0), entry));
-        let mut left: Vec<_> = placed.filter(|(place, _)| *place >= page.cursor).collect();
+        let mut left: Vec<_> = placed.filter(|(place, _)| *place >= start).collect();
         let count = match collection.len() {
             ..=SCANNED_AT_ONCE => SCANNED_AT_ONCE,
             // Each page has to look at all entries, so the number of pages is limited.
@@ -74,7 +75,8 @@ pub(super) fn scan<C: Collected>(page: &ScanPage, state: &mut State) -> Result<R
         let mut next = 0;
         if count < left.len() {
             let (_, (place, _), _) = left.select_nth_unstable_by_key(count, |(place, _)| *place);
-            next = *place;
+            // Many names may share the first position.
+            next = (*place).max(start + 1);
             left.retain(|(place, _)| *place < next);
         }
         let is_wanted = |name: &[u8]| pattern.as_ref().is_none_or(|pattern| pattern.matches(name));
@@ -89,9 +91,9 @@ pub(super) fn scan<C: Collected>(page: &ScanPage, state: &mut State) -> Result<R
     })
 }
 
-/// The position of an entry in a scan. It has 53 bits, because some clients read cursors as floating-point numbers.
+/// The position of an entry in a scan.
 fn place_of(name: &[u8]) -> u64 {
-    SipHasher13::new().hash(name) >> 11
+    Cursor::of_hash(SipHasher13::new().hash(name)).0
 }
 
 /// How many random entries a command wants.

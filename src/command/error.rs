@@ -116,8 +116,14 @@ pub enum CommandError {
     #[error("ERR {0}")]
     GetKeys(&'static str),
     /// A command with far more options than exist. All options are checked at once, so their number is limited.
-    #[error("ERR '{0}' takes at most {OPTIONS_MAX} arguments")]
-    TooManyOptions(&'static str),
+    #[error("ERR '{0}' takes at most {1} arguments")]
+    TooManyOptions(&'static str, usize),
+    /// `LMPOP` or `ZMPOP` with a wrong count.
+    #[error("ERR count should be greater than 0")]
+    NoCount,
+    /// A command of Redis Cluster. Clients recognise a single server by this text.
+    #[error("ERR This instance has cluster support disabled")]
+    NoCluster,
     /// A command of Redis that Quorate does not support, with the reason.
     #[error("ERR {0} is not for Quorate: {1}")]
     Refused(&'static str, &'static str),
@@ -259,7 +265,7 @@ impl CommandError {
             Self::Unknown { .. }
             | Self::UnknownSubcommand { .. }
             | Self::Arity(_)
-            | Self::TooManyOptions(_)
+            | Self::TooManyOptions(..)
             | Self::Refused(..) => true,
             Self::Syntax
             | Self::ListedId
@@ -308,6 +314,8 @@ impl CommandError {
             | Self::Negative(_)
             | Self::RankZero
             | Self::NoKeys
+            | Self::NoCount
+            | Self::NoCluster
             | Self::NoInput(_)
             | Self::Weight
             | Self::BitsNot

@@ -1,8 +1,11 @@
 //! `BITFIELD`: a string as a row of numbers of any width.
 
-use bytes::{Bytes, BytesMut};
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::strings::edit;
 use super::{Call, CommandError, Context, Reply, State};
 use crate::resp::integer;
 
@@ -76,10 +79,24 @@ pub(super) fn apply(
     if needed > context.value_bytes_max {
         return Err(Reply::too_long(context.value_bytes_max));
     }
-    let mut value = BytesMut::from(&held[..]);
-    value.resize(held.len().max(needed), 0);
+    // The bytes that change, by position: the string may be long.
+    let mut changed = BTreeMap::new();
     let mut replies = Vec::with_capacity(operations.len());
     for operation in operations {
+        let first = usize::try_from(operation.offset / 8).unwrap_or(usize::MAX);
+        let byte = |at: usize| {
+            changed
+                .get(&at)
+                .or_else(|| held.get(at))
+                .copied()
+                .unwrap_or(0)
+        };
+        let old: [u8; 9] = std::array::from_fn(|place| byte(first + place));
+        let mut value = old;
+        let operation = &FieldOperation {
+            offset: operation.offset % 8,
+            ..*operation
+        };
         let before = get(&value, operation);
         let (wanted, overflow, is_added) = match operation.action {
             FieldAction::Get => {
@@ -105,9 +122,17 @@ pub(super) fn apply(
             }
             None => Reply::Nil,
         });
+        changed.extend(
+            (first..)
+                .zip(value)
+                .filter(|(at, byte)| *byte != old[at - first]),
+        );
     }
-    if value != held {
-        state.rewrite(&value, context)?;
+    if needed > held.len() || !changed.is_empty() {
+        drop(held);
+        edit(state, needed, context, |value| {
+            changed.into_iter().for_each(|(at, byte)| value[at] = byte)
+        })?;
     }
     Ok(Reply::Array(replies))
 }

@@ -54,9 +54,13 @@ impl CommandKind {
         args == count || (arity < 0 && args > count)
     }
 
-    /// Whether there are too many arguments to parse all at once.
-    pub(super) fn is_too_long(self, args: usize) -> bool {
-        args > OPTIONS_MAX && self.facts().length == Length::Few
+    /// The most arguments that it accepts.
+    pub(super) const fn args_max(self) -> usize {
+        match self.facts().length {
+            Length::Few => OPTIONS_MAX,
+            Length::Wide => WIDE_ARGS_MAX,
+            Length::Many | Length::List => usize::MAX,
+        }
     }
 
     /// Whether its arguments are stored with it. If there are many, they are packed before it is
@@ -109,6 +113,8 @@ pub fn keys_in(args: Args<'_>) -> Result<Vec<&[u8]>, CommandError> {
     Ok(target.into_iter().chain(keys).collect())
 }
 
+/// More than the keys of the largest transaction, each with a weight.
+const WIDE_ARGS_MAX: usize = 100_000;
 const NAME_BYTES_MAX: usize = 16;
 
 const NO_COMMAND: &str = "Invalid command specified";

@@ -316,9 +316,17 @@ fn remove(
     context: Context<'_>,
 ) -> Result<Reply, Reply> {
     change(state, 0, context, |list: &mut Elements| {
-        let found = list.entries().filter(|(other, _)| *other == element);
-        let found = found.count();
         let most = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
+        let matching = list
+            .entries()
+            .enumerate()
+            .filter(|(_, (other, _))| *other == element);
+        let mut places =
+            matching
+                .map(|(place, _)| place)
+                .take(if count > 0 { most } else { usize::MAX });
+        let first: Vec<usize> = places.by_ref().take(SPLICED_MAX).collect();
+        let found = first.len() + places.count();
         let (skipped, removed) = match count {
             0 => (0, found),
             1.. => (0, found.min(most)),
@@ -328,6 +336,10 @@ fn remove(
             return Err(Reply::Integer(0));
         }
         let (removed_matches, mut number) = (skipped..skipped + removed, 0);
+        if let Some(places) = first.get(removed_matches.clone()) {
+            places.iter().rev().for_each(|place| list.remove(*place, 1));
+            return Ok(Reply::integer(removed));
+        }
         list.retain(move |other| {
             let is_it = other == element;
             number += usize::from(is_it);
@@ -450,6 +462,8 @@ pub(super) fn find(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
     call.update(ListUpdate::Find(call.bytes(2), wanted))
 }
 
+/// `LREM` removes up to so many elements one by one. For more, it copies the list.
+const SPLICED_MAX: usize = 64;
 /// The overhead of an element.
 const MORE_BYTES: usize = 5;
 /// The most positions that `LPOS` returns.

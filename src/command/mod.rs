@@ -16,8 +16,10 @@
 mod bits;
 mod collections;
 mod connection;
+mod cursor;
 mod draw;
 mod error;
+mod events;
 mod expiry;
 mod field_expiry;
 mod fields;
@@ -25,7 +27,9 @@ mod glob;
 mod hashes;
 mod held;
 mod help;
+mod host;
 mod joint;
+mod key_event;
 mod keys;
 mod kind;
 mod lists;
@@ -56,6 +60,7 @@ use bytes::Bytes;
 pub use self::bits::{BitRange, BitsUpdate, PositionRange};
 pub use self::collections::Picked;
 pub use self::connection::{ClientCommand, ClientFilter, ClientType, KillFilter, Replies};
+pub use self::cursor::Cursor;
 pub use self::error::{CHANNEL_BYTES_MAX, CommandError, SCRIPT_SOURCE_BYTES_MAX};
 pub use self::expiry::{ExpireCondition, ExpiryArg, ExpiryUpdate, Only};
 pub use self::field_expiry::{FieldsUpdate, SetFields};
@@ -63,8 +68,10 @@ pub use self::fields::{FieldAction, FieldOperation, Overflow};
 pub use self::glob::{PATTERN_BYTES_MAX, Pattern, PatternTooLong};
 pub use self::hashes::{HashSetReply, HashUpdate};
 pub use self::held::{Held, StepReply, Write};
+pub use self::host::{Host, RingQuery};
 use self::joint::JointOperation;
-pub use self::joint::{Commands, Joint, Listing, Listings, States, apply_all};
+pub use self::joint::{Commands, Joint, Listing, Listings, States, apply_all, apply_all_in};
+pub use self::key_event::KeyEvent;
 pub use self::keys::{Condition, KeyUpdate, KeysQuery, ObjectQuery, ScanPage};
 pub use self::kind::{commands, keys_in};
 pub use self::lists::{Beside, End, ListUpdate, Wanted};
@@ -88,7 +95,7 @@ pub use self::state::{Context, State};
 pub use self::strings::{NewExpiry, SetIf, SetReply, StringUpdate};
 pub use self::table::{CommandFacts, CommandKind};
 pub use self::update::{Change, Copied, Needs, Update};
-use crate::model::{ChannelKind, Level, check_key};
+use crate::model::{ChannelKind, Level, check_key_name};
 use crate::resp::{Args, integer};
 
 /// The version of Redis that is reported to clients. Replies have the form of this version.
@@ -335,8 +342,8 @@ impl<'a> Command<'a> {
         if !kind.takes(args.len()) {
             return Err(CommandError::Arity(kind.name().to_owned()));
         }
-        if kind.is_too_long(args.len()) {
-            return Err(CommandError::TooManyOptions(kind.name()));
+        if args.len() > kind.args_max() {
+            return Err(CommandError::TooManyOptions(kind.name(), kind.args_max()));
         }
         let call = Call { kind, args };
         table::parse(call).or_else(|error| call.help().ok_or(error))
@@ -563,14 +570,14 @@ impl<'a> Call<'a> {
 
     fn key(&self, number: usize) -> Result<&'a [u8], CommandError> {
         let key = self.word(number);
-        check_key(key)?;
+        check_key_name(key)?;
         Ok(key)
     }
 
     /// All arguments as keys.
     fn keys(&self) -> Result<Keys<'a>, CommandError> {
         let keys = self.args.from(1);
-        keys.iter().try_for_each(check_key)?;
+        keys.iter().try_for_each(check_key_name)?;
         Ok(Keys(keys))
     }
 

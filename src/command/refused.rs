@@ -18,7 +18,6 @@ const REFUSED: &[(&[&str], &str)] = &[
     (&["SAVE", "BGSAVE", "BGREWRITEAOF", "LASTSAVE", "WAITAOF"], "contents live in memory, on several nodes"),
     (&["SHUTDOWN"], "stop it with SIGTERM, as `systemctl stop quorate` does"),
     (&["REPLICAOF", "SLAVEOF", "FAILOVER"], "every node takes writes, none is a primary"),
-    (&["CLUSTER"], "a client sees one server; `quorate ring status` shows the nodes"),
     (
         &["BLPOP", "BRPOP", "BLMOVE", "BRPOPLPUSH", "BLMPOP", "BZPOPMIN", "BZPOPMAX", "BZMPOP"],
         "no command waits for an element; subscribe to a channel, or retry after a pause",
@@ -40,7 +39,6 @@ const REFUSED: &[(&[&str], &str)] = &[
     (&["PFADD", "PFCOUNT", "PFMERGE"], "there are no HyperLogLogs; count the members of a set"),
     (&["FCALL", "FCALL_RO"], "send scripts with EVAL"),
     (&["SORT", "SORT_RO"], "sort in the application, or use a sorted set"),
-    (&["LMPOP", "ZMPOP"], "pop from one key after the other, in a script if it must be at once"),
     (&["ACL"], "there is one user, whose password is in `resp_password_file`"),
     (
         &["CLIENT TRACKING", "CLIENT CACHING", "CLIENT GETREDIR", "CLIENT TRACKINGINFO"],

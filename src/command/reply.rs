@@ -57,6 +57,9 @@ pub enum Reply {
     /// The reply to a step of a transaction, or to any change of a key that is locked.
     #[serde(rename = "x")]
     Step(StepReply),
+    /// A reply with the numbers of the keyspace events that its command has caused. Only nodes see it.
+    #[serde(rename = "r")]
+    Reported(Box<Self>, Bytes),
 }
 
 /// What scripts can reply in addition, for RESP3.
@@ -101,6 +104,7 @@ impl Reply {
             Self::Status(text) | Self::Error(text) | Self::Decimal(text) => text.len(),
             Self::Entries(shown) => shown.bytes(),
             Self::Step(reply) => reply.bytes(),
+            Self::Reported(reply, events) => reply.bytes() + events.len(),
             Self::Typed(typed) => typed.bytes(),
             Self::Array(replies) => replies.iter().map(Self::bytes).sum(),
             Self::Named(replies) => replies
@@ -119,6 +123,7 @@ impl Reply {
             |(name, value): &(Bytes, Bytes)| name.len() + value.len() + 2 * size_of::<Bytes>();
         let varied = match self {
             Self::Array(replies) => replies.iter().map(Self::memory).sum(),
+            Self::Reported(reply, events) => reply.memory() + events.len(),
             Self::Map(pairs) => pairs.iter().map(pair).sum(),
             Self::Nil | Self::Ok | Self::Integer(_) | Self::Decimal(_) | Self::NoArray => {
                 self.bytes()
@@ -127,6 +132,13 @@ impl Reply {
             Self::Entries(_) | Self::Seen(..) | Self::Typed(_) | Self::Step(_) => self.bytes(),
         };
         varied + size_of::<Self>()
+    }
+
+    /// The reply to `TIME`, from the microseconds since 1970.
+    #[must_use]
+    pub fn time(micros: u64) -> Self {
+        let part = |number: u64| Self::Bulk(number.to_string().into());
+        Self::Array(vec![part(micros / 1_000_000), part(micros % 1_000_000)])
     }
 
     /// An error with this text.

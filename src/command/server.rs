@@ -138,6 +138,11 @@ pub(super) fn latency(call: Call<'_>) -> Parsed<'_> {
     }
 }
 
+/// `ASKING`, `CLUSTER`, `READONLY`, `READWRITE`
+pub(super) const fn cluster(_: Call<'_>) -> Parsed<'_> {
+    Err(CommandError::NoCluster)
+}
+
 /// `TIME`
 pub(super) const fn time(_: Call<'_>) -> Parsed<'_> {
     Ok(ServerCommand::Time)

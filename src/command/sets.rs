@@ -8,6 +8,7 @@ use super::draw::distinct;
 use super::shown::{Show, Shown};
 use super::{Call, CommandError, Context, DataCommand, Reply, ScanPage, State};
 use crate::model::{Collected, Members, Packed};
+use crate::resp::integer;
 
 /// An operation on a set.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,7 +83,7 @@ impl SetUpdate {
                 counted(members.iter().filter(|member| set.remove(member)).count())
             }),
             Self::Members => read(state, |set: &mut Members| {
-                Reply::Entries(Shown::all(set, Show::Set))
+                in_order(Reply::Entries(Shown::all(set, Show::Set)))
             }),
             Self::Contains(member) => read(state, |set: &mut Members| set.contains(member).into()),
             Self::ContainsMany(members) => read(state, |set: &mut Members| {
@@ -90,9 +91,12 @@ impl SetUpdate {
                 Reply::Array(found.collect())
             }),
             Self::Length => read(state, |set: &mut Members| Reply::integer(set.len())),
-            Self::Take(count) => take(*count, state, context),
+            Self::Take(count) => take(*count, state, context).map(in_order),
+            Self::Pick(picked @ Picked::Distinct(_)) => {
+                pick::<Members>(*picked, Show::Names, state, context).map(in_order)
+            }
             Self::Pick(picked) => pick::<Members>(*picked, Show::Names, state, context),
-            Self::Scan(page) => scan_entries::<Members>(page, state),
+            Self::Scan(page) => scan_entries::<Members>(page, state).map(in_order),
         }
     }
 
@@ -110,6 +114,22 @@ impl SetUpdate {
             | Self::Scan(..) => 12,
         }
     }
+}
+
+/// Sorts the members in a reply by their values if they are a few integers. Redis promises no order, but has this one.
+pub(super) fn in_order(reply: Reply) -> Reply {
+    if let Reply::Array(parts) = reply {
+        return Reply::Array(parts.into_iter().map(in_order).collect());
+    }
+    if let Reply::Entries(shown) = &reply
+        && shown.len() <= SORTED_INTEGERS_MAX
+        && shown.entries().all(|(member, _)| integer(member).is_some())
+    {
+        let mut members: Vec<_> = shown.entries().collect();
+        members.sort_by_cached_key(|(member, _)| integer(member));
+        return Reply::Entries(Shown::of(Members::FORM, members.into_iter(), shown.show));
+    }
+    reply
 }
 
 /// The number of changes; an error if there were none, so that nothing is written.
@@ -208,3 +228,6 @@ pub(super) fn picked(call: Call<'_>) -> Result<Picked, CommandError> {
         },
     }
 }
+
+/// The default of `set-max-intset-entries` in Redis.
+const SORTED_INTEGERS_MAX: usize = 512;

@@ -9,7 +9,7 @@ use super::number::{Sum, add as add_numbers};
 use super::{
     Call, CommandError, Context, DataCommand, ExpiryArg, Held, MetadataQuery, Pairs, Reply, State,
 };
-use crate::model::{Millis, check_key};
+use crate::model::{Kind, Millis, check_key_name};
 use crate::resp::integer;
 
 /// An operation on a string.
@@ -229,10 +229,8 @@ impl StringUpdate {
                 Ok(Reply::bulk(sum.as_bytes()))
             }
             Self::Append(more) => {
-                let held = state.string()?.unwrap_or_default();
-                let value = [&held[..], more].concat();
-                state.rewrite(&value, context)?;
-                Ok(Reply::integer(value.len()))
+                let start = state.string()?.map_or(0, |held| held.len());
+                write_at(state, start, more, context)
             }
             Self::SetRange(offset, part) => set_part(state, *offset, part, context),
         }
@@ -262,20 +260,60 @@ fn set_part(
     part: &[u8],
     context: Context<'_>,
 ) -> Result<Reply, Reply> {
-    let held = state.string()?.unwrap_or_default();
     if part.is_empty() {
-        return Ok(Reply::integer(held.len()));
+        return Ok(Reply::integer(state.string()?.map_or(0, |held| held.len())));
     }
-    let start = usize::try_from(offset).unwrap_or(usize::MAX);
+    write_at(
+        state,
+        usize::try_from(offset).unwrap_or(usize::MAX),
+        part,
+        context,
+    )
+}
+
+/// Overwrites a part of the string, and replies with its new length.
+fn write_at(
+    state: &mut State,
+    start: usize,
+    part: &[u8],
+    context: Context<'_>,
+) -> Result<Reply, Reply> {
     let end = start.saturating_add(part.len());
-    if end > context.value_bytes_max {
+    edit(state, end, context, |value| {
+        value[start..end].copy_from_slice(part);
+        Reply::integer(value.len())
+    })
+}
+
+/// Pads the string with zeros to at least this length, and changes it. It is copied only if it is shared, so that a
+/// script or a batch of updates pays for its size once.
+pub(super) fn edit<T>(
+    state: &mut State,
+    length: usize,
+    context: Context<'_>,
+    change: impl FnOnce(&mut [u8]) -> T,
+) -> Result<T, Reply> {
+    let held = state.string()?.unwrap_or_default();
+    let length = length.max(held.len());
+    if length > context.value_bytes_max {
         return Err(Reply::too_long(context.value_bytes_max));
     }
-    let mut value = BytesMut::from(&held[..]);
-    value.resize(held.len().max(end), 0);
-    value[start..end].copy_from_slice(part);
-    state.rewrite(&value, context)?;
-    Ok(Reply::integer(value.len()))
+    let expires_at = state.known().and_then(|known| known.expires_at);
+    // Drops the state's own reference.
+    state.set(None);
+    let mut value = held.try_into_mut().unwrap_or_else(|shared| {
+        let mut copy = BytesMut::with_capacity(length);
+        copy.extend_from_slice(&shared);
+        copy
+    });
+    value.resize(length, 0);
+    let result = change(&mut value);
+    state.set(Some(Held {
+        value: value.freeze(),
+        kind: Kind::String,
+        expires_at,
+    }));
+    Ok(result)
 }
 
 /// The bytes from `start` to `end`, both included, with the rules of Redis for negative and too
@@ -386,7 +424,7 @@ pub(super) fn set_many(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> 
     if !pairs.len().is_multiple_of(2) {
         return Err(call.unpaired());
     }
-    pairs.iter().step_by(2).try_for_each(check_key)?;
+    pairs.iter().step_by(2).try_for_each(check_key_name)?;
     let pairs = Pairs(pairs);
     Ok(DataCommand::MSet { pairs })
 }

@@ -51,6 +51,8 @@ pub struct CommandFacts {
 pub(super) enum Length {
     /// Up to [`OPTIONS_MAX`], which are all parsed at once.
     Few,
+    /// Tens of thousands, such as the keys of a transaction. They are parsed at once too.
+    Wide,
     /// Any number. They are processed in parts, alternating with other clients.
     Many,
     /// Any number. They are stored with the command in packed form.
@@ -125,6 +127,9 @@ macro_rules! optional {
 macro_rules! length {
     (few) => {
         Length::Few
+    };
+    (wide) => {
+        Length::Wide
     };
     (many) => {
         Length::Many
@@ -210,13 +215,13 @@ commands! {
     BitCount "bitcount" -2 few (1 1 1) [readonly] [read bitmap slow]
         bitmap "2.6.0" "O(N)" "Counts the bits that are set in a value."
         => Data bits::count();
-    BitField "bitfield" -2 few (1 1 1) [write denyoom] [write bitmap slow]
+    BitField "bitfield" -2 wide (1 1 1) [write denyoom] [write bitmap slow]
         bitmap "3.2.0" "O(N) where N is the length of the value" "Reads and writes numbers of any width in a value."
         => Data bits::fields(false);
-    BitFieldRo "bitfield_ro" -2 few (1 1 1) [readonly fast] [read bitmap fast]
+    BitFieldRo "bitfield_ro" -2 wide (1 1 1) [readonly fast] [read bitmap fast]
         bitmap "6.0.0" "O(1) for each field" "Reads numbers of any width in a value."
         => Data bits::fields(true);
-    BitOp "bitop" -4 few (2 -1 1) [write denyoom] [write bitmap slow]
+    BitOp "bitop" -4 wide (2 -1 1) [write denyoom] [write bitmap slow]
         bitmap "2.6.0" "O(N)" "Combines the bits of values."
         => Data joint::bits::combine();
     BitPos "bitpos" -3 few (1 1 1) [readonly] [read bitmap slow]
@@ -328,6 +333,9 @@ commands! {
     LMove "lmove" 5 few (1 2 1) [write denyoom] [write list slow]
         list "6.2.0" "O(N) where N is the length of the list" "Moves an element from one end of a list to an end of the same or another one."
         => Data joint::move_between();
+    LMPop "lmpop" -4 wide (0 0 0 numkeys 1) [write movablekeys] [write list slow]
+        list "7.0.0" "O(N+M) for N keys and M elements" "Removes elements from the first list that has some."
+        => Data joint::pop::of_lists();
     LPop "lpop" -2 few (1 1 1) [write fast] [write list fast]
         list "1.0.0" "O(N) where N is the length of the list" "Removes elements from the beginning of a list."
         => Data lists::pop_from(End::Left);
@@ -372,19 +380,19 @@ commands! {
     SCard "scard" 2 few (1 1 1) [readonly fast] [read set fast]
         set "1.0.0" "O(N) where N is the size of the set" "Returns the number of members of a set."
         => Data sets::length();
-    SDiff "sdiff" -2 few (1 -1 1) [readonly] [read set slow]
+    SDiff "sdiff" -2 wide (1 -1 1) [readonly] [read set slow]
         set "1.0.0" "O(N) where N is the size of all sets" "Returns the members of a set that others do not have."
         => Data joint::sets::combine(Combined::Difference, false);
-    SDiffStore "sdiffstore" -3 few (1 -1 1) [write denyoom] [write set slow]
+    SDiffStore "sdiffstore" -3 wide (1 -1 1) [write denyoom] [write set slow]
         set "1.0.0" "O(N) where N is the size of all sets" "Stores the members of a set that others do not have."
         => Data joint::sets::combine(Combined::Difference, true);
-    SInter "sinter" -2 few (1 -1 1) [readonly] [read set slow]
+    SInter "sinter" -2 wide (1 -1 1) [readonly] [read set slow]
         set "1.0.0" "O(N*M) where N is the size of the smallest of M sets" "Returns the members that all sets have."
         => Data joint::sets::combine(Combined::Intersection, false);
-    SInterCard "sintercard" -3 few (0 0 0 numkeys 1) [readonly movablekeys] [read set slow]
+    SInterCard "sintercard" -3 wide (0 0 0 numkeys 1) [readonly movablekeys] [read set slow]
         set "7.0.0" "O(N*M) where N is the size of the smallest of M sets" "Counts the members that all sets have."
         => Data joint::sets::count();
-    SInterStore "sinterstore" -3 few (1 -1 1) [write denyoom] [write set slow]
+    SInterStore "sinterstore" -3 wide (1 -1 1) [write denyoom] [write set slow]
         set "1.0.0" "O(N*M) where N is the size of the smallest of M sets" "Stores the members that all sets have."
         => Data joint::sets::combine(Combined::Intersection, true);
     SIsMember "sismember" 3 few (1 1 1) [readonly fast] [read set fast]
@@ -411,10 +419,10 @@ commands! {
     SScan "sscan" -3 few (1 1 1) [readonly] [read set slow]
         set "2.8.0" "O(N) where N is the size of the set" "Returns the members of a set, a page at a time."
         => Data sets::scan();
-    SUnion "sunion" -2 few (1 -1 1) [readonly] [read set slow]
+    SUnion "sunion" -2 wide (1 -1 1) [readonly] [read set slow]
         set "1.0.0" "O(N) where N is the size of all sets" "Returns the members of all sets."
         => Data joint::sets::combine(Combined::Union, false);
-    SUnionStore "sunionstore" -3 few (1 -1 1) [write denyoom] [write set slow]
+    SUnionStore "sunionstore" -3 wide (1 -1 1) [write denyoom] [write set slow]
         set "1.0.0" "O(N) where N is the size of all sets" "Stores the members of all sets."
         => Data joint::sets::combine(Combined::Union, true);
 
@@ -428,27 +436,30 @@ commands! {
     ZCount "zcount" 4 few (1 1 1) [readonly fast] [read sortedset fast]
         sorted_set "2.0.0" "O(N) where N is the size of the set" "Counts the members with scores in a range."
         => Data sorted_sets::count(By::Score);
-    ZDiff "zdiff" -3 few (0 0 0 numkeys 1) [readonly movablekeys] [read sortedset slow]
+    ZDiff "zdiff" -3 wide (0 0 0 numkeys 1) [readonly movablekeys] [read sortedset slow]
         sorted_set "6.2.0" "O(N) where N is the size of all sets" "Returns the members of a sorted set that others do not have."
         => Data joint::sorted_sets::combine(Combined::Difference, false);
-    ZDiffStore "zdiffstore" -4 few (1 1 1 numkeys 2) [write denyoom movablekeys] [write sortedset slow]
+    ZDiffStore "zdiffstore" -4 wide (1 1 1 numkeys 2) [write denyoom movablekeys] [write sortedset slow]
         sorted_set "6.2.0" "O(N) where N is the size of all sets" "Stores the members of a sorted set that others do not have."
         => Data joint::sorted_sets::combine(Combined::Difference, true);
     ZIncrBy "zincrby" 4 few (1 1 1) [write denyoom fast] [write sortedset fast]
         sorted_set "1.2.0" "O(N) where N is the size of the set" "Adds to the score of a member."
         => Data sorted_sets::increment();
-    ZInter "zinter" -3 few (0 0 0 numkeys 1) [readonly movablekeys] [read sortedset slow]
+    ZInter "zinter" -3 wide (0 0 0 numkeys 1) [readonly movablekeys] [read sortedset slow]
         sorted_set "6.2.0" "O(N) where N is the size of all sets" "Returns the members that all sorted sets have."
         => Data joint::sorted_sets::combine(Combined::Intersection, false);
-    ZInterCard "zintercard" -3 few (0 0 0 numkeys 1) [readonly movablekeys] [read sortedset slow]
+    ZInterCard "zintercard" -3 wide (0 0 0 numkeys 1) [readonly movablekeys] [read sortedset slow]
         sorted_set "7.0.0" "O(N) where N is the size of all sets" "Counts the members that all sorted sets have."
         => Data joint::sorted_sets::count();
-    ZInterStore "zinterstore" -4 few (1 1 1 numkeys 2) [write denyoom movablekeys] [write sortedset slow]
+    ZInterStore "zinterstore" -4 wide (1 1 1 numkeys 2) [write denyoom movablekeys] [write sortedset slow]
         sorted_set "2.0.0" "O(N) where N is the size of all sets" "Stores the members that all sorted sets have."
         => Data joint::sorted_sets::combine(Combined::Intersection, true);
     ZLexCount "zlexcount" 4 few (1 1 1) [readonly fast] [read sortedset fast]
         sorted_set "2.8.9" "O(N) where N is the size of the set" "Counts the members with names in a range."
         => Data sorted_sets::count(By::Name);
+    ZMPop "zmpop" -4 wide (0 0 0 numkeys 1) [write movablekeys] [write sortedset slow]
+        sorted_set "7.0.0" "O(N+M) for N keys and M members" "Removes members from the first sorted set that has some."
+        => Data joint::pop::of_sorted_sets();
     ZMScore "zmscore" -3 list (1 1 1) [readonly fast] [read sortedset fast]
         sorted_set "6.2.0" "O(N) where N is the size of the set" "Returns the scores of some members."
         => Data sorted_sets::scores();
@@ -506,10 +517,10 @@ commands! {
     ZScore "zscore" 3 few (1 1 1) [readonly fast] [read sortedset fast]
         sorted_set "1.2.0" "O(N) where N is the size of the set" "Returns the score of a member."
         => Data sorted_sets::score();
-    ZUnion "zunion" -3 few (0 0 0 numkeys 1) [readonly movablekeys] [read sortedset slow]
+    ZUnion "zunion" -3 wide (0 0 0 numkeys 1) [readonly movablekeys] [read sortedset slow]
         sorted_set "6.2.0" "O(N) where N is the size of all sets" "Returns the members of all sorted sets."
         => Data joint::sorted_sets::combine(Combined::Union, false);
-    ZUnionStore "zunionstore" -4 few (1 1 1 numkeys 2) [write denyoom movablekeys] [write sortedset slow]
+    ZUnionStore "zunionstore" -4 wide (1 1 1 numkeys 2) [write denyoom movablekeys] [write sortedset slow]
         sorted_set "2.0.0" "O(N) where N is the size of all sets" "Stores the members of all sorted sets."
         => Data joint::sorted_sets::combine(Combined::Union, true);
 
@@ -602,7 +613,7 @@ commands! {
     Unwatch "unwatch" 1 few (0 0 0) [noscript loading stale fast] [fast transaction]
         transactions "2.2.0" "O(1)" "Forgets the watched key."
         => Session transactions::unwatch();
-    Watch "watch" -2 few (1 -1 1) [noscript loading stale fast] [fast transaction]
+    Watch "watch" -2 wide (1 -1 1) [noscript loading stale fast] [fast transaction]
         transactions "2.2.0" "O(1)" "Makes the transaction fail if one of the keys has changed."
         => Session transactions::watch();
 
@@ -622,7 +633,7 @@ commands! {
     Function "function" -2 few (0 0 0) [] [slow]
         scripting "7.0.0" "O(1)" "Flushes the functions, of which there are none."
         => Server scripting::function();
-    Script "script" -2 few (0 0 0) [] [slow]
+    Script "script" -2 wide (0 0 0) [] [slow]
         scripting "2.6.0" "Depends on subcommand." "Stores and looks up scripts."
         => Server scripting::script();
 
@@ -633,7 +644,7 @@ commands! {
     Publish "publish" 3 few (0 0 0) [pubsub loading stale fast] [pubsub fast]
         pubsub "2.0.0" "O(N) where N is the number of subscribers" "Sends a message to the subscribers of a channel, on all nodes."
         => Ring pubsub::publish(ChannelKind::Channel);
-    PubSub "pubsub" -2 few (0 0 0) [] [slow]
+    PubSub "pubsub" -2 wide (0 0 0) [] [slow]
         pubsub "2.8.0" "Depends on subcommand." "Shows the channels that clients of all nodes are subscribed to."
         => Ring pubsub::pubsub();
     PUnsubscribe "punsubscribe" -1 many (0 0 0) [pubsub noscript loading stale] [pubsub slow]
@@ -684,6 +695,20 @@ commands! {
         connection "1.0.0" "O(1)" "Changes the database."
         => Session connection::select();
 
+    // Redis Cluster
+    Asking "asking" 1 few (0 0 0) [fast] [fast connection]
+        cluster "3.0.0" "O(1)" "Fails: clients see one server."
+        => Server server::cluster();
+    Cluster "cluster" -2 few (0 0 0) [] [slow]
+        cluster "3.0.0" "O(1)" "Fails: clients see one server."
+        => Server server::cluster();
+    ReadOnly "readonly" 1 few (0 0 0) [loading stale fast] [fast connection]
+        cluster "3.0.0" "O(1)" "Fails: clients see one server."
+        => Server server::cluster();
+    ReadWrite "readwrite" 1 few (0 0 0) [loading stale fast] [fast connection]
+        cluster "3.0.0" "O(1)" "Fails: clients see one server."
+        => Server server::cluster();
+
     // The server
     Command "command" -1 many (0 0 0) [loading stale] [slow connection]
         server "2.8.13" "O(N) where N is the number of commands" "Describes the commands."
@@ -715,7 +740,7 @@ commands! {
     Time "time" 1 few (0 0 0) [loading stale fast] [fast]
         server "2.6.0" "O(1)" "Returns the time of the server."
         => Server server::time();
-    Wait "wait" 3 few (0 0 0) [] [slow connection]
+    Wait "wait" 3 few (0 0 0) [noscript] [slow connection]
         generic "3.0.0" "O(1)" "Returns how many other nodes acknowledged the writes before."
         => Server server::wait();
 }

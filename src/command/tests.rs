@@ -311,7 +311,6 @@ const ERRORS: &[(&str, &str)] = &[
         "ERR unknown subcommand 'what'. Try COMMAND HELP.",
     ),
     ("wait 1 -1", "ERR timeout is negative"),
-    ("get \"\"", "ERR key is empty, a key has 1 to 65536 bytes"),
     ("incr", "ERR wrong number of arguments for 'incr' command"),
 ];
 

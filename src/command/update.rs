@@ -5,11 +5,12 @@ use serde::{Deserialize, Serialize};
 
 use super::siblings::{NO_SIBLINGS, SiblingsUpdate};
 use super::{
-    BitsUpdate, Context, ExpiryArg, ExpiryUpdate, FieldsUpdate, HashUpdate, Held, KeyUpdate, Limit,
-    ListUpdate, MetadataQuery, Reply, Script, SetUpdate, SortedSetUpdate, State, Step, StepReply,
-    StringUpdate, script,
+    BitsUpdate, Context, ExpiryArg, ExpiryUpdate, FieldsUpdate, HashUpdate, Held, Host, KeyUpdate,
+    Limit, ListUpdate, MetadataQuery, Reply, Script, SetUpdate, SortedSetUpdate, State, Step,
+    StepReply, StringUpdate, script,
 };
 use crate::model::{Collection, Database, Flushes, KeyLock, Kind, Millis, TransactionId, Version};
+use crate::wire::ORDER_SINCE;
 
 /// The operation of a command on its key: a read or a change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,6 +51,9 @@ pub enum Update {
     /// An operation on siblings.
     #[serde(rename = "v")]
     Siblings(SiblingsUpdate),
+    /// Another operation, whose keyspace events are returned with its reply: see [`Reply::Reported`].
+    #[serde(rename = "r")]
+    Reporting(Box<Self>),
 }
 
 /// What is needed to execute an [`Update`].
@@ -105,7 +109,13 @@ impl Update {
             Self::SortedSet(update) => update.apply(state, context),
             Self::List(update) => update.apply(state, context),
             Self::Siblings(_) => Err(Reply::error(NO_SIBLINGS)),
-            Self::Script(script) => Ok(script::run_on_one(script, state, context)),
+            Self::Script(script) => Ok(script::run_on_one(
+                script,
+                state,
+                &mut Host::default(),
+                context,
+            )),
+            Self::Reporting(update) => Ok(update.apply_reporting(state, context)),
         };
         replied.unwrap_or_else(|error| error)
     }
@@ -151,7 +161,7 @@ impl Update {
                 Self::Hash(_) | Self::Set(_) | Self::SortedSet(_) | Self::List(_) | Self::Key(_),
                 _,
             )
-            | (Self::Fields(_) | Self::Siblings(_), _)
+            | (Self::Fields(_) | Self::Siblings(_) | Self::Reporting(_), _)
             | (Self::Expiry(_) | Self::Metadata(_) | Self::Script(_), _)
             | (
                 Self::String(_) | Self::Bits(_),
@@ -178,7 +188,7 @@ impl Update {
                 Needs::Expiry(Some(*at))
             }
             // The coordinator gets the whole command.
-            Self::Siblings(_) => Needs::Consensus,
+            Self::Siblings(_) | Self::Reporting(_) => Needs::Consensus,
             _ if self.is_read() => Needs::Value,
             Self::Expiry(_)
             | Self::Key(_)
@@ -208,6 +218,7 @@ impl Update {
             Self::Set(update) => update.is_read(),
             Self::SortedSet(update) => update.is_read(),
             Self::List(update) => update.is_read(),
+            Self::Reporting(update) => update.is_read(),
         }
     }
 
@@ -227,6 +238,19 @@ impl Update {
             Self::List(update) => update.wire_version(),
             Self::Siblings(update) => update.wire_version(),
             Self::Script(_) => 12,
+            Self::Reporting(_) => ORDER_SINCE,
+        }
+    }
+
+    /// The script that it runs.
+    #[must_use]
+    pub const fn script(&self) -> Option<&Script> {
+        if let Self::Reporting(update) = self {
+            update.script()
+        } else if let Self::Script(script) = self {
+            Some(script)
+        } else {
+            None
         }
     }
 
@@ -247,6 +271,7 @@ impl Update {
         match self {
             Self::Metadata(_) | Self::Key(_) | Self::Expiry(_) | Self::Bits(_) => false,
             Self::String(update) => update.replies_value(),
+            Self::Reporting(update) => update.replies_value(),
             Self::Hash(update) => update.is_read(),
             Self::Fields(_) | Self::Siblings(_) => true,
             // Also removed entries.
@@ -267,6 +292,7 @@ impl Update {
             Self::Set(update) => update.bytes(),
             Self::SortedSet(update) => update.bytes(),
             Self::List(update) => update.bytes(),
+            Self::Reporting(update) => update.bytes(),
             Self::Siblings(update) => update.bytes(),
             Self::Script(script) => script.bytes(),
         }
@@ -281,6 +307,7 @@ impl Update {
             Self::Set(update) => update.is_local(),
             Self::SortedSet(update) => update.is_local(),
             Self::List(update) => update.is_local(),
+            Self::Reporting(update) => update.is_local(),
             Self::Metadata(_) => true,
             Self::Key(_) | Self::Expiry(_) | Self::Script(_) => false,
             // They do not fit the type of the value.
@@ -298,6 +325,7 @@ impl Update {
     /// Whether it may return several entries of a collection.
     const fn copies_entries(&self) -> bool {
         match self {
+            Self::Reporting(update) => update.copies_entries(),
             Self::Hash(update) => matches!(update, HashUpdate::Pick(..)),
             Self::Set(update) => matches!(update, SetUpdate::Pick(_) | SetUpdate::Take(Some(_))),
             Self::SortedSet(update) => matches!(
@@ -319,6 +347,7 @@ impl Update {
         let bytes = held_bytes.saturating_add(self.bytes());
         match self {
             Self::Script(_) => true,
+            Self::Reporting(update) => update.is_slow(held_bytes),
             Self::Siblings(_) => false,
             // These look at all entries, and each change of one copies some of its neighbours.
             Self::Hash(_) | Self::Set(_) | Self::SortedSet(_) | Self::List(_) | Self::Fields(_) => {
@@ -539,7 +568,7 @@ impl Change {
     #[must_use]
     pub fn is_script(&self) -> bool {
         let mut updates = self.updates().iter();
-        updates.any(|update| matches!(update, Update::Script(_)))
+        updates.any(|update| update.script().is_some())
     }
 
     /// Whether it may take longer than a millisecond on a value of this size; see [`Update::is_slow`].

@@ -22,6 +22,11 @@ pub trait Clock: Debug + Send + Sync + 'static {
     /// jump.
     fn wall(&self) -> Millis;
 
+    /// The wall clock in microseconds, as precisely as it is known.
+    fn wall_micros(&self) -> u64 {
+        self.wall().0.saturating_mul(1_000)
+    }
+
     /// The uncorrected wall clock of this machine. `wall` may be corrected by the clocks of other
     /// nodes.
     fn machine_wall(&self) -> Millis {
@@ -45,16 +50,20 @@ pub trait Clock: Debug + Send + Sync + 'static {
 pub struct SystemClock;
 
 impl Clock for SystemClock {
+    fn wall(&self) -> Millis {
+        Millis(self.wall_micros() / 1_000)
+    }
+
     #[expect(
         clippy::disallowed_methods,
         reason = "this is the only place that reads the wall clock"
     )]
-    fn wall(&self) -> Millis {
+    fn wall_micros(&self) -> u64 {
         // A clock before 1970 is read as 1970. It is then far behind all peers, which is reported.
         let since_1970 = SystemTime::now()
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default();
-        Millis(u64::try_from(since_1970.as_millis()).unwrap_or(u64::MAX))
+        u64::try_from(since_1970.as_micros()).unwrap_or(u64::MAX)
     }
 
     #[expect(

@@ -98,6 +98,8 @@ impl Listeners {
                 bind_when_free(async || TcpListener::bind(addr).await, is_in_use).await?
             }
         };
+        // A second `listen` only changes the backlog.
+        socket2::SockRef::from(&listener).listen(BACKLOG)?;
         self.held()
             .open
             .push(listener.as_fd().try_clone_to_owned()?);
@@ -197,6 +199,8 @@ pub async fn bind_when_free<T, E>(
 
 const BIND_AGAIN_MAX: u32 = 100;
 const BIND_PAUSE: Duration = Duration::from_millis(10);
+/// Connections that wait to be accepted. The kernel lowers it to `net.core.somaxconn`.
+const BACKLOG: i32 = 4_096;
 
 #[cfg(test)]
 mod tests {

@@ -21,6 +21,7 @@ mod no_disk;
 mod real_disk;
 mod rng;
 mod scheduler_watch;
+mod script_clock;
 mod tasks;
 mod watchdog;
 mod when_woken;

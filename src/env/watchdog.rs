@@ -8,17 +8,21 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Clock;
-use crate::command::{Limit, Watch};
+use super::script_clock::ScriptClock;
+use crate::command::{Limit, Reply, ServerCommand, Watch};
 use crate::model::{Database, MemoryLimit, lock};
 use crate::resp::Args;
 
-/// Shows the commands that scripts call.
+/// Shows the commands that scripts call, and answers those about this node.
 pub trait CallObserver: Debug + Send + Sync {
     /// A command in this database as it is shown. `None`: nobody wants to see it.
     fn line(&self, database: Database, words: Args<'_>) -> Option<String>;
 
     /// Shows a command.
     fn show(&self, line: String);
+
+    /// See [`Watch::answer`].
+    fn answer(&self, command: ServerCommand<'_>) -> Option<Reply>;
 }
 
 /// Watches the running scripts of a node. Clones share their state.
@@ -31,6 +35,8 @@ struct Inner {
     running: AtomicUsize,
     /// The number of `SCRIPT KILL` that had an effect.
     kills: AtomicU64,
+    time: Mutex<ScriptClock>,
+    nonces: AtomicU64,
     observer: OnceLock<Box<dyn CallObserver>>,
     memory: OnceLock<Arc<MemoryLimit>>,
 }
@@ -44,6 +50,11 @@ impl Watchdog {
     /// Lets the memory of scripts follow the memory limit of the node. Only the first limit is used.
     pub fn follow_memory(&self, memory: &Arc<MemoryLimit>) {
         self.0.memory.get_or_init(|| Arc::clone(memory));
+    }
+
+    /// Sets this node's position among the members, so that its scripts see other times than theirs.
+    pub fn set_place(&self, place: usize, members: usize) {
+        lock(&self.0.time).set_place(place, members);
     }
 
     /// Sets how long one script may run.
@@ -84,6 +95,8 @@ impl Default for Inner {
             script_max_us: AtomicU64::new(SCRIPT_MAX_US),
             running: AtomicUsize::new(0),
             kills: AtomicU64::new(0),
+            time: Mutex::default(),
+            nonces: AtomicU64::new(0),
             observer: OnceLock::new(),
             memory: OnceLock::new(),
         }
@@ -109,6 +122,19 @@ impl Watch for Running {
     fn is_killed(&self) -> bool {
         let kills = self.watchdog.kills.load(Ordering::Relaxed);
         kills != self.kills.load(Ordering::Relaxed)
+    }
+
+    fn time(&self, last: Option<u64>) -> Option<u64> {
+        Some(lock(&self.watchdog.time).read(self.clock.wall_micros(), last))
+    }
+
+    fn nonce(&self) -> u64 {
+        let count = self.watchdog.nonces.fetch_add(1, Ordering::Relaxed);
+        (self.clock.wall_micros() << 16).wrapping_add(count)
+    }
+
+    fn answer(&self, command: ServerCommand<'_>) -> Option<Reply> {
+        self.watchdog.observer.get()?.answer(command)
     }
 
     fn on_begin(&self) {

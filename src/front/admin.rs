@@ -25,7 +25,9 @@ use super::takeover::Takeover;
 use super::unix::bind_unix;
 use crate::command::{Held, Part, Shown};
 use crate::env::Env;
-use crate::model::{Kind, Millis, NodeId, NodeTag, PartitionId, check_key};
+use crate::model::{
+    Database, Kind, Millis, NodeId, NodeTag, PartitionId, check_key, check_key_name,
+};
 use crate::net::{AdminAnswer, AdminService};
 use crate::node::anti_entropy::RepairReport;
 use crate::node::coordinator::{Action, Outcome, Request};
@@ -373,7 +375,7 @@ async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
             return or_error(planned, AdminReply::RingPlan);
         }
         AdminRequest::RingOwners { key } => {
-            let owners = check_key(key.as_bytes()).map(|()| status.owners(&key));
+            let owners = check_key_name(key.as_bytes()).map(|()| status.owners(&key));
             return or_error(owners, AdminReply::RingOwners);
         }
         AdminRequest::Get { key } => (key, Action::Get),
@@ -429,6 +431,7 @@ const TAKE_OVER_HERE: &str =
 
 /// Carries out one operation on a key, as for a client.
 async fn carry_out(key: Vec<u8>, action: Action, status: &NodeStatus) -> AdminReply {
+    let key = Database::default().key(&key).into_owned();
     if let Err(error) = check_key(&key) {
         return AdminReply::Error(error.to_string());
     }

@@ -7,7 +7,7 @@ use thiserror::Error;
 /// One of sixteen key spaces.
 ///
 /// To the ring, the key of a database other than 0 is a longer key: a marker byte, the database, the
-/// key. A key of database 0 is unchanged, unless it starts with the marker byte.
+/// key. A key of database 0 is unchanged, unless it is empty or starts with the marker byte.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Database(u8);
 
@@ -37,7 +37,7 @@ impl Database {
     #[must_use]
     #[inline]
     pub fn key(self, key: &[u8]) -> Cow<'_, [u8]> {
-        if self.0 == 0 && key.first() != Some(&MARKER) {
+        if self.0 == 0 && key.first().is_some_and(|first| *first != MARKER) {
             return Cow::Borrowed(key);
         }
         Cow::Owned(self.with_prefix(key))

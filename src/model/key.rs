@@ -19,7 +19,17 @@ pub enum KeyError {
     },
 }
 
-/// Checks bytes from outside before they are used as a key.
+/// Checks the name that a client gives a key. It may be empty, because the ring then uses it with a prefix: see
+/// [`Database::key`](super::Database::key).
+pub fn check_key_name(name: &[u8]) -> Result<(), KeyError> {
+    if name.is_empty() {
+        Ok(())
+    } else {
+        check_key(name)
+    }
+}
+
+/// Checks bytes from outside before the ring uses them as a key.
 pub fn check_key(key: &[u8]) -> Result<(), KeyError> {
     match key.len() {
         0 => Err(KeyError::Empty),

@@ -36,7 +36,7 @@ pub use database::{Database, NoDatabase};
 pub use flushes::{DatabaseSet, Flushes, NotFlushes};
 pub use hash::{Digest, HashedKey, KeyHasher, OwnedKey, PartitionId};
 pub use hlc::{ClockDrift, Epoch, Hlc, HlcTime, Millis};
-pub use key::{KEY_BYTES_MAX, KeyError, check_key};
+pub use key::{KEY_BYTES_MAX, KeyError, check_key, check_key_name};
 pub use keyspaces::{Conflicts, Keyspaces};
 pub use kind::Kind;
 pub use level::{Level, LevelError, Levels, Need};

@@ -59,6 +59,15 @@ impl Clock for AgreedClock {
         self.now().wall
     }
 
+    fn wall_micros(&self) -> u64 {
+        let now = self.machine.monotonic();
+        let Some(agreed) = self.agreed(now) else {
+            return self.machine.wall_micros();
+        };
+        let rest = now.saturating_duration_since(self.origin).subsec_micros() % 1_000;
+        agreed.0.saturating_mul(1_000).saturating_add(rest.into())
+    }
+
     fn now(&self) -> Now {
         let monotonic = self.machine.monotonic();
         Now {

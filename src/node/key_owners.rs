@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::model::KeyHasher;
+use crate::model::{Database, KeyHasher};
 use crate::ring::View;
 
 /// The home nodes of a key. This is the JSON of `quorate ring owners`: its names must stay stable.
@@ -30,7 +30,7 @@ impl KeyOwners {
         let params = view.params();
         let partition = params
             .partitions
-            .of(KeyHasher::new(&params.cluster).hash(key.as_bytes()));
+            .of(KeyHasher::new(&params.cluster).hash(&Database::default().key(key.as_bytes())));
         let name = |tag| view.member(tag).map(|member| member.id.to_string());
         let writers = view
             .writers(partition)

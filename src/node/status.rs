@@ -286,6 +286,7 @@ impl NodeStatus {
             flushes: self.flushes(),
             is_stopping: false,
             key_events: 0,
+            policy: self.replica.memory().ring_policy(),
             new_disk: keeper.and_then(|keeper| keeper.new_disk()),
             is_syncing: self.syncing_partitions() > 0,
             missing: self.missing_partitions(),

@@ -73,10 +73,7 @@ fn protocol_errors_are_reported_and_do_not_affect_other_clients() {
             b"CLIENT NOSUCH\r\n",
             "-ERR unknown subcommand 'NOSUCH'. Try CLIENT HELP.\r\n",
         ),
-        (
-            b"GET \"\"\r\n",
-            "-ERR key is empty, a key has 1 to 65536 bytes\r\n",
-        ),
+        (b"GET \"\"\r\n", "$-1\r\n"),
         (
             b"DUMP a\r\n",
             "-ERR DUMP is not for Quorate: the format is that of Redis's own memory\r\n",

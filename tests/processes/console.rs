@@ -166,7 +166,7 @@ fn keys_are_printed_as_they_were_stored() {
     assert!(fields.any(|field| *field == raw));
 
     let (text, is_done) = cluster.ask(0, &["ring", "owners", ""]);
-    assert!(!is_done && text.contains("key is empty"), "{text}");
+    assert!(is_done && text.contains("partition"), "{text}");
 }
 
 #[test]

@@ -206,10 +206,6 @@ fn replies_are_those_of_redis() {
             for command in case {
                 let command = words(command, number);
                 let (expected, got) = theirs.call_both(&mut ours, &command);
-                // Quorate does not allow empty keys. This is documented.
-                if got.starts_with(b"-ERR key is empty") {
-                    break;
-                }
                 compared += 1;
                 // Quorate checks the arguments before the type of the key: with two mistakes, it reports the other
                 // one.
@@ -413,6 +409,11 @@ const SCRIPTS: &[&str] = &[
     "SET %a -9223372036854775808; OBJECT ENCODING %a; SET %a 9223372036854775808; OBJECT ENCODING %a; SET %a 007; OBJECT ENCODING %a; SET %a x*44; OBJECT ENCODING %a; SET %a x*45; OBJECT ENCODING %a; OBJECT REFCOUNT %a",
     "OBJECT; OBJECT NOSUCH %a; OBJECT ENCODING; OBJECT ENCODING a b; OBJECT HELP x; OBJECT NOSUCH",
     "OBJECT HELP",
+    "RPUSH %b 1 2 3 4; LMPOP 2 %a %b LEFT; LMPOP 2 %a %b right count 2; LMPOP 1 %b LEFT COUNT 9; LMPOP 2 %a %b LEFT; SET %s v; LMPOP 2 %a %s LEFT; LMPOP 0 %a LEFT; LMPOP x %a LEFT; LMPOP 2 %a LEFT; LMPOP 1 %a UP; LMPOP 1 %a LEFT COUNT; LMPOP 1 %a LEFT COUNT 0; LMPOP 1 %a LEFT COUNT 1 COUNT 2; COMMAND GETKEYS LMPOP 2 a b LEFT",
+    "ZADD %b 1 a 2.5 b 3 c 4 d; ZMPOP 2 %a %b MIN; ZMPOP 2 %a %b max COUNT 2; ZMPOP 1 %b MIN COUNT 9; ZMPOP 2 %a %b MIN; SET %s v; ZMPOP 2 %a %s MIN; ZMPOP 1 %a LEFT; ZMPOP 1 %a MIN COUNT -1",
+    "SADD %a 10 9 100 2 -1; SADD %b 9 10 33; SMEMBERS %a; SSCAN %a 0; SUNION %a %b; SINTER %a %b; SDIFF %a %b; SRANDMEMBER %a 9; SPOP %a 9",
+    "READONLY; READWRITE; ASKING; READONLY x; CLUSTER INFO; CLUSTER SLOTS; CLUSTER; MULTI; READONLY; EXEC",
+    "DEL ''; GET ''; SET '' 1; INCR ''; MGET '' ''; KEYS ''; RENAME '' %a; COPY %a ''; EVAL return\\x20redis.call('get',KEYS[1]) 1 ''; DEL ''",
     "SLOWLOG; SLOWLOG NOSUCH; SLOWLOG LEN x; SLOWLOG GET x; SLOWLOG GET -2; SLOWLOG GET 1 2; SLOWLOG HELP; SLOWLOG RESET; SLOWLOG GET 0",
     "MEMORY USAGE %none; MEMORY USAGE; MEMORY NOSUCH %a; MEMORY USAGE %a SAMPLES; MEMORY USAGE %a SAMPLES x; MEMORY USAGE %a X 1; MEMORY NOSUCH",
     "SET %a v EX 100; TTL %a; PERSIST %a; TTL %a; PERSIST %a; EXPIRE %a 100; TTL %a; EXPIRE %none 100; EXPIRE %a -1; GET %a; EXISTS %a",

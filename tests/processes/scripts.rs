@@ -1,11 +1,12 @@
 //! What scripts do besides updates of their keys.
 
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpStream;
 
 use redis::{RedisResult, Value};
 
-use crate::common::{Cluster, PATIENCE, eventually};
+use crate::common::{Cluster, LONG_TIMEOUT, PATIENCE, eventually};
 
 fn settled() -> Cluster {
     let cluster = Cluster::start(3, &[]);
@@ -74,4 +75,135 @@ fn scripts_publish_to_sharded_channels() {
     assert_eq!(run::<i64>(&mut cluster.connect(0), source), 0);
     let message: Vec<String> = lines.take(7).collect();
     assert_eq!(message[2..], ["smessage", "$4", "news", "$5", "hello"]);
+}
+
+/// A cluster on which a slow machine does not make scripts fail.
+fn patient() -> Cluster {
+    let cluster = Cluster::start(3, &[LONG_TIMEOUT, "script_timeout=1s"]);
+    eventually("all nodes are ready", PATIENCE, || cluster.settled());
+    cluster
+}
+
+fn call<T: redis::FromRedisValue>(
+    connection: &mut redis::Connection,
+    words: impl redis::ToRedisArgs,
+) -> T {
+    redis::Cmd::new().arg(words).query(connection).unwrap()
+}
+
+#[test]
+fn a_call_does_not_pay_for_the_size_of_the_value() {
+    let cluster = patient();
+    let connection = &mut cluster.connect(0);
+    let names: Vec<_> = (0..5_000).map(|number| format!("{number:0400}")).collect();
+    for some in names.chunks(500) {
+        let pairs: Vec<_> = some.iter().map(|name| (1, name)).collect();
+        let () = call(connection, ("ZADD", "z", pairs));
+        let () = call(connection, ("RPUSH", "l", some));
+    }
+    let () = call(connection, ("SETRANGE", "s", 1_999_999, "x"));
+    for (key, words, sum) in [
+        ("z", "'zcard', k", 300 * 5_000),
+        ("z", "'zrem', k, name", 300),
+        ("z", "'zremrangebyscore', k, 5, 6", 0),
+        ("z", "'expire', k, 1000 + i", 300),
+        ("l", "'lrem', k, 1, name", 300),
+        ("s", "'setbit', k, i, 1", 0),
+        ("s", "'getbit', k, i", 300),
+        ("s", "'setrange', k, i, 'x'", 300 * 2_000_000),
+    ] {
+        let source = format!(
+            "local k, sum = KEYS[1], 0 for i = 1, 300 do local name = ('0'):rep(400 - #tostring(i)) .. i \
+             sum = sum + redis.call({words}) end return sum"
+        );
+        assert_eq!(
+            call::<i64>(connection, ("EVAL", source, 1, key)),
+            sum,
+            "{words}"
+        );
+    }
+}
+
+#[test]
+fn time_and_random_numbers_differ_between_scripts() {
+    let cluster = patient();
+    for source in [
+        "return table.concat(redis.call('time'), '.')",
+        "return math.random(1e9) .. ' ' .. math.random(1e9)",
+    ] {
+        for keys in [&[][..], &["a"], &["a", "b"]] {
+            let mut seen = BTreeSet::new();
+            for node in 0..3 {
+                let mut pipeline = redis::pipe();
+                (0..50).for_each(|_| _ = pipeline.cmd("EVAL").arg((source, keys.len(), keys)));
+                let connection = &mut cluster.connect(node);
+                seen.extend(pipeline.query::<Vec<String>>(connection).unwrap());
+                seen.extend(pipeline.atomic().query::<Vec<String>>(connection).unwrap());
+            }
+            assert_eq!(seen.len(), 300, "{source} on {keys:?}");
+        }
+    }
+    let seeded = "math.randomseed(0) return math.random(1000000)";
+    assert_eq!(run::<i64>(&mut cluster.connect(0), seeded), 170_829);
+}
+
+#[test]
+fn cursors_are_short_and_a_scan_returns_each_name_once() {
+    let cluster = patient();
+    let mut nodes = [0, 1, 2].map(|node| cluster.connect(node));
+    let names: Vec<_> = (1_000..2_000).map(|number| number.to_string()).collect();
+    let pairs: Vec<_> = names.iter().map(|name| (name, name)).collect();
+    let () = call(&mut nodes[0], ("MSET", &pairs));
+    let () = call(&mut nodes[0], ("HSET", "h", &pairs));
+    let () = call(&mut nodes[0], ("ZADD", "z", &pairs));
+    let () = call(&mut nodes[0], ("SADD", "s", &names));
+    for (scan, step) in [
+        (&["SCAN"][..], 1),
+        (&["SSCAN", "s"], 1),
+        (&["HSCAN", "h"], 2),
+        (&["ZSCAN", "z"], 2),
+    ] {
+        let (mut cursor, mut found) = (0, Vec::new());
+        for page in 0..names.len() {
+            let (next, some): (u64, Vec<String>) =
+                call(&mut nodes[page % 3], (scan, cursor, "MATCH", "1*"));
+            assert!(next < 10_u64.pow(14), "{scan:?}: {next}");
+            found.extend(some.into_iter().step_by(step));
+            cursor = next;
+            if cursor == 0 {
+                break;
+            }
+        }
+        found.sort();
+        assert_eq!(found, names, "{scan:?}");
+    }
+}
+
+#[test]
+fn the_empty_key_is_a_key_like_any_other() {
+    let cluster = settled();
+    let [one, other] = &mut [0, 1].map(|node| cluster.connect(node));
+    assert_eq!(call::<Value>(one, ("GET", "")), Value::Nil);
+    let source = "redis.call('set', KEYS[1] .. 'q', 'v') return redis.call('incr', KEYS[1])";
+    assert_eq!(call::<i64>(one, ("EVAL", source, 1, "")), 1);
+    assert_eq!(call::<Vec<String>>(other, ("MGET", "", "q")), ["1", "v"]);
+    assert_eq!(call::<i64>(other, ("DEL", "q")), 1);
+    assert_eq!(call::<Vec<String>>(other, ("KEYS", "*")), [""]);
+    assert_eq!(cluster.ask(2, &["get", ""]).0.trim(), "1");
+}
+
+#[test]
+fn the_eviction_policy_is_set_on_all_nodes() {
+    let cluster = settled();
+    for (node, policy) in [(0, "volatile-lru"), (2, "noeviction"), (1, "allkeys-lru")] {
+        let () = call(
+            &mut cluster.connect(node),
+            ("CONFIG", "SET", "maxmemory-policy", policy),
+        );
+        eventually("all nodes have the policy", PATIENCE, || {
+            (0..3).all(|node| {
+                call::<String>(&mut cluster.connect(node), ("INFO", "memory")).contains(policy)
+            })
+        });
+    }
 }

@@ -21,7 +21,7 @@ type Replied = Result<Reply, Reply>;
 pub(in crate::command) struct SetAll {
     /// A value for each key.
     pub(super) values: Vec<Bytes>,
-    expiry: NewExpiry,
+    pub(super) expiry: NewExpiry,
     /// Whether each key must have a value, or must have none. `None`: either.
     must_exist: Option<bool>,
 }

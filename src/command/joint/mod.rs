@@ -4,7 +4,9 @@
 //! `node/transactions`.
 
 pub(super) mod bits;
+mod events;
 pub(super) mod keys;
+pub(super) mod pop;
 pub(super) mod sets;
 pub(super) mod sorted_sets;
 mod states;
@@ -15,13 +17,16 @@ use bytes::Bytes;
 pub use self::states::{Listing, Listings, States};
 
 use self::bits::BitsJoint;
+use self::events::Before;
 use self::keys::SetAll;
 use self::sets::SetsJoint;
 use self::sorted_sets::RankedJoint;
 use self::subsequence::Subsequence;
 use super::script;
 use super::update::{REPLIES_BYTES_MAX, TOO_LONG};
-use super::{Call, CommandError, Context, DataCommand, End, ListUpdate, Reply, Script, Update};
+use super::{
+    Call, CommandError, Context, DataCommand, End, Host, ListUpdate, Reply, Script, Update,
+};
 use crate::model::{Collected, Database, Elements, Packed};
 
 /// A command with all its keys. It owns them, so that it can run in a task of its own, and more than once.
@@ -53,6 +58,8 @@ pub(super) enum JointOperation {
     Copy(Option<i64>, bool),
     /// `LMOVE`, `RPOPLPUSH`
     MoveElement(End, End),
+    /// `LMPOP`, `ZMPOP`, with the operation on the first key that has a value.
+    Pop(Update),
     /// On sets.
     Sets(SetsJoint),
     /// On sorted sets.
@@ -89,6 +96,7 @@ impl Joint {
             | JointOperation::Rename(_)
             | JointOperation::Copy(None, _)
             | JointOperation::MoveElement(..)
+            | JointOperation::Pop(_)
             | JointOperation::Sets(_)
             | JointOperation::Ranked(_)
             | JointOperation::Bits(_)
@@ -117,6 +125,7 @@ impl Joint {
             | JointOperation::Rename(_)
             | JointOperation::Copy(..)
             | JointOperation::MoveElement(..)
+            | JointOperation::Pop(_)
             | JointOperation::Sets(_)
             | JointOperation::Ranked(_)
             | JointOperation::Bits(_)
@@ -139,6 +148,7 @@ impl Joint {
             | JointOperation::Rename(_)
             | JointOperation::Copy(..)
             | JointOperation::MoveElement(..)
+            | JointOperation::Pop(_)
             | JointOperation::Sets(_)
             | JointOperation::Ranked(_)
             | JointOperation::Bits(_)
@@ -165,6 +175,7 @@ impl Joint {
             | JointOperation::Rename(_)
             | JointOperation::Copy(..)
             | JointOperation::MoveElement(..)
+            | JointOperation::Pop(_)
             | JointOperation::Sets(_)
             | JointOperation::Ranked(_)
             | JointOperation::Bits(_)
@@ -197,6 +208,7 @@ impl Joint {
             | JointOperation::Rename(_)
             | JointOperation::Copy(..)
             | JointOperation::MoveElement(..)
+            | JointOperation::Pop(_)
             | JointOperation::Bits(_) => false,
         }
     }
@@ -229,6 +241,7 @@ impl Joint {
             | JointOperation::Rename(_)
             | JointOperation::Copy(..)
             | JointOperation::MoveElement(..)
+            | JointOperation::Pop(_)
             | JointOperation::Sets(_)
             | JointOperation::Ranked(_)
             | JointOperation::Bits(_)
@@ -236,13 +249,20 @@ impl Joint {
         }
     }
 
-    /// Executes it.
+    /// Executes it, without events.
     pub fn apply(&self, states: &mut States, context: Context<'_>) -> Reply {
+        self.apply_in(states, &mut Host::default(), context)
+    }
+
+    /// Executes it.
+    pub fn apply_in(&self, states: &mut States, host: &mut Host, context: Context<'_>) -> Reply {
+        if !self.is_read() && self.script().is_none() {
+            host.on_write();
+        }
+        let before = host.wants_events().then(|| Before::of(self, states));
         let replied = match &self.operation {
-            JointOperation::One(update) => match states.get(self.key(0)) {
-                Ok(state) => Ok(update.apply(state, context)),
-                Err(missing) => Err(missing),
-            },
+            JointOperation::One(update) => apply_one(update, self.key(0), states, host, context),
+            JointOperation::Pop(update) => pop::apply(update, &self.keys, states, host, context),
             JointOperation::Get => keys::get(&self.keys, states),
             JointOperation::Set(values) => keys::set(&self.keys, values, states, context),
             JointOperation::Delete => keys::delete(&self.keys, states),
@@ -259,9 +279,15 @@ impl Joint {
             JointOperation::Ranked(joint) => joint.apply(&self.keys, states, context),
             JointOperation::Bits(joint) => joint.apply(&self.keys, states, context),
             JointOperation::Subsequence(joint) => joint.apply(&self.keys, states, context),
-            JointOperation::Script(script) => Ok(script::run(script, &self.keys, states, context)),
+            JointOperation::Script(script) => {
+                Ok(script::run(script, &self.keys, states, host, context))
+            }
         };
-        replied.unwrap_or_else(|error| error)
+        let reply = replied.unwrap_or_else(|error| error);
+        if let Some(before) = before {
+            before.note(self, &reply, states, host);
+        }
+        reply
     }
 
     /// A key; empty if there is none.
@@ -305,6 +331,26 @@ impl JointOperation {
             operation: self,
         })
     }
+}
+
+/// Executes an operation on one of the keys.
+fn apply_one(
+    update: &Update,
+    key: &[u8],
+    states: &mut States,
+    host: &mut Host,
+    context: Context<'_>,
+) -> Result<Reply, Reply> {
+    let state = states.get(key)?;
+    if !host.wants_events() {
+        return Ok(update.apply(state, context));
+    }
+    let (reply, events) = update.apply_with_events(state, context);
+    host.note(
+        &events,
+        &Bytes::copy_from_slice(&states.database().key(key)),
+    );
+    Ok(reply)
 }
 
 /// Checked where a command names a large value again: it can do so a thousand times. The work for different keys is in
@@ -355,9 +401,10 @@ pub type Commands = Vec<(Database, Joint)>;
 ///
 /// # Errors
 /// The reply to all of them, if they take too long or their replies are too large. Then nothing may be written.
-pub fn apply_all(
+pub fn apply_all_in(
     commands: &Commands,
     states: &mut States,
+    host: &mut Host,
     context: Context<'_>,
 ) -> Result<Vec<Reply>, Reply> {
     let mut room = context.value_bytes_max.saturating_add(REPLIES_BYTES_MAX);
@@ -365,8 +412,8 @@ pub fn apply_all(
     for (database, joint) in commands {
         states.select(*database);
         let is_late = !replies.is_empty() && context.limit.is_over();
-        let reply = (!is_late).then(|| joint.apply(states, context));
-        if states.is_incomplete() {
+        let reply = (!is_late).then(|| joint.apply_in(states, host, context));
+        if states.is_incomplete() || host.is_incomplete() {
             // They are executed again with more keys.
             return Err(Reply::Nil);
         }
@@ -378,4 +425,13 @@ pub fn apply_all(
         replies.push(reply);
     }
     Ok(replies)
+}
+
+/// Executes commands like [`apply_all_in`], without events.
+pub fn apply_all(
+    commands: &Commands,
+    states: &mut States,
+    context: Context<'_>,
+) -> Result<Vec<Reply>, Reply> {
+    apply_all_in(commands, states, &mut Host::default(), context)
 }

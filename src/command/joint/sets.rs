@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, HashSet};
 
 use bytes::Bytes;
 
+use super::super::sets::in_order;
 use super::super::shown::{Show, Shown};
 use super::super::{Call, CommandError, Context, DataCommand, Reply, SetUpdate};
 use super::{JointOperation, States, keys_from};
@@ -46,7 +47,7 @@ impl SetsJoint {
             Self::Combine(how, false) => {
                 let sets = sets(keys, states)?;
                 let combined = how.of(&sets);
-                Ok(Reply::Entries(Shown::all(&combined, Show::Set)))
+                Ok(in_order(Reply::Entries(Shown::all(&combined, Show::Set))))
             }
             Self::Combine(how, true) => {
                 let (target, sources) = keys.split_first().unwrap_or((&NO_KEY, &[]));
@@ -98,8 +99,17 @@ impl Combined {
             return Members::of_sorted(all.into_iter());
         }
         let is_common = self == Self::Intersection;
+        let smallest = sets.iter().min_by_key(|set| set.len());
+        let (first, others) = match smallest {
+            Some(smallest) if is_common && smallest.len() < first.len() => (smallest, sets),
+            _ => (first, others),
+        };
         let mut left: Vec<&[u8]> = first.entries().map(|(name, _)| name).collect();
         for other in others {
+            if left.len() < other.len() / HASHED_PER_LOOKUP {
+                left.retain(|name| other.contains(name) == is_common);
+                continue;
+            }
             let names: HashSet<&[u8]> = other.entries().map(|(name, _)| name).collect();
             left.retain(|name| names.contains(name) == is_common);
         }
@@ -159,6 +169,8 @@ pub(in crate::command) fn move_member(call: Call<'_>) -> Result<DataCommand<'_>,
     Ok(JointOperation::Sets(joint).on(keys_from(call, 1, 2)?))
 }
 
+/// About so many members are hashed in the time that it takes to look one up.
+const HASHED_PER_LOOKUP: usize = 16;
 static NO_KEY: Bytes = Bytes::new();
 
 #[cfg(test)]

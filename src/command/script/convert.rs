@@ -23,8 +23,12 @@ pub(super) fn from_reply(lua: &Lua, reply: &Reply, meter: &Meter) -> mlua::Resul
         // Numbers in Lua 5.1 are floats.
         #[expect(clippy::cast_precision_loss, reason = "as in Redis")]
         Reply::Integer(number) => Value::Number(*number as f64),
-        Reply::Bulk(bytes) => Value::String(lua.create_string(bytes)?),
-        Reply::Array(replies) => {
+        Reply::Bulk(bytes) | Reply::Typed(Typed::Verbatim(_, bytes)) => {
+            meter.spend_bytes(bytes.len()).map_err(Error::external)?;
+            Value::String(lua.create_string(bytes)?)
+        }
+        Reply::Reported(reply, _) => from_reply(lua, reply, meter)?,
+        Reply::Array(replies) | Reply::Typed(Typed::Set(replies)) => {
             let table = lua.create_table()?;
             for (place, reply) in (1..).zip(replies) {
                 table.raw_set(place, from_reply(lua, reply, meter)?)?;

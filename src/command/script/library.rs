@@ -1,7 +1,6 @@
 //! Replacements for functions of Lua's libraries that could run for long. Their work is counted by
 //! the [`Meter`].
 
-use std::cell::Cell;
 use std::ops::Range;
 use std::rc::Rc;
 
@@ -70,7 +69,7 @@ pub(super) fn install(lua: &Lua, meter: &Rc<Meter>) -> Result<()> {
         own.check().map_err(Error::external)
     })?;
     lua.globals().raw_set("__spend", spend)?;
-    random(lua)
+    random(lua, meter)
 }
 
 /// The arguments of a function, checked and converted as in Lua. Contains the function's name for
@@ -137,11 +136,10 @@ const BYTEWISE: [Bytewise; 3] = [
     ("reverse", |text| text.iter().rev().copied().collect()),
 ];
 
-/// `math.random` and `math.randomseed`. As in Redis, the numbers are the same in each run.
-fn random(lua: &Lua) -> Result<()> {
+/// `math.random` and `math.randomseed`. A seed gives the same numbers as in Redis.
+fn random(lua: &Lua, meter: &Rc<Meter>) -> Result<()> {
     let math: mlua::Table = lua.globals().raw_get("math")?;
-    let seed = Rc::new(Cell::new(seeded(0)));
-    let own = Rc::clone(&seed);
+    let (own, meter) = (Rc::clone(meter), Rc::clone(meter));
     let random = lua.create_function(move |lua, args: MultiValue| {
         let args = Args::new(lua, &args, "random");
         if args.0.len() > 2 {
@@ -152,8 +150,13 @@ fn random(lua: &Lua) -> Result<()> {
             1 => (Some(args.number(0)?), None),
             _ => (Some(args.number(0)?), Some(args.number(1)?)),
         };
-        let next = own.get().wrapping_mul(0x5_DEEC_E66D).wrapping_add(0xB) & ((1 << 48) - 1);
-        own.set(next);
+        let next = own
+            .random
+            .get()
+            .wrapping_mul(0x5_DEEC_E66D)
+            .wrapping_add(0xB)
+            & ((1 << 48) - 1);
+        own.random.set(next);
         #[expect(clippy::cast_precision_loss, reason = "of 31 bits")]
         let part = ((next >> 17) % RANDOM_MAX) as f64 / RANDOM_MAX as f64;
         let (low, high) = match (low.map(f64::trunc), high.map(f64::trunc)) {
@@ -171,7 +174,7 @@ fn random(lua: &Lua) -> Result<()> {
     let randomseed = lua.create_function(move |lua, args: MultiValue| {
         let with = Args::new(lua, &args, "randomseed").number(0)?;
         #[expect(clippy::cast_possible_truncation, reason = "as in Redis")]
-        seed.set(seeded(with as i64));
+        meter.random.set(seeded(with as i64));
         Ok(())
     })?;
     math.raw_set("randomseed", randomseed)

@@ -6,6 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use crate::command::draw::Draw;
+use crate::command::{Reply, ServerCommand};
 use crate::model::Database;
 use crate::resp::Args;
 
@@ -16,6 +18,22 @@ pub trait Watch: Debug + Send + Sync {
 
     /// Whether it must stop because of `SCRIPT KILL`.
     fn is_killed(&self) -> bool;
+
+    /// The microseconds since 1970, for a script whose previous reading was `last`. A first reading is later than all
+    /// readings of earlier scripts. `None`: there is no such clock.
+    fn time(&self, _last: Option<u64>) -> Option<u64> {
+        None
+    }
+
+    /// A number that differs from call to call.
+    fn nonce(&self) -> u64 {
+        0
+    }
+
+    /// The reply to a command about this node, such as `INFO`. `None`: nothing here can answer it.
+    fn answer(&self, _command: ServerCommand<'_>) -> Option<Reply> {
+        None
+    }
 
     /// Called when a script begins.
     fn on_begin(&self) {}
@@ -143,6 +161,7 @@ impl Limit {
             ended: Cell::new(None),
             last_lap: Cell::new(Duration::ZERO),
             is_resp3: Cell::new(false),
+            random: Cell::new(0),
         };
         if let Some(watch) = &self.watch {
             watch.on_begin();
@@ -153,6 +172,21 @@ impl Limit {
             return Err(Ended::Batch);
         }
         Ok(meter)
+    }
+
+    /// See [`Watch::time`].
+    pub(super) fn time(&self, last: Option<u64>) -> Option<u64> {
+        self.watch.as_ref()?.time(last)
+    }
+
+    /// See [`Watch::nonce`].
+    pub(super) fn nonce(&self) -> u64 {
+        self.watch.as_ref().map_or(0, |watch| watch.nonce())
+    }
+
+    /// See [`Watch::answer`].
+    pub(super) fn answer(&self, command: ServerCommand<'_>) -> Option<Reply> {
+        self.watch.as_ref()?.answer(command)
     }
 
     /// Notes a command of a script.
@@ -219,6 +253,8 @@ pub(super) struct Meter {
     ended: Cell<Option<Ended>>,
     last_lap: Cell<Duration>,
     is_resp3: Cell<bool>,
+    /// The state of `math.random`.
+    pub(super) random: Cell<u64>,
 }
 
 impl Meter {
@@ -235,6 +271,11 @@ impl Meter {
         self.ended.swap(&next.ended);
         self.last_lap.swap(&next.last_lap);
         self.is_resp3.swap(&next.is_resp3);
+    }
+
+    /// Seeds `math.random`. Similar seeds give unrelated numbers.
+    pub(super) fn randomize(&self, seed: u64) {
+        self.random.set(Draw::new(seed).below(usize::MAX) as u64);
     }
 
     /// Reports the end of the script, once.

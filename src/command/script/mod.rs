@@ -12,6 +12,8 @@
 #[cfg(feature = "scripts")]
 mod bit;
 #[cfg(feature = "scripts")]
+mod calls;
+#[cfg(feature = "scripts")]
 mod convert;
 mod error;
 #[cfg(feature = "scripts")]
@@ -63,7 +65,12 @@ pub fn check_script(_: &[u8]) -> Result<(), ScriptError> {
 }
 
 #[cfg(not(feature = "scripts"))]
-pub(super) fn run_on_one(_: &Script, _: &mut super::State, _: super::Context<'_>) -> super::Reply {
+pub(super) fn run_on_one(
+    _: &Script,
+    _: &mut super::State,
+    _: &mut super::Host,
+    _: super::Context<'_>,
+) -> super::Reply {
     super::Reply::error(NO_SCRIPTS)
 }
 
@@ -73,6 +80,7 @@ pub(super) fn run(
     _: &Script,
     _: &[bytes::Bytes],
     _: &mut super::States,
+    _: &mut super::Host,
     _: super::Context<'_>,
 ) -> super::Reply {
     super::Reply::error(NO_SCRIPTS)

@@ -270,12 +270,11 @@ for _, name in ipairs({"string", "table", "math", "cjson", "cmsgpack", "bit", "s
 setmetatable(shown, {__index = function(_, name)
   error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
 end})
-local redis, randomseed = redis, math.randomseed
+local redis = redis
 -- Prepares the environment of a script. The proxy tables are new for each one, because functions like `table.insert`
 -- can write to them.
 return function(environment, calls)
   depth = 0
-  randomseed(0)
   for name, library in pairs(libraries) do shown[name] = closed(library) end
   strings.__metatable = closed({})
   rawset(redis, "call", calls.call)

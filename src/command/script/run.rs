@@ -13,6 +13,7 @@ use bytes::Bytes;
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, MultiValue, StdLib, Value, VmState};
 
+use super::calls::Calls;
 use super::convert::{DEPTH_MAX, from_reply, sequence, shown, to_reply};
 use super::error::ScriptError;
 use super::fault::{
@@ -21,24 +22,20 @@ use super::fault::{
 use super::limit::{Ended, Meter};
 use super::shebang::{Program, compile, program};
 use super::{bit, json, library, msgpack, redis, script_name, structs};
-use crate::command::number::general;
-use crate::command::{
-    Command, CommandKind, Context, DataCommand, KeysQuery, Reply, RingCommand, Script,
-    ServerCommand, SessionCommand, State, States,
-};
-use crate::model::{Millis, Packed};
-use crate::resp::KeptRequest;
+use crate::command::{Context, Host, Reply, Script, State, States};
+use crate::model::Packed;
 
 /// Runs a script that uses at most one key.
 pub(in crate::command) fn run_on_one(
     script: &Script,
     state: &mut State,
+    host: &mut Host,
     context: Context<'_>,
 ) -> Reply {
     let keys: &[Bytes] = script.key.as_slice();
     let key = script.key.as_deref();
     let mut states = States::one(context.database, key, std::mem::take(state));
-    let reply = run(script, keys, &mut states, context);
+    let reply = run(script, keys, &mut states, host, context);
     *state = states.into_one();
     reply
 }
@@ -51,6 +48,7 @@ pub(in crate::command) fn run(
     script: &Script,
     keys: &[Bytes],
     states: &mut States,
+    host: &mut Host,
     context: Context<'_>,
 ) -> Reply {
     let program = match program(&script.source) {
@@ -65,7 +63,7 @@ pub(in crate::command) fn run(
         Ok(meter) => meter,
         Err(ended) => return Reply::Error(format!("ERR {ended}")),
     };
-    let before = states.clone();
+    let (before, events, database) = (states.clone(), host.event_count(), states.database());
     let machine = match Machine::take(&meter) {
         Ok(machine) => machine,
         Err(error) => return Reply::Error(error_text(&error, &script_name(&script.source))),
@@ -74,11 +72,26 @@ pub(in crate::command) fn run(
     let invocation = Invocation {
         keys,
         args: &script.args,
-        is_read_only,
     };
-    let outcome = run_in(&machine, program, invocation, states, context);
+    meter.randomize(host.next_seed(context.seed.rotate_left(32) ^ context.limit.nonce()));
+    let calls = Calls {
+        states,
+        host,
+        context,
+        meter: &meter,
+        is_read_only,
+        time: None,
+    };
+    let outcome = run_in(&machine, program, invocation, calls);
+    // `SELECT` lasts until the end of the script.
+    states.select(database);
+    if (states.is_incomplete() || host.is_incomplete()) && meter.ended() != Some(Ended::Killed) {
+        host.on_incomplete();
+        meter.end(Ended::OtherKey);
+    }
     context.limit.end(&meter);
     let outcome = match outcome {
+        _ if meter.ended() == Some(Ended::OtherKey) => Err(Ended::OtherKey),
         Err(error) if matches!(root(&error), Error::MemoryError(_)) => Err(meter.out_of_memory()),
         outcome => meter.ended().map_or(Ok(outcome), Err),
     };
@@ -89,6 +102,7 @@ pub(in crate::command) fn run(
         Ok(Err(error)) => Reply::Error(error_text(&error, &script_name(&script.source))),
         Err(ended) => {
             states.restore(before);
+            host.truncate_events(events);
             Reply::Error(format!("ERR {ended}; nothing that it did is applied"))
         }
     }
@@ -99,7 +113,6 @@ pub(in crate::command) fn run(
 struct Invocation<'a> {
     keys: &'a [Bytes],
     args: &'a Packed,
-    is_read_only: bool,
 }
 
 /// A sandboxed virtual machine.
@@ -256,8 +269,7 @@ fn run_in(
     machine: &Machine,
     program: Program<'_>,
     invocation: Invocation<'_>,
-    states: &mut States,
-    context: Context<'_>,
+    calls: Calls<'_>,
 ) -> mlua::Result<Reply> {
     let Machine { lua, meter, .. } = machine;
     let function = match compile(lua, program) {
@@ -270,15 +282,14 @@ fn run_in(
     };
     count_steps(lua, meter, STEPS_PER_HOOK)?;
     meter.lap();
-    call(machine, &function, invocation, states, context)
+    call(machine, &function, invocation, calls)
 }
 
 fn call(
     machine: &Machine,
     function: &Function,
     invocation: Invocation<'_>,
-    states: &mut States,
-    context: Context<'_>,
+    calls: Calls<'_>,
 ) -> mlua::Result<Reply> {
     let Machine {
         lua,
@@ -286,26 +297,9 @@ fn call(
         seal,
         main,
     } = machine;
-    let Invocation {
-        keys,
-        args,
-        is_read_only,
-    } = invocation;
-    let states = RefCell::new(states);
-    let carry_out = |words: MultiValue| {
-        let states = &mut states.borrow_mut();
-        let bytes = states.held_bytes();
-        let reply = command(words, is_read_only, states, context, meter)?;
-        if states.is_incomplete() {
-            return Err(Error::external(meter.end(Ended::OtherKey)));
-        }
-        // The fields of a hash are decoded, which takes time.
-        meter
-            .spend_bytes(bytes.max(states.held_bytes()))
-            .map_err(Error::external)?;
-        meter.check().map_err(Error::external)?;
-        Ok::<_, Error>(reply)
-    };
+    let Invocation { keys, args } = invocation;
+    let (context, calls) = (calls.context, RefCell::new(calls));
+    let carry_out = |words: MultiValue| calls.borrow_mut().carry_out(words);
     lua.scope(|scope| {
         let call = scope.create_function(|lua, words: MultiValue| match carry_out(words)? {
             Reply::Error(text) => Err(Error::external(Raised(text, Some(lua_line(lua))))),
@@ -325,149 +319,7 @@ fn call(
     })
 }
 
-/// The words of a command. `None`: one of them is neither a string nor a number.
-fn words_of(words: MultiValue, meter: &Meter) -> mlua::Result<Option<Vec<Bytes>>> {
-    let mut bytes = 0;
-    let mut args: Vec<Bytes> = Vec::with_capacity(words.len());
-    for word in words {
-        args.push(match word {
-            Value::String(text) => {
-                let text = text.as_bytes();
-                // A string that occurs several times is copied each time, outside of Lua's memory.
-                bytes += text.len();
-                if bytes > meter.memory_max() {
-                    return Err(Error::external(meter.out_of_memory()));
-                }
-                meter.spend_bytes(text.len()).map_err(Error::external)?;
-                Bytes::copy_from_slice(&text)
-            }
-            // Numbers in Lua 5.1 are floats. As in Redis, they are sent with all digits.
-            #[expect(clippy::cast_precision_loss, reason = "as in Redis")]
-            Value::Integer(number) => Bytes::from(general(number as f64, 17)),
-            Value::Number(number) => Bytes::from(general(number, 17)),
-            _ => return Ok(None),
-        });
-    }
-    Ok(Some(args))
-}
-
-/// Executes a command of a script.
-fn command(
-    words: MultiValue,
-    is_read_only: bool,
-    states: &mut States,
-    context: Context<'_>,
-    meter: &Meter,
-) -> mlua::Result<Reply> {
-    if words.is_empty() {
-        return Ok(Reply::error(
-            "ERR Please specify at least one argument for this redis lib call",
-        ));
-    }
-    let Some(args) = words_of(words, meter)? else {
-        return Ok(Reply::error(
-            "ERR Lua redis lib command arguments must be strings or integers",
-        ));
-    };
-    let request = KeptRequest::of_words(&args);
-    drop(args);
-    let args = request.args();
-    let may_not = is_read_only && CommandKind::of(args.word(0)).is_some_and(CommandKind::is_write);
-    let parsed = Command::parse(args);
-    if parsed.is_ok() {
-        context.limit.on_call(states.database(), args);
-    }
-    Ok(match parsed {
-        Ok(Command::Data(..)) if may_not => Reply::error(READ_ONLY),
-        Ok(Command::Ring(_, RingCommand::Publish { .. })) if is_read_only => {
-            Reply::error(READ_ONLY)
-        }
-        Ok(Command::Ring(_, command)) => ring_command(&command, states, context, meter)?,
-        Ok(Command::Data(_, command)) => data_command(command, states, context),
-        Ok(Command::Server(_, ServerCommand::Time)) => time(context.now),
-        Ok(Command::Session(_, SessionCommand::Ping(None))) => Reply::Status("PONG".to_owned()),
-        Ok(Command::Session(_, SessionCommand::Ping(Some(text)) | SessionCommand::Echo(text))) => {
-            Reply::bulk(text)
-        }
-        Ok(Command::Session(..) | Command::Server(..)) => Reply::error(NOT_ALLOWED),
-        Err(why) if why.is_unknown() => {
-            Reply::error("ERR Unknown Redis command called from script")
-        }
-        Err(why) if why.is_arity() => {
-            Reply::error("ERR Wrong number of args calling Redis command from script")
-        }
-        Err(_) if may_not => Reply::error(READ_ONLY),
-        Err(why) => Reply::Error(why.to_string()),
-    })
-}
-
-/// Executes a command on the whole database, or publishes a message.
-fn ring_command(
-    command: &RingCommand<'_>,
-    states: &mut States,
-    context: Context<'_>,
-    meter: &Meter,
-) -> mlua::Result<Reply> {
-    Ok(match *command {
-        RingCommand::Keys(KeysQuery::All { pattern }) => {
-            Reply::Array(list(pattern, states, meter)?)
-        }
-        RingCommand::Keys(KeysQuery::Random) => {
-            let mut keys = list(b"*", states, meter)?;
-            let count = keys.len().max(1) as u64;
-            let chosen = usize::try_from(context.seed % count).unwrap_or(0);
-            match keys.is_empty() {
-                true => Reply::Nil,
-                false => keys.swap_remove(chosen),
-            }
-        }
-        RingCommand::DatabaseSize => Reply::integer(list(b"*", states, meter)?.len()),
-        // All keys are on the first page.
-        RingCommand::Keys(KeysQuery::Scan {
-            cursor: 0,
-            pattern,
-            kind: None,
-            ..
-        }) => Reply::Array(vec![
-            Reply::bulk(b"0"),
-            Reply::Array(list(pattern.unwrap_or(b"*"), states, meter)?),
-        ]),
-        RingCommand::Publish {
-            kind,
-            channel,
-            message,
-        } => states.publish(kind, channel, message),
-        RingCommand::Keys(_) | RingCommand::Flush { .. } | RingCommand::Channels(_) => {
-            Reply::error(NOT_ALLOWED)
-        }
-    })
-}
-
-/// The keys that match a pattern. If they are not known yet, the script starts again with them.
-fn list(pattern: &[u8], states: &mut States, meter: &Meter) -> mlua::Result<Vec<Reply>> {
-    let (keys, steps) = states.list(pattern).unwrap_or_default();
-    meter.spend(steps as u64).map_err(Error::external)?;
-    Ok(keys.into_iter().map(Reply::Bulk).collect())
-}
-
-/// Executes a command on keys.
-fn data_command(command: DataCommand<'_>, states: &mut States, context: Context<'_>) -> Reply {
-    match command.joint() {
-        Some(joint) if joint.script().is_none() => joint.apply(states, context),
-        // A script cannot run another one.
-        Some(_) | None => Reply::error(NOT_ALLOWED),
-    }
-}
-
-/// The reply to `TIME`.
-fn time(now: Millis) -> Reply {
-    let part = |number: u64| Reply::Bulk(Bytes::from(number.to_string()));
-    Reply::Array(vec![part(now.0 / 1_000), part(now.0 % 1_000 * 1_000)])
-}
-
 const NOT_READ_ONLY: &str = "ERR Can not execute a script with write flag using *_ro command.";
-const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
-const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
 /// The error that Lua catches when an allocation is refused. The prelude knows it too.
 const NO_MEMORY: &str = "not enough memory";
 const PRELUDE: &str = include_str!("prelude.lua");

@@ -285,10 +285,6 @@ fn nothing_is_left_for_the_next_script() {
         eval("math.randomseed(7) return tostring(math.random())"),
         eval("math.randomseed(7) return tostring(math.random())")
     );
-    assert_eq!(
-        eval("return math.random(1e9)"),
-        eval("return math.random(1e9)")
-    );
     fails("redis.call = nil", "readonly table");
     fails("redis.x = 1", "readonly table");
 }

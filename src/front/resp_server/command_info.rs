@@ -2,9 +2,13 @@
 
 use std::sync::OnceLock;
 
+use bytes::Bytes;
+
 use super::output::Output;
+use super::replies::{encode_reply, number};
 use crate::command::{
-    CommandFacts, CommandFilter, CommandKind, CommandQuery, Pattern, commands, keys_in,
+    CommandFacts, CommandFilter, CommandKind, CommandQuery, Pattern, Reply, Typed, commands,
+    keys_in,
 };
 use crate::resp::{Args, Encoder, Protocol};
 
@@ -12,16 +16,7 @@ use crate::resp::{Args, Encoder, Protocol};
 pub(super) async fn answer(query: CommandQuery<'_>, output: &mut Output, protocol: Protocol) {
     let mut reply = output.encoder(protocol);
     match query {
-        CommandQuery::Count => reply.integer(i64::try_from(commands().len()).unwrap_or(i64::MAX)),
-        CommandQuery::List(filter) => {
-            let found: Vec<_> = commands()
-                .filter(|facts| is_listed(facts, filter))
-                .collect();
-            reply.array(found.len());
-            found
-                .iter()
-                .for_each(|facts| reply.bulk(facts.name.as_bytes()));
-        }
+        CommandQuery::Count | CommandQuery::List(_) => encode_reply(&whole(query), &mut reply),
         CommandQuery::Keys(args) => match keys_in(args) {
             Ok(keys) => {
                 reply.array(keys.len());
@@ -43,18 +38,44 @@ pub(super) async fn answer(query: CommandQuery<'_>, output: &mut Output, protoco
         }
         CommandQuery::All | CommandQuery::Info(_) => {
             static ALL: OfProtocol = OfProtocol::new();
-            ALL.put(&mut reply, |reply| {
-                reply.array(commands().len());
-                commands().for_each(|facts| encode(facts, reply));
-            });
+            ALL.put(&mut reply, |reply| encode_reply(&whole(query), reply));
         }
         CommandQuery::Docs(_) => {
             static DOCS: OfProtocol = OfProtocol::new();
-            DOCS.put(&mut reply, |reply| {
-                reply.map(commands().len());
-                commands().for_each(|facts| encode_docs(facts, reply));
-            });
+            DOCS.put(&mut reply, |reply| encode_reply(&whole(query), reply));
         }
+    }
+}
+
+/// The reply in one piece. It takes about a kilobyte for each name in the query.
+pub(super) fn whole(query: CommandQuery<'_>) -> Reply {
+    let named = |facts: &CommandFacts| (facts.name.to_owned(), docs(facts));
+    match query {
+        CommandQuery::Count => number(commands().len() as u64),
+        CommandQuery::List(filter) => {
+            let found = commands().filter(|facts| is_listed(facts, filter));
+            Reply::Array(found.map(|facts| Reply::Bulk(facts.name.into())).collect())
+        }
+        CommandQuery::Keys(args) => match keys_in(args) {
+            Ok(keys) => Reply::Array(
+                keys.into_iter()
+                    .map(Bytes::copy_from_slice)
+                    .map(Reply::Bulk)
+                    .collect(),
+            ),
+            Err(error) => Reply::Error(error.to_string()),
+        },
+        CommandQuery::Info(names) if !names.is_empty() => Reply::Array(
+            names
+                .iter()
+                .map(|name| facts_of(name).map_or(Reply::Nil, info))
+                .collect(),
+        ),
+        CommandQuery::Docs(names) if !names.is_empty() => {
+            Reply::Named(names.iter().filter_map(facts_of).map(named).collect())
+        }
+        CommandQuery::All | CommandQuery::Info(_) => Reply::Array(commands().map(info).collect()),
+        CommandQuery::Docs(_) => Reply::Named(commands().map(named).collect()),
     }
 }
 
@@ -86,7 +107,7 @@ async fn send(names: Args<'_>, output: &mut Output, protocol: Protocol) {
     for name in names.iter() {
         let mut reply = output.encoder(protocol);
         match facts_of(name) {
-            Some(facts) => encode(facts, &mut reply),
+            Some(facts) => encode_reply(&info(facts), &mut reply),
             None => reply.null(),
         }
         output.relieve().await;
@@ -105,7 +126,8 @@ async fn send_docs(names: Args<'_>, output: &mut Output, protocol: Protocol) {
     }
     output.encoder(protocol).map(known);
     for facts in names.iter().filter_map(facts_of) {
-        encode_docs(facts, &mut output.encoder(protocol));
+        output.encoder(protocol).bulk(facts.name.as_bytes());
+        encode_reply(&docs(facts), &mut output.encoder(protocol));
         output.relieve().await;
         if output.closed().is_some() {
             return;
@@ -115,36 +137,32 @@ async fn send_docs(names: Args<'_>, output: &mut Output, protocol: Protocol) {
 
 /// Name, arity, flags, first key, last key, step, categories, tips, key specifications,
 /// sub-commands: as Redis 7 has them.
-fn encode(facts: &CommandFacts, reply: &mut Encoder<'_>) {
-    reply.array(10);
-    reply.bulk(facts.name.as_bytes());
-    reply.integer(i64::from(facts.arity));
-    reply.set(facts.flags.len());
-    facts.flags.iter().for_each(|flag| reply.simple(flag));
-    reply.integer(i64::from(facts.first_key));
-    reply.integer(i64::from(facts.last_key));
-    reply.integer(i64::from(facts.key_step));
-    reply.set(facts.categories.len());
-    facts
-        .categories
-        .iter()
-        .for_each(|category| reply.simple(category));
-    (0..3).for_each(|_| reply.array(0));
+fn info(facts: &CommandFacts) -> Reply {
+    let set = |words: &[&str]| {
+        let words = words.iter().map(|word| Reply::Status((*word).to_owned()));
+        Reply::Typed(Typed::Set(words.collect()))
+    };
+    let mut parts = vec![
+        Reply::Bulk(facts.name.into()),
+        Reply::Integer(facts.arity.into()),
+        set(facts.flags),
+        Reply::Integer(facts.first_key.into()),
+        Reply::Integer(facts.last_key.into()),
+        Reply::Integer(facts.key_step.into()),
+        set(facts.categories),
+    ];
+    parts.resize(10, Reply::Array(Vec::new()));
+    Reply::Array(parts)
 }
 
-fn encode_docs(facts: &CommandFacts, reply: &mut Encoder<'_>) {
-    reply.bulk(facts.name.as_bytes());
+fn docs(facts: &CommandFacts) -> Reply {
     let fields = [
         ("summary", facts.summary),
         ("since", facts.since),
         ("group", facts.group),
         ("complexity", facts.complexity),
     ];
-    reply.map(fields.len());
-    for (name, text) in fields {
-        reply.bulk(name.as_bytes());
-        reply.bulk(text.as_bytes());
-    }
+    Reply::Map(fields.map(|(name, text)| (name.into(), text.into())).into())
 }
 
 /// A reply with all commands, encoded once for each protocol: a request of fourteen bytes has a reply of tens of

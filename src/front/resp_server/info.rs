@@ -129,11 +129,7 @@ fn server(shared: &Shared, text: &mut String) {
         "tcp_port:{}",
         shared.config().listen.map_or(0, |addr| addr.port())
     );
-    line!(
-        text,
-        "server_time_usec:{}",
-        shared.env.clock.wall().0.saturating_mul(1_000)
-    );
+    line!(text, "server_time_usec:{}", shared.env.clock.wall_micros());
     line!(text, "uptime_in_seconds:{uptime}");
     line!(text, "uptime_in_days:{}", uptime / 86_400);
     line!(text, "executable:quorate");

@@ -5,10 +5,10 @@ use thiserror::Error;
 use tokio::sync::Semaphore;
 
 use super::output::Output;
-use crate::command::{KeysQuery, Pattern, PatternTooLong};
+use crate::command::{Cursor, KeysQuery, Pattern, PatternTooLong};
 use crate::env::Env;
 use crate::model::{Database, Kind, MemoryPart, MemoryShare};
-use crate::node::coordinator::{Coordinator, PAGE_RECEIVED_BYTES_MAX, RequestError};
+use crate::node::coordinator::{Coordinator, PAGE_RECEIVED_BYTES_MAX, RequestError, error_text};
 use crate::protocol::FoundKey;
 use crate::resp::Protocol;
 
@@ -26,7 +26,7 @@ pub(super) enum Found {
 pub(super) enum KeysError {
     #[error("ERR {0}")]
     Pattern(#[from] PatternTooLong),
-    #[error("NOQUORUM {0}")]
+    #[error("{}", error_text(*.0))]
     Request(#[from] RequestError),
     #[error(
         "TOOBIG more than {KEYS_MAX} keys match, or they take more than {bytes_max} bytes: use SCAN"
@@ -104,7 +104,7 @@ struct Of<'a> {
 async fn page(of: Of<'_>, cursor: u64, count: usize) -> Result<(Vec<FoundKey>, u64), KeysError> {
     // The semaphore is never closed.
     let _turn = of.listings.pages.acquire().await;
-    let page = of.coordinator.keys(cursor, count).await?;
+    let page = of.coordinator.scan(cursor, count).await?;
     let keys = page.keys.into_iter().filter_map(|found| {
         let (database, rest) = Database::split(&found.key);
         let key = (database == of.database).then(|| found.key.slice_ref(rest))?;
@@ -157,7 +157,7 @@ async fn give_way(steps: &mut usize) {
 
 /// One of the keys that follow a random position. Keys after wide gaps are more likely.
 async fn random(of: Of<'_>, env: &Env) -> Result<Found, KeysError> {
-    let start = env.rng.next_u64();
+    let Cursor(start) = Cursor::of_hash(env.rng.next_u64());
     let (mut cursor, mut has_turned) = (start, false);
     loop {
         let (keys, next) = page(of, cursor, RANDOM_A_PAGE).await?;

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::executor::Executor;
 use super::info::load;
+use super::replies::number;
 use super::{Config, RespServer};
+use crate::command::Reply;
 use crate::env::resident_bytes;
 use crate::model::{MemoryAccount, MemoryPart, MemoryShare, MemoryUse, lock};
 use crate::net::LARGE_BYTES;
@@ -90,13 +91,11 @@ impl super::Shared {
         let limit = self.facts.memory_limit().bytes();
         MemoryAccount::new(resident_bytes().unwrap_or(0), limit, uses)
     }
-}
 
-impl Executor<'_> {
     /// Names of Redis where the meaning is the same, then the uses by their own names.
-    pub(super) fn memory_stats(&mut self) {
-        let account = self.shared.memory_account();
-        let keys = self.shared.facts.local().keys;
+    pub(super) fn memory_stats(&self) -> Reply {
+        let account = self.memory_account();
+        let keys = self.facts.local().keys;
         let records = account.of(MemoryUse::Records);
         let of_clients = account.of(MemoryUse::Commands) + account.of(MemoryUse::Replies);
         let named = [
@@ -108,16 +107,12 @@ impl Executor<'_> {
             ("keys.bytes-per-key", records.checked_div(keys).unwrap_or(0)),
             ("dataset.bytes", records),
         ];
-        let mut reply = self.reply();
-        reply.map(named.len() + account.uses.len());
-        let mut row = |name: &str, bytes: u64| {
-            reply.bulk(name.as_bytes());
-            reply.integer(i64::try_from(bytes).unwrap_or(i64::MAX));
-        };
-        named.into_iter().for_each(|(name, bytes)| row(name, bytes));
-        for (of, bytes) in &account.uses {
-            row(&format!("quorate.{}", of.name()), *bytes);
-        }
+        let named = named.map(|(name, bytes)| (name.to_owned(), number(bytes)));
+        let uses = account
+            .uses
+            .iter()
+            .map(|(of, bytes)| (format!("quorate.{}", of.name()), number(*bytes)));
+        Reply::Named(named.into_iter().chain(uses).collect())
     }
 }
 

@@ -282,11 +282,6 @@ impl RespServer {
             }
             None => None,
         };
-        let calls = ScriptCalls {
-            channels: Arc::clone(&channels),
-            clock: Arc::clone(&env.clock),
-        };
-        env.tasks.watchdog().observe_calls(Box::new(calls));
         let shared = Arc::new(Shared {
             config: watch::Sender::new(Arc::new(config)),
             closes_soon: watch::Sender::new(None),
@@ -311,6 +306,11 @@ impl RespServer {
             closing: Arc::default(),
             moving: Moving::default(),
         });
+        env.tasks.watchdog().observe_calls(Box::new(ScriptCalls {
+            shared: Arc::downgrade(&shared),
+            channels: Arc::clone(&shared.channels),
+            clock: Arc::clone(&env.clock),
+        }));
         for connection in listeners.take_moved() {
             shared.resume(connection).await;
         }
@@ -712,5 +712,5 @@ const UNAUTHENTICATED_MAX: usize = 2_048;
 const UNAUTHENTICATED_OF_SOURCE_MAX: usize = 1_024;
 /// Only the user and the group of the node may use the cache.
 const SOCKET_MODE: u32 = 0o660;
-/// As in Redis.
-const ARGS_MAX: usize = 1024 * 1024;
+/// Redis has no such limit. Here each key of a command takes some memory while it runs, however short it is.
+const ARGS_MAX: usize = 4 * 1024 * 1024;

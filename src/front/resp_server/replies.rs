@@ -213,6 +213,7 @@ pub(super) fn encode_reply(given: &Reply, reply: &mut Encoder<'_>) {
     match given {
         // Only nodes send steps to each other.
         Reply::Nil | Reply::Step(_) => reply.null(),
+        Reply::Reported(given, _) => encode_reply(given, reply),
         Reply::NoArray => reply.null_array(),
         Reply::Decimal(text) => reply.decimal(text),
         Reply::Entries(shown) => {

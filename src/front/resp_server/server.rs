@@ -45,20 +45,17 @@ impl Executor<'_> {
                 shared.stats.reset();
                 self.reply().simple("OK");
             }
-            C::SlowLog(query) => self.slow_log(query),
-            C::MemoryStats => self.memory_stats(),
+            C::SlowLog(query) => return self.send_reply(&slow_log(query, shared)).await,
+            C::MemoryStats => return self.send_reply(&shared.memory_stats()).await,
             C::LatencyEvents => self.reply().array(0),
             C::LatencyReset => self.reply().integer(0),
             C::LatencyDoctor => self.reply().verbatim(LATENCY_DOCTOR),
             C::Script(query) => return self.script(query).await,
             C::FunctionFlush => self.reply().simple("OK"),
-            C::Time => {
-                let now = shared.env.clock.wall().0;
-                let mut reply = self.reply();
-                reply.array(2);
-                reply.bulk((now / 1_000).to_string().as_bytes());
-                reply.bulk((now % 1_000 * 1_000).to_string().as_bytes());
-            }
+            C::Time => replies::encode_reply(
+                &Reply::time(shared.env.clock.wall_micros()),
+                &mut self.reply(),
+            ),
             // Every write was acknowledged by w replicas before its reply was sent.
             C::Wait => {
                 let w = shared.coordinator.config().quorum.w();
@@ -108,37 +105,45 @@ impl Executor<'_> {
             ScriptQuery::Kill => self.reply_error("NOTBUSY No scripts in execution right now."),
         }
     }
+}
 
-    /// The format of Redis: id, time, microseconds, the words of the command, the client and its name.
-    fn slow_log(&mut self, query: SlowLogQuery) {
-        let log = &self.shared.slow;
-        match query {
-            SlowLogQuery::Get(count) => {
-                let entries = log.newest(count.unwrap_or(usize::MAX));
-                let mut reply = self.reply();
-                reply.array(entries.len());
-                for entry in entries {
-                    let number = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
-                    reply.array(6);
-                    reply.integer(number(entry.id));
-                    reply.integer(number(entry.at_ms / 1_000));
-                    reply.integer(number(entry.took_us));
-                    let words = [Some(entry.commands), entry.key, entry.error];
-                    let words: Vec<String> = words.into_iter().flatten().collect();
-                    reply.array(words.len());
-                    words.iter().for_each(|word| reply.bulk(word.as_bytes()));
-                    reply.bulk(entry.client.as_bytes());
-                    reply.bulk(b"");
-                }
-            }
-            SlowLogQuery::Len => {
-                let count = i64::try_from(log.len()).unwrap_or(i64::MAX);
-                self.reply().integer(count);
-            }
-            SlowLogQuery::Reset => {
-                log.clear();
-                self.reply().simple("OK");
-            }
+/// The reply to one of the commands about this node that scripts may call.
+pub(super) fn answer_script(command: ServerCommand<'_>, shared: &Shared) -> Option<Reply> {
+    Some(match command {
+        ServerCommand::Command(query) => command_info::whole(query),
+        ServerCommand::Info { sections } => {
+            let wanted: Vec<&[u8]> = sections.iter().collect();
+            Reply::Bulk(info::text(shared, &wanted).into())
+        }
+        ServerCommand::SlowLog(query) => slow_log(query, shared),
+        ServerCommand::MemoryStats => shared.memory_stats(),
+        _ => return None,
+    })
+}
+
+/// The format of Redis: id, time, microseconds, the words of the command, the client and its name.
+fn slow_log(query: SlowLogQuery, shared: &Shared) -> Reply {
+    let bulk = |text: String| Reply::Bulk(text.into());
+    match query {
+        SlowLogQuery::Get(count) => {
+            let entries = shared.slow.newest(count.unwrap_or(usize::MAX));
+            let entries = entries.into_iter().map(|entry| {
+                let words = [Some(entry.commands), entry.key, entry.error];
+                Reply::Array(vec![
+                    replies::number(entry.id),
+                    replies::number(entry.at_ms / 1_000),
+                    replies::number(entry.took_us),
+                    Reply::Array(words.into_iter().flatten().map(bulk).collect()),
+                    bulk(entry.client),
+                    bulk(String::new()),
+                ])
+            });
+            Reply::Array(entries.collect())
+        }
+        SlowLogQuery::Len => replies::number(shared.slow.len() as u64),
+        SlowLogQuery::Reset => {
+            shared.slow.clear();
+            Reply::Ok
         }
     }
 }
@@ -214,7 +219,10 @@ fn config_set(pairs: Args<'_>, shared: &Shared) -> Result<(), ConfigSetError> {
         shared.channels.key_events().set(classes);
     }
     if let Some(policy) = policy {
-        shared.facts.memory_limit().set_policy(policy);
+        shared
+            .facts
+            .memory_limit()
+            .set_ring_policy(policy, shared.env.clock.wall());
     }
     if let Some(threshold) = threshold {
         set_slow_threshold(threshold, shared);

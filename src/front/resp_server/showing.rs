@@ -1,8 +1,10 @@
 //! Commands as `MONITOR` shows them: one line each, of limited length.
 
 use std::fmt::{self, Write as _};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
+use super::{Shared, server};
+use crate::command::{Reply, ServerCommand};
 use crate::env::{CallObserver, Clock};
 use crate::model::{Database, Millis};
 use crate::node::pubsub::Channels;
@@ -10,6 +12,7 @@ use crate::resp::Args;
 
 /// Shows the commands that scripts call.
 pub(super) struct ScriptCalls {
+    pub(super) shared: Weak<Shared>,
     pub(super) channels: Arc<Channels>,
     pub(super) clock: Arc<dyn Clock>,
 }
@@ -18,6 +21,10 @@ impl CallObserver for ScriptCalls {
     fn line(&self, database: Database, words: Args<'_>) -> Option<String> {
         let is_monitored = self.channels.is_monitored();
         is_monitored.then(|| line(words, database, "lua", self.clock.wall()))
+    }
+
+    fn answer(&self, command: ServerCommand<'_>) -> Option<Reply> {
+        server::answer_script(command, &*self.shared.upgrade()?)
     }
 
     fn show(&self, line: String) {

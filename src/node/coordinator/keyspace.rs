@@ -13,6 +13,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::retries::Retries;
 use super::{Coordinator, Inner, RequestError};
+use crate::command::Cursor;
 use crate::model::{Database, NodeTag, PartitionId, Summary, Version};
 use crate::net::{Lane, Operations, Response};
 use crate::node::call::{Collector, call};
@@ -86,6 +87,28 @@ impl Coordinator {
 }
 
 impl Coordinator {
+    /// Lists keys like [`Self::keys`], with the short cursors that clients get.
+    ///
+    /// # Errors
+    /// When fewer than r homes of a partition reply.
+    pub async fn scan(&self, cursor: u64, count: usize) -> Result<KeyPage, RequestError> {
+        let start = Cursor::of_client(cursor, u64::BITS);
+        let mut page = self.keys(start.first_hash(), count).await?;
+        // A page must not end at the position where it began.
+        while page.next != 0 && Cursor::of_hash(page.next) == start {
+            let more = self.keys(page.next, count).await?;
+            page.keys.extend(more.keys);
+            page.next = more.next;
+        }
+        if page.next != 0 {
+            let next = Cursor::of_hash(page.next);
+            page.keys
+                .retain(|found| self.0.hasher.hash(&found.key) < next.first_hash());
+            page.next = next.0;
+        }
+        Ok(page)
+    }
+
     /// Pages of the keys that one other node holds, as background work. `None`: it has not replied before `deadline`.
     pub async fn keys_of(
         &self,

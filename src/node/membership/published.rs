@@ -87,6 +87,9 @@ pub struct Load {
     /// The keyspace notifications that its clients want, one bit for each class.
     #[serde(default, skip_serializing_if = "is_none")]
     pub key_events: u16,
+    /// The eviction policy that a client has set: see [`crate::model::MemoryLimit::ring_policy`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub policy: Option<u64>,
     /// The number of its data directory, if the ring names another one. Until the ring names this one, it cannot vote.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_disk: Option<u64>,
@@ -217,7 +220,7 @@ pub(super) fn parse_load(text: &str) -> Option<Load> {
 
 /// This many tags of up to twenty digits fit into the gossip entry of a node. If more homes than this are down
 /// at once, reads may miss the hints of some.
-pub const HINTS_FOR_MAX: usize = 39;
+pub const HINTS_FOR_MAX: usize = 38;
 /// Enough for a name, a zone and three addresses of reasonable length.
 const ENTRY_BYTES_MAX: usize = 2_048;
 
@@ -245,6 +248,7 @@ mod tests {
             certificate_until: Some(Millis(1 << 41)),
             flushes: vec![(15, 1 << 57, number); 16],
             key_events: u16::MAX,
+            policy: Some(1 << 43),
             settings: Shared {
                 r: 10,
                 w: 10,

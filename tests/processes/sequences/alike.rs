@@ -94,7 +94,9 @@ fn of_page(item: &[u8]) -> Vec<&[u8]> {
 pub(super) fn may_delete(command: &Words) -> bool {
     let deleting: [&[u8]; 4] = [b"DEL", b"UNLINK", b"EXPIRE", b"PEXPIRE"];
     // These lock all their keys, and unlock those that they do not change.
-    let of_several: [&[u8]; 14] = [
+    let of_several: [&[u8]; 16] = [
+        b"LMPOP",
+        b"ZMPOP",
         b"RENAME",
         b"COPY",
         b"MSETNX",

@@ -484,6 +484,8 @@ const TEMPLATES: &[&str] = &[
     "ZREMRANGEBYSCORE $k $r $r",
     "ZREMRANGEBYLEX $k $l $l",
     "ZPOPMIN $k $u",
+    "ZMPOP 2 $k $k MAX COUNT $u",
+    "LMPOP 2 $k $k LEFT",
     "ZPOPMAX $k $u",
     "ZRANDMEMBER $k 100 WITHSCORES",
     "ZSCAN $k 0",

@@ -1,0 +1,216 @@
+//! The commands that a script calls.
+
+use bytes::Bytes;
+use mlua::{Error, MultiValue, Value};
+
+use super::limit::{Ended, Meter};
+use crate::command::number::general;
+use crate::command::{
+    Command, CommandError, CommandKind, Context, Host, KeysQuery, Reply, RingCommand,
+    ServerCommand, SessionCommand, States,
+};
+use crate::model::Database;
+use crate::resp::{Args, KeptRequest};
+
+/// Executes the commands of one script.
+pub(super) struct Calls<'a> {
+    pub(super) states: &'a mut States,
+    pub(super) host: &'a mut Host,
+    pub(super) context: Context<'a>,
+    pub(super) meter: &'a Meter,
+    pub(super) is_read_only: bool,
+    /// The script's last reading of the clock, in microseconds.
+    pub(super) time: Option<u64>,
+}
+
+impl Calls<'_> {
+    /// Executes `redis.call`. Its arguments and its reply cost steps. Its work on a value is bounded by the time limit.
+    pub(super) fn carry_out(&mut self, words: MultiValue) -> mlua::Result<Reply> {
+        if words.is_empty() {
+            return Ok(Reply::error(
+                "ERR Please specify at least one argument for this redis lib call",
+            ));
+        }
+        let Some(words) = words_of(words, self.meter)? else {
+            return Ok(Reply::error(
+                "ERR Lua redis lib command arguments must be strings or integers",
+            ));
+        };
+        let request = KeptRequest::of_words(&words);
+        drop(words);
+        let reply = self.command(request.args()).map_err(Error::external)?;
+        if self.states.is_incomplete() || self.host.is_incomplete() {
+            return Err(Error::external(self.meter.end(Ended::OtherKey)));
+        }
+        self.meter.check().map_err(Error::external)?;
+        Ok(reply)
+    }
+
+    fn command(&mut self, args: Args<'_>) -> Result<Reply, Ended> {
+        let is_write = |kind: CommandKind| {
+            kind.is_write() || matches!(kind, CommandKind::Publish | CommandKind::SPublish)
+        };
+        let may_not = self.is_read_only && CommandKind::of(args.word(0)).is_some_and(is_write);
+        let parsed = Command::parse(args);
+        if parsed.is_ok() {
+            self.context.limit.on_call(self.states.database(), args);
+        }
+        Ok(match parsed {
+            Err(why) if why.is_unknown() => {
+                Reply::error("ERR Unknown Redis command called from script")
+            }
+            Err(why) if why.is_arity() => {
+                Reply::error("ERR Wrong number of args calling Redis command from script")
+            }
+            _ if may_not => Reply::error(READ_ONLY),
+            Err(why) => Reply::Error(why.to_string()),
+            Ok(Command::Data(_, command)) => match command.joint() {
+                Some(joint) if joint.script().is_none() => {
+                    joint.apply_in(self.states, self.host, self.context)
+                }
+                // A script cannot run another one.
+                Some(_) | None => Reply::error(NOT_ALLOWED),
+            },
+            Ok(Command::Ring(_, command)) => self.on_ring(command, args)?,
+            Ok(Command::Server(_, command)) => self.on_server(command),
+            Ok(Command::Session(_, command)) => self.on_session(command),
+        })
+    }
+
+    fn on_session(&mut self, command: SessionCommand<'_>) -> Reply {
+        match command {
+            SessionCommand::Ping(None) => Reply::Status("PONG".to_owned()),
+            SessionCommand::Ping(Some(text)) | SessionCommand::Echo(text) => Reply::bulk(text),
+            SessionCommand::Select(number) => match Database::try_from(number) {
+                Ok(database) => {
+                    self.states.select(database);
+                    Reply::Ok
+                }
+                Err(_) => Reply::Error(CommandError::Database.to_string()),
+            },
+            _ => Reply::error(NOT_ALLOWED),
+        }
+    }
+
+    fn on_server(&mut self, command: ServerCommand<'_>) -> Reply {
+        use ServerCommand as C;
+        let Context { now, limit, .. } = self.context;
+        match command {
+            C::Time => {
+                self.time = limit.time(self.time);
+                let now = self.time.unwrap_or_else(|| now.0.saturating_mul(1_000));
+                Reply::time(self.host.next_time(now))
+            }
+            C::Help(lines) => {
+                let lines = lines.iter().map(|line| Reply::Status((*line).to_owned()));
+                Reply::Array(lines.collect())
+            }
+            C::Command(_) | C::Info { .. } | C::SlowLog(_) | C::MemoryStats => limit
+                .answer(command)
+                .unwrap_or_else(|| Reply::error(NO_SERVER)),
+            C::ConfigGet { .. }
+            | C::ConfigSet { .. }
+            | C::ConfigResetStat
+            | C::LatencyEvents
+            | C::LatencyReset
+            | C::LatencyDoctor
+            | C::Script(_)
+            | C::FunctionFlush
+            | C::Wait => Reply::error(NOT_ALLOWED),
+        }
+    }
+
+    fn on_ring(&mut self, command: RingCommand<'_>, args: Args<'_>) -> Result<Reply, Ended> {
+        let array = |keys: Vec<Bytes>| Reply::Array(keys.into_iter().map(Reply::Bulk).collect());
+        Ok(match command {
+            RingCommand::Keys(KeysQuery::All { pattern }) => array(self.list(pattern)?),
+            RingCommand::Keys(KeysQuery::Random) => {
+                let keys = self.list(b"*")?;
+                let chosen = self.context.seed % keys.len().max(1) as u64;
+                keys.into_iter()
+                    .nth(usize::try_from(chosen).unwrap_or(0))
+                    .into()
+            }
+            // One page has all keys, whatever the cursor: a scan may return a key more than once.
+            RingCommand::Keys(KeysQuery::Scan { pattern, kind, .. }) => {
+                let mut keys = self.list(pattern.unwrap_or(b"*"))?;
+                if let Some(kind) = kind {
+                    keys.retain(|key| {
+                        let known = self.states.get(key).ok().and_then(|state| state.known());
+                        known.is_some_and(|known| {
+                            kind.eq_ignore_ascii_case(known.kind.name().as_bytes())
+                        })
+                    });
+                }
+                Reply::Array(vec![Reply::bulk(b"0"), array(keys)])
+            }
+            // The ring has not seen these writes yet.
+            RingCommand::DatabaseSize if self.host.has_written() => {
+                Reply::integer(self.list(b"*")?.len())
+            }
+            RingCommand::DatabaseSize | RingCommand::Channels(_) => {
+                let words = args.iter().map(Bytes::copy_from_slice).collect();
+                self.host.ask((self.states.database(), words))
+            }
+            RingCommand::Flush { is_all } => self.flush(is_all)?,
+            RingCommand::Publish {
+                kind,
+                channel,
+                message,
+            } => self.states.publish(kind, channel, message),
+        })
+    }
+
+    /// Deletes each key, so that the flush takes effect together with the rest of the script.
+    fn flush(&mut self, is_all: bool) -> Result<Reply, Ended> {
+        let own = self.states.database();
+        self.host.on_write();
+        for database in Database::all().filter(|database| is_all || *database == own) {
+            self.states.select(database);
+            for key in self.list(b"*")? {
+                if let Ok(state) = self.states.get(&key) {
+                    state.set(None);
+                }
+            }
+        }
+        self.states.select(own);
+        Ok(Reply::Ok)
+    }
+
+    /// The keys that match a pattern. If they are not known yet, the script starts again with them.
+    fn list(&mut self, pattern: &[u8]) -> Result<Vec<Bytes>, Ended> {
+        let (keys, steps) = self.states.list(pattern).unwrap_or_default();
+        self.meter.spend(steps as u64)?;
+        Ok(keys)
+    }
+}
+
+/// The words of a command. `None`: one of them is neither a string nor a number.
+fn words_of(words: MultiValue, meter: &Meter) -> mlua::Result<Option<Vec<Bytes>>> {
+    let mut bytes = 0;
+    let mut args: Vec<Bytes> = Vec::with_capacity(words.len());
+    for word in words {
+        args.push(match word {
+            Value::String(text) => {
+                let text = text.as_bytes();
+                // A string that occurs several times is copied each time, outside of Lua's memory.
+                bytes += text.len();
+                if bytes > meter.memory_max() {
+                    return Err(Error::external(meter.out_of_memory()));
+                }
+                meter.spend_bytes(text.len()).map_err(Error::external)?;
+                Bytes::copy_from_slice(&text)
+            }
+            // Numbers in Lua 5.1 are floats. As in Redis, they are sent with all digits.
+            #[expect(clippy::cast_precision_loss, reason = "as in Redis")]
+            Value::Integer(number) => Bytes::from(general(number as f64, 17)),
+            Value::Number(number) => Bytes::from(general(number, 17)),
+            _ => return Ok(None),
+        });
+    }
+    Ok(Some(args))
+}
+
+const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
+const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
+const NO_SERVER: &str = "ERR the node that runs the script does not serve Redis clients, so it cannot answer this command";
