@@ -1,6 +1,8 @@
 //! Real node processes, started as a user starts them and used through real Redis clients.
 
 #[cfg(test)]
+mod applications;
+#[cfg(test)]
 mod bad_input;
 #[cfg(test)]
 mod changes;
@@ -24,6 +26,8 @@ mod embedded;
 #[cfg(test)]
 mod history;
 #[cfg(test)]
+mod idioms;
+#[cfg(test)]
 mod join;
 #[cfg(test)]
 mod keyspace;
@@ -41,6 +45,11 @@ mod native;
 mod notifications;
 #[cfg(test)]
 mod operate;
+#[cfg(test)]
+#[path = "../oracle/mod.rs"]
+mod oracle;
+#[cfg(test)]
+mod races;
 #[cfg(test)]
 mod repair;
 #[cfg(test)]

@@ -9,6 +9,7 @@ use quorate::app::{self, Doors, Work};
 use quorate::command::Reply;
 use quorate::config::{Settings, Sources};
 use quorate::env::{Clock, Disk, Env, SeededRng, SystemClock, Tasks};
+use quorate::front::resp_server::RespServer;
 use quorate::model::{
     Database, HashedKey, KeyHasher, MemoryLimit, Millis, NodeId, NodeTag, PartitionId, Quorum,
     RecordRef,
@@ -679,6 +680,14 @@ impl Cluster {
             coordinator: running.node.status.coordinator.clone(),
             tasks: running.tasks.clone(),
         })
+    }
+
+    /// Starts the RESP server of a node that is up.
+    pub(crate) fn serve_resp(&self, number: usize) -> impl Future<Output = RespServer> + use<> {
+        let node = &self.nodes[number];
+        let running = node.running.as_ref().expect("the node is up");
+        let starting = running.node.serve_resp(&self.plan.settings(&node.id));
+        async { starting.await.expect("a server without sockets starts") }
     }
 
     /// Whether the node's wall clock or hybrid clock is off by more than other nodes accept.

@@ -24,8 +24,11 @@ mod mixed;
 mod native;
 mod network;
 mod newer;
+#[path = "../oracle/mod.rs"]
+mod oracle;
 mod outages;
 mod pages;
+mod races;
 mod ring;
 mod run;
 mod scenario;
@@ -131,6 +134,7 @@ fn one_seed() {
         Family::Mixed => seeds::show(mixed::run(seed, variant)),
         Family::Evictions => seeds::show(evictions::run(seed, variant)),
         Family::Merging => seeds::show(merging::run(seed, breakage)),
+        Family::Races => seeds::show(races::run(seed, variant)),
         Family::Stalls => seeds::show(stalls::run(seed)),
         Family::Transfers => seeds::show(transfers::run(seed, breakage)),
     }

@@ -383,6 +383,14 @@ pub(crate) fn run_seed<T: Send + 'static>(
     seed: u64,
     simulation: impl Future<Output = T> + Send + 'static,
 ) -> T {
+    run_seed_with(seed, async || simulation.await)
+}
+
+/// Runs a seed whose simulation cannot be sent to another thread once it has begun.
+pub(crate) fn run_seed_with<T: Send + 'static>(
+    seed: u64,
+    simulate: impl AsyncFnOnce() -> T + Send + 'static,
+) -> T {
     let runner = std::thread::Builder::new().stack_size(4 << 20);
     let running = runner.spawn(move || {
         seed_this_thread(seed);
@@ -391,7 +399,7 @@ pub(crate) fn run_seed<T: Send + 'static>(
         let runtime = builder.build().expect("a runtime without I/O");
         runtime.block_on(async {
             let _log = std::env::var(LOG).ok().map(|level| log(&level));
-            simulation.await
+            simulate().await
         })
     });
     let ended = running.expect("a thread for the seed").join();

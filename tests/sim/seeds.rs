@@ -16,7 +16,7 @@ use crate::breakage::Breakage;
 use crate::cluster::Membership;
 use crate::run::{self, NOT_CAUGHT_UP, Setting};
 use crate::scenario::Variant;
-use crate::{evictions, merging, mixed, ring, stalls, transfers, updates, zombies};
+use crate::{evictions, merging, mixed, races, ring, stalls, transfers, updates, zombies};
 
 /// The test that a seed belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,10 +29,11 @@ pub(crate) enum Family {
     Transfers,
     Merging,
     Stalls,
+    Races,
 }
 
 impl Family {
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Levels,
         Self::Zombies,
         Self::Updates,
@@ -41,6 +42,7 @@ impl Family {
         Self::Transfers,
         Self::Merging,
         Self::Stalls,
+        Self::Races,
     ];
 
     /// The family that `one_seed` runs.
@@ -101,7 +103,8 @@ impl Family {
             Self::Levels => Setting::of(seed, variant).membership == Membership::Gossip,
             Self::Zombies | Self::Evictions | Self::Merging => false,
             Self::Updates | Self::Mixed | Self::Transfers => seed % 10 == 9,
-            Self::Stalls => true,
+            // Connections wait for their server's settings and shutdown in the same way.
+            Self::Stalls | Self::Races => true,
         };
         has_gossip || (self != Self::Zombies && ring::changes_in(seed, variant.target()))
     }
@@ -177,6 +180,7 @@ impl Family {
             Self::Evictions => evictions::run(seed, variant).err(),
             Self::Merging => merging::run(seed, breakage).err(),
             Self::Transfers => transfers::run(seed, breakage).err(),
+            Self::Races => races::run(seed, variant).err(),
             Self::Stalls => stalls::run(seed).err(),
         }
     }

@@ -1,0 +1,158 @@
+//! What commands do when they run one after the other.
+//!
+//! This is Quorate's own evaluator, without a store, a network or a running clock. The same races against redis-server show
+//! that it gives the replies of Redis.
+
+use bytes::Bytes;
+use quorate::command::{self, Command, CommandKind, Context, Joint, Limit, Part, States};
+use quorate::model::{Database, Millis};
+use quorate::resp::{KeptRequest, Reply};
+
+/// A command as it is sent.
+pub(super) type Words = Vec<String>;
+
+/// Some keys with their values.
+#[derive(Clone)]
+pub(super) struct Model {
+    states: States,
+    now: Millis,
+}
+
+impl Model {
+    /// None of the keys exists.
+    pub(super) fn new(keys: &[String], now: Millis) -> Self {
+        let mut states = States::new(Database::default());
+        for key in keys {
+            states.add(Bytes::from(key.clone()), None, None, now);
+        }
+        Self { states, now }
+    }
+
+    /// Runs a valid command. `seed` decides what a command such as `SPOP` chooses.
+    pub(super) fn run(&mut self, words: &[String], seed: u64) -> Reply {
+        let context = Context {
+            now: self.now,
+            database: Database::default(),
+            value_bytes_max: VALUE_BYTES_MAX,
+            seed,
+            limit: &Limit::of_steps(),
+        };
+        let command = parse(words).unwrap_or_else(|| panic!("{words:?} is not valid"));
+        in_resp2(command.apply(&mut self.states, context))
+    }
+
+    /// Everything that clients can see of a key. `None`: it does not exist.
+    pub(super) fn contents(&mut self, key: &str) -> Option<String> {
+        let kind = self.run(&split(&format!("TYPE {key}")), 0);
+        if kind == Reply::Simple("none".to_owned()) {
+            return None;
+        }
+        let reads = reads_of(key, &kind).into_iter();
+        let replies: Vec<_> = reads.map(|words| show(&self.run(&words, 0))).collect();
+        Some(format!("{} {}", show(&kind), replies.join(" ")))
+    }
+}
+
+/// The commands that read the value and the TTLs of a key, given the reply to `TYPE`.
+pub(super) fn reads_of(key: &str, kind: &Reply) -> Vec<Words> {
+    let reads: &[&str] = match show(kind).as_str() {
+        "hash" => &["HGETALL $k", "HPTTL $k FIELDS 3 1 2 3"],
+        "list" => &["LRANGE $k 0 -1"],
+        "set" => &["SMEMBERS $k"],
+        "zset" => &["ZRANGE $k 0 -1 WITHSCORES"],
+        _ => &["GET $k"],
+    };
+    let reads = reads.iter().chain(&["PTTL $k"]);
+    reads.map(|read| split(&read.replace("$k", key))).collect()
+}
+
+pub(super) fn split(line: &str) -> Words {
+    line.split(' ').map(str::to_owned).collect()
+}
+
+/// `None`: it is not a valid command on keys.
+pub(super) fn parse(words: &[String]) -> Option<Joint> {
+    match Command::parse(KeptRequest::of_words(words).args()).ok()? {
+        Command::Data(_, command) => command.joint(),
+        Command::Ring(..) | Command::Session(..) | Command::Server(..) => None,
+    }
+}
+
+/// Whether the command with this name chooses entries at random.
+pub(super) fn is_random(name: &str) -> bool {
+    name == "SPOP" || name.contains("RAND")
+}
+
+/// Whether two replies to the command with this name mean the same.
+pub(super) fn is_alike(name: &str, expected: &Reply, got: &Reply) -> bool {
+    match (expected, got) {
+        (Reply::Error(expected), Reply::Error(got)) => {
+            expected.split(' ').next() == got.split(' ').next()
+        }
+        (Reply::Integer(expected), Reply::Integer(got)) if *expected > 0 && *got > 0 => {
+            let apart_max = match name.strip_prefix('H').unwrap_or(name) {
+                "TTL" | "EXPIRETIME" => TTL_STEP_S / 2,
+                "PTTL" | "PEXPIRETIME" => TTL_STEP_S * 500,
+                // A script rounds numbers to 53 bits.
+                _ => expected.unsigned_abs() >> 53,
+            };
+            expected.abs_diff(*got) <= apart_max
+        }
+        (Reply::Array(expected), Reply::Array(got)) => {
+            let (mut expected, mut got) = (expected.clone(), got.clone());
+            let group = CommandKind::of(name.as_bytes()).map(|kind| kind.facts().group);
+            if is_random(name) || (group == Some("set") && name != "SMISMEMBER") {
+                expected.sort_by_key(show);
+                got.sort_by_key(show);
+            }
+            let mut pairs = expected.iter().zip(&got);
+            expected.len() == got.len() && pairs.all(|(one, other)| is_alike(name, one, other))
+        }
+        _ => expected == got,
+    }
+}
+
+pub(super) fn show(reply: &Reply) -> String {
+    match reply {
+        Reply::Simple(text) => text.clone(),
+        Reply::Error(text) => format!("-{text}"),
+        Reply::Integer(number) => number.to_string(),
+        Reply::Bulk(bytes) => format!("\"{}\"", bytes.escape_ascii()),
+        Reply::Null => "nil".to_owned(),
+        Reply::Double(number) => number.to_string(),
+        Reply::Boolean(is) => is.to_string(),
+        Reply::Array(all) => format!("[{}]", Vec::from_iter(all.iter().map(show)).join(" ")),
+    }
+}
+
+fn in_resp2(reply: command::Reply) -> Reply {
+    use command::Reply as Given;
+    let bulk = |bytes: &[u8]| Reply::Bulk(bytes.to_vec());
+    match reply {
+        Given::Nil | Given::NoArray => Reply::Null,
+        Given::Ok => Reply::Simple("OK".to_owned()),
+        Given::Integer(number) => Reply::Integer(number),
+        Given::Bulk(bytes) => bulk(&bytes),
+        Given::Decimal(text) => bulk(text.as_bytes()),
+        Given::Status(text) => Reply::Simple(text),
+        Given::Error(text) => Reply::Error(text),
+        Given::Array(all) => Reply::Array(all.into_iter().map(in_resp2).collect()),
+        Given::Map(pairs) => {
+            let both = pairs.iter().flat_map(|(name, value)| [name, value]);
+            Reply::Array(both.map(|bytes| bulk(bytes)).collect())
+        }
+        Given::Entries(shown) => {
+            let parts = shown.parts(false).filter_map(|part| match part {
+                Part::Pair => None,
+                Part::Bytes(bytes) => Some(bulk(bytes)),
+                Part::Score(text) | Part::Text(text) => Some(bulk(text.as_bytes())),
+            });
+            Reply::Array(parts.collect())
+        }
+        other => panic!("the model does not know how {other:?} is sent"),
+    }
+}
+
+/// All TTLs are different multiples of this. So nothing expires, and each TTL shows which command has set it.
+pub(super) const TTL_STEP_S: u64 = 100_000;
+const VALUE_BYTES_MAX: usize = 1 << 16;

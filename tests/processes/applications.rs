@@ -1,0 +1,74 @@
+//! Real software in several processes, through all three nodes at once: see `tests/clients`. Each program first runs against
+//! redis-server, to show that what it expects is right. `tests/clients/install` installs the libraries.
+
+use std::path::Path;
+use std::process::Command;
+
+use crate::common::{Cluster, LOAD_TIMEOUT, SCRIPT_TIMEOUT, skipped};
+use crate::replies::Redis;
+
+#[test]
+fn the_cache_store_of_rails_and_rack_attack_run_unchanged() {
+    let probe = "%w[activesupport rack-attack redis].each { |name| gem name }";
+    run(["ruby", "-e", probe], "rails.rb", &[]);
+}
+
+#[test]
+fn sessions_and_scans_of_phpredis_run_unchanged() {
+    run(["php", "-r", "new Redis();"], "phpredis.php", &[]);
+}
+
+#[test]
+fn the_tag_adapter_of_symfony_runs_unchanged() {
+    let probe = "new Redis(); require 'Symfony/Component/Cache/autoload.php';";
+    run(["php", "-r", probe], "symfony.php", &["eviction=volatile"]);
+}
+
+#[test]
+fn django_cacheops_runs_unchanged() {
+    let python = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/target/clients/venv/bin/python"
+    );
+    let probe = "from importlib.metadata import version; version('django-cacheops')";
+    run([python, "-c", probe], "querysets.py", &[]);
+}
+
+/// `probe` is the interpreter, with arguments that make it fail if a library is missing.
+fn run(probe: [&str; 3], program: &str, settings: &[&str]) {
+    let probed = Command::new(probe[0]).args(&probe[1..]).output();
+    if !probed.is_ok_and(|output| output.status.success()) {
+        return skipped(
+            program,
+            "its libraries are missing: run tests/clients/install",
+        );
+    }
+    let path = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("tests/clients")
+        .join(program);
+    let passes_on = |server: &str, addresses: Vec<&String>| {
+        let output = Command::new(probe[0])
+            .arg(&path)
+            .args(addresses)
+            .output()
+            .unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(
+            output.status.success() && text.ends_with("all passed\n"),
+            "{program} on {server}:\n{text}{}",
+            String::from_utf8_lossy(&output.stderr)
+        );
+    };
+    let cluster = Cluster::start_for_load(3, &[&[LOAD_TIMEOUT, SCRIPT_TIMEOUT], settings].concat());
+    match Redis::start() {
+        Some(redis) => passes_on("Redis", vec![&redis.address]),
+        None => skipped(
+            &format!("{program} on Redis"),
+            "redis-server is not installed",
+        ),
+    }
+    passes_on(
+        "Quorate",
+        cluster.nodes.iter().map(|node| &node.resp).collect(),
+    );
+}

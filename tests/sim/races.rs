@@ -1,0 +1,284 @@
+//! The races of [`oracle`](crate::oracle) at the default settings, through the RESP servers of three or five nodes whose
+//! clocks differ and whose messages overtake each other.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate::env::{Clock, SeededRng};
+use quorate::front::resp_server::RespServer;
+use quorate::model::lock;
+use tokio::time::{Instant, sleep, sleep_until};
+
+use crate::cluster::{Cluster, Memory, Plan, now};
+use crate::merging::plain_plan;
+use crate::network::{Weather, spawn};
+use crate::oracle::{Client, Mix, Round, Sets, Table, Tally, race};
+use crate::run::run_seed_with;
+use crate::scenario::Variant;
+use crate::seeds::Family;
+use crate::{full, ring, variable};
+
+#[test]
+fn racing_commands_take_effect_in_one_order() {
+    let first = variable("QUORATE_SIM_FIRST").unwrap_or(0);
+    let seeds = variable("QUORATE_SIM_RACE_SEEDS").unwrap_or(SEEDS);
+    let tallies = Family::Races.run_all(first..first + seeds, |seed| run(seed, Variant::Usual));
+    let total: Tally = tallies.into_iter().sum();
+    println!("{seeds} seeds, {total}");
+    assert!(total.rounds > 0);
+}
+
+/// What happens to the cluster during the races.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Condition {
+    Healthy,
+    /// One node is killed, and comes back without its data. Only requests through that node may fail.
+    Killed,
+    /// One node without clients is paused for longer than the timeout.
+    Paused,
+    /// One node is paused for moments, again and again.
+    Stalling,
+    /// Nodes join and leave. A request may fail, because a node cannot fetch a ring that an oracle has decided.
+    RingChanges,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Setting {
+    mix: Mix,
+    condition: Condition,
+    nodes: u8,
+    /// The node that is killed or paused.
+    victim: usize,
+    /// The most by which two clocks differ.
+    skew_ms: u64,
+    jitter_ms: u64,
+    /// The longest pause of a client between two requests.
+    think_ms: u64,
+    /// If there is a limit, other keys than those of the races are evicted all the time.
+    memory: Option<u64>,
+}
+
+impl Setting {
+    fn of(seed: u64, variant: Variant) -> Self {
+        use Condition::{Healthy, Killed, Paused, RingChanges, Stalling};
+        let rng = SeededRng::from_seed(seed ^ 0x7261_6365);
+        let place = |number: u64, count: u64| usize::try_from(number % count).unwrap();
+        let draw = |count| place(rng.next_u64(), count);
+        Self {
+            mix: Mix::ALL[place(seed, 3)],
+            condition: if ring::changes_in(seed, variant.target()) {
+                RingChanges
+            } else {
+                [Healthy, Killed, Healthy, Paused, Stalling][place(seed, 5)]
+            },
+            nodes: [3, 5][draw(2)],
+            victim: draw(3),
+            skew_ms: [0, 10, 100, 2_000][draw(4)],
+            jitter_ms: [1, 3, 8][draw(3)],
+            think_ms: [0, 5, 30][draw(3)],
+            memory: full::memory_of_seed(seed).map(|bytes| bytes * 128),
+        }
+    }
+
+    /// Whether it has all the words in `QUORATE_SIM_RACE_ONLY`.
+    fn is_wanted(&self) -> bool {
+        let wanted = std::env::var("QUORATE_SIM_RACE_ONLY").unwrap_or_default();
+        let shown = format!("{self:?}");
+        wanted.split(',').all(|word| shown.contains(word))
+    }
+}
+
+/// Runs a seed. The error has the shortest history that is wrong.
+pub(crate) fn run(seed: u64, variant: Variant) -> Result<Tally, String> {
+    let setting = Setting::of(seed, variant);
+    if !setting.is_wanted() {
+        return Ok(Tally::default());
+    }
+    let table = Table::of(|_| true);
+    let tally = run_seed_with(seed, async move || {
+        simulate(seed, variant, setting, table).await
+    });
+    tally.verdict().map_err(|why| format!("{setting:?}: {why}"))
+}
+
+async fn simulate(seed: u64, variant: Variant, setting: Setting, table: Table) -> Tally {
+    let plan = Plan {
+        breakage: variant.breakage(),
+        timeout: DEFAULT_TIMEOUT,
+        memory: setting.memory,
+        has_ring_changes: setting.condition == Condition::RingChanges,
+        has_all_changes: true,
+        ..plain_plan()
+    };
+    let cluster = Cluster::start(seed, setting.nodes, plan);
+    cluster.network.lock().weather = Weather {
+        duplication: 0.0,
+        delay_ms: 0,
+        jitter_ms: setting.jitter_ms,
+        ..Weather::losing(0.0)
+    };
+    let starting = Vec::from_iter((0..cluster.nodes.len()).map(|node| cluster.serve_resp(node)));
+    let world = World {
+        started: now(),
+        cluster: Arc::new(Mutex::new(cluster)),
+        servers: Mutex::new(join_all(starting).await.into_iter().map(Some).collect()),
+        rng: SeededRng::from_seed(seed),
+        setting,
+        table,
+    };
+    while !lock(&world.cluster).is_complete() {
+        assert!(world.started.elapsed().as_secs() < 60, "no complete ring");
+        sleep(Duration::from_millis(100)).await;
+    }
+    let until = now()
+        + match setting.condition {
+            Condition::Healthy | Condition::Stalling => Duration::from_secs(3),
+            Condition::Killed | Condition::Paused | Condition::RingChanges => {
+                Duration::from_secs(7)
+            }
+        };
+    spawn(full::fill(
+        Arc::clone(&world.cluster),
+        setting.memory,
+        seed,
+        until,
+    ));
+    spawn(ring::change_at(
+        ring::Pace::QUICK,
+        Arc::clone(&world.cluster),
+        seed,
+        until,
+    ));
+    let lanes = Vec::from_iter((0..LANES).map(|lane| world.run_rounds(lane, until)));
+    let (tallies, ()) = tokio::join!(join_all(lanes), world.disturb(until));
+    tallies.into_iter().sum()
+}
+
+struct World {
+    cluster: Arc<Mutex<Cluster>>,
+    /// `None` for a node that is down.
+    servers: Mutex<Vec<Option<RespServer>>>,
+    setting: Setting,
+    table: Table,
+    rng: SeededRng,
+    started: Instant,
+}
+
+impl World {
+    async fn run_rounds(&self, lane: usize, until: Instant) -> Tally {
+        let Setting {
+            mix,
+            condition,
+            victim,
+            ..
+        } = self.setting;
+        let sets = match condition {
+            Condition::Healthy | Condition::RingChanges => Sets::Once,
+            Condition::Killed | Condition::Paused | Condition::Stalling => Sets::MayRepeat,
+        };
+        let mut tally = Tally::default();
+        while now() < until {
+            // Otherwise a seed with a fast network would take ten times as long to run.
+            let next = now() + self.up_to(200);
+            self.skew_a_clock();
+            let wall = lock(&self.cluster).nodes[0].clock.wall();
+            // Keys that begin with `t` are never evicted.
+            let prefix = format!("t{lane}.{}", tally.rounds);
+            let round = Round::draw(&self.table, mix, &prefix, wall, &self.rng);
+            let mut clients = Vec::new();
+            for (node, server) in self.servers_for(round.clients()) {
+                let may_fail = condition == Condition::RingChanges
+                    || (condition == Condition::Killed && node == victim);
+                clients.push(Client::new(server.connect().await, node, may_fail));
+            }
+            let pause = || self.up_to(self.setting.think_ms);
+            tally.check(&race(round, clients, self.started, pause).await, sets);
+            sleep_until(next).await;
+        }
+        tally
+    }
+
+    /// The nodes that have clients, in turn.
+    fn servers_for(&self, clients: usize) -> Vec<(usize, RespServer)> {
+        let mut servers = lock(&self.servers).clone();
+        if self.setting.condition == Condition::Paused {
+            servers[self.setting.victim] = None;
+        }
+        let first = self.below(servers.len());
+        let servers = servers.into_iter().enumerate().cycle().skip(first);
+        let up = servers.filter_map(|(node, server)| Some((node, server?)));
+        up.take(clients).collect()
+    }
+
+    /// Done again and again, because nodes correct their clocks by those of their peers.
+    fn skew_a_clock(&self) {
+        let cluster = lock(&self.cluster);
+        let offset = i64::try_from(self.up_to(self.setting.skew_ms).as_millis()).unwrap();
+        cluster.nodes[self.below(cluster.nodes.len())]
+            .clock
+            .set_offset(offset);
+    }
+
+    async fn disturb(&self, until: Instant) {
+        let victim = self.setting.victim;
+        let network = lock(&self.cluster).network.clone();
+        let tag = lock(&self.cluster).tag(victim);
+        sleep(Duration::from_millis(300) + self.up_to(300)).await;
+        match self.setting.condition {
+            Condition::Healthy | Condition::RingChanges => {}
+            Condition::Killed => {
+                lock(&self.servers)[victim] = None;
+                lock(&self.cluster).kill(victim);
+                self.outage().await;
+                lock(&self.cluster).start_node(victim, &Memory::Nothing);
+                let starting = lock(&self.cluster).serve_resp(victim);
+                let server = starting.await;
+                lock(&self.servers)[victim] = Some(server);
+            }
+            Condition::Paused => {
+                network.set_paused(tag, true);
+                self.outage().await;
+                network.set_paused(tag, false);
+            }
+            Condition::Stalling => {
+                while now() < until {
+                    network.set_paused(tag, true);
+                    sleep(self.up_to(150)).await;
+                    network.set_paused(tag, false);
+                    sleep(Duration::from_millis(100) + self.up_to(200)).await;
+                }
+            }
+        }
+    }
+
+    /// Waits while the victim is silent. In the end the others have no connection to it.
+    async fn outage(&self) {
+        for (wait, is_away) in [(CONNECTION_TIMEOUT, true), (self.up_to(1_000), false)] {
+            sleep(wait).await;
+            let cluster = lock(&self.cluster);
+            let victim = cluster.tag(self.setting.victim);
+            for node in 0..cluster.nodes.len() {
+                cluster
+                    .network
+                    .believe_away(cluster.tag(node), victim, is_away);
+            }
+        }
+    }
+
+    fn up_to(&self, ms: u64) -> Duration {
+        Duration::from_millis(self.rng.next_u64() % (ms + 1))
+    }
+
+    fn below(&self, bound: usize) -> usize {
+        usize::try_from(self.rng.next_u64() % bound as u64).unwrap()
+    }
+}
+
+/// Each mix in each condition, twice.
+const SEEDS: u64 = 30;
+/// Rounds that run at the same time.
+const LANES: usize = 4;
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);
+/// After this time QUIC gives up a silent peer.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(2);
