@@ -312,6 +312,7 @@ fn level_rules(settings: &Settings) -> LevelRules {
             .iter()
             .map(|keyspace| (&keyspace.prefix, keyspace.levels))
             .collect(),
+        strict_order: settings.pipeline_order == config::PipelineOrder::Strict,
         sloppy: settings.sloppy,
         sloppy_keyspaces: settings
             .keyspace_sloppy

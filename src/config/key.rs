@@ -32,7 +32,7 @@ pub(super) fn is_reloadable(key: &str) -> bool {
     RELOADABLE.contains(&key)
 }
 
-pub(super) const RELOADABLE: [&str; 31] = [
+pub(super) const RELOADABLE: [&str; 32] = [
     "zone",
     "weight",
     "ca_file",
@@ -42,6 +42,7 @@ pub(super) const RELOADABLE: [&str; 31] = [
     "resp_level",
     "resp_socket_level",
     "keyspace_levels",
+    "pipeline_order",
     "sloppy",
     "keyspace_sloppy",
     "hint_replay_bytes_per_s",

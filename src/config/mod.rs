@@ -27,6 +27,6 @@ pub use settings::{Settings, TlsFiles};
 pub use source::Sources;
 pub use units::{ByteSize, UnitError};
 pub use value::{
-    EvictionKeyspace, HintSync, HostPort, Keyspace, LogFormat, MemorySize, OnShutdown, Replies,
-    SloppyKeyspace,
+    EvictionKeyspace, HintSync, HostPort, Keyspace, LogFormat, MemorySize, OnShutdown,
+    PipelineOrder, Replies, SloppyKeyspace,
 };

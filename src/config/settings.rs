@@ -12,8 +12,8 @@ use super::source::Given;
 use super::table::{Check, is_default, read, settings};
 use super::units::ByteSize;
 use super::value::{
-    EvictionKeyspace, HintSync, HostPort, Keyspace, LogFormat, MemorySize, OnShutdown, Replies,
-    SloppyKeyspace, Value,
+    EvictionKeyspace, HintSync, HostPort, Keyspace, LogFormat, MemorySize, OnShutdown,
+    PipelineOrder, Replies, SloppyKeyspace, Value,
 };
 use crate::model::{EvictionPolicy, Levels, NodeId, Quorum};
 use crate::ring::Role;
@@ -87,6 +87,11 @@ settings! {
         /// Consistency levels by key prefix. They replace `resp_level` and `resp_socket_level`, but
         /// not what a client sets with QUORATE LEVEL. The longest matching prefix applies.
         pub keyspace_levels: Vec<Keyspace> = [], like ["lock:=linearizable", "seen:=one/quorum"];
+
+        /// The order of pipelined commands on different keys. "barriers": they run together, but SET,
+        /// DEL, a push or ZADD waits for earlier writes of other kinds. "strict": each command waits
+        /// for the one before it, as in Redis, which costs at least one round trip per command.
+        pub pipeline_order: PipelineOrder = "barriers", like "strict";
 
         /// What becomes of concurrent writes, by key prefix. "newest" (the default): the newest one
         /// wins. "siblings": all are kept until a client merges them. "counter", "set": the nodes

@@ -75,6 +75,15 @@ impl Replies {
     }
 }
 
+/// The order in which pipelined commands on different keys take effect.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PipelineOrder {
+    /// Only writes that commonly announce others wait for them.
+    Barriers,
+    /// Each command waits for the one before it.
+    Strict,
+}
+
 /// How the log is written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LogFormat {
@@ -262,6 +271,7 @@ one_of_words! {
     EvictionPolicy = "\"s3-fifo\", \"volatile\" or \"none\"" { "s3-fifo" => All, "volatile" => Volatile, "none" => None }
     HintSync = "\"always\" or \"interval\"" { "always" => Always, "interval" => Interval }
     OnShutdown = "\"stay\" or \"leave\"" { "stay" => Stay, "leave" => Leave }
+    PipelineOrder = "\"barriers\" or \"strict\"" { "barriers" => Barriers, "strict" => Strict }
     Role = "\"member\" or \"proxy\"" { "member" => Member, "proxy" => Proxy }
 }
 

@@ -13,6 +13,7 @@
 mod bit;
 #[cfg(feature = "scripts")]
 mod calls;
+mod confined;
 #[cfg(feature = "scripts")]
 mod convert;
 mod error;

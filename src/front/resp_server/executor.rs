@@ -156,7 +156,10 @@ impl Executor<'_> {
         let Ok(Command::Data(kind, command)) = command else {
             return false;
         };
-        let is_plain = self.session.is_plain() && !self.listening.is_active() && !self.is_ordered;
+        let is_plain = self.session.is_plain()
+            && !self.listening.is_active()
+            && !self.is_ordered
+            && !self.is_strict();
         let Some(command) = command.plain().filter(|_| is_plain) else {
             return false;
         };
@@ -384,8 +387,10 @@ impl Executor<'_> {
     }
 
     async fn run_data(&mut self, kind: CommandKind, command: DataCommand<'_>, bytes: usize) {
-        if self.is_ordered && !(command.is_read() && self.plan.is_read_only()) {
+        if self.is_strict() || (self.is_ordered && !(command.is_read() && self.plan.is_read_only()))
+        {
             self.flush().await;
+            self.begin_again();
         }
         if command.plain().is_none() {
             self.output.spend(WORK_OF_UPDATES);
@@ -399,6 +404,11 @@ impl Executor<'_> {
                 self.flush().await;
             }
         }
+    }
+
+    /// Whether each command of a pipeline waits for the one before it.
+    fn is_strict(&self) -> bool {
+        self.config.levels.strict_order
     }
 
     /// Adds a command with few keys to the plan.

@@ -16,6 +16,8 @@ pub struct LevelRules {
     pub sloppy: bool,
     /// The same for keys that begin with a prefix.
     pub sloppy_keyspaces: Keyspaces<bool>,
+    /// Whether each command of a pipeline waits for the one before it.
+    pub strict_order: bool,
 }
 
 /// The listener that a client connected to.

@@ -1,55 +1,99 @@
-//! Which requests of a pipeline can run at the same time.
+//! The order in which the requests of a pipeline take effect.
+//!
+//! Requests are sent in *waves*. A wave begins when the one before it has its outcomes.
+//!
+//! - Requests on one key take effect in their order.
+//! - A write that commonly announces other writes (a flag, a queue entry, the release of a lock) waits for earlier writes
+//!   of the other kinds. These barriers are one-way: later writes to other keys may go ahead, so a thousand pairs of
+//!   `HSET job` and `RPUSH queue` take two waves.
+//! - A script that may become a transaction runs alone.
 
 use std::collections::BTreeMap;
 
+use smallvec::SmallVec;
+
 use super::merge::TOGETHER_MAX;
 use super::{Action, Coordinator, Request, is_update};
+use crate::command::{Change, KeyUpdate, ListUpdate, SortedSetUpdate, StringUpdate, Update};
+
+/// How the first requests of a pipeline are run.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(super) struct Schedule {
+    /// How many requests it covers.
+    pub(super) count: usize,
+    /// The wave of each, counted from 0. Empty if there is only one wave.
+    pub(super) waves: Vec<usize>,
+}
 
 impl Coordinator {
-    /// How many of the first requests can be sent together.
-    ///
-    /// Replicas process a frame in order, so writes of one key keep their order. But a write may be
-    /// retried with a newer version, and a read of the same key may then return something else. So
-    /// reads and writes of one key wait for each other. Mergeable values are not mixed with others.
-    pub(super) fn independent(&self, requests: &[Request]) -> usize {
-        if requests.len() == 1 {
-            return 1;
-        }
-        let is_merging = requests
-            .first()
-            .is_some_and(|first| self.is_mergeable(&first.key));
-        let mut seen: BTreeMap<u64, Class> = BTreeMap::new();
-        let mut recent: smallvec::SmallVec<[(u64, Class); SCANNED_MAX]> = smallvec::SmallVec::new();
-        for (position, request) in requests.iter().enumerate() {
-            let hash = self.0.hasher.hash(&request.key);
-            if self.is_mergeable(&request.key) != is_merging
-                || (is_merging && position == TOGETHER_MAX)
-            {
-                return position;
-            }
-            let class = match is_merging {
-                true => Class::Alone,
-                false => Class::of(request),
+    /// Schedules as many of the first requests as possible, and at least one. Mergeable values are not mixed with others.
+    pub(super) fn schedule(&self, requests: &[Request]) -> Schedule {
+        let [first, _, ..] = requests else {
+            return Schedule {
+                count: requests.len(),
+                waves: Vec::new(),
             };
-            let earlier = if requests.len() <= SCANNED_MAX {
-                let earlier = recent
-                    .iter()
-                    .find(|(h, _)| *h == hash)
-                    .map(|&(_, class)| class);
-                recent.push((hash, class));
-                earlier
-            } else {
-                seen.insert(hash, class)
+        };
+        let is_merging = self.is_mergeable(&first.key);
+        let count_max = if is_merging { TOGETHER_MAX } else { usize::MAX };
+        let alike = requests
+            .iter()
+            .take(count_max)
+            .take_while(|request| self.is_mergeable(&request.key) == is_merging);
+        Schedule::of(alike.map(|request| {
+            let class = match Class::of(request) {
+                Class::Read | Class::Write | Class::Update if is_merging => Class::Alone,
+                class => class,
             };
-            if earlier.is_some_and(|earlier| !earlier.travels_with(class)) {
-                return position;
+            Access {
+                key_hash: self.0.hasher.hash(&request.key),
+                class,
+                kind: WriteKind::of(&request.action),
             }
-        }
-        requests.len()
+        }))
     }
 }
 
-/// Which operations on one key may be sent in one frame.
+impl Schedule {
+    /// Takes O(n log n) time for the n requests that it covers.
+    fn of(accesses: impl Iterator<Item = Access>) -> Self {
+        let mut schedule = Self::default();
+        let (mut keys, mut barriers) = (LastAccesses::default(), Barriers::default());
+        for access in accesses {
+            if access.class == Class::Transaction {
+                schedule.count = schedule.count.max(1);
+                break;
+            }
+            let last = keys.entry(access.key_hash);
+            let earliest = match *last {
+                None => 0,
+                Some((before, wave)) if before.class.travels_with(access.class) => wave,
+                // A read whose value does not fit is repeated after all waves, so none of them may write its key.
+                Some((before, _)) if before.kind.is_none() || access.kind.is_none() => break,
+                Some((_, wave)) => wave + 1,
+            };
+            let wave = barriers.place(access, earliest);
+            *last = Some((access, wave));
+            if wave > 0 || !schedule.waves.is_empty() {
+                schedule.waves.resize(schedule.count, 0);
+                schedule.waves.push(wave);
+            }
+            schedule.count += 1;
+        }
+        schedule
+    }
+}
+
+/// What the order of a request depends on.
+#[derive(Debug, Clone, Copy)]
+struct Access {
+    key_hash: u64,
+    class: Class,
+    /// `None`: it only reads.
+    kind: Option<WriteKind>,
+}
+
+/// Which operations on one key keep their order within a wave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Class {
     Read,
@@ -58,15 +102,22 @@ enum Class {
     Update,
     /// Its result depends on the current value.
     Alone,
+    /// A script that may use other keys or publish. Then it runs again, as a transaction.
+    Transaction,
 }
 
 impl Class {
     fn of(request: &Request) -> Self {
-        match request.action {
+        match &request.action {
             Action::Get | Action::Summary => Self::Read,
+            Action::Update(Change::Update(Update::Script(script))) if !script.is_confined() => {
+                Self::Transaction
+            }
             _ if is_update(request) => Self::Update,
-            Action::Set { .. } | Action::Delete => Self::Write,
-            Action::Expire { .. } | Action::Update(_) | Action::Merge(_) => Self::Alone,
+            Action::Set { .. } => Self::Write,
+            Action::Delete | Action::Expire { .. } | Action::Update(_) | Action::Merge(_) => {
+                Self::Alone
+            }
         }
     }
 
@@ -75,5 +126,182 @@ impl Class {
     }
 }
 
-/// Up to this many requests, a linear search is faster than a map.
+/// A write waits for earlier writes of the other kinds, unless it is `Other`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum WriteKind {
+    Set,
+    Delete,
+    Push,
+    SortedAdd,
+    Script,
+    Other,
+}
+
+impl WriteKind {
+    const COUNT: usize = Self::Other as usize + 1;
+
+    const fn of(action: &Action) -> Option<Self> {
+        match action {
+            Action::Get | Action::Summary => None,
+            Action::Set { .. } => Some(Self::Set),
+            Action::Delete => Some(Self::Delete),
+            Action::Update(Change::Update(update)) if update.is_read() => None,
+            Action::Update(Change::Update(update)) => Some(Self::of_update(update)),
+            Action::Expire { .. } | Action::Update(_) | Action::Merge(_) => Some(Self::Other),
+        }
+    }
+
+    const fn of_update(update: &Update) -> Self {
+        match update {
+            Update::String(StringUpdate::Set(_)) => Self::Set,
+            Update::String(StringUpdate::GetDelete) | Update::Key(KeyUpdate::Delete(_)) => {
+                Self::Delete
+            }
+            Update::List(ListUpdate::Push(..)) => Self::Push,
+            Update::SortedSet(SortedSetUpdate::Add(..)) => Self::SortedAdd,
+            Update::Script(_) => Self::Script,
+            // A command is a barrier only if it is listed above.
+            _ => Self::Other,
+        }
+    }
+}
+
+/// The last wave with each kind of write.
+#[derive(Debug, Default)]
+struct Barriers([Option<LastWave>; WriteKind::COUNT]);
+
+#[derive(Debug, Clone, Copy)]
+struct LastWave {
+    wave: usize,
+    /// The hash of the key, if all writes of this kind in the wave have the same one.
+    only_key: Option<u64>,
+}
+
+impl Barriers {
+    /// Puts a request into the first wave from `earliest` on that the writes of other keys allow.
+    fn place(&mut self, access: Access, earliest: usize) -> usize {
+        let Some(kind) = access.kind else {
+            return earliest;
+        };
+        let (mut wave, key) = (earliest, Some(access.key_hash));
+        let own = self.0[kind as usize].take();
+        if kind != WriteKind::Other {
+            for last in self.0.iter().flatten() {
+                wave = wave.max(last.wave + usize::from(last.only_key != key));
+            }
+        }
+        self.0[kind as usize] = Some(match own {
+            Some(last) if last.wave > wave => last,
+            Some(last) if last.wave == wave && last.only_key != key => LastWave {
+                wave,
+                only_key: None,
+            },
+            Some(_) | None => LastWave {
+                wave,
+                only_key: key,
+            },
+        });
+        wave
+    }
+}
+
+/// The last request on each key, and its wave.
+#[derive(Debug, Default)]
+struct LastAccesses {
+    first_hashes: SmallVec<[u64; SCANNED_MAX]>,
+    first: SmallVec<[Option<(Access, usize)>; SCANNED_MAX]>,
+    further: BTreeMap<u64, Option<(Access, usize)>>,
+}
+
+impl LastAccesses {
+    fn entry(&mut self, key_hash: u64) -> &mut Option<(Access, usize)> {
+        if let Some(place) = self.first_hashes.iter().position(|hash| *hash == key_hash) {
+            return &mut self.first[place];
+        }
+        let place = self.first.len();
+        if place == SCANNED_MAX {
+            return self.further.entry(key_hash).or_default();
+        }
+        self.first_hashes.push(key_hash);
+        self.first.push(None);
+        &mut self.first[place]
+    }
+}
+
+/// Up to this many keys, a linear search is faster than a map.
 const SCANNED_MAX: usize = 32;
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::model::Level;
+
+    /// The waves of the first commands of a pipeline. Keys are numbers.
+    fn waves(pipeline: &str) -> Vec<usize> {
+        let accesses = pipeline.split("; ").map(|command| {
+            let words: Vec<&str> = command.split(' ').collect();
+            let action = match words[0] {
+                "GET" => Action::Get,
+                "DEL" => Action::Delete,
+                "SET" => Action::Set {
+                    value: Bytes::new(),
+                    expires_at: None,
+                },
+                _ => Action::Update(Change::of(command)),
+            };
+            let key = words[if words[0] == "EVAL" { 3 } else { 1 }];
+            let request = Request {
+                key: Bytes::new(),
+                action,
+                level: Level::Quorum,
+                is_sloppy: false,
+            };
+            Access {
+                key_hash: key.parse().unwrap(),
+                class: Class::of(&request),
+                kind: WriteKind::of(&request.action),
+            }
+        });
+        let mut schedule = Schedule::of(accesses);
+        schedule.waves.resize(schedule.count, 0);
+        schedule.waves
+    }
+
+    #[test]
+    fn a_barrier_waits_for_earlier_writes_of_other_kinds() {
+        for barrier in ["SET 2", "DEL 2", "LPUSH 2 x", "ZADD 2 1 x", "SETNX 2 x"] {
+            assert_eq!(waves(&format!("HSET 1 f v; {barrier}")), [0, 1]);
+            assert_eq!(waves(&format!("{barrier}; HSET 1 f v")), [0, 0]);
+        }
+        assert_eq!(waves("SET 1; RPUSH 2 x; DEL 3; SET 4"), [0, 1, 2, 3]);
+        assert_eq!(waves("SET 1; GET 2; SET 3; SET 1; GET 2"), [0; 5]);
+    }
+
+    #[test]
+    fn a_thousand_jobs_take_two_waves() {
+        let pairs = (1..=1_000).map(|job| format!("HSET {job} f v; RPUSH 0 {job}"));
+        let pipeline = Vec::from_iter(pairs).join("; ");
+        assert_eq!(waves(&pipeline), [0, 1].repeat(1_000));
+    }
+
+    #[test]
+    fn no_request_overtakes_one_on_its_key() {
+        assert_eq!(waves("INCR 1; RPUSH 2 x; LPOP 2; INCR 1"), [0, 1, 1, 0]);
+        assert_eq!(waves("SET 1; INCR 1; SET 1"), [0, 1, 2]);
+        assert_eq!(waves("LPUSH 1 x; LTRIM 1 0 9; LPUSH 1 y"), [0; 3]);
+        assert_eq!(waves("LPOP 1; LPOP 2; LPUSH 1 y"), [0, 0, 1]);
+        assert_eq!(waves("GET 1; SET 1"), [0]);
+        assert_eq!(waves("INCR 1; GET 1"), [0]);
+    }
+
+    #[test]
+    fn a_script_runs_alone_unless_it_is_confined_to_its_key() {
+        let other = "EVAL redis.call('incr',ARGV[1]) 1 1 2";
+        assert_eq!(waves(&format!("{other}; GET 2")), [0]);
+        assert_eq!(waves(&format!("GET 2; {other}")), [0]);
+        let own = "EVAL redis.call('incr',KEYS[1]) 1";
+        assert_eq!(waves(&format!("{own} 1; {own} 2; {own} 1")), [0; 3]);
+    }
+}

@@ -9,6 +9,7 @@
 use std::collections::VecDeque;
 
 use super::item::Deferred;
+use super::order::Schedule;
 use super::{Coordinator, Outcome, Ran, Request};
 use crate::net::LARGE_BYTES;
 
@@ -126,19 +127,38 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
         self.sloppy_writes
     }
 
-    /// Runs as many requests as may be sent together. Returns whether there were any.
+    /// Runs as many requests as can be scheduled together. Returns whether there were any.
     async fn begin(&mut self) -> bool {
         let wanted = self.window.saturating_sub(self.next.len());
         self.next.extend(self.requests.by_ref().take(wanted));
         let first = &self.next[..self.next.len().min(self.window)];
-        let together = self.coordinator.independent(first);
-        if together == 0 {
+        let Schedule { count, waves } = self.coordinator.schedule(first);
+        if count == 0 {
             return false;
         }
-        let later = self.next.split_off(together);
+        let later = self.next.split_off(count);
         let requests = std::mem::replace(&mut self.next, later);
-        self.begun = self.run(requests, self.room, None).await.into();
+        self.begun = if waves.is_empty() {
+            self.run(requests, self.room, None).await.into()
+        } else {
+            // Boxed: plain reads and writes need none of its state.
+            Box::pin(self.run_waves(requests, waves)).await
+        };
         true
+    }
+
+    /// Runs each request in its wave, and returns the results in the order of the requests.
+    async fn run_waves(&mut self, requests: Vec<Request>, waves: Vec<usize>) -> VecDeque<Begun> {
+        let mut by_wave = vec![Vec::new(); waves.iter().max().map_or(0, |last| last + 1)];
+        for (request, wave) in requests.into_iter().zip(&waves) {
+            by_wave[*wave].push(request);
+        }
+        let mut results = Vec::with_capacity(by_wave.len());
+        for wave in by_wave {
+            results.push(self.run(wave, self.room, None).await.into_iter());
+        }
+        let waves = waves.into_iter();
+        waves.filter_map(|wave| results[wave].next()).collect()
     }
 
     /// Repeats reads whose values did not fit, as many as may fit now. A large one is run alone: a

@@ -1,0 +1,110 @@
+//! The order in which the commands of a pipeline take effect.
+
+use std::thread;
+
+use redis::{Commands, Connection, Pipeline};
+
+use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually};
+
+fn settled(settings: &[&str]) -> Cluster {
+    let cluster = Cluster::start(3, settings);
+    eventually("the nodes are ready", PATIENCE, || cluster.settled());
+    cluster
+}
+
+/// Sends a pipeline for each round through one node, while `check` runs in a loop through another.
+fn race(
+    cluster: &Cluster,
+    fill: impl Fn(&mut Pipeline, u64) -> &mut Pipeline + Send,
+    check: impl Fn(&mut Connection),
+) {
+    let (mut writing, mut reading) = (cluster.connect(0), cluster.connect(1));
+    thread::scope(|scope| {
+        let writer = scope.spawn(move || {
+            for round in 1..=ROUNDS {
+                fill(&mut redis::pipe(), round).exec(&mut writing).unwrap();
+            }
+        });
+        while !writer.is_finished() {
+            check(&mut reading);
+        }
+    });
+    check(&mut reading);
+}
+
+#[test]
+fn a_flag_a_queue_entry_or_an_unlock_is_never_seen_before_its_data() {
+    let cluster = settled(&[LOAD_TIMEOUT]);
+    let has_data = |client: &mut Connection, name: &str, round: Option<u64>| {
+        if let Some(round) = round {
+            let key = format!("{name}:{round}");
+            assert_eq!(client.hget(&key, "f"), Ok(Some(1)), "{key}");
+        }
+    };
+    race(
+        &cluster,
+        |pipe, round| pipe.hset(format!("data:{round}"), "f", 1).set("flag", round),
+        |client| {
+            let round = client.get("flag").unwrap();
+            has_data(client, "data", round);
+        },
+    );
+    race(
+        &cluster,
+        |pipe, round| pipe.hset(format!("job:{round}"), "f", 1).rpush("queue", round),
+        |client| {
+            let round = client.lindex("queue", -1).unwrap();
+            has_data(client, "job", round);
+        },
+    );
+    let locks = Vec::from_iter((1..=ROUNDS).map(|round| (format!("lock:{round}"), 1)));
+    let () = cluster.connect(0).mset(&locks).unwrap();
+    let next = std::cell::Cell::new(1);
+    race(
+        &cluster,
+        |pipe, round| pipe.hset(format!("guarded:{round}"), "f", 1).del(format!("lock:{round}")),
+        |client| {
+            let round = next.get();
+            if round <= ROUNDS && client.exists(format!("lock:{round}")) == Ok(false) {
+                has_data(client, "guarded", Some(round));
+                next.set(round + 1);
+            }
+        },
+    );
+}
+
+#[test]
+fn a_script_that_becomes_a_transaction_keeps_its_place() {
+    let cluster = settled(&[LOAD_TIMEOUT]);
+    let mut client = cluster.connect(0);
+    let publishes = "redis.call('rpush', KEYS[1], 1) redis.call('publish', 'c', 'm')";
+    let doubles = "redis.call('set', 'other', 2 * redis.call('get', 'other'))";
+    for round in 0..50 {
+        let list = format!("list:{round}");
+        let mut pipe = redis::pipe();
+        pipe.cmd("EVAL").arg(publishes).arg(1).arg(&list).ignore();
+        pipe.rpush(&list, 2).ignore().lrange(&list, 0, -1);
+        pipe.set("other", round).ignore();
+        pipe.cmd("EVAL").arg(doubles).arg(1).arg("named").ignore();
+        let replies = pipe.get("other").query(&mut client);
+        assert_eq!(replies, Ok((vec![1, 2], 2 * round)));
+    }
+}
+
+#[test]
+fn with_strict_order_all_reads_and_writes_keep_their_place() {
+    let cluster = settled(&[LOAD_TIMEOUT, "pipeline_order=strict"]);
+    race(
+        &cluster,
+        // With barriers only, the last command would go ahead of the two before it.
+        |pipe, round| pipe.incr("a", 1).set("b", round).set("c", round).incr("d", 1),
+        |client| {
+            let mut pipe = redis::pipe();
+            pipe.get("d").get("c").get("b").get("a");
+            let rounds: Vec<Option<u64>> = pipe.query(client).unwrap();
+            assert!(rounds.is_sorted(), "{rounds:?}");
+        },
+    );
+}
+
+const ROUNDS: u64 = 300;
