@@ -61,6 +61,19 @@ impl FieldsUpdate {
     }
 
     pub(super) fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
+        let (names, width) = match self {
+            Self::Expire(_, _, names) | Self::Ttl(_, names) | Self::Persist(names) => (names, 1),
+            Self::Get(_, names) | Self::Take(names) => (names, 1),
+            Self::Set(_, pairs) => (pairs, 2),
+        };
+        let names = names.iter().step_by(width);
+        let written = (!self.is_read()).then(|| self.bytes());
+        with_live_fields(names, written, state, context, |state| {
+            self.make_if_fits(state, context)
+        })
+    }
+
+    fn make_if_fits(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
         let bytes = |state: &State| state.held_bytes() + state.expiries_bytes();
         // The name of a field that expires is stored once more, with the time.
         let most = bytes(state).saturating_add(self.bytes().saturating_mul(5) + HEADER_BYTES_MAX);
@@ -69,6 +82,10 @@ impl FieldsUpdate {
         // If the result may be too large, a copy is needed to undo the change. This is rare.
         let before = (most > bytes_max).then(|| state.clone());
         let reply = self.make(state, context);
+        if before.is_some() && !self.is_read() {
+            // An expiry in the past makes the value shorter.
+            state.drop_expired_fields(context.now);
+        }
         match before.filter(|_| state.is_changed() && bytes(state) > bytes_max) {
             Some(before) => {
                 *state = before;
@@ -112,7 +129,6 @@ impl FieldsUpdate {
                         }
                     }
                 }
-                state.drop_expired_fields(now);
                 Ok(Reply::Array(values))
             }
             Self::Take(names) => {
@@ -136,7 +152,6 @@ impl FieldsUpdate {
             }
             Self::Set(options, pairs) => options.set(pairs, state, context),
         }
-        .inspect(|_| state.drop_expired_fields(now))
     }
 
     /// The oldest supported wire version that has it.
@@ -180,6 +195,33 @@ impl SetFields {
         }
         Ok(Reply::Integer(1))
     }
+}
+
+/// Runs a command that uses only these fields, none of which it finds if it has expired. `written`: the size of its arguments,
+/// if it may write.
+///
+/// Other fields that have expired stay, so that the cost of a command does not depend on their number. A write removes more
+/// of them than it can add, and all of them if it may need their room.
+pub(super) fn with_live_fields<'a, N: Iterator<Item = &'a [u8]> + Clone>(
+    names: N,
+    written: Option<usize>,
+    state: &mut State,
+    context: Context<'_>,
+    run: impl FnOnce(&mut State) -> Result<Reply, Reply>,
+) -> Result<Reply, Reply> {
+    let now = context.now;
+    state.drop_expired_among(names.clone(), now);
+    if let Some(bytes) = written.filter(|_| state.expired_fields(now) > 0) {
+        let most = state.held_bytes() + state.expiries_bytes() + 5 * bytes + SUM_BYTES_MAX;
+        if most > context.value_bytes_max {
+            state.drop_expired_fields(now);
+        } else {
+            state.drop_earliest_fields(names.clone().count() + DROPPED_PER_WRITE, now);
+        }
+    }
+    let reply = run(state);
+    state.drop_expired_among(names, now);
+    reply
 }
 
 fn moment(expiry: NewExpiry, now: Millis) -> Option<Millis> {
@@ -297,6 +339,10 @@ fn expiry_at(call: Call<'_>, place: usize) -> Result<ExpiryArg, CommandError> {
 
 /// What comes before the first expiry.
 const HEADER_BYTES_MAX: usize = 16;
+/// More than the longest result of `HINCRBYFLOAT`.
+const SUM_BYTES_MAX: usize = 8 * 1024;
+/// So many fields are removed in a small part of a round trip.
+const DROPPED_PER_WRITE: usize = 8;
 
 #[cfg(test)]
 mod tests {

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::collections::{Picked, change, pick, read, scan as scan_entries};
+use super::field_expiry::with_live_fields;
 use super::number::{Sum, add as add_numbers, is_finite};
 use super::shown::{Show, Shown};
 use super::sorted_sets::picked_with;
@@ -111,6 +112,31 @@ impl HashUpdate {
     }
 
     pub(super) fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
+        let expired = state.expired_fields(context.now);
+        if expired == 0 {
+            return self.make(state, context);
+        }
+        let names: Vec<&[u8]> = match self {
+            Self::Get(name) | Self::Exists(name) | Self::ValueLength(name) => vec![name],
+            Self::SetAbsent(name, _) | Self::Add(name, _) | Self::AddDecimal(name, _) => vec![name],
+            Self::GetMany(names) | Self::Delete(names) => names.iter().collect(),
+            Self::Set(pairs, _) => pairs.iter().step_by(2).collect(),
+            Self::Length => {
+                let live = |all: &mut Fields| Reply::integer(all.len().saturating_sub(expired));
+                return read(state, live);
+            }
+            Self::All | Self::Fields | Self::Values | Self::Scan(_) | Self::Pick(..) => {
+                state.drop_expired_fields(context.now);
+                return self.make(state, context);
+            }
+        };
+        let written = (!self.is_read()).then(|| self.bytes());
+        with_live_fields(names.iter().copied(), written, state, context, |state| {
+            self.make(state, context)
+        })
+    }
+
+    fn make(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
         match self {
             Self::Get(_) | Self::GetMany(_) | Self::All | Self::Fields | Self::Values => {
                 read(state, |fields: &mut Fields| self.query(fields))

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::model::{KeyLock, Kind, Millis};
+use crate::model::{KeyLock, Kind, Millis, Summary};
 
 /// The value of a key with its type and expiry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +28,7 @@ pub enum Write {
     /// A value.
     #[serde(rename = "s")]
     Set(Held),
-    /// A long value, as its [`difference`](crate::model::difference) from the one that is locked. That one never expires.
+    /// A long value, as its [`difference`](crate::model::difference) from the one that is locked.
     #[serde(rename = "c")]
     Change(Held),
 }
@@ -54,6 +54,10 @@ pub enum StepReply {
     /// The coordinator has finished it, and begun others since.
     #[serde(rename = "f")]
     Finished,
+    /// To a lock or a read with a limit: the value is longer. This is its summary without any lock, with the content version
+    /// as its stamp.
+    #[serde(rename = "s")]
+    Omitted(Box<Summary>),
 }
 
 impl Held {
@@ -79,6 +83,7 @@ impl StepReply {
     pub(super) const fn bytes(&self) -> usize {
         match self {
             Self::Committed(write) => write.bytes(),
+            Self::Omitted(_) => size_of::<Summary>(),
             Self::Locked(_) | Self::Unlocked(_) | Self::Open | Self::Aborted | Self::Finished => 0,
         }
     }

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::state::LOCKED_MS_MAX;
 use super::{Context, Held, Reply, State, StepReply, Write};
-use crate::model::{Damaged, KeyLock, Kind, Millis, TransactionId, patched};
-use crate::wire::{FrameReader, encode};
+use crate::model::{KeyLock, Kind, Millis, TransactionId, changes};
+use crate::wire::{FrameReader, ORDER_SINCE, encode};
 
 /// A step of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -17,6 +17,9 @@ pub enum Step {
     /// Lock the key, and return its value as [`Reply::Seen`].
     #[serde(rename = "l")]
     Lock(KeyLock),
+    /// Lock the key, and return its value unless that has more bytes than this: see [`StepReply::Omitted`].
+    #[serde(rename = "L")]
+    LockUpTo(KeyLock, u32),
     /// Remove the lock of this transaction, if the key has it, and write the value.
     #[serde(rename = "u")]
     Unlock(TransactionId, Write),
@@ -46,34 +49,12 @@ struct Decision {
 impl Step {
     pub(super) fn apply(&self, state: &mut State, context: Context<'_>) -> Reply {
         let reply = match self {
-            Self::Lock(lock) => {
-                let seen = state.whole();
-                let seen = seen.map(|held| (held.value, held.kind, held.expires_at));
-                let seen = Reply::Seen(seen, state.version());
-                match state.lock() {
-                    Some(other) if other.id != lock.id => StepReply::Locked(other),
-                    Some(_) => return seen,
-                    None => {
-                        state.set_lock(*lock);
-                        return seen;
-                    }
-                }
-            }
+            Self::Lock(lock) => return lock_key(state, *lock, u32::MAX),
+            Self::LockUpTo(lock, bytes_max) => return lock_key(state, *lock, *bytes_max),
             Self::Unlock(id, write) => {
                 let is_locked = state.lock().is_some_and(|lock| lock.id == *id);
-                if is_locked {
-                    let written = match write {
-                        Write::Nothing => None,
-                        Write::Delete => Some(None),
-                        Write::Set(held) => Some(Some(held.clone())),
-                        Write::Change(held) => match changed(state, held) {
-                            Some(held) => Some(Some(held)),
-                            // An expiry that was set since the key was locked has passed.
-                            None if state.is_missing() => Some(None),
-                            None => return Reply::Error(Damaged.to_string()),
-                        },
-                    };
-                    state.unlock(written, context.now);
+                if is_locked && let Err(damaged) = state.unlock(write, context.now) {
+                    return Reply::Error(damaged.to_string());
                 }
                 StepReply::Unlocked(is_locked)
             }
@@ -93,9 +74,33 @@ impl Step {
         Reply::Step(reply)
     }
 
+    /// Whether it leaves nearly all entries of a large collection alone.
+    pub(super) fn is_local(&self) -> bool {
+        match self {
+            Self::LockUpTo(_, bytes_max) => *bytes_max as usize <= LOCAL_BYTES,
+            Self::Unlock(_, Write::Change(change)) => {
+                let changes = changes(&change.value).unwrap_or_default();
+                let removed: usize = changes.iter().map(|(_, removed, _)| removed).sum();
+                removed + change.value.len() <= LOCAL_BYTES
+            }
+            Self::Unlock(_, write) => write.bytes() == 0,
+            Self::Lock(_) | Self::Commit(..) | Self::Abort(..) => false,
+            Self::Finish(_) | Self::Inspect(..) => false,
+        }
+    }
+
+    /// The oldest supported wire version that has it.
+    pub(super) const fn wire_version(&self) -> u32 {
+        match self {
+            Self::LockUpTo(..) => ORDER_SINCE,
+            Self::Lock(_) | Self::Unlock(..) | Self::Commit(..) => 12,
+            Self::Abort(..) | Self::Finish(_) | Self::Inspect(..) => 12,
+        }
+    }
+
     pub(super) fn bytes(&self) -> usize {
         match self {
-            Self::Lock(_) | Self::Finish(_) => 0,
+            Self::Lock(_) | Self::LockUpTo(..) | Self::Finish(_) => 0,
             Self::Unlock(_, write) => write.bytes(),
             Self::Commit(_, writes) => {
                 let bytes = writes.iter().map(|(key, write)| key.len() + write.bytes());
@@ -139,14 +144,20 @@ fn decide(
     write_decision(state, number, writes.cloned(), now).about(number, key)
 }
 
-/// What a transaction writes as a difference from the locked value. `None`: there is no such value.
-fn changed(state: &mut State, written: &Held) -> Option<Held> {
-    let locked = state.whole()?;
-    let value = patched(&locked.value, &written.value)?;
-    Some(Held {
-        value: value.into(),
-        ..*written
-    })
+fn lock_key(state: &mut State, lock: KeyLock, bytes_max: u32) -> Reply {
+    match state.lock() {
+        Some(other) if other.id != lock.id => return Reply::Step(StepReply::Locked(other)),
+        Some(_) => {}
+        None => state.set_lock(lock),
+    }
+    state.show(bytes_max)
+}
+
+/// What the transaction with this number has written, if the value of its decision record says that it is committed.
+#[must_use]
+pub fn committed_writes(decision: &[u8], number: u64) -> Option<Vec<(Bytes, Write)>> {
+    let decision: Decision = FrameReader::new(decision).read().ok()?;
+    decision.writes.filter(|_| decision.number == number)
 }
 
 fn write_decision(
@@ -170,6 +181,9 @@ fn decision(state: &mut State) -> Option<Decision> {
     let held = state.held()?;
     FrameReader::new(&held.value).read().ok()
 }
+
+/// Entries of this total length are copied or changed in less than a millisecond.
+pub(super) const LOCAL_BYTES: usize = 8 * 1024;
 
 #[cfg(test)]
 mod tests {

@@ -141,7 +141,7 @@ impl Shown {
 
     fn value<'a>(&self, value: &'a [u8]) -> Part<'a> {
         match self.form {
-            Form::Fields | Form::Names => Part::Bytes(value),
+            Form::Fields | Form::Names | Form::Times => Part::Bytes(value),
             Form::Pairs => {
                 let text = Score::decode(value).map_or_else(String::new, score_text);
                 match self.show {

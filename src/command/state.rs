@@ -2,38 +2,26 @@
 
 use bytes::Bytes;
 
+use super::content::Content;
+use super::content_version::{ContentVersion, Sighting, is_unchanged};
 use super::draw::Draw;
-use super::{Held, Known, Limit, Reply, Show, Shown};
+use super::{Held, Known, Limit, Reply, Show, Shown, StepReply, Write};
 use crate::model::{
-    Body, Collected, Collection, Database, FieldExpiries, Fields, KeyLock, Kind,
-    LARGE_COLLECTION_BYTES, LargeCollection, LockedValue, Millis, Record, Version, difference,
-    encode_expiries, expiries_bytes, own_expiry, split_expiries,
+    Body, Collected, Damaged, Database, Fields, KeyLock, Kind, LARGE_COLLECTION_BYTES,
+    LargeCollection, LockedValue, Millis, Record, Stamp, Summary, Version, own_expiry,
 };
 
-/// The state of a key while commands work on it.
+/// The state of a key while commands work on it. Clones share the value.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "they are independent of each other"
-)]
 pub struct State {
-    /// If `is_apart`, its `value` is outdated.
-    held: Option<Held>,
-    /// The entries of a hash, set, sorted set or list. They are kept so that several commands find them only once.
-    collection: Option<Collection>,
-    /// `collection` is newer than the value in `held`.
-    is_apart: bool,
-    /// `collection` was found in a value, whose memory it shares.
-    is_borrowed: bool,
-    /// The version of the record at the beginning.
-    version: Option<Version>,
-    /// The state was changed since the beginning, by another operation in the same batch.
-    is_another: bool,
+    content: Content,
+    /// The content as it was last written, if something has expired and was removed since. Only a write changes the stored
+    /// bytes, so that a transaction can write its difference from them.
+    written: Option<Box<Content>>,
+    version: ContentVersion,
     is_changed: bool,
     /// How many commands have used random numbers.
     draws: u64,
-    /// When fields of a hash expire.
-    expiries: FieldExpiries,
     /// The transaction that has locked the key.
     lock: Option<KeyLock>,
     /// The expiry was changed since the key was locked.
@@ -56,10 +44,13 @@ pub struct Context<'a> {
 }
 
 impl From<Option<Held>> for State {
-    /// The result of a read, which has no version.
+    /// The result of a read, which has no version. It is not decoded before [`Update::answer`](super::Update::answer).
     fn from(held: Option<Held>) -> Self {
         Self {
-            held,
+            content: Content {
+                held,
+                ..Content::default()
+            },
             ..Self::default()
         }
     }
@@ -68,15 +59,8 @@ impl From<Option<Held>> for State {
 impl From<LargeCollection> for State {
     /// The result of a read, which has no version.
     fn from(large: LargeCollection) -> Self {
-        let held = Held {
-            value: Bytes::new(),
-            kind: large.entries().kind(),
-            expires_at: None,
-        };
         Self {
-            held: Some(held),
-            collection: Some(large.entries().clone()),
-            is_apart: true,
+            content: Content::of_collection(large.entries().clone(), None),
             ..Self::default()
         }
     }
@@ -86,13 +70,25 @@ impl Held {
     /// A hash as if none of its fields could expire; any other value is returned as it is.
     #[must_use]
     pub fn without_expired_fields(self, now: Millis) -> Option<Self> {
-        State::seen(Some(self), None, now).held().cloned()
+        let mut state = State::seen(Some(self), None, now);
+        state.drop_expired_fields(now);
+        state.held().cloned()
     }
 }
 
 impl State {
+    /// Finds out when the fields in the result of a read expire.
+    pub(super) fn decode(&mut self, now: Millis) {
+        let held = &mut self.content.held;
+        if let Some(timed) = held.take_if(|held| held.kind == Kind::TimedHash) {
+            self.content = Some(timed).into();
+        }
+        self.drop_if_expired(now);
+    }
+
     /// All fields of a hash, as a reply.
-    pub(super) fn show_fields(&mut self) -> Result<Reply, Reply> {
+    pub(super) fn show_fields(&mut self, now: Millis) -> Result<Reply, Reply> {
+        self.drop_expired_fields(now);
         let fields = self.take::<Fields>()?;
         let reply = Reply::Entries(Shown::all(&fields, Show::Map));
         self.keep(fields);
@@ -102,79 +98,101 @@ impl State {
     /// The state of a record at a point in time.
     #[must_use]
     pub fn of(record: Option<&Record>, now: Millis) -> Self {
-        let live = record.filter(|record| !record.is_expired(now) && record.is_value());
-        if let Some(record) = live.filter(|record| record.kind == Kind::Locked) {
-            return Self::of_locked(record, now);
+        let mut state = Self {
+            version: ContentVersion::new(record.and_then(|record| record.stamp().content())),
+            ..Self::default()
+        };
+        if let Some(record) = record.filter(|record| !record.is_expired(now)) {
+            state.content = state.open(record).unwrap_or_default();
+            state.drop_if_expired(now);
         }
-        let large = live.and_then(|record| match &record.body {
-            Body::Large(large) => Some(large.entries().clone()),
-            Body::Value(_) | Body::Tombstone => None,
-        });
-        let held = live.map(|record| Held {
-            value: match &record.body {
-                Body::Value(value) => value.clone(),
-                Body::Large(_) | Body::Tombstone => Bytes::new(),
-            },
-            kind: record.kind,
-            expires_at: match &record.body {
-                // The record expires with the last field, if that is earlier.
-                Body::Value(value)
-                    if record.kind == Kind::TimedHash
-                        && record.expiry.version == record.version =>
-                {
-                    own_expiry(value)
-                }
-                Body::Value(_) | Body::Large(_) | Body::Tombstone => record.expiry.at,
-            },
-        });
-        let mut state = Self {
-            version: record.map(|record| record.stamp().newest()),
-            is_apart: large.is_some(),
-            collection: large,
-            ..held.into()
-        };
-        state.drop_expired_fields(now);
         state
     }
 
-    /// The state of a key that another node has returned, with the version of its record.
-    pub(super) fn seen(held: Option<Held>, version: Option<Version>, now: Millis) -> Self {
-        let mut state = Self {
-            version,
-            ..held.and_then(|held| held.unless_expired(now)).into()
+    /// Notes the lock of a record, and returns its content. `None`: it has no value, or a damaged lock.
+    fn open(&mut self, record: &Record) -> Option<Content> {
+        let (mut value, large) = match &record.body {
+            Body::Value(value) => (value.clone(), None),
+            Body::Large(large) => (large.entries().head.clone(), Some(large.entries())),
+            Body::Tombstone => return None,
         };
-        state.drop_expired_fields(now);
+        let (mut kind, mut expires_at) = (record.kind, record.expiry.at);
+        // The expiry of such records is not that of the key, unless a client has set it since.
+        let has_new_expiry = record.expiry.version > record.version;
+        if kind == Kind::Locked {
+            let locked = LockedValue::decode(&value)?;
+            (self.lock, self.has_new_expiry) = (Some(locked.lock), has_new_expiry);
+            (value, kind, expires_at) = locked.value?;
+        } else if kind == Kind::TimedHash {
+            expires_at = own_expiry(&value);
+        }
+        if has_new_expiry {
+            expires_at = record.expiry.at;
+        }
+        Some(match large {
+            Some(stored) => Content::of_collection(stored.clone(), expires_at),
+            None => Content::from(Some(Held {
+                value,
+                kind,
+                expires_at,
+            })),
+        })
+    }
+
+    /// The state of a key that another node has returned, with its content version.
+    #[must_use]
+    pub fn seen(held: Option<Held>, version: Option<Version>, now: Millis) -> Self {
+        let mut state = Self {
+            version: ContentVersion::new(version),
+            content: held.into(),
+            ..Self::default()
+        };
+        state.drop_if_expired(now);
         state
     }
 
-    /// The value behind a lock, and the lock.
-    fn of_locked(record: &Record, now: Millis) -> Self {
-        let version = Some(record.stamp().newest());
-        let Some(LockedValue { lock, value }) = record.whole().and_then(LockedValue::decode) else {
-            // It is damaged: the same as no value.
-            return Self {
-                version,
-                ..Self::default()
-            };
-        };
-        // The expiry of a locked record does not count, unless a client has set it since.
-        let has_new_expiry = record.expiry.version != record.version;
-        let held = value.map(|(value, kind, expires_at)| Held {
-            value,
-            kind,
-            expires_at: match has_new_expiry {
-                true => record.expiry.at,
-                false => expires_at,
-            },
+    /// The state in the reply to a read or a lock. A value that the reply omits is taken from `own`, a record of the same key.
+    /// `None`: it is another reply, or that record has other content.
+    #[must_use]
+    pub fn of_reply(reply: &Reply, own: Option<&Record>) -> Option<Self> {
+        if let Reply::Seen(seen, version) = reply {
+            let held = seen.clone().map(|(value, kind, expires_at)| Held {
+                value,
+                kind,
+                expires_at,
+            });
+            return Some(Self::seen(held, *version, Millis(0)));
+        }
+        let omitted = reply.omitted()?;
+        let mut state = Self::of(own, Millis(0)).keeping_content(true);
+        state.lock = None;
+        (state.summary()? == omitted).then_some(state)
+    }
+
+    /// A key whose value is not known, for commands that only replace it, delete it or ask whether it exists.
+    #[must_use]
+    pub fn without_value(summary: &Summary) -> Self {
+        let held = summary.value_bytes.map(|_| Held {
+            value: Bytes::new(),
+            kind: summary.kind,
+            expires_at: summary.expires_at,
         });
-        let mut state = Self {
-            version,
-            lock: Some(lock),
-            has_new_expiry,
-            ..held.and_then(|held| held.unless_expired(now)).into()
-        };
-        state.drop_expired_fields(now);
-        state
+        Self::seen(held, summary.stamp.content(), Millis(0))
+    }
+
+    /// The same state, for changes whose result gets this ballot. For `is_kept`, see [`Self::keeping_content`].
+    #[must_use]
+    pub const fn under(mut self, ballot: Version, is_kept: bool) -> Self {
+        self.version.ballot = Some(ballot);
+        self.keeping_content(is_kept)
+    }
+
+    /// The same state in a ring whose nodes all keep the content of a key, with its version, until it is written. Nodes
+    /// before [`ORDER_SINCE`](crate::wire::ORDER_SINCE) do not.
+    #[must_use]
+    pub const fn keeping_content(mut self, is_kept: bool) -> Self {
+        self.version.is_kept = is_kept;
+        self
     }
 
     /// The transaction that has locked the key.
@@ -184,44 +202,85 @@ impl State {
     }
 
     /// Locks the key.
-    pub(super) const fn set_lock(&mut self, lock: KeyLock) {
-        self.lock = Some(lock);
+    pub(super) fn set_lock(&mut self, lock: KeyLock) {
+        if self.is_missing() {
+            self.written = None;
+        }
+        (self.lock, self.has_new_expiry) = (Some(lock), false);
         self.is_changed = true;
-        self.is_another = true;
     }
 
-    /// Removes the lock, and writes a value; `None`: the old one stays.
-    pub(super) fn unlock(&mut self, written: Option<Option<Held>>, now: Millis) {
-        self.lock = None;
-        self.is_changed = true;
-        self.is_another = true;
-        let Some(mut written) = written else {
-            return;
+    /// Removes the lock, and writes what its transaction has decided.
+    ///
+    /// # Errors
+    /// If that is a difference from another value. Then nothing is changed.
+    pub(super) fn unlock(&mut self, write: &Write, now: Millis) -> Result<(), Damaged> {
+        let content = match write {
+            Write::Nothing => None,
+            Write::Delete => Some(Content::default()),
+            Write::Set(held) => Some(Some(held.clone()).into()),
+            // An expiry that was set since the key was locked has passed.
+            Write::Change(_) if self.is_missing() && self.has_new_expiry => {
+                Some(Content::default())
+            }
+            Write::Change(_) if self.stored().held.is_none() => Some(Content::default()),
+            Write::Change(change) => Some(self.stored().patched(change).ok_or(Damaged)?),
         };
-        if let (true, Some(held), Some(written)) = (self.has_new_expiry, &self.held, &mut written) {
-            written.expires_at = held.expires_at;
+        (self.lock, self.is_changed) = (None, true);
+        if let Some(mut content) = content {
+            if self.has_new_expiry
+                && let Some((held, new)) = self.content.held.as_ref().zip(content.held.as_mut())
+            {
+                new.expires_at = held.expires_at;
+            }
+            self.content = content;
+            self.on_write();
+            self.drop_if_expired(now);
         }
-        self.set(written.and_then(|written| written.unless_expired(now)));
+        Ok(())
+    }
+
+    /// The reply to a read or a lock. A value that is longer than `bytes_max` is omitted.
+    pub(super) fn show(&mut self, bytes_max: u32) -> Reply {
+        let is_long = |summary: &Summary| summary.value_bytes > Some(bytes_max.into());
+        if let Some(summary) = self.summary().filter(is_long) {
+            return Reply::Step(StepReply::Omitted(Box::new(summary)));
+        }
+        let seen = self
+            .whole()
+            .map(|held| (held.value, held.kind, held.expires_at));
+        Reply::Seen(seen, self.version.show())
+    }
+
+    /// See [`StepReply::Omitted`].
+    fn summary(&mut self) -> Option<Summary> {
+        let (kind, expires_at) = self.stored().stored().filter(|_| !self.is_missing())?;
+        Some(Summary {
+            stamp: Stamp::fresh(self.version.show().unwrap_or_default()),
+            expires_at,
+            value_bytes: Some(self.stored().stored_bytes() as u64),
+            kind,
+        })
     }
 
     /// The current value.
     #[must_use]
     pub fn held(&mut self) -> Option<&Held> {
         self.encode();
-        self.held.as_ref()
+        self.content.held.as_ref()
     }
 
     /// The current value, or only its type and expiry: a collection is encoded only if `needs_value`.
     pub(super) fn held_if(&mut self, needs_value: bool) -> Option<&Held> {
         match needs_value {
             true => self.held(),
-            false => self.held.as_ref(),
+            false => self.content.held.as_ref(),
         }
     }
 
     /// The metadata of the current value.
     pub(super) fn known(&self) -> Option<Known> {
-        self.held.as_ref().map(|held| Known {
+        self.content.held.as_ref().map(|held| Known {
             kind: held.kind,
             bytes: self.held_bytes(),
             expires_at: held.expires_at,
@@ -231,24 +290,29 @@ impl State {
     /// The size of the current value.
     #[must_use]
     pub fn held_bytes(&self) -> usize {
-        match (&self.held, &self.collection) {
-            (Some(_), Some(collection)) if self.is_apart => collection.bytes(),
-            (Some(held), _) => held.value.len(),
-            (None, _) => 0,
-        }
+        self.content.bytes()
+    }
+
+    /// The size of the value in a new state, or 0 if it shares the entries of a stored collection.
+    #[must_use]
+    pub fn copied_bytes(&self) -> usize {
+        self.content
+            .held
+            .as_ref()
+            .map_or(0, |held| held.value.len())
     }
 
     /// See [`Kind::work_bytes`].
     #[must_use]
     pub fn work_bytes(&self) -> usize {
-        let kind = self.held.as_ref().map_or(Kind::String, |held| held.kind);
+        let kind = self.content.stored().map_or(Kind::String, |(kind, _)| kind);
         kind.work_bytes(self.held_bytes())
     }
 
     /// Whether it is a collection that is newer than its value.
     #[cfg(test)]
     pub(super) const fn is_apart(&self) -> bool {
-        self.is_apart
+        self.content.is_apart
     }
 
     /// Whether it must be written.
@@ -262,136 +326,169 @@ impl State {
         self.is_changed = is_changed;
     }
 
-    /// The version at the beginning; `None` if the state was changed since.
-    pub(super) const fn unchanged_version(&self) -> Option<Option<Version>> {
-        match self.is_another {
-            true => None,
-            false => Some(self.version),
+    /// The content version at the beginning, and whether the key exists.
+    #[must_use]
+    pub const fn sighting(&self) -> Sighting {
+        Sighting {
+            version: self.version.first,
+            is_live: !self.is_missing(),
         }
     }
 
-    /// Whether the key is as a client has seen it: the record had this version, and a value if `is_live`.
+    /// Whether the key is as a client has seen it: with this content version, and with a value if `is_live`.
     #[must_use]
     pub fn is_as_seen(&self, version: Option<Version>, is_live: bool) -> bool {
-        self.version == version && (!is_live || self.held.is_some())
+        !self.version.is_written() && is_unchanged(Sighting { version, is_live }, self.sighting())
     }
 
     /// Whether the key does not exist.
     #[must_use]
     pub const fn is_missing(&self) -> bool {
-        self.held.is_none()
-    }
-
-    /// The version at the beginning.
-    pub(super) const fn version(&self) -> Option<Version> {
-        self.version
+        self.content.held.is_none()
     }
 
     /// Converts it to a record with this version.
     #[must_use]
     pub fn record(&self, version: Version) -> Record {
-        if self.lock.is_some() {
-            return self.locked_record(version);
-        }
-        let Some(held) = &self.held else {
-            return Record::tombstone(version);
-        };
-        if !self.expiries.is_empty() {
-            return self.timed_record(held, version);
-        }
-        let body = match &self.collection {
-            Some(entries) if self.is_apart && entries.bytes() >= LARGE_COLLECTION_BYTES => {
-                let entries = match self.is_borrowed {
-                    true => entries.owned(),
-                    false => entries.clone(),
-                };
-                Body::Large(Box::new(entries.into()))
+        let (content, mut record) = (self.stored(), Record::tombstone(version));
+        record.expiry.version = self.version.stamp(version).expiry;
+        (record.kind, record.expiry.at) = match (self.lock, content.stored()) {
+            (Some(_), value) => {
+                // If nobody ever unlocks it, it does not exist for much longer than without the lock.
+                let least = Millis(version.hlc.millis().0.saturating_add(LOCKED_MS_MAX));
+                let expires_at = value.map_or(Some(least), |(_, at)| at);
+                (Kind::Locked, expires_at.map(|at| at.max(least)))
             }
-            Some(entries) if self.is_apart => Body::Value(entries.encode()),
-            _ => Body::Value(held.value.clone()),
+            (None, Some((kind, _))) if !self.is_missing() => (kind, content.ends_at()),
+            (None, _) => return record,
         };
-        Record {
-            kind: held.kind,
-            body,
-            ..Record::value(version, held.expires_at, Bytes::new())
-        }
+        record.body = content.body(self.lock.as_ref());
+        record
     }
 
-    /// The record of a hash with fields that expire. It expires with the last of them, if all do.
-    fn timed_record(&self, held: &Held, version: Version) -> Record {
-        let fields = self.fields().map_or(0, |fields| fields.len());
-        let last = self.expiries.values().max().copied();
-        let last = last.filter(|_| self.expiries.len() >= fields);
-        let expires_at = held.expires_at.into_iter().chain(last).min();
-        Record {
-            kind: Kind::TimedHash,
-            ..Record::value(version, expires_at, self.parts().concat().into())
-        }
-    }
-
-    /// The fields of a hash.
-    fn fields(&self) -> Option<Fields> {
-        match (&self.collection, &self.held) {
-            (Some(collection), _) => Fields::of(collection.clone()).ok(),
-            (None, Some(held)) if held.kind == Kind::Hash => Fields::decode(&held.value).ok(),
-            (None, _) => None,
-        }
-    }
-
-    /// Finds out when fields expire, if some do, and removes those that have expired.
-    pub(super) fn drop_expired_fields(&mut self, now: Millis) {
-        if let Some(held) = self
+    /// The current value as it is stored: for a hash, with the times at which fields expire.
+    #[must_use]
+    pub fn whole(&self) -> Option<Held> {
+        self.content
             .held
-            .as_mut()
-            .filter(|held| held.kind == Kind::TimedHash)
-        {
-            // If it is damaged, the hash is, too, which the next command notices.
-            let (expiries, fields) = split_expiries(&held.value).unwrap_or_default();
-            (held.kind, held.value, self.expiries) = (Kind::Hash, fields, expiries);
+            .as_ref()
+            .and_then(|_| self.stored().whole())
+    }
+
+    /// How the value differs from the one at the beginning, if that is long and most of it has stayed.
+    #[must_use]
+    pub fn difference(&self, before: &Record) -> Option<Bytes> {
+        let (content, lock) = (self.stored(), self.lock.as_ref());
+        if self.is_missing() && lock.is_none() {
+            return None;
         }
-        if !self.expiries.values().any(|at| *at <= now) {
-            return;
+        match &before.body {
+            Body::Large(large) => content.as_collection(lock)?.difference(large.entries()),
+            Body::Value(value) => content.difference(lock, before.kind, value),
+            Body::Tombstone => None,
         }
-        let Some(fields) = self.fields() else {
-            return;
-        };
-        let is_live = |name: &[u8]| self.expiries.get(name).is_none_or(|at| *at > now);
-        let fields = fields.retained(is_live);
-        self.expiries.retain(|_, at| *at > now);
-        if fields.is_empty() {
-            (self.held, self.collection, self.is_apart) = (None, None, false);
+    }
+
+    /// Whether a transaction that has locked this value may write its difference from it.
+    pub(super) fn is_base(&self) -> bool {
+        let content = self.stored();
+        let stays =
+            self.version.is_kept || (content.expiries.is_none() && content.ends_at().is_none());
+        stays && content.stored_bytes() >= LARGE_COLLECTION_BYTES
+    }
+
+    /// What a transaction writes to leave this state. `base`: the state that it has locked, if a difference may refer to it.
+    #[must_use]
+    pub fn to_write(&self, base: Option<&Self>) -> Write {
+        let change = base.map(Self::stored).and_then(|base| {
+            let (kind, expires_at) = self.content.stored()?;
+            let value = match base.as_collection(None) {
+                Some(base) => self.content.as_collection(None)?.difference(&base),
+                None => self
+                    .content
+                    .difference(None, Kind::String, &base.whole()?.value),
+            }?;
+            Some(Write::Change(Held {
+                value,
+                kind,
+                expires_at,
+            }))
+        });
+        change.unwrap_or_else(|| self.whole().map_or(Write::Delete, Write::Set))
+    }
+
+    /// Removes the value if it has expired, or all of its fields have.
+    pub(super) fn drop_if_expired(&mut self, now: Millis) {
+        if self.content.ends_at().is_some_and(|at| at <= now) {
+            *self.expiring() = Content::default();
+        }
+    }
+
+    /// Removes all fields that have expired, in time proportional to their number.
+    pub(super) fn drop_expired_fields(&mut self, now: Millis) {
+        self.drop_if_expired(now);
+        let (expired, all) = (self.expired_fields(now), self.content.fields());
+        if expired > all.map_or(0, Fields::len) / REMOVAL_COST {
+            self.expiring().retain_live_fields(now);
         } else {
-            (self.collection, self.is_apart) = (Some(fields.into()), true);
+            self.drop_earliest_fields(expired, now);
         }
+    }
+
+    /// Removes up to `count` fields that have expired.
+    pub(super) fn drop_earliest_fields(&mut self, count: usize, now: Millis) {
+        if let Some(expiries) = &self.content.expiries {
+            let names: Vec<_> = expiries
+                .passed(now)
+                .take(count)
+                .map(<[u8]>::to_vec)
+                .collect();
+            self.drop_expired_among(names.iter().map(Vec::as_slice), now);
+        }
+    }
+
+    /// Removes those of these fields that have expired, and the hash if all others have, too.
+    pub(super) fn drop_expired_among<'a, N: Iterator<Item = &'a [u8]>>(
+        &mut self,
+        names: N,
+        now: Millis,
+    ) {
+        if self.expired_fields(now) == 0 {
+            return;
+        }
+        self.drop_if_expired(now);
+        for name in names {
+            if self.field_expiry(name).is_some_and(|at| at <= now) {
+                self.expiring().remove_field(name);
+            }
+        }
+    }
+
+    /// How many fields have expired, but are not removed yet.
+    pub(super) fn expired_fields(&self, now: Millis) -> usize {
+        let expiries = self.content.expiries.as_ref();
+        expiries.map_or(0, |expiries| expiries.count_passed(now))
     }
 
     /// How many bytes the value has in addition to its fields, because some of them expire.
     pub(super) fn expiries_bytes(&self) -> usize {
-        match self.expiries.is_empty() {
-            true => 0,
-            false => expiries_bytes(&self.expiries),
-        }
+        self.content.expiries.as_ref().map_or(0, |of| of.bytes())
     }
 
     /// When a field expires.
     pub(super) fn field_expiry(&self, field: &[u8]) -> Option<Millis> {
-        self.expiries.get(field).copied()
+        self.content.expiries.as_ref()?.get(field)
     }
 
     /// Sets when a field expires that exists; `None`: never.
     pub(super) fn expire_field(&mut self, field: &[u8], at: Option<Millis>) {
-        match at {
-            Some(at) => _ = self.expiries.insert(Bytes::copy_from_slice(field), at),
-            None => _ = self.expiries.remove(field),
-        }
-        (self.is_changed, self.is_another) = (true, true);
+        self.content.expire_field(field, at);
+        self.on_write();
     }
 
     /// A field was written or deleted.
     pub(super) fn forget_expiry(&mut self, field: &[u8]) {
-        if !self.expiries.is_empty() {
-            self.expiries.remove(field);
-        }
+        self.content.expire_field(field, None);
     }
 
     /// Sets when the value expires.
@@ -399,111 +496,16 @@ impl State {
         if expires_at.is_some_and(|at| at <= now) {
             return self.set(None);
         }
-        if let Some(held) = &mut self.held {
+        if let Some(held) = &mut self.content.held {
             held.expires_at = expires_at;
-            (self.is_changed, self.is_another) = (true, true);
+            self.on_write();
         }
-    }
-
-    /// The current value as it is stored: for a hash, with the times at which fields expire.
-    #[must_use]
-    pub fn whole(&mut self) -> Option<Held> {
-        let held = self.held()?.clone();
-        if self.expiries.is_empty() {
-            return Some(held);
-        }
-        let expiries = encode_expiries(held.expires_at, &self.expiries);
-        Some(Held {
-            value: [expiries, held.value].concat().into(),
-            kind: Kind::TimedHash,
-            ..held
-        })
-    }
-
-    /// The record of a locked key. If nobody ever unlocks it, it does not exist for much longer than without the lock.
-    fn locked_record(&self, version: Version) -> Record {
-        let expires_at = match &self.held {
-            Some(held) => held.expires_at,
-            None => Some(Millis(0)),
-        };
-        let least = Millis(version.hlc.millis().0.saturating_add(LOCKED_MS_MAX));
-        let expires_at = expires_at.map(|at| at.max(least));
-        Record {
-            kind: Kind::Locked,
-            ..Record::value(version, expires_at, self.parts().concat().into())
-        }
-    }
-
-    /// The kind of the value as it is stored, and when it expires.
-    pub(super) fn stored(&self) -> Option<(Kind, Option<Millis>)> {
-        let held = self.held.as_ref()?;
-        let kind = match self.expiries.is_empty() {
-            true => held.kind,
-            false => Kind::TimedHash,
-        };
-        Some((kind, held.expires_at))
-    }
-
-    /// The value in parts: those that were not changed still have the memory of the old value.
-    fn parts(&self) -> Vec<Bytes> {
-        let mut parts = match (&self.held, &self.collection) {
-            (Some(_), Some(collection)) if self.is_apart => collection.parts(),
-            (Some(held), _) => vec![held.value.clone()],
-            (None, _) => Vec::new(),
-        };
-        if !self.expiries.is_empty() {
-            let own = self.held.as_ref().and_then(|held| held.expires_at);
-            parts.insert(0, encode_expiries(own, &self.expiries));
-        }
-        if let Some(lock) = &self.lock {
-            parts.insert(0, LockedValue::header(lock, self.stored()));
-        }
-        parts
-    }
-
-    /// How the value differs from the one at the beginning, if that is long and most of it has stayed.
-    #[must_use]
-    pub fn difference(&self, before: &Record) -> Option<Bytes> {
-        match &before.body {
-            Body::Large(large) => {
-                let is_whole = self.lock.is_none() && self.expiries.is_empty();
-                if let (true, Some(_), Some(entries)) =
-                    (is_whole && self.is_apart, &self.held, &self.collection)
-                {
-                    return entries.difference(large.entries());
-                }
-                self.difference_from(&large.entries().parts())
-            }
-            Body::Value(value) => self.difference_from_value(before.kind, value),
-            Body::Tombstone => None,
-        }
-    }
-
-    /// The same, where this was the value at the beginning.
-    #[must_use]
-    pub(super) fn difference_from_value(&self, kind: Kind, value: &Bytes) -> Option<Bytes> {
-        if value.len() < LARGE_COLLECTION_BYTES {
-            return None;
-        }
-        let entries = Collection::decode(kind, value);
-        let parts = entries.map_or_else(|| vec![value.clone()], |entries| entries.parts());
-        self.difference_from(&parts)
-    }
-
-    fn difference_from(&self, old: &[Bytes]) -> Option<Bytes> {
-        let new = self.parts();
-        (!new.is_empty()).then(|| difference(old, &new)).flatten()
     }
 
     /// Sets the value; `None` deletes it.
     pub(super) fn set(&mut self, held: Option<Held>) {
-        self.held = held;
-        self.collection = None;
-        self.is_apart = false;
-        self.expiries.clear();
-        self.drop_expired_fields(Millis(0));
-        self.is_changed = true;
-        self.is_another = true;
+        self.content = held.into();
+        self.on_write();
     }
 
     /// The value as a string, if there is one.
@@ -511,7 +513,7 @@ impl State {
     /// # Errors
     /// The error reply, if the value has another type.
     pub(super) fn string(&self) -> Result<Option<Bytes>, Reply> {
-        match &self.held {
+        match &self.content.held {
             None => Ok(None),
             Some(held) if held.kind == Kind::String => Ok(Some(held.value.clone())),
             Some(_) => Err(Reply::wrong_type()),
@@ -542,7 +544,7 @@ impl State {
 
     /// Sets a string and keeps the current expiry.
     pub(super) fn rewrite(&mut self, value: &[u8], context: Context<'_>) -> Result<(), Reply> {
-        let expires_at = self.held.as_ref().and_then(|held| held.expires_at);
+        let expires_at = self.content.held.as_ref().and_then(|held| held.expires_at);
         self.write(value, expires_at, context)
     }
 
@@ -551,16 +553,16 @@ impl State {
     /// # Errors
     /// The error reply, if the value has another type.
     pub(super) fn take<C: Collected>(&mut self) -> Result<C, Reply> {
-        if let Some(collection) = self.collection.take() {
+        if let Some(collection) = self.content.collection.take() {
             return C::of(collection).map_err(|other| {
-                self.collection = Some(other);
+                self.content.collection = Some(other);
                 Reply::wrong_type()
             });
         }
-        match &self.held {
+        match &self.content.held {
             None => Ok(C::default()),
             Some(held) if held.kind == C::KIND => {
-                self.is_borrowed = true;
+                self.content.is_borrowed = true;
                 C::decode(&held.value).map_err(|damaged| Reply::Error(damaged.to_string()))
             }
             Some(_) => Err(Reply::wrong_type()),
@@ -570,7 +572,7 @@ impl State {
     /// Returns a collection that was not changed.
     pub(super) fn keep(&mut self, collection: impl Collected) {
         // Without a value nothing is kept: it would look like an existing one.
-        self.collection = (!collection.is_empty()).then(|| collection.into());
+        self.content.collection = (!collection.is_empty()).then(|| collection.into());
     }
 
     /// Sets a collection and keeps the expiry. An empty one is deleted.
@@ -578,16 +580,16 @@ impl State {
         let held = Held {
             value: Bytes::new(),
             kind: C::KIND,
-            expires_at: self.held.as_ref().and_then(|held| held.expires_at),
+            expires_at: self.content.held.as_ref().and_then(|held| held.expires_at),
         };
-        let expiries = std::mem::take(&mut self.expiries);
+        let (expiries, is_borrowed) = (self.content.expiries.take(), self.content.is_borrowed);
         self.set(held.unless_expired(now).filter(|_| !collection.is_empty()));
-        if self.held.is_some() {
+        if self.content.held.is_some() {
             if C::KIND == Kind::Hash {
-                self.expiries = expiries;
+                self.content.expiries = expiries;
             }
-            self.collection = Some(collection.into());
-            self.is_apart = true;
+            self.content.collection = Some(collection.into());
+            (self.content.is_apart, self.content.is_borrowed) = (true, is_borrowed);
         }
     }
 
@@ -597,16 +599,38 @@ impl State {
         Draw::new(context.seed.rotate_left(32) ^ self.draws)
     }
 
+    fn on_write(&mut self) {
+        (self.is_changed, self.written) = (true, None);
+        self.version.on_write();
+    }
+
+    /// The content that a record gets.
+    fn stored(&self) -> &Content {
+        self.written.as_deref().unwrap_or(&self.content)
+    }
+
+    /// The content, to remove something from it that has expired.
+    fn expiring(&mut self) -> &mut Content {
+        if self.written.is_none() && !self.version.is_private() {
+            self.written = Some(Box::new(self.content.clone()));
+        }
+        &mut self.content
+    }
+
     /// Encodes the collection if it is newer than the value.
     fn encode(&mut self) {
-        if let (true, Some(held), Some(collection)) =
-            (self.is_apart, &mut self.held, &self.collection)
-        {
+        if let (true, Some(held), Some(collection)) = (
+            self.content.is_apart,
+            &mut self.content.held,
+            &self.content.collection,
+        ) {
             held.value = collection.encode();
         }
-        self.is_apart = false;
+        self.content.is_apart = false;
     }
 }
 
 /// How long a locked key stays at least if it would expire: longer than transactions are decided.
 pub(super) const LOCKED_MS_MAX: u64 = 3_600_000;
+/// To remove one field takes about as long as to copy this many.
+const REMOVAL_COST: usize = 16;

@@ -3,13 +3,16 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::locks::LOCAL_BYTES;
 use super::siblings::{NO_SIBLINGS, SiblingsUpdate};
 use super::{
     BitsUpdate, Context, ExpiryArg, ExpiryUpdate, FieldsUpdate, HashUpdate, Held, Host, KeyUpdate,
     Limit, ListUpdate, MetadataQuery, Reply, Script, SetUpdate, SortedSetUpdate, State, Step,
     StepReply, StringUpdate, script,
 };
-use crate::model::{Collection, Database, Flushes, KeyLock, Kind, Millis, TransactionId, Version};
+use crate::model::{
+    Database, Flushes, KeyLock, Kind, Millis, StoredCollection, TransactionId, Version,
+};
 use crate::wire::ORDER_SINCE;
 
 /// The operation of a command on its key: a read or a change.
@@ -123,9 +126,9 @@ impl Update {
     /// Executes a read on a value. `seed`: for random entries.
     #[must_use]
     pub fn answer(&self, mut found: State, now: Millis, seed: u64) -> Reply {
-        found.drop_expired_fields(now);
+        found.decode(now);
         if matches!(self, Self::Hash(HashUpdate::All)) {
-            return found.show_fields().unwrap_or_else(|error| error);
+            return found.show_fields(now).unwrap_or_else(|error| error);
         }
         let context = Context {
             now,
@@ -303,13 +306,13 @@ impl Update {
     pub const fn is_local(&self) -> bool {
         match self {
             Self::Hash(update) => update.is_local(),
-            Self::Fields(_) | Self::Siblings(_) => false,
+            Self::Siblings(_) => false,
             Self::Set(update) => update.is_local(),
             Self::SortedSet(update) => update.is_local(),
             Self::List(update) => update.is_local(),
             Self::Reporting(update) => update.is_local(),
-            Self::Metadata(_) => true,
-            Self::Key(_) | Self::Expiry(_) | Self::Script(_) => false,
+            Self::Metadata(_) | Self::Fields(_) | Self::Expiry(_) => true,
+            Self::Key(_) | Self::Script(_) => false,
             // They do not fit the type of the value.
             Self::String(_) | Self::Bits(_) => true,
         }
@@ -317,9 +320,15 @@ impl Update {
 
     /// Whether it takes less than a millisecond on this large collection.
     #[must_use]
-    pub fn is_quick_on(&self, entries: &Collection) -> bool {
-        let is_short = !self.copies_entries() || entries.mean_bytes() <= SHORT_ENTRY_BYTES;
-        is_short && self.is_local() && !self.is_slow(0)
+    pub fn is_quick_on(&self, stored: &StoredCollection) -> bool {
+        let is_short =
+            !self.copies_entries() || stored.collection.mean_bytes() <= SHORT_ENTRY_BYTES;
+        is_short && stored.kind != Kind::Locked && self.is_local_on(stored) && !self.is_slow(0)
+    }
+
+    fn is_local_on(&self, stored: &StoredCollection) -> bool {
+        // Random fields are drawn after all expired ones are removed.
+        self.is_local() && !(self.is_random() && stored.expiries.is_some())
     }
 
     /// Whether it may return several entries of a collection.
@@ -374,6 +383,9 @@ pub enum Change {
     /// the value that it has found is newer than the try, so it is returned: the reader does not wait again.
     #[serde(rename = "a")]
     ReadAfter(TransactionId),
+    /// `Read`, or `ReadAfter` this transaction, without a value that has more bytes than this: see [`StepReply::Omitted`].
+    #[serde(rename = "L")]
+    ReadUpTo(u32, Option<TransactionId>),
     /// Write a value with this expiry.
     #[serde(rename = "s")]
     Set(Bytes, Option<Millis>),
@@ -389,11 +401,11 @@ pub enum Change {
     /// Execute a command.
     #[serde(rename = "u")]
     Update(Update),
-    /// Execute commands if the record still has the version that the client has seen (`None`: there was no record).
+    /// Execute commands if the key was not written since the client has seen it missing, with this content version.
     /// Otherwise do nothing.
     #[serde(rename = "t")]
     Transaction(Option<Version>, Vec<Update>),
-    /// The same, if the value has not expired either.
+    /// Execute commands if the key still exists with this content version.
     #[serde(rename = "v")]
     LiveTransaction(Version, Vec<Update>),
     /// Execute commands.
@@ -467,6 +479,7 @@ impl Change {
         let must_wait = |lock: &KeyLock| match self {
             Self::Step(_) => false,
             Self::ReadAfter(seen) => lock.id == *seen,
+            Self::ReadUpTo(_, seen) => seen.is_none_or(|seen| lock.id == seen),
             Self::Read | Self::Set(..) | Self::Delete | Self::Put(_) | Self::Expire(_) => true,
             Self::Update(_) | Self::Together(_) => true,
             Self::Transaction(..) | Self::LiveTransaction(..) => true,
@@ -476,11 +489,8 @@ impl Change {
         }
         match self {
             Self::Step(step) => step.apply(state, context),
-            Self::Read | Self::ReadAfter(_) => {
-                let held = state.whole();
-                let seen = held.map(|held| (held.value, held.kind, held.expires_at));
-                Reply::Seen(seen, state.version())
-            }
+            Self::Read | Self::ReadAfter(_) => state.show(u32::MAX),
+            Self::ReadUpTo(bytes_max, _) => state.show(*bytes_max),
             Self::Set(value, expires_at) => {
                 state.set(Some(Held {
                     value: value.clone(),
@@ -519,16 +529,13 @@ impl Change {
             }
             Self::Update(update) => update.apply(state, context),
             Self::Together(updates) => transaction(updates, state, context),
-            Self::Transaction(seen, updates) => match state.unchanged_version() {
-                Some(version) if version == *seen => transaction(updates, state, context),
-                _ => Reply::Nil,
-            },
-            Self::LiveTransaction(seen, updates) => match state.unchanged_version() {
-                Some(Some(version)) if version == *seen && state.known().is_some() => {
-                    transaction(updates, state, context)
-                }
-                _ => Reply::Nil,
-            },
+            Self::Transaction(seen, updates) if state.is_as_seen(*seen, false) => {
+                transaction(updates, state, context)
+            }
+            Self::LiveTransaction(seen, updates) if state.is_as_seen(Some(*seen), true) => {
+                transaction(updates, state, context)
+            }
+            Self::Transaction(..) | Self::LiveTransaction(..) => Reply::Nil,
         }
     }
 
@@ -548,8 +555,9 @@ impl Change {
     #[must_use]
     pub fn wire_version(&self) -> u32 {
         let own = match self {
+            Self::ReadUpTo(..) => ORDER_SINCE,
+            Self::Step(step) => step.wire_version(),
             Self::LiveTransaction(..)
-            | Self::Step(_)
             | Self::Together(_)
             | Self::ReadAfter(_)
             | Self::Read
@@ -574,6 +582,9 @@ impl Change {
     /// Whether it may take longer than a millisecond on a value of this size; see [`Update::is_slow`].
     #[must_use]
     pub fn is_slow(&self, held_bytes: usize) -> bool {
+        if self.is_read() {
+            return held_bytes > SLOW_BYTES;
+        }
         if let Self::Step(step) = self {
             return held_bytes.saturating_add(step.bytes()) > SLOW_BYTES;
         }
@@ -603,9 +614,30 @@ impl Change {
         !updates.is_empty() && updates.iter().all(Update::is_local)
     }
 
+    /// Whether it leaves nearly all entries of this large collection alone.
+    #[must_use]
+    pub fn is_local_on(&self, stored: &StoredCollection) -> bool {
+        if let Self::Step(step) = self {
+            step.is_local()
+        } else if let Self::ReadUpTo(bytes_max, _) = self {
+            *bytes_max as usize <= LOCAL_BYTES
+        } else {
+            !self.is_read() && self.updates().iter().all(|of| of.is_local_on(stored))
+        }
+    }
+
+    /// Whether it only returns the state of the key.
+    #[must_use]
+    pub const fn is_read(&self) -> bool {
+        matches!(self, Self::Read | Self::ReadAfter(_) | Self::ReadUpTo(..))
+    }
+
     /// The change to make when the key is unlocked. `is_first`: none but reads wait before it.
     #[must_use]
     pub fn after(self, lock: KeyLock, is_first: bool) -> Self {
+        if is_first && let Self::ReadUpTo(bytes_max, _) = self {
+            return Self::ReadUpTo(bytes_max, Some(lock.id));
+        }
         match is_first && matches!(self, Self::Read | Self::ReadAfter(_)) {
             true => Self::ReadAfter(lock.id),
             false => self,
@@ -625,7 +657,7 @@ impl Change {
     const fn updates(&self) -> &[Update] {
         match self {
             Self::Read | Self::ReadAfter(_) | Self::Set(..) | Self::Delete | Self::Put(..) => &[],
-            Self::Expire(_) | Self::Step(_) => &[],
+            Self::Expire(_) | Self::Step(_) | Self::ReadUpTo(..) => &[],
             Self::Update(update) => std::slice::from_ref(update),
             Self::Together(updates) => updates.as_slice(),
             Self::Transaction(_, updates) | Self::LiveTransaction(_, updates) => updates.as_slice(),
@@ -637,6 +669,7 @@ impl Change {
     pub fn bytes(&self) -> usize {
         let varied = match self {
             Self::Read | Self::ReadAfter(_) | Self::Delete | Self::Expire(_) => 0,
+            Self::ReadUpTo(..) => 0,
             Self::Set(value, _) => value.len(),
             Self::Put(copied) => copied.value.len(),
             Self::Update(update) => update.bytes(),

@@ -22,15 +22,15 @@ mod packed;
 mod patch;
 mod quorum;
 mod record;
-mod timed_hash;
 mod transaction;
 mod usage;
 
 pub use account::{MemoryAccount, MemoryUse};
 pub use channel::{ChannelKind, Published};
 pub use collection::{
-    Collected, Collection, Damaged, Elements, Entries, Fields, Form, LARGE_COLLECTION_BYTES,
-    LargeCollection, Members, Parts, Ranking, Score, changed_bytes_max,
+    Collected, Collection, Damaged, Elements, Entries, FieldExpiries, Fields, Form,
+    LARGE_COLLECTION_BYTES, LargeCollection, Members, Parts, Ranking, Score, StoredCollection,
+    changed_bytes_max, own_expiry,
 };
 pub use database::{Database, NoDatabase};
 pub use flushes::{DatabaseSet, Flushes, NotFlushes};
@@ -49,9 +49,8 @@ pub(crate) use metric::counters;
 pub use metric::{HistogramFamily, HistogramSeries, Metric, MetricValue};
 pub use node::{NODE_NAME_BYTES_MAX, NodeId, NodeIdError, NodeTag};
 pub use packed::{PART_OVERHEAD_BYTES, Packed, PackedParts, packed_bytes, put_part, split_part};
-pub use patch::{changes, difference, patched};
+pub use patch::{Splice, changes, difference, patched};
 pub use quorum::{Quorum, QuorumError, REPLICAS_MAX, majority, majority_u8};
 pub use record::{Body, Expiry, Prior, Record, RecordRef, Stamp, Summary, Version};
-pub use timed_hash::{FieldExpiries, encode_expiries, expiries_bytes, own_expiry, split_expiries};
 pub use transaction::{KeyLock, LockedValue, TransactionId};
 pub use usage::KeyUsage;

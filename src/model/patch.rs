@@ -1,8 +1,14 @@
 //! The difference between two values: what nodes send instead of a long value that has changed a little.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
+
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::packed::{packed_bytes, put_part, split_part};
+
+/// One change of a value: an offset, a length, and what takes its place.
+pub type Splice<'a> = (usize, usize, &'a [u8]);
 
 /// The difference between two values, encoded: for each part that changes, its offset in the old value and its length (four
 /// bytes each, little endian), and what takes its place.
@@ -12,36 +18,55 @@ use super::packed::{packed_bytes, put_part, split_part};
 #[must_use]
 pub fn difference(old: &[Bytes], new: &[Bytes]) -> Option<Bytes> {
     let bytes = new.iter().map(Bytes::len).sum::<usize>();
-    difference_from(0, old, new, bytes / 2)
+    let mut out = BytesMut::new();
+    put_difference(0, old, new, &mut out);
+    (out.len() <= bytes / 2).then(|| out.freeze())
 }
 
-/// The same for values whose first `offset` bytes are equal. Returns `None` if the difference is longer than `bytes_max`.
-pub(super) fn difference_from(
-    mut offset: usize,
-    old: &[Bytes],
-    new: &[Bytes],
-    bytes_max: usize,
-) -> Option<Bytes> {
-    let (mut out, mut added) = (BytesMut::new(), BytesMut::new());
-    let (mut rest, mut changed) = (old, 0);
-    for part in new {
-        let is_same = |other: &Bytes| other.as_ptr() == part.as_ptr() && other.len() == part.len();
-        let Some(place) = rest.iter().position(is_same) else {
-            changed += 1;
-            if changed > PARTS_MAX {
-                return None;
-            }
-            added.put_slice(part);
-            continue;
-        };
-        let removed = rest[..place].concat();
-        put(&removed, offset, &added, &mut out);
-        added.clear();
-        offset += removed.len() + part.len();
-        rest = &rest[place + 1..];
+/// Adds the changes between the parts of two values from this offset on.
+pub(super) fn put_difference(mut offset: usize, old: &[Bytes], new: &[Bytes], out: &mut BytesMut) {
+    let joined = |parts: &[Bytes]| match parts {
+        [one] => one.clone(),
+        _ => parts.concat().into(),
+    };
+    let mut passed = 0;
+    for (removed, added) in unshared(old, new, |part| (part.as_ptr(), part.len())) {
+        offset += old[passed..removed.start]
+            .iter()
+            .map(Bytes::len)
+            .sum::<usize>();
+        passed = removed.start;
+        put(&joined(&old[removed]), offset, &joined(&new[added]), out);
     }
-    put(&rest.concat(), offset, &added, &mut out);
-    (out.len() <= bytes_max).then(|| out.freeze())
+}
+
+/// The ranges of `old` that are replaced, each with the range of `new` that replaces it. The items between them have the
+/// same identity in both. Takes O(n log n) time.
+pub(super) fn unshared<T, I: Ord>(
+    old: &[T],
+    new: &[T],
+    identity: impl Fn(&T) -> I,
+) -> Vec<(Range<usize>, Range<usize>)> {
+    let is_same = |(a, b): &(&T, &T)| identity(a) == identity(b);
+    let first = old.iter().zip(new).take_while(is_same).count();
+    let ends = old[first..].iter().rev().zip(new[first..].iter().rev());
+    let last = ends.take_while(is_same).count();
+    let (old_end, new_end) = (old.len() - last, new.len() - last);
+    let places: BTreeMap<_, _> = (first..old_end)
+        .map(|at| (identity(&old[at]), at))
+        .collect();
+    let shared = (first..new_end).filter_map(|at| Some((*places.get(&identity(&new[at]))?, at)));
+    let (mut ranges, mut old_from, mut new_from) = (Vec::new(), first, first);
+    for (old_at, new_at) in shared.chain([(old_end, new_end)]) {
+        if old_at < old_from {
+            continue;
+        }
+        if (old_at, new_at) != (old_from, new_from) {
+            ranges.push((old_from..old_at, new_from..new_at));
+        }
+        (old_from, new_from) = (old_at + 1, new_at + 1);
+    }
+    ranges
 }
 
 /// Adds one change, without the bytes that stay the same at its beginning and end.
@@ -56,20 +81,25 @@ fn put(removed: &[u8], offset: usize, added: &[u8], out: &mut BytesMut) {
         .take_while(same)
         .count();
     let (removed, added) = (&removed[..removed.len() - end], &added[..added.len() - end]);
-    if removed.is_empty() && added.is_empty() {
-        return;
+    if !removed.is_empty() || !added.is_empty() {
+        put_splice((offset + begin, removed.len(), added), out);
     }
+}
+
+/// Adds one change as it is.
+pub(super) fn put_splice(splice: Splice<'_>, out: &mut BytesMut) {
+    let (offset, removed, added) = splice;
     // Values are far below 4 GiB.
     let number = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
     out.reserve(2 * size_of::<u32>() + packed_bytes(added));
-    out.put_u32_le(number(offset + begin));
-    out.put_u32_le(number(removed.len()));
+    out.put_u32_le(number(offset));
+    out.put_u32_le(number(removed));
     put_part(added, out);
 }
 
 /// The changes in a difference: offset, length, and what takes its place. `None`: it is damaged.
 #[must_use]
-pub fn changes(difference: &[u8]) -> Option<Vec<(usize, usize, &[u8])>> {
+pub fn changes(difference: &[u8]) -> Option<Vec<Splice<'_>>> {
     let (mut changes, mut rest) = (Vec::new(), difference);
     while !rest.is_empty() {
         let mut number = || {
@@ -99,15 +129,12 @@ pub fn patched(old: &[u8], difference: &[u8]) -> Option<Vec<u8>> {
     Some(new)
 }
 
-/// If more parts differ, the whole value is sent: each of them is searched for in the old value.
-const PARTS_MAX: usize = 64;
-
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::model::{Collected, Collection, Elements, Ranking, Score};
+    use crate::model::{Collected, Collection, Elements, Kind, Ranking, Score, StoredCollection};
 
     fn checked(old: &[Bytes], new: &[Bytes]) -> Option<usize> {
         let difference = difference(old, new)?;
@@ -127,8 +154,9 @@ mod tests {
         let after = Collection::from(members);
         assert!((1..100).contains(&checked(&before.parts(), &after.parts()).unwrap()));
         let difference = difference(&before.parts(), &after.parts()).unwrap();
+        let [before, after] = [before, after].map(StoredCollection::from);
         assert_eq!(after.difference(&before), Some(difference.clone()));
-        assert_eq!(before.patched(&difference), Some(after));
+        assert_eq!(before.patched(Kind::SortedSet, &difference), Some(after));
     }
 
     #[test]
@@ -159,7 +187,8 @@ mod tests {
             }
             let elements = Elements::decode(&Bytes::from(old));
             if let Ok(elements) = elements {
-                let _patched = Collection::from(elements).patched(&difference);
+                let stored = StoredCollection::from(Collection::from(elements));
+                let _patched = Kind::ALL.map(|kind| stored.patched(kind, &difference));
             }
         }
     }

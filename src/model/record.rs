@@ -43,7 +43,8 @@ impl fmt::Display for Version {
 pub struct Stamp {
     /// The version of the value (or tombstone).
     pub value: Version,
-    /// The version of the expiry; equal to `value` until `EXPIRE` or a similar command changes it.
+    /// The version of the last write of the value or the expiry. It is newer than `value` after a plain change of the
+    /// expiry, and older if the record was rewritten without a change, as for a lock.
     pub expiry: Version,
 }
 
@@ -61,6 +62,17 @@ impl Stamp {
     #[must_use]
     pub fn newest(self) -> Version {
         self.value.max(self.expiry)
+    }
+
+    /// The content version, which only writes of the value or the expiry change. `None`: the key was never written.
+    #[must_use]
+    pub fn content(self) -> Option<Version> {
+        let mut content = self.expiry;
+        if content > self.value {
+            // One plain change of the expiry may have met different values on different replicas.
+            content.node.0 ^= self.value.hlc.0 ^ self.value.node.0;
+        }
+        (content != Version::default()).then_some(content)
     }
 }
 
@@ -89,7 +101,7 @@ pub enum Body {
 pub struct Record {
     /// The version of `body`.
     pub version: Version,
-    /// The expiry; its version is at least `version`.
+    /// The expiry; for its version, see [`Stamp::expiry`].
     pub expiry: Expiry,
     /// The value or the tombstone.
     pub body: Body,
@@ -278,6 +290,16 @@ impl RecordRef<'_> {
             covers: false,
             ..self
         }
+    }
+
+    /// The record for nodes that know no content versions. In a locked record or a hash with fields that expire, they would
+    /// take one for a change of the expiry. The result is newer, so it replaces the other copies.
+    #[must_use]
+    pub fn for_older_nodes(mut self) -> Self {
+        if !self.kind.is_clear(false) {
+            self.expiry.version = self.expiry.version.max(self.version);
+        }
+        self
     }
 
     /// An owned copy.

@@ -22,6 +22,7 @@ mod merge;
 mod packed;
 mod prefetch;
 mod promises;
+mod rewritten;
 mod scan;
 mod slab;
 mod spread;
@@ -236,11 +237,15 @@ impl Store {
         })
     }
 
-    /// The type of the value of a key, if it is a large collection.
+    /// Whether a key holds a large collection to which the difference in this record applies entry by entry.
     #[must_use]
-    pub fn collection_kind(&self, key: HashedKey<'_>) -> Option<Kind> {
-        let group = self.groups.get(&group_of(key.partition))?;
-        Some(self.find_in(&group, key)?.entries()?.kind())
+    pub fn takes_change(&self, key: HashedKey<'_>, change: RecordRef<'_>) -> bool {
+        let group = self.groups.get(&group_of(key.partition));
+        let held = group
+            .as_ref()
+            .and_then(|group| self.find_in(group, key)?.entries());
+        held.zip(change.value)
+            .is_some_and(|(held, value)| held.takes(change.kind, value))
     }
 
     /// The state of a key, without its value.
@@ -465,7 +470,7 @@ impl Store {
         }
         Prior {
             stamp: Some(packed.stamp()),
-            live: packed.is_value() && !packed.is_expired(now),
+            live: packed.is_live(now),
         }
     }
 

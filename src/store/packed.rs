@@ -23,8 +23,8 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 use crate::model::{
-    Body, Collection, Expiry, HlcTime, KEY_BYTES_MAX, Kind, LARGE_COLLECTION_BYTES, Millis,
-    NodeTag, Record, RecordRef, Stamp, Summary, Version,
+    Body, Expiry, HlcTime, KEY_BYTES_MAX, KeyLock, Kind, LARGE_COLLECTION_BYTES, LockedValue,
+    Millis, NodeTag, Record, RecordRef, Stamp, StoredCollection, Summary, Version,
 };
 
 /// A record in place.
@@ -33,7 +33,7 @@ pub(super) struct Packed<'a> {
     bytes: &'a [u8],
     head: Head,
     /// The value, if that is a large collection. Then the one in `bytes` is empty.
-    entries: Option<&'a Collection>,
+    entries: Option<&'a StoredCollection>,
 }
 
 impl<'a> Packed<'a> {
@@ -57,12 +57,12 @@ impl<'a> Packed<'a> {
 
     /// The same record, whose value is this collection.
     #[inline]
-    pub(super) const fn with(self, entries: Option<&'a Collection>) -> Self {
+    pub(super) const fn with(self, entries: Option<&'a StoredCollection>) -> Self {
         Self { entries, ..self }
     }
 
     /// The value, if it is a large collection.
-    pub(super) const fn entries(self) -> Option<&'a Collection> {
+    pub(super) const fn entries(self) -> Option<&'a StoredCollection> {
         self.entries
     }
 
@@ -154,10 +154,37 @@ impl<'a> Packed<'a> {
         !self.has(IS_TOMBSTONE)
     }
 
+    /// Whether the key exists at `now`. A locked record may stand for a missing key.
+    #[inline]
+    pub(super) fn is_live(self, now: Millis) -> bool {
+        let exists = |(_, _, at): (_, _, Option<Millis>)| at.is_none_or(|at| at > now);
+        self.is_value()
+            && !self.is_expired(now)
+            && (self.kind() != Kind::Locked
+                || self.locked().and_then(|of| of.value).is_some_and(exists))
+    }
+
+    /// The lock of a transaction, if it has one.
+    pub(super) fn lock(self) -> Option<KeyLock> {
+        Some(self.locked()?.lock)
+    }
+
+    /// The lock, with an empty value behind it.
+    #[cold]
+    fn locked(self) -> Option<LockedValue> {
+        let value = self
+            .record()
+            .value
+            .filter(|_| self.kind() == Kind::Locked)?;
+        let value = self.entries.map_or(value, |stored| &stored.head[..]);
+        let header = value.get(..Kind::Locked.added_bytes())?;
+        LockedValue::decode(&Bytes::copy_from_slice(header))
+    }
+
     /// The memory that it takes, without its share of the table.
     #[inline]
     pub(super) fn bytes(self) -> u64 {
-        (self.bytes.len() + self.entries.map_or(0, Collection::memory)) as u64
+        (self.bytes.len() + self.entries.map_or(0, StoredCollection::memory)) as u64
     }
 
     /// The same as a length in bytes.
@@ -216,7 +243,7 @@ impl<'a> Packed<'a> {
 #[derive(Debug)]
 pub struct ReadyRecord {
     bytes: Vec<u8>,
-    entries: Option<Box<Collection>>,
+    entries: Option<Box<StoredCollection>>,
 }
 
 /// A record with an allocation of its own.
@@ -224,7 +251,7 @@ pub struct ReadyRecord {
 pub(super) struct Long {
     pub(super) bytes: Box<[u8]>,
     /// See [`Packed::entries`].
-    pub(super) entries: Option<Box<Collection>>,
+    pub(super) entries: Option<Box<StoredCollection>>,
 }
 
 impl ReadyRecord {
@@ -238,9 +265,10 @@ impl ReadyRecord {
     #[must_use]
     pub fn in_parts(key: &[u8], record: RecordRef<'_>, pause: impl Fn()) -> Self {
         let value = record.value.unwrap_or_default();
-        if record.kind != Kind::String
-            && value.len() >= LARGE_COLLECTION_BYTES
-            && let Some(entries) = Collection::decode(record.kind, &Bytes::copy_from_slice(value))
+        if value.len() >= LARGE_COLLECTION_BYTES
+            && StoredCollection::is_in(record.kind, value)
+            && let Some(entries) =
+                StoredCollection::decode(record.kind, &Bytes::copy_from_slice(value))
         {
             return Self::of_collection(key, record, entries.owned().indexed());
         }
@@ -263,7 +291,7 @@ impl ReadyRecord {
 
     /// The same for a record whose value is this collection. It must have its own memory.
     #[must_use]
-    pub fn of_collection(key: &[u8], record: RecordRef<'_>, entries: Collection) -> Self {
+    pub fn of_collection(key: &[u8], record: RecordRef<'_>, entries: StoredCollection) -> Self {
         let record = RecordRef {
             value: Some(&[]),
             ..record

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::packed::Packed;
 use super::{Store, group_of, place_in_group, table_hash};
-use crate::model::{Digest, KeyLock, Kind, LockedValue, Millis, PartitionId, RecordRef};
+use crate::model::{Digest, KeyLock, Kind, Millis, PartitionId, RecordRef};
 
 /// The part of a partition to scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -213,21 +213,15 @@ impl Store {
         let Some(group) = self.groups.get(&number) else {
             return Vec::new();
         };
-        let records = group
+        let locked = group
             .slab
             .iter()
-            .map(|packed| (packed.key(), packed.record()));
-        let mut locked = records
-            .filter(|(_, record)| record.kind == Kind::Locked)
+            .filter(|packed| packed.record().kind == Kind::Locked)
             // The younger ones must be looked at later.
             .inspect(|_| self.has_locked.store(true, Ordering::Relaxed));
-        let old = locked.by_ref().filter_map(|(key, record)| {
-            let value = record
-                .value
-                .filter(|_| record.version.hlc.millis() < before)?;
-            let locked = LockedValue::decode(&Bytes::copy_from_slice(value))?;
-            Some((Bytes::copy_from_slice(key), locked.lock))
-        });
+        let old = locked
+            .filter(|packed| packed.stamp().value.hlc.millis() < before)
+            .filter_map(|packed| Some((Bytes::copy_from_slice(packed.key()), packed.lock()?)));
         old.take(LOCKED_MAX).collect()
     }
 

@@ -16,6 +16,7 @@ mod sloppy;
 #[cfg(feature = "scripts")]
 mod slow;
 mod thrifty;
+mod values;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};

@@ -14,7 +14,7 @@ pub(super) mod subsequence;
 
 use bytes::Bytes;
 
-pub use self::states::{Listing, Listings, States};
+pub use self::states::{Guess, Listing, Listings, States};
 
 use self::bits::BitsJoint;
 use self::events::Before;

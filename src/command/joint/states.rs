@@ -6,13 +6,25 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::super::{Context, Held, Reply, State, Write};
-use crate::model::{Collected, Database, Kind, Millis, Published, Version};
+use crate::model::{Collected, Database, Millis, Published, Version};
 
 /// A database, and a pattern for keys in it.
 pub type Listing = (Database, Bytes);
 
 /// The keys that match patterns.
 pub type Listings = BTreeMap<Listing, Vec<Bytes>>;
+
+/// Guesses the state of a key that is not known, so that commands go on and show which other keys they use.
+pub type Guess = Arc<dyn Fn(&Bytes) -> Option<State> + Send + Sync>;
+
+#[derive(Clone)]
+struct Guesser(Guess);
+
+impl std::fmt::Debug for Guesser {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Guesser")
+    }
+}
 
 /// The states of several keys while commands work on them.
 ///
@@ -24,8 +36,11 @@ pub struct States {
     database: Database,
     /// By the key that the ring uses.
     of: BTreeMap<Bytes, State>,
-    /// The values at the beginning that never expire.
-    before: BTreeMap<Bytes, (Kind, Bytes)>,
+    /// The states at the beginning, of keys that can be written as a difference.
+    before: BTreeMap<Bytes, State>,
+    guesser: Option<Guesser>,
+    /// A command has used a key that is neither known nor guessed.
+    lacks_state: bool,
     missing: BTreeSet<Bytes>,
     listings: Arc<Listings>,
     /// What scripts wanted to list and is not in `listings`.
@@ -48,15 +63,45 @@ impl States {
         }
     }
 
-    /// Adds a key, as the ring uses it, with its value and the version of its record.
+    /// Adds a key, as the ring uses it, with its value and its content version.
     pub fn add(&mut self, key: Bytes, held: Option<Held>, version: Option<Version>, now: Millis) {
-        if let Some(held) = held.as_ref().filter(|held| held.expires_at.is_none())
-            && held.kind != Kind::TimedHash
-        {
-            let value = (held.kind, held.value.clone());
-            self.before.insert(key.clone(), value);
+        self.insert(key, State::seen(held, version, now), now);
+    }
+
+    /// Adds a key, as the ring uses it, with the state in which it was read or locked.
+    pub fn insert(&mut self, key: Bytes, mut state: State, now: Millis) {
+        if state.is_base() {
+            self.before.insert(key.clone(), state.clone());
         }
-        self.of.insert(key, State::seen(held, version, now));
+        state.drop_if_expired(now);
+        self.of.insert(key, state);
+    }
+
+    /// A copy of the states of these keys, for commands that may have to be undone.
+    #[must_use]
+    pub fn part(&self, keys: &BTreeSet<Bytes>) -> Self {
+        let state = |key: &Bytes| Some((key.clone(), self.of.get(key)?.clone()));
+        Self {
+            of: keys.iter().filter_map(state).collect(),
+            guesser: self.guesser.clone(),
+            ..Self::new(self.database)
+        }
+    }
+
+    /// Takes the states of a [`Self::part`] back.
+    pub fn merge(&mut self, part: Self) {
+        self.of.extend(part.of);
+    }
+
+    /// Lets commands go on when they use keys that are not known.
+    pub fn set_guess(&mut self, guess: Guess) {
+        self.guesser = Some(Guesser(guess));
+    }
+
+    /// Whether commands have needed something that could not even be guessed.
+    #[must_use]
+    pub fn must_stop(&self) -> bool {
+        self.lacks_state || !self.unlisted.is_empty() || self.must_publish
     }
 
     /// Sets the database of the commands that follow.
@@ -109,17 +154,8 @@ impl States {
     pub fn writes(self) -> Vec<(Bytes, Write)> {
         let Self { of, before, .. } = self;
         let changed = of.into_iter().filter(|(_, state)| state.is_changed());
-        let writes = changed.map(|(key, mut state)| {
-            let before = before.get(&key);
-            let change = before.and_then(|(kind, value)| state.difference_from_value(*kind, value));
-            let write = match (change, state.stored()) {
-                (Some(value), Some((kind, expires_at))) => Write::Change(Held {
-                    value,
-                    kind,
-                    expires_at,
-                }),
-                _ => state.whole().map_or(Write::Delete, Write::Set),
-            };
+        let writes = changed.map(|(key, state)| {
+            let write = state.to_write(before.get(&key));
             (key, write)
         });
         writes.collect()
@@ -137,7 +173,12 @@ impl States {
     pub(super) fn get_in(&mut self, database: Database, key: &[u8]) -> Result<&mut State, Reply> {
         let key = database.key(key);
         if !self.of.contains_key(&key[..]) {
-            self.missing.insert(Bytes::copy_from_slice(&key));
+            let key = Bytes::copy_from_slice(&key);
+            match self.guesser.as_ref().and_then(|guess| guess.0(&key)) {
+                Some(state) => drop(self.of.insert(key.clone(), state)),
+                None => self.lacks_state = true,
+            }
+            self.missing.insert(key);
         }
         self.of.get_mut(&key[..]).ok_or(Reply::Nil)
     }
@@ -244,11 +285,6 @@ impl States {
     /// Undoes all changes.
     pub(in crate::command) fn restore(&mut self, before: Self) {
         (self.of, self.messages) = (before.of, before.messages);
-    }
-
-    /// The total length of the values.
-    pub(in crate::command) fn held_bytes(&self) -> usize {
-        self.of.values().map(State::held_bytes).sum()
     }
 }
 

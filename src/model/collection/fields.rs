@@ -128,7 +128,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::model::{Collected, Collection, Kind};
+    use crate::model::{Collected, Collection, Kind, changes, difference};
 
     #[test]
     fn few_fields_keep_their_order_and_many_are_found_quickly() {
@@ -166,8 +166,8 @@ mod tests {
         let there = Collection::decode(Kind::Hash, &here.encode()).unwrap();
         let mut changed = Fields::of(there.clone()).unwrap();
         changed.set(b"0", b"new");
-        let difference = Collection::from(changed).difference(&there).unwrap();
-        let mut here = Fields::of(here.patched(&difference).unwrap()).unwrap();
+        let difference = difference(&there.parts(), &changed.runs().parts()).unwrap();
+        let mut here = Fields::of(here.patched(&changes(&difference).unwrap()).unwrap()).unwrap();
         assert_eq!(here.get(b"0").as_deref(), Some(&b"new"[..]));
         assert!(!here.set(b"0", b"newer"));
     }

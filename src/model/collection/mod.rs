@@ -5,10 +5,12 @@
 //! in hashes and sorted sets that are so short that a search from the beginning is as fast.
 
 mod elements;
+mod expiries;
 mod fields;
 mod members;
 mod ranking;
 mod runs;
+mod stored;
 
 use std::sync::OnceLock;
 
@@ -16,13 +18,15 @@ use bytes::Bytes;
 use thiserror::Error;
 
 use super::Kind;
-use super::patch::{changes, difference_from};
+use super::patch::Splice;
 pub use elements::Elements;
+pub use expiries::{FieldExpiries, own_expiry};
 pub use fields::Fields;
 pub use members::Members;
 pub use ranking::{Ranking, Score};
 use runs::Runs;
 pub use runs::{Entries, Form, Parts};
+pub use stored::StoredCollection;
 
 /// The value does not have the form of its type.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -174,12 +178,12 @@ impl Collection {
         self.runs().encode()
     }
 
-    /// The collection after a [`difference`](crate::model::difference); `None`: that is from another value.
+    /// The collection after the changes of a [`difference`](crate::model::difference); `None`: that is from another value.
     #[must_use]
-    pub fn patched(&self, difference: &[u8]) -> Option<Self> {
+    pub fn patched(&self, changes: &[Splice<'_>]) -> Option<Self> {
         let mut runs = self.runs().clone();
         // From the end, so that the offsets of the others stay the same.
-        let changes = changes(difference)?.into_iter().rev();
+        let changes = changes.iter().copied().rev();
         let replaced = changes.map(|(offset, removed, added)| runs.patch(offset, removed, added));
         let replaced: Vec<_> = replaced.collect::<Option<_>>()?;
         Some(match self {
@@ -195,14 +199,6 @@ impl Collection {
             members.index();
         }
         self
-    }
-
-    /// How it differs from an earlier state, as [`difference`](crate::model::difference) does. This takes as long as the
-    /// changes since then, however large it is.
-    #[must_use]
-    pub fn difference(&self, before: &Self) -> Option<Bytes> {
-        let (offset, old, new) = self.runs().changed_since(before.runs());
-        difference_from(offset, &old, &new, self.bytes() / 2)
     }
 
     /// A copy that shares no memory with the value that it was decoded from.
@@ -243,14 +239,14 @@ impl Collection {
 /// The value of a record that is a large collection. It is put together only where it is needed as a whole.
 #[derive(Debug, Clone)]
 pub struct LargeCollection {
-    entries: Collection,
+    entries: StoredCollection,
     value: OnceLock<Bytes>,
 }
 
 impl LargeCollection {
-    /// Its entries.
+    /// Its entries, with what is stored beside them.
     #[must_use]
-    pub const fn entries(&self) -> &Collection {
+    pub const fn entries(&self) -> &StoredCollection {
         &self.entries
     }
 
@@ -261,8 +257,8 @@ impl LargeCollection {
     }
 }
 
-impl From<Collection> for LargeCollection {
-    fn from(entries: Collection) -> Self {
+impl From<StoredCollection> for LargeCollection {
+    fn from(entries: StoredCollection) -> Self {
         Self {
             entries: entries.indexed(),
             value: OnceLock::new(),

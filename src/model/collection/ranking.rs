@@ -284,7 +284,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::model::{Collected, Collection, Damaged, Kind};
+    use crate::model::{Collected, Collection, Damaged, Kind, difference};
 
     fn checked(ranking: &Ranking, map: &BTreeMap<u16, i32>) -> Result<(), TestCaseError> {
         let mut sorted: Vec<(i32, u16)> = map.iter().map(|(name, score)| (*score, *name)).collect();
@@ -352,8 +352,8 @@ mod tests {
                     None => drop(after.remove(&name.to_be_bytes())),
                 }
             }
-            if let Some(difference) = Collection::from(after.clone()).difference(&before) {
-                let copy = copy.patched(&difference).unwrap();
+            if let Some(difference) = difference(&before.parts(), &after.runs.parts()) {
+                let copy = copy.patched(&crate::model::changes(&difference).unwrap()).unwrap();
                 prop_assert_eq!(copy.encode(), after.runs.encode());
                 let mut copy = Ranking::of(copy).unwrap();
                 let names = copy.names.clone().unwrap();

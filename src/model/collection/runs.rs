@@ -12,6 +12,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use crate::model::packed::{packed_bytes, put_part, split_part};
+use crate::model::patch::{put_difference, unshared};
 
 /// A name and a value. In collections without one of them, the value is empty.
 pub type Parts<'a> = (&'a [u8], &'a [u8]);
@@ -28,19 +29,23 @@ pub enum Form {
     /// A name after its length, in as few bytes as possible.
     #[serde(rename = "n")]
     Names,
+    /// A name after its length in four bytes, and a time in eight. No reply has this form.
+    #[serde(skip)]
+    Times,
 }
 
 impl Form {
     /// The first entry, and the rest; `None`: there is none, or it is damaged.
     fn split(self, bytes: &[u8]) -> Option<(Parts<'_>, &[u8])> {
         let (name, rest) = match self {
-            Self::Fields => split_part(bytes)?,
+            Self::Fields | Self::Times => split_part(bytes)?,
             Self::Pairs | Self::Names => split_short(bytes)?,
         };
         let (value, rest) = match self {
             Self::Fields => split_part(rest)?,
             Self::Pairs => split_short(rest)?,
             Self::Names => (&[][..], rest),
+            Self::Times => rest.split_at_checked(size_of::<u64>())?,
         };
         Some(((name, value), rest))
     }
@@ -53,6 +58,7 @@ impl Form {
             Self::Fields => packed_bytes(name) + packed_bytes(value),
             Self::Pairs => short_bytes(name) + short_bytes(value),
             Self::Names => short_bytes(name),
+            Self::Times => packed_bytes(name) + value.len(),
         }
     }
 
@@ -68,6 +74,10 @@ impl Form {
                 put_short(value, out);
             }
             Self::Names => put_short(name, out),
+            Self::Times => {
+                put_part(name, out);
+                out.put_slice(value);
+            }
         }
     }
 
@@ -266,22 +276,19 @@ impl Runs {
         runs.map(|run| run.entries.clone()).collect()
     }
 
-    /// The runs that differ between an earlier state and this one, and the offset of the first of them. Changes share all
-    /// other groups, so these are not looked at.
-    pub(super) fn changed_since(&self, before: &Self) -> (usize, Vec<Bytes>, Vec<Bytes>) {
-        let is_same = |(one, other): &(&Arc<Group>, &Arc<Group>)| Arc::ptr_eq(one, other);
-        let (old, new) = (&before.groups[..], &self.groups[..]);
-        let first = old.iter().zip(new).take_while(is_same).count();
-        let (old, new) = (&old[first..], &new[first..]);
-        let ends = old.iter().rev().zip(new.iter().rev());
-        let last = ends.take_while(is_same).count();
-        let parts = |groups: &[Arc<Group>]| {
-            let changed = groups[..groups.len() - last].iter();
-            let runs = changed.flat_map(|group| &group.runs);
+    /// Adds the changes since an earlier state, which begins at this offset. Groups that both share are not looked into.
+    pub(super) fn put_difference(&self, before: &Self, mut offset: usize, out: &mut BytesMut) {
+        let parts = |groups: &[Arc<Group>]| -> Vec<Bytes> {
+            let runs = groups.iter().flat_map(|group| &group.runs);
             runs.map(|run| run.entries.clone()).collect()
         };
-        let offset = self.groups[..first].iter().map(|group| group.bytes).sum();
-        (offset, parts(old), parts(new))
+        let (old, new, mut passed) = (&before.groups, &self.groups, 0);
+        for (removed, added) in unshared(old, new, Arc::as_ptr) {
+            let between = old[passed..removed.start].iter();
+            offset += between.map(|group| group.bytes).sum::<usize>();
+            passed = removed.start;
+            put_difference(offset, &parts(&old[removed]), &parts(&new[added]), out);
+        }
     }
 
     pub(super) const fn len(&self) -> usize {

@@ -22,6 +22,7 @@ mod outbox;
 mod parts;
 mod proposer;
 mod reach;
+mod references;
 mod reply_queue;
 mod request;
 mod round;
@@ -366,7 +367,7 @@ impl Updater {
             if let Ok(Reply::Step(StepReply::Locked(lock))) = result {
                 locked_by = Some(lock);
                 // A client may have sent a write before its read.
-                let is_read = |before: &Pending| matches!(before.change, Change::ReadAfter(_));
+                let is_read = |before: &Pending| before.change.is_read();
                 let change = change.after(lock, waiting.iter().all(is_read));
                 waiting.push(Pending { change, reply_to });
             } else {

@@ -9,7 +9,7 @@ use super::serve::{
 use crate::env::Now;
 use crate::env::give_way;
 use crate::model::{
-    Body, Collection, HashedKey, LargeCollection, Millis, OwnedKey, Record, RecordRef, Stamp,
+    Body, HashedKey, LargeCollection, Millis, OwnedKey, Record, RecordRef, Stamp, StoredCollection,
     Version, patched,
 };
 use crate::protocol::Proposed;
@@ -195,7 +195,7 @@ impl ReplicaService {
         caller: Caller,
     ) -> Result<Accepted, Refusal> {
         let proposal = accepting.proposal();
-        if self.replica.collection_kind(key.hashed()) == Some(proposal.record.kind) {
+        if self.replica.takes_change(key.hashed(), proposal.record) {
             return self.change_entries(key.hashed(), proposal, base, accepting.ring, caller);
         }
         let change = proposal.record.value;
@@ -233,11 +233,7 @@ impl ReplicaService {
         else {
             return Err(Refusal::OtherBase);
         };
-        if large.entries().kind() != record.kind {
-            // Its value has another form, to which the change does not apply entry by entry.
-            return Err(Refusal::OtherBase);
-        }
-        let changed = large.entries().patched(change);
+        let changed = large.entries().patched(record.kind, change);
         let proposal = Proposal {
             record: RecordRef {
                 value: Some(&[]),
@@ -277,14 +273,14 @@ impl ReplicaService {
         &self,
         key: HashedKey<'_>,
         proposal: Proposal<'_>,
-        entries: Collection,
+        entries: StoredCollection,
         ring: u64,
         Caller { wall, is_own }: Caller,
     ) -> Result<Accepted, Refusal> {
         let monotonic = self.clock.monotonic();
         let voting = self.voting(key, ring, Now { wall, monotonic })?;
         self.check(proposal.record.version, is_own)?;
-        if entries.bytes() > self.replica.value_bytes_max() {
+        if entries.bytes() > self.replica.value_bytes_max() + entries.kind.added_bytes() {
             return Err(Refusal::TooBig);
         }
         let ready = ReadyRecord::of_collection(key.bytes, proposal.record, entries);

@@ -26,15 +26,15 @@ use super::holds::Holds;
 use super::peer_clocks::PeerClocks;
 use crate::env::{Now, give_way};
 use crate::model::{
-    ClockDrift, Database, Expiry, HashedKey, Hlc, HlcTime, KeyLock, Kind, MemoryLimit, Millis,
-    NodeTag, PartitionId, Prior, Record, RecordRef, Stamp, Summary, Version,
+    ClockDrift, Database, Expiry, HashedKey, Hlc, HlcTime, KeyLock, MemoryLimit, Millis, NodeTag,
+    PartitionId, Prior, Record, RecordRef, Stamp, Summary, Version,
 };
 use crate::protocol::MissedExpiry;
 use crate::store::{
     Accepted, Applied, ExpiryChange, Floors, KeyList, ListedRecord, Promised, PromisedRecord,
     Proposal, ReadyRecord, ScanSlice, Store,
 };
-use crate::wire::{Refusal, WIRE_VERSION};
+use crate::wire::{ORDER_SINCE, Refusal, WIRE_VERSION};
 
 /// The local copy. Every write must follow its rules, wherever it comes from.
 #[derive(Debug)]
@@ -155,10 +155,10 @@ impl Replica {
         }
     }
 
-    /// Whether [`Replica::collection`] returns a record.
+    /// See [`Store::takes_change`].
     #[must_use]
-    pub fn collection_kind(&self, key: HashedKey<'_>) -> Option<Kind> {
-        self.store.collection_kind(key)
+    pub fn takes_change(&self, key: HashedKey<'_>, change: RecordRef<'_>) -> bool {
+        self.store.takes_change(key, change)
     }
 
     /// The least version of the messages of all nodes. Until all of them are upgraded, some values cannot be written.
@@ -364,9 +364,14 @@ impl Replica {
         &self,
         partition: PartitionId,
         hashes: &[u64],
-        show: impl FnMut(Option<ListedRecord<'_>>) -> bool,
+        mut show: impl FnMut(Option<ListedRecord<'_>>) -> bool,
     ) -> usize {
-        self.store.read_listed(partition, hashes, show)
+        if self.oldest_peer() >= ORDER_SINCE {
+            return self.store.read_listed(partition, hashes, show);
+        }
+        self.store.read_listed(partition, hashes, |listed| {
+            show(listed.map(|listed| self.store.listed_for_older_nodes(listed)))
+        })
     }
 
     /// This node's reading of the cluster's clock. It decides what has expired, so that an expired
@@ -533,6 +538,9 @@ impl Replica {
         if self.is_held(key, ballot, now) {
             // The flush arrives within a round trip, so the proposer should retry.
             return Ok(Promised::Refused { by: ballot });
+        }
+        if self.oldest_peer() < ORDER_SINCE {
+            self.store.convert_for_older_nodes(key);
         }
         Ok(self.store.promise(key, ballot, self.now(wall), show))
     }

@@ -320,7 +320,7 @@ impl ReplicaService {
         let changed = changes.iter().map(|(_, gone, added)| gone + added.len());
         let is_short = changed.sum::<usize>() <= CHANGED_AT_ONCE_BYTES;
         let key = self.hashed(key).ok().filter(|_| is_short);
-        key.is_some_and(|key| self.replica.collection_kind(key) == Some(record.kind))
+        key.is_some_and(|key| self.replica.takes_change(key, record))
     }
 
     /// The record that a read of this node itself returns, if it is a large collection, and whether this node's copy is

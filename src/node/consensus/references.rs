@@ -1,0 +1,142 @@
+//! Large values by reference. A home that locks or reads a key is only told the content version of such a value, and takes
+//! the value from its own copy.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep};
+
+use super::parts::Parts;
+use super::{UpdateError, Updater};
+use crate::command::{Change, Reply, State, Step};
+use crate::model::{HashedKey, KeyLock, LARGE_COLLECTION_BYTES, Record, Version};
+use crate::net::LARGE_BYTES;
+use crate::wire::ORDER_SINCE;
+
+impl Updater {
+    /// The step that locks a key whose value is needed. Its reply is for [`Self::state_of`].
+    #[must_use]
+    pub fn lock_step(&self, key: &Bytes, lock: KeyLock) -> Step {
+        if self.has_large_copy(key) {
+            Step::LockUpTo(lock, SENT_BYTES_MAX)
+        } else {
+            Step::Lock(lock)
+        }
+    }
+
+    /// The change that reads a key whose value is needed. Its reply is for [`Self::state_of`].
+    #[must_use]
+    pub fn read_change(&self, key: &Bytes) -> Change {
+        if self.has_large_copy(key) {
+            Change::ReadUpTo(SENT_BYTES_MAX, None)
+        } else {
+            Change::Read
+        }
+    }
+
+    /// The state that a read or this lock has found; `None`: another transaction has locked the key. If neither the reply nor
+    /// this node's copy has the value, the key is read or locked again.
+    ///
+    /// # Errors
+    /// If that fails.
+    pub async fn state_of(
+        &self,
+        key: &Bytes,
+        mut reply: Reply,
+        lock: Option<KeyLock>,
+        until: Instant,
+    ) -> Result<Option<State>, UpdateError> {
+        if let Some(version) = reply.omitted().map(|summary| summary.stamp.content()) {
+            let own = self.own_copy(key, version).await;
+            if let Some(state) = State::of_reply(&reply, own.as_ref()) {
+                return Ok(Some(state));
+            }
+            reply = match lock {
+                // Boxed: its state is large.
+                Some(lock) => Box::pin(self.step(key.clone(), Step::Lock(lock), until)).await?,
+                None => {
+                    let pending = self.submit(key, Change::Read)?;
+                    pending.await.unwrap_or(Err(UpdateError::Uncertain))?
+                }
+            };
+        }
+        let is_kept = self.0.parts.replica.oldest_peer() >= ORDER_SINCE;
+        Ok(State::of_reply(&reply, None).map(|state| state.keeping_content(is_kept)))
+    }
+
+    /// The state of a key in this node's copy, which may be outdated or locked. `None`: the node is no home of the key, or
+    /// would have to copy a long value.
+    #[must_use]
+    pub fn own_state(&self, key: &Bytes) -> Option<State> {
+        let parts = &self.0.parts;
+        let key = hashed(parts, key);
+        if !parts
+            .view
+            .borrow()
+            .homes(key.partition)
+            .contains(&parts.self_tag)
+        {
+            return None;
+        }
+        let record = match parts.replica.collection(key) {
+            Some(shared) => Some(shared),
+            None => parts.replica.read(key, |held| {
+                let is_short = held.is_none_or(|held| held.value_bytes() < LARGE_BYTES);
+                is_short.then(|| held.map(|held| held.to_record()))
+            })?,
+        };
+        Some(State::of(record.as_ref(), self.0.proposer.now()))
+    }
+
+    fn has_large_copy(&self, key: &Bytes) -> bool {
+        self.0.parts.replica.oldest_peer() >= ORDER_SINCE
+            && self.0.proposer.held_bytes(key) >= LARGE_COLLECTION_BYTES
+    }
+
+    /// This node's record of a key, if it has this content version. A copy that is behind gets a moment to catch up: the
+    /// majority that has accepted the last write need not include it.
+    async fn own_copy(&self, key: &Bytes, version: Option<Version>) -> Option<Record> {
+        let parts = &self.0.parts;
+        let own = hashed(parts, key);
+        let mut held = parts.replica.summary(own)?;
+        for _ in 0..PAUSES_MAX {
+            if held.stamp.content() >= version {
+                break;
+            }
+            sleep(PAUSE).await;
+            held = parts.replica.summary(own)?;
+        }
+        if held.stamp.content() != version {
+            return None;
+        }
+        if let Some(shared) = parts.replica.collection(own) {
+            return Some(shared);
+        }
+        let (shared, key) = (Arc::clone(parts), key.clone());
+        let copy = move || {
+            let key = hashed(&shared, &key);
+            shared.replica.read(key, |held| Some(held?.to_record()))
+        };
+        if held.value_bytes < Some(LARGE_BYTES as u64) {
+            copy()
+        } else {
+            parts.env.tasks.offload(copy).await.ok()?
+        }
+    }
+}
+
+fn hashed<'a>(parts: &Parts, key: &'a [u8]) -> HashedKey<'a> {
+    let hash = parts.hasher.hash(key);
+    HashedKey {
+        bytes: key,
+        hash,
+        partition: parts.view.borrow().params().partitions.of(hash),
+    }
+}
+
+/// A value that has shrunk to this length is sent with the reply.
+const SENT_BYTES_MAX: u32 = 1_024;
+/// Together about as long as it takes to fetch some megabytes instead.
+const PAUSES_MAX: u32 = 5;
+const PAUSE: Duration = Duration::from_millis(1);
