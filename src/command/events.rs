@@ -4,9 +4,9 @@
 //! may evaluate an update several times. It only returns the events with the reply, and the client's node sends them.
 
 use super::{
-    Condition, Context, End, ExpiryUpdate, FieldsUpdate, HashUpdate, Host, KeyEvent, ListUpdate,
-    MetadataQuery, NewExpiry, Reply, Selection, SetIf, SetReply, SetUpdate, SiblingsUpdate,
-    SortedSetUpdate, State, StringUpdate, Update, script,
+    Change, Condition, Context, End, ExpiryUpdate, FieldsUpdate, HashUpdate, Host, KeyEvent,
+    ListUpdate, MetadataQuery, NewExpiry, Reply, Selection, SetIf, SetReply, SetUpdate,
+    SiblingsUpdate, SortedSetUpdate, State, StringUpdate, Update, script,
 };
 use crate::model::Millis;
 
@@ -154,6 +154,22 @@ impl Update {
             Self::List(update) => of_list(update),
             Self::Expiry(ExpiryUpdate::Expire(..)) => &[],
             Self::Metadata(_) | Self::Script(_) | Self::Reporting(_) => &[],
+        }
+    }
+}
+
+impl Change {
+    /// The commands that it executes, so that they can be made to report their events.
+    pub fn updates_mut(&mut self) -> &mut [Update] {
+        if let Self::Update(update) = self {
+            std::slice::from_mut(update)
+        } else if let Self::Together(updates)
+        | Self::Transaction(_, updates)
+        | Self::LiveTransaction(_, updates) = self
+        {
+            updates
+        } else {
+            &mut []
         }
     }
 }

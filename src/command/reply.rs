@@ -168,11 +168,11 @@ impl Reply {
         ))
     }
 
-    pub(super) fn bulk(bytes: &[u8]) -> Self {
+    pub(crate) fn bulk(bytes: &[u8]) -> Self {
         Self::Bulk(Bytes::copy_from_slice(bytes))
     }
 
-    pub(super) fn integer(number: impl TryInto<i64>) -> Self {
+    pub(crate) fn integer(number: impl TryInto<i64>) -> Self {
         Self::Integer(number.try_into().unwrap_or(i64::MAX))
     }
 }

@@ -94,7 +94,7 @@ pub enum SetReply {
 
 impl SetIf {
     /// An unconditional write.
-    pub(super) fn plain(value: Bytes, expiry: Option<ExpiryArg>) -> Self {
+    pub(crate) fn plain(value: Bytes, expiry: Option<ExpiryArg>) -> Self {
         Self {
             value,
             expiry: expiry.map_or(NewExpiry::Never, NewExpiry::At),

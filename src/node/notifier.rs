@@ -43,7 +43,7 @@ impl Notifier {
         loop {
             let messages = self.channels.key_events().next().await;
             let now = self.env.clock.monotonic();
-            for message in &messages {
+            for (_, message) in &messages {
                 self.channels
                     .publish(message.kind, &message.channel, &message.text, now);
                 // With very many patterns, each message takes about a millisecond.

@@ -6,12 +6,10 @@ use super::clients::Client;
 
 use super::slowlog::{KEY_BYTES_SHOWN, SlowEntry, SlowLog, SlowRules};
 use super::stats::{RespStats, Tally};
-use super::step::Verb;
-use crate::command::{CommandKind, Reply};
+use crate::command::CommandKind;
 use crate::env::Clock;
 use crate::model::{Level, Millis};
-use crate::node::coordinator::{Coordinator, Outcome, RequestError, error_text};
-use crate::node::pubsub::{KeyEvent, KeyEvents};
+use crate::node::coordinator::{Coordinator, RequestError, error_text};
 
 /// The counters and the slow log, for the commands of one client that run together.
 pub(super) struct Counters<'a> {
@@ -21,7 +19,6 @@ pub(super) struct Counters<'a> {
     pub(super) rules: SlowRules,
     pub(super) client: &'a Client,
     pub(super) clock: &'a dyn Clock,
-    pub(super) key_events: &'a KeyEvents,
     /// When the commands began.
     pub(super) started: Instant,
 }
@@ -35,25 +32,6 @@ pub(super) struct Failed<'a> {
 }
 
 impl Counters<'_> {
-    /// Notifies subscribers if a command has set or deleted a key.
-    pub(super) fn note_change(
-        &self,
-        kind: CommandKind,
-        verb: &Verb,
-        key: &[u8],
-        outcome: &Outcome,
-    ) {
-        let event = match verb {
-            Verb::Set { .. } => matches!(outcome, Outcome::Written).then_some(KeyEvent::Set),
-            Verb::Delete => matches!(outcome, Outcome::Deleted(true)).then_some(KeyEvent::Deleted),
-            Verb::Update => event_of_update(kind, outcome),
-            Verb::Get | Verb::Summary | Verb::MergedRead | Verb::Expire { .. } => None,
-        };
-        if let Some(event) = event {
-            self.key_events.note(event, key);
-        }
-    }
-
     pub(super) fn note_failure(&self, coordinator: &Coordinator, failed: &Failed<'_>, now: Millis) {
         if !self.slow.wants_failure(now) {
             return;
@@ -84,24 +62,4 @@ impl Counters<'_> {
             ..SlowEntry::default()
         });
     }
-}
-
-/// The event of an update. Only these commands have one, as `COMMANDS.md` documents.
-fn event_of_update(kind: CommandKind, outcome: &Outcome) -> Option<KeyEvent> {
-    let Outcome::Updated(reply) = outcome else {
-        return None;
-    };
-    if matches!(reply, Reply::Error(_)) {
-        return None;
-    }
-    if matches!((kind, reply), (CommandKind::GetDel, Reply::Bulk(_))) {
-        return Some(KeyEvent::Deleted);
-    }
-    let is_set = matches!(
-        (kind, reply),
-        (CommandKind::Set, Reply::Ok)
-            | (CommandKind::SetNx, Reply::Integer(1))
-            | (CommandKind::GetSet, _)
-    );
-    is_set.then_some(KeyEvent::Set)
 }

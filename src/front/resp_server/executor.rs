@@ -413,6 +413,9 @@ impl Executor<'_> {
 
     /// Adds a command with few keys to the plan.
     fn plan_narrow(&mut self, kind: CommandKind, command: DataCommand<'_>) {
+        if self.shared.channels.key_events().wants(KeyEvent::KeyMiss) {
+            self.plan.read_separately();
+        }
         match command {
             DataCommand::Update {
                 key,
@@ -438,9 +441,8 @@ impl Executor<'_> {
         request: RequestFacts,
     ) -> bool {
         let is_first = self.plan.is_empty();
-        let events = self.shared.channels.key_events();
-        // The plan notifies subscribers of what it changes.
-        let has_readers = events.wants(KeyEvent::Set) || events.wants(KeyEvent::Deleted);
+        // Only the coordinator notes keyspace events.
+        let has_readers = self.shared.channels.key_events().follows_commands();
         let Some(local) = self.local.as_ref().filter(|_| is_first && !has_readers) else {
             return false;
         };
@@ -660,7 +662,6 @@ impl Executor<'_> {
             rules: self.config.slow,
             client: self.session.client(),
             clock: &*self.shared.env.clock,
-            key_events: self.shared.channels.key_events(),
             started: now.monotonic,
         };
         let ran = {

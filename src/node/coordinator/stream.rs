@@ -29,6 +29,8 @@ pub struct Stream<'a, I> {
     window: usize,
     window_max: usize,
     sloppy_writes: u64,
+    /// Whether its requests cause keyspace events.
+    has_events: bool,
 }
 
 #[derive(Debug)]
@@ -49,6 +51,7 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
             window: WINDOW_MAX,
             window_max: WINDOW_MAX,
             sloppy_writes: 0,
+            has_events: true,
         }
     }
 
@@ -57,6 +60,13 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
     pub fn with_window(mut self, window_max: usize) -> Self {
         self.window_max = window_max.clamp(1, WINDOW_MAX);
         self.window = self.window_max;
+        self
+    }
+
+    /// For reads that no client has sent: their misses are not keyspace events.
+    #[must_use]
+    pub const fn without_events(mut self) -> Self {
+        self.has_events = false;
         self
     }
 
@@ -138,13 +148,37 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
         }
         let later = self.next.split_off(count);
         let requests = std::mem::replace(&mut self.next, later);
-        self.begun = if waves.is_empty() {
+        self.begun = if self.has_events && self.coordinator.is_notifying() {
+            Box::pin(self.run_notifying(requests, waves)).await
+        } else if waves.is_empty() {
             self.run(requests, self.room, None).await.into()
         } else {
             // Boxed: plain reads and writes need none of its state.
             Box::pin(self.run_waves(requests, waves)).await
         };
         true
+    }
+
+    /// Runs requests in their waves, and notes their keyspace events in the order of the requests.
+    async fn run_notifying(
+        &mut self,
+        mut requests: Vec<Request>,
+        mut waves: Vec<usize>,
+    ) -> VecDeque<Begun> {
+        let coordinator = self.coordinator;
+        let sent = Vec::from_iter(
+            requests
+                .iter_mut()
+                .map(|request| coordinator.ask_for_events(request)),
+        );
+        waves.resize(requests.len(), 0);
+        let mut results = self.run_waves(requests, waves).await;
+        for ((key, action), result) in sent.into_iter().zip(&mut results) {
+            if let Begun::Done(outcome) = result {
+                coordinator.note_events(&key, action, outcome);
+            }
+        }
+        results
     }
 
     /// Runs each request in its wave, and returns the results in the order of the requests.

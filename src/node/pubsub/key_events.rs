@@ -12,19 +12,18 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-use crate::model::{ChannelKind, Database, Published, lock};
+use crate::command::KeyEvent;
+use crate::model::{ChannelKind, Database, PartitionId, Published, lock};
 
-/// What happened to a key.
+/// Whose subscribers a message is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum KeyEvent {
-    /// A client has set it to a string.
-    Set,
-    /// A client has deleted it.
-    Deleted,
-    /// It has expired.
-    Expired,
-    /// It was evicted because memory ran out.
-    Evicted,
+pub enum Audience {
+    /// Those of all nodes.
+    Ring,
+    /// Those of this node.
+    Own,
+    /// Those of this node, and of the nodes that are not homes of this partition.
+    NonHomes(PartitionId),
 }
 
 /// Which messages are wanted: the value of `notify-keyspace-events`.
@@ -44,20 +43,8 @@ pub struct KeyEvents {
 
 #[derive(Debug, Default)]
 struct Waiting {
-    events: VecDeque<(KeyEvent, Bytes)>,
+    events: VecDeque<(KeyEvent, Bytes, Audience)>,
     bytes: usize,
-}
-
-impl KeyEvent {
-    /// Its name in Redis, and the letter of its class.
-    const fn name(self) -> (&'static str, u8) {
-        match self {
-            Self::Set => ("set", b'$'),
-            Self::Deleted => ("del", b'g'),
-            Self::Expired => ("expired", b'x'),
-            Self::Evicted => ("evicted", b'e'),
-        }
-    }
 }
 
 impl EventClasses {
@@ -137,11 +124,23 @@ impl KeyEvents {
     pub fn wants(&self, event: KeyEvent) -> bool {
         let wanted = EventClasses(self.wanted.load(Ordering::Relaxed));
         // Checked for each command: mostly nothing is wanted.
-        wanted.0 != 0 && wanted.has(event.name().1) && (wanted.has(b'K') || wanted.has(b'E'))
+        wanted.0 != 0 && wanted.has(event.class()) && (wanted.has(b'K') || wanted.has(b'E'))
+    }
+
+    /// Whether any event that commands cause is wanted.
+    #[must_use]
+    pub fn follows_commands(&self) -> bool {
+        let wanted = self.wanted.load(Ordering::Relaxed);
+        wanted & OF_COMMANDS != 0 && wanted & CHANNELS != 0
     }
 
     /// Something happened to a key, which has the prefix of its database. If too many events wait, it is left out.
     pub fn note(&self, event: KeyEvent, key: &[u8]) {
+        self.note_for(Audience::Ring, event, key);
+    }
+
+    /// Notes an event for the subscribers of some nodes.
+    pub fn note_for(&self, audience: Audience, event: KeyEvent, key: &[u8]) {
         if !self.wants(event) || Database::split(key).0 == Database::SYSTEM {
             return;
         }
@@ -149,7 +148,7 @@ impl KeyEvents {
         let bytes = key.len() + EVENT_BYTES;
         if waiting.bytes + bytes <= WAITING_BYTES_MAX {
             waiting.bytes += bytes;
-            let event = (event, Bytes::copy_from_slice(key));
+            let event = (event, Bytes::copy_from_slice(key), audience);
             waiting.events.push_back(event);
             drop(waiting);
             self.arrived.notify_one();
@@ -157,13 +156,13 @@ impl KeyEvents {
     }
 
     /// The next messages. Waits until there are some.
-    pub async fn next(&self) -> Vec<Published> {
+    pub async fn next(&self) -> Vec<(Audience, Published)> {
         loop {
             let events: Vec<_> = {
                 let mut waiting = lock(&self.waiting);
                 let mut bytes = 0;
-                let size = |(_, key): &(KeyEvent, Bytes)| key.len() + EVENT_BYTES;
-                let fits = |event: &&(KeyEvent, Bytes)| {
+                let size = |(_, key, _): &(KeyEvent, Bytes, Audience)| key.len() + EVENT_BYTES;
+                let fits = |event: &&(KeyEvent, Bytes, Audience)| {
                     // At least one, however long.
                     let is_first = bytes == 0;
                     bytes += size(event);
@@ -175,9 +174,10 @@ impl KeyEvents {
                 events
             };
             if !events.is_empty() {
-                let messages = events
-                    .iter()
-                    .flat_map(|(event, key)| self.messages(*event, key));
+                let messages = events.iter().flat_map(|(event, key, audience)| {
+                    self.messages(*event, key)
+                        .map(|message| (*audience, message))
+                });
                 return messages.collect();
             }
             self.arrived.notified().await;
@@ -187,7 +187,7 @@ impl KeyEvents {
     fn messages(&self, event: KeyEvent, key: &Bytes) -> impl Iterator<Item = Published> {
         let wanted = EventClasses(self.wanted.load(Ordering::Relaxed));
         let (database, name) = Database::split(key);
-        let (number, event) = (database.number(), event.name().0.as_bytes());
+        let (number, event) = (database.number(), event.name().as_bytes());
         let of_key = wanted.has(b'K').then(|| {
             let channel = [format!("__keyspace@{number}__:").as_bytes(), name].concat();
             (channel.into(), Bytes::from_static(event))
@@ -209,6 +209,10 @@ impl KeyEvents {
 const LETTERS: &[u8; 14] = b"g$lshzxetdnKEm";
 /// What `A` stands for.
 const ALL: u16 = (1 << 10) - 1;
+/// `g$lshz`, `n` and `m`.
+const OF_COMMANDS: u16 = 0b10_0100_0011_1111;
+/// `K` and `E`.
+const CHANNELS: u16 = 0b01_1000_0000_0000;
 /// How much memory events may use until they are sent.
 const WAITING_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// What an event uses besides its key.
@@ -234,6 +238,8 @@ mod tests {
             let classes = EventClasses::parse(given.as_bytes()).unwrap();
             assert_eq!(classes.to_string(), shown);
         }
+        assert_eq!(EventClasses(OF_COMMANDS).to_string(), "g$lshznm");
+        assert_eq!(EventClasses(CHANNELS).to_string(), "KE");
         assert_eq!(EventClasses::parse(b"Eq"), None);
     }
 
@@ -242,7 +248,7 @@ mod tests {
         let events = KeyEvents::default();
         events.note(KeyEvent::Expired, b"k");
         events.follow(EventClasses::parse(b"KEx").unwrap());
-        events.note(KeyEvent::Deleted, b"k");
+        events.note(KeyEvent::Del, b"k");
         events.note(KeyEvent::Expired, &Database::SYSTEM.key(b"k"));
         events.note(KeyEvent::Expired, &Database::try_from(3).unwrap().key(b"k"));
         let expected = [
@@ -254,7 +260,10 @@ mod tests {
             channel: Bytes::from(channel),
             text: Bytes::from(text),
         });
-        assert_eq!(events.next().await, expected);
+        assert_eq!(
+            events.next().await,
+            expected.map(|message| (Audience::Ring, message))
+        );
         events.follow(EventClasses::default());
         assert!(!events.wants(KeyEvent::Expired));
     }

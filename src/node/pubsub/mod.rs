@@ -16,12 +16,13 @@ use bytes::Bytes;
 use thiserror::Error;
 use tokio::time::Instant;
 
-pub use self::key_events::{EventClasses, KeyEvent, KeyEvents};
+pub use self::key_events::{Audience, EventClasses, KeyEvents};
 pub use self::mailbox::{
     Delivery, Line, MAILBOX_BYTES_MAX, MAILBOX_SOFT_BYTES, MAILBOX_SOFT_MAX, Mail, Mailbox,
     Message, SHORT_BYTES_MAX, WAITING_BYTES_MAX,
 };
 use self::mailbox::{Room, SHORT_QUEUE_BYTES, Waiting};
+pub use crate::command::KeyEvent;
 use crate::command::{CHANNEL_BYTES_MAX, PATTERN_BYTES_MAX, Pattern};
 use crate::model::{ChannelKind, MemoryLimit, MemoryPart, MemoryShare, read_lock, write_lock};
 

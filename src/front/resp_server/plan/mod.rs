@@ -56,6 +56,8 @@ pub(super) struct Plan {
     replies: Vec<Planned>,
     /// Whether it has a command that writes.
     has_writes: bool,
+    /// Whether consecutive queries of one key use the same read.
+    shares_reads: bool,
     /// How many updates it has whose replies may contain a value.
     values: usize,
     /// How many of those may run together: fewer if values are long.
@@ -92,6 +94,7 @@ impl Plan {
             queries: Vec::new(),
             replies: Vec::new(),
             has_writes: false,
+            shares_reads: true,
             values: 0,
             values_max: ValuesMax::default(),
             read_bytes: 0,
@@ -126,6 +129,11 @@ impl Plan {
     /// Whether it has no writes.
     pub(super) const fn is_read_only(&self) -> bool {
         !self.has_writes
+    }
+
+    /// Gives each query of the next run its own read, so that each miss has its keyspace event.
+    pub(super) const fn read_separately(&mut self) {
+        self.shares_reads = false;
     }
 
     /// Sets the database for the commands that follow.
@@ -305,7 +313,7 @@ impl Plan {
                 ..
             })
         );
-        let last = self.steps.last().filter(|_| is_query);
+        let last = self.steps.last().filter(|_| is_query && self.shares_reads);
         last.is_some_and(|step| self.buffer[step.key.clone()] == *self.database.key(key))
     }
 
@@ -353,7 +361,7 @@ impl Plan {
         self.last_bytes = self.buffer.len();
         let buffer = Bytes::from(std::mem::take(&mut self.buffer));
         let shared = std::mem::take(&mut self.shared);
-        (self.apart_bytes, self.has_writes) = (0, false);
+        (self.apart_bytes, self.has_writes, self.shares_reads) = (0, false, true);
         let steps = std::mem::take(&mut self.steps);
         let mut updates = std::mem::take(&mut self.updates);
         let mut queries = std::mem::take(&mut self.queries);

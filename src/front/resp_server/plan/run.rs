@@ -12,7 +12,6 @@ use crate::front::resp_server::output::{BYTES_PER_COMMAND, Closed};
 use crate::front::resp_server::replies::{
     self, Outcomes, Shape, count_read, counts, encode, encode_value, value_bytes,
 };
-use crate::front::resp_server::step::KeyStep;
 
 /// The combined outcome of a command with several keys.
 #[derive(Default)]
@@ -29,11 +28,11 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
             Shape::Values => self.values(steps.clone()).await,
             Shape::Value => self.value().await,
             Shape::Count if count > 1 => {
-                let folded = self.fold(kind, steps.clone()).await;
+                let folded = self.fold(count).await;
                 self.reply_folded(folded, |folded, reply| reply.integer(folded.counted))
             }
             Shape::Ok if count > 1 => {
-                let folded = self.fold(kind, steps.clone()).await;
+                let folded = self.fold(count).await;
                 self.reply_folded(folded, |_, reply| reply.simple("OK"))
             }
             Shape::Answer(query) => {
@@ -41,15 +40,15 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
                 self.answer(query).await
             }
             Shape::AnswerAgain(query) => self.answer(query).await,
-            Shape::Update => self.update(kind, steps.start).await,
+            Shape::Update => self.update().await,
             shape => {
                 let mut outcomes = Outcomes::new();
-                for step in steps.clone() {
+                for _ in steps.clone() {
                     let outcome = match self.stream.take_done() {
                         Some(outcome) => Some(outcome),
                         None => self.stream.next().await,
                     };
-                    outcomes.extend(outcome.inspect(|outcome| self.note(kind, step, outcome)));
+                    outcomes.extend(outcome);
                 }
                 let (now, stats) = (self.now, self.counters.stats);
                 encode(&outcomes, shape, now, stats, &mut self.reply())
@@ -125,12 +124,11 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
 
     /// Sends the reply to an update.
     #[warn(clippy::wildcard_enum_match_arm)]
-    async fn update(&mut self, kind: CommandKind, step: usize) -> Option<(usize, RequestError)> {
+    async fn update(&mut self) -> Option<(usize, RequestError)> {
         let Some(outcome) = self.next().await else {
             self.reply().null();
             return None;
         };
-        self.note(kind, step, &outcome);
         match outcome {
             Outcome::Updated(reply) => {
                 self.replied_bytes += reply.bytes();
@@ -248,7 +246,7 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
         let summaries = self.steps[steps].iter();
         let summaries = summaries.map(|step| step.with(Action::Summary, buffer, levels));
         let summaries = self.coordinator.stream(summaries, VALUES_BYTES_MAX);
-        let mut summaries = summaries.with_window(self.window);
+        let mut summaries = summaries.with_window(self.window).without_events();
         let mut place = 0;
         while let Some(outcome) = summaries.next().await {
             if let Outcome::Failed(error) = outcome {
@@ -275,15 +273,14 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
     }
 
     /// Combines the outcomes of so many requests without storing them.
-    async fn fold(&mut self, kind: CommandKind, steps: Range<usize>) -> Folded {
+    async fn fold(&mut self, count: usize) -> Folded {
         let mut folded = Folded::default();
-        for (place, step) in steps.enumerate() {
+        for place in 0..count {
             match self.stream.next().await {
                 Some(Outcome::Failed(error)) => {
                     folded.failed = folded.failed.or(Some((place, error)));
                 }
                 Some(outcome) => {
-                    self.note(kind, step, &outcome);
                     folded.counted += i64::from(counts(&outcome));
                 }
                 None => break,
@@ -308,13 +305,6 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
             None => encode(&folded, &mut reply),
         }
         folded.failed
-    }
-
-    /// Notifies subscribers of what a step has changed.
-    fn note(&self, kind: CommandKind, step: usize, outcome: &Outcome) {
-        let KeyStep { key, verb } = &self.steps[step];
-        let key = &self.buffer[key.clone()];
-        self.counters.note_change(kind, verb, key, outcome);
     }
 
     pub(super) fn reply(&mut self) -> Encoder<'_> {

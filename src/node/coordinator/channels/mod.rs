@@ -1,5 +1,8 @@
 //! Pub/sub across the ring: messages reach the clients of all nodes, and queries count them all.
 
+mod notifications;
+mod queries;
+
 use bytes::Bytes;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::sync::mpsc;
@@ -9,6 +12,8 @@ use super::Coordinator;
 use crate::command::CHANNEL_BYTES_MAX;
 use crate::model::{ChannelKind, NodeTag, Published};
 use crate::net::{Operations, Response};
+use crate::node::call::Collector;
+use crate::node::pubsub::Audience;
 use crate::wire::{Answer, FrameError, FrameReader, Operation, encode};
 
 /// Names of channels that clients of one node are subscribed to, in order.
@@ -34,13 +39,34 @@ impl Coordinator {
         received.await.iter().sum()
     }
 
-    /// Sends these messages to the other reachable members, and waits until they were delivered.
-    pub async fn publish_all(&self, messages: &[Published]) {
-        let deadline = self.0.env.clock.monotonic() + self.0.config.timeout;
-        // All are on their way before this waits for the first.
-        for mut replies in self.send_all(messages) {
-            while let Ok(Some(_delivered)) = timeout_at(deadline, replies.recv()).await {}
+    /// Sends each message to the other reachable members of its audience, and waits until all were delivered.
+    pub async fn publish_all(&self, messages: &[(Audience, Published)]) {
+        let (inner, view) = (&self.0, self.view());
+        let deadline = inner.env.clock.monotonic() + inner.config.timeout;
+        let frames = view.members().len() * messages.len().div_ceil(MESSAGES_A_FRAME);
+        let (collector, mut replies) = Collector::new(frames.max(1), |_: &mut Response<'_>| Ok(()));
+        for member in view.members() {
+            if !member.reachable || member.tag == inner.self_tag {
+                continue;
+            }
+            let own = messages.iter().filter(|(audience, _)| match audience {
+                Audience::Ring => true,
+                Audience::Own => false,
+                Audience::NonHomes(partition) => !view.homes(*partition).contains(&member.tag),
+            });
+            let own: Vec<_> = own
+                .filter(|(_, message)| message.channel.len() <= CHANNEL_BYTES_MAX)
+                .collect();
+            for some in own.chunks(MESSAGES_A_FRAME) {
+                let mut operations = self.operations();
+                for (_, message) in some {
+                    operations.push(&delivery(message.kind, &message.channel, &message.text));
+                }
+                collector.call(&inner.transport, member.tag, &operations, deadline);
+            }
         }
+        drop(collector);
+        while let Ok(Some(_delivered)) = timeout_at(deadline, replies.recv()).await {}
     }
 
     /// Sends these messages to the other reachable members. Each receiver yields the members that have delivered some.
