@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::Held;
 use crate::model::{
     Body, Collected, Collection, FieldExpiries, Fields, KeyLock, Kind, LARGE_COLLECTION_BYTES,
-    LockedValue, Millis, StoredCollection, difference, patched,
+    LockedValue, Millis, StoredCollection, difference_with_heads, patched,
 };
 
 /// What clients can see of a key. Knows nothing of versions. Clones share the value.
@@ -175,7 +175,7 @@ impl Content {
         // The lock is a part of its own, so that the string behind it is recognised without being read.
         let (head, string) = before.split_at(kind.added_bytes());
         let old = [before.slice_ref(head), before.slice_ref(string)];
-        difference(&old, &[self.head(lock), self.held.as_ref()?.value.clone()])
+        difference_with_heads(&old, &[self.head(lock), self.held.as_ref()?.value.clone()])
     }
 
     /// The value with this lock, if it is a collection.

@@ -49,7 +49,7 @@ pub(crate) use metric::counters;
 pub use metric::{HistogramFamily, HistogramSeries, Metric, MetricValue};
 pub use node::{NODE_NAME_BYTES_MAX, NodeId, NodeIdError, NodeTag};
 pub use packed::{PART_OVERHEAD_BYTES, Packed, PackedParts, packed_bytes, put_part, split_part};
-pub use patch::{Splice, changes, difference, patched};
+pub use patch::{Splice, changes, difference, difference_with_heads, patched};
 pub use quorum::{Quorum, QuorumError, REPLICAS_MAX, majority, majority_u8};
 pub use record::{Body, Expiry, Prior, Record, RecordRef, Stamp, Summary, Version};
 pub use transaction::{KeyLock, LockedValue, TransactionId};

@@ -23,6 +23,15 @@ pub fn difference(old: &[Bytes], new: &[Bytes]) -> Option<Bytes> {
     (out.len() <= bytes / 2).then(|| out.freeze())
 }
 
+/// The [`difference`] between two values that each consist of a head and a body, which are compared separately.
+#[must_use]
+pub fn difference_with_heads(old: &[Bytes; 2], new: &[Bytes; 2]) -> Option<Bytes> {
+    let mut out = BytesMut::new();
+    put_difference(0, &old[..1], &new[..1], &mut out);
+    put_difference(old[0].len(), &old[1..], &new[1..], &mut out);
+    (out.len() <= new[1].len() / 2).then(|| out.freeze())
+}
+
 /// Adds the changes between the parts of two values from this offset on.
 pub(super) fn put_difference(mut offset: usize, old: &[Bytes], new: &[Bytes], out: &mut BytesMut) {
     let joined = |parts: &[Bytes]| match parts {
