@@ -38,6 +38,7 @@ mod lists;
 mod locks;
 mod metadata;
 mod number;
+mod plain_write;
 mod pubsub;
 mod refused;
 mod reply;
@@ -80,6 +81,7 @@ pub use self::kind::{commands, keys_in};
 pub use self::lists::{Beside, End, ListUpdate, Wanted};
 pub use self::locks::{Step, committed_writes};
 pub use self::metadata::{Known, MetadataQuery, TtlFormat};
+pub use self::plain_write::{PlainWrite, TOO_LATE};
 pub use self::pubsub::ChannelQuery;
 pub use self::reply::{Reply, Typed, WRONG_TYPE};
 pub use self::script::{

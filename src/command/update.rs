@@ -7,8 +7,8 @@ use super::locks::LOCAL_BYTES;
 use super::siblings::{NO_SIBLINGS, SiblingsUpdate};
 use super::{
     BitsUpdate, Context, ExpiryArg, ExpiryUpdate, FieldsUpdate, HashUpdate, Held, Host, KeyUpdate,
-    Limit, ListUpdate, MetadataQuery, Reply, Script, SetUpdate, SortedSetUpdate, State, Step,
-    StepReply, StringUpdate, script,
+    Limit, ListUpdate, MetadataQuery, PlainWrite, Reply, Script, SetUpdate, SortedSetUpdate, State,
+    Step, StepReply, StringUpdate, script,
 };
 use crate::model::{
     Database, Flushes, KeyLock, Kind, Millis, StoredCollection, TransactionId, Version,
@@ -414,6 +414,9 @@ pub enum Change {
     /// Carry out a step of a transaction on several keys.
     #[serde(rename = "x")]
     Step(Step),
+    /// Make a change for a plain write.
+    #[serde(rename = "P")]
+    Plain(Box<PlainWrite<Self>>),
 }
 
 /// A value that is copied from another key.
@@ -481,7 +484,7 @@ impl Change {
             Self::ReadAfter(seen) => lock.id == *seen,
             Self::ReadUpTo(_, seen) => seen.is_none_or(|seen| lock.id == seen),
             Self::Read | Self::Set(..) | Self::Delete | Self::Put(_) | Self::Expire(_) => true,
-            Self::Update(_) | Self::Together(_) => true,
+            Self::Plain(_) | Self::Update(_) | Self::Together(_) => true,
             Self::Transaction(..) | Self::LiveTransaction(..) => true,
         };
         if let Some(lock) = state.lock().filter(must_wait) {
@@ -489,6 +492,7 @@ impl Change {
         }
         match self {
             Self::Step(step) => step.apply(state, context),
+            Self::Plain(write) => write.change.make(state, context),
             Self::Read | Self::ReadAfter(_) => state.show(u32::MAX),
             Self::ReadUpTo(bytes_max, _) => state.show(*bytes_max),
             Self::Set(value, expires_at) => {
@@ -555,6 +559,7 @@ impl Change {
     #[must_use]
     pub fn wire_version(&self) -> u32 {
         let own = match self {
+            Self::Plain(_) => ORDER_SINCE,
             Self::ReadUpTo(..) => ORDER_SINCE,
             Self::Step(step) => step.wire_version(),
             Self::LiveTransaction(..)
@@ -570,6 +575,16 @@ impl Change {
         };
         let versions = self.updates().iter().map(Update::wire_version);
         versions.fold(own, u32::max)
+    }
+
+    /// The same change for a node of wire version 12.
+    #[must_use]
+    pub fn without_order(self) -> Self {
+        if let Self::Plain(write) = self {
+            write.change
+        } else {
+            self
+        }
     }
 
     /// Whether it runs a script.
@@ -605,13 +620,6 @@ impl Change {
     #[must_use]
     pub const fn is_step(&self) -> bool {
         matches!(self, Self::Step(_))
-    }
-
-    /// See [`Update::is_local`].
-    #[must_use]
-    pub fn is_local(&self) -> bool {
-        let updates = self.updates();
-        !updates.is_empty() && updates.iter().all(Update::is_local)
     }
 
     /// Whether it leaves nearly all entries of this large collection alone.
@@ -657,7 +665,7 @@ impl Change {
     const fn updates(&self) -> &[Update] {
         match self {
             Self::Read | Self::ReadAfter(_) | Self::Set(..) | Self::Delete | Self::Put(..) => &[],
-            Self::Expire(_) | Self::Step(_) | Self::ReadUpTo(..) => &[],
+            Self::Plain(_) | Self::Expire(_) | Self::Step(_) | Self::ReadUpTo(..) => &[],
             Self::Update(update) => std::slice::from_ref(update),
             Self::Together(updates) => updates.as_slice(),
             Self::Transaction(_, updates) | Self::LiveTransaction(_, updates) => updates.as_slice(),
@@ -674,6 +682,7 @@ impl Change {
             Self::Put(copied) => copied.value.len(),
             Self::Update(update) => update.bytes(),
             Self::Step(step) => step.bytes(),
+            Self::Plain(write) => write.change.bytes(),
             Self::Transaction(_, updates)
             | Self::LiveTransaction(_, updates)
             | Self::Together(updates) => {

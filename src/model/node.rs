@@ -33,7 +33,7 @@ impl NodeTag {
     /// The tag for this writer's plain writes, which do not depend on the previous value.
     #[must_use]
     pub const fn of_plain_writes(self) -> Self {
-        Self(self.0 & !1)
+        Self(self.0 & !3)
     }
 
     /// The tag for this writer's updates: it distinguishes their versions from those of plain writes.

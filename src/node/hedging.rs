@@ -34,11 +34,10 @@ impl Default for Hedging {
 impl Hedging {
     /// A request was sent to a peer.
     pub(super) fn on_sent(&self, peer: NodeTag, now: Instant) {
-        self.peers()
-            .entry(peer)
-            .or_default()
-            .silent_since
-            .get_or_insert(now);
+        let mut peers = self.peers();
+        let peer = peers.entry(peer).or_default();
+        peer.silent_since.get_or_insert(now);
+        peer.last_sent = Some(now);
     }
 
     /// A peer replied after this time.
@@ -78,6 +77,24 @@ impl Hedging {
         let peers = self.peers();
         let silent = peers.iter().filter(|(_, peer)| peer.is_silent(now));
         silent.map(|(&tag, _)| tag).collect()
+    }
+
+    /// Whether a peer has timed out: it was asked lately, and has been silent for [`absent_after`].
+    pub(super) fn is_absent(&self, peer: NodeTag, now: Instant, timeout: Duration) -> bool {
+        let times = self
+            .peers()
+            .get(&peer)
+            .and_then(|peer| peer.silent_since.zip(peer.last_sent));
+        times.is_some_and(|(since, last)| {
+            now >= since + absent_after(timeout) && now < last + timeout
+        })
+    }
+
+    /// Whether a peer has refused to vote lately.
+    pub(super) fn abstains(&self, peer: NodeTag, now: Instant) -> bool {
+        self.peers()
+            .get(&peer)
+            .is_some_and(|peer| peer.votes_from > Some(now))
     }
 
     /// Since when none of these peers has replied to a request; `now` if one has replied to its last one.
@@ -190,12 +207,19 @@ pub(super) fn late_after(p95: Duration) -> Duration {
     (p95 * LATE_FACTOR).clamp(LATE_MIN, LATE_MAX)
 }
 
+/// After how long a write goes on without a home on which its place in the order of writes depends. A home that is only
+/// busy must not count as down, and most of the timeout must be left for stand-ins.
+pub(super) fn absent_after(timeout: Duration) -> Duration {
+    timeout / 4
+}
+
 /// What is known of one peer.
 #[derive(Debug, Default)]
 struct Peer {
     latency: Percentile,
     /// When the first request after its last reply was sent.
     silent_since: Option<Instant>,
+    last_sent: Option<Instant>,
     unreachable: Option<Unreachable>,
     /// Until then it is not expected to vote.
     votes_from: Option<Instant>,

@@ -1,10 +1,13 @@
 //! The acceptor of `CASPaxos` updates: promises a ballot, and accepts a state under one.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::promises::oldest;
-use super::{Applied, Arriving, Group, ReadyRecord, Store};
-use crate::model::{HashedKey, HlcTime, Millis, RecordRef, Stamp, Summary, Version};
+use super::{Applied, Arriving, Group, Packed, ReadyRecord, Store};
+use crate::model::{
+    HashedKey, HlcTime, Kind, LineageScope, Millis, RecordRef, Stamp, Summary, Version,
+};
 
 /// The result of a request to promise a ballot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,6 +39,8 @@ pub struct Floors {
     pub forgotten: Version,
     /// See [`Store::eviction_floor`].
     pub evicted: Version,
+    /// Which results the lineage covers.
+    pub scope: LineageScope,
 }
 
 /// The result of a request to accept a state under a ballot.
@@ -67,8 +72,8 @@ pub struct Proposal<'a> {
 }
 
 impl Store {
-    /// Promises to accept nothing older than `ballot` for a key. Passes the record that is held, its
-    /// lineage and the floors to `show`, which runs under the partition's lock and must be short.
+    /// Promises to accept nothing older than `ballot` for a key. Passes the record that is held, the lineage
+    /// of the last result and the floors to `show`, which runs under the partition's lock and must be short.
     pub fn promise<T>(
         &self,
         key: HashedKey<'_>,
@@ -88,20 +93,32 @@ impl Store {
             return Promised::Refused { by };
         }
         if let Some(by) = held.map(|stamp| stamp.newest()).filter(|by| *by >= ballot) {
+            if by.is_sent_once() {
+                // Holds off further writes, which could otherwise outrun every ballot of this proposer.
+                group.promises.promise(key.hash, ballot, now.millis());
+            }
             return Promised::Refused { by };
         }
         if !group.promises.promise(key.hash, ballot, now.millis()) {
             return Promised::Full;
         }
         let found = self.use_in(group, key);
-        let lineage = held.and_then(|held| group.promises.lineages.get(key.hash, held.value));
+        let (lineage, scope) = group.lineage(key.hash, held, forgotten);
         let evicted = group.eviction_floor(key.partition);
         let evicted = self.exempt.floor(key.bytes, evicted);
         let record = found.map(|packed| match packed.entries() {
             Some(_) => PromisedRecord::Large(packed.summary()),
             None => PromisedRecord::Whole(packed.record()),
         });
-        Promised::Promised(show(record, lineage, Floors { forgotten, evicted }))
+        Promised::Promised(show(
+            record,
+            lineage,
+            Floors {
+                forgotten,
+                evicted,
+                scope,
+            },
+        ))
     }
 
     /// A promised ballot was not used, and will not be.
@@ -109,6 +126,54 @@ impl Store {
         self.group_mut(key.partition)
             .promises
             .release(key.hash, ballot);
+    }
+
+    /// The result of this ballot is decided.
+    pub fn on_decided(&self, key: HashedKey<'_>, ballot: Version) {
+        let mut group = self.group_mut(key.partition);
+        if self
+            .stamp_in(&group, key)
+            .is_some_and(|held| held.value >= ballot)
+        {
+            group.promises.reservations.on_decided(key.hash, ballot);
+        }
+    }
+
+    /// Applies a write that is not decided yet. Unlike [`Store::apply`], it is refused while an update of the key is in
+    /// progress or a transaction has locked it, however new the write is.
+    pub fn apply_once(
+        &self,
+        key: HashedKey<'_>,
+        record: RecordRef<'_>,
+        ready: Option<ReadyRecord>,
+        now: Millis,
+    ) -> Applied {
+        let mut group = self.group_mut(key.partition);
+        if let Some(by) = self.flushes.passed_by(key.bytes, record.stamp()) {
+            return Applied::Superseded { by };
+        }
+        let open = group.promises.open(key.hash);
+        // A lock counts as a collection.
+        if open.is_some() || self.may_have_collections() {
+            let held = self.find_in(&group, key).map(Packed::summary);
+            let lock = held.filter(|held| held.kind == Kind::Locked);
+            if let Some(ballot) = open.max(lock.map(|lock| lock.stamp.value))
+                && held.is_none_or(|held| held.stamp < record.stamp())
+            {
+                return Applied::Promised { ballot };
+            }
+        }
+        let arriving = Arriving {
+            ready,
+            ..Arriving::new(record)
+        };
+        self.apply_in(&mut group, key, arriving, now)
+    }
+
+    /// Whether a transaction has locked some key lately.
+    #[must_use]
+    pub fn may_have_locks(&self) -> bool {
+        self.has_locked.load(Ordering::Relaxed)
     }
 
     /// Applies a record if it replaces the one with this stamp; returns whether it did.
@@ -164,7 +229,9 @@ impl Store {
 
     /// In the group of a partition, ballots up to this one are no longer promised or accepted.
     pub fn raise_floor(&self, partition: crate::model::PartitionId, floor: Version) {
-        self.group_mut(partition).promises.forget(floor);
+        let promises = &mut self.group_mut(partition).promises;
+        promises.forget(floor);
+        promises.lineages.on_missed(floor);
     }
 
     /// Drops all promises as if they had never been made. No real node does this: tests must notice it.
@@ -227,6 +294,8 @@ impl Store {
         let until = lineage_end(record, ready.is_some(), now.millis());
         let mut group = self.group_mut(key.partition);
         let group = &mut *group;
+        // Its updates have begun by now, whether or not this home accepts their result.
+        group.promises.reservations.close(key.hash, ballot);
         let held = self.stamp_in(group, key);
         let floor = self.floor_in(group, key, held).max(oldest(now.millis()));
         if ballot <= floor {
@@ -270,7 +339,7 @@ impl Store {
             .promises
             .lineages
             .insert(key.hash, ballot, lineage, now, until);
-        let mut promise = |next| group.promises.promise(key.hash, next, now);
+        let mut promise = |next| group.promises.reserve(key.hash, next, now);
         Accepted::Accepted {
             is_next_promised: next.is_some_and(&mut promise),
         }
@@ -286,12 +355,47 @@ fn lineage_end(record: RecordRef<'_>, is_packed: bool, now: Millis) -> Millis {
 }
 
 impl Group {
+    /// The lineage of the last result that was accepted for a key. If no record is held, none was newer than `forgotten`.
+    fn lineage(
+        &self,
+        key_hash: u64,
+        held: Option<Stamp>,
+        forgotten: Version,
+    ) -> (Option<&[u8]>, LineageScope) {
+        let lineages = &self.promises.lineages;
+        let latest = lineages.latest(key_hash);
+        let known = latest.filter(|(_, encoded)| !encoded.is_empty());
+        let missed = match held.map(|held| held.value) {
+            Some(version) if !version.is_plain() => version,
+            version => version.unwrap_or(forgotten).min(lineages.horizon()),
+        };
+        let scope = LineageScope {
+            ballot: known.map(|(ballot, _)| ballot),
+            newest: latest.map_or(missed, |(ballot, _)| ballot.max(missed)),
+            is_reserved: self.promises.reservations.of(key_hash).is_some(),
+        };
+        (known.map(|(_, encoded)| encoded), scope)
+    }
+
+    /// The result of an update was copied to this home without its lineage. That must stay known after a plain write.
+    pub(super) fn on_copied(&mut self, key_hash: u64, ballot: Version, now: Millis) {
+        let lineages = &mut self.promises.lineages;
+        if ballot <= oldest(now) {
+            lineages.on_missed(ballot);
+        } else if lineages
+            .latest(key_hash)
+            .is_none_or(|(last, _)| last < ballot)
+        {
+            lineages.insert(key_hash, ballot, &[], now, now.saturating_add(LINEAGE_TIME));
+        }
+    }
+
     /// Whether the next ballot is promised with a state that was held already.
     fn promise_again(&mut self, key_hash: u64, held: Stamp, next: Version, now: Millis) -> bool {
         let promises = &mut self.promises;
         match promises.of(key_hash) {
             Some(promise) if promise >= next => promise == next,
-            _ => held.newest() < next && promises.promise(key_hash, next, now),
+            _ => held.newest() < next && promises.reserve(key_hash, next, now),
         }
     }
 }
@@ -307,7 +411,6 @@ const LONG_VALUE_BYTES: usize = 64 * 1024;
 mod tests {
     use bytes::Bytes;
 
-    use super::super::promises::BALLOT_AGE_MS_MAX;
     use super::super::{ExpiryChange, Limits};
     use super::*;
     use crate::model::{Expiry, KeyHasher, NodeTag, PartitionId, Record};

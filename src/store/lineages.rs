@@ -2,6 +2,7 @@
 //!
 //! A proposer needs one only to retry an update whose outcome it does not know. So they are stored for a few seconds, and
 //! dropped earlier if there are too many. That is safe: a proposer that needs one learns that it is not known.
+//! A lineage keeps the ballot of its result, and stays when a plain write replaces that.
 //!
 //! They lie one after the other in one buffer. With an allocation each, every update waited for memory that had been freed
 //! seconds ago, and so did all other allocations of that size.
@@ -22,6 +23,8 @@ pub(super) struct Lineages {
     /// In the order of their bytes in `encoded`.
     stored: Vec<Stored>,
     encoded: Vec<u8>,
+    /// The newest ballot whose lineage was dropped, or may have been missed. Above it, no lineage means no update.
+    horizon: Version,
 }
 
 #[derive(Debug)]
@@ -42,7 +45,7 @@ impl Stored {
 }
 
 impl Lineages {
-    /// Stores the lineage of the record with this version, until about then.
+    /// Stores the lineage of the record with this version, until about then. An empty one is a lineage that is not known.
     pub(super) fn insert(
         &mut self,
         key_hash: u64,
@@ -51,9 +54,11 @@ impl Lineages {
         now: Millis,
         until: Millis,
     ) {
-        if encoded.len() > LINEAGE_BYTES_MAX {
-            return;
-        }
+        let encoded = if encoded.len() > LINEAGE_BYTES_MAX {
+            &[]
+        } else {
+            encoded
+        };
         let stored_at = |start: usize| Stored {
             key_hash,
             version,
@@ -94,12 +99,28 @@ impl Lineages {
     /// Drops those of later versions than this.
     pub(super) fn forget_after(&mut self, last: Version) {
         self.retain(|version, _| version <= last);
+        self.horizon = self.horizon.min(last);
+    }
+
+    /// Results up to this ballot may have been accepted without this home, or before it lost its memory.
+    pub(super) fn on_missed(&mut self, up_to: Version) {
+        self.horizon = self.horizon.max(up_to);
+    }
+
+    pub(super) const fn horizon(&self) -> Version {
+        self.horizon
+    }
+
+    /// The ballot of the last result of a key, and its lineage.
+    pub(super) fn latest(&self, key_hash: u64) -> Option<(Version, &[u8])> {
+        let stored = &self.stored[self.place_of(key_hash)?];
+        Some((stored.version, &self.encoded[stored.range()]))
     }
 
     /// The lineage of the record with this version, if it is known.
     pub(super) fn get(&self, key_hash: u64, version: Version) -> Option<&[u8]> {
-        let stored = &self.stored[self.place_of(key_hash)?];
-        (stored.version == version).then(|| &self.encoded[stored.range()])
+        let (ballot, encoded) = self.latest(key_hash)?;
+        (ballot == version && !encoded.is_empty()).then_some(encoded)
     }
 
     /// Loads what a lookup or an insertion of this key needs into the processor's cache.
@@ -193,6 +214,8 @@ impl Lineages {
                 end += stored.range().len();
                 encoded.copy_within(stored.range(), start);
                 stored.bytes = narrow(start..end);
+            } else if stored.until.is_some() {
+                self.horizon = self.horizon.max(stored.version);
             }
             stays
         });
@@ -213,7 +236,7 @@ const USUAL_BYTES: usize = 48;
 /// What a table with 1,024 slots can hold. Two hundred thousand in all groups together.
 const COUNT_MAX: usize = 896;
 /// For one key: its sender limits a lineage to less than this.
-const LINEAGE_BYTES_MAX: usize = 4 * 1_024;
+const LINEAGE_BYTES_MAX: usize = 20 * 1_024;
 /// For all keys of a group: 32 MiB in all groups together.
 const BYTES_MAX: usize = 128 * 1_024;
 
@@ -271,7 +294,7 @@ mod tests {
             for (now, (key, bytes, fill)) in (0..).zip(steps) {
                 let encoded = vec![fill; bytes];
                 lineages.insert(key, version, &encoded, Millis(now), Millis(now + 100));
-                prop_assert_eq!(lineages.get(key, version), Some(&encoded[..]));
+                prop_assert_eq!(lineages.latest(key), Some((version, &encoded[..])));
                 prop_assert!(lineages.encoded.capacity() <= BYTES_MAX);
                 last.insert(key, encoded);
                 if fill == 0 {

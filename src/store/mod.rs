@@ -22,6 +22,7 @@ mod merge;
 mod packed;
 mod prefetch;
 mod promises;
+mod reservations;
 mod rewritten;
 mod scan;
 mod slab;
@@ -292,7 +293,12 @@ impl Store {
         if let Some(by) = self.flushes.passed_by(key.bytes, arriving.record.stamp()) {
             return Applied::Superseded { by };
         }
-        self.apply_in(&mut group, key, arriving, now)
+        let version = arriving.record.version;
+        let applied = self.apply_in(&mut group, key, arriving, now);
+        if !version.is_plain() && matches!(applied, Applied::Applied { .. }) {
+            group.on_copied(key.hash, version, now);
+        }
+        applied
     }
 
     fn apply_in(

@@ -525,6 +525,39 @@ mod tests {
         assert_eq!(text, include_str!("frames-12.txt"), "{text}");
     }
 
+    /// What version 13 has added.
+    #[test]
+    fn frames_of_version_13_stay_the_same() {
+        let (key, ballot) = (ByteSlice::new(b"key"), (0x99, 3));
+        let tombstone = Record::tombstone(version(0x1234, 6));
+        let record = RecordRef::from(&tombstone).into();
+        let scope = crate::model::LineageScope {
+            ballot: Some(version(1, 3)),
+            newest: version(2, 3),
+            is_reserved: true,
+        };
+        let lineage = crate::wire::WireLineage {
+            encoded: key,
+            scope,
+        };
+        let operations = [
+            Operation::WriteOnce(key, record),
+            Operation::Prepare(key, ballot, 4),
+            Operation::Decided(key, ballot),
+        ];
+        let answers = [
+            Answer::Stored,
+            Answer::Prepared(Some(record), lineage, ballot),
+            Answer::PreparedLarge(tombstone.summary(), lineage),
+        ];
+        let text: String = operations
+            .iter()
+            .map(line)
+            .chain(answers.iter().map(line))
+            .collect();
+        assert_eq!(text, include_str!("frames-13.txt"), "{text}");
+    }
+
     #[test]
     fn answers_survive_the_wire() {
         let stamp = Stamp {

@@ -8,6 +8,7 @@
 
 mod client;
 mod frame;
+mod lineage;
 mod merge;
 
 pub use client::{LogPosition, WireRelay};
@@ -15,6 +16,7 @@ pub use frame::{
     FrameError, FrameReader, LENGTH_BYTES, OPERATIONS_MAX, ResponseFrame, encode, encode_to,
     finish_frame, split_frame, start_frame,
 };
+pub use lineage::WireLineage;
 pub use merge::{DotsWanted, StatePart, StateWanted};
 
 use serde::{Deserialize, Serialize};
@@ -259,6 +261,16 @@ pub enum Operation<'a> {
     /// What eviction knows of a key.
     #[serde(rename = "U", borrow)]
     Usage(&'a Bytes),
+    /// Like `Write`, for a plain write that is not decided yet. It is refused while an update of the key is in progress or a
+    /// transaction has locked it. Since [`ORDER_SINCE`].
+    #[serde(rename = "O")]
+    WriteOnce(#[serde(borrow)] &'a Bytes, #[serde(borrow)] WireRecord<'a>),
+    /// Like `Promise`, but return the last lineage even if its record was replaced. Since [`ORDER_SINCE`].
+    #[serde(rename = "B")]
+    Prepare(#[serde(borrow)] &'a Bytes, WireVersion, u64),
+    /// The result of this ballot is decided: older reservations are void. Since [`ORDER_SINCE`].
+    #[serde(rename = "F")]
+    Decided(#[serde(borrow)] &'a Bytes, WireVersion),
 }
 
 /// Records that a home has evicted from a group of neighbouring partitions.
@@ -433,7 +445,7 @@ pub enum Answer<'a> {
     /// To `Promise` and `Accept`: refused; a ballot must exceed this.
     #[serde(rename = "g")]
     Preempted(WireVersion),
-    /// To `Release`: done.
+    /// To `Release` and `Decided`: done.
     #[serde(rename = "y")]
     Released,
     /// To `Hold`: no ballots are promised from now on. Nothing that the replica has accepted or
@@ -513,6 +525,19 @@ pub enum Answer<'a> {
     /// To `Relay`: the response frame of the other node, if it has sent one.
     #[serde(rename = "Y", borrow)]
     Relayed(Option<&'a Bytes>),
+    /// To `WriteOnce`: applied by a replica that is syncing, and may have lost a newer record.
+    #[serde(rename = "A")]
+    Stored,
+    /// To `Prepare`: promised. The record, the last lineage, and without a record up to which version it has evicted.
+    #[serde(rename = "R")]
+    Prepared(
+        #[serde(borrow)] Option<WireRecord<'a>>,
+        #[serde(borrow)] WireLineage<'a>,
+        WireVersion,
+    ),
+    /// To `Prepare`: promised. The value is large, and left out.
+    #[serde(rename = "G")]
+    PreparedLarge(Summary, #[serde(borrow)] WireLineage<'a>),
     /// To any operation: refused.
     #[serde(rename = "f")]
     Refused(Refusal),

@@ -124,6 +124,9 @@ impl PeerServer {
             | Operation::Restore(..)
             | Operation::Expire(..)
             | Operation::Promise(..)
+            | Operation::Prepare(..)
+            | Operation::Decided(..)
+            | Operation::WriteOnce(..)
             | Operation::Accept(..)
             | Operation::AcceptChange(..)
             | Operation::Release(..)
@@ -202,7 +205,7 @@ impl PeerServer {
             {
                 self.move_large(frame, operation, ring, header, wall)
             }
-            Operation::Write(..) | Operation::Accept(..)
+            Operation::WriteOnce(..) | Operation::Write(..) | Operation::Accept(..)
                 if is_alone && frame.len() >= LARGE_BYTES =>
             {
                 self.move_large(frame, operation, ring, header, wall)
@@ -324,6 +327,7 @@ impl PeerServer {
             id,
             begun: updates.begun,
             is_open: updates.is_open,
+            proposed: Vec::new(),
             changes,
         };
         let submitted = proposer.submit(Bytes::copy_from_slice(key), updates, until);

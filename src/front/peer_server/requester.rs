@@ -23,6 +23,7 @@ impl PeerServer {
     ) {
         let epoch = match *first {
             Operation::Promise(.., epoch)
+            | Operation::Prepare(.., epoch)
             | Operation::Accept(.., epoch)
             | Operation::AcceptChange(.., epoch) => Some(epoch),
             _ => epoch,

@@ -56,16 +56,24 @@ pub(super) fn run_local(
         }
         DataCommand::Set { key, value, expiry } if value.len() < LARGE_BYTES => {
             let expires_at = expiry.map(|expiry| expiry.moment(now));
-            (one(set(local, first(key), value, expires_at)), Shape::Ok)
+            (
+                one(set(local, first(key), value, expires_at, true)?),
+                Shape::Ok,
+            )
         }
-        DataCommand::MSet { pairs } if pairs.len() <= KEYS_MAX && bytes < LARGE_BYTES => {
+        // These cannot stop halfway to wait for a transaction.
+        DataCommand::MSet { pairs }
+            if pairs.len() <= KEYS_MAX && bytes < LARGE_BYTES && !local.may_have_locks() =>
+        {
             let pairs = pairs.iter();
-            let set = pairs.map(|(key, value)| set(local, key.into(), value, None));
+            let set = pairs.filter_map(|(key, value)| set(local, key.into(), value, None, false));
             (set.collect(), Shape::Ok)
         }
-        DataCommand::Del { keys } if keys.len() <= KEYS_MAX => {
-            let deleted = keys.iter().map(|key| delete(local, key));
-            (deleted.collect(), Shape::Count)
+        DataCommand::Del { keys }
+            if keys.len() == 1 || (keys.len() <= KEYS_MAX && !local.may_have_locks()) =>
+        {
+            let deleted = keys.iter().map(|key| delete(local, key, keys.len() == 1));
+            (deleted.collect::<Option<_>>()?, Shape::Count)
         }
         DataCommand::Exists { keys } if keys.len() <= KEYS_MAX => {
             let summaries: Option<Outcomes> = keys.iter().map(|key| summary(local, key)).collect();
@@ -76,9 +84,9 @@ pub(super) fn run_local(
             Needs::Value => return answer(local, key, update, now, stats, reply),
             Needs::Expiry(expiry) => match expiry.map(|expiry| expiry.moment(now)) {
                 // An expiry in the past deletes the key, as in Redis.
-                Some(at) if at <= now => (one(delete(local, key)), Shape::Count),
-                Some(at) => (one(expire(local, key, Some(at))), Shape::Count),
-                None => (one(expire(local, key, None)), Shape::Persisted),
+                Some(at) if at <= now => (one(delete(local, key, true)?), Shape::Count),
+                Some(at) => (one(expire(local, key, Some(at))?), Shape::Count),
+                None => (one(expire(local, key, None)?), Shape::Persisted),
             },
             Needs::Consensus => {
                 let updated = local.update(key, update)?;
@@ -193,22 +201,34 @@ fn get(
     })
 }
 
-fn set(local: &Local<'_>, key: LocalKey<'_>, value: &[u8], expires_at: Option<Millis>) -> Outcome {
-    let written = local.write(key, Some(value), expires_at);
-    written.map_or_else(refused, |_| Outcome::Written)
+fn set(
+    local: &Local<'_>,
+    key: LocalKey<'_>,
+    value: &[u8],
+    expires_at: Option<Millis>,
+    may_wait: bool,
+) -> Option<Outcome> {
+    let written = local
+        .write(key, Some(value), expires_at, may_wait)
+        .transpose()?;
+    Some(written.map_or_else(refused, |_| Outcome::Written))
 }
 
-fn delete(local: &Local<'_>, key: &[u8]) -> Outcome {
-    let deleted = local.write(key.into(), None, None);
-    deleted.map_or_else(refused, Outcome::Deleted)
+fn delete(local: &Local<'_>, key: &[u8], may_wait: bool) -> Option<Outcome> {
+    let deleted = local.write(key.into(), None, None, may_wait).transpose()?;
+    Some(deleted.map_or_else(refused, Outcome::Deleted))
 }
 
-fn expire(local: &Local<'_>, key: &[u8], at: Option<Millis>) -> Outcome {
-    let changed = local.change_expiry(key, at);
-    changed.map_or_else(refused, |(held, before)| Outcome::Expiry {
-        existed: held.is_some_and(|summary| summary.value_bytes.is_some()),
-        had_end: before.is_some(),
-    })
+/// `None`: only an update can change it, as the key is locked or has fields that expire.
+fn expire(local: &Local<'_>, key: &[u8], at: Option<Millis>) -> Option<Outcome> {
+    match local.change_expiry(key, at) {
+        Ok((Some(held), _)) if !held.kind.is_clear(false) => None,
+        Ok((held, before)) => Some(Outcome::Expiry {
+            existed: held.is_some_and(|summary| summary.value_bytes.is_some()),
+            had_end: before.is_some(),
+        }),
+        Err(refusal) => Some(refused(refusal)),
+    }
 }
 
 fn refused(refusal: Refusal) -> Outcome {

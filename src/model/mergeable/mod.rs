@@ -249,7 +249,8 @@ impl Mergeable {
         }
         let version = Version {
             hlc: self.written,
-            node: NodeTag(xxh3_64(&out)).of_plain_writes(),
+            // Even, as that of a plain write. All nodes must derive the same one, whatever their versions.
+            node: NodeTag(xxh3_64(&out) & !1),
         };
         Record {
             kind: self.kind,

@@ -128,7 +128,9 @@ impl AntiEntropy {
                             .hides_from()
                             .is_none_or(|from| from > now && record.value.is_some())
                 };
-                if let Some(record) = record.filter(is_needed) {
+                if let Some(record) = record.filter(is_needed)
+                    && !self.parts.replica.is_in_progress(record, now)
+                {
                     let write = Operation::Write(ByteSlice::new(of.key.bytes), record.into());
                     to.push(self, home, &write, number);
                 }

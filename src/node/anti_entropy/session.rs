@@ -245,7 +245,11 @@ impl AntiEntropy {
         let store = &self.parts.store;
         if way == Way::Push {
             let mut stamps = Vec::new();
+            let wall = self.parts.env.clock.wall();
             store.find(partition, hash, |key, record| {
+                if self.parts.replica.is_in_progress(record, wall) {
+                    return;
+                }
                 stamps.push(Some(record.stamp()));
                 operations.push(&Operation::Write(ByteSlice::new(key), record.into()));
             });
@@ -284,6 +288,9 @@ impl AntiEntropy {
                 partition: partitions.of(hash),
             };
             let record = RecordRef::from(record);
+            if self.parts.replica.is_in_progress(record, wall) {
+                continue;
+            }
             match self.parts.replica.write(key, record, wall) {
                 Ok(Written::Applied(prior)) => {
                     taken += u64::from(prior.stamp != Some(record.stamp()));

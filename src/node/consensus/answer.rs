@@ -63,6 +63,22 @@ pub(super) fn home_reply(
     keep: impl FnOnce(RecordRef<'_>) -> Record,
 ) -> HomeReply {
     match answer {
+        Answer::Prepared(record, lineage, evicted) => HomeReply::Promised {
+            home,
+            ballot,
+            promise: Promise {
+                record: record.map(|record| keep(record.into())),
+                lineage: Lineage::of_home(lineage.encoded, lineage.scope),
+                floor: from_wire(evicted),
+            },
+        },
+        Answer::PreparedLarge(held, lineage) => HomeReply::PromisedLarge {
+            ballot,
+            promise: LargePromise {
+                lineage: Lineage::of_home(lineage.encoded, lineage.scope),
+                ..large_promise(home, held, None)
+            },
+        },
         Answer::Promise(record, lineage, floor) => {
             let record = record.map(|record| keep(record.into()));
             let lineage = lineage.map(|lineage| &lineage[..]);
@@ -110,7 +126,7 @@ pub(super) fn home_reply(
     }
 }
 
-pub(super) fn promise(record: Option<Record>, lineage: Option<&[u8]>, floor: HlcTime) -> Promise {
+fn promise(record: Option<Record>, lineage: Option<&[u8]>, floor: HlcTime) -> Promise {
     let lineage = match &record {
         Some(record) => lineage_of(record.version, lineage),
         None => Lineage::unknown_until(floor),

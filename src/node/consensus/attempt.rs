@@ -86,7 +86,9 @@ impl Attempt {
             }
             CallOutcome::HomeReply(Updated::NotApplied(why)) => {
                 self.not_applied = why;
-                self.refused_for_good += usize::from(is_for_good(why));
+                let has_other_way =
+                    why.refusal == Some(Refusal::NoVote) && self.updates.are_plain_writes();
+                self.refused_for_good += usize::from(is_for_good(why) || has_other_way);
             }
             // No other home ever had them and this one has not applied them, so they can be given a new start time.
             CallOutcome::HomeReply(Updated::TooOld) if !self.updates.is_open => {
@@ -106,10 +108,6 @@ impl Attempt {
             CallOutcome::HomeReply(Updated::Applied(_) | Updated::Lost(_) | Updated::Unknown)
             | CallOutcome::Silent => {
                 self.updates.is_open = true;
-                // A script that may have made one home unresponsive is not sent to the next one.
-                if self.has_script() {
-                    return Judged::Over(Err(UpdateError::Uncertain));
-                }
             }
             CallOutcome::Unreached => {}
         }

@@ -73,6 +73,7 @@ impl Proposing {
             database: Database::SYSTEM,
             value_bytes_max: usize::MAX,
             ring: epoch,
+            is_ordered: false,
         };
         let mut op = UpdateOp::new(plan, vec![self.updates(value)]);
         let mut action = UpdateAction::Retry {
@@ -150,6 +151,7 @@ impl Proposing {
             },
             begun,
             is_open: false,
+            proposed: Vec::new(),
             changes: vec![Change::Put(copied), Change::Read],
         }
     }

@@ -31,6 +31,8 @@ pub(super) struct Homes<'a> {
     voters: JointVoters,
     /// The ring in which these are the homes.
     ring: u64,
+    /// See [`UpdatePlan::is_ordered`](crate::protocol::UpdatePlan::is_ordered).
+    pub(super) is_ordered: bool,
     /// The time of the present step. It is read once for all keys that are decided together.
     pub(super) now: Now,
 }
@@ -51,6 +53,7 @@ impl<'a> Homes<'a> {
             voters: voters(view, key.partition),
             key,
             ring: view.version(),
+            is_ordered: parts.replica.is_ordered(),
         }
     }
 
@@ -100,7 +103,12 @@ impl<'a> Homes<'a> {
         queue: &ReplyQueue,
     ) -> Option<HomeReply> {
         let key = ByteSlice::new(self.key.bytes);
-        let request = Operation::Promise(key, to_wire(ballot), self.ring);
+        let prepare = if self.is_ordered {
+            Operation::Prepare
+        } else {
+            Operation::Promise
+        };
+        let request = prepare(key, to_wire(ballot), self.ring);
         let to = self.waiting_for(asked, ballot, queue);
         self.outbox.send(to, &request, &NO_VALUE, deadline);
         self.own().filter(|home| asked.contains(*home))?;
@@ -274,6 +282,16 @@ impl<'a> Homes<'a> {
         self.outbox
             .send_along(others, &Operation::Summary(key), self.parts);
         self.parts.replica.release(self.key, ballot);
+    }
+
+    /// Informs the homes that the result of this ballot is decided.
+    pub(super) fn announce(&self, ballot: Version) {
+        if self.parts.replica.is_ordered() {
+            let decided = Operation::Decided(ByteSlice::new(self.key.bytes), to_wire(ballot));
+            let to = self.peers(Voters::EVERYONE).map(|(_, tag)| tag);
+            self.outbox.send_along(to, &decided, self.parts);
+        }
+        self.parts.replica.on_decided(self.key, ballot);
     }
 
     pub(super) const fn ring(&self) -> u64 {

@@ -16,6 +16,7 @@ mod budget;
 
 #[cfg(feature = "server")]
 mod decide;
+mod forward;
 mod homes;
 mod large;
 mod outbox;
@@ -32,19 +33,18 @@ mod together;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fmt;
-use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde_bytes::Bytes as ByteSlice;
 use thiserror::Error;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use self::attempt::{Attempt, Judged, Results, applied, lost};
 use self::begun::Begun;
+use self::proposer::BEGUN_BEHIND;
 
 #[cfg(feature = "server")]
 pub(in crate::node) use self::decide::Proposing;
@@ -52,19 +52,17 @@ pub use self::large::UPDATED_BYTES_MAX;
 pub(in crate::node) use self::parts::Parts;
 pub use self::proposer::{Proposer, ProposerStats};
 use self::reach::{LastChange, may_propose, reach};
-use self::request::{CallOutcome, Replied, read_updated};
+use self::request::CallOutcome;
 use self::routes::Route;
 pub(in crate::node) use self::steps::LockWait;
 use self::together::{KEYS_TOGETHER_MAX, Tried};
 use crate::command::{Change, Reply, StepReply};
-use crate::model::{HlcTime, KeyLock, Millis, NodeTag, lock};
-use crate::net::{CallError, LARGE_BYTES, Lane, Operations, Response};
-use crate::node::call::call;
+use crate::model::{HlcTime, KeyLock, NodeTag, lock};
 use crate::node::hedging::late_after;
 use crate::node::replica::writer_after;
 use crate::node::ring_wait::wait_for_ring;
 use crate::protocol::{QuorumNotMet, UpdateId, Updated, Updates};
-use crate::wire::{FrameReader, Operation, Refusal, WireUpdates, encode};
+use crate::wire::Refusal;
 
 /// Why an update has no reply.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
@@ -77,8 +75,8 @@ pub enum UpdateError {
     NotApplied(QuorumNotMet),
     /// It may have been applied, or may still be.
     #[error(
-        "home nodes stopped answering or had no memory left while the update was being made: it may have \
-         taken effect or not; read the key before you try again"
+        "a majority of the home nodes did not confirm the update in time: it may have taken effect or not; read the key \
+         before you try again"
     )]
     Uncertain,
     /// It was run, but its reply is lost. If it has a condition, it may have changed nothing.
@@ -409,11 +407,12 @@ impl Updater {
     }
 
     fn attempt(&self, key: &Bytes, changes: Vec<Change>) -> Attempt {
-        let (id, begun) = self.begin();
+        let (id, begun) = self.begin(key);
         let updates = Updates {
             id,
             begun,
             is_open: false,
+            proposed: Vec::new(),
             changes,
         };
         self.attempt_of(key, updates, self.0.parts.env.clock.monotonic())
@@ -442,6 +441,7 @@ impl Updater {
     async fn carry_out(&self, key: &Bytes, mut attempt: Attempt) -> Result<Results, UpdateError> {
         let parts = &self.0.parts;
         let (mut tried, mut pause, mut cut_off_at) = (Vec::new(), PAUSE_MIN, None);
+        let mut unanswered = Vec::new();
         loop {
             let now = parts.env.clock.monotonic();
             let deadline = attempt.started + attempt.time(parts.timeout);
@@ -457,6 +457,9 @@ impl Updater {
                 return Err(attempt.last_error());
             }
             let home = match cut_off_at {
+                None if tried.is_empty() && attempt.updates.has_unrecorded_replies() => {
+                    Some(parts.self_tag)
+                }
                 None => self.first_home(key, &tried, attempt.is_own_first),
                 // No other home could reach a majority either.
                 Some(_) => None,
@@ -474,19 +477,26 @@ impl Updater {
                 continue;
             };
             let is_own = home == parts.self_tag;
-            // A script may take long, and is not sent to another home if this one does not answer.
+            // A script may take long.
             let is_patient = is_own || attempt.has_script();
             let end = if is_patient {
                 deadline
             } else {
                 self.patience(home, now, &attempt).min(deadline)
             };
-            let outcome = match is_own {
+            let mut outcome = match is_own {
                 true => self.submit_here(key, &attempt).await,
-                false => self.forward(home, key, &attempt, end).await,
+                false => {
+                    self.forward(home, key, &attempt, end, &mut unanswered)
+                        .await
+                }
             };
             tried.push(home);
             self.avoid(home, &outcome, end);
+            if matches!(outcome, CallOutcome::HomeReply(Updated::Lost(_))) {
+                let late = self.late_replies(std::mem::take(&mut unanswered));
+                outcome = late.await.unwrap_or(outcome);
+            }
             let value_bytes_max = parts.replica.value_bytes_max();
             match attempt.judge(outcome, value_bytes_max, || self.renewed()) {
                 Judged::Over(result) => return result,
@@ -559,137 +569,28 @@ impl Updater {
         }
     }
 
-    async fn forward(
-        &self,
-        home: NodeTag,
-        key: &Bytes,
-        attempt: &Attempt,
-        end: Instant,
-    ) -> CallOutcome {
-        let parts = &self.0.parts;
-        let Some(operations) = self.update_request(key, attempt).await else {
-            return CallOutcome::Unreached;
-        };
-        // The reply may be as long as the value.
-        let lane = match operations.bytes().max(attempt.value_bytes) {
-            LARGE_BYTES.. => Lane::Large,
-            _ => Lane::Foreground,
-        };
-        let (replica, clock) = (Arc::clone(&parts.replica), Arc::clone(&parts.env.clock));
-        let read = move |response: &mut Response<'_>| {
-            replica.note_clock(response.clock, clock.wall());
-            read_updated(response)
-        };
-        let sent = parts.env.clock.monotonic();
-        let called = call(&parts.transport, home, lane, &operations, end, read);
-        let Ok(replied) = called else {
-            return CallOutcome::Unreached;
-        };
-        if lane == Lane::Foreground {
-            parts.hedging.on_sent(home, sent);
-        }
-        let replied = match lane {
-            Lane::Foreground if !attempt.has_script() => self.reply_by(home, end, replied).await,
-            _ => timeout_at(end, replied).await.ok(),
-        };
-        let Some(replied) = replied else {
-            return CallOutcome::Silent;
-        };
-        match replied {
-            Err(CallError::ConnectionLost | CallError::TimedOut) => return CallOutcome::Silent,
-            Ok(_) | Err(_) => parts.hedging.on_sign(home),
-        }
-        match replied {
-            Ok(Replied::Read(outcome)) => outcome,
-            Ok(Replied::Long(updated)) => self.read(updated).await,
-            Err(_) => CallOutcome::Unreached,
-        }
-    }
-
-    /// Waits for the reply of a home until `end`, but not if it has stopped replying to any request. `None`: none came.
-    async fn reply_by<T>(
-        &self,
-        home: NodeTag,
-        end: Instant,
-        reply: impl Future<Output = T>,
-    ) -> Option<T> {
-        let parts = &self.0.parts;
-        let mut reply = pin!(reply);
-        let mut next = parts.env.clock.monotonic() + SILENCE_MIN;
-        loop {
-            if let Ok(reply) = timeout_at(next.min(end), reply.as_mut()).await {
-                return Some(reply);
-            }
-            let now = parts.env.clock.monotonic();
-            // If this node itself has stalled, replies may be waiting in its socket.
-            let is_on_time = now < next + SILENCE_CHECK;
-            if now >= end || (is_on_time && parts.hedging.silent(now).contains(&home)) {
-                return None;
-            }
-            next = now + SILENCE_CHECK;
-        }
-    }
-
-    /// Decodes long replies on a background thread: all fields of a large hash take milliseconds.
-    async fn read(&self, updated: Bytes) -> CallOutcome {
-        let read = move || FrameReader::new(&updated).read::<Updated>();
-        match self.0.parts.env.tasks.offload(read).await {
-            Ok(Ok(updated)) => CallOutcome::HomeReply(updated),
-            // The home runs another version, or this node is stopping: the same as no answer.
-            Ok(Err(_)) | Err(_) => CallOutcome::HomeReply(Updated::Unknown),
-        }
-    }
-
-    /// The request to a home. `None`: this node is stopping.
-    async fn update_request(&self, key: &Bytes, attempt: &Attempt) -> Option<Operations> {
-        let parts = &self.0.parts;
-        let all = attempt.updates.changes.clone();
-        let encode_all = move || {
-            let mut changes = Vec::new();
-            encode(&all, &mut changes);
-            Bytes::from(changes)
-        };
-        let changes = match attempt.sent_bytes {
-            // This takes milliseconds. Large updates are subject to admission control, so there are few.
-            LARGE_BYTES.. => parts.env.tasks.offload(encode_all).await.ok()?,
-            _ => encode_all(),
-        };
-        let mut operations = Operations::new(parts.replica.frame_context(parts.env.clock.wall()));
-        let Updates {
-            id, begun, is_open, ..
-        } = attempt.updates;
-        let update = Operation::Update(
-            ByteSlice::new(key),
-            WireUpdates {
-                coordinator: id.coordinator,
-                sequence: id.sequence,
-                begun,
-                until: self.until(attempt),
-                is_open,
-                value_bytes: attempt.value_bytes as u64,
-                changes: ByteSlice::new(&changes),
-            },
-        );
-        operations.push_sharing(&update, &changes);
-        Some(operations)
-    }
-
     fn until(&self, attempt: &Attempt) -> HlcTime {
-        let begun = attempt.updates.begun.millis();
+        let begun = HlcTime(attempt.updates.begun.0.saturating_add(BEGUN_BEHIND)).millis();
         HlcTime::from_millis(begun.saturating_add(attempt.time(self.0.parts.timeout)))
     }
 
-    /// The ID and the start time of updates. The start time is hardly ahead of the wall clock: ballots that
-    /// are promised in advance are further ahead, and may be used only for updates that started before them.
-    fn begin(&self) -> (UpdateId, HlcTime) {
+    /// The ID and the start time of updates of a key.
+    fn begin(&self, key: &[u8]) -> (UpdateId, HlcTime) {
         let parts = &self.0.parts;
         let mut before = self.begun();
-        let wall = parts.env.clock.wall();
-        let now = parts.clock.tick(wall);
-        let latest = HlcTime::from_millis(wall.saturating_add(BEGUN_AHEAD_MAX));
-        // If the wall clock is far behind the hybrid clock, it is wrong, or those of other nodes are.
-        let least = now.0.saturating_sub(BEGUN_BEHIND_MAX);
-        let begun = before.begin_at(HlcTime(now.min(latest).0.max(least)));
+        let now = parts.clock.tick(parts.env.clock.wall());
+        // In wire version 12, nothing is known of updates that began before the last plain write. Nor is it after a flush.
+        let behind = if parts.replica.is_ordered() {
+            BEGUN_BEHIND
+        } else {
+            0
+        };
+        let flushed = parts.replica.flush_of(key).unwrap_or_default().hlc;
+        let earliest = now
+            .0
+            .saturating_sub(behind)
+            .max(flushed.0.saturating_add(1));
+        let begun = before.begin_at(now.min(HlcTime(earliest)));
         let id = UpdateId {
             // Under one coordinator ID, start times never decrease as sequence numbers grow.
             coordinator: writer_after(parts.writer, before.clock_drops),
@@ -767,13 +668,6 @@ const PATIENCE: u32 = 2;
 const PATIENCE_MIN: Duration = Duration::from_millis(200);
 /// For this long fewer homes than a majority may appear reachable: gossip may be wrong for a moment.
 const CUT_OFF_FOR: Duration = Duration::from_millis(100);
-/// Ballots that are promised in advance are further ahead than this, by more than clocks usually differ.
-const BEGUN_AHEAD_MAX: Duration = Duration::from_millis(5);
-/// How far ballots that are promised in advance can have moved the hybrid clock ahead.
-const BEGUN_BEHIND_MAX: u64 = HlcTime::from_millis(Millis(25)).0;
-/// A home that has not replied to any request for so long may be down. Then it is checked often whether it has.
-const SILENCE_MIN: Duration = Duration::from_millis(30);
-const SILENCE_CHECK: Duration = Duration::from_millis(5);
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 

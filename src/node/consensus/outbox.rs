@@ -2,11 +2,13 @@
 //! time goes in one frame.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::Notify;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::parts::Parts;
 use super::reply_queue::Waiting;
@@ -19,6 +21,9 @@ use crate::wire::{FrameError, Operation, encode};
 pub(super) struct Outbox {
     waiting: Mutex<Batches>,
     wake: Notify,
+    /// Requests wait whose replies are not needed.
+    has_notices: AtomicBool,
+    on_notice: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -69,7 +74,7 @@ impl Outbox {
     }
 
     /// Sends a request whose reply is not needed, along with the next frame. A frame is sent for
-    /// these alone when there are many.
+    /// these alone when there are many, or after a moment: until they arrive, their homes refuse plain writes.
     pub(super) fn send_along(
         &self,
         to: impl Iterator<Item = NodeTag>,
@@ -81,12 +86,28 @@ impl Outbox {
         if self.batches().add(to, operation, &Bytes::new(), deadline) >= ALONG_MAX {
             self.wake.notify_one();
         }
+        if !self.has_notices.swap(true, Ordering::AcqRel) {
+            self.on_notice.notify_one();
+        }
+    }
+
+    /// Sends all batches now, if [`Self::send_along`] has added to them.
+    pub(super) fn flush_notices(&self, parts: &Arc<Parts>) {
+        if self.has_notices.load(Ordering::Acquire) {
+            self.flush(parts);
+        }
     }
 
     /// Sends the batches, for as long as the tasks of the node run.
     pub(super) async fn run(self: Arc<Self>, parts: Arc<Parts>) {
         loop {
-            self.wake.notified().await;
+            tokio::select! {
+                biased;
+                () = self.wake.notified() => {}
+                () = self.on_notice.notified() => {
+                    let _elapsed = timeout(ALONG_WAIT_MAX, self.wake.notified()).await;
+                }
+            }
             // Lets other proposers that are ready add their requests to these frames first.
             tokio::task::yield_now().await;
             self.flush(&parts);
@@ -95,6 +116,7 @@ impl Outbox {
 
     /// Sends all batches now.
     pub(super) fn flush(&self, parts: &Arc<Parts>) {
+        self.has_notices.store(false, Ordering::Release);
         let batches = std::mem::take(&mut self.batches().of_peers);
         for (to, batches) in batches {
             for batch in batches {
@@ -170,9 +192,11 @@ fn bytes(operation: &Operation<'_>) -> usize {
                 .map_or(0, <[u8]>::len);
             key.len() + value + proposal.lineage.len() + OVERHEAD_BYTES
         }
-        Operation::Promise(key, ..) | Operation::Release(key, ..) | Operation::Summary(key) => {
-            key.len() + OVERHEAD_BYTES
-        }
+        Operation::Promise(key, ..)
+        | Operation::Prepare(key, ..)
+        | Operation::Decided(key, _)
+        | Operation::Release(key, ..)
+        | Operation::Summary(key) => key.len() + OVERHEAD_BYTES,
         // Proposers send nothing else.
         _ => OVERHEAD_BYTES,
     }
@@ -185,6 +209,7 @@ const USUAL_BYTES: usize = 1_536;
 const OVERHEAD_BYTES: usize = 128;
 /// This many requests whose replies are not needed are sent in a frame of their own.
 const ALONG_MAX: usize = 32;
+const ALONG_WAIT_MAX: Duration = Duration::from_millis(1);
 
 fn send(parts: &Arc<Parts>, to: NodeTag, batch: PeerBatch, lane: Lane) {
     let PeerBatch {

@@ -7,15 +7,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use proptest::prelude::*;
 
-use super::answer::promise;
 use crate::command::{Change, Limit};
 use crate::model::{
     Database, HashedKey, HlcTime, KeyHasher, Millis, NodeTag, PartitionId, Record, RecordRef,
     Version,
 };
 use crate::protocol::{
-    HeldPromise, JointVoters, Promise, Proposed, UpdateAction, UpdateId, UpdateOp, UpdatePlan,
-    Updated, Updates,
+    HeldPromise, JointVoters, Lineage, Promise, Proposed, UpdateAction, UpdateId, UpdateOp,
+    UpdatePlan, Updated, Updates,
 };
 use crate::store::{Accepted, Limits, Promised, PromisedRecord, Proposal, Store};
 
@@ -27,6 +26,7 @@ const PLAN: UpdatePlan = UpdatePlan {
     database: Database::SYSTEM,
     value_bytes_max: 100_000,
     ring: 1,
+    is_ordered: true,
 };
 
 fn key() -> HashedKey<'static> {
@@ -123,6 +123,7 @@ impl World {
             },
             begun: HlcTime(self.tick()),
             is_open: false,
+            proposed: Vec::new(),
             changes: vec![Change::of(&command)],
         }
     }
@@ -182,7 +183,7 @@ impl World {
         self.clock = self.clock.max(past.hlc.0);
         Version {
             hlc: HlcTime(self.tick()),
-            node: NodeTag(10 + proposer as u64),
+            node: NodeTag(2 * (10 + proposer as u64)).of_updates(),
         }
     }
 
@@ -199,7 +200,7 @@ impl World {
                 return self.act(proposer, op, Some(action));
             }
             Some(UpdateAction::Finished) => {
-                if let Some(ballot) = op.unused() {
+                for ballot in op.unused() {
                     let home = self.home();
                     self.stores[home].release(key(), ballot);
                 }
@@ -245,7 +246,7 @@ impl World {
         self.clock += 1;
         Some(Version {
             hlc: HlcTime(self.clock + ahead),
-            node: NodeTag(1_000 + self.clock),
+            node: NodeTag(2 * (1_000 + self.clock)).of_updates(),
         })
     }
 
@@ -254,10 +255,12 @@ impl World {
         let store = &self.stores[home];
         let answer = match &message {
             Message::Promise(ballot) => {
-                let floor = store.floor(key()).hlc;
-                let promised = store.promise(key(), *ballot, now, |record, lineage, _| {
-                    promise(record.map(whole), lineage, floor)
-                });
+                let promised =
+                    store.promise(key(), *ballot, now, |record, lineage, floors| Promise {
+                        record: record.map(whole),
+                        lineage: Lineage::of_home(lineage.unwrap_or_default(), floors.scope),
+                        floor: floors.evicted,
+                    });
                 Some(match promised {
                     Promised::Promised(promise) => Message::Promised(*ballot, promise),
                     Promised::Refused { by } => Message::Preempted(*ballot, by),
@@ -368,6 +371,7 @@ impl World {
             },
             begun: HlcTime(self.tick()),
             is_open: false,
+            proposed: Vec::new(),
             changes: vec![Change::Read],
         };
         for proposer in &mut self.proposers {

@@ -316,8 +316,11 @@ impl Proposer {
         // This has no effect if it has finished.
         op.on_deadline();
         let is_preempted = op.is_preempted();
-        if let Some(ballot) = op.unused() {
+        for ballot in op.unused() {
             round.homes.release(asked, ballot);
+        }
+        if let Some(ballot) = op.to_announce() {
+            round.homes.announce(ballot);
         }
         let (mut outcomes, _) = op.outcomes();
         let Some((mut updates, updated)) = outcomes.pop() else {

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::{Action, Inner, Outcome, Request, RequestError};
 use crate::model::{
     Body, Expiry, HashedKey, Kind, Level, Millis, NodeTag, PartitionId, Record, Stamp, Summary,
-    Version,
+    Version, majority,
 };
 use crate::node::handoff::Owed;
 use crate::node::joint::{other_homes, voters};
@@ -31,6 +31,28 @@ pub(super) struct Item {
     pub(super) is_to_retry: bool,
     wanted: Wanted,
     pub(super) operation: Op,
+}
+
+/// How the requests of a batch are run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    /// In one order with the updates of their keys, if their levels ask for a majority.
+    Ordered,
+    /// The newest version wins. This needs no majority of the homes.
+    Unordered,
+    /// Like `Ordered`, and each record that is read is to be copied.
+    Copying,
+}
+
+/// What is left to do for a request after its batch.
+#[derive(Debug)]
+pub(super) enum FollowUp {
+    /// Repeat it as an update. A write was sent with this version.
+    Update(Request, Option<Version>),
+    /// It is a write that has the outcome of the one that replaces it, so many places later.
+    Replaced(usize),
+    /// Write the record that was read.
+    Copy(Request),
 }
 
 /// Why a read is repeated later.
@@ -81,7 +103,9 @@ pub(super) struct Payload {
     /// `None`: a tombstone.
     pub(super) value: Option<Bytes>,
     pub(super) expires_at: Option<Millis>,
-    /// A string, or a delta of a mergeable value. The version of a delta never changes.
+    /// Of a record that is copied.
+    pub(super) expiry_version: Option<Version>,
+    /// The version of a delta of a mergeable value never changes.
     pub(super) kind: Kind,
 }
 
@@ -98,6 +122,7 @@ pub(super) struct ExpireOp {
 
 /// What a batch was started with.
 pub(super) struct Start<'a> {
+    pub(super) mode: Mode,
     pub(super) shared: &'a Inner,
     pub(super) view: &'a View,
     /// The wall clock, and the monotonic one.
@@ -143,6 +168,7 @@ impl Item {
         let is_to_be_sloppy = is_sloppy && level != Level::Linearizable;
         let homes = Homes {
             is_sloppy: is_to_be_sloppy,
+            is_ordered: start.mode != Mode::Unordered && shared.replica.is_ordered(),
             owed: owed_homes(owed, view.homes(partition)),
             ..Homes::of(shared, view, partition)
         };
@@ -159,8 +185,9 @@ impl Item {
                 value,
                 expires_at,
                 kind: Kind::String,
+                expiry_version: None,
             };
-            let op = homes.write(level, writes, version());
+            let op = homes.first_write(level, writes, version(), &payload);
             Op::Write { op, payload }
         };
         let operation = match action {
@@ -168,10 +195,7 @@ impl Item {
             Action::Summary => Op::Read(read(reads, Want::Summary)),
             Action::Set { value, expires_at } => write(Some(value), expires_at),
             Action::Delete => write(None, None),
-            Action::Merge(record) => Op::Write {
-                op: homes.write(level, writes, record.version),
-                payload: Payload::of(&record),
-            },
+            Action::Merge(record) => homes.copy(level, writes, &record),
             // Updates have a queue of their own and never get here.
             Action::Update(_) => Op::Read(read(reads, Want::Summary)),
             Action::Expire { at } => {
@@ -274,15 +298,15 @@ impl Item {
         let (action, earlier) = match &self.operation {
             Op::Read(op) if op.wants_record() => (Action::Get, None),
             Op::Read(_) => (Action::Summary, None),
+            Op::Write { op, .. } if op.is_undecided() => return None,
+            Op::Write { op, payload } if op.is_decided() => {
+                (Action::Merge(Box::new(payload.record(op.version()))), None)
+            }
             Op::Write { op, payload } => {
-                let expires_at = payload.expires_at;
-                let action = match payload.value.clone() {
-                    Some(value) if payload.kind.is_mergeable() => Action::Merge(Box::new(Record {
-                        kind: payload.kind,
-                        ..Record::value(op.version(), expires_at, value)
-                    })),
-                    Some(value) => Action::Set { value, expires_at },
-                    None => Action::Delete,
+                let action = if payload.kind.is_mergeable() {
+                    Action::Merge(Box::new(payload.record(op.version())))
+                } else {
+                    payload.action()
                 };
                 let write = Some(op.clone());
                 let before = None;
@@ -305,15 +329,25 @@ impl Item {
         self.is_contended && matches!(self.operation, Op::Expire(_))
     }
 
-    /// The request, to be retried as an update: a read that a concurrent update prevented, or a change of expiry while the
-    /// homes change. Not a read at level `one`, where nothing is repaired before the reply.
-    pub(super) fn as_update(&self) -> Option<Request> {
+    /// What is left to do after this outcome. An update follows a write that the homes have not decided, a read that a write in
+    /// progress has prevented, and a change of expiry while the homes change. Not a read at level `one`, where nothing is
+    /// repaired before the reply.
+    pub(super) fn follow_up(&self, outcome: &Outcome) -> Option<FollowUp> {
+        let is_prevented = *outcome == Outcome::Failed(RequestError::Contended);
         match &self.operation {
-            Op::Read(_) => {
-                (self.wanted.level != Level::One || self.is_unclear()).then(|| self.read_request())
+            Op::Read(_) if is_prevented => (self.wanted.level != Level::One || self.is_unclear())
+                .then(|| FollowUp::Update(self.read_request(), None)),
+            Op::Read(op) => {
+                let record = op.answered().filter(|_| !self.has_failed())?;
+                Some(FollowUp::Copy(
+                    self.request(Action::Merge(Box::new(record.clone()))),
+                ))
             }
-            Op::Expire(op) => Some(self.request(Action::Expire { at: op.expiry.at })),
-            Op::Write { .. } => None,
+            Op::Expire(op) => is_prevented
+                .then(|| FollowUp::Update(self.request(Action::Expire { at: op.expiry.at }), None)),
+            Op::Write { op, payload } => (op.is_refused()
+                || (op.is_undecided() && self.is_to_retry))
+                .then(|| FollowUp::Update(self.request(payload.action()), Some(op.version()))),
         }
     }
 
@@ -393,11 +427,32 @@ impl Item {
 }
 
 impl Payload {
+    fn action(&self) -> Action {
+        let expires_at = self.expires_at;
+        self.value
+            .clone()
+            .map_or(Action::Delete, |value| Action::Set { value, expires_at })
+    }
+
+    fn record(&self, version: Version) -> Record {
+        Record {
+            version,
+            expiry: Expiry {
+                version: self.expiry_version.unwrap_or(version),
+                at: self.expires_at,
+            },
+            body: self.value.clone().map_or(Body::Tombstone, Body::Value),
+            kind: self.kind,
+            covers: false,
+        }
+    }
+
     fn of(record: &Record) -> Self {
         Self {
             value: record.whole().cloned(),
             expires_at: record.expiry.at,
             kind: record.kind,
+            expiry_version: Some(record.expiry.version).filter(|_| !record.kind.is_mergeable()),
         }
     }
 }
@@ -408,6 +463,7 @@ impl ExpireOp {
             // All homes must receive the change.
             voters: Voters::EVERYONE,
             frugal: false,
+            is_ordered: false,
             stand_ins: match homes.is_sloppy {
                 true => StandIns::ForEachFailure,
                 false => StandIns::Never,
@@ -447,6 +503,7 @@ struct Homes<'a> {
     /// The coordinator's own number, if it is one of them.
     own: Option<usize>,
     is_sloppy: bool,
+    is_ordered: bool,
     owed: Voters,
     /// While the homes change: those on both sides.
     others: Option<BothSides>,
@@ -473,6 +530,7 @@ impl<'a> Homes<'a> {
             homes,
             near: homes.iter().map(is_near).collect(),
             own: homes.iter().position(|&home| home == shared.self_tag),
+            is_ordered: false,
             is_sloppy: false,
             owed: Voters::NOBODY,
             others: view.others(partition).map(|_| {
@@ -516,6 +574,39 @@ impl<'a> Homes<'a> {
         ReadOp::new(self.count(), ReadPlan { others, ..plan })
     }
 
+    /// Whether a request that needs so many replies takes part in the order of the key's writes.
+    fn orders(&self, level: Level, need: u8) -> bool {
+        let are_all_voters = level != Level::LocalQuorum
+            || self.in_zone() == 0
+            || usize::from(self.in_zone()) == self.count();
+        self.is_ordered
+            && are_all_voters
+            && (majority(self.count())..=self.count()).contains(&usize::from(need))
+    }
+
+    /// The write of a client.
+    fn first_write(&self, level: Level, need: u8, version: Version, payload: &Payload) -> WriteOp {
+        if payload.value.is_none() || !self.orders(level, need) {
+            return self.write(level, need, version);
+        }
+        let node = version.node.of_writes_sent_once();
+        self.write(level, need, Version { node, ..version })
+            .sent_once()
+    }
+
+    /// The write of a record that has its version already.
+    fn copy(&self, level: Level, need: u8, record: &Record) -> Op {
+        let op = self.write(level, need, record.version);
+        Op::Write {
+            op: if record.kind.is_mergeable() {
+                op
+            } else {
+                op.decided()
+            },
+            payload: Payload::of(record),
+        }
+    }
+
     fn write(&self, level: Level, need: u8, version: Version) -> WriteOp {
         let voters = match &self.others {
             None => self.voters(level).into(),
@@ -539,6 +630,7 @@ impl<'a> Homes<'a> {
             need,
             voters: self.voters(level),
             strict: level == Level::Linearizable,
+            is_ordered: self.orders(level, need),
             frugal: level == Level::One,
             want,
             // Prefer the local copy, then one in the same zone.
@@ -567,6 +659,22 @@ impl BothSides {
             _ => self.voters,
         }
     }
+}
+
+/// How many acknowledgements a write needs beyond a majority of the homes. `None`: it needs no majority, so it is not ordered.
+pub(super) fn beyond_majority(shared: &Inner, view: &View, request: &Request) -> Option<usize> {
+    let partition = shared.hashed(view, &request.key).partition;
+    let homes = Homes {
+        is_ordered: shared.replica.is_ordered(),
+        ..Homes::of(shared, view, partition)
+    };
+    let need = request
+        .level
+        .write(shared.config.quorum, homes.in_zone())
+        .count;
+    homes
+        .orders(request.level, need)
+        .then(|| usize::from(need) - majority(homes.count()))
 }
 
 fn owed_homes(owed: &Owed, homes: &[NodeTag]) -> Voters {

@@ -119,13 +119,21 @@ impl<'a> Local<'a> {
         summary.filter(|summary| summary.is_live(self.now()))
     }
 
-    /// Writes a value, or deletes it (`None`). Returns whether there was a live value.
+    /// Whether a transaction has locked some key lately.
+    #[must_use]
+    pub fn may_have_locks(&self) -> bool {
+        self.inner.replica.may_have_locks()
+    }
+
+    /// Writes a value, or deletes it (`None`). Returns whether there was a live value. `None`: it `may_wait`, and has to for a
+    /// transaction or an update, and nothing was done.
     pub fn write(
         &self,
         key: LocalKey<'_>,
         value: Option<&[u8]>,
         expires_at: Option<Millis>,
-    ) -> Result<bool, Refusal> {
+        may_wait: bool,
+    ) -> Result<Option<bool>, Refusal> {
         let bytes = self.database.key(key.name);
         let key = self.hashed(&bytes, key.hash);
         loop {
@@ -141,11 +149,18 @@ impl<'a> Local<'a> {
                 kind: Kind::String,
                 covers: false,
             };
-            match self.inner.replica.write(key, record, self.wall)? {
-                Written::Applied(prior) => return Ok(prior.live),
+            let replica = &self.inner.replica;
+            let written = if may_wait {
+                replica.write_once(key, record, None, self.wall)
+            } else {
+                replica.write(key, record, self.wall)
+            };
+            match written? {
+                Written::Applied(prior) => return Ok(Some(prior.live)),
                 // Another connection wrote a newer version first: retry with a version above that.
                 // Each retry means that some other write took effect.
                 Written::Superseded(by) => self.pass(by.stamp.unwrap_or_default().newest())?,
+                Written::Promised(_) if may_wait => return Ok(None),
                 Written::Promised(ballot) => self.pass(ballot)?,
             }
         }
@@ -170,10 +185,10 @@ impl<'a> Local<'a> {
                 Body::Large(large) => update.is_quick_on(large.entries()),
                 Body::Value(_) | Body::Tombstone => false,
             };
-            let large = replica.collection(key).filter(is_quick);
-            let held = match large {
-                Some(large) => Some(large),
-                None => read()?,
+            let held = match replica.collection(key) {
+                Some(large) if large.kind == Kind::Locked => return None,
+                Some(large) if is_quick(&large) => Some(large),
+                _ => read()?,
             };
             let context = Context {
                 now: self.now(),

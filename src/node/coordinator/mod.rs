@@ -7,6 +7,7 @@
 
 mod batch;
 mod channels;
+mod copies;
 mod databases;
 mod errors;
 mod item;
@@ -15,6 +16,8 @@ mod local;
 mod merge;
 mod order;
 mod outbox;
+mod plain;
+mod presence;
 mod reply;
 mod retries;
 mod stream;
@@ -33,10 +36,9 @@ use tokio::sync::{SemaphorePermit, watch};
 use self::batch::Batch;
 pub use self::channels::ChannelNames;
 pub use self::errors::error_text;
-use self::item::Deferred;
+use self::item::{Deferred, FollowUp, Mode};
 pub use self::keyspace::{KeyPage, PAGE_RECEIVED_BYTES_MAX};
 pub use self::local::{Local, LocalKey};
-use self::retries::Retries;
 pub use self::stream::{Stream, WINDOW_MAX};
 pub use self::together::Together;
 use self::together::script_of;
@@ -105,7 +107,7 @@ pub enum Action {
     },
     /// Update it atomically.
     Update(Change),
-    /// Send a delta of a mergeable value. The coordinator makes this of other actions.
+    /// Send a delta of a mergeable value, or a record that is decided. The coordinator makes this of other actions.
     Merge(Box<Record>),
 }
 
@@ -184,7 +186,7 @@ pub enum RequestError {
     #[error("{0}")]
     Update(#[from] UpdateError),
     /// A concurrent update prevented the read, which is then retried in another way.
-    #[error("an update of the key was in progress")]
+    #[error("too few home nodes agreed on the key while it was being written")]
     Contended,
     /// Too many requests are waiting already, or too many bytes of large ones.
     #[error("too many requests are waiting; nothing was changed")]
@@ -210,7 +212,8 @@ counters! {
     /// What the coordinator counts.
     pub struct CoordinatorStats {
         read_repairs = "read_repairs", "Stale replicas that a read repaired";
-        superseded_writes = "superseded_writes", "Writes retried with a newer version";
+        superseded_writes = "superseded_writes", "Writes retried as an update or with a newer version";
+        split_writes = "split_writes", "Writes retried while the deciding home node did not reply, which may take effect twice";
         uncertain_updates = "updates_uncertain", "Atomic updates that were answered with UNCERTAIN";
         quorums_not_met = "quorums_not_met", "Requests without a quorum";
         hedged_reads = "hedged_reads", "Reads sent to one more replica because the first was slow";
@@ -246,8 +249,8 @@ pub struct Ran {
     pub sloppy_writes: u64,
     /// Reads to be repeated, with their positions, in order: they have no outcome yet.
     deferred: Vec<(usize, Request, Deferred)>,
-    /// Reads that a concurrent update prevented, with their positions: they are retried as updates.
-    prevented: Vec<(usize, Request)>,
+    /// Requests that their batch has not finished, with their positions.
+    prevented: Vec<(usize, FollowUp)>,
 }
 
 impl Ran {
@@ -512,14 +515,6 @@ impl Coordinator {
         Ok((small, large))
     }
 
-    /// Runs requests that are not updates. Reads of large values are deferred.
-    async fn run_plain(&self, requests: Vec<Request>, room: usize, ran: &mut Ran) {
-        Batch::run(&self.0, requests, room, ran).await;
-        if !ran.prevented.is_empty() {
-            Box::pin(self.retry_as_updates(ran)).await;
-        }
-    }
-
     /// Reads a value of this length, which must be admitted like other large requests.
     async fn run_large(&self, requests: Vec<Request>, bytes: usize, ran: &mut Ran) {
         if requests
@@ -528,9 +523,17 @@ impl Coordinator {
         {
             return Box::pin(self.run_merging(requests, Some(bytes), ran)).await;
         }
-        Box::pin(Batch::run_large(&self.0, requests, bytes, ran)).await;
+        let begun = self.0.env.clock.monotonic();
+        Box::pin(Batch::run_large(
+            &self.0,
+            requests,
+            Mode::Ordered,
+            bytes,
+            ran,
+        ))
+        .await;
         if !ran.prevented.is_empty() {
-            Box::pin(self.retry_as_updates(ran)).await;
+            Box::pin(self.finish_as_updates(ran, begun)).await;
         }
     }
 
@@ -560,43 +563,6 @@ impl Coordinator {
             .fetch_add(u64::from(is_failed), Ordering::Relaxed);
         if matches!(reply, Err(UpdateError::Uncertain | UpdateError::AnswerLost)) {
             stats.uncertain_updates.fetch_add(1, Ordering::Relaxed);
-        }
-    }
-
-    /// Retries requests as updates. For reads that a concurrent update prevented, it is one that changes nothing: only
-    /// some replicas held the value that was found, and the others had promised not to accept it any more.
-    async fn retry_as_updates(&self, ran: &mut Ran) {
-        let prevented = std::mem::take(&mut ran.prevented).into_iter();
-        // A retry may have read it since.
-        let is_open =
-            |place| ran.outcomes.get(place) == Some(&Outcome::Failed(RequestError::Contended));
-        let prevented = prevented.filter(|(place, _)| is_open(*place));
-        // All at the same time: one after the other, they could take a timeout each.
-        let submitted: Vec<_> = prevented
-            .map(|(place, request)| {
-                let (change, shape) = change(request.action);
-                let is_read = matches!(change, Change::Read);
-                let pending = self.0.updater.submit(&request.key, change);
-                (place, request.key, is_read, shape, pending)
-            })
-            .collect();
-        let mut retries = Retries::new(&self.0);
-        for (place, key, is_read, shape, pending) in submitted {
-            let mut reply = self.wait_for_update(pending).await;
-            let is_open = |reply: &Result<Reply, UpdateError>| {
-                let open = [UpdateError::Uncertain, UpdateError::AnswerLost];
-                is_read && reply.as_ref().is_err_and(|error| open.contains(error))
-            };
-            // It changes nothing: it can be repeated, and the client need not know that it may have been applied.
-            while is_open(&reply) && retries.pause().await {
-                let pending = self.0.updater.submit(&key, Change::Read);
-                reply = self.wait_for_update(pending).await;
-            }
-            if !is_open(&reply)
-                && let Some(outcome) = ran.outcomes.get_mut(place)
-            {
-                *outcome = shape.outcome(reply);
-            }
         }
     }
 

@@ -11,6 +11,8 @@ use crate::wire::{Answer, FrameError, Refusal, from_wire};
 pub(super) enum ReplicaReply {
     Read(ReadReply),
     Written(Written),
+    /// See [`Answer::Stored`].
+    Stored,
     Expiry {
         change: ExpiryChange,
         is_complete: bool,
@@ -76,7 +78,10 @@ impl ReplicaReply {
                 is_complete,
             },
             Answer::Refused(refusal) => Self::Failed(Some(refusal)),
+            Answer::Stored => Self::Stored,
             Answer::Ring(..)
+            | Answer::Prepared(..)
+            | Answer::PreparedLarge(..)
             | Answer::Members(_)
             | Answer::Promise(..)
             | Answer::PromiseLarge(..)

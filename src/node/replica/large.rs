@@ -27,6 +27,8 @@ pub enum LargeOperation {
     HintedRead(Option<Record>),
     /// Apply a record that was sent to the homes in the ring of this version.
     Write(OwnedKey, Record, Option<u64>),
+    /// Vote on a plain write that was sent to the homes in the ring of this version.
+    WriteOnce(OwnedKey, Record, Option<u64>),
     /// Accept the result of an update.
     Accept(OwnedKey, Accepting),
     /// The same, but its value is how it differs from that of the state with this stamp.
@@ -96,6 +98,9 @@ impl ReplicaService {
             Operation::Write(bytes, written) => {
                 LargeOperation::Write(key(bytes)?, record(written), ring.version)
             }
+            Operation::WriteOnce(bytes, written) => {
+                LargeOperation::WriteOnce(key(bytes)?, record(written), ring.version)
+            }
             Operation::Accept(bytes, proposal, ring) => {
                 LargeOperation::Accept(key(bytes)?, accepting(proposal, ring))
             }
@@ -111,6 +116,8 @@ impl ReplicaService {
             | Operation::HintedRead(..)
             | Operation::HintedSummary(..)
             | Operation::Promise(..)
+            | Operation::Prepare(..)
+            | Operation::Decided(..)
             | Operation::Release(..)
             | Operation::Update(..)
             | Operation::Restore(..)
@@ -132,7 +139,7 @@ impl ReplicaService {
                 usize::try_from(held).unwrap_or(usize::MAX)
             }
             LargeOperation::HintedRead(found) => found.as_ref().map_or(0, Record::value_bytes),
-            LargeOperation::Write(key, record, _) => {
+            LargeOperation::Write(key, record, _) | LargeOperation::WriteOnce(key, record, _) => {
                 record.value_bytes() + self.replica.mergeable_bytes(key.hashed())
             }
             LargeOperation::Accept(_, accepting) => accepting.record.value_bytes(),
@@ -165,16 +172,20 @@ impl ReplicaService {
             }
             LargeOperation::Write(key, record, ring) => {
                 let key = key.hashed();
-                // Checked after the value was copied, because a new home may have synced from this node meanwhile.
-                let has_moved = || {
-                    let view = self.view.borrow();
-                    ring.is_some_and(|ring| !view.accepts_writes_of(ring, key.partition))
-                };
+                let has_moved = || self.has_moved(key, *ring);
                 let written = self.check(record.version, caller.is_own).and_then(|()| {
                     self.replica
                         .write_large(key, record.into(), caller.wall, has_moved)
                 });
                 reply(write_answer(written), true)
+            }
+            LargeOperation::WriteOnce(key, record, ring) => {
+                let (key, record) = (key.hashed(), RecordRef::from(record));
+                let ready = ReadyRecord::in_parts(key.bytes, record, give_way);
+                if self.has_moved(key, *ring) {
+                    return reply(Answer::Refused(Refusal::OtherRing), true);
+                }
+                reply(self.write_once(key, record, Some(ready), caller), true)
             }
             LargeOperation::Accept(key, accepting) => reply(
                 accept_answer(self.accept_large(key, accepting, caller)),
@@ -185,6 +196,12 @@ impl ReplicaService {
                 reply(accept_answer(accepted), true)
             }
         }
+    }
+
+    /// Whether a key has other homes than in this ring. It is checked after a value was copied, because a new home may have
+    /// synced from this node meanwhile.
+    fn has_moved(&self, key: HashedKey<'_>, ring: Option<u64>) -> bool {
+        ring.is_some_and(|ring| !self.view.borrow().accepts_writes_of(ring, key.partition))
     }
 
     fn accept_change(

@@ -4,6 +4,7 @@ mod flushes;
 pub mod large;
 mod late_writes;
 mod merge;
+mod order;
 pub(super) mod own;
 mod room;
 pub mod serve;

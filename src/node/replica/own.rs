@@ -113,6 +113,7 @@ impl SlowOperation {
             LargeOperation::State(..) => true,
             LargeOperation::Write(_, record, _) => record.value_bytes() < LARGE_BYTES,
             LargeOperation::Read(_)
+            | LargeOperation::WriteOnce(..)
             | LargeOperation::HintedRead(_)
             | LargeOperation::Accept(..)
             | LargeOperation::AcceptChange(..) => false,

@@ -3,11 +3,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use serde_bytes::Bytes as ByteSlice;
 use tokio::sync::watch;
 
 use super::merge::{Merging, reply_with_state};
-use super::{Followed, Replica, Voting, Written};
+use super::{Followed, Replica, Written};
 use crate::env::{Clock, Now};
 use crate::model::{
     HashedKey, KeyHasher, KeyUsage, Millis, NodeTag, PartitionId, Record, RecordRef, Summary,
@@ -18,8 +17,7 @@ use crate::node::handoff::{Handoff, HintReply, MissedRef, NewHint};
 use crate::protocol::{MissedExpiry, RingProgress};
 use crate::ring::{MemberState, Partitions, View};
 use crate::store::{
-    Accepted, Eviction, EvictionCheck, ExpiryChange, KeyFilter, PrefetchedHashes, Promised,
-    PromisedRecord, Proposal,
+    Accepted, Eviction, EvictionCheck, ExpiryChange, KeyFilter, PrefetchedHashes, Proposal,
 };
 use crate::wire::{
     Answer, Operation, Refusal, StateWanted, WireEviction, WireProposal, from_wire, to_wire,
@@ -161,7 +159,9 @@ impl Replica {
         let keys = operations.iter().filter_map(key_of);
         let keys = keys.filter(|key| check_key(key).is_ok());
         match operations.first() {
-            Some(Operation::Promise(..) | Operation::Accept(..)) => self.prefetch_for_votes(keys),
+            Some(Operation::Prepare(..) | Operation::Promise(..) | Operation::Accept(..)) => {
+                self.prefetch_for_votes(keys)
+            }
             _ => drop(self.prefetch(keys)),
         }
     }
@@ -230,8 +230,16 @@ impl ReplicaService {
                 let is_complete = self.replica.is_complete(key.partition);
                 reply(self.change_expiry(key, change, context), is_complete)
             }
-            Operation::Promise(_, ballot, ring) => {
-                self.promise(key, from_wire(ballot), ring, context, reply)
+            Operation::WriteOnce(_, record) => reply(
+                self.write_once(key, record.into(), None, context.caller()),
+                true,
+            ),
+            Operation::Promise(..) | Operation::Prepare(..) => {
+                self.promise(key, operation, context, reply)
+            }
+            Operation::Decided(_, ballot) => {
+                self.replica.on_decided(key, from_wire(ballot));
+                reply(Answer::Released, true)
             }
             Operation::Accept(_, proposal, ring) => {
                 let accepted = self.accept(key, proposal, ring, context);
@@ -499,7 +507,10 @@ impl ReplicaService {
         key: HashedKey<'_>,
     ) -> bool {
         match operation {
-            Operation::Write(..) | Operation::Restore(..) | Operation::Expire(..) => {
+            Operation::WriteOnce(..)
+            | Operation::Write(..)
+            | Operation::Restore(..)
+            | Operation::Expire(..) => {
                 // A node that does not know yet that it is a home would delete the write when it becomes one.
                 let is_home = |now: &View| now.writers(key.partition).contains(&self.self_tag);
                 ring.is_refused(|now, theirs| {
@@ -519,7 +530,8 @@ impl ReplicaService {
                 ring.is_refused(|now, theirs| now.accepts_writes_of(theirs, key.partition))
             }
             // These carry their own ring version.
-            Operation::Promise(..)
+            Operation::Prepare(..)
+            | Operation::Promise(..)
             | Operation::Accept(..)
             | Operation::AcceptChange(..)
             | Operation::Scan(..) => false,
@@ -528,6 +540,7 @@ impl ReplicaService {
             | Operation::HintedReadLarge(_)
             | Operation::HintedSummary(_)
             | Operation::Release(..)
+            | Operation::Decided(..)
             | Operation::Usage(_)
             | Operation::Issue(..)
             | Operation::Update(..) => false,
@@ -562,85 +575,6 @@ impl ReplicaService {
             return Err(Refusal::ClockDrift);
         }
         Ok(())
-    }
-
-    /// Promises a ballot, and replies with the current record.
-    fn promise<T>(
-        &self,
-        key: HashedKey<'_>,
-        ballot: Version,
-        ring: u64,
-        context: &Context<'_>,
-        mut reply: impl FnMut(Answer<'_>, bool) -> T,
-    ) -> T {
-        let voting = match self.voting(key, ring, context.now) {
-            Ok(voting) => voting,
-            Err(refusal) => return reply(Answer::Refused(refusal), true),
-        };
-        if context.room == 0 {
-            return reply(Answer::Refused(Refusal::Busy), true);
-        }
-
-        let promised = self
-            .replica
-            .promise(key, ballot, voting, |record, lineage, floors| {
-                let (floor, evicted) = (to_wire(floors.forgotten), floors.evicted);
-                let lineage = lineage.map(ByteSlice::new);
-                let answer = match record {
-                    None if evicted > Version::default() => {
-                        Answer::PromiseEvicted(floor, to_wire(evicted))
-                    }
-                    Some(PromisedRecord::Large(held)) => Answer::PromiseLarge(held, lineage, floor),
-                    Some(PromisedRecord::Whole(record)) if record.value_bytes() >= LARGE_BYTES => {
-                        Answer::PromiseLarge(Summary::of(record), lineage, floor)
-                    }
-                    Some(PromisedRecord::Whole(record)) => {
-                        Answer::Promise(Some(record.into()), lineage, floor)
-                    }
-                    None => Answer::Promise(None, lineage, floor),
-                };
-                reply(answer, true)
-            });
-        let answer = match promised {
-            Ok(Promised::Promised(replied)) => {
-                return replied;
-            }
-            Ok(Promised::Refused { by }) => Answer::Preempted(to_wire(by)),
-            Ok(Promised::Full) => Answer::Refused(Refusal::Busy),
-            Err(refusal) => Answer::Refused(refusal),
-        };
-        reply(answer, true)
-    }
-
-    /// Accepts the result of an update.
-    fn accept(
-        &self,
-        key: HashedKey<'_>,
-        proposal: WireProposal<'_>,
-        ring: u64,
-        context: &Context<'_>,
-    ) -> Result<Accepted, Refusal> {
-        let voting = self.voting(key, ring, context.now)?;
-        let proposal = proposed(&proposal);
-        self.check(proposal.record.version, context.is_own)?;
-        self.replica.accept(key, proposal, voting)
-    }
-
-    /// How this home votes on an update that a proposer in this ring has sent: only if both see the same ring.
-    pub(super) fn voting(
-        &self,
-        key: HashedKey<'_>,
-        ring: u64,
-        now: Now,
-    ) -> Result<Voting, Refusal> {
-        let view = self.view.borrow();
-        if ring != view.version() {
-            return Err(Refusal::OtherRing);
-        }
-        Ok(Voting {
-            now,
-            is_other: view.is_other(key.partition, self.self_tag),
-        })
     }
 }
 
@@ -678,6 +612,9 @@ fn key_of<'a>(operation: &Operation<'a>) -> Option<&'a [u8]> {
         | Operation::Accept(key, ..)
         | Operation::AcceptChange(key, ..)
         | Operation::Release(key, _)
+        | Operation::Decided(key, _)
+        | Operation::Prepare(key, ..)
+        | Operation::WriteOnce(key, _)
         | Operation::State(key, _)
         | Operation::Usage(key)
         | Operation::Issue(key, _) => Some(key),
@@ -760,7 +697,7 @@ pub fn new_hint<'a>(operation: &Operation<'a>) -> Option<NewHint<'a>> {
 }
 
 /// The result of an update, as a proposer has sent it.
-fn proposed<'a>(proposal: &WireProposal<'a>) -> Proposal<'a> {
+pub(super) fn proposed<'a>(proposal: &WireProposal<'a>) -> Proposal<'a> {
     Proposal {
         record: RecordRef::from(proposal.record),
         lineage: proposal.lineage,

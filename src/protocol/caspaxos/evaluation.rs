@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::lineage::Verdict;
-use super::{Promise, Proposed, Updated, Updates};
-use crate::command::{Change, Context, Limit, State};
+use super::{Lineage, Promise, Proposed, Updated, Updates};
+use crate::command::{Change, Context, Limit, Reply, State, TOO_LATE};
 use crate::model::{Body, Database, Flushes, Kind, Millis, Record, Version};
 use crate::wire::{RESPONSE_VALUES_BYTES_MAX, Refusal};
 
@@ -18,7 +18,7 @@ pub struct Evaluation {
     pub(super) now: Millis,
     pub(super) database: Database,
     pub(super) value_bytes_max: usize,
-    pub(super) has_proposed: bool,
+    pub(super) is_ordered: bool,
     pub(super) flushes: Flushes,
 }
 
@@ -30,6 +30,8 @@ pub struct Evaluated {
     pub(super) outcomes: Vec<Updated>,
     /// A majority has to accept it: the state has changed, or the replies must be recorded.
     pub(super) is_news: bool,
+    /// A reply was taken from the lineage, so a majority must hold that.
+    pub(super) uses_lineage: bool,
     /// See [`Evaluated::growth`].
     pub(super) growth: usize,
 }
@@ -50,7 +52,8 @@ impl Evaluation {
         let changes = || self.of.iter().flat_map(|updates| &updates.changes);
         let held = match &self.on.record {
             Some(record)
-                if matches!(record.body, Body::Large(_)) && changes().all(Change::is_local) =>
+                if let Body::Large(large) = &record.body
+                    && changes().all(|change| change.is_local_on(large.entries())) =>
             {
                 0
             }
@@ -83,57 +86,38 @@ impl Evaluation {
             limit,
         };
         let bytes_before = record.map_or(0, stored_bytes);
-        let mut state = State::of(record, self.now);
-        let (mut is_news, mut has_begun, mut room) = (false, false, REPLIES_BYTES_MAX);
-        let outcomes =
-            self.of
-                .iter()
-                .map(|updates| match lineage.verdict(updates.id, updates.begun) {
-                    Verdict::Applied(replies) => Updated::Applied(replies),
-                    Verdict::Lost(count) => Updated::Lost(count),
-                    Verdict::Unknown if self.has_proposed => Updated::Unknown,
-                    Verdict::Unknown => Updated::TooOld,
-                    Verdict::NotApplied if room == 0 => self.not_begun(),
-                    Verdict::NotApplied => {
-                        state.set_changed(false);
-                        let mut replies = Vec::with_capacity(updates.changes.len());
-                        for change in &updates.changes {
-                            if has_begun && limit.is_over() {
-                                room = 0;
-                                break;
-                            }
-                            let reply = change.make_after(&self.flushes, &mut state, context);
-                            if limit.take_undone() && has_begun {
-                                room = 0;
-                                break;
-                            }
-                            has_begun = true;
-                            // Never less than its bytes. The scripts of a batch share a limit for the memory of their replies.
-                            room = room.saturating_sub(reply.memory());
-                            replies.push(reply);
-                            if room == 0 {
-                                break;
-                            }
-                        }
-                        if replies.is_empty() {
-                            return self.not_begun();
-                        }
-                        if state.is_changed() || self.is_open(updates) {
-                            lineage.add(updates.id, self.ballot.hlc, &replies);
-                            is_news = true;
-                        }
-                        Updated::Applied(replies)
-                    }
-                });
+        if let Some(record) = record.filter(|record| record.version.is_sent_once()) {
+            lineage.add_plain(record.version);
+        }
+        let mut progress = Progress {
+            state: State::of(record, self.now).under(self.ballot, self.is_ordered),
+            lineage,
+            room: REPLIES_BYTES_MAX,
+            has_begun: false,
+            is_news: false,
+            uses_lineage: false,
+        };
+        let outcomes = self
+            .of
+            .iter()
+            .map(|updates| self.outcome(updates, &mut progress, context));
         let outcomes = outcomes.collect();
+        let Progress {
+            state,
+            mut lineage,
+            is_news,
+            uses_lineage,
+            ..
+        } = progress;
+        if !self.is_ordered {
+            lineage.shorten();
+        }
         let proposed = Proposed {
             record: state.record(self.ballot),
             lineage,
             base: None,
             next: None,
-            change: record
-                .filter(|_| is_news)
-                .and_then(|record| Some((record.stamp(), state.difference(record)?))),
+            change: record.and_then(|record| Some((record.stamp(), state.difference(record)?))),
         };
         Evaluated {
             growth: self.growth(bytes_before, stored_bytes(&proposed.record)),
@@ -141,7 +125,81 @@ impl Evaluation {
             proposed,
             outcomes,
             is_news,
+            uses_lineage,
         }
+    }
+
+    fn outcome(&self, updates: &Updates, progress: &mut Progress, context: Context<'_>) -> Updated {
+        let verdict = if are_reads(updates) {
+            Verdict::NotApplied
+        } else {
+            progress.lineage.verdict(updates.id, updates.begun)
+        };
+        progress.uses_lineage |= matches!(verdict, Verdict::Applied(_) | Verdict::Lost(_));
+        match verdict {
+            Verdict::Applied(replies) => Updated::Applied(replies),
+            Verdict::Lost(count) => {
+                let at = progress.lineage.applied_at(updates.id);
+                let own = updates.proposed.iter().find(|(of, _)| Some(*of) == at);
+                own.map_or(Updated::Lost(count), |(_, replies)| {
+                    Updated::Applied(replies.clone())
+                })
+            }
+            Verdict::Unknown if updates.proposed.is_empty() => Updated::TooOld,
+            Verdict::Unknown => Updated::Unknown,
+            Verdict::NotApplied => self.apply(updates, progress, context),
+        }
+    }
+
+    /// Applies as many of the updates as there is time and room for.
+    fn apply(&self, updates: &Updates, progress: &mut Progress, context: Context<'_>) -> Updated {
+        progress.state.set_changed(false);
+        let mut replies = Vec::with_capacity(updates.changes.len());
+        for change in &updates.changes {
+            if progress.room == 0 || (progress.has_begun && context.limit.is_over()) {
+                progress.room = 0;
+                break;
+            }
+            let reply = self.make(change, progress, context);
+            if context.limit.take_undone() && progress.has_begun {
+                progress.room = 0;
+                break;
+            }
+            progress.has_begun = true;
+            // Never less than its bytes. The scripts of a batch share a limit for the memory of their replies.
+            progress.room = progress.room.saturating_sub(reply.memory());
+            replies.push(reply);
+        }
+        if replies.is_empty() {
+            return not_begun(updates);
+        }
+        if progress.state.is_changed() || is_open(updates) {
+            progress.lineage.add(updates.id, self.ballot.hlc, &replies);
+            progress.is_news = true;
+        }
+        Updated::Applied(replies)
+    }
+
+    fn make(&self, change: &Change, progress: &mut Progress, context: Context<'_>) -> Reply {
+        if let Change::Plain(write) = change
+            && progress.state.lock().is_none()
+        {
+            if write
+                .tried
+                .is_some_and(|version| progress.lineage.has_plain(version))
+            {
+                progress.uses_lineage = true;
+                return Reply::Ok;
+            }
+            if write.until.is_some_and(|until| until < self.ballot.hlc) {
+                return TOO_LATE;
+            }
+            if write.change == Change::Delete {
+                // Also without a value: the tombstone must hide older writes that wait in hints.
+                progress.state.set_changed(true);
+            }
+        }
+        change.make_after(&self.flushes, &mut progress.state, context)
     }
 
     /// See [`Evaluated::growth`].
@@ -152,21 +210,36 @@ impl Evaluation {
             false => after.saturating_sub(before),
         }
     }
+}
 
-    /// The outcome of updates that were not started in this evaluation.
-    const fn not_begun(&self) -> Updated {
-        match self.has_proposed {
-            // An earlier result that contains them may still be decided.
-            true => Updated::Unknown,
-            false => Updated::refused(Refusal::Busy),
-        }
-    }
+/// What the updates of an evaluation have done so far.
+struct Progress {
+    state: State,
+    lineage: Lineage,
+    /// How much more memory replies may take; 0: no further update is started.
+    room: usize,
+    has_begun: bool,
+    is_news: bool,
+    uses_lineage: bool,
+}
 
-    /// Whether another node, or an earlier result of this operation, may still apply the updates.
-    fn is_open(&self, updates: &Updates) -> bool {
-        let is_read = |change: &Change| matches!(change, Change::Read | Change::ReadAfter(_));
-        (updates.is_open || self.has_proposed) && !updates.changes.iter().all(is_read)
+/// The outcome of updates that were not started in this evaluation.
+const fn not_begun(updates: &Updates) -> Updated {
+    if updates.proposed.is_empty() {
+        Updated::refused(Refusal::Busy)
+    } else {
+        // An earlier result that contains them may still be decided.
+        Updated::Unknown
     }
+}
+
+/// Whether another node, or an earlier result of this one, may still apply the updates.
+fn is_open(updates: &Updates) -> bool {
+    (updates.is_open || !updates.proposed.is_empty()) && !are_reads(updates)
+}
+
+fn are_reads(updates: &Updates) -> bool {
+    updates.changes.iter().all(Change::is_read)
 }
 
 /// With more work than this, even reads of a hash with fields that expire take longer than a millisecond.

@@ -5,7 +5,7 @@ use std::slice;
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Reply, StepReply};
-use crate::model::{HlcTime, NodeTag};
+use crate::model::{HlcTime, LineageScope, NodeTag, Version};
 use crate::wire::{FrameReader, encode};
 
 /// Identifies the updates that one coordinator sent together.
@@ -24,6 +24,10 @@ pub struct Lineage {
     applied: Vec<Applied>,
     /// Nothing is known about updates that began before this moment, unless they are in `applied`.
     known_from: HlcTime,
+    /// The plain writes that updates have built on: the newest of each writer, the last one last.
+    plain: Vec<Version>,
+    /// What the home has reported with it. `None`: it belongs to the record that the home holds.
+    scope: Option<LineageScope>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +62,8 @@ impl Lineage {
         Self {
             applied: Vec::new(),
             known_from: moment,
+            plain: Vec::new(),
+            scope: None,
         }
     }
 
@@ -71,6 +77,9 @@ impl Lineage {
             |(known_from, applied)| Self {
                 applied,
                 known_from,
+                // Most lineages end here, as all of wire version 12 do.
+                plain: reader.read().unwrap_or_default(),
+                scope: None,
             },
         )
     }
@@ -80,7 +89,59 @@ impl Lineage {
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(USUAL_BYTES);
         encode(&(self.known_from, &self.applied), &mut bytes);
+        if !self.plain.is_empty() {
+            encode(&self.plain, &mut bytes);
+        }
         bytes
+    }
+
+    /// Reads the lineage that a home has returned with this scope.
+    #[must_use]
+    pub fn of_home(bytes: &[u8], scope: LineageScope) -> Self {
+        let lineage = scope.ballot.map(|ballot| Self::decode(bytes, ballot.hlc));
+        Self {
+            scope: Some(scope),
+            ..lineage.unwrap_or_default()
+        }
+    }
+
+    /// Everything written up to this version was flushed. `is_record_gone`: that includes the record of the home.
+    pub fn on_flush(&mut self, up_to: Version, is_record_gone: bool) {
+        let is_flushed = |scope: LineageScope| scope.ballot.is_some_and(|ballot| ballot <= up_to);
+        if self.scope.map_or(is_record_gone, is_flushed) {
+            self.applied.clear();
+            self.known_from = self.known_from.max(up_to.hlc);
+        }
+    }
+
+    pub(super) const fn scope(&self) -> Option<LineageScope> {
+        self.scope
+    }
+
+    /// Updates are applied to the record of this plain write.
+    pub(super) fn add_plain(&mut self, version: Version) {
+        self.plain.retain(|plain| {
+            plain.node != version.node && is_young(plain.hlc, version.hlc, PLAIN_MS_MAX)
+        });
+        if self.plain.len() >= YOUNG_COORDINATORS_MAX {
+            self.plain.remove(0);
+        }
+        self.plain.push(version);
+    }
+
+    /// Whether a plain write that is in progress has taken effect. A later one of its writer began while it was in progress,
+    /// so it counts as replaced by that.
+    pub(super) fn has_plain(&self, version: Version) -> bool {
+        self.plain
+            .iter()
+            .any(|plain| plain.node == version.node && *plain >= version)
+    }
+
+    /// The time of the ballot under which updates were applied.
+    pub(super) fn applied_at(&self, id: UpdateId) -> Option<HlcTime> {
+        let is_same =
+            |of: &&Applied| (of.coordinator, of.sequence) == (id.coordinator, id.sequence);
+        self.applied.iter().find(is_same).map(|applied| applied.at)
     }
 
     /// Nothing is known about updates that began before this moment and are not listed.
@@ -118,9 +179,11 @@ impl Lineage {
         let replies = locked.map_or(replies, slice::from_ref);
         self.applied
             .retain(|applied| applied.coordinator != id.coordinator);
-        if self.applied.len() >= COORDINATORS_MAX {
-            let forgotten = self.applied.remove(0);
-            self.known_from = self.known_from.max(forgotten.at);
+        while self.applied.len() >= YOUNG_COORDINATORS_MAX
+            || (self.applied.len() >= COORDINATORS_MAX
+                && !is_young(self.applied[0].at, at, YOUNG_MS_MAX))
+        {
+            self.forget_oldest();
         }
         self.applied.reserve_exact(1);
         self.applied.push(Applied {
@@ -130,14 +193,31 @@ impl Lineage {
             count: u32::try_from(replies.len()).unwrap_or(u32::MAX),
             replies: (bytes(replies) <= REPLIES_BYTES_MAX).then(|| replies.to_vec()),
         });
-        // It stays known that they were applied. The replies of the oldest are dropped first.
-        let mut left = REPLIES_BYTES_MAX;
-        let is_refused = |applied: &Applied| applied.replies.iter().flatten().any(is_locked);
+        self.limit_replies(ALL_REPLIES_BYTES_MAX);
+    }
+
+    /// Makes it so short that homes of wire version 12 store it.
+    pub(super) fn shorten(&mut self) {
+        self.plain.clear();
+        while self.applied.len() > COORDINATORS_MAX {
+            self.forget_oldest();
+        }
+        self.limit_replies(REPLIES_BYTES_MAX / 2);
+    }
+
+    fn forget_oldest(&mut self) {
+        let forgotten = self.applied.remove(0);
+        self.known_from = self.known_from.max(forgotten.at);
+    }
+
+    /// Drops the oldest replies beyond so many bytes. It stays known that their updates were applied.
+    fn limit_replies(&mut self, mut left: usize) {
+        let stays = |applied: &Applied| applied.replies.as_deref().is_none_or(are_always_recorded);
         let dropped = self
             .applied
             .iter_mut()
             .rev()
-            .filter(|applied| !is_refused(applied));
+            .filter(|applied| !stays(applied));
         for applied in dropped {
             match left.checked_sub(applied.replies.as_deref().map_or(0, bytes)) {
                 Some(rest) => left = rest,
@@ -145,6 +225,15 @@ impl Lineage {
             }
         }
     }
+}
+
+/// Whether a lineage keeps these replies for as long as it lists their updates.
+pub(super) fn are_always_recorded(replies: &[Reply]) -> bool {
+    bytes(replies) <= SHORT_REPLIES_BYTES_MAX || replies.iter().any(is_locked)
+}
+
+const fn is_young(moment: HlcTime, now: HlcTime, age_ms_max: u64) -> bool {
+    now.millis().0.saturating_sub(moment.millis().0) < age_ms_max
 }
 
 const fn is_locked(reply: &Reply) -> bool {
@@ -159,9 +248,16 @@ fn bytes(replies: &[Reply]) -> usize {
 const USUAL_BYTES: usize = 112;
 /// The last updates of this many coordinators are stored for a key.
 const COORDINATORS_MAX: usize = 16;
-/// Bytes of all replies that are stored for a key: enough for some dozens of numbers. A lineage is sent
-/// with each promise and each result.
-const REPLIES_BYTES_MAX: usize = 1_024;
+/// Or of this many, while they may still be retried.
+const YOUNG_COORDINATORS_MAX: usize = 64;
+const YOUNG_MS_MAX: u64 = 1_000;
+/// Longer than a write is in progress, even by a slow clock.
+const PLAIN_MS_MAX: u64 = 30_000;
+/// Bytes of the replies that are stored for one coordinator: enough for a full batch of numbers. A lineage is sent with
+/// each promise and each result.
+const REPLIES_BYTES_MAX: usize = 2_048;
+const ALL_REPLIES_BYTES_MAX: usize = 3 * REPLIES_BYTES_MAX;
+const SHORT_REPLIES_BYTES_MAX: usize = 64;
 
 #[cfg(test)]
 mod tests {
@@ -216,7 +312,7 @@ mod tests {
     #[test]
     fn the_oldest_of_too_many_coordinators_are_forgotten() {
         let mut lineage = Lineage::default();
-        for coordinator in 0..20 {
+        for coordinator in 0..68 {
             lineage.add(id(coordinator, 1), HlcTime(10 + coordinator), &[Reply::Ok]);
         }
         assert_eq!(lineage.verdict(id(0, 1), HlcTime(9)), Verdict::Unknown);
@@ -232,7 +328,7 @@ mod tests {
         for coordinator in 0..16 {
             lineage.add(id(coordinator, 1), HlcTime(10), slice::from_ref(&reply));
         }
-        assert!(lineage.encode().len() < 2 * REPLIES_BYTES_MAX);
+        assert!(lineage.encode().len() < ALL_REPLIES_BYTES_MAX + 1_024);
         // The replies to the first updates are lost, but not that they were applied.
         assert_eq!(lineage.verdict(id(0, 1), HlcTime(5)), Verdict::Lost(1));
         let applied = Verdict::Applied(vec![reply]);

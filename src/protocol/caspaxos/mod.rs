@@ -6,6 +6,9 @@
 //! accepted is decided: every later majority has a home that holds it. The ballot is the version of the record, so
 //! that plain writes and updates of a key are in one order.
 //!
+//! A plain write replaces the record, but not the lineage. So the proposer takes the newest record and, separately, the
+//! newest lineage: see `overwritten.rs`.
+//!
 //! If some homes accepted a result and the others did not reply, the proposer does not know whether the result is
 //! decided. It then asks the homes to promise a newer ballot. If the state that they return contains the updates
 //! (its [`Lineage`] lists them), that state is accepted once more and so decided. If not, the earlier result can
@@ -40,57 +43,30 @@
 mod evaluation;
 mod lineage;
 mod newest;
+mod overwritten;
+mod plan;
 mod promise;
+mod updates;
 mod votes;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use smallvec::SmallVec;
 
 pub use evaluation::{Evaluated, Evaluation};
 pub use lineage::{Lineage, UpdateId};
+pub use plan::UpdatePlan;
 pub use promise::{HeldPromise, Promise};
+pub use updates::{Updated, Updates};
 
 use self::newest::{is_doubtful, lacks_lineage, newest};
 use self::votes::{Vote, awaited, is_refused, none};
 
-use super::quorum::{JointVoters, QuorumNotMet, Replicas, Voters, replica_bit};
-use crate::command::{Change, Reply};
-use crate::model::{Database, Flushes, HlcTime, Millis, Record, Stamp, Version};
+use super::quorum::{QuorumNotMet, Replicas, Voters, replica_bit};
+use crate::model::{Flushes, HlcTime, Millis, Record, Stamp, Version};
 use crate::wire::Refusal;
-
-/// Updates that one coordinator sent together.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Updates {
-    /// Their identity.
-    pub id: UpdateId,
-    /// When they began: no node had them before.
-    pub begun: HlcTime,
-    /// A home that received them before may have applied them, or may still do so.
-    pub is_open: bool,
-    /// The changes, in order.
-    pub changes: Vec<Change>,
-}
-
-/// The outcome of [`Updates`]. The names of its variants are a part of the wire format.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Updated {
-    /// The first of them were applied, as many as there are replies: at least one. The others were not started,
-    /// because the replies to these are long.
-    #[serde(rename = "Made")]
-    Applied(Vec<Reply>),
-    /// This many of them were applied, but their replies are no longer known. The others were not started.
-    Lost(u32),
-    /// They were not applied and will not be.
-    #[serde(rename = "NotMade")]
-    NotApplied(QuorumNotMet),
-    /// They may have been applied, or may still be.
-    Unknown,
-    /// They were not applied in this attempt. It is no longer known whether an earlier one applied them.
-    TooOld,
-}
 
 /// What the driver has to do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -130,36 +106,6 @@ pub struct Proposed {
     pub change: Option<(Stamp, Bytes)>,
 }
 
-/// The settings of an [`UpdateOp`], which do not change while it runs.
-#[derive(Debug, Clone, Copy)]
-pub struct UpdatePlan {
-    /// How many homes there are.
-    pub homes: usize,
-    /// How many of `voters` are a majority.
-    pub need: u8,
-    /// The homes whose replies count. While they change, the state is read from those that reads ask too: the others may
-    /// lack some of it.
-    pub voters: JointVoters,
-    /// The database of the key.
-    pub database: Database,
-    /// The longest value that homes accept.
-    pub value_bytes_max: usize,
-    /// The ring whose homes these are.
-    pub ring: u64,
-}
-
-impl UpdatePlan {
-    /// How many homes are so: the fewest in any group.
-    fn count<T>(&self, votes: &[Option<Vote<T>>], is_so: impl Fn(&Option<Vote<T>>) -> bool) -> u8 {
-        self.voters.count(votes.len(), |home| is_so(&votes[home]))
-    }
-
-    /// Whether the state that this home returns is taken into account.
-    const fn informs(&self, home: usize) -> bool {
-        self.voters.homes.contains(home)
-    }
-}
-
 /// Updates of one key in progress.
 #[derive(Debug)]
 pub struct UpdateOp {
@@ -183,8 +129,14 @@ pub struct UpdateOp {
     most: u8,
     outcomes: Vec<Updated>,
     held_promise: Option<HeldPromise>,
-    /// Homes were asked to promise the ballot, but nothing was or will be proposed under it.
-    is_unused: bool,
+    /// Homes were asked to promise these ballots, but nothing was or will be proposed under them. One for each round.
+    unused: SmallVec<[Version; 1]>,
+    /// A home has reported a reserved ballot.
+    has_overtaken: bool,
+    /// The ballot whose result a majority has accepted.
+    decided: Option<Version>,
+    /// The homes that have failed in this round, and whether one of them does not vote yet.
+    abstaining: (Voters, bool),
     /// The ballot of the [`HeldPromise`] that this began with, if nothing was proposed under it.
     unused_held: Option<Version>,
 }
@@ -210,22 +162,13 @@ enum Phase {
 /// Where the state that updates are applied to comes from.
 #[derive(Debug, Clone, Copy)]
 enum Basis {
-    /// Homes returned it with their promise of this ballot; whether a majority holds it.
-    Promised { is_decided: bool },
+    /// Homes returned it with their promise of this ballot; whether a majority holds it, and its lineage.
+    Promised {
+        is_decided: bool,
+        is_lineage_decided: bool,
+    },
     /// It is the state that the ballot was promised with; homes must still hold this.
     HeldPromise { base: Option<Stamp> },
-}
-
-impl Updated {
-    /// They were not even started.
-    #[must_use]
-    pub const fn refused(refusal: Refusal) -> Self {
-        Self::NotApplied(QuorumNotMet {
-            need: 1,
-            got: 0,
-            refusal: Some(refusal),
-        })
-    }
 }
 
 impl UpdateOp {
@@ -252,7 +195,10 @@ impl UpdateOp {
             most: 0,
             outcomes: Vec::new(),
             held_promise: None,
-            is_unused: false,
+            unused: SmallVec::new(),
+            has_overtaken: false,
+            decided: None,
+            abstaining: (Voters::NOBODY, false),
             unused_held: None,
         }
     }
@@ -285,7 +231,8 @@ impl UpdateOp {
         (self.ballot, self.now) = (ballot, now);
         self.rounds += 1;
         (self.refused_for_good, self.is_between_rings) = (0, false);
-        self.is_unused = true;
+        self.abstaining = (Voters::NOBODY, false);
+        self.unused.push(ballot);
         self.phase = Phase::Preparing(none(self.plan.homes));
         UpdateAction::Promise
     }
@@ -320,6 +267,10 @@ impl UpdateOp {
         if ballot != self.ballot || votes[replica].is_some() {
             return None;
         }
+        self.has_overtaken |= promise
+            .lineage
+            .scope()
+            .is_some_and(|scope| scope.is_reserved);
         votes[replica] = Some(Vote::Yes(promise));
         let plan = self.plan;
         let promised = plan.count(votes, |vote| matches!(vote, Some(Vote::Yes(_))));
@@ -337,12 +288,8 @@ impl UpdateOp {
             promises.collect()
         };
         let is_awaited = |informs: bool| of(informs).any(|(_, vote)| vote.is_none());
-        let may_know_more = {
-            let known = promises(true);
-            (is_awaited(true) && is_doubtful(&known, plan.need))
-                || ((is_awaited(true) || is_awaited(false))
-                    && lacks_lineage(&known, &promises(false), ballot))
-        };
+        let may_know_more = (is_awaited(true) && is_doubtful(&promises(true), plan.need))
+            || ((is_awaited(true) || is_awaited(false)) && lacks_lineage(votes, &plan, ballot));
         if may_know_more {
             // The other homes may hold the record too, or know the updates in it.
             return None;
@@ -359,7 +306,9 @@ impl UpdateOp {
             return self.on_deadline();
         };
         let plan = self.plan;
-        let votes = std::mem::take(votes);
+        let mut votes = std::mem::take(votes);
+        let lineages = overwritten::take_lineages(&mut votes, &plan);
+        let has_skipped = overwritten::skip_writes_past_lock(&mut votes, &plan);
         let stamps = votes.iter().map(|vote| match vote {
             Some(Vote::Yes(promise)) => Some(promise.stamp()),
             Some(Vote::No) | None => None,
@@ -393,7 +342,18 @@ impl UpdateOp {
         let is_decided = is_decided
             && (plan.voters.others.is_none()
                 || plan.voters.count(stamps.len(), is_held) >= plan.need);
-        self.evaluate(newest, Basis::Promised { is_decided })
+        let mut is_lineage_decided = true;
+        if let Some(lineages) = lineages {
+            (newest.lineage, is_lineage_decided) = lineages.newest(newest.stamp(), &plan);
+        }
+        let is_decided = is_decided && !has_skipped;
+        self.evaluate(
+            newest,
+            Basis::Promised {
+                is_decided,
+                is_lineage_decided,
+            },
+        )
     }
 
     /// Whether only a home that has refused can know the updates in the newest state, and may reply in the next round. If
@@ -405,8 +365,7 @@ impl UpdateOp {
         if !self.may_pass_next_round() || self.rounds >= LINEAGE_ROUNDS_MAX {
             return false;
         }
-        let promises: Replicas<&Promise> = votes.iter().flatten().filter_map(Vote::yes).collect();
-        lacks_lineage(&promises, &[], self.ballot)
+        lacks_lineage(votes, &self.plan, self.ballot)
     }
 
     /// Whether a majority has promised, but the other homes were waited for.
@@ -432,7 +391,7 @@ impl UpdateOp {
             now: self.now,
             database: self.plan.database,
             value_bytes_max: self.plan.value_bytes_max,
-            has_proposed: self.has_proposed,
+            is_ordered: self.plan.is_ordered,
             flushes,
         })
     }
@@ -449,15 +408,22 @@ impl UpdateOp {
         if evaluated.ballot != self.ballot {
             return None;
         }
+        // A reservation would make the plain writes that follow updates too.
+        let reserves = !self.of.iter().all(Updates::are_plain_writes);
+        let next = || reserves.then(next).flatten();
         let Evaluated {
             proposed,
             outcomes,
             is_news,
+            uses_lineage,
             ..
         } = evaluated;
         self.has_proposed |= is_news;
         Some(match basis {
-            Basis::Promised { is_decided: true } if !is_news => {
+            Basis::Promised {
+                is_decided: true,
+                is_lineage_decided,
+            } if !is_news && (is_lineage_decided || !uses_lineage) => {
                 self.outcomes = outcomes;
                 self.finish()
             }
@@ -508,6 +474,7 @@ impl UpdateOp {
             proposed, outcomes, ..
         } = std::mem::replace(&mut self.phase, Phase::Done)
         {
+            self.decided = Some(ballot);
             let next = proposed.next.filter(|_| promised >= self.plan.need);
             self.held_promise = next.map(|ballot| HeldPromise {
                 ring: self.plan.ring,
@@ -543,6 +510,9 @@ impl UpdateOp {
     ) -> Option<UpdateAction> {
         self.refusal = refusal.or(self.refusal);
         self.is_between_rings |= ballot == self.ballot && refusal == Some(Refusal::OtherRing);
+        if ballot == self.ballot && self.lacks_voters(replica, refusal) {
+            return Some(self.on_refused(Refusal::NoVote));
+        }
         let is_final = refusal.is_some_and(Refusal::is_final);
         if is_final && ballot == self.ballot {
             // It would refuse the next ballot too.
@@ -554,6 +524,36 @@ impl UpdateOp {
             }
         }
         self.on_no(replica, ballot)
+    }
+
+    /// Notes that a home has failed. Returns whether these are plain writes that would have to wait for homes to sync.
+    fn lacks_voters(&mut self, replica: usize, refusal: Option<Refusal>) -> bool {
+        let (homes, is_any_syncing) = &mut self.abstaining;
+        if matches!(refusal, None | Some(Refusal::NoVote)) {
+            *homes = homes.with(replica);
+            *is_any_syncing |= refusal.is_some();
+        }
+        let left = self
+            .plan
+            .voters
+            .count(self.plan.homes, |home| !homes.contains(home));
+        *is_any_syncing
+            && left < self.plan.need
+            && self.is_preparing()
+            && self.of.iter().all(Updates::are_plain_writes)
+    }
+
+    /// Ends the present round. If it has proposed a result, that may still be decided.
+    fn give_up_round(&mut self) {
+        if let Phase::Accepting { outcomes, .. } = std::mem::replace(&mut self.phase, Phase::Idle)
+            && self.has_proposed
+        {
+            for (updates, outcome) in Arc::make_mut(&mut self.of).iter_mut().zip(outcomes) {
+                if let Updated::Applied(replies) = outcome {
+                    updates.proposed.push((self.ballot.hlc, replies));
+                }
+            }
+        }
     }
 
     /// The homes have changed: the next round asks the present ones. A result of an earlier round may be decided, and is
@@ -577,6 +577,7 @@ impl UpdateOp {
     /// The deadline has passed, or success is no longer possible.
     pub fn on_deadline(&mut self) -> UpdateAction {
         if !matches!(self.phase, Phase::Done) {
+            self.give_up_round();
             let outcome = match self.has_proposed {
                 true => Updated::Unknown,
                 false => Updated::NotApplied(QuorumNotMet {
@@ -605,10 +606,15 @@ impl UpdateOp {
         (outcomes.collect(), self.held_promise)
     }
 
-    /// The ballot that homes may have promised and that will not be used: they can forget it.
+    /// The ballots that homes may have promised and that will not be used: they can forget them.
+    pub fn unused(&self) -> impl Iterator<Item = Version> + use<> {
+        self.unused.clone().into_iter()
+    }
+
+    /// The ballot that has decided, if homes must learn of that to close the reservations that it has overtaken.
     #[must_use]
-    pub fn unused(&self) -> Option<Version> {
-        self.is_unused.then_some(self.ballot)
+    pub fn to_announce(&self) -> Option<Version> {
+        self.decided.filter(|_| self.has_overtaken)
     }
 
     /// The ballot of the [`HeldPromise`] that this began with, if it was not used.
@@ -667,6 +673,12 @@ impl UpdateOp {
         }
     }
 
+    /// See [`Updates::has_unrecorded_replies`].
+    #[must_use]
+    pub fn has_unrecorded_replies(&self) -> bool {
+        self.of.iter().any(Updates::has_unrecorded_replies)
+    }
+
     /// The number of rounds so far.
     #[must_use]
     pub const fn rounds(&self) -> u32 {
@@ -709,7 +721,7 @@ impl UpdateOp {
     fn again(&mut self, pause: Duration) -> UpdateAction {
         // Homes that have accepted the result have promised this too, and would refuse any older ballot.
         let reserved = self.proposal().and_then(|proposed| proposed.next);
-        self.phase = Phase::Idle;
+        self.give_up_round();
         // There is no rival to get out of step with: the homes are storing an epoch, and vote again as soon as they have.
         let waits_for_ring =
             self.is_between_rings && !self.is_preempted() && self.ring_waits < RING_WAITS_MAX;
@@ -737,7 +749,8 @@ impl UpdateOp {
         outcomes: Vec<Updated>,
         next: Option<Version>,
     ) -> UpdateAction {
-        self.is_unused = false;
+        // The result closes the older promises too.
+        self.unused.clear();
         self.unused_held.take_if(|unused| *unused == self.ballot);
         self.phase = Phase::Accepting {
             proposed: Proposed { next, ..proposed },
@@ -755,7 +768,7 @@ impl UpdateOp {
 
     /// Whether all updates began before a ballot.
     fn is_before(&self, ballot: Version) -> bool {
-        self.of.iter().all(|updates| updates.begun <= ballot.hlc)
+        self.of.iter().all(|updates| updates.are_before(ballot))
     }
 }
 

@@ -1,6 +1,7 @@
 //! What the promises of homes say about the state of a key.
 
-use super::{Lineage, Promise, UpdatePlan};
+use super::votes::Vote;
+use super::{Lineage, Promise, UpdatePlan, overwritten};
 use crate::model::{Stamp, Version};
 use crate::protocol::quorum::{Replicas, count};
 
@@ -22,18 +23,25 @@ pub(super) fn is_doubtful(promises: &[&Promise], need: u8) -> bool {
 /// Whether recent updates made the newest state, but none of the homes that have promised knows which. A read may have
 /// copied it from the only home that had accepted it. Without its lineage, the proposer of these updates could not find
 /// out that they were applied.
-///
-/// `promises`: of the homes that inform about the state. `others`: of those on the other side of a change.
-pub(super) fn lacks_lineage(promises: &[&Promise], others: &[&Promise], ballot: Version) -> bool {
-    let all = promises.iter().chain(others);
+pub(super) fn lacks_lineage(
+    votes: &[Option<Vote<Promise>>],
+    plan: &UpdatePlan,
+    ballot: Version,
+) -> bool {
+    let all = votes.iter().flatten().filter_map(Vote::yes);
+    let is_recent =
+        |of: Version| ballot.hlc.millis().0.saturating_sub(of.hlc.millis().0) < RETRIED_MS_MAX;
+    if plan.is_ordered {
+        return overwritten::gap(votes, plan).is_some_and(is_recent)
+            || overwritten::may_be_locked(votes, plan);
+    }
     let Some(newest) = all.clone().filter_map(|promise| promise.stamp()).max() else {
         return false;
     };
     let applied = newest.value;
-    let age_ms = ballot.hlc.millis().0.saturating_sub(applied.hlc.millis().0);
     let mut of_newest = all.filter(|promise| promise.stamp() == Some(newest));
     applied.node == applied.node.of_updates()
-        && age_ms < RETRIED_MS_MAX
+        && is_recent(applied)
         && of_newest.all(|promise| promise.lineage.known_from() >= applied.hlc)
 }
 

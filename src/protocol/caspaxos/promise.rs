@@ -22,10 +22,8 @@ impl Promise {
     /// Everything written up to this version was flushed.
     pub fn on_flush(&mut self, up_to: Version) {
         let is_flushed = |record: &mut Record| record.version <= up_to;
-        if self.record.take_if(is_flushed).is_some() {
-            let known_from = self.lineage.known_from().max(up_to.hlc);
-            self.lineage = Lineage::unknown_until(known_from);
-        }
+        let is_gone = self.record.take_if(is_flushed).is_some();
+        self.lineage.on_flush(up_to, is_gone);
     }
 }
 

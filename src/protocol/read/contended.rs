@@ -1,8 +1,11 @@
-//! Linearizable reads of a key that is being updated.
+//! Reads of a key that is being written.
 //!
 //! If only some replicas hold the result of an update, its proposer is probably still sending it to the others. A read
 //! that copied it there would not copy the [lineage](crate::protocol::Lineage). If the proposer was interrupted, it could
-//! then not find out whether the update was applied. So the read writes nothing. It asks the homes again, a few times, and
+//! then not find out whether the update was applied. A plain write that is sent once must not be copied either: its
+//! coordinator could see a majority refuse it, and write it again after the read has returned it.
+//!
+//! So the read writes nothing. It asks the homes again, a few times, and
 //! returns any state that a majority has reported, in whichever rounds, even if a newer one was seen.
 //!
 //! Such a state is decided, because a majority has accepted it. Nothing newer was decided before the read began, because
@@ -24,16 +27,48 @@ impl ReadOp {
         self.is_contended
     }
 
-    /// Whether an update made this state so recently that it may be in progress.
-    pub(super) fn is_recent_update(&self, newest: Option<Stamp>) -> bool {
-        self.plan.strict
-            && newest.is_some_and(|Stamp { value, .. }| {
-                let age_ms = self.plan.now.0.saturating_sub(value.hlc.millis().0);
-                !value.is_plain() && age_ms < IN_PROGRESS_MS_MAX
-            })
+    /// Whether the newest state must not be returned or copied yet.
+    pub(super) fn is_in_progress(&self, newest: Option<Stamp>) -> bool {
+        let Some(newest) = newest else { return false };
+        let version = newest.value;
+        if self.plan.strict
+            && !version.is_plain()
+            && version.may_be_in_progress(self.plan.now, UPDATE_MS_MAX)
+        {
+            return true;
+        }
+        let holds = |replica: &Replica| replica.holds(Some(newest));
+        let is_decided = self.count(|home| home.is_synced && holds(home)) >= self.majority()
+            && (version.is_plain()
+                || self.plan.others == OtherHomes::NONE
+                || self.on_other_side(holds) >= self.majority());
+        !is_decided && self.needs_majority(newest)
     }
 
-    /// The replies differ because of such an update: from now on, all of them are counted.
+    /// Whether a state counts only if a majority holds it. Without a majority of synced homes, any reply is better than none.
+    /// And stand-ins get only writes that are decided, or that no majority can decide.
+    pub(super) fn needs_majority(&self, stamp: Stamp) -> bool {
+        let is_hint = |of: &Replica| of.stand_in.is_some() && of.state.stamp() == Some(stamp);
+        self.plan.is_ordered
+            && stamp
+                .newest()
+                .may_be_in_progress(self.plan.now, WRITE_MS_MAX)
+            && self.count(|home| home.is_synced) >= self.majority()
+            && !self.replicas.iter().any(is_hint)
+    }
+
+    /// Whether the key changes faster than its value can be fetched.
+    pub(super) fn is_outrun(&self) -> bool {
+        self.plan.is_ordered
+            && self.fetches_left == 0
+            && !self.replicas.iter().any(Replica::is_fetched_from)
+    }
+
+    fn majority(&self) -> u8 {
+        (self.count(|_| true) / 2 + 1).min(self.plan.need)
+    }
+
+    /// The replies differ because of a write in progress: from now on, all of them are counted.
     pub(super) fn start_counting(&mut self, actions: &mut Vec<ReadAction>) {
         if self.outcome.is_some() {
             return;
@@ -41,7 +76,10 @@ impl ReadOp {
         let mut reports = Reports::default();
         for (number, replica) in self.replicas.iter().enumerate() {
             if let Some(held) = replica.held() {
-                reports.add(number, held, replica.is_complete());
+                reports.add(number, held, replica.is_synced);
+                if !self.plan.strict && !self.needs_majority(held.stamp) {
+                    reports.least = reports.least.max(held.stamp);
+                }
             }
         }
         if let Some(record) = &self.record {
@@ -58,7 +96,13 @@ impl ReadOp {
         if let Some((held, answered)) = self.decided() {
             self.answered = answered;
             self.outcome = Some(Ok(Some(held)));
-            return actions.push(ReadAction::Finished);
+            actions.push(ReadAction::Finished);
+            if !self.plan.strict {
+                // Stale homes can be repaired now.
+                self.reports = None;
+                self.act_on_replies(actions);
+            }
+            return;
         }
         if !self.has_quorum(actions) || self.is_round_open() {
             return;
@@ -75,11 +119,13 @@ impl ReadOp {
     fn decided(&self) -> Option<(Summary, Answered)> {
         let is_majority = |of: Voters, among: Voters, replicas: usize| {
             let counts = |number| of.contains(number) && among.contains(number);
-            count(0..replicas, counts) >= self.plan.need
+            count(0..replicas, counts) >= self.majority()
         };
         let others = self.plan.others;
-        let states = self.reports.as_ref()?.states().filter(|state| {
-            is_majority(state.complete, self.plan.voters, self.homes)
+        let reports = self.reports.as_ref()?;
+        let states = reports.states().filter(|state| {
+            state.held.stamp >= reports.least
+                && is_majority(state.complete, self.plan.voters, self.homes)
                 && (others == OtherHomes::NONE
                     || is_majority(state.holders, others.voters, self.homes()))
         });
@@ -139,7 +185,9 @@ impl ReadOp {
 }
 
 /// The timeout of most requests is shorter.
-const IN_PROGRESS_MS_MAX: u64 = 2_000;
+const UPDATE_MS_MAX: u64 = 2_000;
+/// Also by a clock that is as far behind as is allowed by default.
+const WRITE_MS_MAX: u64 = 15_000;
 
 #[cfg(test)]
 mod tests {

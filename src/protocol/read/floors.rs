@@ -151,6 +151,7 @@ mod tests {
             need,
             voters: Voters::EVERYONE,
             strict,
+            is_ordered: false,
             frugal: false,
             want: Want::Summary,
             first: 0,

@@ -4,8 +4,8 @@
 //! state seen, once r replicas are known to hold it or something newer. A replica that returned an
 //! older state is repaired first, so that no later read with r > n / 2 returns older data (the
 //! write-back of Attiya, Bar-Noy, Dolev, *Sharing Memory Robustly*, 1995, done only if replies differ).
-//! Replicas that reply later are repaired after the reply. A linearizable read of a key that is being
-//! updated repairs nothing, and may return an older state: see `contended.rs`.
+//! Replicas that reply later are repaired after the reply. A write in progress is not copied, and the read
+//! may return the state before it: see `contended.rs`.
 //!
 //! If stand-ins may take writes for homes, a home for which other nodes hold hints may have missed an
 //! acknowledged write. Such a home is *owed* hints. Like a home that restarted without its data, it is
@@ -18,6 +18,7 @@ mod contended;
 mod floors;
 mod late;
 mod other_side;
+mod outcome;
 mod plan;
 mod replica;
 mod reports;
@@ -179,12 +180,13 @@ impl ReadOp {
         self.replicas[replica].floor = floor;
         self.replicas[replica].fetching = false;
         self.replicas[replica].is_fetch_late = false;
-        let is_owed = !self.plan.strict && self.plan.owed.contains(replica);
-        let is_complete = is_complete && !is_owed;
+        self.replicas[replica].is_synced = is_complete;
         if let (Some(reports), Some(held)) = (&mut self.reports, held) {
             reports.add(replica, held, is_complete);
             record.iter().for_each(|record| reports.keep(record));
         }
+        let is_owed = !self.plan.strict && self.plan.owed.contains(replica);
+        let is_complete = is_complete && !is_owed;
         let stamp = held.map(|summary| summary.stamp);
         // Replies can overtake each other: a replica never holds an older state than it reported
         // before. But it may have evicted that state.
@@ -517,7 +519,7 @@ impl ReadOp {
                 }
             }
         }
-        if disagree && self.is_recent_update(newest) {
+        if disagree && self.is_in_progress(newest) {
             return self.start_counting(actions);
         }
         let value_missing = self.wants_record() && self.outcome.is_none() && !is_over;
@@ -530,6 +532,8 @@ impl ReadOp {
             }
             if self.set_late_holders_aside() {
                 self.advance(actions);
+            } else if self.is_outrun() {
+                self.start_counting(actions);
             } else if self.is_left_to_update() {
                 self.fail(actions);
             }
@@ -563,6 +567,7 @@ impl ReadOp {
         let is_plain = |held: Summary| held.stamp <= known.stamp || held.stamp.value.is_plain();
         let is_settled = |r: &Replica| !r.is_fetched_from() && r.held().is_none_or(is_plain);
         let is_enough = known.stamp.value.is_plain()
+            && !self.needs_majority(known.stamp)
             && newest.is_some_and(|newest| newest.stamp > known.stamp)
             && known.stamp >= at_first
             && self.replicas.iter().all(is_settled);
@@ -725,36 +730,6 @@ impl ReadOp {
                 actions.push(ReadAction::Repair { replica: number });
             }
         }
-    }
-
-    fn finish(&mut self, answer: Option<Summary>, actions: &mut Vec<ReadAction>) {
-        if self.outcome.is_some() {
-            return;
-        }
-        self.basis = if self.count(Replica::has_replied) < self.plan.need {
-            Basis::StandIns
-        } else if self.count(Replica::is_complete) < self.plan.need {
-            Basis::Incomplete
-        } else {
-            Basis::Complete
-        };
-        self.outcome = Some(Ok(answer));
-        actions.push(ReadAction::Finished);
-    }
-
-    fn fail(&mut self, actions: &mut Vec<ReadAction>) {
-        let got = if self.plan.strict {
-            self.count(Replica::is_complete)
-        } else {
-            self.replied_or_stood_in()
-        };
-        let error = QuorumNotMet {
-            need: self.plan.need,
-            got,
-            refusal: self.refusal,
-        };
-        self.outcome = Some(Err(error));
-        actions.push(ReadAction::Finished);
     }
 
     /// The number of homes for which this is true.

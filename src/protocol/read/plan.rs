@@ -22,6 +22,8 @@ pub struct ReadPlan {
     /// A replica that may have lost data never counts. Otherwise it counts if there are not enough
     /// others.
     pub strict: bool,
+    /// Writes in progress are neither returned nor copied until a majority has reported them.
+    pub is_ordered: bool,
     /// At first, only as many replicas are asked as are needed.
     pub frugal: bool,
     /// What the reply must contain.

@@ -10,6 +10,8 @@ pub(super) struct Replica {
     pub(super) stand_in: Option<StandIn>,
     /// It has not replied for so long that others are asked instead.
     pub(super) is_late: bool,
+    /// It has replied that it has lost no data. It may be owed hints.
+    pub(super) is_synced: bool,
     /// Known to be down.
     pub(super) is_down: bool,
     /// It was asked for the whole record, and has not replied to that yet.

@@ -1,13 +1,15 @@
 //! Which homes have reported which states during one read, if it asks them several times.
 
 use super::replica::{rank, rank_of};
-use crate::model::{Record, Summary, Version};
+use crate::model::{Body, Record, Stamp, Summary, Version};
 use crate::protocol::Voters;
 
 /// The states that were reported. There is at most one for each home and round.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
     states: Vec<Reported>,
+    /// The newest state that may have been acknowledged without a majority of the homes.
+    pub(super) least: Stamp,
     /// How often the homes were asked again.
     rounds: u8,
     /// The last round in which a home reported a state for the first time.
@@ -47,11 +49,11 @@ impl Reports {
         }
     }
 
-    /// Keeps the record of a state that was reported, if it is short.
+    /// Keeps the record of a state that was reported, if it is short or shares the memory of the store.
     pub(super) fn keep(&mut self, record: &Record) {
         let lacks_it =
             |state: &&mut Reported| state.record.is_none() && rank(&state.held) == rank_of(record);
-        if record.value_bytes() <= SHORT_BYTES_MAX
+        if (record.value_bytes() <= SHORT_BYTES_MAX || matches!(record.body, Body::Large(_)))
             && let Some(state) = self.states.iter_mut().find(lacks_it)
         {
             state.record = Some(record.clone());

@@ -23,6 +23,7 @@ pub(super) fn plan(need: u8, want: Want) -> ReadPlan {
         need,
         voters: Voters::EVERYONE,
         strict: false,
+        is_ordered: false,
         frugal: false,
         want,
         first: 0,

@@ -1,5 +1,7 @@
 //! A quorum write that is not lost if clocks differ.
 //!
+//! A write that needs a majority is sent once: see `once.rs`. The others are retried until they win:
+//!
 //! The record is sent to all homes at once, and the write succeeds at w acknowledgements. A replica
 //! that holds a newer version reports it. Then the write is sent again with a version above that one:
 //! its caller wrote it later than what the replica holds, whatever the clocks say.
@@ -11,6 +13,9 @@
 //! stand-in. The stand-in stores the record as a hint for the home, and its acknowledgement counts for
 //! the home. A home and its stand-in count once.
 
+mod once;
+
+use self::once::Stage;
 use super::quorum::{JointVoters, QuorumNotMet, Replicas, StandIn, Voters, replica_bit};
 use crate::model::{Prior, Version};
 use crate::wire::Refusal;
@@ -34,6 +39,11 @@ pub enum WriteAction {
         /// The home.
         home: usize,
     },
+    /// Send the record to this home again, now that it is decided.
+    Copy {
+        /// The home.
+        home: usize,
+    },
     /// [`WriteOp::outcome`] is available: reply to the caller.
     Finished,
 }
@@ -53,6 +63,11 @@ pub struct WritePlan {
 #[derive(Debug, Clone)]
 pub struct WriteOp {
     plan: WritePlan,
+    stage: Stage,
+    /// Homes whose stand-ins must wait for the votes of the others.
+    postponed: u32,
+    /// Homes that are down or have timed out.
+    absent: Voters,
     /// The homes, then the current and former stand-ins.
     replicas: Replicas<Replica>,
     homes: usize,
@@ -79,6 +94,8 @@ struct Replica {
     stand_in: Option<StandIn>,
     /// It has not replied for so long that others are asked as well.
     is_late: bool,
+    /// It was sent the decided record, after it had refused the write.
+    is_copied_to: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -86,7 +103,21 @@ enum State {
     #[default]
     Waiting,
     Applied,
+    /// It has applied the record, but may have lost a newer one.
+    Stored,
+    /// It holds a later write of the same writer.
+    Overtaken,
+    /// It holds another newer record.
+    Superseded,
+    /// An update or a transaction is in progress there.
+    Promised,
     Failed,
+}
+
+impl Replica {
+    const fn has_applied(&self) -> bool {
+        matches!(self.state, State::Applied | State::Stored)
+    }
 }
 
 impl WriteOp {
@@ -95,6 +126,9 @@ impl WriteOp {
     pub fn new(homes: usize, plan: WritePlan, version: Version) -> Self {
         Self {
             plan,
+            stage: Stage::Restamping,
+            postponed: 0,
+            absent: Voters::NOBODY,
             replicas: Replicas::from_elem(Replica::default(), homes),
             homes,
             without_stand_in: 0,
@@ -212,6 +246,15 @@ impl WriteOp {
             return;
         }
         let past = by.stamp.unwrap_or_default().newest();
+        if self.stage != Stage::Restamping {
+            let is_own = past.node == version.node && by.live;
+            let state = if is_own {
+                State::Overtaken
+            } else {
+                State::Superseded
+            };
+            return self.on_vote(replica, state, actions);
+        }
         if self.outcome.is_none() {
             self.patience = self.patience.saturating_sub(1);
         }
@@ -240,7 +283,9 @@ impl WriteOp {
         if version != self.version() {
             return;
         }
-        if self.outcome.is_none() && self.versions.len() < VERSIONS_MAX {
+        if self.stage != Stage::Restamping {
+            self.on_vote(replica, State::Promised, actions);
+        } else if self.outcome.is_none() && self.versions.len() < VERSIONS_MAX {
             let past = ballot;
             actions.push(WriteAction::Restamp { replica, past });
         } else {
@@ -287,7 +332,9 @@ impl WriteOp {
         }
         if is_missing {
             self.advance(actions);
-            self.seek(home, actions);
+            if !actions.contains(&WriteAction::StandIn { home }) {
+                self.seek(home, actions);
+            }
         }
     }
 
@@ -303,7 +350,7 @@ impl WriteOp {
             self.replicas.push(Replica {
                 state: State::Waiting,
                 stand_in,
-                is_late: false,
+                ..Replica::default()
             });
             return Some(self.replicas.len() - 1);
         }
@@ -370,7 +417,11 @@ impl WriteOp {
     }
 
     /// Requests a stand-in if the home may have another one; returns whether it did.
-    fn seek(&self, home: usize, actions: &mut Vec<WriteAction>) -> bool {
+    fn seek(&mut self, home: usize, actions: &mut Vec<WriteAction>) -> bool {
+        if self.stage == Stage::Voting {
+            self.postponed |= replica_bit(home);
+            return false;
+        }
         let may = self.plan.is_sloppy
             && (self.without_stand_in | self.given_up) & replica_bit(home) == 0
             // The caller has the reply that the write failed: it must not spread further.
@@ -396,7 +447,14 @@ impl WriteOp {
         if self.outcome.is_some() {
             return;
         }
-        let has_applied = |replica: &Replica| replica.state == State::Applied;
+        let before = actions.len();
+        if self.is_undecided() && !self.count_votes(actions) {
+            return;
+        }
+        let seeks_stand_ins = actions[before..]
+            .iter()
+            .any(|action| matches!(action, WriteAction::StandIn { .. }));
+        let has_applied = Replica::has_applied;
         let is_awaited = |replica: &Replica| replica.state == State::Waiting && !replica.is_late;
         if self.count(has_applied) >= self.plan.need {
             self.was_sloppy = self.homes_that(has_applied) < self.plan.need;
@@ -412,13 +470,13 @@ impl WriteOp {
             // The error reports how many acknowledged, so all must have replied.
             _ => self.replicas.iter().any(|r| r.state == State::Waiting),
         };
-        if !is_left {
+        if !is_left && !seeks_stand_ins {
             self.fail(actions);
         }
     }
 
     fn fail(&mut self, actions: &mut Vec<WriteAction>) {
-        let got = self.count(|replica| replica.state == State::Applied);
+        let got = self.count(Replica::has_applied);
         // To a client, "out of memory" means that nothing was written. A replica that did not reply may have
         // written it.
         let is_certain = self.refused_by.count_ones() as usize == self.replicas.len();

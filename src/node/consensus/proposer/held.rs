@@ -3,51 +3,34 @@
 use std::time::Duration;
 
 use super::Proposer;
-use crate::model::{HlcTime, NodeTag, Version, lock};
+use crate::model::{HlcTime, Millis, NodeTag, Version};
 use crate::node::consensus::round::Round;
 use crate::node::replica::writer_after;
 use crate::protocol::{HeldPromise, UpdateAction, UpdateOp, Voters};
 
-/// The last time for which a ballot was reserved since the last reset of the clock.
-#[derive(Debug, Default)]
-pub(super) struct Reserved {
-    clock_drops: u64,
-    last: u64,
-}
-
 impl Proposer {
     /// The ballot to be promised in advance for the next updates, if more are likely to follow.
     ///
-    /// It is a little ahead of the clock, because it may be used only for updates that start before it, and
-    /// those are still to come. It is not taken from the hybrid clock, which would get further ahead with
-    /// every round. It has a writer ID of its own, so that nothing else has the same version.
+    /// It is behind the clock, so that any other proposer can overtake it, and so that it does not move the clock by which
+    /// keys expire. It has a writer ID of its own, so that nothing else has the same version.
     pub(super) fn next(&self, round: &Round<'_>, present: Version) -> Option<Version> {
         let is_waited_for = || {
             let keys = self.keys();
             let queue = keys.get(round.key);
             queue.is_some_and(|queue| !queue.waiting.is_empty())
         };
-        if !round.is_busy && !is_waited_for() {
+        if !round.homes.is_ordered || (!round.is_busy && !is_waited_for()) {
             return None;
         }
         let parts = &self.0.parts;
-        // std Mutex: never held across an await.
-        let mut reserved = lock(&self.0.reserved);
         let clock_drops = parts.replica.clock_drops();
-        if reserved.clock_drops != clock_drops {
-            // Ballots reserved from now on have another writer ID.
-            *reserved = Reserved {
-                clock_drops,
-                last: 0,
-            };
-        }
-        let wall = parts.env.clock.wall();
-        let ahead = HlcTime::from_millis(wall.saturating_add(RESERVED_AHEAD)).0;
-        let least = ahead.max(present.hlc.0.saturating_add(RESERVED_STEP));
-        let hlc = HlcTime(least.max(reserved.last.saturating_add(1)));
-        // No home would promise a ballot that is too far ahead, and all later ones would have to exceed it.
-        parts.clock.check(hlc, wall).ok()?;
-        reserved.last = hlc.0;
+        // The clock has passed the present ballot. After this tick, all further ballots exceed the reserved one.
+        let now = parts.clock.tick(parts.env.clock.wall());
+        let hlc = HlcTime(
+            now.0
+                .saturating_sub(RESERVED_BEHIND)
+                .max(present.hlc.0.saturating_add(1)),
+        );
         Some(Version {
             hlc,
             node: NodeTag(!writer_after(parts.writer, clock_drops).0).of_updates(),
@@ -104,8 +87,8 @@ impl Proposer {
 
 /// Well below the age at which homes refuse a ballot as too old.
 const HELD_MS_MAX: u64 = 1_000;
-/// About as long as an unused ballot is kept, see `LINGER`.
-pub(super) const RESERVED_AHEAD: Duration = Duration::from_millis(20);
-/// A sixteenth of a millisecond. No round is faster, so ballots do not run ahead of the clock. With
-/// a smaller step, updates that start after this round could be newer than the ballot.
-const RESERVED_STEP: u64 = 1 << 12;
+/// Longer than the request of another proposer usually takes to reach a busy home.
+const RESERVED_BEHIND: u64 = HlcTime::from_millis(Millis(20)).0;
+/// A reserved ballot serves only updates that began before it. An earlier start time is always safe, so updates are dated
+/// back by this much: for the lag of the ballot, and for as long as an unused one is kept.
+pub(in crate::node::consensus) const BEGUN_BEHIND: u64 = 2 * RESERVED_BEHIND;

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{timeout, timeout_at};
 
-use self::held::Reserved;
+pub(super) use self::held::BEGUN_BEHIND;
 use self::rivals::{Retry, Rival};
 pub use self::stats::ProposerStats;
 use super::answer::HomeReply;
@@ -34,8 +34,8 @@ use crate::command::Limit;
 use crate::env::{ComputeError, Now};
 use crate::model::{HashedKey, HlcTime, Record, Version, lock};
 use crate::protocol::{
-    Evaluated, HeldPromise, Lineage, Promise, Proposed, UpdateAction, UpdateOp, UpdatePlan,
-    Updated, Updates, Voters,
+    Evaluated, HeldPromise, Promise, Proposed, UpdateAction, UpdateOp, UpdatePlan, Updated,
+    Updates, Voters,
 };
 use crate::ring::View;
 use crate::wire::Refusal;
@@ -48,7 +48,6 @@ struct Inner {
     parts: Arc<Parts>,
     outbox: Arc<Outbox>,
     keys: Mutex<HashMap<Bytes, Queue>>,
-    reserved: Mutex<Reserved>,
     routes: Mutex<Routes>,
     is_stopping: AtomicBool,
     large: LargeTurns,
@@ -80,7 +79,6 @@ impl Proposer {
             parts,
             outbox,
             keys: Mutex::default(),
-            reserved: Mutex::default(),
             routes: Mutex::default(),
             is_stopping: AtomicBool::new(false),
             large,
@@ -180,6 +178,11 @@ impl Proposer {
     /// Sends all requests to peers that wait to be sent.
     pub(super) fn flush(&self) {
         self.0.outbox.flush(&self.0.parts);
+    }
+
+    /// Sends the releases of unused promises now, so that they reach the homes before the plain writes that follow.
+    pub(in crate::node) fn flush_notices(&self) {
+        self.0.outbox.flush_notices(&self.0.parts);
     }
 
     /// Informs the homes that a ballot they promised in advance will not be used.
@@ -283,8 +286,11 @@ impl Proposer {
         };
         let mut op = UpdateOp::new(plan, updates);
         self.drive(&mut op, &mut round, held_promise).await;
-        for ballot in op.unused().into_iter().chain(op.unused_held()) {
+        for ballot in op.unused().chain(op.unused_held()) {
             round.homes.release(Voters::EVERYONE, ballot);
+        }
+        if let Some(ballot) = op.to_announce() {
+            round.homes.announce(ballot);
         }
         let (outcomes, held_promise) = op.outcomes();
         for (reply_to, (updates, updated)) in senders.into_iter().zip(outcomes) {
@@ -302,6 +308,7 @@ impl Proposer {
             database: homes.database(),
             value_bytes_max: self.0.parts.replica.result_bytes_max(),
             ring: homes.ring(),
+            is_ordered: homes.is_ordered,
         }
     }
 
@@ -309,7 +316,9 @@ impl Proposer {
     fn follow_ring<'a>(&'a self, op: &mut UpdateOp, round: &mut Round<'a>) {
         let parts = &self.0.parts;
         let view = Arc::clone(&parts.view.borrow());
-        if view.version() != round.homes.ring() {
+        if view.version() != round.homes.ring()
+            || parts.replica.is_ordered() != round.homes.is_ordered
+        {
             let key = self.hashed(round.key, &view);
             round.need = reach(&view, key.hash, parts.self_tag).need;
             round.homes = Homes::new(parts, &self.0.outbox, &view, key, round.homes.now);
@@ -434,7 +443,8 @@ impl Proposer {
         } else {
             evaluation.run(&Limit::at_once())
         };
-        self.judge(op, evaluated, round)
+        let ballot = op.ballot();
+        self.judge(op, evaluated, round, || self.next(round, ballot))
     }
 
     /// The same, on this thread. What would take too long is given up. `None`: there is nothing to apply.
@@ -449,12 +459,17 @@ impl Proposer {
             return Some(op.on_deadline());
         }
         let evaluated = evaluation.run(&Limit::at_once());
-        Some(self.judge(op, evaluated, round))
+        Some(self.judge(op, evaluated, round, || None))
     }
 
     /// Proposes the result, if this node has memory for it.
-    fn judge(&self, op: &mut UpdateOp, evaluated: Evaluated, round: &Round<'_>) -> UpdateAction {
-        let ballot = op.ballot();
+    fn judge(
+        &self,
+        op: &mut UpdateOp,
+        evaluated: Evaluated,
+        round: &Round<'_>,
+        next: impl FnOnce() -> Option<Version>,
+    ) -> UpdateAction {
         // Checked before anything is proposed: then it is certain that nothing was changed.
         let wall = round.homes.now.wall;
         let replica = &self.0.parts.replica;
@@ -464,7 +479,7 @@ impl Proposer {
                 false => Refusal::OutOfMemory,
             });
         }
-        let action = op.on_evaluated(evaluated, || self.next(round, ballot));
+        let action = op.on_evaluated(evaluated, next);
         action.unwrap_or_else(|| op.on_deadline())
     }
 
@@ -607,10 +622,11 @@ impl Proposer {
         }
         let flushed = self.0.parts.replica.flush_of(round.key);
         if let Some(up_to) = flushed.filter(|up_to| promise.stamp.value <= *up_to) {
-            let known_from = promise.lineage.known_from().max(up_to.hlc);
+            let mut lineage = promise.lineage;
+            lineage.on_flush(up_to, true);
             let promise = Promise {
                 record: None,
-                lineage: Lineage::unknown_until(known_from),
+                lineage,
                 floor: Version::default(),
             };
             let reply = HomeReply::Promised {

@@ -6,7 +6,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Proposer;
-use super::held::RESERVED_AHEAD;
 use crate::model::{HlcTime, Stamp, Version, lock};
 use crate::node::consensus::budget::ROUNDS;
 use crate::node::consensus::homes::is_large;
@@ -54,6 +53,7 @@ impl Proposer {
         let parts = &self.0.parts;
         round.is_own
             && op.is_preempted()
+            && !op.has_unrecorded_replies()
             && op.rounds() >= PREEMPTED_MAX
             && is_preferred_elsewhere(parts, parts.hasher.hash(round.key))
     }
@@ -99,8 +99,8 @@ impl Proposer {
     /// Pauses before another round. Returns what its ballot must exceed.
     ///
     /// Pauses double so that proposers that preempt each other get out of step. That does not help against one that keeps
-    /// succeeding: it would only keep the key for longer. And it reserves ballots ahead of the clock, so one that exceeds
-    /// only what was seen would lose every round.
+    /// succeeding: it would only keep the key for longer. In wire version 12 it reserves ballots ahead of the clock, so one
+    /// that exceeds only what was seen would lose every round.
     pub(super) async fn back_off(
         &self,
         op: &UpdateOp,
@@ -117,7 +117,7 @@ impl Proposer {
             false => pause,
         };
         self.pause(pause, round).await;
-        if !(is_reserved || (has_won && op.rounds() > 1)) {
+        if round.homes.is_ordered || !(is_reserved || (has_won && op.rounds() > 1)) {
             return past;
         }
         // Above what the rival will have reserved when the request reaches the homes.
@@ -153,6 +153,8 @@ impl Rival {
 
 /// Rounds of pauses that double: some ten milliseconds.
 const PREEMPTED_MAX: u32 = 5;
+/// How far ahead of the clock proposers of wire version 12 reserve their ballots.
+const RESERVED_AHEAD: Duration = Duration::from_millis(20);
 /// As long as the first pause.
 const PAUSE_AFTER_LOSS: Duration = Duration::from_millis(2);
 /// About how long a request takes to reach a busy home.

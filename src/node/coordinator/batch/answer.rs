@@ -173,7 +173,9 @@ impl Batch {
             purpose,
         } = expected;
         let is_superseded = matches!(&reply, ReplicaReply::Written(Written::Superseded(_)));
-        let is_overtaken = is_superseded && has_later_write(&state.items, item);
+        let may_restamp =
+            matches!(&state.items[item].operation, Op::Write { op, .. } if op.may_restamp());
+        let is_overtaken = is_superseded && may_restamp && has_later_write(&state.items, item);
         let flushed = self.shared.replica.flush_of(&state.items[item].key);
         let Op::Write { op, payload } = &mut state.items[item].operation else {
             return;
@@ -199,6 +201,7 @@ impl Batch {
             ReplicaReply::Written(Written::Applied(prior)) => {
                 op.on_applied(replica, version, prior, &mut actions);
             }
+            ReplicaReply::Stored => op.on_stored(replica, &mut actions),
             // A version that other replicas would refuse does not supersede this write.
             ReplicaReply::Written(Written::Superseded(by)) if !self.is_sane(by) => {
                 op.on_failed(replica, version, Some(Refusal::ClockDrift), &mut actions);
@@ -255,6 +258,9 @@ fn without_flushed(reply: ReplicaReply, up_to: Version) -> ReplicaReply {
             },
             is_complete,
         },
-        ReplicaReply::Written(_) | ReplicaReply::Expiry { .. } | ReplicaReply::Failed(_) => reply,
+        ReplicaReply::Stored
+        | ReplicaReply::Written(_)
+        | ReplicaReply::Expiry { .. }
+        | ReplicaReply::Failed(_) => reply,
     }
 }

@@ -4,6 +4,7 @@ mod answer;
 mod perform;
 mod send;
 mod stand_in;
+mod timers;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -12,9 +13,9 @@ use std::time::Duration;
 
 use smallvec::SmallVec;
 use tokio::sync::Notify;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
-use super::item::{Deferred, ExpireOp, Item, Op, RetriedRequest, Start};
+use super::item::{Deferred, ExpireOp, FollowUp, Item, Mode, Op, RetriedRequest, Start};
 use super::outbox::{Expected, Outbox, PeerBatch, Purpose};
 use super::reply::ReplicaReply;
 use super::retries::Retries;
@@ -24,7 +25,6 @@ use crate::model::{Millis, NodeTag, PartitionId, Prior, Summary, lock};
 use crate::net::{CallError, FrameContext, LARGE_BYTES, Lane, ReplySink, Response, time_budget};
 use crate::node::admission::Admitted;
 use crate::node::handoff::Owed;
-use crate::node::hedging::late_after;
 use crate::protocol::{QuorumNotMet, ReadOp, WriteSample};
 use crate::ring::View;
 use crate::wire::{FrameError, Refusal};
@@ -103,11 +103,13 @@ impl Batch {
     pub(super) async fn run(
         shared: &Arc<Inner>,
         requests: Vec<Request>,
+        mode: Mode,
         room: usize,
         ran: &mut Ran,
     ) {
         let bytes = requests.iter().map(|request| request.action.bytes()).sum();
         let turn = Turn {
+            mode,
             bytes,
             takes_large: false,
         };
@@ -124,10 +126,12 @@ impl Batch {
     pub(super) async fn run_large(
         shared: &Arc<Inner>,
         requests: Vec<Request>,
+        mode: Mode,
         bytes: usize,
         ran: &mut Ran,
     ) {
         let turn = Turn {
+            mode,
             bytes,
             takes_large: true,
         };
@@ -141,7 +145,11 @@ impl Batch {
         mut room: usize,
         ran: &mut Ran,
     ) {
-        let Turn { bytes, takes_large } = turn;
+        let Turn {
+            mode,
+            bytes,
+            takes_large,
+        } = turn;
         let Ok(admitted) = shared.admission.admit(bytes, shared.config.timeout).await else {
             return refuse(requests.len(), ran);
         };
@@ -159,6 +167,7 @@ impl Batch {
         let mut requests: Vec<RetriedRequest> = Vec::new();
         loop {
             let budget = Budget {
+                mode,
                 now,
                 bytes,
                 deadline: retries.deadline(),
@@ -179,17 +188,24 @@ impl Batch {
             let deferred = tried.deferred.into_iter();
             ran.deferred
                 .extend(deferred.map(|(number, request, why)| (places[number], request, why)));
-            let prevented = tried.prevented.into_iter();
-            ran.prevented
-                .extend(prevented.map(|(number, request)| (places[number], request)));
             for (number, outcome) in tried.outcomes.iter().enumerate() {
                 if matches!(outcome, Outcome::Failed(_))
                     && !(is_again && tried.again.contains_key(&number))
+                    && tried
+                        .prevented
+                        .binary_search_by_key(&number, |(of, _)| *of)
+                        .is_err()
                 {
                     count_failure(shared, tried.is_read.get(number) == Some(&true));
                 }
                 room = room.saturating_sub(value_bytes(outcome));
             }
+            let prevented = tried
+                .prevented
+                .into_iter()
+                .filter(|(number, _)| !(is_again && tried.again.contains_key(number)));
+            ran.prevented
+                .extend(prevented.map(|(number, next)| (places[number], next)));
             if ran.outcomes.is_empty() {
                 ran.outcomes = tried.outcomes;
             } else {
@@ -221,6 +237,7 @@ impl Batch {
         let unanswered = requests.len();
         shared.hedging.earn(unanswered);
         let start = Start {
+            mode: budget.mode,
             shared,
             view: &view,
             wall: now.wall,
@@ -264,7 +281,7 @@ impl Batch {
             Some((number, again?))
         });
         let mut ran = Ran::new(state.items.len());
-        collect(&state.items, budget.room, now, &mut ran);
+        collect(&state.items, budget.mode, budget.room, now, &mut ran);
         let has_failed = |outcome: &Outcome| matches!(outcome, Outcome::Failed(_));
         let reads = |item: &Item| matches!(item.operation, Op::Read(_));
         let is_read = match ran.outcomes.iter().any(has_failed) {
@@ -284,70 +301,6 @@ impl Batch {
             state.release_records();
         }
         tried
-    }
-
-    async fn wait(self: &Arc<Self>, deadline: Instant) {
-        let begun = {
-            let state = self.lock();
-            if state.unanswered == 0 {
-                return;
-            }
-            state.now.monotonic
-        };
-        // A large value takes a while to transfer, even to a healthy peer.
-        let transfer = self.timeout.saturating_sub(self.shared.config.timeout) / 2;
-        let mut slow_after = self.slow_after();
-        if self.takes_large {
-            // A second transfer of the same value would only slow down the first.
-            slow_after += transfer;
-        }
-        let late_after = transfer + late_after(slow_after).min(self.shared.config.timeout / 4);
-        if self.answered_by((begun + slow_after).min(deadline)).await {
-            return;
-        }
-        self.with_state(self.shared.env.clock.now(), deadline, |batch, state| {
-            (0..state.items.len()).for_each(|item| batch.on_slow(state, item));
-        });
-        let mut late = begun + late_after.max(slow_after);
-        while late < deadline {
-            if self.answered_by(late).await {
-                return;
-            }
-            self.with_state(self.shared.env.clock.now(), deadline, |batch, state| {
-                (0..state.items.len()).for_each(|item| batch.on_late(state, item));
-            });
-            late += late_after;
-        }
-        if !self.answered_by(deadline).await {
-            self.with_state(self.shared.env.clock.now(), deadline, |batch, state| {
-                (0..state.items.len()).for_each(|item| batch.on_deadline(state, item));
-            });
-        }
-    }
-
-    async fn answered_by(&self, moment: Instant) -> bool {
-        timeout_at(moment, self.answered.notified()).await.is_ok()
-    }
-
-    /// After how long the nodes that were asked count as slow: for a read those asked for the record, for a write all
-    /// homes. If this node has the record itself, the others are asked for its version only, and count too.
-    fn slow_after(&self) -> Duration {
-        let state = self.lock();
-        let asked = |has_versions: bool| {
-            state.items.iter().flat_map(move |item| {
-                let homes = self.homes_of(item).iter().enumerate();
-                homes.filter_map(move |(replica, &home)| {
-                    let is_contacted = match &item.operation {
-                        Op::Read(op) => has_versions || op.is_read_in_full(replica),
-                        _ => true,
-                    };
-                    is_contacted.then_some(home)
-                })
-            })
-        };
-        let hedging = &self.shared.hedging;
-        let of_records = hedging.known_slow_after(asked(false));
-        of_records.unwrap_or_else(|| hedging.slow_after(asked(true)))
     }
 
     /// Changes the state, sends the resulting operations, and wakes the client once every item has an outcome.
@@ -432,37 +385,15 @@ impl Batch {
         self.shared.hedging.on_unreachable(peer, now)
     }
 
-    fn on_slow(&self, state: &mut State, item: usize) {
-        let mut actions = Vec::new();
-        if let Op::Read(op) = &mut state.items[item].operation
-            && op.outcome().is_none()
-            && self.shared.hedging.take()
-        {
-            op.on_slow(&mut actions);
-            if actions.is_empty() {
-                self.shared.hedging.give_back();
-            }
-        }
-        count(&self.shared.stats.hedged_reads, actions.len());
-        self.perform_read(state, item, actions);
-    }
-
-    fn on_deadline(&self, state: &mut State, item: usize) {
-        let (mut reads, mut writes) = (Vec::new(), Vec::new());
-        match &mut state.items[item].operation {
-            Op::Read(op) => op.on_deadline(&mut reads),
-            Op::Expire(op) => op.read.on_deadline(&mut reads),
-            Op::Write { op, .. } => op.on_deadline(&mut writes),
-        }
-        self.perform_read(state, item, reads);
-        self.perform_write(state, item, writes);
-    }
-
     fn on_finished(&self, state: &mut State, item: usize) {
         state.unanswered -= 1;
         let stats = &self.shared.stats;
         let item = &state.items[item];
         if item.has_failed() {
+            if let Op::Write { op, .. } = &item.operation {
+                count(&stats.superseded_writes, op.is_refused().into());
+                count(&stats.split_writes, op.is_split().into());
+            }
             // Counted when it is not retried any more.
             return;
         }
@@ -646,12 +577,14 @@ impl ReplySink for CallSink {
 /// What requests must be admitted for.
 #[derive(Clone, Copy)]
 struct Turn {
+    mode: Mode,
     bytes: usize,
     takes_large: bool,
 }
 
 /// The limits of an attempt, and its admission.
 struct Budget {
+    mode: Mode,
     /// When it starts.
     now: Now,
     /// Bytes of the values that are written, or of the large value that is read.
@@ -671,8 +604,8 @@ struct Tried {
     outcomes: Vec<Outcome>,
     /// Reads to be repeated, with their numbers.
     deferred: Vec<(usize, Request, Deferred)>,
-    /// Reads that a concurrent update prevented, with their numbers.
-    prevented: Vec<(usize, Request)>,
+    /// Requests that are not finished, with their numbers.
+    prevented: Vec<(usize, FollowUp)>,
     /// For each request, whether it is a read. Empty if none has failed.
     is_read: Vec<bool>,
     sloppy_writes: u64,
@@ -706,10 +639,17 @@ fn down(shared: &Inner, view: &View, now: Instant) -> SmallVec<[NodeTag; 2]> {
 
 /// Whether the batch has another write of the same key after this one.
 fn has_later_write(items: &[Item], item: usize) -> bool {
-    let is_write = |later: &Item| matches!(later.operation, Op::Write { .. });
-    items[item + 1..]
+    later_write(items, item).is_some()
+}
+
+/// The last write of the same key, if it is not this one.
+fn later_write(items: &[Item], item: usize) -> Option<usize> {
+    let is_same =
+        |later: &Item| matches!(later.operation, Op::Write { .. }) && later.key == items[item].key;
+    items
         .iter()
-        .any(|later| is_write(later) && later.key == items[item].key)
+        .rposition(is_same)
+        .filter(|later| *later > item)
 }
 
 /// The outcome after a retry. Homes that acknowledged an earlier attempt hold the write, even if
@@ -744,9 +684,9 @@ const fn value_bytes(outcome: &Outcome) -> usize {
 
 /// Collects the outcomes, with as many values as there is room for. Further values that peers have
 /// sent are read again later.
-fn collect(items: &[Item], room: usize, now: Millis, ran: &mut Ran) {
+fn collect(items: &[Item], mode: Mode, room: usize, now: Millis, ran: &mut Ran) {
     let mut room = Room::of(room);
-    for item in items {
+    for (number, item) in items.iter().enumerate() {
         let outcome = item.outcome(now);
         let bytes = value_bytes(&outcome);
         let deferred = match item.deferred {
@@ -765,11 +705,15 @@ fn collect(items: &[Item], room: usize, now: Millis, ran: &mut Ran) {
             ran.deferred
                 .push((ran.outcomes.len(), item.read_request(), deferred));
         }
-        if outcome == Outcome::Failed(RequestError::Contended) {
-            ran.prevented.extend(
-                item.as_update()
-                    .map(|as_update| (ran.outcomes.len(), as_update)),
-            );
+        if is_kept && (matches!(outcome, Outcome::Failed(_)) || mode == Mode::Copying) {
+            let next = match (&item.operation, item.follow_up(&outcome)) {
+                (Op::Write { .. }, Some(next)) => Some(
+                    later_write(items, number)
+                        .map_or(next, |later| FollowUp::Replaced(later - number)),
+                ),
+                (_, next) => next,
+            };
+            ran.prevented.extend(next.map(|next| (number, next)));
         }
         ran.outcomes.push(match is_kept {
             true => outcome,

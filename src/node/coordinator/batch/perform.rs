@@ -92,6 +92,7 @@ impl Batch {
                 WriteAction::Restamp { past, .. } if self.may_be_later(state, item, past) => {}
                 WriteAction::Restamp { replica, past } => self.restamp(state, item, replica, past),
                 WriteAction::StandIn { home } => self.replace_writer(state, item, home),
+                WriteAction::Copy { home } => self.send_write(state, item, home),
                 WriteAction::Finished => self.on_finished(state, item),
             }
         }

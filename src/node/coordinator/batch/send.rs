@@ -19,6 +19,7 @@ use crate::wire::{Operation, to_wire};
 
 impl Batch {
     pub(super) fn start_all(&self, state: &mut State) {
+        self.shared.updater.proposer().flush_notices();
         for number in 0..state.items.len() {
             if number % PREFETCH_KEYS == 0 && number + 1 < state.items.len() {
                 let next = state.items[number..].iter().take(PREFETCH_KEYS);
@@ -50,7 +51,9 @@ impl Batch {
         }
         // The stand-ins that a write had before it was retried with a newer version.
         let stand_ins = match &state.items[number].operation {
-            Op::Write { op, .. } => op.stand_ins().map(|(number, _)| number).collect(),
+            Op::Write { op, .. } if op.may_restamp() => {
+                op.stand_ins().map(|(number, _)| number).collect()
+            }
             _ => Vec::new(),
         };
         for stand_in in stand_ins {
@@ -192,7 +195,7 @@ impl Batch {
         let record = RecordRef {
             version,
             expiry: Expiry {
-                version,
+                version: payload.expiry_version.unwrap_or(version),
                 at: payload.expires_at,
             },
             value: payload.value.as_deref(),
@@ -206,6 +209,9 @@ impl Batch {
             is_urgent: stood_in_for.is_none() || op.outcome().is_none(),
             operation: match stood_in_for {
                 Some(home) => Operation::Hint(home, key, record.into()),
+                None if op.is_undecided() && self.shared.replica.is_ordered() => {
+                    Operation::WriteOnce(key, record.into())
+                }
                 None => Operation::Write(key, record.into()),
             },
             value: payload.value.as_ref().unwrap_or(&NO_VALUE),

@@ -75,14 +75,30 @@ impl Batch {
             if !self.is_reachable(tag) {
                 let is_known = self.view.member(tag).is_none_or(|member| !member.reachable);
                 self.on_late_home(state, item, home, is_known);
+                let (now, timeout) = (state.now.monotonic, self.shared.config.timeout);
+                if is_known || self.shared.hedging.is_absent(tag, now, timeout) {
+                    self.on_absent(state, item, home);
+                }
             }
         }
     }
 
-    pub(super) fn on_late(&self, state: &mut State, item: usize) {
+    /// The homes that have not replied are late. `are_absent`: they have timed out.
+    pub(super) fn on_late(&self, state: &mut State, item: usize, are_absent: bool) {
         for home in 0..self.homes_of(&state.items[item]).len() {
             self.on_late_home(state, item, home, false);
+            if are_absent {
+                self.on_absent(state, item, home);
+            }
         }
+    }
+
+    fn on_absent(&self, state: &mut State, item: usize, home: usize) {
+        let mut actions = Vec::new();
+        if let Op::Write { op, .. } = &mut state.items[item].operation {
+            op.on_absent(home, &mut actions);
+        }
+        self.perform_write(state, item, actions);
     }
 
     fn on_late_home(&self, state: &mut State, item: usize, home: usize, is_down: bool) {

@@ -13,7 +13,7 @@ use tokio::time::timeout_at;
 
 use self::intent::Intent;
 use super::batch::Batch;
-use super::item::Deferred;
+use super::item::{Deferred, Mode};
 use super::{Action, Coordinator, Inner, Outcome, Ran, Request, RequestError};
 use crate::model::{DotRange, HlcTime, Kind, Level, NodeTag, Record};
 use crate::net::{LARGE_BYTES, Lane, Operations, Response};
@@ -244,7 +244,7 @@ impl Merger<'_> {
             is_sloppy: self.is_sloppy,
         };
         let mut ran = Ran::new(1);
-        Batch::run(self.inner, vec![request], 0, &mut ran).await;
+        Batch::run(self.inner, vec![request], Mode::Unordered, 0, &mut ran).await;
         match ran.outcomes.pop() {
             Some(Outcome::Failed(error)) => Err(error),
             _ => Ok(ran.sloppy_writes),

@@ -1,3 +1,4 @@
+mod order;
 mod retries;
 
 use bytes::Bytes;
@@ -5,10 +6,10 @@ use bytes::Bytes;
 use super::evaluation::REPLIES_BYTES_MAX;
 use super::lineage::Verdict;
 use super::*;
-use crate::command::Limit;
 use crate::command::Update;
+use crate::command::{Change, Limit, Reply};
 use crate::model::{Body, Database, NodeTag};
-use crate::protocol::Voters;
+use crate::protocol::{JointVoters, Voters};
 
 const PLAN: UpdatePlan = UpdatePlan {
     homes: 3,
@@ -17,6 +18,7 @@ const PLAN: UpdatePlan = UpdatePlan {
     database: Database::SYSTEM,
     value_bytes_max: 1_000,
     ring: 7,
+    is_ordered: false,
 };
 
 fn version(hlc: u64) -> Version {
@@ -34,6 +36,7 @@ fn updates(sequence: u64, commands: &[&'static str]) -> Updates {
         },
         begun: HlcTime(10),
         is_open: false,
+        proposed: Vec::new(),
         changes: commands.iter().map(|command| Change::of(command)).collect(),
     }
 }
@@ -503,7 +506,7 @@ fn an_expired_undecided_state_is_decided_before_a_reply_depends_on_it() {
     promised(&mut op, 0, version(20), expired.clone(), no_next);
     let action = promised(&mut op, 1, version(20), expired, no_next);
     assert_eq!(action, Some(UpdateAction::Finished));
-    assert_eq!(op.unused(), Some(version(20)));
+    assert_eq!(op.unused().next(), Some(version(20)));
 }
 
 /// Otherwise the last scripts would find the limit for the replies of their batch used up.
@@ -777,22 +780,4 @@ fn while_homes_change_a_lineage_is_taken_from_any_of_them() {
     let evaluation = op.evaluation(Millis(0), Flushes::default()).unwrap();
     op.on_evaluated(evaluation.run(&Limit::at_once()), || None);
     assert_eq!(only(op), applied(6));
-}
-
-#[test]
-fn pauses_do_not_grow_while_homes_are_about_to_store_an_epoch() {
-    let mut op = UpdateOp::new(PLAN, vec![incr(1)]);
-    let pauses = (0..RING_WAITS_MAX + 3).map(|round| {
-        let ballot = version(20 + u64::from(round));
-        op.begin(ballot, Millis(5));
-        op.on_failed(0, ballot, Some(Refusal::OtherRing));
-        match op.on_failed(1, ballot, Some(Refusal::OtherRing)) {
-            Some(UpdateAction::Retry { pause, .. }) => pause.as_millis(),
-            other => panic!("{other:?}"),
-        }
-    });
-    let pauses = Vec::from_iter(pauses);
-    let (waiting, later) = pauses.split_at(RING_WAITS_MAX as usize);
-    assert!(waiting.iter().all(|pause| *pause == 2), "{waiting:?}");
-    assert_eq!(later, [2, 4, 8]);
 }

@@ -73,3 +73,21 @@ fn the_next_round_exceeds_the_ballot_that_was_reserved() {
     assert!(matches!(action, Some(UpdateAction::Retry { past, .. }) if past == version(90)));
     assert!(!op.is_preempted());
 }
+
+#[test]
+fn pauses_do_not_grow_while_homes_are_about_to_store_an_epoch() {
+    let mut op = UpdateOp::new(PLAN, vec![incr(1)]);
+    let pauses = (0..RING_WAITS_MAX + 3).map(|round| {
+        let ballot = version(20 + u64::from(round));
+        op.begin(ballot, Millis(5));
+        op.on_failed(0, ballot, Some(Refusal::OtherRing));
+        match op.on_failed(1, ballot, Some(Refusal::OtherRing)) {
+            Some(UpdateAction::Retry { pause, .. }) => pause.as_millis(),
+            other => panic!("{other:?}"),
+        }
+    });
+    let pauses = Vec::from_iter(pauses);
+    let (waiting, later) = pauses.split_at(RING_WAITS_MAX as usize);
+    assert!(waiting.iter().all(|pause| *pause == 2), "{waiting:?}");
+    assert_eq!(later, [2, 4, 8]);
+}

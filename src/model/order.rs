@@ -1,0 +1,40 @@
+//! How plain writes and updates of a key are told apart, and what a home knows of past updates.
+
+use serde::{Deserialize, Serialize};
+
+use super::{Millis, NodeTag, Version};
+
+/// Which results of updates the lineage of a home covers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LineageScope {
+    /// The ballot of the result that the lineage belongs to; `None`: the home has no lineage of the key.
+    pub ballot: Option<Version>,
+    /// The home has never held the result of a newer ballot than this.
+    pub newest: Version,
+    /// A ballot is reserved there, which keeps plain writes out until the home learns of a newer decision.
+    pub is_reserved: bool,
+}
+
+impl NodeTag {
+    /// The tag for this writer's plain writes that are sent once, and become updates unless a majority accepts them.
+    #[must_use]
+    pub const fn of_writes_sent_once(self) -> Self {
+        Self(self.of_plain_writes().0 | 2)
+    }
+}
+
+impl Version {
+    /// Whether it comes from a plain write that is sent once: see [`NodeTag::of_writes_sent_once`].
+    #[must_use]
+    pub const fn is_sent_once(self) -> bool {
+        self.node.0 == self.node.of_writes_sent_once().0
+    }
+
+    /// Whether its writer may still be counting the homes that have accepted it. Until a majority holds such a record, it
+    /// must not be copied: it could become visible although its writer sees it refused, and writes it again.
+    #[must_use]
+    pub const fn may_be_in_progress(self, now: Millis, age_ms_max: u64) -> bool {
+        (self.is_sent_once() || !self.is_plain())
+            && now.0.saturating_sub(self.hlc.millis().0) < age_ms_max
+    }
+}

@@ -1,0 +1,213 @@
+//! Sends updates to another home, which proposes them.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{BoxFuture, select_all};
+use serde_bytes::Bytes as ByteSlice;
+use tokio::time::{Instant, timeout_at};
+
+use super::attempt::Attempt;
+use super::request::{CallOutcome, Replied, read_updated};
+use super::{PATIENCE_MIN, Updater};
+use crate::command::Change;
+use crate::model::NodeTag;
+use crate::net::{CallError, LARGE_BYTES, Lane, Operations, Response};
+use crate::node::call::call;
+use crate::protocol::{Updated, Updates};
+use crate::wire::{FrameReader, Operation, WireUpdates, encode};
+
+/// Requests that were given up, but may still get a reply. There is one for each try within the timeout.
+pub(super) type Unanswered = Vec<BoxFuture<'static, Result<Replied, CallError>>>;
+
+impl Updater {
+    /// Sends updates to a home, and waits for its reply until `end`.
+    pub(super) async fn forward(
+        &self,
+        home: NodeTag,
+        key: &Bytes,
+        attempt: &Attempt,
+        end: Instant,
+        unanswered: &mut Unanswered,
+    ) -> CallOutcome {
+        let parts = &self.0.parts;
+        let Some(operations) = self.update_request(key, attempt).await else {
+            return CallOutcome::Unreached;
+        };
+        // The reply may be as long as the value.
+        let lane = match operations.bytes().max(attempt.value_bytes) {
+            LARGE_BYTES.. => Lane::Large,
+            _ => Lane::Foreground,
+        };
+        let (replica, clock) = (Arc::clone(&parts.replica), Arc::clone(&parts.env.clock));
+        let read = move |response: &mut Response<'_>| {
+            replica.note_clock(response.clock, clock.wall());
+            read_updated(response)
+        };
+        let sent = parts.env.clock.monotonic();
+        let deadline = attempt.started + attempt.time(parts.timeout);
+        let called = call(&parts.transport, home, lane, &operations, deadline, read);
+        let Ok(replied) = called else {
+            return CallOutcome::Unreached;
+        };
+        if lane == Lane::Foreground {
+            parts.hedging.on_sent(home, sent);
+        }
+        let mut reply = Box::pin(replied);
+        let replied = if attempt.has_script() {
+            self.reply_while_alive(home, end, &mut reply).await
+        } else if lane == Lane::Foreground {
+            self.reply_by(home, end, &mut reply).await
+        } else {
+            timeout_at(end, &mut reply).await.ok()
+        };
+        let Some(replied) = replied else {
+            unanswered.push(reply);
+            return CallOutcome::Silent;
+        };
+        match replied {
+            Err(CallError::ConnectionLost | CallError::TimedOut) => return CallOutcome::Silent,
+            Ok(_) | Err(_) => parts.hedging.on_sign(home),
+        }
+        self.outcome_of(replied).await
+    }
+
+    /// The replies to updates that were applied, from a home that was only slow. It is the only one that knows long ones.
+    pub(super) async fn late_replies(&self, mut unanswered: Unanswered) -> Option<CallOutcome> {
+        while !unanswered.is_empty() {
+            let (replied, _, rest) = select_all(unanswered).await;
+            let outcome = self.outcome_of(replied).await;
+            if matches!(outcome, CallOutcome::HomeReply(Updated::Applied(_))) {
+                return Some(outcome);
+            }
+            unanswered = rest;
+        }
+        None
+    }
+
+    async fn outcome_of(&self, replied: Result<Replied, CallError>) -> CallOutcome {
+        match replied {
+            Ok(Replied::Read(outcome)) => outcome,
+            Ok(Replied::Long(updated)) => self.read(updated).await,
+            Err(_) => CallOutcome::Unreached,
+        }
+    }
+
+    /// Waits for the reply of a home until `end`, but not if it has stopped replying to any request. `None`: none came.
+    async fn reply_by<T>(
+        &self,
+        home: NodeTag,
+        end: Instant,
+        reply: impl Future<Output = T>,
+    ) -> Option<T> {
+        let parts = &self.0.parts;
+        let mut reply = pin!(reply);
+        let mut next = parts.env.clock.monotonic() + SILENCE_MIN;
+        loop {
+            if let Ok(reply) = timeout_at(next.min(end), reply.as_mut()).await {
+                return Some(reply);
+            }
+            let now = parts.env.clock.monotonic();
+            // If this node itself has stalled, replies may be waiting in its socket.
+            let is_on_time = now < next + SILENCE_CHECK;
+            if now >= end || (is_on_time && parts.hedging.silent(now).contains(&home)) {
+                return None;
+            }
+            next = now + SILENCE_CHECK;
+        }
+    }
+
+    /// Waits for the reply to a script, for as long as its home answers other requests. A script may take long, and a second
+    /// proposer would only preempt the first.
+    async fn reply_while_alive<T>(
+        &self,
+        home: NodeTag,
+        end: Instant,
+        reply: impl Future<Output = T>,
+    ) -> Option<T> {
+        let parts = &self.0.parts;
+        let silence = async {
+            loop {
+                tokio::time::sleep(SILENCE_MIN).await;
+                let now = parts.env.clock.now();
+                let mut operations = Operations::new(parts.replica.frame_context(now.wall));
+                operations.push(&Operation::Summary(ByteSlice::new(PROBED_KEY)));
+                let deadline = now.monotonic + PATIENCE_MIN.min(parts.timeout / 5);
+                let called = call(
+                    &parts.transport,
+                    home,
+                    Lane::Foreground,
+                    &operations,
+                    deadline,
+                    |_| Ok(()),
+                );
+                let Ok(answered) = called else { return };
+                if !matches!(timeout_at(deadline, answered).await, Ok(Ok(()))) {
+                    return;
+                }
+                parts.hedging.on_sign(home);
+            }
+        };
+        tokio::select! {
+            biased;
+            reply = timeout_at(end, reply) => reply.ok(),
+            () = silence => None,
+        }
+    }
+
+    /// Decodes long replies on a background thread: all fields of a large hash take milliseconds.
+    async fn read(&self, updated: Bytes) -> CallOutcome {
+        let read = move || FrameReader::new(&updated).read::<Updated>();
+        match self.0.parts.env.tasks.offload(read).await {
+            Ok(Ok(updated)) => CallOutcome::HomeReply(updated),
+            // The home runs another version, or this node is stopping: the same as no answer.
+            Ok(Err(_)) | Err(_) => CallOutcome::HomeReply(Updated::Unknown),
+        }
+    }
+
+    /// The request to a home. `None`: this node is stopping.
+    async fn update_request(&self, key: &Bytes, attempt: &Attempt) -> Option<Operations> {
+        let parts = &self.0.parts;
+        let mut all = attempt.updates.changes.clone();
+        if !parts.replica.is_ordered() {
+            // A node may have been rolled back since they were queued.
+            all = all.into_iter().map(Change::without_order).collect();
+        }
+        let encode_all = move || {
+            let mut changes = Vec::new();
+            encode(&all, &mut changes);
+            Bytes::from(changes)
+        };
+        let changes = match attempt.sent_bytes {
+            // This takes milliseconds. Large updates are subject to admission control, so there are few.
+            LARGE_BYTES.. => parts.env.tasks.offload(encode_all).await.ok()?,
+            _ => encode_all(),
+        };
+        let mut operations = Operations::new(parts.replica.frame_context(parts.env.clock.wall()));
+        let Updates {
+            id, begun, is_open, ..
+        } = attempt.updates;
+        let update = Operation::Update(
+            ByteSlice::new(key),
+            WireUpdates {
+                coordinator: id.coordinator,
+                sequence: id.sequence,
+                begun,
+                until: self.until(attempt),
+                is_open,
+                value_bytes: attempt.value_bytes as u64,
+                changes: ByteSlice::new(&changes),
+            },
+        );
+        operations.push_sharing(&update, &changes);
+        Some(operations)
+    }
+}
+
+/// A home that has not replied to any request for so long may be down. Then it is checked often whether it has.
+const SILENCE_MIN: Duration = Duration::from_millis(30);
+/// Any key will do.
+const PROBED_KEY: &[u8] = b"-";
+const SILENCE_CHECK: Duration = Duration::from_millis(5);

@@ -1,0 +1,111 @@
+//! Waits for the outcomes of a batch, and acts when replicas are slow, late or have timed out.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout_at};
+
+use super::{Batch, Op, State, count};
+use crate::node::hedging::{absent_after, late_after};
+
+impl Batch {
+    pub(super) async fn wait(self: &Arc<Self>, deadline: Instant) {
+        let begun = {
+            let state = self.lock();
+            if state.unanswered == 0 {
+                return;
+            }
+            state.now.monotonic
+        };
+        // A large value takes a while to transfer, even to a healthy peer.
+        let transfer = self.timeout.saturating_sub(self.shared.config.timeout) / 2;
+        let mut slow_after = self.slow_after();
+        if self.takes_large {
+            // A second transfer of the same value would only slow down the first.
+            slow_after += transfer;
+        }
+        let late_after = transfer + late_after(slow_after).min(self.shared.config.timeout / 4);
+        if self.answered_by((begun + slow_after).min(deadline)).await {
+            return;
+        }
+        self.with_state(self.shared.env.clock.now(), deadline, |batch, state| {
+            (0..state.items.len()).for_each(|item| batch.on_slow(state, item));
+        });
+        let mut late = begun + late_after.max(slow_after);
+        // Time in which this node itself has stalled does not count: replies may be waiting in its socket.
+        let mut patience =
+            (transfer + absent_after(self.shared.config.timeout)).saturating_sub(late - begun);
+        while late < deadline {
+            if self.answered_by(late).await {
+                return;
+            }
+            let now = self.shared.env.clock.now();
+            self.with_state(now, deadline, |batch, state| {
+                (0..state.items.len())
+                    .for_each(|item| batch.on_late(state, item, patience.is_zero()));
+            });
+            let pause = if patience.is_zero() {
+                late_after
+            } else {
+                late_after.min(patience)
+            };
+            (late, patience) = (now.monotonic + pause, patience.saturating_sub(pause));
+        }
+        if !self.answered_by(deadline).await {
+            self.with_state(self.shared.env.clock.now(), deadline, |batch, state| {
+                (0..state.items.len()).for_each(|item| batch.on_deadline(state, item));
+            });
+        }
+    }
+
+    async fn answered_by(&self, moment: Instant) -> bool {
+        timeout_at(moment, self.answered.notified()).await.is_ok()
+    }
+
+    /// After how long the nodes that were asked count as slow: for a read those asked for the record, for a write all
+    /// homes. If this node has the record itself, the others are asked for its version only, and count too.
+    fn slow_after(&self) -> Duration {
+        let state = self.lock();
+        let asked = |has_versions: bool| {
+            state.items.iter().flat_map(move |item| {
+                let homes = self.homes_of(item).iter().enumerate();
+                homes.filter_map(move |(replica, &home)| {
+                    let is_contacted = match &item.operation {
+                        Op::Read(op) => has_versions || op.is_read_in_full(replica),
+                        _ => true,
+                    };
+                    is_contacted.then_some(home)
+                })
+            })
+        };
+        let hedging = &self.shared.hedging;
+        let of_records = hedging.known_slow_after(asked(false));
+        of_records.unwrap_or_else(|| hedging.slow_after(asked(true)))
+    }
+
+    fn on_slow(&self, state: &mut State, item: usize) {
+        let mut actions = Vec::new();
+        if let Op::Read(op) = &mut state.items[item].operation
+            && op.outcome().is_none()
+            && self.shared.hedging.take()
+        {
+            op.on_slow(&mut actions);
+            if actions.is_empty() {
+                self.shared.hedging.give_back();
+            }
+        }
+        count(&self.shared.stats.hedged_reads, actions.len());
+        self.perform_read(state, item, actions);
+    }
+
+    pub(super) fn on_deadline(&self, state: &mut State, item: usize) {
+        let (mut reads, mut writes) = (Vec::new(), Vec::new());
+        match &mut state.items[item].operation {
+            Op::Read(op) => op.on_deadline(&mut reads),
+            Op::Expire(op) => op.read.on_deadline(&mut reads),
+            Op::Write { op, .. } => op.on_deadline(&mut writes),
+        }
+        self.perform_read(state, item, reads);
+        self.perform_write(state, item, writes);
+    }
+}

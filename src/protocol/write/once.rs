@@ -1,0 +1,265 @@
+//! A plain write that takes effect once, in one order with the updates of its key.
+//!
+//! It is sent with one version, and the homes vote on it. If a majority accepts, it is decided, and only has to be copied
+//! until it has w acknowledgements. If that is no longer possible, the caller repeats it as an update, which finds out from
+//! the lineage whether another update has built on it. No read can have returned it: that needs a majority too.
+//!
+//! If the homes disagree, the last one is waited for until it is down or has timed out. Giving up earlier could repeat a
+//! write that was seen, and calling it a success could lose it to an earlier write from a faster clock. For the same reason
+//! stand-ins and syncing homes count only when there is no majority without them.
+//!
+//! While the homes change, the side that reads ask decides: every quorum of that time includes a majority of it.
+
+use super::{State, WriteAction, WriteOp};
+use crate::protocol::quorum::{count, replica_bit};
+use crate::wire::Refusal;
+
+/// What a write does with the replies of replicas.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// It gets a newer version whenever a replica refuses it.
+    Restamping,
+    /// It waits for a majority of the homes.
+    Voting,
+    /// No majority can vote, but none has refused. Stand-ins and syncing homes count.
+    Sloppy,
+    /// It is decided. A replica that holds something newer counts as one that has applied it.
+    Copying,
+    /// It has to be repeated as an update.
+    Refused,
+}
+
+impl WriteOp {
+    /// The same write, but it is sent once.
+    #[must_use]
+    pub const fn sent_once(mut self) -> Self {
+        self.stage = Stage::Voting;
+        self
+    }
+
+    /// The same write, but of a record that is decided already.
+    #[must_use]
+    pub fn decided(mut self) -> Self {
+        self.stage = Stage::Copying;
+        self.replicas
+            .iter_mut()
+            .for_each(|home| home.is_copied_to = true);
+        self
+    }
+
+    /// A home that is syncing has applied the record.
+    pub fn on_stored(&mut self, home: usize, actions: &mut Vec<WriteAction>) {
+        self.on_vote(home, State::Stored, actions);
+    }
+
+    /// A home is down or has timed out: its vote is not waited for.
+    pub fn on_absent(&mut self, home: usize, actions: &mut Vec<WriteAction>) {
+        self.absent = self.absent.with(home);
+        if self.stage == Stage::Voting {
+            self.advance(actions);
+        }
+    }
+
+    /// Whether it is sent once, and no majority is known to have accepted it.
+    #[must_use]
+    pub const fn is_undecided(&self) -> bool {
+        matches!(self.stage, Stage::Voting | Stage::Sloppy | Stage::Refused)
+    }
+
+    /// Whether it is decided, and must keep its version if it is retried.
+    #[must_use]
+    pub fn is_decided(&self) -> bool {
+        self.stage == Stage::Copying
+    }
+
+    /// Whether it may be sent again with a newer version.
+    #[must_use]
+    pub fn may_restamp(&self) -> bool {
+        self.stage == Stage::Restamping
+    }
+
+    /// Whether it has to be repeated as an update.
+    #[must_use]
+    pub fn is_refused(&self) -> bool {
+        self.stage == Stage::Refused
+    }
+
+    /// Whether it was refused although a majority may have accepted it, counting the homes that did not reply. It may then
+    /// take effect twice.
+    #[must_use]
+    pub fn is_split(&self) -> bool {
+        let may_hold = |home: usize| {
+            matches!(
+                self.replicas[home].state,
+                State::Applied | State::Waiting | State::Failed
+            ) && self.refused_by & replica_bit(home) == 0
+        };
+        self.is_refused() && self.deciding(may_hold) >= self.majority()
+    }
+
+    pub(super) fn on_vote(&mut self, replica: usize, state: State, actions: &mut Vec<WriteAction>) {
+        (self.replicas[replica].state, self.replicas[replica].is_late) = (state, false);
+        if self.is_decided() || matches!(self.outcome, Some(Ok(_))) {
+            self.stage = Stage::Copying;
+            self.copy_to(replica, actions);
+        }
+        self.advance(actions);
+    }
+
+    /// Moves to the next stage if the votes allow it. Returns whether acknowledgements are to be counted.
+    pub(super) fn count_votes(&mut self, actions: &mut Vec<WriteAction>) -> bool {
+        let votes = |state| self.deciding(|home| self.replicas[home].state == state);
+        // A majority with later writes of the same writer is as good: these began while this one was in progress.
+        let accepted = votes(State::Applied).max(votes(State::Overtaken));
+        let is_awaited = |home: usize| {
+            self.replicas[home].state == State::Waiting && !self.absent.contains(home)
+        };
+        let has_refused = |state| {
+            matches!(
+                state,
+                State::Overtaken | State::Superseded | State::Promised
+            )
+        };
+        let majority = self.majority();
+        if accepted >= majority {
+            self.stage = Stage::Copying;
+            (0..self.replicas.len()).for_each(|replica| self.copy_to(replica, actions));
+        } else if self.stage == Stage::Voting && accepted + self.deciding(is_awaited) >= majority {
+            return false;
+        } else if self.refusal == Some(Refusal::OtherRing)
+            || self
+                .replicas
+                .iter()
+                .any(|replica| has_refused(replica.state))
+        {
+            self.stage = Stage::Refused;
+            self.fail(actions);
+            return false;
+        } else {
+            self.stage = Stage::Sloppy;
+        }
+        let postponed = std::mem::take(&mut self.postponed);
+        for home in (0..self.homes).filter(|home| postponed & replica_bit(*home) != 0) {
+            if self.replicas[home].is_late || self.replicas[home].state == State::Failed {
+                self.seek(home, actions);
+            }
+        }
+        true
+    }
+
+    /// Makes up for a replica's refusal of a write that is decided.
+    fn copy_to(&mut self, number: usize, actions: &mut Vec<WriteAction>) {
+        let replica = &mut self.replicas[number];
+        match replica.state {
+            State::Overtaken | State::Superseded => replica.state = State::Applied,
+            State::Promised if replica.is_copied_to => {
+                // It has promised a newer ballot, whose result will probably follow in a moment.
+                replica.state = State::Failed;
+                self.patience = 0;
+            }
+            State::Promised => {
+                (replica.state, replica.is_copied_to) = (State::Waiting, true);
+                actions.push(WriteAction::Copy { home: number });
+            }
+            State::Waiting | State::Applied | State::Stored | State::Failed => {}
+        }
+    }
+
+    /// For how many of the homes that decide this is true.
+    fn deciding(&self, is_so: impl Fn(usize) -> bool) -> u8 {
+        count(0..self.homes, |home| {
+            self.plan.voters.homes.contains(home) && is_so(home)
+        })
+    }
+
+    fn majority(&self) -> u8 {
+        self.deciding(|_| true) / 2 + 1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::{HlcTime, NodeTag, Prior, Version};
+    use crate::protocol::{JointVoters, StandIn, WritePlan};
+
+    const OWN: Version = Version {
+        hlc: HlcTime(5),
+        node: NodeTag(2),
+    };
+
+    /// Votes of the homes in their order: accepted, newer, later write of the same writer, promised, syncing, down, late.
+    fn after(votes: &str, need: u8) -> (WriteOp, Vec<WriteAction>) {
+        let plan = WritePlan {
+            need,
+            voters: JointVoters::EVERYONE,
+            is_sloppy: true,
+        };
+        let (mut op, mut actions) = (WriteOp::new(3, plan, OWN).sent_once(), Vec::new());
+        let newer = |node| Prior {
+            live: true,
+            ..Prior::of(Version {
+                hlc: HlcTime(9),
+                node,
+            })
+        };
+        for (home, vote) in votes.chars().enumerate() {
+            match vote {
+                'a' => op.on_applied(home, OWN, Prior::default(), &mut actions),
+                'n' => op.on_superseded(home, OWN, newer(NodeTag(6)), &mut actions),
+                'w' => op.on_superseded(home, OWN, newer(OWN.node), &mut actions),
+                'p' => op.on_promised(home, OWN, Version::default(), &mut actions),
+                's' => op.on_stored(home, &mut actions),
+                _ => op.on_late(home, &mut actions),
+            }
+            if vote == 'd' {
+                op.on_absent(home, &mut actions);
+            }
+        }
+        (op, actions)
+    }
+
+    #[test]
+    fn a_majority_decides_and_a_split_waits_for_the_last_home() {
+        for votes in ["aa", "ana", "pww", "ss", "asd"] {
+            assert!(
+                matches!(after(votes, 2).0.outcome(), Some(Ok(_))),
+                "{votes}"
+            );
+        }
+        for votes in ["an", "aw", "apl", "as", "ad", "all"] {
+            assert_eq!(after(votes, 2).1, [], "{votes}");
+        }
+        for votes in ["np", "anp", "asn", "awn", "and"] {
+            let (op, actions) = after(votes, 2);
+            assert!(
+                op.is_refused() && actions == [WriteAction::Finished],
+                "{votes}"
+            );
+            assert_eq!(op.is_split(), votes == "and");
+        }
+    }
+
+    #[test]
+    fn stand_ins_count_once_a_majority_is_down() {
+        let (mut op, mut actions) = after("add", 2);
+        assert_eq!(actions, [1, 2].map(|home| WriteAction::StandIn { home }));
+        let stand_in = StandIn {
+            home: 1,
+            place: 0,
+            counts: true,
+        };
+        let number = op.on_stand_in(1, Some(stand_in), &mut actions).unwrap();
+        op.on_applied(number, OWN, Prior::default(), &mut actions);
+        assert!(op.was_sloppy());
+    }
+
+    #[test]
+    fn a_decided_write_is_copied_until_it_has_w_acknowledgements() {
+        let (mut op, mut actions) = after("apa", 3);
+        assert_eq!(actions, [WriteAction::Copy { home: 1 }]);
+        op.on_applied(1, OWN, Prior::default(), &mut actions);
+        assert!(matches!(op.outcome(), Some(Ok(_))));
+        assert_eq!(after("daa", 3).1, [WriteAction::StandIn { home: 0 }]);
+    }
+}
