@@ -90,11 +90,16 @@ impl Hedging {
         })
     }
 
-    /// Whether a peer has refused to vote lately.
-    pub(super) fn abstains(&self, peer: NodeTag, now: Instant) -> bool {
+    /// A peer has refused to vote because it has not synced yet.
+    pub(super) fn on_syncing(&self, peer: NodeTag, now: Instant) {
+        self.peers().entry(peer).or_default().syncs_until = Some(now + NO_VOTE_FOR);
+    }
+
+    /// Whether a peer has replied lately that it has not synced yet.
+    pub(super) fn is_syncing(&self, peer: NodeTag, now: Instant) -> bool {
         self.peers()
             .get(&peer)
-            .is_some_and(|peer| peer.votes_from > Some(now))
+            .is_some_and(|peer| peer.syncs_until > Some(now))
     }
 
     /// Since when none of these peers has replied to a request; `now` if one has replied to its last one.
@@ -223,6 +228,7 @@ struct Peer {
     unreachable: Option<Unreachable>,
     /// Until then it is not expected to vote.
     votes_from: Option<Instant>,
+    syncs_until: Option<Instant>,
 }
 
 impl Peer {

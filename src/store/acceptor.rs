@@ -409,6 +409,7 @@ const LONG_VALUE_BYTES: usize = 64 * 1024;
 
 #[cfg(test)]
 mod tests {
+    use super::super::promises::BALLOT_AGE_MS_MAX;
     use bytes::Bytes;
 
     use super::super::{ExpiryChange, Limits};

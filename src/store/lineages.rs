@@ -268,7 +268,7 @@ mod tests {
         for round in 0..10_000 {
             let encoded = vec![7; round % LINEAGE_BYTES_MAX];
             lineages.insert(2, version, &encoded, Millis(0), Millis(2));
-            assert_eq!(lineages.get(2, version), Some(&encoded[..]));
+            assert_eq!(lineages.latest(2), Some((version, &encoded[..])));
         }
         assert_eq!(lineages.get(1, version), Some(&b"idle"[..]));
     }

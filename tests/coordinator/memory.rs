@@ -130,7 +130,9 @@ async fn a_key_that_only_one_home_had_memory_for_can_be_read() {
     }
     let refused = run(100, set()).await.outcomes;
     assert_eq!(refusal(&refused[0]), Some(Refusal::OutOfMemory));
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    // As long as the write may be in progress, the majority counts.
+    assert_eq!(run(100, Action::Get).await.outcomes, [Outcome::Value(None)]);
+    tokio::time::sleep(Duration::from_secs(16)).await;
     let read = run(100, Action::Get).await.outcomes;
     assert_eq!(read, [Outcome::Value(Some(Bytes::from(vec![b'v'; 100])))]);
     // A new key is still refused.

@@ -59,8 +59,8 @@ async fn a_write_that_former_homes_refuse_is_repeated_at_once() {
     tokio::join!(ring.set(leaver, "new"), news);
     assert_eq!(
         begun.elapsed(),
-        4 * delay,
-        "two round trips in virtual time"
+        6 * delay,
+        "one round trip in virtual time, and two as an update"
     );
     assert_eq!(ring.get(leaver).await, Some(Bytes::from_static(b"new")));
 }

@@ -359,3 +359,82 @@ async fn a_stand_in_in_the_zone_of_the_unreachable_home_comes_first() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn plain_writes_succeed_in_time_without_a_majority_of_the_homes() {
+    for (is_known, is_home) in [(true, true), (true, false), (false, true), (false, false)] {
+        let at = Some(Millis(1_900_000_000_000));
+        let set = Action::Set {
+            value: "new".into(),
+            expires_at: None,
+        };
+        for (action, outcome, left) in [
+            (set, Outcome::Written, value("new")),
+            (Action::Delete, Outcome::Deleted(true), None),
+            (
+                Action::Expire { at },
+                Outcome::Expiry {
+                    existed: true,
+                    had_end: false,
+                },
+                value("old"),
+            ),
+        ] {
+            let away = Away::new(2, 2);
+            let node = if is_home {
+                away.homes[2]
+            } else {
+                away.stand_ins[0]
+            };
+            away.ring.set(node, "old").await;
+            settle().await;
+            let gone = &away.homes[..2];
+            gone.iter().for_each(|home| away.cut_off(*home, false));
+            away.set_reachable(|id| {
+                !is_known || gone.iter().all(|home| away.ring.nodes[*home].id != *id)
+            });
+            let begun = SystemClock.monotonic();
+            assert_eq!(away.ring.run(node, action).await, outcome);
+            assert!(begun.elapsed() < Duration::from_millis(700), "{outcome:?}");
+            gone.iter().for_each(|home| away.reconnect(*home));
+            away.wait_until_replayed().await;
+            assert_eq!(away.ring.get(gone[0]).await, left);
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_delete_that_was_given_up_does_not_remove_a_later_write() {
+    let away = Away::new(2, 2);
+    let (node, gone) = (away.homes[0], &away.homes[1..]);
+    away.ring.set(node, "old").await;
+    gone.iter().for_each(|home| away.cut_off(*home, false));
+    assert_eq!(
+        away.ring.run(node, Action::Delete).await,
+        Outcome::Deleted(true)
+    );
+    assert_eq!(away.ring.set(node, "new").await, Outcome::Written);
+    gone.iter().for_each(|home| away.reconnect(*home));
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    away.wait_until_replayed().await;
+    assert_eq!(away.ring.get(node).await, value("new"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_delete_by_consensus_leaves_a_hint_for_a_home_that_is_down() {
+    for w in [2, 3] {
+        let away = Away::new(2, w);
+        away.ring.set(away.homes[0], "old").await;
+        settle().await;
+        away.cut_off(away.homes[1], true);
+        assert_eq!(
+            away.ring.run(away.homes[0], Action::Delete).await,
+            Outcome::Deleted(true)
+        );
+        settle().await;
+        assert_eq!(away.hints(), 1);
+        away.reconnect(away.homes[1]);
+        away.wait_until_replayed().await;
+        assert_eq!(away.value_at(away.homes[1]), None, "without a read");
+    }
+}

@@ -68,6 +68,13 @@ impl<'a> Homes<'a> {
         }
     }
 
+    /// The home with this number has not synced yet.
+    pub(super) fn on_syncing(&self, home: usize) {
+        if let Some(&tag) = self.homes.get(home) {
+            self.parts.hedging.on_syncing(tag, self.now.monotonic);
+        }
+    }
+
     /// The database of the key.
     pub(super) fn database(&self) -> Database {
         Database::split(self.key.bytes).0

@@ -523,8 +523,15 @@ impl Updater {
                 false => is_late || silent.contains(&home),
             }
         };
-        let can_be_asked =
-            |&&home: &&NodeTag| !tried.contains(&home) && may_propose(parts, &view, home);
+        // Updates that were sent to a home that is down may have been applied, for all that is known afterwards.
+        let is_absent = |home: NodeTag| {
+            silent.contains(&home) && parts.hedging.is_absent(home, now, parts.timeout)
+        };
+        let can_be_asked = |&&home: &&NodeTag| {
+            (tried.is_empty() || !is_absent(home))
+                && !tried.contains(&home)
+                && may_propose(parts, &view, home)
+        };
         let homes = view.homes(partition).iter();
         let mut homes: Vec<NodeTag> = homes.filter(can_be_asked).copied().collect();
         // The sort is stable: otherwise the order of the preference list is kept.

@@ -49,6 +49,8 @@ pub(super) enum Mode {
 pub(super) enum FollowUp {
     /// Repeat it as an update. A write was sent with this version.
     Update(Request, Option<Version>),
+    /// Repeat it in [`Mode::Unordered`].
+    Unordered(Request),
     /// It is a write that has the outcome of the one that replaces it, so many places later.
     Replaced(usize),
     /// Write the record that was read.
@@ -345,6 +347,11 @@ impl Item {
             }
             Op::Expire(op) => is_prevented
                 .then(|| FollowUp::Update(self.request(Action::Expire { at: op.expiry.at }), None)),
+            Op::Write { op, payload }
+                if op.is_refused() && op.lacks_majority() && !self.is_to_retry =>
+            {
+                Some(FollowUp::Unordered(self.request(payload.action())))
+            }
             Op::Write { op, payload } => (op.is_refused()
                 || (op.is_undecided() && self.is_to_retry))
                 .then(|| FollowUp::Update(self.request(payload.action()), Some(op.version()))),

@@ -115,7 +115,9 @@ impl Coordinator {
                     places[number],
                     FollowUp::Replaced(places[number + after] - places[number]),
                 ),
-                FollowUp::Update(..) | FollowUp::Copy(_) => (places[number], next),
+                FollowUp::Update(..) | FollowUp::Unordered(_) | FollowUp::Copy(_) => {
+                    (places[number], next)
+                }
             }));
     }
 
@@ -144,6 +146,7 @@ impl Coordinator {
                     begun,
                 }),
                 FollowUp::Replaced(after) => left.replaced.push((place, place + after)),
+                FollowUp::Unordered(request) => left.unordered.push((place, request)),
                 FollowUp::Copy(_) => {}
             }
         }
@@ -285,6 +288,14 @@ impl Coordinator {
                         && clock.monotonic() < update.begun + self.0.config.timeout =>
                 {
                     sleep(CHECK_EVERY).await
+                }
+                // The acknowledgement of a `SET` is lost.
+                Err(UpdateError::Uncertain | UpdateError::AnswerLost)
+                    if update.tried.is_some()
+                        && clock.monotonic() < update.begun + self.0.config.timeout =>
+                {
+                    self.0.stats.split_writes.fetch_add(1, Ordering::Relaxed);
+                    sleep(CHECK_EVERY).await;
                 }
                 Err(UpdateError::NotApplied(why))
                     if may_give_up && self.has_other_way(request, why) =>

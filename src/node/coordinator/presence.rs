@@ -33,7 +33,7 @@ impl Presence {
         };
         let votes = |node: &NodeTag| {
             if *node != shared.self_tag {
-                return answers(node) && !shared.hedging.abstains(*node, now.monotonic);
+                return answers(node) && !shared.hedging.is_syncing(*node, now.monotonic);
             }
             let is_other = view.is_other(partition, *node);
             shared.replica.votes(partition, Voting { now, is_other })

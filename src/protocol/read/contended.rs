@@ -104,6 +104,10 @@ impl ReadOp {
             }
             return;
         }
+        if self.is_missing() {
+            self.answered = Answered::Nothing;
+            return self.finish(None, actions);
+        }
         if !self.has_quorum(actions) || self.is_round_open() {
             return;
         }
@@ -113,6 +117,19 @@ impl ReadOp {
             self.is_contended = true;
             self.fail(actions);
         }
+    }
+
+    /// Whether a majority holds nothing, and has evicted nothing either. The write in progress then follows this read.
+    fn is_missing(&self) -> bool {
+        let is_empty = |home: &Replica| home.is_complete() && home.held().is_none();
+        self.plan.is_ordered
+            && !self.has_floor()
+            && self.plan.others == OtherHomes::NONE
+            && self
+                .reports
+                .as_ref()
+                .is_some_and(|reports| reports.least == Stamp::default())
+            && self.count(is_empty) >= self.majority()
     }
 
     /// The newest state that a majority has reported, on both sides while the homes change, and whose record is here.

@@ -84,6 +84,13 @@ impl WriteOp {
         self.stage == Stage::Refused
     }
 
+    /// Whether so many homes have failed that an update would find no majority either.
+    #[must_use]
+    pub fn lacks_majority(&self) -> bool {
+        self.refusal.is_none()
+            && self.deciding(|home| self.replicas[home].state != State::Failed) < self.majority()
+    }
+
     /// Whether it was refused although a majority may have accepted it, counting the homes that did not reply. It may then
     /// take effect twice.
     #[must_use]

@@ -505,6 +505,14 @@ impl Proposer {
         answer: HomeReply,
         round: &mut Round<'_>,
     ) -> Option<UpdateAction> {
+        if let HomeReply::Failed {
+            home,
+            refusal: Some(Refusal::NoVote),
+            ..
+        } = answer
+        {
+            round.homes.on_syncing(home);
+        }
         let action = self.count_reply(op, answer, round);
         if action.is_none() {
             self.end_soon(op, round);
