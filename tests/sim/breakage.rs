@@ -143,6 +143,22 @@ pub(crate) enum Breakage {
     BlindDeleteWins,
     /// A hint replaces older siblings.
     HintOverwritesSibling,
+    /// A `DEL` writes a tombstone without consensus.
+    DeleteIsPlain,
+    /// A `SET` that a home refuses is sent to it again with a newer version.
+    SetRestamped,
+    /// A `SET` that its coordinator has accepted and another home has refused counts as done.
+    SplitIsSuccess,
+    /// The lineage of an update does not list the plain write that it has built on.
+    PlainWriteUnlisted,
+    /// A plain write erases the lineage of the result that it replaces.
+    PlainWriteErasesLineage,
+    /// A home with an open promise takes a plain write that is newer than the ballot.
+    WritePastPromise,
+    /// A read copies a `SET` that no majority has accepted yet, and returns it.
+    ReadCopiesUndecided,
+    /// The stand-in of one home counts towards the majority of a `SET`, although the other homes answer.
+    StandInVotes,
 }
 
 impl Breakage {
@@ -152,6 +168,18 @@ impl Breakage {
         Self::PurgeHomeAway,
         Self::TombstonesUncompared,
         Self::DecoderOffByOne,
+    ];
+
+    /// Breakages of the one order of a key's commands: see `races`.
+    pub(crate) const OF_ORDER: [Self; 8] = [
+        Self::DeleteIsPlain,
+        Self::SetRestamped,
+        Self::SplitIsSuccess,
+        Self::PlainWriteUnlisted,
+        Self::PlainWriteErasesLineage,
+        Self::WritePastPromise,
+        Self::ReadCopiesUndecided,
+        Self::StandInVotes,
     ];
 
     /// Breakages of mergeable values.

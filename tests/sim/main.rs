@@ -140,13 +140,14 @@ fn one_seed() {
     }
 }
 
-/// Runs seeds with a breakage until one fails. It is an error if none of so many does.
-fn is_noticed(family: Family, breakage: Breakage, seeds: u64) {
+/// Runs seeds with a breakage until one fails, and returns that one. It is an error if none of so many does.
+fn is_noticed(family: Family, breakage: Breakage, seeds: u64) -> u64 {
     let Some((seed, why)) = family.first_to_notice(breakage, 0..seeds) else {
         panic!("{breakage:?} was not noticed in {seeds} seeds");
     };
     let why = why.lines().next().unwrap_or_default();
     println!("{breakage:?}: noticed by seed {seed} of {family:?}, {why}");
+    seed
 }
 
 /// The first breakage of a list, or all of them if that is wanted. Some are noticed only after hundreds of seeds.
@@ -196,6 +197,15 @@ fn breakages_of_evictions_are_noticed() {
 #[test]
 fn breakages_of_the_mix_are_noticed() {
     are_noticed(Family::Mixed, Breakage::OF_MIX);
+}
+
+#[test]
+fn breakages_of_the_order_are_noticed() {
+    for breakage in wanted(Breakage::OF_ORDER) {
+        let seed = is_noticed(Family::Races, breakage, BREAKAGE_SEEDS_MAX);
+        let failure = Family::Races.first_to_fail_control(breakage, seed..seed + 1);
+        assert_eq!(failure, None, "it fails without {breakage:?} too");
+    }
 }
 
 #[test]

@@ -21,7 +21,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::breakage::Breakage;
 use crate::broken::{
     Cache, LatestReplies, Sent, Served, broken_call, broken_request, broken_response, broken_serve,
-    has_to_wait, made_up, stand_in_as_home,
+    delete_plainly, has_to_wait, made_up, stand_in_as_home,
 };
 use crate::cluster::now;
 use crate::newer::{BelowFloor, Newer};
@@ -85,6 +85,8 @@ pub(crate) struct Weather {
     pub(crate) duplication: f64,
     pub(crate) delay_ms: u64,
     pub(crate) jitter_ms: u64,
+    /// The share of messages whose jitter is up to [`STRAGGLER_MS`] instead, so that whole requests overtake them.
+    pub(crate) stragglers: f64,
 }
 
 impl Weather {
@@ -99,6 +101,7 @@ impl Weather {
             duplication: 0.002,
             delay_ms: 1,
             jitter_ms: 3,
+            stragglers: 0.0,
         }
     }
 }
@@ -319,6 +322,11 @@ impl Network {
             let peer = state.peers.get(&to).filter(|peer| peer.is_up)?;
             (Arc::clone(state.service_for(from, peer)), state.breakage)
         };
+        if breakage == Some(Breakage::DeleteIsPlain)
+            && let Some(response) = delete_plainly(self, request).await
+        {
+            return Some(response);
+        }
         let broken;
         let request = match breakage {
             Some(breakage) => {
@@ -477,7 +485,13 @@ impl State {
         };
         let slow = slow(from) + slow(to);
         let delay = || {
-            let jitter = self.rng.next_u64() % (self.weather.jitter_ms + 1);
+            let straggles = self.weather.stragglers > 0.0 && self.chance(self.weather.stragglers);
+            let most = if straggles {
+                STRAGGLER_MS
+            } else {
+                self.weather.jitter_ms
+            };
+            let jitter = self.rng.next_u64() % (most + 1);
             Duration::from_millis(self.weather.delay_ms + jitter) + slow
         };
         (delay(), delay())
@@ -617,3 +631,5 @@ impl fmt::Debug for SimTransport {
         write!(f, "SimTransport({:x})", self.from.0)
     }
 }
+
+const STRAGGLER_MS: u64 = 30;

@@ -70,7 +70,9 @@ impl BelowFloor {
     pub(crate) fn before(request: &Bytes, store: Arc<Store>) -> Self {
         let below = |operation| {
             let (key, record, confirmed_at) = match operation {
-                Operation::Write(key, record) => (key, record, None),
+                Operation::Write(key, record) | Operation::WriteOnce(key, record) => {
+                    (key, record, None)
+                }
                 Operation::Restore(key, record, floor) => (key, record, Some(from_wire(floor))),
                 _ => return None,
             };

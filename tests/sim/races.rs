@@ -53,6 +53,8 @@ struct Setting {
     /// The most by which two clocks differ.
     skew_ms: u64,
     jitter_ms: u64,
+    /// See [`Weather::stragglers`].
+    stragglers: f64,
     /// The longest pause of a client between two requests.
     think_ms: u64,
     /// If there is a limit, other keys than those of the races are evicted all the time.
@@ -65,7 +67,7 @@ impl Setting {
         let rng = SeededRng::from_seed(seed ^ 0x7261_6365);
         let place = |number: u64, count: u64| usize::try_from(number % count).unwrap();
         let draw = |count| place(rng.next_u64(), count);
-        Self {
+        let drawn = Self {
             mix: Mix::ALL[place(seed, 3)],
             condition: if ring::changes_in(seed, variant.target()) {
                 RingChanges
@@ -78,6 +80,20 @@ impl Setting {
             jitter_ms: [1, 3, 8][draw(3)],
             think_ms: [0, 5, 30][draw(3)],
             memory: full::memory_of_seed(seed).map(|bytes| bytes * 128),
+            stragglers: [0.0, 0.1][draw(2)],
+        };
+        if variant == Variant::Usual {
+            return drawn;
+        }
+        // Breakages are searched for where nothing else may go wrong, and requests overlap most.
+        Self {
+            mix: Mix::Dense,
+            condition: Healthy,
+            jitter_ms: 1,
+            stragglers: 0.25,
+            think_ms: drawn.think_ms.min(10),
+            memory: None,
+            ..drawn
         }
     }
 
@@ -116,6 +132,7 @@ async fn simulate(seed: u64, variant: Variant, setting: Setting, table: Table) -
         duplication: 0.0,
         delay_ms: 0,
         jitter_ms: setting.jitter_ms,
+        stragglers: setting.stragglers,
         ..Weather::losing(0.0)
     };
     let starting = Vec::from_iter((0..cluster.nodes.len()).map(|node| cluster.serve_resp(node)));

@@ -532,13 +532,34 @@ fn violation(history: &History, setting: &Setting) -> Option<(usize, String)> {
         let checked = match level {
             Level::Linearizable => check_linearizable(operations).map_err(|why| why.to_string()),
             Level::Quorum if setting.is_sloppy => check_nothing_lost(operations),
-            Level::Quorum => check_regular(operations).map_err(|why| why.to_string()),
+            Level::Quorum => check_regular(operations)
+                .and_then(|()| check_linearizable(&without_early_reads(operations)))
+                .map_err(|why| why.to_string()),
             // `one` guarantees only that replicas converge, which `settle` has checked.
             _ => Ok(()),
         };
         let why = checked.err()?;
         Some((key, format!("key-{key} at level {level}: {why}")))
     })
+}
+
+/// The history without the reads that began before the write of their value was acknowledged. Until then a write whose
+/// acknowledgements are lost may take effect again. The rest must be linearizable at `quorum` too.
+fn without_early_reads(operations: &[Operation]) -> Vec<Operation> {
+    let ends = operations
+        .iter()
+        .filter_map(|operation| match operation.kind {
+            Kind::Write(value) | Kind::MaybeWrite(value) => Some((value, operation.end)),
+            Kind::Read(_) => None,
+        });
+    let ends: BTreeMap<u64, u64> = ends.collect();
+    let is_early =
+        |of: &Operation| matches!(of.kind, Kind::Read(value) if ends.get(&value) > Some(&of.call));
+    operations
+        .iter()
+        .filter(|of| !is_early(of))
+        .copied()
+        .collect()
 }
 
 /// Whether the last reads, made after the faults ended, return a write that no later write had replaced.

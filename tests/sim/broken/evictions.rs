@@ -22,7 +22,10 @@ pub(super) fn serve(
 ) -> Option<Served> {
     let home = Home { header, service };
     Some(match (breakage, operation) {
-        (Breakage::TakeBelowFloor, Operation::Write(key, record))
+        (
+            Breakage::TakeBelowFloor,
+            Operation::Write(key, record) | Operation::WriteOnce(key, record),
+        )
         | (Breakage::RestoreAfterFloorRose, Operation::Restore(key, record, _)) => {
             home.take_below_floor(key, record, |_| true)?
         }
@@ -49,8 +52,8 @@ pub(super) fn serve(
             let served = home.serve(operation);
             let answer = match FrameReader::new(&served.answer).read() {
                 Ok(Answer::Evicted(_)) => encoded(&Answer::Record(None)),
-                Ok(Answer::PromiseEvicted(floor, _)) => {
-                    encoded(&Answer::Promise(None, None, floor))
+                Ok(Answer::Prepared(None, lineage, _)) => {
+                    encoded(&Answer::Prepared(None, lineage, (0, 0)))
                 }
                 _ => return Some(served),
             };

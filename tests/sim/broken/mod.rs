@@ -1,6 +1,7 @@
 //! What each deliberate breakage does to the messages between a node and the network.
 
 mod evictions;
+mod order;
 mod replies;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -22,6 +23,8 @@ use quorate::wire::{
 };
 use serde_bytes::Bytes as ByteSlice;
 
+pub(crate) use self::order::delete_plainly;
+use self::order::restamped;
 pub(crate) use self::replies::{Cache, LatestReplies};
 use crate::breakage::Breakage;
 use crate::merging;
@@ -50,7 +53,7 @@ pub(crate) fn made_up(request: &Bytes) -> Option<Bytes> {
     let mut answers = Vec::new();
     for operation in operations {
         let taken = match operation {
-            Operation::Write(..) => Answer::Applied(Prior::default()),
+            Operation::Write(..) | Operation::WriteOnce(..) => Answer::Applied(Prior::default()),
             Operation::Accept(..) => Answer::Accepted(false),
             _ => return None,
         };
@@ -78,8 +81,8 @@ pub(crate) fn broken_request(breakage: Breakage, request: &Bytes, ring: u64) -> 
                 let is_open = false;
                 Operation::Update(key, WireUpdates { is_open, ..updates })
             }
-            (Breakage::RingOlderServed, Operation::Promise(key, ballot, theirs)) => {
-                Operation::Promise(key, ballot, theirs.max(ring))
+            (Breakage::RingOlderServed, Operation::Prepare(key, ballot, theirs)) => {
+                Operation::Prepare(key, ballot, theirs.max(ring))
             }
             (Breakage::RingOlderServed, Operation::Accept(key, proposal, theirs)) => {
                 Operation::Accept(key, proposal, theirs.max(ring))
@@ -140,7 +143,8 @@ pub(crate) fn broken_serve(
         let served = if is_left_out && sent.lane == Lane::Bulk {
             leave_out(&header, operation, service)
         } else {
-            serve_one(breakage, network, sent, &header, operation, service)
+            order::serve(breakage, network, sent, &header, operation, service)
+                .unwrap_or_else(|| serve_one(breakage, network, sent, &header, operation, service))
         };
         is_complete &= served.header.is_complete;
         clock = served.header.clock;
@@ -188,15 +192,18 @@ fn serve_one(
                 Operation::Write(key, RecordRef::from(&broken).into()),
             )
         }
-        (Breakage::AckWithoutTaking, Operation::Write(_, record)) if sample(record, 2) => {
-            Served::acknowledged(header)
-        }
+        (
+            Breakage::AckWithoutTaking,
+            Operation::Write(_, record) | Operation::WriteOnce(_, record),
+        ) if sample(record, 2) => Served::acknowledged(header),
         (Breakage::AckWithoutTaking, Operation::Accept(_, proposal, _))
             if sample(proposal.record, 2) =>
         {
             Served::accepted(header)
         }
-        (Breakage::ForgetWrites, Operation::Write(_, record)) if sample(record, 12) => {
+        (Breakage::ForgetWrites, Operation::Write(_, record) | Operation::WriteOnce(_, record))
+            if sample(record, 12) =>
+        {
             Served::acknowledged(header)
         }
         (Breakage::ForgetWrites, Operation::Accept(_, proposal, _))
@@ -207,7 +214,10 @@ fn serve_one(
         (Breakage::SkipWriteBack, operation) => {
             skip_write_back(network, from, header, &operation).unwrap_or_else(|| pass(operation))
         }
-        (Breakage::CompareMillis, Operation::Write(key, record)) => {
+        (
+            Breakage::CompareMillis,
+            Operation::Write(key, record) | Operation::WriteOnce(key, record),
+        ) => {
             let version = RecordRef::from(record).version;
             match held(&pass(Operation::Summary(key))) {
                 Some(held) if held.hlc.millis() >= version.hlc.millis() => {
@@ -234,26 +244,17 @@ fn serve_one(
         (Breakage::DropHintsUnacknowledged, Operation::Write(..)) if lane == Lane::Bulk => {
             Served::acknowledged(header)
         }
-        (Breakage::OlderOverwrites, Operation::Write(key, record))
+        (
+            Breakage::OlderOverwrites,
+            Operation::Write(key, record) | Operation::WriteOnce(key, record),
+        )
         | (Breakage::HintsOverwrite, Operation::Write(key, record))
             if breakage == Breakage::OlderOverwrites || lane == Lane::Bulk =>
         {
             let record = RecordRef::from(record);
             match held(&pass(Operation::Summary(key))) {
                 Some(held) if held > record.version => {
-                    let version = Version {
-                        hlc: HlcTime(held.hlc.0 + 1),
-                        ..record.version
-                    };
-                    let expiry = quorate::model::Expiry {
-                        version,
-                        at: record.expiry.at,
-                    };
-                    let record = RecordRef {
-                        version,
-                        expiry,
-                        ..record
-                    };
+                    let record = restamped(record, held);
                     pass(Operation::Write(key, WireRecord::from(record)))
                 }
                 _ => pass(operation),
@@ -265,7 +266,7 @@ fn serve_one(
                 None => pass(operation),
             }
         }
-        (Breakage::DropRestamping, Operation::Write(..)) => {
+        (Breakage::DropRestamping, Operation::Write(..) | Operation::WriteOnce(..)) => {
             let served = pass(operation);
             match FrameReader::new(&served.answer).read() {
                 Ok(Answer::Superseded(prior)) => Served {
@@ -275,7 +276,7 @@ fn serve_one(
                 _ => served,
             }
         }
-        (Breakage::PromisedIsTaken, Operation::Write(..)) => {
+        (Breakage::PromisedIsTaken, Operation::Write(..) | Operation::WriteOnce(..)) => {
             let served = pass(operation);
             match FrameReader::new(&served.answer).read() {
                 Ok(Answer::Promised(_)) => Served {
@@ -316,27 +317,27 @@ fn serve_update(
 ) -> Served {
     let pass = |operation| serve(service, header, operation);
     match (breakage, operation) {
-        (Breakage::ForgetPromise, Operation::Promise(key, ..)) => {
-            promised(pass(Operation::Read(key)), None)
+        (Breakage::ForgetPromise, Operation::Prepare(key, ..)) => {
+            promised(pass(Operation::Read(key)))
         }
         (Breakage::ExpiredNotWrittenBack, Operation::Accept(_, proposal, _))
             if RecordRef::from(proposal.record).value.is_none() =>
         {
             Served::accepted(header)
         }
-        (Breakage::ApplyTwice, Operation::Promise(..)) => {
+        (Breakage::ApplyTwice, Operation::Prepare(..)) => {
             let served = pass(operation);
             let nothing_made = Lineage::default().encode();
             match FrameReader::new(&served.answer).read() {
-                Ok(Answer::Promise(Some(record), ..)) => {
-                    let lineage = Some(ByteSlice::new(&nothing_made));
-                    let answer = encoded(&Answer::Promise(Some(record), lineage, (0, 0)));
+                Ok(Answer::Prepared(Some(record), mut lineage, _)) => {
+                    lineage.encoded = ByteSlice::new(&nothing_made);
+                    let answer = encoded(&Answer::Prepared(Some(record), lineage, (0, 0)));
                     Served { answer, ..served }
                 }
                 _ => served,
             }
         }
-        (Breakage::AdoptOlder, Operation::Promise(key, ..)) => {
+        (Breakage::AdoptOlder, Operation::Prepare(key, ..)) => {
             let served = pass(operation);
             network.older((to, key.to_vec()), served)
         }
@@ -346,7 +347,7 @@ fn serve_update(
         (Breakage::HeldPromiseAfterWrite, Operation::Accept(key, proposal, ring))
             if proposal.base.is_some() =>
         {
-            let is_plain_write = |by: NodeTag| by == by.of_plain_writes();
+            let is_plain_write = |by: NodeTag| by != by.of_updates();
             accept_anyway(header, key, proposal, ring, service, is_plain_write)
         }
         (Breakage::TwoMasters, Operation::Accept(key, proposal, ring))
@@ -392,19 +393,7 @@ fn accept_anyway(
             _ => break,
         };
         let record = RecordRef::from(proposal.record);
-        let version = Version {
-            hlc: HlcTime(by.hlc.0 + 1),
-            ..record.version
-        };
-        let expiry = quorate::model::Expiry {
-            version,
-            at: record.expiry.at,
-        };
-        let record = RecordRef {
-            version,
-            expiry,
-            ..record
-        };
+        let record = restamped(record, by);
         let proposal = WireProposal::new(record, proposal.lineage, None);
         served = pass(Operation::Accept(key, proposal, ring));
     }
@@ -579,10 +568,10 @@ pub(crate) fn has_to_wait(request: &Bytes) -> bool {
 }
 
 /// Turns the reply to a read into the reply of a home that has promised a ballot.
-fn promised(read: Served, lineage: Option<&ByteSlice>) -> Served {
+fn promised(read: Served) -> Served {
     match FrameReader::new(&read.answer).read() {
         Ok(Answer::Record(record)) => {
-            let answer = encoded(&Answer::Promise(record, lineage, (0, 0)));
+            let answer = encoded(&Answer::Prepared(record, order::no_lineage(), (0, 0)));
             Served { answer, ..read }
         }
         _ => read,
@@ -596,9 +585,9 @@ pub(crate) async fn stand_in_as_home(
     service: &Arc<dyn PeerService>,
 ) -> Option<Bytes> {
     let (header, operations) = parse(request);
-    let is_promise = matches!(operations.first(), Some(Operation::Promise(..)));
+    let is_promise = matches!(operations.first(), Some(Operation::Prepare(..)));
     let is_of_update =
-        |one: &Operation<'_>| matches!(one, Operation::Promise(..) | Operation::Accept(..));
+        |one: &Operation<'_>| matches!(one, Operation::Prepare(..) | Operation::Accept(..));
     if operations.len() > 1 && operations.iter().any(is_of_update) {
         // Their replies are made below, for one operation only.
         return None;
@@ -609,10 +598,12 @@ pub(crate) async fn stand_in_as_home(
     for operation in operations {
         encode(
             &match operation {
-                Operation::Write(key, record) => Operation::Hint(home, key, record),
+                Operation::Write(key, record) | Operation::WriteOnce(key, record) => {
+                    Operation::Hint(home, key, record)
+                }
                 Operation::Read(key) => Operation::HintedRead(key),
                 Operation::Summary(key) => Operation::HintedSummary(key),
-                Operation::Promise(key, ..) => Operation::HintedRead(key),
+                Operation::Prepare(key, ..) => Operation::HintedRead(key),
                 Operation::Accept(key, proposal, _) => {
                     is_accept = true;
                     Operation::Hint(home, key, proposal.record)
@@ -640,7 +631,7 @@ pub(crate) async fn stand_in_as_home(
         answer: answers,
     };
     let answers = match (is_promise, is_accept) {
-        (true, _) => promised(served, None).answer,
+        (true, _) => promised(served).answer,
         (_, true) => encoded(&Answer::Accepted(false)),
         _ => served.answer,
     };

@@ -18,7 +18,7 @@ impl LatestReplies {
     /// The reply before the current one.
     pub(crate) fn older(&mut self, key: (NodeTag, Vec<u8>), now: Served) -> Served {
         let version = |served: &Served| match FrameReader::new(&served.answer).read() {
-            Ok(Answer::Promise(Some(record), ..)) => Some(RecordRef::from(record).version),
+            Ok(Answer::Prepared(Some(record), ..)) => Some(RecordRef::from(record).version),
             _ => None,
         };
         if version(&now).is_none() {
