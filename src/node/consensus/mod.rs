@@ -576,9 +576,13 @@ impl Updater {
         }
     }
 
+    /// The deadline of an attempt by the hybrid clock, which may have jumped to that of a faster node since it began.
     fn until(&self, attempt: &Attempt) -> HlcTime {
-        let begun = HlcTime(attempt.updates.begun.0.saturating_add(BEGUN_BEHIND)).millis();
-        HlcTime::from_millis(begun.saturating_add(attempt.time(self.0.parts.timeout)))
+        let parts = &self.0.parts;
+        let now = parts.env.clock.now();
+        let deadline = attempt.started + attempt.time(parts.timeout);
+        let left = deadline.saturating_duration_since(now.monotonic);
+        HlcTime::from_millis(parts.clock.read(now.wall).millis().saturating_add(left))
     }
 
     /// The ID and the start time of updates of a key.

@@ -52,7 +52,8 @@ impl Replica {
     /// Whether anti-entropy must leave a record to its writer. Digests cover only older ones.
     #[must_use]
     pub fn is_in_progress(&self, record: RecordRef<'_>, wall: Millis) -> bool {
-        !record.kind.is_mergeable()
+        record.version.is_sent_once()
+            && !record.kind.is_mergeable()
             && record
                 .version
                 .may_be_in_progress(self.now(wall).millis(), IN_PROGRESS_MS_MAX)

@@ -106,7 +106,8 @@ impl ReadOp {
         }
         if self.is_missing() {
             self.answered = Answered::Nothing;
-            return self.finish(None, actions);
+            self.outcome = Some(Ok(None));
+            return actions.push(ReadAction::Finished);
         }
         if !self.has_quorum(actions) || self.is_round_open() {
             return;
@@ -119,9 +120,9 @@ impl ReadOp {
         }
     }
 
-    /// Whether a majority holds nothing, and has evicted nothing either. The write in progress then follows this read.
+    /// Whether a majority has reported that it holds nothing, and has evicted nothing either. The write in progress then
+    /// follows this read.
     fn is_missing(&self) -> bool {
-        let is_empty = |home: &Replica| home.is_complete() && home.held().is_none();
         self.plan.is_ordered
             && !self.has_floor()
             && self.plan.others == OtherHomes::NONE
@@ -129,7 +130,7 @@ impl ReadOp {
                 .reports
                 .as_ref()
                 .is_some_and(|reports| reports.least == Stamp::default())
-            && self.count(is_empty) >= self.majority()
+            && self.count(|home| home.was_empty) >= self.majority()
     }
 
     /// The newest state that a majority has reported, on both sides while the homes change, and whose record is here.

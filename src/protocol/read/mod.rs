@@ -187,6 +187,8 @@ impl ReadOp {
         }
         let is_owed = !self.plan.strict && self.plan.owed.contains(replica);
         let is_complete = is_complete && !is_owed;
+        self.replicas[replica].was_empty |=
+            is_complete && held.is_none() && floor == Version::default();
         let stamp = held.map(|summary| summary.stamp);
         // Replies can overtake each other: a replica never holds an older state than it reported
         // before. But it may have evicted that state.

@@ -12,6 +12,8 @@ pub(super) struct Replica {
     pub(super) is_late: bool,
     /// It has replied that it has lost no data. It may be owed hints.
     pub(super) is_synced: bool,
+    /// It was complete and held nothing at some time during the read.
+    pub(super) was_empty: bool,
     /// Known to be down.
     pub(super) is_down: bool,
     /// It was asked for the whole record, and has not replied to that yet.
