@@ -60,6 +60,9 @@ pub(crate) enum Breakage {
     /// An update is applied to an older state than the newest that the homes hold.
     AdoptOlder,
     /// A ballot that was promised in advance is used although the key has been written since.
+    ///
+    /// There are two defences. A home with such a promise refuses plain writes, and one that has taken a write refuses the
+    /// result. Here it does neither.
     HeldPromiseAfterWrite,
     /// A ballot that was promised in advance is used although the ring has changed since.
     ///
@@ -171,13 +174,14 @@ impl Breakage {
     ];
 
     /// Breakages of the one order of a key's commands: see `races`.
-    pub(crate) const OF_ORDER: [Self; 8] = [
+    pub(crate) const OF_ORDER: [Self; 9] = [
         Self::DeleteIsPlain,
         Self::SetRestamped,
         Self::SplitIsSuccess,
         Self::PlainWriteUnlisted,
         Self::PlainWriteErasesLineage,
         Self::WritePastPromise,
+        Self::PromisedIsTaken,
         Self::ReadCopiesUndecided,
         Self::StandInVotes,
     ];
@@ -206,7 +210,7 @@ impl Breakage {
     pub(crate) const OF_RING: [Self; 2] = [Self::RingUncopied, Self::RingNotJoint];
 
     /// Breakages that have a [scenario](crate::scenario), and the family that runs it.
-    pub(crate) const WITH_SCENARIO: [(Self, Family); 18] = [
+    pub(crate) const WITH_SCENARIO: [(Self, Family); 17] = [
         (Self::HeldPromiseAfterWrite, Family::Updates),
         (Self::HeldPromiseAfterRingChange, Family::Updates),
         (Self::HeldPromiseForLaterUpdate, Family::Updates),
@@ -221,7 +225,6 @@ impl Breakage {
         (Self::OneVoucher, Family::Evictions),
         (Self::EvictionNotAccepted, Family::Evictions),
         (Self::BatchFailureIsAccepted, Family::Mixed),
-        (Self::PromisedIsTaken, Family::Mixed),
         (Self::OpenUnsaid, Family::Mixed),
         (Self::ExpiredNotWrittenBack, Family::Mixed),
         (Self::RingForgetsPromises, Family::Updates),
@@ -302,6 +305,7 @@ impl Breakage {
             Self::AckBeforeW
             | Self::AnswerBeforeR
             | Self::DropRestamping
+            | Self::OlderOverwrites
             | Self::DropHintsUnacknowledged
             | Self::HintsOverwrite
             | Self::HintsUnsynced

@@ -320,14 +320,14 @@ impl World {
                 3..7 => self.read(node, &format!("{kind}-{key}"), level).await,
                 7 => self.count(node, client, &mut counter).await,
                 8 => {
-                    // The stamp of an old value becomes newer than floors.
+                    // At `one`, the stamp of an old value becomes newer than floors. At `quorum` it is written again.
                     let wall = self.cluster().nodes[node].clock.wall();
                     let at = Some(wall.saturating_add(Duration::from_secs(below(60) as u64)));
                     self.request(
                         node,
                         &format!("plain-{key}"),
                         Action::Expire { at },
-                        Level::Quorum,
+                        [Level::One, Level::Quorum][below(2)],
                     )
                     .await;
                 }

@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use quorate::env::{Clock, SeededRng};
 use quorate::front::resp_server::RespServer;
 use quorate::model::lock;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::cluster::{Cluster, Memory, Plan, now};
@@ -50,7 +51,7 @@ struct Setting {
     nodes: u8,
     /// The node that is killed or paused.
     victim: usize,
-    /// The most by which two clocks differ.
+    /// About the most by which two clocks differ.
     skew_ms: u64,
     jitter_ms: u64,
     /// See [`Weather::stragglers`].
@@ -59,6 +60,8 @@ struct Setting {
     think_ms: u64,
     /// If there is a limit, other keys than those of the races are evicted all the time.
     memory: Option<u64>,
+    /// Keyspace notifications are on, so writes take other paths.
+    notifies: bool,
 }
 
 impl Setting {
@@ -81,6 +84,7 @@ impl Setting {
             think_ms: [0, 5, 30][draw(3)],
             memory: full::memory_of_seed(seed).map(|bytes| bytes * 128),
             stragglers: [0.0, 0.1][draw(2)],
+            notifies: draw(5) == 0,
         };
         if variant == Variant::Usual {
             return drawn;
@@ -93,6 +97,7 @@ impl Setting {
             stragglers: 0.25,
             think_ms: drawn.think_ms.min(10),
             memory: None,
+            notifies: false,
             ..drawn
         }
     }
@@ -144,10 +149,7 @@ async fn simulate(seed: u64, variant: Variant, setting: Setting, table: Table) -
         setting,
         table,
     };
-    while !lock(&world.cluster).is_complete() {
-        assert!(world.started.elapsed().as_secs() < 60, "no complete ring");
-        sleep(Duration::from_millis(100)).await;
-    }
+    world.prepare().await;
     let until = now()
         + match setting.condition {
             Condition::Healthy | Condition::Stalling => Duration::from_secs(3),
@@ -183,6 +185,28 @@ struct World {
 }
 
 impl World {
+    /// Sets the clocks and notifications, and waits until all nodes vote.
+    async fn prepare(&self) {
+        let servers = lock(&self.servers).clone();
+        for (node, server) in servers.into_iter().flatten().enumerate() {
+            self.set_clock(node);
+            if self.setting.notifies {
+                let (mut stream, mut reply) = (server.connect().await, [0; 5]);
+                stream
+                    .write_all(b"CONFIG SET notify-keyspace-events KEAnm\r\n")
+                    .await
+                    .unwrap();
+                stream.read_exact(&mut reply).await.unwrap();
+                assert_eq!(&reply, b"+OK\r\n");
+            }
+        }
+        sleep(3 * DEFAULT_TIMEOUT).await;
+        while !lock(&self.cluster).is_complete() {
+            assert!(self.started.elapsed().as_secs() < 60, "no complete ring");
+            sleep(Duration::from_millis(100)).await;
+        }
+    }
+
     async fn run_rounds(&self, lane: usize, until: Instant) -> Tally {
         let Setting {
             mix,
@@ -198,7 +222,7 @@ impl World {
         while now() < until {
             // Otherwise a seed with a fast network would take ten times as long to run.
             let next = now() + self.up_to(200);
-            self.skew_a_clock();
+            self.set_clock(self.below(self.setting.nodes.into()));
             let wall = lock(&self.cluster).nodes[0].clock.wall();
             // Keys that begin with `t` are never evicted.
             let prefix = format!("t{lane}.{}", tally.rounds);
@@ -228,13 +252,14 @@ impl World {
         up.take(clients).collect()
     }
 
-    /// Done again and again, because nodes correct their clocks by those of their peers.
-    fn skew_a_clock(&self) {
-        let cluster = lock(&self.cluster);
-        let offset = i64::try_from(self.up_to(self.setting.skew_ms).as_millis()).unwrap();
-        cluster.nodes[self.below(cluster.nodes.len())]
+    /// Sets a clock to a time near its own offset. A step as long as the timeout would end the requests in progress.
+    fn set_clock(&self, node: usize) {
+        let skew_ms = self.setting.skew_ms;
+        let own = Duration::from_millis(skew_ms * (node as u64 % 3) / 2);
+        let offset = (own + self.up_to(skew_ms.min(100))).as_millis();
+        lock(&self.cluster).nodes[node]
             .clock
-            .set_offset(offset);
+            .set_offset(offset.try_into().unwrap());
     }
 
     async fn disturb(&self, until: Instant) {

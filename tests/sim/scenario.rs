@@ -70,7 +70,7 @@ pub(crate) struct Scenario {
 pub(crate) enum Interleaving {
     /// A busy proposer leaves the ring, and does not learn of it.
     ProposerLeaves,
-    /// A read copies a result that only its proposer holds, and then the update is retried at another home.
+    /// A repair copies a result that only its proposer holds, and then the update is retried at another home.
     RetryAfterRepair,
     /// A contended key is handed over to its second home, while the first one goes on.
     SecondHomeTakesOver,
@@ -242,16 +242,6 @@ impl Scenario {
                     lasts_ms: 300,
                 },
                 weather: Weather::losing(0.1),
-                ..Self::CALM
-            },
-            // A read finds a result that only its preempted proposer holds, before the winner's result arrives.
-            Breakage::PromisedIsTaken => Self {
-                clients: 32,
-                keys: 3,
-                weather: Weather {
-                    jitter_ms: 60,
-                    ..Weather::USUAL
-                },
                 ..Self::CALM
             },
             // Pipelines of several nodes preempt each other.

@@ -38,7 +38,7 @@ impl Work {
     pub(super) const fn showing(breakage: Breakage) -> Option<Self> {
         match breakage {
             Breakage::BatchFailureIsAccepted => Some(Self::Tag),
-            Breakage::PromisedIsTaken | Breakage::OpenUnsaid => Some(Self::Add),
+            Breakage::OpenUnsaid => Some(Self::Add),
             Breakage::ExpiredNotWrittenBack => Some(Self::Expire),
             Breakage::FlushNotPastHeld => Some(Self::Flush),
             _ => None,

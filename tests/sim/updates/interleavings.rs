@@ -5,8 +5,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate::env::SeededRng;
-use quorate::model::Level;
-use quorate::node::coordinator::Action;
 use tokio::time::sleep;
 
 use super::{UNINTERRUPTED, World};
@@ -61,7 +59,7 @@ impl World {
                 cluster.network.set_slow(cluster.tag(home), by);
             }
         };
-        // The next round ends just after the time of the ballot that it reserves, which is 20 ms ahead.
+        // The ballot that the next round reserves is for updates that begin within 20 ms. The round takes just longer.
         slow_down(Duration::from_millis(10));
         let later_update = async {
             // It is queued, and begins when the update before it has ended.
@@ -75,7 +73,7 @@ impl World {
             self.separate(first, third);
             // The later update has reached the first home by then.
             sleep(Duration::from_millis(5)).await;
-            self.read_without(coordinator, third).await;
+            self.cluster().repair(first, second);
             self.separate(coordinator, first);
         };
         tokio::join!(faults, later_update);
@@ -119,15 +117,6 @@ impl World {
             sleep(Duration::from_millis(1)).await;
             self.count(node, 0).await;
         }
-    }
-
-    /// Reads the counter from the two other homes, which repairs the one that is behind.
-    async fn read_without(&self, node: usize, home: usize) {
-        let network = self.cluster().network.clone();
-        let [from, to] = [node, home].map(|node| self.cluster().tag(node));
-        network.believe_away(from, to, true);
-        self.ask_at(Level::Quorum, node, COUNTER, Action::Get).await;
-        network.believe_away(from, to, false);
     }
 
     /// Two nodes lose their connection. New calls fail at once, so neither waits for the other.

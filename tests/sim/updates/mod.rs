@@ -400,7 +400,7 @@ impl World {
                     (0, other) if number >= UNINTERRUPTED => {
                         tokio::join!(self.swap(node, key, None), self.swap(other, key, None));
                     }
-                    // A plain write that is retried with a newer version may take effect twice. So nothing overlaps it,
+                    // A plain write whose acknowledgement is lost may take effect twice. So nothing overlaps it,
                     // and the key is not used again unless it has ended.
                     (1, other) if number >= UNINTERRUPTED => {
                         goes_on &= self.write(Level::Quorum, other, key).await;
