@@ -118,7 +118,6 @@ impl Client {
         let running = Box::pin(self.shared.coordinator.run_commands(Together {
             commands: vec![(database, joint)],
             watched: Vec::new(),
-            is_valid: Box::new(|_| true),
         }));
         match self.limited(&written, running).await?.map_err(Error::of)? {
             Reply::Array(mut replies) => Value::of(replies.pop().ok_or_else(Error::unexpected)?),

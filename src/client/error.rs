@@ -62,10 +62,11 @@ impl Error {
             RequestError::Read(_)
             | RequestError::Contended
             | RequestError::ClockRefused(_)
-            | RequestError::Update(UpdateError::NotApplied(_) | UpdateError::Locked) => {
-                Self::Unavailable(error.to_string())
-            }
-            RequestError::Overloaded | RequestError::Update(UpdateError::Busy) => Self::Busy,
+            | RequestError::Update(
+                UpdateError::NotApplied(_) | UpdateError::Locked | UpdateError::Unanswered,
+            ) => Self::Unavailable(error.to_string()),
+            RequestError::Overloaded
+            | RequestError::Update(UpdateError::Busy | UpdateError::Overloaded) => Self::Busy,
             RequestError::Merge(_)
             | RequestError::Update(
                 UpdateError::Mergeable | UpdateError::TooManyKeys(_) | UpdateError::TooManyBytes(_),

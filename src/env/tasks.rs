@@ -187,6 +187,23 @@ impl Tasks {
         done.map(|done| *done).ok_or(ComputeError::Ended)
     }
 
+    /// Runs a task and blocks the calling thread until it has ended. Only for work of [`Self::compute`]. `None`: it takes
+    /// longer than `wait_max`, or computations have no threads of their own.
+    pub fn block_on<T: Send + 'static>(
+        &self,
+        task: impl Future<Output = T> + Send + 'static,
+        wait_max: Duration,
+    ) -> Option<T> {
+        if self.pool.is_inline {
+            return None;
+        }
+        let (result_to, result) = std::sync::mpsc::sync_channel(1);
+        self.spawn(async move {
+            let _too_late = result_to.try_send(task.await);
+        });
+        result.recv_timeout(wait_max).ok()
+    }
+
     /// Wraps bytes so that their memory is freed on a background thread: for large ones this takes milliseconds. If the
     /// processors are busy, many may wait for that. Above a limit, they are freed at once.
     #[must_use]

@@ -28,6 +28,8 @@ mod history;
 #[cfg(test)]
 mod idioms;
 #[cfg(test)]
+mod isolation;
+#[cfg(test)]
 mod join;
 #[cfg(test)]
 mod keyspace;
@@ -48,6 +50,8 @@ mod operate;
 #[cfg(test)]
 #[path = "../oracle/mod.rs"]
 mod oracle;
+#[cfg(test)]
+mod pipelines;
 #[cfg(test)]
 mod races;
 #[cfg(test)]

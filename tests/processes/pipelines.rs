@@ -43,7 +43,10 @@ fn a_flag_a_queue_entry_or_an_unlock_is_never_seen_before_its_data() {
     };
     race(
         &cluster,
-        |pipe, round| pipe.hset(format!("data:{round}"), "f", 1).set("flag", round),
+        |pipe, round| {
+            pipe.hset(format!("data:{round}"), "f", 1)
+                .set("flag", round)
+        },
         |client| {
             let round = client.get("flag").unwrap();
             has_data(client, "data", round);
@@ -51,7 +54,10 @@ fn a_flag_a_queue_entry_or_an_unlock_is_never_seen_before_its_data() {
     );
     race(
         &cluster,
-        |pipe, round| pipe.hset(format!("job:{round}"), "f", 1).rpush("queue", round),
+        |pipe, round| {
+            pipe.hset(format!("job:{round}"), "f", 1)
+                .rpush("queue", round)
+        },
         |client| {
             let round = client.lindex("queue", -1).unwrap();
             has_data(client, "job", round);
@@ -62,7 +68,10 @@ fn a_flag_a_queue_entry_or_an_unlock_is_never_seen_before_its_data() {
     let next = std::cell::Cell::new(1);
     race(
         &cluster,
-        |pipe, round| pipe.hset(format!("guarded:{round}"), "f", 1).del(format!("lock:{round}")),
+        |pipe, round| {
+            pipe.hset(format!("guarded:{round}"), "f", 1)
+                .del(format!("lock:{round}"))
+        },
         |client| {
             let round = next.get();
             if round <= ROUNDS && client.exists(format!("lock:{round}")) == Ok(false) {
@@ -97,7 +106,12 @@ fn with_strict_order_all_reads_and_writes_keep_their_place() {
     race(
         &cluster,
         // With barriers only, the last command would go ahead of the two before it.
-        |pipe, round| pipe.incr("a", 1).set("b", round).set("c", round).incr("d", 1),
+        |pipe, round| {
+            pipe.incr("a", 1)
+                .set("b", round)
+                .set("c", round)
+                .incr("d", 1)
+        },
         |client| {
             let mut pipe = redis::pipe();
             pipe.get("d").get("c").get("b").get("a");

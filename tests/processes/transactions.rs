@@ -293,11 +293,11 @@ fn long_values_change_together_and_what_is_too_long_is_refused() {
     too_long.arg("c").arg(&both).arg("d").arg(&both);
     let refused = too_long.query::<i64>(&mut client).unwrap_err();
     assert_eq!(refused.code(), Some("TOOBIG"), "{refused}");
-    let pairs = Vec::from_iter((0..1_025).map(|number| (format!("many:{number}"), 1)));
+    let pairs = Vec::from_iter((0..32_769).map(|number| (format!("many:{number}"), 1)));
     let mut too_many = redis::cmd("MSETNX");
     let refused = too_many.arg(pairs).query::<i64>(&mut client).unwrap_err();
     assert_eq!(refused.code(), Some("TOOBIG"), "{refused}");
-    assert!(refused.to_string().contains("1024 keys"), "{refused}");
+    assert!(refused.to_string().contains("32768 keys"), "{refused}");
     for node in 0..3 {
         let mut client = cluster.connect(node);
         let lengths: (i64, i64) = (client.hlen("a").unwrap(), client.hlen("b").unwrap());

@@ -17,12 +17,12 @@ use quorate::model::{
 use quorate::net::MemoryGossip;
 use quorate::node::anti_entropy::AntiEntropy;
 use quorate::node::consensus::ProposerStats;
-use quorate::node::coordinator::{Coordinator, Outcome, Request, RequestError};
+use quorate::node::coordinator::{Coordinator, Outcome, Request, RequestError, Together};
 use quorate::node::membership::{
     Directory, Membership as RealMembership, MemoryBoard, MemoryDirectory,
 };
 use quorate::node::status::NodeStatus;
-use quorate::node::transactions::Work as Transaction;
+use quorate::node::transactions::WatchedKey;
 use quorate::protocol::RingProgress;
 use quorate::ring::{Member, Partitions, Phase, RingParams, RingRecord, Share, View};
 use quorate::store::{Limits, Store};
@@ -175,11 +175,20 @@ impl Door {
     }
 
     /// The same for a transaction on several keys.
-    pub(crate) async fn transact(&self, work: Transaction) -> Option<Result<Reply, RequestError>> {
+    pub(crate) async fn transact(&self, together: Together) -> Option<Result<Reply, RequestError>> {
         tokio::select! {
             biased;
             () = self.tasks.stopped() => None,
-            reply = self.coordinator.transact(work, 0) => Some(reply),
+            reply = self.coordinator.run_commands(together) => Some(reply),
+        }
+    }
+
+    /// What `WATCH` remembers of these keys, unless it fails.
+    pub(crate) async fn watch(&self, keys: Vec<bytes::Bytes>) -> Option<Vec<WatchedKey>> {
+        tokio::select! {
+            biased;
+            () = self.tasks.stopped() => None,
+            watched = self.coordinator.watch(keys) => watched.ok(),
         }
     }
 

@@ -3,6 +3,9 @@
 //! Each key is an account: a list of entries that only grows. A transfer adds an entry with its own number to two accounts.
 //! Whoever reads several accounts together must see each transfer in both or in none, and what was there before in the same
 //! order. Each acknowledged transfer must be there once, and one that failed must not.
+//!
+//! Transfers append to the accounts, run a script that does not declare them, or overwrite them after `WATCH`. Some come in
+//! bursts, which are committed as groups, and some lock many other keys, too.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -10,12 +13,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::command::{Change, Command, Commands, Reply, apply_all};
+use quorate::command::{Change, Command, Commands, Reply};
 use quorate::env::SeededRng;
 use quorate::model::{Database, Level, Quorum};
 use quorate::node::consensus::UpdateError;
-use quorate::node::coordinator::{Action, Outcome, Request, RequestError};
-use quorate::node::transactions::Work;
+use quorate::node::coordinator::{Action, Outcome, Request, RequestError, Together};
+use quorate::node::transactions::WatchedKey;
 use quorate::resp::KeptRequest;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
@@ -137,29 +140,25 @@ impl World {
     }
 
     /// Runs commands together. `None`: nothing was sent.
-    async fn transact(&self, node: usize, commands: Vec<Vec<String>>) -> Option<Ran> {
+    async fn transact(
+        &self,
+        node: usize,
+        commands: Vec<Vec<String>>,
+        watched: Vec<WatchedKey>,
+    ) -> Option<Ran> {
         let door = self.open(node)?;
         let call = self.tick();
         let shown = format!("{commands:?}");
         let commands: Commands = commands.iter().map(|words| command(words)).collect();
-        let keys = commands.iter();
-        let keys = keys.flat_map(|(database, joint)| joint.ring_keys(*database));
-        let work = Work {
-            keys: keys.collect(),
-            is_read: commands.iter().all(|(_, joint)| joint.is_read()),
-            is_slow: false,
-            uses: commands.iter().map(|(_, joint)| joint.uses()).sum(),
-            run: Box::new(move |states, context| {
-                apply_all(&commands, states, context).map(Reply::Array)
-            }),
-        };
-        let reply = door.transact(work).await;
+        let reply = door.transact(Together { commands, watched }).await;
         let end = self.tick();
         self.note(node, (call, end), &format!("{shown}: {reply:?}"));
         let (fate, replies) = match reply {
             Some(Ok(Reply::Array(replies))) => (Fate::Made, replies),
             Some(Err(RequestError::Update(error))) => (fate(error), Vec::new()),
-            Some(Err(RequestError::Overloaded)) => (Fate::NotApplied, Vec::new()),
+            Some(Ok(Reply::NoArray) | Err(RequestError::Overloaded)) => {
+                (Fate::NotApplied, Vec::new())
+            }
             _ => (Fate::Open, Vec::new()),
         };
         Some(Ran {
@@ -173,7 +172,7 @@ impl World {
     /// Reads some accounts together.
     async fn audit(&self, node: usize, accounts: &[usize]) -> bool {
         let commands = accounts.iter().map(|account| get(*account)).collect();
-        match self.transact(node, commands).await {
+        match self.transact(node, commands, Vec::new()).await {
             Some(ran) if ran.fate == Fate::Made => {
                 self.seen(accounts, &ran);
                 true
@@ -203,8 +202,17 @@ impl World {
             let name = format!("b{account}");
             vec!["APPEND".to_owned(), name, format!("{number:>width$} ")]
         };
-        let commands = vec![get(from), get(to), add(from), add(to)];
-        let Some(ran) = self.transact(node, commands).await else {
+        let mut commands = vec![get(from), get(to), add(from), add(to)];
+        if number.is_multiple_of(WIDE_ONE_IN) {
+            let pairs = (0..WIDE_KEYS).flat_map(|key| [format!("b:{key}"), String::new()]);
+            commands.push(["MSET".to_owned()].into_iter().chain(pairs).collect());
+        } else if number.is_multiple_of(3) {
+            for command in &mut commands {
+                let eval = ["EVAL", "return redis.call(unpack(ARGV))", "0"];
+                command.splice(..0, eval.map(str::to_owned));
+            }
+        }
+        let Some(ran) = self.transact(node, commands, Vec::new()).await else {
             return;
         };
         if ran.fate == Fate::Made {
@@ -212,6 +220,40 @@ impl World {
             self.seen(&accounts, &ran);
         }
         self.added(number, accounts.to_vec(), &ran);
+    }
+
+    /// Adds an entry to two accounts by overwriting them. If `WATCH` misses a change, an entry is lost.
+    async fn overwrite(&self, node: usize, accounts: [usize; 2]) -> Option<()> {
+        let names = accounts.map(|account| format!("b{account}"));
+        let watched = self
+            .open(node)?
+            .watch(names.clone().map(Bytes::from).into())
+            .await?;
+        let read = self
+            .transact(node, accounts.map(get).into(), Vec::new())
+            .await;
+        let read = read.filter(|read| read.fate == Fate::Made)?;
+        self.seen(&accounts, &read);
+        let (number, width) = (self.number(), self.width);
+        let sets = names.into_iter().zip(&read.replies).map(|(name, reply)| {
+            let all = entries(reply).into_iter().chain([number]);
+            let texts = Vec::from_iter(all.map(|entry| format!("{entry:>width$} ")));
+            vec!["SET".to_owned(), name, texts.concat()]
+        });
+        let ran = self.transact(node, sets.collect(), watched).await?;
+        self.added(number, accounts.to_vec(), &ran);
+        Some(())
+    }
+
+    /// Sends several transfers through one node at once.
+    async fn burst(&self, node: usize, from: usize) {
+        let with = |distance| [from, (from + distance) % ACCOUNTS];
+        tokio::join!(
+            Box::pin(self.transfer(node, with(1))),
+            Box::pin(self.overwrite(node, with(1))),
+            Box::pin(self.overwrite(node, with(2))),
+            Box::pin(self.transfer(node, with(3))),
+        );
     }
 
     /// Adds an entry to one account, by an update that knows nothing of transactions.
@@ -274,7 +316,9 @@ impl World {
             let from = below(ACCOUNTS as u64);
             let to = (from + 1 + below(ACCOUNTS as u64 - 1)) % ACCOUNTS;
             match below(10) {
-                0..6 => self.transfer(node, [from, to]).await,
+                0..4 => self.transfer(node, [from, to]).await,
+                4 => _ = self.overwrite(node, [from, to]).await,
+                5 => self.burst(node, from).await,
                 6..8 => self.add(node, from).await,
                 _ => _ = self.audit(node, &all).await,
             }
@@ -351,6 +395,8 @@ const fn fate(error: UpdateError) -> Fate {
         UpdateError::NotApplied(_)
         | UpdateError::Busy
         | UpdateError::Locked
+        | UpdateError::Unanswered
+        | UpdateError::Overloaded
         | UpdateError::Mergeable
         | UpdateError::TooManyKeys(_)
         | UpdateError::TooManyBytes(_) => Fate::NotApplied,
@@ -551,5 +597,8 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
 }
 
 const ACCOUNTS: usize = 4;
+/// More keys than are locked in one round.
+const WIDE_KEYS: usize = 150;
+const WIDE_ONE_IN: u64 = 100;
 const CLIENTS: u32 = 5;
 const VIRTUAL_TIME: Duration = Duration::from_secs(40);

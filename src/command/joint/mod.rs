@@ -4,6 +4,7 @@
 //! `node/transactions`.
 
 pub(super) mod bits;
+mod blind;
 mod events;
 pub(super) mod keys;
 pub(super) mod pop;
@@ -413,7 +414,7 @@ pub fn apply_all_in(
         states.select(*database);
         let is_late = !replies.is_empty() && context.limit.is_over();
         let reply = (!is_late).then(|| joint.apply_in(states, host, context));
-        if states.is_incomplete() || host.is_incomplete() {
+        if states.must_stop() || host.is_incomplete() {
             // They are executed again with more keys.
             return Err(Reply::Nil);
         }

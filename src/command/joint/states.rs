@@ -38,6 +38,8 @@ pub struct States {
     of: BTreeMap<Bytes, State>,
     /// The states at the beginning, of keys that can be written as a difference.
     before: BTreeMap<Bytes, State>,
+    /// The states at the last checkpoint, of the keys that were used since.
+    undo: Option<BTreeMap<Bytes, State>>,
     guesser: Option<Guesser>,
     /// A command has used a key that is neither known nor guessed.
     lacks_state: bool,
@@ -79,11 +81,14 @@ impl States {
 
     /// A copy of the states of these keys, for commands that may have to be undone.
     #[must_use]
-    pub fn part(&self, keys: &BTreeSet<Bytes>) -> Self {
-        let state = |key: &Bytes| Some((key.clone(), self.of.get(key)?.clone()));
+    pub fn part(&self, keys: impl Iterator<Item = Bytes>, now: Millis) -> Self {
+        let state = |key| {
+            let mut state = self.of.get(&key)?.clone();
+            state.drop_if_expired(now);
+            Some((key, state))
+        };
         Self {
-            of: keys.iter().filter_map(state).collect(),
-            guesser: self.guesser.clone(),
+            of: keys.filter_map(state).collect(),
             ..Self::new(self.database)
         }
     }
@@ -179,6 +184,11 @@ impl States {
                 None => self.lacks_state = true,
             }
             self.missing.insert(key);
+        }
+        if let Some(undo) = &mut self.undo
+            && let Some((key, state)) = self.of.get_key_value(&key[..])
+        {
+            undo.entry(key.clone()).or_insert_with(|| state.clone());
         }
         self.of.get_mut(&key[..]).ok_or(Reply::Nil)
     }
@@ -282,9 +292,21 @@ impl States {
         Reply::Integer(0)
     }
 
-    /// Undoes all changes.
-    pub(in crate::command) fn restore(&mut self, before: Self) {
-        (self.of, self.messages) = (before.of, before.messages);
+    /// Begins changes that may be undone. Returns the number of messages so far, for [`Self::restore`].
+    pub(in crate::command) fn checkpoint(&mut self) -> usize {
+        self.undo = Some(BTreeMap::new());
+        self.messages.as_ref().map_or(0, Vec::len)
+    }
+
+    /// Undoes the changes since the checkpoint. Those of a run on guesses stay: nothing of it is written, and the next
+    /// script may derive its keys from them.
+    pub(in crate::command) fn restore(&mut self, message_count: usize) {
+        if self.guesser.is_none() || self.missing.is_empty() {
+            self.of.extend(self.undo.take().unwrap_or_default());
+        }
+        if let Some(messages) = &mut self.messages {
+            messages.truncate(message_count);
+        }
     }
 }
 

@@ -39,7 +39,7 @@ impl Calls<'_> {
         let request = KeptRequest::of_words(&words);
         drop(words);
         let reply = self.command(request.args()).map_err(Error::external)?;
-        if self.states.is_incomplete() || self.host.is_incomplete() {
+        if self.states.must_stop() || self.host.is_incomplete() {
             return Err(Error::external(self.meter.end(Ended::OtherKey)));
         }
         self.meter.check().map_err(Error::external)?;

@@ -63,7 +63,7 @@ pub(in crate::command) fn run(
         Ok(meter) => meter,
         Err(ended) => return Reply::Error(format!("ERR {ended}")),
     };
-    let (before, events, database) = (states.clone(), host.event_count(), states.database());
+    let (before, events, database) = (states.checkpoint(), host.event_count(), states.database());
     let machine = match Machine::take(&meter) {
         Ok(machine) => machine,
         Err(error) => return Reply::Error(error_text(&error, &script_name(&script.source))),

@@ -49,7 +49,7 @@ pub(super) struct Executor<'a> {
     pub(super) tally: Tally,
     pub(super) plan: Plan,
     pub(super) output: Output,
-    /// Each command waits for the previous one, as in a transaction.
+    /// A transaction runs: each command waits for the previous one, and runs even if the client has left.
     pub(super) is_ordered: bool,
     /// The wall clock when the current input arrived.
     pub(super) now: Millis,
@@ -309,7 +309,13 @@ impl Executor<'_> {
             ) if query.is_about_use() => {
                 Box::pin(self.run_usage(kind, key, query)).await;
             }
-            Command::Data(kind, command) => self.run_data(kind, command, bytes).await,
+            Command::Data(kind, command) => {
+                let has_run = self.must_be_atomic(&command)
+                    && Box::pin(self.run_atomically(kind, &command)).await;
+                if !has_run {
+                    self.run_data(kind, command, bytes).await;
+                }
+            }
             Command::Ring(kind, command) => {
                 if !self.begin_alone(kind, WORK_OF_OTHERS).await {
                     return Next::Close;
@@ -358,12 +364,12 @@ impl Executor<'_> {
     }
 
     /// Prepares for a command that runs outside the plan: earlier commands run and get their replies first. Returns
-    /// whether the connection is still open.
+    /// whether it is still to be run.
     async fn begin_alone(&mut self, kind: CommandKind, work: usize) -> bool {
         self.flush().await;
         self.output.spend(work);
         self.session.note(kind, self.shared.env.clock.wall());
-        self.output.closed().is_none()
+        self.output.closed().is_none() || self.is_ordered
     }
 
     pub(super) fn count(&mut self, kind: CommandKind, is_ok: bool) {
@@ -378,7 +384,7 @@ impl Executor<'_> {
             self.plan.add(&wide, key, value);
             self.output.spend(value.len() / BYTES_PER_COMMAND);
             self.output.relieve().await;
-            if self.output.closed().is_some() {
+            if self.output.closed().is_some() && (!self.is_ordered || self.is_stopping()) {
                 // No part of the command has run, and none will.
                 return;
             }
@@ -650,6 +656,7 @@ impl Executor<'_> {
         let now = begun.unwrap_or_else(|| self.shared.env.clock.now());
         let protocol = self.session.protocol();
         let is_large = self.plan.is_large();
+        let must_finish = self.is_ordered && !self.plan.is_read_only();
         let rules = &self.config.levels;
         let levels = |key: &[u8]| {
             let levels = self.session.levels().of(key, rules);
@@ -670,6 +677,7 @@ impl Executor<'_> {
                 levels: &levels,
                 now: now.wall,
                 counters,
+                must_finish,
             };
             let mut running = pin!(self.plan.run(context, &mut self.output, protocol));
             match is_large {

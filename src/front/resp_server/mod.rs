@@ -70,6 +70,7 @@ mod stats;
 mod step;
 mod transaction;
 mod unread;
+mod watch_list;
 
 use std::fmt;
 use std::io;

@@ -1,14 +1,12 @@
 //! Commands about the whole ring: databases, the names of keys, publishing messages.
 
-use bytes::Bytes;
-
 use super::executor::Executor;
 use super::keys::KeysError;
 use super::replies::number;
 use super::{Shared, channels, keys};
-use crate::command::{Change, KeysQuery, Reply, RingCommand};
-use crate::model::{Database, Level};
-use crate::node::coordinator::{Action, Outcome, Request, RequestError, error_text};
+use crate::command::{KeysQuery, Reply, RingCommand};
+use crate::model::Database;
+use crate::node::coordinator::{RequestError, error_text};
 
 impl Executor<'_> {
     /// Runs a command and replies to it. Returns whether it succeeded.
@@ -64,23 +62,6 @@ async fn flush(is_all: bool, database: Database, shared: &Shared) -> Reply {
     };
     let flushed = shared.coordinator.flush(&databases).await;
     flushed.map_or_else(failure, |()| Reply::Ok)
-}
-
-/// Runs one update.
-pub(super) async fn run_update(key: Bytes, change: Change, shared: &Shared) -> Reply {
-    let request = Request {
-        key,
-        action: Action::Update(change),
-        level: Level::Quorum,
-        is_sloppy: false,
-    };
-    let ran = shared.coordinator.run(vec![request]).await;
-    match ran.outcomes.into_iter().next() {
-        Some(Outcome::Updated(reply)) => reply,
-        Some(Outcome::Failed(error)) => failure(error),
-        // One request has one outcome, and this one is an update.
-        _ => Reply::error("ERR no answer"),
-    }
 }
 
 /// The reply to a request that has failed.

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
@@ -10,21 +9,11 @@ use super::Config;
 use super::clients::Client;
 use super::levels::{ConnectionLevels, Door};
 use super::login::Login;
+use super::watch_list::WatchList;
 use crate::command::{Command, CommandError, CommandKind, DataCommand, Replies, SessionCommand};
-use crate::model::{Database, Level, Levels, Millis, Version};
+use crate::model::{Database, Level, Levels, Millis};
+use crate::node::transactions::WatchedKey;
 use crate::resp::{Protocol, Received, RequestQueue};
-
-/// A watched key, and its version at the time of `WATCH`.
-#[derive(Debug)]
-pub(super) struct Watched {
-    pub(super) key: Bytes,
-    /// The version of its record; `None`: there was none.
-    pub(super) version: Option<Version>,
-    /// It had a value, which may expire.
-    pub(super) is_live: bool,
-    /// This client has sent a command since that may have created it.
-    pub(super) may_be_created: bool,
-}
 
 /// Why a client is not logged in. The text is the error reply.
 #[derive(Debug, Clone, Copy, Error)]
@@ -89,7 +78,7 @@ pub(super) struct Session {
     protocol: Protocol,
     is_logged_in: bool,
     queue: Option<Queue>,
-    watched: Vec<Watched>,
+    watched: WatchList,
     replies: Replies,
     database: Database,
     levels: ConnectionLevels,
@@ -116,7 +105,7 @@ impl Session {
             protocol: Protocol::Resp2,
             is_logged_in,
             queue: None,
-            watched: Vec::new(),
+            watched: WatchList::default(),
             replies: Replies::On,
             database: Database::default(),
             sloppy_writes: 0,
@@ -261,13 +250,8 @@ impl Session {
     }
 
     /// Watches a key, unless it is watched already. `false`: too many are.
-    pub(super) fn watch(&mut self, key: Watched) -> bool {
-        let is_watched = self.watched.iter().any(|watched| watched.key == key.key);
-        if !is_watched && self.watched.len() < WATCHED_MAX {
-            self.watched.push(key);
-            return true;
-        }
-        is_watched
+    pub(super) fn watch(&mut self, key: WatchedKey) -> bool {
+        self.watched.add(key)
     }
 
     /// Records that a command runs that may create keys that are watched.
@@ -276,18 +260,13 @@ impl Session {
             return;
         }
         for key in command.keys() {
-            let key = self.database.key(key);
-            let of_key = self
-                .watched
-                .iter_mut()
-                .filter(|watched| watched.key == *key);
-            of_key.for_each(|watched| watched.may_be_created = true);
+            self.watched.on_own_write(&self.database.key(key));
         }
     }
 
     /// Ends the watch and returns the keys.
-    pub(super) fn take_watched(&mut self) -> Vec<Watched> {
-        std::mem::take(&mut self.watched)
+    pub(super) fn take_watched(&mut self) -> Vec<WatchedKey> {
+        self.watched.take()
     }
 
     /// Whether the client gets replies.
@@ -368,8 +347,7 @@ impl Session {
 
     /// Bytes of commands that are queued for `EXEC`, and of watched keys.
     pub(super) fn queued_bytes(&self) -> usize {
-        let watched: usize = self.watched.iter().map(|watched| watched.key.len()).sum();
-        watched
+        self.watched.memory()
             + self
                 .queue
                 .as_ref()
@@ -404,8 +382,6 @@ fn is_open_to_all(command: &Command<'_>) -> bool {
     )
 }
 
-/// How many keys a connection can watch.
-pub(super) const WATCHED_MAX: usize = 256;
 /// The least that a queued command counts: about the cost of a command besides its bytes.
 const QUEUED_BYTES: usize = 64;
 /// The least number of commands, for a small `max_value_bytes`.

@@ -1,37 +1,69 @@
 //! Commands on several keys together, and transactions: the commands between `MULTI` and `EXEC`.
 
 use std::collections::{HashSet, VecDeque};
+use std::hash::BuildHasher;
 
 use bytes::Bytes;
+use tracing::warn;
 
 use super::executor::Executor;
-use super::output::BYTES_PER_COMMAND;
+use super::levels::level_of;
+use super::output::{BYTES_PER_COMMAND, Closed};
 use super::replies::{self};
-use super::ring_wide::{failure, run_update};
 use super::scripts::NotRun;
-use super::session::{Next, WATCHED_MAX, Watched};
+use super::session::Next;
 use crate::command::{
-    Change, Command, CommandKind, Commands, Joint, Keys, Reply, RingCommand, SessionCommand,
+    Change, Command, CommandKind, Commands, DataCommand, Joint, Keys, Reply, RingCommand,
+    SessionCommand,
 };
 use crate::model::{Database, Level};
 use crate::net::LARGE_BYTES;
-use crate::node::coordinator::{Action, Outcome, Request, Together, error_text};
+use crate::node::consensus::UpdateError;
+use crate::node::coordinator::{Action, Outcome, Request, RequestError, Together, error_text};
+use crate::node::transactions::{KEYS_MAX, SLICE_COMMANDS, WatchedKey};
 use crate::resp::{QueueReader, Received, RequestQueue};
+use crate::wire::ORDER_SINCE;
 
-/// Commands of a transaction that are executed together, before anything else.
-struct Part {
-    commands: Commands,
-    watched: Vec<Watched>,
+/// How the commands on keys of a `MULTI` are executed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Grouping {
+    Whole,
+    /// In parts that are each atomic, because the whole exceeds a limit.
+    Parts,
+    /// Like commands outside of a transaction, but each waits for the one before it.
+    Single,
 }
 
-/// What the queued requests of a [`Part`] get as replies.
-struct Results {
-    /// The number of requests. A part ends with a command that is about the whole ring.
+/// What the commands on keys of a `MULTI` amount to.
+#[derive(Debug, Default)]
+struct Extent {
+    commands: usize,
+    /// How often they name a key, and how often a mergeable one.
+    uses: usize,
+    mergeable_uses: usize,
+    bytes: usize,
+    has_writes: bool,
+    /// The limit that they exceed. Then the other fields are incomplete.
+    excess: Option<String>,
+}
+
+/// Queued requests whose commands on keys are executed together, before the others.
+#[derive(Default)]
+struct Part {
     requests: usize,
-    /// For each command on keys among them, why it was not executed, if so.
+    /// For each command on keys, why it is not executed, if so.
     refused: VecDeque<Option<String>>,
-    /// The replies of those that were executed.
-    replies: VecDeque<Reply>,
+    /// The replies of the others. `None`: they run one by one instead.
+    replies: Option<VecDeque<Reply>>,
+}
+
+/// Why commands have no replies.
+enum NotExecuted {
+    /// A watched key has changed.
+    Changed,
+    /// They cannot be atomic; with the error reply.
+    Unfit(String),
+    Failed(RequestError),
 }
 
 impl Executor<'_> {
@@ -44,16 +76,72 @@ impl Executor<'_> {
                 return self.refuse(error.to_string()).await;
             }
         };
+        let reply = self.transact_one(joint).await;
+        self.send_result(kind, None, reply).await;
+    }
+
+    /// Whether a command is an `MGET` or `MSET` of several keys, of which one has the level `linearizable`.
+    pub(super) fn must_be_atomic(&self, command: &DataCommand<'_>) -> bool {
+        let is_linearizable = |key| {
+            let levels = self.session.levels().of(key, &self.config.levels);
+            level_of(command, levels) == Level::Linearizable
+        };
+        let keys = || command.keys().take(KEYS_MAX);
+        matches!(command, DataCommand::MGet { .. } | DataCommand::MSet { .. })
+            && !self.is_ordered
+            && keys().nth(1).is_some()
+            && keys().any(is_linearizable)
+            && !keys().any(|key| self.is_mergeable(key))
+    }
+
+    /// Runs an `MGET` or `MSET` as a transaction. Returns `false` if it is too large for that, and has not run.
+    pub(super) async fn run_atomically(
+        &mut self,
+        kind: CommandKind,
+        command: &DataCommand<'_>,
+    ) -> bool {
+        let keys_max = self.atomic_keys_max();
+        let copy = if let DataCommand::MGet { keys } = *command {
+            (keys.len() <= keys_max).then_some(DataCommand::MGet { keys })
+        } else if let DataCommand::MSet { pairs } = *command {
+            (pairs.len() <= keys_max).then_some(DataCommand::MSet { pairs })
+        } else {
+            None
+        };
+        let reply = match copy.and_then(DataCommand::joint) {
+            Some(joint) => self.transact_one(joint).await,
+            None => Err(NotExecuted::Unfit(format!(
+                "it has more than {keys_max} keys"
+            ))),
+        };
+        if let Err(NotExecuted::Unfit(why)) = &reply {
+            self.output.release();
+            self.note_not_atomic(why);
+            return false;
+        }
+        self.send_result(kind, Some(Level::Linearizable), reply)
+            .await;
+        true
+    }
+
+    async fn transact_one(&mut self, joint: Joint) -> Result<Reply, NotExecuted> {
         self.flush().await;
-        let part = Part {
-            commands: vec![(self.session.database(), joint)],
-            watched: Vec::new(),
-        };
-        let reply = match self.transact(part).await {
-            Reply::Array(replies) => replies.into_iter().next().unwrap_or(Reply::Nil),
-            reply => reply,
-        };
-        self.count(kind, !matches!(reply, Reply::Error(_)));
+        let commands = vec![(self.session.database(), joint)];
+        let mut replies = self.transact(commands, Vec::new()).await?;
+        Ok(replies.pop().unwrap_or(Reply::Nil))
+    }
+
+    async fn send_result(
+        &mut self,
+        kind: CommandKind,
+        level: Option<Level>,
+        reply: Result<Reply, NotExecuted>,
+    ) {
+        let reply = reply.unwrap_or_else(NotExecuted::into_reply);
+        self.shared
+            .stats
+            .count(kind, !matches!(reply, Reply::Error(_)));
+        self.tally.add(kind, level);
         replies::send(&reply, &mut self.output, self.session.protocol()).await;
         self.output.release();
     }
@@ -74,272 +162,351 @@ impl Executor<'_> {
 
     /// Remembers the versions of keys, so that a transaction fails if they change.
     pub(super) async fn watch(&mut self, keys: Keys<'_>) -> bool {
-        let database = self.session.database();
-        let request = |key: &[u8]| Request {
-            key: Bytes::copy_from_slice(&database.key(key)),
-            action: Action::Update(Change::Read),
-            level: Level::Quorum,
-            is_sloppy: false,
-        };
-        let mut names = HashSet::new();
-        let requests = keys.iter().filter(|key| names.insert(*key)).map(request);
-        let requests: Vec<_> = requests.collect();
-        if requests.len() > WATCHED_MAX {
+        if keys.len() > KEYS_MAX {
             return self.reply_error(TOO_MANY_WATCHED);
         }
-        // The outcomes have the values too, so there must not be many at a time.
-        for some in requests.chunks(WATCHED_AT_ONCE) {
-            let outcomes = self.shared.coordinator.run(some.to_vec()).await.outcomes;
-            for (request, outcome) in some.iter().zip(outcomes) {
-                let watched = match outcome {
-                    Outcome::Updated(Reply::Seen(seen, version)) => Watched {
-                        key: request.key.clone(),
-                        version,
-                        is_live: seen.is_some(),
-                        may_be_created: false,
-                    },
-                    Outcome::Failed(error) => return self.reply_error(&error_text(error)),
-                    _ => continue,
-                };
-                if !self.session.watch(watched) {
-                    return self.reply_error(TOO_MANY_WATCHED);
+        let (coordinator, database) = (&self.shared.coordinator, self.session.database());
+        let keys = Vec::from_iter(
+            keys.iter()
+                .map(|key| Bytes::copy_from_slice(&database.key(key))),
+        );
+        match coordinator.watch(keys).await {
+            Ok(watched) => {
+                if watched.into_iter().all(|key| self.session.watch(key)) {
+                    return self.reply_simple("OK");
                 }
+                self.reply_error(TOO_MANY_WATCHED)
             }
+            Err(error) => self.reply_error(&error_text(error)),
         }
-        self.reply_simple("OK")
     }
 
-    /// Runs the commands of a `MULTI`.
+    /// Runs the commands of a `MULTI`, to their end even if the client leaves.
     ///
     /// Those on keys are executed together. A command that is about the whole ring, such as `FLUSHDB`, runs between those
     /// before it and those behind it. The queue holds arguments and not commands, which take far more memory:
     /// millions may be queued.
     pub(super) async fn run_transaction(&mut self, queue: &RequestQueue) -> Next {
         self.flush().await;
-        let watched = self.session.take_watched();
-        let is_atomic = self.is_atomic(queue, &watched).await;
-        if !is_atomic && !watched.is_empty() {
-            self.reply_error(TOO_MANY_KEYS);
-            return Next::Go;
-        }
-        let (mut watched, mut next, mut reader) = (Some(watched), Next::Go, queue.reader());
-        self.is_ordered = true;
-        while reader.remaining() > 0 || watched.is_some() {
-            let is_first = watched.is_some();
-            let mut part = Part {
-                commands: Vec::new(),
-                watched: watched.take().unwrap_or_default(),
-            };
-            let mut results = Results {
-                requests: reader.remaining(),
-                refused: VecDeque::new(),
-                replies: VecDeque::new(),
-            };
-            if is_atomic {
-                self.gather(reader.clone(), &mut part, &mut results).await;
+        let mut watched = self.session.take_watched();
+        let extent = self.measure(queue).await;
+        let may_split = watched.is_empty() && extent.may_split();
+        let mut grouping = match &extent.excess {
+            Some(why) if watched.is_empty() => {
+                self.note_not_atomic(why);
+                Grouping::Parts
             }
-            let count = part.commands.len();
-            let replied = match part.commands.is_empty() && part.watched.is_empty() {
-                true => Reply::Array(Vec::new()),
-                false => self.transact(part).await,
-            };
-            results.replies = match replied {
-                Reply::Array(replies) => replies.into(),
-                Reply::Error(text) if is_first => {
-                    self.reply_error(&text);
-                    break;
-                }
-                _ if is_first => {
-                    self.reply().null_array();
-                    break;
-                }
-                // The commands before these have run.
-                reply => std::iter::repeat_n(reply, count).collect(),
-            };
-            if is_first {
+            Some(why) => {
+                self.reply_error(&format!(
+                    "ERR a transaction after WATCH is too large: {why}; nothing was changed"
+                ));
+                return Next::Go;
+            }
+            None if watched.is_empty() && !extent.needs_transaction() => Grouping::Single,
+            None => Grouping::Whole,
+        };
+        let (mut is_first, mut next, mut reader) = (true, Next::Go, queue.reader());
+        self.is_ordered = true;
+        while is_first || (reader.remaining() > 0 && !self.is_stopping()) {
+            let (mut part, commands) = self.gather(reader.clone(), grouping).await;
+            let count = commands.len();
+            if count > 0 || grouping == Grouping::Whole {
+                part.replies = match self.transact(commands, std::mem::take(&mut watched)).await {
+                    Ok(replies) => Some(replies.into()),
+                    Err(NotExecuted::Unfit(_)) if grouping == Grouping::Parts => None,
+                    Err(NotExecuted::Unfit(why)) if may_split => {
+                        self.note_not_atomic(&why);
+                        grouping = Grouping::Parts;
+                        continue;
+                    }
+                    Err(why) if is_first => {
+                        self.send_reply(&why.into_reply()).await;
+                        break;
+                    }
+                    // The commands before these have run.
+                    Err(why) => Some(vec![why.into_reply(); count].into()),
+                };
+            }
+            if std::mem::take(&mut is_first) {
                 self.reply().array(queue.len());
             }
-            next = next.max(self.reply_to_part(&mut reader, results, is_atomic).await);
-            if self.output.closed().is_some() {
-                // The rest does not run: nobody would receive the replies.
-                break;
-            }
+            next = next.max(self.reply_to_part(&mut reader, part).await);
+            self.flush().await;
         }
-        self.flush().await;
         self.output.release();
         self.is_ordered = false;
         next
     }
 
-    /// Whether the commands of a transaction are executed together. Not if that makes no difference, or if they have too
-    /// many keys for that.
-    async fn is_atomic(&mut self, queue: &RequestQueue, watched: &[Watched]) -> bool {
-        let (mut keys, mut commands, mut is_read) = (watched.len(), 0, true);
-        let mut mergeable = 0;
-        let (mut reader, mut all_bytes) = (queue.reader(), 0);
-        while let Some(Received { args, bytes }) = reader.read() {
-            all_bytes += bytes;
-            if let Ok(Command::Data(_, command)) = Command::parse(args) {
-                commands += 1;
-                keys += command.keys().count();
-                mergeable += command.keys().filter(|key| self.is_mergeable(key)).count();
-                is_read &= command.is_read();
-            }
-            if keys > KEYS_MAX || all_bytes > BYTES_MAX {
-                return false;
-            }
-            self.output.spend(bytes / BYTES_PER_COMMAND);
-            self.output.relieve().await;
-        }
-        let is_snapshot = self.session.levels().shown().read == Level::Linearizable;
-        // Changes of mergeable values have no order that a transaction could keep.
-        let is_possible = mergeable == 0 || mergeable < keys;
-        let makes_difference = commands > 1 && (!is_read || is_snapshot);
-        !watched.is_empty() || (is_possible && makes_difference)
+    /// Whether this node has ended the connection, by `CLIENT KILL` or a shutdown. Only that stops a transaction that runs in
+    /// parts.
+    pub(super) const fn is_stopping(&self) -> bool {
+        matches!(
+            self.output.closed(),
+            Some(Closed::Killed | Closed::Draining)
+        )
     }
 
-    /// Adds the commands on keys to a part, up to one that is about the whole ring.
-    async fn gather(&self, mut reader: QueueReader<'_>, part: &mut Part, results: &mut Results) {
-        let (mut requests, mut database) = (0, self.session.database());
-        while let Some(Received { args, .. }) = reader.read() {
-            requests += 1;
+    fn note_not_atomic(&self, why: &str) {
+        self.shared.coordinator.transactions().count_not_atomic();
+        let client = self.session.client().address();
+        warn!(
+            client,
+            why,
+            "a transaction cannot be atomic and runs in parts: other clients may see it half done"
+        );
+    }
+
+    /// Nodes of wire version 12 abort a transaction that takes long, even if it makes progress.
+    fn atomic_keys_max(&self) -> usize {
+        if self.shared.coordinator.oldest_peer() >= ORDER_SINCE {
+            KEYS_MAX
+        } else {
+            PART_USES_MAX
+        }
+    }
+
+    /// Takes time linear in the queue, and memory linear in the limit for keys.
+    async fn measure(&mut self, queue: &RequestQueue) -> Extent {
+        let keys_max = self.atomic_keys_max();
+        // Commands are longer than what they write. If that does not fit, the commit says so.
+        let bytes_max = PART_BYTES_MAX.max(2 * self.limits().value_bytes_max);
+        let (mut extent, mut hashes) = (Extent::default(), HashSet::new());
+        let mut reader = queue.reader();
+        while let Some(Received { args, bytes }) = reader.read() {
+            let mut uses = 0;
+            if let Ok(Command::Data(_, command)) = Command::parse(args) {
+                for key in command.keys().take(KEYS_MAX + 1) {
+                    uses += 1;
+                    extent.mergeable_uses += usize::from(self.is_mergeable(key));
+                    hashes.insert(hashes.hasher().hash_one(key));
+                }
+                extent.commands += 1;
+                extent.uses += uses;
+                extent.bytes += bytes;
+                extent.has_writes |= !command.is_read();
+            }
+            if hashes.len() > keys_max || uses > KEYS_MAX {
+                extent.excess = Some(format!("it has more than {keys_max} keys"));
+                break;
+            }
+            if extent.bytes > bytes_max {
+                extent.excess = Some(format!("its commands have more than {bytes_max} bytes"));
+                break;
+            }
+            self.pause_after(bytes).await;
+        }
+        extent
+    }
+
+    /// The next part, and its commands on keys. It ends with a command that is about the whole ring.
+    async fn gather(
+        &mut self,
+        mut reader: QueueReader<'_>,
+        grouping: Grouping,
+    ) -> (Part, Commands) {
+        let (mut part, mut commands) = (Part::default(), Vec::new());
+        if grouping == Grouping::Single {
+            part.requests = reader.remaining();
+            return (part, commands);
+        }
+        let (mut uses, mut all_bytes, mut database) = (0, 0, self.session.database());
+        while let Some(Received { args, bytes }) = reader.read() {
             match Command::parse(args) {
                 Ok(Command::Data(_, command)) => {
+                    uses += command.keys().take(PART_USES_MAX + 1).count().max(1);
+                    all_bytes += bytes;
+                    if grouping == Grouping::Parts
+                        && (uses > PART_USES_MAX || all_bytes > PART_BYTES_MAX)
+                    {
+                        // A command that is larger than a part runs by itself.
+                        part.requests = part.requests.max(1);
+                        break;
+                    }
                     let joint = match command.joint() {
                         Some(joint) => self.with_script(joint).await,
                         None => Err(NotRun::Unknown),
                     };
-                    results
-                        .refused
+                    part.refused
                         .push_back(joint.as_ref().err().map(NotRun::to_string));
-                    part.commands.extend(joint.map(|joint| (database, joint)));
+                    commands.extend(joint.map(|joint| (database, joint)));
                 }
                 Ok(Command::Session(_, SessionCommand::Select(number))) => {
                     // An index out of range is an error and selects nothing.
                     database = Database::try_from(number).unwrap_or(database);
                 }
                 Ok(Command::Ring(_, command)) if is_about_keys(&command) => {
-                    results.requests = requests;
-                    return;
+                    part.requests += 1;
+                    break;
                 }
                 Ok(_) | Err(_) => {}
             }
+            part.requests += 1;
+            self.pause_after(bytes).await;
         }
+        (part, commands)
     }
 
-    /// Replies to the commands of a part. Those on keys have these results, and all others run now.
-    async fn reply_to_part(
-        &mut self,
-        reader: &mut QueueReader<'_>,
-        mut results: Results,
-        is_atomic: bool,
-    ) -> Next {
+    /// Replies to the requests of a part. Those that have no result yet run now.
+    async fn reply_to_part(&mut self, reader: &mut QueueReader<'_>, mut part: Part) -> Next {
         let mut next = Next::Go;
-        for _ in 0..results.requests {
+        for _ in 0..part.requests {
             let Some(Received { args, bytes }) = reader.read() else {
                 break;
             };
-            match Command::parse(args) {
-                Err(error) => self.refuse(error.to_string()).await,
-                Ok(Command::Data(kind, _)) if is_atomic => {
+            self.begin_again();
+            match (Command::parse(args), &mut part.replies) {
+                (Err(error), _) => self.refuse(error.to_string()).await,
+                (Ok(Command::Data(kind, _)), Some(replies)) => {
                     self.flush().await;
-                    let reply = match results.refused.pop_front().flatten() {
-                        None => results.replies.pop_front().unwrap_or(Reply::Nil),
+                    let reply = match part.refused.pop_front().flatten() {
+                        None => replies.pop_front().unwrap_or(Reply::Nil),
                         Some(text) => Reply::Error(text),
                     };
                     let is_ok = !matches!(reply, Reply::Error(_));
                     self.shared.stats.count(kind, is_ok);
                     replies::send(&reply, &mut self.output, self.session.protocol()).await;
                 }
-                Ok(command) => next = next.max(self.run(command, bytes).await),
+                (Ok(command), _) if self.output.closed().is_some() && !has_effect(&command) => {}
+                (Ok(command), _) => next = next.max(self.run(command, bytes).await),
             }
-            self.output.spend(bytes / BYTES_PER_COMMAND);
-            self.output.relieve().await;
-            if self.output.closed().is_some() {
+            self.pause_after(bytes).await;
+            if self.is_stopping() {
                 break;
             }
-            self.begin_again();
         }
         next
     }
 
-    /// Executes commands together. Replies with an array, an error, or something else if a watched key has changed.
-    async fn transact(&mut self, part: Part) -> Reply {
+    /// Lets other connections run now and then, also if this one was killed.
+    async fn pause_after(&mut self, bytes: usize) {
+        self.output.spend(bytes / BYTES_PER_COMMAND);
+        self.output.relieve().await;
+        if self.output.closed().is_some() {
+            tokio::task::consume_budget().await;
+        }
+    }
+
+    /// Executes commands together.
+    async fn transact(
+        &mut self,
+        commands: Commands,
+        watched: Vec<WatchedKey>,
+    ) -> Result<Vec<Reply>, NotExecuted> {
+        if commands.is_empty() && watched.is_empty() {
+            return Ok(Vec::new());
+        }
         let coordinator = &self.shared.coordinator;
-        let part = match of_one_key(part) {
-            Ok((key, change)) => {
-                let bytes = coordinator.updater().proposer().held_bytes(&key);
-                if bytes >= LARGE_BYTES {
-                    self.output.reserve(bytes).await;
-                }
-                return run_update(key, change, self.shared).await;
+        // The replies may contain the values.
+        let (mut held, mut seen) = (0, HashSet::new());
+        for (database, joint) in &commands {
+            if joint.is_blind() {
+                continue;
             }
-            Err(part) => part,
-        };
-        let Part { commands, watched } = part;
-        let ring_keys = commands
-            .iter()
-            .flat_map(|(database, joint)| joint.ring_keys(*database));
-        let proposer = coordinator.updater().proposer();
-        let held: usize = ring_keys.map(|key| proposer.held_bytes(&key)).sum();
+            for key in joint.ring_keys(*database) {
+                let bytes = coordinator.updater().proposer().held_bytes(&key);
+                held += if bytes > 0 && seen.insert(key) {
+                    bytes
+                } else {
+                    0
+                };
+                self.pause_after(0).await;
+            }
+        }
         if held >= LARGE_BYTES {
-            // The replies may contain these values.
             self.output.reserve(held).await;
         }
-        let together = Together {
-            commands,
-            watched: watched.iter().map(|watched| watched.key.clone()).collect(),
-            is_valid: Box::new(move |states| {
-                let is_same = |watched: &Watched| {
-                    states.of(&watched.key).is_some_and(|state| {
-                        // Deleting a key that does not exist changes nothing.
-                        let was_missing = !watched.is_live && !watched.may_be_created;
-                        (was_missing && state.is_missing())
-                            || state.is_as_seen(watched.version, watched.is_live)
-                    })
-                };
-                watched.iter().all(is_same)
-            }),
+        let replied = match of_one_key(Together { commands, watched }) {
+            Ok(request) => match coordinator.run(vec![request]).await.outcomes.pop() {
+                Some(Outcome::Updated(reply)) => Ok(reply),
+                Some(Outcome::Failed(error)) => Err(error),
+                // One request has one outcome, and this one is an update.
+                _ => Err(UpdateError::AnswerLost.into()),
+            },
+            Err(together) => coordinator.run_commands(together).await,
         };
-        let replied = coordinator.run_commands(together).await;
-        replied.unwrap_or_else(failure)
+        match replied {
+            Ok(Reply::Array(replies)) => Ok(replies),
+            Ok(Reply::Error(text)) => Err(NotExecuted::Unfit(text)),
+            Ok(_) => Err(NotExecuted::Changed),
+            Err(
+                error @ RequestError::Update(
+                    UpdateError::TooManyKeys(_)
+                    | UpdateError::TooManyBytes(_)
+                    | UpdateError::Mergeable,
+                ),
+            ) => Err(NotExecuted::Unfit(error_text(error))),
+            Err(error) => Err(NotExecuted::Failed(error)),
+        }
     }
 }
 
-/// The same as an update of one key, which takes fewer messages.
-fn of_one_key(mut part: Part) -> Result<(Bytes, Change), Part> {
-    let mut keys = part
-        .commands
-        .iter()
-        .flat_map(|(database, joint)| joint.ring_keys(*database))
-        .chain(part.watched.iter().map(|watched| watched.key.clone()));
-    let Some(key) = keys.next() else {
-        drop(keys);
-        return Err(part);
-    };
-    let is_one = keys.all(|other| other == key);
-    drop(keys);
-    // A script may use other keys than the one that it names.
-    let names_all_keys = |joint: &Joint| joint.script().is_none();
-    let mut joints = part.commands.iter().map(|(_, joint)| joint);
-    let all_have_one = joints.all(|joint| joint.has_one_key() && names_all_keys(joint));
-    // Only a transaction sees that a key still does not exist, although it was deleted since.
-    let is_missing = part.watched.iter().any(|watched| !watched.is_live);
-    let is_watched = part.watched.len() > 1 || is_missing;
-    if !is_one || !all_have_one || is_watched {
-        return Err(part);
+impl Extent {
+    /// One command on one key is atomic anyway. Changes of mergeable values have no order that a transaction could keep.
+    const fn needs_transaction(&self) -> bool {
+        (self.commands > 1 || self.uses > 1) && (self.uses == 0 || self.mergeable_uses < self.uses)
     }
-    let commands = part.commands.drain(..);
+
+    /// Whether it runs in parts if it cannot be atomic. A few short commands that write get the error instead.
+    const fn may_split(&self) -> bool {
+        let is_short = self.uses <= PART_USES_MAX && self.bytes <= PART_BYTES_MAX;
+        !is_short || !self.has_writes || self.commands == 1
+    }
+}
+
+impl NotExecuted {
+    fn into_reply(self) -> Reply {
+        match self {
+            Self::Changed => Reply::NoArray,
+            Self::Unfit(text) => Reply::Error(text),
+            Self::Failed(error) => Reply::Error(error_text(error)),
+        }
+    }
+}
+
+/// Converts a short transaction on one key to an update of that key, which takes fewer messages.
+fn of_one_key(together: Together) -> Result<Request, Together> {
+    let Some(key) = only_key(&together) else {
+        return Err(together);
+    };
+    let commands = together.commands.into_iter();
     let updates = commands.filter_map(|(_, joint)| Some(joint.into_update()?.1));
     let updates = updates.collect();
-    let change = match part.watched.pop() {
+    let change = match together.watched.first().map(|watched| watched.seen) {
         None => Change::Together(updates),
-        Some(watched) => match watched.version {
-            Some(version) if watched.is_live => Change::LiveTransaction(version, updates),
+        Some(seen) => match seen.version {
+            Some(version) if seen.is_live => Change::LiveTransaction(version, updates),
             version => Change::Transaction(version, updates),
         },
     };
-    Ok((key, change))
+    Ok(Request {
+        key,
+        action: Action::Update(change),
+        level: Level::Quorum,
+        is_sloppy: false,
+    })
+}
+
+fn only_key(Together { commands, watched }: &Together) -> Option<Bytes> {
+    let joints = || commands.iter().map(|(_, joint)| joint);
+    let fits = commands.len() <= SLICE_COMMANDS
+        // A script may use other keys than the one that it names.
+        && joints().all(|joint| joint.has_one_key() && joint.script().is_none())
+        && joints().map(Joint::bytes).sum::<usize>() <= PART_BYTES_MAX
+        && watched.iter().all(|watched| !watched.ignores_tombstones);
+    if !fits {
+        return None;
+    }
+    let named = commands
+        .iter()
+        .flat_map(|(database, joint)| joint.ring_keys(*database));
+    let mut keys = named.chain(watched.iter().map(|watched| watched.key.clone()));
+    keys.next().filter(|key| keys.all(|other| other == *key))
+}
+
+/// Whether a command matters although nobody receives its reply.
+const fn has_effect(command: &Command<'_>) -> bool {
+    command.may_write() || matches!(command, Command::Session(_, SessionCommand::Select(_)))
 }
 
 /// Whether a command on the whole ring reads or changes keys.
@@ -350,10 +517,7 @@ const fn is_about_keys(command: &RingCommand<'_>) -> bool {
     }
 }
 
-/// How many keys `WATCH` reads together.
-const WATCHED_AT_ONCE: usize = 8;
 const TOO_MANY_WATCHED: &str = "ERR too many keys are watched";
-const TOO_MANY_KEYS: &str = "ERR a transaction after WATCH is too large: it can have 256 keys and a megabyte; nothing was changed";
-/// With more keys, commands run one after the other.
-const KEYS_MAX: usize = 256;
-const BYTES_MAX: usize = 1024 * 1024;
+/// The limits for each part of a transaction that runs in parts.
+const PART_USES_MAX: usize = 256;
+const PART_BYTES_MAX: usize = 1024 * 1024;

@@ -17,6 +17,7 @@ mod budget;
 #[cfg(feature = "server")]
 mod decide;
 mod forward;
+mod holders;
 mod homes;
 mod large;
 mod outbox;
@@ -48,13 +49,14 @@ use self::proposer::BEGUN_BEHIND;
 
 #[cfg(feature = "server")]
 pub(in crate::node) use self::decide::Proposing;
+pub(in crate::node) use self::holders::{INQUIRE_AFTER, LockWait, Waited};
 pub use self::large::UPDATED_BYTES_MAX;
 pub(in crate::node) use self::parts::Parts;
 pub use self::proposer::{Proposer, ProposerStats};
 use self::reach::{LastChange, may_propose, reach};
 use self::request::CallOutcome;
 use self::routes::Route;
-pub(in crate::node) use self::steps::LockWait;
+pub(in crate::node) use self::steps::Unlocked;
 use self::together::{KEYS_TOGETHER_MAX, Tried};
 use crate::command::{Change, Reply, StepReply};
 use crate::model::{HlcTime, KeyLock, NodeTag, lock};
@@ -88,6 +90,12 @@ pub enum UpdateError {
     /// A transaction has locked the key for too long.
     #[error("a transaction has locked the key and does not end; nothing was changed")]
     Locked,
+    /// A step of a transaction got no reply, and the transaction was aborted.
+    #[error("home nodes did not answer the transaction in time; nothing was changed")]
+    Unanswered,
+    /// A transaction found no turn or no thread in time.
+    #[error("too many transactions or scripts are waiting; nothing was changed")]
+    Overloaded,
     /// The key has a mergeable value.
     #[error(
         "a mergeable key (keyspace_conflict) cannot be part of an atomic update; nothing was changed"
@@ -120,6 +128,7 @@ struct Inner {
     /// Homes that failed to answer recently, and until when other homes are preferred.
     avoided: Mutex<BTreeMap<NodeTag, Instant>>,
     last_change: LastChange,
+    inquiries: holders::Inquiries,
 }
 
 /// An update that waits to be sent.
@@ -146,6 +155,7 @@ impl Updater {
             sequence: AtomicU64::new(0),
             begun: Mutex::default(),
             avoided: Mutex::default(),
+            inquiries: holders::Inquiries::default(),
         }))
     }
 

@@ -1,4 +1,4 @@
-//! The steps of transactions, and updates that wait for a key that a transaction has locked.
+//! The steps of transactions.
 
 use std::time::Duration;
 
@@ -6,69 +6,63 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
-use super::attempt::{Attempt, applied};
+use super::attempt::Attempt;
 use super::routes::Route;
-use super::together::Tried;
+use super::together::{KEYS_TOGETHER_MAX, Tried};
 use super::{UpdateError, Updater};
 use crate::command::{Change, Reply, Step, StepReply, Write};
-use crate::model::{KeyLock, NodeTag};
+use crate::model::{NodeTag, TransactionId};
 use crate::protocol::Updated;
 use crate::wire::Refusal;
 
 /// The result of a step.
 pub(in crate::node) type Stepped = Result<Reply, UpdateError>;
 
-/// How long the updates of a key have waited for a lock.
-#[derive(Debug, Default)]
-pub(in crate::node) struct LockWait {
-    tries: u32,
-    since: Option<Instant>,
+/// What came of unlocking the keys of a transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::node) enum Unlocked {
+    All,
+    /// Others have unlocked, overwritten or flushed some of them before.
+    Some,
+    /// Some may still be locked.
+    Unknown,
 }
 
 impl Updater {
-    /// Waits a moment for a key that is locked. Returns `false` if that has lasted too long.
-    pub(in crate::node) async fn wait_for_unlock(
+    /// Unlocks the keys of a transaction that is decided, with what it has written to them.
+    pub(in crate::node) async fn unlock(
         &self,
-        key: &Bytes,
-        lock: KeyLock,
-        waited: &mut LockWait,
-    ) -> bool {
-        let parts = &self.0.parts;
-        let now = parts.env.clock.monotonic();
-        let since = *waited.since.get_or_insert(now);
-        if now >= since + parts.timeout {
-            return false;
+        id: TransactionId,
+        writes: &[(Bytes, Write)],
+    ) -> Unlocked {
+        let (parts, mut unlocked) = (&self.0.parts, Unlocked::All);
+        for round in writes.chunks(KEYS_TOGETHER_MAX) {
+            let steps = round
+                .iter()
+                .map(|(key, write)| (key.clone(), Step::Unlock(id, write.clone())));
+            let until = parts.env.clock.monotonic() + parts.timeout;
+            let replies = self.steps(steps.collect(), until).await;
+            if replies.iter().all(Result::is_err) {
+                // This node is probably cut off, and each further round would take a timeout.
+                return Unlocked::Unknown;
+            }
+            for reply in replies {
+                unlocked = unlocked.max(match reply {
+                    Ok(Reply::Step(StepReply::Unlocked(true))) => Unlocked::All,
+                    Ok(_) => Unlocked::Some,
+                    Err(_) => Unlocked::Unknown,
+                });
+            }
         }
-        waited.tries += 1;
-        if waited.tries > UNASKED_TRIES {
-            self.settle(key, lock, since + parts.timeout).await;
-        }
-        let pause = PAUSE_MIN * waited.tries.min(PAUSES_MAX);
-        let pause = pause.mul_f64(0.5 + parts.env.rng.fraction());
-        sleep_until(parts.env.clock.monotonic() + pause).await;
-        true
+        unlocked
     }
 
-    /// Unlocks a key if the transaction that has locked it is decided. If it has lasted so long that its coordinator may be
-    /// gone, it is aborted first.
-    pub(in crate::node) async fn settle(&self, key: &Bytes, lock: KeyLock, until: Instant) {
+    /// Whether this node is the first home of a key, which usually proposes its steps.
+    pub(in crate::node) fn is_first_home(&self, key: &[u8]) -> bool {
         let parts = &self.0.parts;
-        let now = parts.clock.read(parts.env.clock.wall()).millis();
-        let age = Duration::from_millis(now.0.saturating_sub(lock.begun.millis().0));
-        let number = lock.id.number;
-        let ask = match age > parts.timeout / 2 {
-            true => Step::Abort(number, key.clone()),
-            false => Step::Inspect(number, key.clone()),
-        };
-        let write = match self.step(lock.id.decision_key(), ask, until).await {
-            Ok(Reply::Step(StepReply::Committed(write))) => write,
-            Ok(Reply::Step(StepReply::Aborted | StepReply::Finished)) => Write::Nothing,
-            _ => return,
-        };
-        // If this fails, the next update that finds the lock tries again.
-        let _unlocked = self
-            .step(key.clone(), Step::Unlock(lock.id, write), until)
-            .await;
+        let view = parts.view.borrow();
+        let partition = view.params().partitions.of(parts.hasher.hash(key));
+        view.homes(partition).first() == Some(&parts.self_tag)
     }
 
     /// Carries out steps, each on a key of its own, all at the same time. Returns the replies in the same order.
@@ -78,40 +72,46 @@ impl Updater {
         until: Instant,
     ) -> Vec<Stepped> {
         let now = self.0.parts.env.clock.monotonic();
-        let mut results: Vec<Option<Stepped>> = steps.iter().map(|_| None).collect();
-        let (mut batch, mut places) = (Vec::new(), Vec::new());
+        // Without a reply, the node is stopping.
+        let mut results = vec![Err(UpdateError::Uncertain); steps.len()];
+        let (mut batch, mut places, mut aside) = (Vec::new(), Vec::new(), Vec::new());
         for (place, (key, step)) in steps.iter().enumerate() {
             let attempt = self.step_attempt(key, step.clone());
-            if !attempt.is_alone() && self.0.proposer.route(key, now) != Route::FirstHome {
+            if attempt.is_alone() || self.0.proposer.route(key, now) == Route::FirstHome {
+                aside.push((place, self.step_aside(key.clone(), step.clone(), until)));
+            } else {
                 batch.push((key.clone(), attempt.updates));
                 places.push(place);
             }
         }
         let report = |number: usize, tried| {
-            if let Tried::Applied(_, Updated::Applied(replies)) = tried {
-                results[places[number]] = applied(replies).into_iter().next();
+            let place = places[number];
+            let (key, step) = &steps[place];
+            if matches!(
+                tried,
+                Tried::Left {
+                    is_preempted: true,
+                    ..
+                }
+            ) {
+                self.0.proposer.on_preempted(key);
+            }
+            if let Tried::Applied(_, Updated::Applied(mut replies)) = tried
+                && let Some(reply) = replies.pop()
+            {
+                results[place] = Ok(reply);
+            } else {
+                aside.push((place, self.step_aside(key.clone(), step.clone(), until)));
             }
         };
         // Boxed: its state is large.
         Box::pin(self.0.proposer.try_together(batch, report)).await;
-        let left = steps.into_iter().zip(&results);
-        let left = left.filter_map(|(step, result)| result.is_none().then_some(step));
-        let mut left: Vec<_> = left
-            .map(|(key, step)| self.step_aside(key, step, until))
-            .collect();
-        left.reverse();
-        for result in &mut results {
-            if result.is_none()
-                && let Some(reply) = left.pop()
-            {
-                // Without a reply, the node is stopping.
-                *result = reply.await.ok();
+        for (place, reply) in aside {
+            if let Ok(reply) = reply.await {
+                results[place] = reply;
             }
         }
-        let results = results.into_iter();
         results
-            .map(|result| result.unwrap_or(Err(UpdateError::Uncertain)))
-            .collect()
     }
 
     /// Carries out a step in a task of its own.
@@ -158,8 +158,5 @@ impl Updater {
     }
 }
 
-/// Most transactions end within a few round trips. So often an update is tried again before it is asked what is decided.
-const UNASKED_TRIES: u32 = 2;
 const PAUSE_MIN: Duration = Duration::from_micros(500);
 const PAUSE_MAX: Duration = Duration::from_millis(50);
-const PAUSES_MAX: u32 = 8;

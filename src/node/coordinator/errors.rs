@@ -44,7 +44,7 @@ pub fn error_text(error: RequestError) -> String {
         RequestError::Update(UpdateError::Uncertain | UpdateError::AnswerLost) => {
             format!("UNCERTAIN {error}")
         }
-        RequestError::Update(UpdateError::Busy | UpdateError::Locked)
+        RequestError::Update(UpdateError::Busy | UpdateError::Locked | UpdateError::Overloaded)
         | RequestError::Overloaded => {
             format!("BUSY {error}")
         }

@@ -9,6 +9,7 @@ pub(super) mod own;
 mod room;
 pub mod serve;
 mod sync_state;
+mod unlocks;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -27,8 +28,8 @@ use super::holds::Holds;
 use super::peer_clocks::PeerClocks;
 use crate::env::{Now, give_way};
 use crate::model::{
-    ClockDrift, Database, Expiry, HashedKey, Hlc, HlcTime, KeyLock, MemoryLimit, Millis, NodeTag,
-    PartitionId, Prior, Record, RecordRef, Stamp, Summary, Version,
+    ClockDrift, Database, Expiry, HashedKey, Hlc, HlcTime, KeyLock, Kind, MemoryLimit, Millis,
+    NodeTag, PartitionId, Prior, Record, RecordRef, Stamp, Summary, Version,
 };
 use crate::protocol::MissedExpiry;
 use crate::store::{
@@ -63,6 +64,7 @@ pub struct Replica {
     /// Signals that a database was flushed.
     flushed: Notify,
     holds: Holds,
+    pub(in crate::node) unlocks: unlocks::Unlocks,
     /// See [`Replica::oldest_peer`].
     oldest_peer: AtomicU32,
     oldest_connection: AtomicU32,
@@ -109,6 +111,7 @@ impl Replica {
             lost: Notify::new(),
             flushed: Notify::new(),
             holds: Holds::default(),
+            unlocks: unlocks::Unlocks::default(),
             oldest_peer: AtomicU32::new(WIRE_VERSION),
             oldest_connection: AtomicU32::new(WIRE_VERSION),
         }
@@ -588,9 +591,14 @@ impl Replica {
         let next = proposal.next.filter(is_sane);
         let next = next.filter(|next| !is_held(next));
         let proposal = Proposal { next, ..proposal };
-        Ok(self
+        let is_locked = proposal.record.kind == Kind::Locked;
+        let accepted = self
             .store
-            .accept_ready(key, proposal, ready, self.now(wall)))
+            .accept_ready(key, proposal, ready, self.now(wall));
+        if !is_locked {
+            self.unlocks.on_unlocked(key.hash);
+        }
+        Ok(accepted)
     }
 
     /// Whether no ballots are promised for a key because a flush of its database is in progress. A

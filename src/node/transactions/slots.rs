@@ -40,12 +40,21 @@ impl Default for Slots {
 }
 
 impl Slots {
-    /// Waits for a free one whose record can be written now, which `is_fit` tells. `None`: there is none.
-    pub(super) async fn take(self: Arc<Self>, is_fit: impl Fn(u16) -> bool) -> Option<Slot> {
+    /// Waits for a free one whose record can be written now, which `is_fit` tells. `None`: there is none. Those
+    /// that `is_preferred` accepts come first.
+    pub(super) async fn take(
+        self: Arc<Self>,
+        is_fit: impl Fn(u16) -> bool,
+        is_preferred: impl Fn(u16) -> bool,
+    ) -> Option<Slot> {
         // The semaphore is never closed.
         let turn = Arc::clone(&self.turns).acquire_owned().await.ok();
         // std Mutex: never held across an await.
-        let number = lock(&self.free).take(is_fit)?;
+        let number = {
+            let mut free = lock(&self.free);
+            free.take(|number| is_preferred(number) && is_fit(number))
+                .or_else(|| free.take(is_fit))?
+        };
         Some(Slot {
             number,
             slots: self,
@@ -105,7 +114,7 @@ mod tests {
     #[tokio::test]
     async fn an_abandoned_slot_is_not_used_again() {
         let slots = Arc::<Slots>::default();
-        let take = async || Arc::clone(&slots).take(|_| true).await.unwrap();
+        let take = async || Arc::clone(&slots).take(|_| true, |_| false).await.unwrap();
         let (first, second) = (take().await, take().await);
         let numbers = (first.number(), second.number());
         assert_ne!(numbers.0, numbers.1);
@@ -120,9 +129,16 @@ mod tests {
     #[tokio::test]
     async fn a_slot_whose_record_cannot_be_written_is_not_used() {
         let slots = Arc::<Slots>::default();
-        let even = Arc::clone(&slots).take(|number| number % 2 == 0).await;
+        let even = Arc::clone(&slots)
+            .take(|number| number % 2 == 0, |_| false)
+            .await;
         assert_eq!(even.unwrap().number() % 2, 0);
-        assert!(Arc::clone(&slots).take(|_| false).await.is_none());
-        assert!(slots.take(|number| number == 1).await.is_some());
+        assert!(
+            Arc::clone(&slots)
+                .take(|_| false, |_| false)
+                .await
+                .is_none()
+        );
+        assert!(slots.take(|number| number == 1, |_| false).await.is_some());
     }
 }

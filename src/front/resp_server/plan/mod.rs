@@ -31,6 +31,8 @@ pub(super) struct RunContext<'a> {
     pub(super) levels: LevelsOf<'a>,
     pub(super) now: Millis,
     pub(super) counters: Counters<'a>,
+    /// Whether all commands run even if the client leaves.
+    pub(super) must_finish: bool,
 }
 
 /// Commands that will run together.
@@ -356,6 +358,7 @@ impl Plan {
             levels,
             now,
             counters,
+            must_finish,
         } = context;
         // One copy of what the client sent, shared by all its requests.
         self.last_bytes = self.buffer.len();
@@ -409,6 +412,7 @@ impl Plan {
                 run.output.relieve_now().await;
             }
         }
+        while must_finish && run.stream.next().await.is_some() {}
         run.output.release();
         let replied_bytes = run.replied_bytes;
         self.read_bytes = run.read_bytes;

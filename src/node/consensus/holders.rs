@@ -1,0 +1,307 @@
+//! Waits for the transaction that holds the lock of a key, and ends it if its coordinator is gone.
+//!
+//! A transaction may hold its locks for half of the request timeout. For more it needs a *lease*: a small record that its
+//! coordinator renews. Safety does not depend on leases; without one, a transaction is only aborted sooner.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::Updater;
+use super::steps::Unlocked;
+use crate::command::{Change, Reply, Step, StepReply, Write, committed_writes};
+use crate::model::{KeyLock, Kind, Millis, TransactionId, lock};
+
+/// How long a task has waited for locks.
+#[derive(Debug, Default)]
+pub(in crate::node) struct LockWait {
+    since: Option<Instant>,
+    holder: Option<Holder>,
+}
+
+/// The transaction that a task waits for.
+#[derive(Debug)]
+struct Holder {
+    id: TransactionId,
+    found_at: Instant,
+    /// When it was last known to be running.
+    alive_at: Instant,
+    inquiry: Option<Arc<Inquiry>>,
+}
+
+/// The result of waiting for a moment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::node) enum Waited {
+    /// The keys may be free now.
+    Retry,
+    /// The holder itself waits for a younger transaction.
+    HolderBlocked,
+    TimedOut,
+}
+
+/// What is known of a transaction.
+#[derive(Debug, Clone)]
+enum Status {
+    Unknown,
+    Leased {
+        is_blocked: bool,
+    },
+    /// It is decided, and has written this. An aborted one has written nothing.
+    Ended(Arc<BTreeMap<Bytes, Write>>),
+}
+
+/// The latest status of a transaction, and when it was learned. All tasks of a node that wait for it share one.
+type Inquiry = tokio::sync::Mutex<Option<(Status, Instant)>>;
+
+/// One entry for each transaction that a task waits for.
+#[derive(Debug, Default)]
+pub(super) struct Inquiries(Mutex<HashMap<TransactionId, Weak<Inquiry>>>);
+
+impl Inquiries {
+    fn about(&self, id: TransactionId) -> Arc<Inquiry> {
+        // std Mutex: never held across an await.
+        let mut all = lock(&self.0);
+        all.get(&id).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let inquiry = Arc::default();
+            all.retain(|_, inquiry| inquiry.strong_count() > 0);
+            all.insert(id, Arc::downgrade(&inquiry));
+            inquiry
+        })
+    }
+}
+
+impl Updater {
+    /// Waits a moment for a key that is locked. Returns `false` if that has lasted too long.
+    pub(in crate::node) async fn wait_for_unlock(
+        &self,
+        key: &Bytes,
+        lock: KeyLock,
+        waited: &mut LockWait,
+    ) -> bool {
+        let keys = std::slice::from_ref(key);
+        self.wait_for_holder(keys, lock, waited).await != Waited::TimedOut
+    }
+
+    /// Waits a moment for keys that one transaction has locked. The timeout begins again with each holder and with each
+    /// sign of its progress, up to [`Self::lock_wait_max`].
+    pub(in crate::node) async fn wait_for_holder(
+        &self,
+        keys: &[Bytes],
+        lock: KeyLock,
+        waited: &mut LockWait,
+    ) -> Waited {
+        let parts = &self.0.parts;
+        let now = parts.env.clock.monotonic();
+        let end = *waited.since.get_or_insert(now) + self.lock_wait_max();
+        waited.holder.take_if(|holder| holder.id != lock.id);
+        let holder = waited.holder.get_or_insert(Holder {
+            id: lock.id,
+            found_at: now,
+            alive_at: now,
+            inquiry: None,
+        });
+        let held_for = now - holder.found_at;
+        // A node whose own copy is locked is woken by the unlock, and need not poll for it.
+        let is_locked_here = keys.first().is_some_and(|key| self.is_locked_here(key));
+        let pause = if is_locked_here {
+            held_for.max(INQUIRE_AFTER)
+        } else {
+            held_for / 4
+        };
+        let pause = pause.clamp(PAUSE_MIN, PAUSE_MAX);
+        let pause = pause.mul_f64(0.5 + parts.env.rng.fraction());
+        let key_hash = keys.first().map_or(0, |key| parts.hasher.hash(key));
+        let unlocked = parts.replica.unlocks.next(key_hash);
+        let is_woken = timeout(pause, unlocked).await.is_ok();
+        let patience = if is_woken {
+            INSPECT_AFTER
+        } else {
+            INQUIRE_AFTER
+        };
+        if held_for >= patience {
+            let inquiry = holder
+                .inquiry
+                .get_or_insert_with(|| self.0.inquiries.about(lock.id));
+            let until = now + parts.timeout;
+            match self.inquire(lock, inquiry, held_for, until).await {
+                Status::Unknown => {}
+                Status::Leased { is_blocked } => {
+                    holder.alive_at = parts.env.clock.monotonic();
+                    if is_blocked && now < end {
+                        return Waited::HolderBlocked;
+                    }
+                }
+                Status::Ended(writes) => {
+                    if self.unlock_for(keys, lock.id, &writes).await {
+                        holder.alive_at = parts.env.clock.monotonic();
+                    }
+                }
+            }
+        }
+        if parts.env.clock.monotonic() >= end.min(holder.alive_at + parts.timeout) {
+            return Waited::TimedOut;
+        }
+        Waited::Retry
+    }
+
+    /// The time by which keys expire.
+    pub(in crate::node) fn expiry_time(&self) -> Millis {
+        self.0.proposer.now()
+    }
+
+    /// The longest wait for transactions that make progress.
+    pub(in crate::node) fn lock_wait_max(&self) -> Duration {
+        self.0.parts.timeout * TIMEOUTS_WAITED_MAX
+    }
+
+    /// Unlocks a key if the transaction that has locked it is decided. If its coordinator seems to be gone, it is aborted
+    /// first.
+    pub(in crate::node) async fn settle(&self, key: &Bytes, lock: KeyLock, until: Instant) {
+        let inquiry = self.0.inquiries.about(lock.id);
+        let status = self.inquire(lock, &inquiry, Duration::MAX, until).await;
+        if let Status::Ended(writes) = status {
+            self.unlock_for(std::slice::from_ref(key), lock.id, &writes)
+                .await;
+        }
+    }
+
+    /// Renews the lease of this node's transaction for one timeout, without waiting for the result. `is_blocked`: it waits
+    /// for a younger one.
+    pub(in crate::node) fn renew_lease(&self, id: TransactionId, is_blocked: bool) {
+        let parts = &self.0.parts;
+        let now = parts.clock.read(parts.env.clock.wall()).millis();
+        let expires_at = Some(now.saturating_add(parts.timeout));
+        let renewal = Change::Set(lease_value(id, is_blocked), expires_at);
+        drop(self.submit(&lease_key(id), renewal));
+    }
+
+    fn is_locked_here(&self, key: &Bytes) -> bool {
+        let parts = &self.0.parts;
+        let key = self.0.proposer.hashed(key, &parts.view.borrow());
+        parts
+            .replica
+            .summary(key)
+            .is_some_and(|held| held.kind == Kind::Locked)
+    }
+
+    /// The status of a transaction whose lock was found `held_for` ago.
+    async fn inquire(
+        &self,
+        lock: KeyLock,
+        inquiry: &Inquiry,
+        held_for: Duration,
+        until: Instant,
+    ) -> Status {
+        let clock = &self.0.parts.env.clock;
+        let asked_at = clock.monotonic();
+        let Ok(mut latest) = timeout_at(until, inquiry.lock()).await else {
+            return Status::Unknown;
+        };
+        match &*latest {
+            Some((status @ Status::Ended(_), _)) => return status.clone(),
+            Some((status, learned_at)) if asked_at < *learned_at + PAUSE_MIN => {
+                return status.clone();
+            }
+            Some(_) | None => {}
+        }
+        let status = match self.read_lease(lock.id).await {
+            Some(status) => status,
+            None if held_for < INSPECT_AFTER && !self.is_overdue(lock) => Status::Unknown,
+            None => self.read_decision(lock, until).await,
+        };
+        *latest = Some((status.clone(), clock.monotonic()));
+        status
+    }
+
+    /// `None`: the transaction has no lease, or it cannot be read.
+    async fn read_lease(&self, id: TransactionId) -> Option<Status> {
+        let pending = self.submit(&lease_key(id), Change::Read).ok()?;
+        let read = timeout(self.0.parts.timeout / 2, pending).await;
+        let Ok(Ok(Ok(Reply::Seen(Some((value, ..)), _)))) = read else {
+            return None;
+        };
+        let mut flags = [false, true].into_iter();
+        let is_blocked = flags.find(|is_blocked| value == lease_value(id, *is_blocked))?;
+        Some(Status::Leased { is_blocked })
+    }
+
+    /// Reads the decision of a transaction without a lease. If there is none and it is overdue, aborts it.
+    async fn read_decision(&self, lock: KeyLock, until: Instant) -> Status {
+        let (number, decision) = (lock.id.number, lock.id.decision_key());
+        let step = if self.is_overdue(lock) {
+            Step::Abort(number, decision.clone())
+        } else {
+            Step::Inspect(number, decision.clone())
+        };
+        match self.step(decision, step, until).await {
+            Ok(Reply::Step(StepReply::Committed(_))) => {
+                self.recover(lock).await.unwrap_or(Status::Unknown)
+            }
+            Ok(Reply::Step(StepReply::Aborted | StepReply::Finished)) => {
+                Status::Ended(Arc::default())
+            }
+            Ok(_) | Err(_) => Status::Unknown,
+        }
+    }
+
+    /// Whether a transaction is so old that it needs a lease.
+    fn is_overdue(&self, lock: KeyLock) -> bool {
+        let parts = &self.0.parts;
+        let now = parts.clock.read(parts.env.clock.wall()).millis();
+        now > lock.begun.millis().saturating_add(parts.timeout / 2)
+    }
+
+    /// Reads what a committed transaction has written. If its coordinator seems to be gone, all these keys are unlocked in the
+    /// background, so that the decision is not read again for each of them.
+    async fn recover(&self, lock: KeyLock) -> Option<Status> {
+        let read = self.submit(&lock.id.decision_key(), Change::Read).ok()?;
+        let Ok(Ok(Reply::Seen(Some((decision, ..)), _))) = read.await else {
+            return None;
+        };
+        let tasks = &self.0.parts.env.tasks;
+        let decode = move || committed_writes(&decision, lock.id.number);
+        let writes = tasks.offload(decode).await.ok()??;
+        let status = Status::Ended(Arc::new(writes.iter().cloned().collect()));
+        if self.is_overdue(lock) {
+            let (this, inquiry) = (self.clone(), self.0.inquiries.about(lock.id));
+            tasks.spawn(async move {
+                this.unlock(lock.id, &writes).await;
+                drop(inquiry);
+            });
+        }
+        Some(status)
+    }
+
+    /// Unlocks keys of a transaction that has ended with these writes. Returns whether they are unlocked.
+    async fn unlock_for(
+        &self,
+        keys: &[Bytes],
+        id: TransactionId,
+        writes: &BTreeMap<Bytes, Write>,
+    ) -> bool {
+        let write = |key| writes.get(key).cloned().unwrap_or(Write::Nothing);
+        let writes = Vec::from_iter(keys.iter().map(|key| (key.clone(), write(key))));
+        self.unlock(id, &writes).await != Unlocked::Unknown
+    }
+}
+
+fn lease_key(id: TransactionId) -> Bytes {
+    [&id.decision_key()[..], b"l"].concat().into()
+}
+
+fn lease_value(id: TransactionId, is_blocked: bool) -> Bytes {
+    [&id.number.to_be_bytes()[..], &[is_blocked.into()]]
+        .concat()
+        .into()
+}
+
+/// Most transactions end within a few round trips. After this time, the holder's lease is read.
+pub(in crate::node) const INQUIRE_AFTER: Duration = Duration::from_millis(3);
+/// After this time its decision is read too, which may be large.
+const INSPECT_AFTER: Duration = Duration::from_millis(50);
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+const PAUSE_MAX: Duration = Duration::from_millis(50);
+const TIMEOUTS_WAITED_MAX: u32 = 30;

@@ -1,0 +1,190 @@
+//! Decides an attempt, and unlocks its keys.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{sleep, timeout};
+
+use super::locks::LockSet;
+use super::slots::Slot;
+use super::{PAUSE, Parts, SHORT_BYTES, Setback, Transactions, not_applied};
+use crate::command::{Reply, Step, StepReply, Write};
+use crate::model::TransactionId;
+use crate::node::consensus::{Unlocked, UpdateError};
+use crate::protocol::QuorumNotMet;
+use crate::wire::Refusal;
+
+impl Transactions {
+    /// Waits for a free decision record that can be written. One whose updates this node proposes saves a round trip.
+    pub(super) async fn slot(&self) -> Result<Slot, UpdateError> {
+        let Parts {
+            updater,
+            env,
+            writer,
+            ..
+        } = &self.0.parts;
+        let key = |slot| {
+            let id = TransactionId {
+                coordinator: *writer,
+                slot,
+                number: 0,
+            };
+            id.decision_key()
+        };
+        let can_be_written = |slot| {
+            let reach = updater.reach(&key(slot));
+            reach.got >= reach.need
+        };
+        let is_near = |slot| updater.is_first_home(&key(slot));
+        let until = self.step_deadline();
+        loop {
+            let taken = Arc::clone(&self.0.slots).take(can_be_written, is_near);
+            match timeout(updater.lock_wait_max(), taken).await {
+                Ok(Some(slot)) => return Ok(slot),
+                Ok(None) => {}
+                Err(_elapsed) => return Err(UpdateError::Overloaded),
+            }
+            let now = env.clock.monotonic();
+            if now >= until || !updater.is_ring_changing(now) {
+                return Err(UpdateError::NotApplied(updater.reach(&key(1))));
+            }
+            sleep(PAUSE).await;
+        }
+    }
+
+    /// Commits the changes of the states and unlocks all keys. Returns whether there were any changes.
+    pub(super) async fn commit(
+        &self,
+        locks: LockSet<'_>,
+        id: TransactionId,
+        slot: Slot,
+    ) -> Result<bool, Setback> {
+        let Parts { updater, env, .. } = &self.0.parts;
+        let (keys, states) = (Vec::from_iter(locks.held.into_keys()), locks.states);
+        let changed = keys.iter().filter_map(|key| states.of(key));
+        let bytes: usize = changed.map(|state| state.held_bytes() + WRITE_BYTES).sum();
+        let writes = if bytes.max(locks.bytes) > SHORT_BYTES {
+            let writes = env.tasks.offload(move || states.writes()).await;
+            // The node is stopping, and others abort the attempt.
+            writes.map_err(|_ended| Setback::Failed(UpdateError::Overloaded))?
+        } else {
+            states.writes()
+        };
+        if writes.is_empty() {
+            // If all keys were locked until now, the replies are right.
+            return match self.release(keys, id).await {
+                Unlocked::All => Ok(false),
+                Unlocked::Some | Unlocked::Unknown => Err(Setback::Conflict),
+            };
+        }
+        let sizes = writes
+            .iter()
+            .map(|(key, write)| key.len() + write.bytes() + WRITE_BYTES);
+        let bytes = WRITE_BYTES + sizes.sum::<usize>();
+        if let Err(setback) = self.decide(id, writes.clone(), bytes).await {
+            if matches!(setback, Setback::Failed(UpdateError::Uncertain)) {
+                // A node that finds a lock asks the decision record, so nobody may use it again.
+                slot.abandon();
+            } else {
+                self.release(keys, id).await;
+            }
+            return Err(setback);
+        }
+        let mut all = BTreeMap::from_iter(keys.into_iter().map(|key| (key, Write::Nothing)));
+        all.extend(writes);
+        let all = Vec::from_iter(all);
+        let unlocked = updater.unlock(id, &all).await;
+        if bytes > KEPT_BYTES || unlocked == Unlocked::Unknown {
+            env.tasks
+                .spawn(self.clone().finish(all, id, slot, unlocked));
+        }
+        Ok(true)
+    }
+
+    /// Unlocks keys without changing them.
+    pub(super) async fn release(&self, keys: Vec<Bytes>, id: TransactionId) -> Unlocked {
+        let writes = Vec::from_iter(keys.into_iter().map(|key| (key, Write::Nothing)));
+        self.0.parts.updater.unlock(id, &writes).await
+    }
+
+    /// Writes the decision record, which takes at most `bytes`. `Ok`: the attempt is committed.
+    async fn decide(
+        &self,
+        id: TransactionId,
+        writes: Vec<(Bytes, Write)>,
+        bytes: usize,
+    ) -> Result<(), Setback> {
+        let Parts {
+            updater,
+            env,
+            replica,
+            ..
+        } = &self.0.parts;
+        let bytes_max = replica.result_bytes_max();
+        if bytes > bytes_max {
+            return Err(Setback::TooLarge(Ok(Reply::Error(format!(
+                "TOOBIG the transaction writes {bytes} bytes where at most {bytes_max} (max_value_bytes, or limited by \
+                 max_memory) fit; nothing was written"
+            )))));
+        }
+        let value_bytes = writes.iter().map(|(_, write)| write.bytes()).sum();
+        if !replica.make_room(value_bytes, env.clock.wall()) {
+            return Err(Setback::TooLarge(Err(UpdateError::NotApplied(
+                QuorumNotMet {
+                    need: 1,
+                    got: 0,
+                    refusal: Some(Refusal::OutOfMemory),
+                },
+            ))));
+        }
+        let step = |step| updater.step(id.decision_key(), step, self.step_deadline());
+        let mut decided = step(Step::Commit(id.number, writes)).await;
+        let error = decided.as_ref().err().copied();
+        if error.is_some() {
+            // It may be committed. Nothing can be said before that is known.
+            decided = step(Step::Abort(id.number, id.decision_key())).await;
+        }
+        match (decided, error) {
+            (Ok(Reply::Step(StepReply::Committed(_))), _) => Ok(()),
+            (Ok(_), None) => Err(Setback::Conflict),
+            (Ok(_), Some(error)) => Err(Setback::Failed(not_applied(error))),
+            (Err(_), _) => Err(Setback::Failed(UpdateError::Uncertain)),
+        }
+    }
+
+    /// Unlocks keys of a committed transaction that could not be unlocked, and frees the memory of the decision record.
+    async fn finish(
+        self,
+        writes: Vec<(Bytes, Write)>,
+        id: TransactionId,
+        slot: Slot,
+        mut unlocked: Unlocked,
+    ) {
+        let Parts {
+            updater,
+            env,
+            timeout,
+            ..
+        } = &self.0.parts;
+        let end = env.clock.monotonic() + FINISH_MAX;
+        while unlocked == Unlocked::Unknown {
+            if env.clock.monotonic() >= end {
+                // Others unlock them when they are used next.
+                return slot.abandon();
+            }
+            sleep(*timeout).await;
+            unlocked = updater.unlock(id, &writes).await;
+        }
+        let (finish, until) = (Step::Finish(id.number), self.step_deadline());
+        let _kept_until_the_next = updater.step(id.decision_key(), finish, until).await;
+    }
+}
+
+/// Decision records with more are emptied after use.
+const KEPT_BYTES: usize = 4 * 1024;
+/// How long a node tries to unlock the keys of a committed transaction itself.
+const FINISH_MAX: Duration = Duration::from_secs(60);
+/// The encoding of a write is at most this much longer than its key and value.
+const WRITE_BYTES: usize = 32;

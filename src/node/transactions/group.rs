@@ -1,0 +1,252 @@
+//! Group commit: transactions of one queue share their locks and their decision, and are evaluated one after the other.
+
+use std::sync::atomic::Ordering;
+
+use futures_util::future::BoxFuture;
+use tokio::time::sleep;
+
+use super::evaluation::Effect;
+use super::locks::{Lease, LockSet};
+use super::queues::{QueueId, Ticket};
+use super::{PAUSE, Parts, SHORT_BYTES, Setback, Transactions};
+use crate::command::Reply;
+use crate::model::{HlcTime, KeyLock, TransactionId};
+use crate::node::consensus::UpdateError;
+
+/// Transactions that are committed together.
+struct CommitGroup<'a> {
+    transactions: &'a Transactions,
+    queue: QueueId,
+    tickets: Vec<Ticket>,
+    /// How many attempts others have prevented.
+    conflicts: u32,
+    /// When the attempt began. One that has given way passes this on, so that the group becomes the oldest in the end.
+    begun: Option<HlcTime>,
+}
+
+impl Transactions {
+    /// Runs the transactions of a queue until it is empty. Boxed, because it may start the task of another queue.
+    pub(super) fn serve(self, queue: QueueId) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            while let Some(first) = self.0.queues.pop(queue) {
+                let mut group = CommitGroup {
+                    transactions: &self,
+                    queue,
+                    tickets: vec![first],
+                    conflicts: 0,
+                    begun: None,
+                };
+                group.run().await;
+            }
+        })
+    }
+}
+
+impl CommitGroup<'_> {
+    /// Ends when each transaction has its reply or is in a queue again.
+    async fn run(&mut self) {
+        let inner = &self.transactions.0;
+        let keys_max = if self.transactions.is_upgraded() {
+            GROUP_KEYS_MAX
+        } else {
+            OPEN_KEYS_MAX
+        };
+        inner.queues.fill(self.queue, &mut self.tickets, keys_max);
+        loop {
+            let now = inner.parts.env.clock.monotonic();
+            self.fail(UpdateError::Overloaded, |ticket| now >= ticket.until);
+            if self.tickets.is_empty() {
+                return;
+            }
+            match self.attempt().await {
+                Ok(replies) => {
+                    for (ticket, reply) in self.tickets.drain(..).zip(replies) {
+                        ticket.reply(Ok(reply));
+                    }
+                }
+                Err(setback) => self.on_setback(setback).await,
+            }
+        }
+    }
+
+    async fn on_setback(&mut self, setback: Setback) {
+        let inner = &self.transactions.0;
+        let begun = self.begun.take();
+        match setback {
+            Setback::Conflict => {
+                inner.stats.repeated.fetch_add(1, Ordering::Relaxed);
+                self.conflicts += 1;
+                let pause_max = PAUSE * self.conflicts.min(PAUSES_MAX);
+                sleep(pause_max.mul_f64(inner.parts.env.rng.fraction())).await;
+            }
+            Setback::Deadlock(key) => {
+                inner.stats.repeated.fetch_add(1, Ordering::Relaxed);
+                self.begun = begun;
+                // A read waits for the end of the older transaction. If it fails, so will the next attempt.
+                let _ended = self.transactions.sightings(&[key]).await;
+            }
+            Setback::Unavailable(keys, error) => self.fail(error, |ticket| {
+                ticket.work.keys.keys().any(|key| keys.contains(key))
+            }),
+            Setback::TooLarge(result) if self.tickets.len() == 1 => {
+                self.tickets.remove(0).reply(result);
+            }
+            Setback::TooLarge(_) => {
+                for ticket in &mut self.tickets {
+                    ticket.is_alone = true;
+                }
+                inner
+                    .queues
+                    .put_back(self.queue, std::mem::take(&mut self.tickets));
+            }
+            Setback::Failed(error) => self.fail(error, |_| true),
+        }
+    }
+
+    fn fail(&mut self, error: UpdateError, is_affected: impl Fn(&Ticket) -> bool) {
+        for ticket in self.tickets.extract_if(.., |ticket| is_affected(ticket)) {
+            ticket.reply(Err(error));
+        }
+    }
+
+    /// Locks, evaluates, commits and unlocks. Returns the reply of each transaction that is still in the group.
+    async fn attempt(&mut self) -> Result<Vec<Reply>, Setback> {
+        let transactions = self.transactions;
+        let Parts {
+            updater,
+            env,
+            clock,
+            writer,
+            timeout,
+            ..
+        } = &transactions.0.parts;
+        let slot = transactions.slot().await.map_err(Setback::Failed)?;
+        let id = TransactionId {
+            coordinator: *writer,
+            slot: slot.number(),
+            // Only now: it must be greater than that of the slot's last user.
+            number: transactions.0.last.fetch_add(1, Ordering::Relaxed) + 1,
+        };
+        let is_aged = self.begun.is_some();
+        let begun = *self
+            .begun
+            .get_or_insert_with(|| clock.tick(env.clock.wall()));
+        let lease = Lease::new(updater, KeyLock { id, begun });
+        if is_aged {
+            lease.renew();
+        }
+        let is_serial = self.conflicts > 0 && !transactions.is_upgraded();
+        let mut locks = LockSet::new(transactions, &lease, is_serial);
+        let attempt = Box::pin(async {
+            match self.prepare(&mut locks).await {
+                Ok(replies) => {
+                    if transactions.commit(locks, id, slot).await? {
+                        self.count(&replies);
+                    }
+                    Ok(replies)
+                }
+                Err(setback) => {
+                    transactions
+                        .release(locks.held.into_keys().collect(), id)
+                        .await;
+                    Err(setback)
+                }
+            }
+        });
+        lease.during(attempt, *timeout / RENEWALS_PER_TIMEOUT).await
+    }
+
+    /// Locks the keys and evaluates the transactions.
+    async fn prepare(&mut self, locks: &mut LockSet<'_>) -> Result<Vec<Reply>, Setback> {
+        let inner = &self.transactions.0;
+        let mut wanted = 0;
+        loop {
+            for ticket in &self.tickets[wanted..] {
+                locks.want(&ticket.work);
+            }
+            wanted = self.tickets.len();
+            if locks.advance().await? {
+                break;
+            }
+            if self.transactions.is_upgraded() {
+                inner
+                    .queues
+                    .fill(self.queue, &mut self.tickets, OPEN_KEYS_MAX);
+            }
+        }
+        let clock = &inner.parts.env.clock;
+        let end = clock.monotonic() + inner.parts.timeout / EVALUATIONS_PER_TIMEOUT;
+        let (mut replies, mut bytes) = (Vec::with_capacity(self.tickets.len()), 0);
+        while replies.len() < self.tickets.len() {
+            let reply = self.evaluate(replies.len(), locks).await?;
+            bytes += reply.as_ref().map_or(0, Reply::bytes);
+            replies.extend(reply);
+            if bytes > SHORT_BYTES || clock.monotonic() >= end {
+                inner
+                    .queues
+                    .put_back(self.queue, self.tickets.split_off(replies.len()));
+            }
+            tokio::task::consume_budget().await;
+        }
+        if locks.was_flushed() {
+            return Err(Setback::Conflict);
+        }
+        Ok(replies)
+    }
+
+    /// Evaluates one transaction, and locks the keys that it has not declared. `None`: it has left the group.
+    async fn evaluate(
+        &mut self,
+        place: usize,
+        locks: &mut LockSet<'_>,
+    ) -> Result<Option<Reply>, Setback> {
+        let transactions = self.transactions;
+        loop {
+            let ticket = &mut self.tickets[place];
+            match transactions
+                .evaluate(&mut ticket.work, &locks.states, ticket.until)
+                .await
+            {
+                Ok(Effect::Applied(replies, states)) => {
+                    locks.states.merge(*states);
+                    return Ok(Some(Reply::Array(replies)));
+                }
+                Ok(Effect::Refused(reply)) => return Ok(Some(reply)),
+                Ok(Effect::NeedsKeys) => {}
+                Err(error) => {
+                    self.tickets.remove(place).reply(Err(error));
+                    return Ok(None);
+                }
+            }
+            // It moves only once: without its locks, the values that lead it to other keys could keep changing.
+            if ticket.work.reruns == 1 && !transactions.0.queues.claim_more(self.queue, ticket) {
+                transactions.enqueue(self.tickets.remove(place));
+                return Ok(None);
+            }
+            locks.want(&ticket.work);
+            while !locks.advance().await? {}
+        }
+    }
+
+    fn count(&self, replies: &[Reply]) {
+        let stats = &self.transactions.0.stats;
+        let both = self.tickets.iter().zip(replies);
+        let writers =
+            both.filter(|(ticket, reply)| !ticket.work.is_read && matches!(reply, Reply::Array(_)));
+        stats
+            .committed
+            .fetch_add(writers.count() as u64, Ordering::Relaxed);
+        stats.groups.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// How many keys the transactions of a group may name.
+const GROUP_KEYS_MAX: usize = 1_024;
+/// Up to this size, a group that waits for a lock takes in further transactions. With many keys, one of theirs would
+/// probably be held by a group that waits for this one.
+const OPEN_KEYS_MAX: usize = 64;
+/// Three renewals can be late before others may abort an attempt.
+const RENEWALS_PER_TIMEOUT: u32 = 8;
+/// After this part of the timeout, the remaining transactions are left to the next group.
+const EVALUATIONS_PER_TIMEOUT: u32 = 8;
+const PAUSES_MAX: u32 = 8;

@@ -1,0 +1,320 @@
+//! Takes the locks of one attempt.
+//!
+//! An attempt locks all keys that are free, and keeps them while it waits for the others. Of those that are often locked, it
+//! takes the least one first. If it has many keys, it goes through them in order, one window at a time. Both make deadlocks
+//! rare, and cheap to resolve.
+//!
+//! # Deadlocks
+//!
+//! An attempt that waits for a younger one says so in its lease. An attempt that waits for an older one with such a lease
+//! releases its locks and starts again, keeping its age. The oldest member of a cycle waits for a younger one, so the
+//! member that waits for it gives way. Nobody aborts a transaction whose coordinator is alive.
+//!
+//! Nodes of wire version 12 have no leases. While there is one, an attempt waits as they do: only for a key that is
+//! greater than all that it holds.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep};
+
+use super::work::{Need, Work};
+use super::{KEYS_AT_ONCE, Setback, Transactions, not_applied};
+use crate::command::{Reply, State, States, Step, StepReply};
+use crate::model::{Database, HlcTime, KeyLock, Millis, NodeTag};
+use crate::node::consensus::{INQUIRE_AFTER, LockWait, UpdateError, Updater, Waited};
+
+/// Shows other nodes that an attempt is alive.
+pub(super) struct Lease<'a> {
+    updater: &'a Updater,
+    lock: KeyLock,
+    /// Whether it waits for a younger transaction.
+    is_blocked: AtomicBool,
+}
+
+impl<'a> Lease<'a> {
+    pub(super) const fn new(updater: &'a Updater, lock: KeyLock) -> Self {
+        Self {
+            updater,
+            lock,
+            is_blocked: AtomicBool::new(false),
+        }
+    }
+
+    /// Runs the attempt, and renews the lease meanwhile. Most attempts end before the first renewal.
+    pub(super) async fn during<T>(
+        &self,
+        attempt: impl Future<Output = T>,
+        every: std::time::Duration,
+    ) -> T {
+        let renewing = async {
+            loop {
+                sleep(every).await;
+                self.renew();
+            }
+        };
+        tokio::select! {
+            biased;
+            result = attempt => result,
+            never = renewing => never,
+        }
+    }
+
+    pub(super) fn renew(&self) {
+        let is_blocked = self.is_blocked.load(Ordering::Relaxed);
+        self.updater.renew_lease(self.lock.id, is_blocked);
+    }
+
+    fn set_blocked(&self, is_blocked: bool) {
+        if self.is_blocked.swap(is_blocked, Ordering::Relaxed) != is_blocked {
+            self.renew();
+        }
+    }
+}
+
+/// The locks that an attempt holds and wants.
+pub(super) struct LockSet<'a> {
+    transactions: &'a Transactions,
+    lease: &'a Lease<'a>,
+    /// The keys that it may have locked, and what it knows of them.
+    pub(super) held: BTreeMap<Bytes, Need>,
+    pub(super) states: States,
+    /// The size of the keys and values in `states` when they were locked.
+    pub(super) bytes: usize,
+    wanted: BTreeMap<Bytes, WantedKey>,
+    /// Whether it locks one key after the other.
+    is_serial: bool,
+    /// The last key of the window, and how many keys the next window has.
+    window_end: Option<Bytes>,
+    window_keys: usize,
+    wait: LockWait,
+    /// The lock that it has last waited for, and since when.
+    blocker: Option<(KeyLock, Instant)>,
+}
+
+struct WantedKey {
+    need: Need,
+    is_hot: bool,
+    /// The lock that was last found on it.
+    holder: Option<KeyLock>,
+}
+
+impl<'a> LockSet<'a> {
+    pub(super) fn new(
+        transactions: &'a Transactions,
+        lease: &'a Lease<'a>,
+        is_serial: bool,
+    ) -> Self {
+        Self {
+            transactions,
+            lease,
+            held: BTreeMap::new(),
+            states: States::new(Database::default()),
+            bytes: 0,
+            wanted: BTreeMap::new(),
+            is_serial,
+            window_end: None,
+            window_keys: WINDOW_KEYS_MIN,
+            wait: LockWait::default(),
+            blocker: None,
+        }
+    }
+
+    /// Adds the keys of a transaction to those that [`Self::advance`] locks. A key that was locked without its value is
+    /// locked again to get it.
+    pub(super) fn want(&mut self, work: &Work) {
+        let inner = &self.transactions.0;
+        let now = inner.parts.env.clock.monotonic();
+        for (key, &need) in &work.keys {
+            let is_written = self.states.of(key).is_some_and(State::is_changed);
+            if is_written || self.held.get(key) >= Some(&need) {
+                continue;
+            }
+            let wanted = self.wanted.entry(key.clone()).or_insert_with(|| WantedKey {
+                need,
+                is_hot: inner.hot_keys.contains(inner.parts.hasher.hash(key), now),
+                holder: None,
+            });
+            wanted.need = wanted.need.max(need);
+        }
+    }
+
+    /// Locks the keys that it can, and waits a moment if others are left. Returns whether it has them all.
+    pub(super) async fn advance(&mut self) -> Result<bool, Setback> {
+        let (mut first, mut hot) = (Vec::new(), Vec::new());
+        let mut gate = None;
+        let count = self.window();
+        for (key, wanted) in self.wanted.iter().take(count) {
+            if wanted.is_hot && gate.get_or_insert_with(|| key.clone()) != key {
+                hot.push((key.clone(), wanted.need));
+            } else {
+                first.push((key.clone(), wanted.need));
+            }
+        }
+        self.try_lock(&first).await?;
+        if gate.is_some_and(|gate| !self.wanted.contains_key(&gate)) {
+            self.try_lock(&hot).await?;
+        }
+        let Some((key, wanted)) = self.wanted.first_key_value() else {
+            self.lease.set_blocked(false);
+            return Ok(true);
+        };
+        if let Some(holder) = wanted.holder {
+            Box::pin(self.wait_for(key.clone(), holder)).await?;
+        }
+        Ok(false)
+    }
+
+    /// Whether a database of the keys was flushed since the attempt began: some of the values may be from before that.
+    pub(super) fn was_flushed(&self) -> bool {
+        let flushes = self.transactions.0.parts.replica.flushes();
+        let mut flushed = self
+            .held
+            .keys()
+            .map(|key| flushes.of(Database::split(key).0));
+        flushed.any(|up_to| up_to.hlc >= self.lease.lock.begun)
+    }
+
+    /// How many of the first wanted keys may be locked now. The window moves on when all its keys are held.
+    fn window(&mut self) -> usize {
+        let inner = &self.transactions.0;
+        if self.is_serial {
+            return 1;
+        }
+        if self.held.len() + self.wanted.len() <= FEW_KEYS {
+            return FEW_KEYS;
+        }
+        let is_inside = |key: &&Bytes| Some(*key) <= self.window_end.as_ref();
+        let left = self.wanted.keys().take_while(is_inside).count();
+        if left > 0 {
+            return left;
+        }
+        let is_calm = inner.hot_keys.is_empty(inner.parts.env.clock.monotonic());
+        let count = if is_calm {
+            KEYS_AT_ONCE
+        } else {
+            self.window_keys
+        };
+        self.window_end = self.wanted.keys().take(count).max().cloned();
+        self.window_keys = KEYS_AT_ONCE.min(2 * count);
+        count
+    }
+
+    /// Locks those of these keys that are free.
+    async fn try_lock(&mut self, mut keys: &[(Bytes, Need)]) -> Result<(), Setback> {
+        let (transactions, lock) = (self.transactions, self.lease.lock);
+        let updater = &transactions.0.parts.updater;
+        while let Some(round) = transactions.next_round(&mut keys) {
+            let steps = Vec::from_iter(round.iter().map(|(key, need)| {
+                let step = if transactions.omits_value(*need) {
+                    Step::LockUpTo(lock, 0)
+                } else {
+                    updater.lock_step(key, lock)
+                };
+                (key.clone(), step)
+            }));
+            let replies = updater.steps(steps, transactions.step_deadline()).await;
+            let (mut failed, mut error) = (BTreeSet::new(), None);
+            for ((key, need), reply) in round.iter().zip(replies) {
+                if let Err(why) = self.on_reply(key, *need, reply).await {
+                    failed.insert(key.clone());
+                    error = Some(not_applied(why));
+                }
+            }
+            if let Some(error) = error {
+                return Err(Setback::Unavailable(failed, error));
+            }
+            let checked = transactions.check_read(self.bytes);
+            checked.map_err(|error| Setback::TooLarge(Err(error)))?;
+        }
+        Ok(())
+    }
+
+    async fn on_reply(
+        &mut self,
+        key: &Bytes,
+        need: Need,
+        reply: Result<Reply, UpdateError>,
+    ) -> Result<(), UpdateError> {
+        if let Ok(Reply::Step(StepReply::Locked(holder))) = reply {
+            if let Some(wanted) = self.wanted.get_mut(key) {
+                (wanted.is_hot, wanted.holder) = (true, Some(holder));
+            }
+            return Ok(());
+        }
+        // Even a step that has failed may have locked it.
+        self.held.insert(key.clone(), need);
+        self.wanted.remove(key);
+        let (lock, has_value) = (Some(self.lease.lock), matches!(reply, Ok(Reply::Seen(..))));
+        let state = self.transactions.state_of(key, need, reply?, lock).await?;
+        if has_value {
+            self.held.insert(key.clone(), Need::Value);
+        }
+        if self
+            .states
+            .of(key)
+            .is_some_and(|before| before.sighting().version != state.sighting().version)
+        {
+            // The attempt was so slow that others have aborted it, and it has now locked another value.
+            return Err(UpdateError::Unanswered);
+        }
+        self.bytes += key.len() + state.held_bytes();
+        // Each transaction of the group applies expiry at its own time.
+        self.states.insert(key.clone(), state, Millis(0));
+        Ok(())
+    }
+
+    async fn wait_for(&mut self, key: Bytes, holder: KeyLock) -> Result<(), Setback> {
+        let parts = &self.transactions.0.parts;
+        if !self.transactions.is_upgraded() && self.held.keys().next_back() > Some(&key) {
+            return Err(Setback::Conflict);
+        }
+        let now = parts.env.clock.monotonic();
+        self.window_keys = WINDOW_KEYS_MIN;
+        for (key, _) in self
+            .wanted
+            .iter()
+            .take(FEW_KEYS)
+            .filter(|(_, of)| of.is_hot)
+        {
+            self.transactions
+                .0
+                .hot_keys
+                .on_wait(parts.hasher.hash(key), now);
+        }
+        self.blocker.take_if(|(lock, _)| *lock != holder);
+        let (_, since) = *self.blocker.get_or_insert((holder, now));
+        let is_older = seniority(self.lease.lock) < seniority(holder);
+        let holds_some = !self.held.is_empty();
+        self.lease
+            .set_blocked(is_older && holds_some && now >= since + INQUIRE_AFTER);
+        let of_holder = self
+            .wanted
+            .iter()
+            .filter(|(_, of)| of.holder == Some(holder));
+        let keys = Vec::from_iter(of_holder.map(|(key, _)| key.clone()));
+        match parts
+            .updater
+            .wait_for_holder(&keys, holder, &mut self.wait)
+            .await
+        {
+            Waited::HolderBlocked if !is_older && holds_some => Err(Setback::Deadlock(key)),
+            Waited::HolderBlocked | Waited::Retry => Ok(()),
+            Waited::TimedOut => Err(Setback::Unavailable(
+                BTreeSet::from_iter(keys),
+                UpdateError::Locked,
+            )),
+        }
+    }
+}
+
+/// A total order of attempts, the oldest first.
+const fn seniority(lock: KeyLock) -> (HlcTime, NodeTag, u64) {
+    (lock.begun, lock.id.coordinator, lock.id.number)
+}
+
+/// So many keys are locked without windows.
+const FEW_KEYS: usize = 64;
+/// The window after a wait. It doubles while no key is found locked.
+const WINDOW_KEYS_MIN: usize = 16;

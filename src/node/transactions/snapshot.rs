@@ -1,0 +1,156 @@
+//! Reads without locks: snapshots of several keys, and the versions for `WATCH`.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep};
+
+use super::evaluation::Effect;
+use super::work::{Need, WatchedKey, Work};
+use super::{KEYS_AT_ONCE, PAUSE, Transactions, not_applied};
+use crate::command::{Change, Reply, Sighting, State, States};
+use crate::model::{Database, KeyLock, Millis};
+use crate::node::consensus::UpdateError;
+
+impl Transactions {
+    /// The content version of each key. Waits for transactions that have locked them.
+    ///
+    /// # Errors
+    /// If one of them cannot be read.
+    pub async fn sightings(&self, keys: &[Bytes]) -> Result<Vec<Sighting>, UpdateError> {
+        let wanted = Vec::from_iter(keys.iter().map(|key| (key.clone(), Need::Version)));
+        let (mut rest, mut sightings) = (&wanted[..], Vec::with_capacity(keys.len()));
+        while let Some(round) = self.next_round(&mut rest) {
+            for reply in self.read_round(round).await? {
+                sightings.push(reply.sighting().ok_or(UpdateError::Unanswered)?);
+            }
+        }
+        Ok(sightings)
+    }
+
+    /// Whether one of these keys has changed.
+    pub(super) async fn is_outdated(&self, watched: &[WatchedKey]) -> Result<bool, UpdateError> {
+        let keys = Vec::from_iter(watched.iter().map(|watched| watched.key.clone()));
+        let mut both = watched.iter().zip(self.sightings(&keys).await?);
+        Ok(!both.all(|(watched, now)| watched.is_unchanged(now)))
+    }
+
+    /// Runs a transaction that only reads. `None`: its keys change too often, and must be locked.
+    pub(super) async fn read(
+        &self,
+        work: &mut Work,
+        until: Instant,
+    ) -> Result<Option<Reply>, UpdateError> {
+        for _ in 0..SNAPSHOTS_MAX {
+            if let Some(reply) = self.snapshot(work, until).await? {
+                return Ok(Some(reply));
+            }
+            self.0.stats.repeated.fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(None)
+    }
+
+    /// Reads all values, and then all versions again. If none has changed, the keys had these values at the same time,
+    /// between the two reads.
+    async fn snapshot(
+        &self,
+        work: &mut Work,
+        until: Instant,
+    ) -> Result<Option<Reply>, UpdateError> {
+        let (mut states, mut seen, mut bytes) = (States::new(Database::default()), Vec::new(), 0);
+        let reply = loop {
+            let unread = work.keys.iter().filter(|(key, _)| states.of(key).is_none());
+            let unread = Vec::from_iter(unread.map(|(key, need)| (key.clone(), *need)));
+            let mut rest = &unread[..];
+            while let Some(round) = self.next_round(&mut rest) {
+                for ((key, need), reply) in round.iter().zip(self.read_round(round).await?) {
+                    let state = self.state_of(key, *need, reply, None).await?;
+                    bytes += key.len() + state.held_bytes();
+                    self.check_read(bytes)?;
+                    seen.push(WatchedKey {
+                        key: key.clone(),
+                        seen: state.sighting(),
+                        ignores_tombstones: false,
+                    });
+                    states.insert(key.clone(), state, Millis(0));
+                }
+            }
+            match self.evaluate(work, &states, until).await? {
+                Effect::Applied(replies, _) => break Reply::Array(replies),
+                Effect::Refused(reply) => return Ok(Some(reply)),
+                Effect::NeedsKeys => {}
+            }
+        };
+        let is_torn = seen.len() > 1 && self.is_outdated(&seen).await?;
+        Ok((!is_torn).then_some(reply))
+    }
+
+    /// Splits off as many keys as are read or locked at once.
+    pub(super) fn next_round<'a>(
+        &self,
+        rest: &mut &'a [(Bytes, Need)],
+    ) -> Option<&'a [(Bytes, Need)]> {
+        let (values_max, mut values) = (self.values_at_once(), 0);
+        let fitting = rest.iter().take(KEYS_AT_ONCE).take_while(|(_, need)| {
+            values += usize::from(!self.omits_value(*need));
+            values <= values_max
+        });
+        rest.split_off(..fitting.count())
+            .filter(|round| !round.is_empty())
+    }
+
+    /// Whether the homes are asked to leave the value out.
+    pub(super) fn omits_value(&self, need: Need) -> bool {
+        need == Need::Version && self.is_upgraded()
+    }
+
+    /// The state that a read, or this lock, has found.
+    pub(super) async fn state_of(
+        &self,
+        key: &Bytes,
+        need: Need,
+        reply: Reply,
+        lock: Option<KeyLock>,
+    ) -> Result<State, UpdateError> {
+        if let Some(summary) = reply.omitted().filter(|_| need == Need::Version) {
+            return Ok(State::without_value(&summary));
+        }
+        let updater = &self.0.parts.updater;
+        let state = updater
+            .state_of(key, reply, lock, self.step_deadline())
+            .await;
+        state.map_err(not_applied)?.ok_or(UpdateError::Unanswered)
+    }
+
+    /// Reads keys at the same time. A read whose reply is lost is repeated.
+    async fn read_round(&self, keys: &[(Bytes, Need)]) -> Result<Vec<Reply>, UpdateError> {
+        let (parts, until) = (&self.0.parts, self.step_deadline());
+        let submit = |(key, need): &(Bytes, Need)| {
+            let change = if self.omits_value(*need) {
+                Change::ReadUpTo(0, None)
+            } else {
+                parts.updater.read_change(key)
+            };
+            parts.updater.submit(key, change)
+        };
+        let submitted = Vec::from_iter(keys.iter().map(submit));
+        let mut replies = Vec::with_capacity(keys.len());
+        for (key, mut pending) in keys.iter().zip(submitted) {
+            replies.push(loop {
+                match pending?.await.unwrap_or(Err(UpdateError::Unanswered)) {
+                    Err(UpdateError::Uncertain | UpdateError::AnswerLost)
+                        if parts.env.clock.monotonic() < until =>
+                    {
+                        sleep(PAUSE).await;
+                        pending = submit(key);
+                    }
+                    reply => break reply.map_err(not_applied)?,
+                }
+            });
+        }
+        Ok(replies)
+    }
+}
+
+/// So often a transaction that only reads is tried without locks.
+const SNAPSHOTS_MAX: u32 = 2;

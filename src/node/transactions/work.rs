@@ -1,0 +1,153 @@
+//! What a transaction does. Knows nothing of locks or other nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+
+use crate::command::{Commands, Host, Listing, Listings, Sighting, States, is_unchanged};
+use crate::model::Published;
+
+/// A transaction. It may be evaluated several times, each time on other states.
+#[derive(Debug, Clone)]
+pub(in crate::node) struct Work {
+    /// The keys that it uses, as the ring knows them. Those that scripts use without declaring them are added.
+    pub(super) keys: BTreeMap<Bytes, Need>,
+    /// Its commands. Each slice has the time limit of one batch, and other work gets a thread between two slices.
+    pub(super) slices: Arc<[Commands]>,
+    pub(super) watched: Arc<[WatchedKey]>,
+    pub(super) listings: Arc<Listings>,
+    /// Shared by all clones.
+    pub(in crate::node) notes: Arc<Mutex<Notes>>,
+    /// The size of its commands.
+    pub(in crate::node) bytes: usize,
+    /// Whether it never changes anything.
+    pub(super) is_read: bool,
+    /// Whether it may take longer than a millisecond on short values.
+    pub(super) is_slow: bool,
+    pub(super) has_script: bool,
+    /// How often its commands name a key. Each time, the value may be read as a whole.
+    pub(super) uses: usize,
+    /// The same for all evaluations, so that random choices lead a script to the same keys.
+    pub(super) seed: u64,
+    /// How often it has found undeclared keys, and how many it found last.
+    pub(super) reruns: u32,
+    pub(super) found_last: usize,
+}
+
+/// What a transaction must know of a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Need {
+    /// Its content version, and whether it exists.
+    Version,
+    Value,
+}
+
+/// What the last evaluation has left for the coordinator.
+#[derive(Debug, Default)]
+pub(in crate::node) struct Notes {
+    pub(in crate::node) host: Host,
+    /// Patterns of keys that scripts wanted to list.
+    pub(in crate::node) unlisted: BTreeSet<Listing>,
+    /// What scripts have published.
+    pub(in crate::node) messages: Vec<Published>,
+}
+
+/// A key that must not have changed since `WATCH`.
+#[derive(Debug, Clone)]
+pub struct WatchedKey {
+    /// The key, as the ring uses it.
+    pub key: Bytes,
+    /// What `WATCH` has found.
+    pub seen: Sighting,
+    /// It did not exist, and counts as unchanged if it still does not. Nodes of wire version 12 write a new tombstone when
+    /// a missing key is deleted.
+    pub ignores_tombstones: bool,
+}
+
+impl Work {
+    /// Takes O(n log n) time for n mentions of keys.
+    pub(in crate::node) fn new(commands: Commands, watched: Vec<WatchedKey>, seed: u64) -> Self {
+        let joints = || commands.iter().map(|(_, joint)| joint);
+        let has_script = joints().any(|joint| joint.script().is_some());
+        // A script may read any key.
+        let least = if has_script {
+            Need::Value
+        } else {
+            Need::Version
+        };
+        let mut keys = BTreeMap::from_iter(watched.iter().map(|of| (of.key.clone(), least)));
+        for (database, joint) in &commands {
+            let need = if joint.is_blind() { least } else { Need::Value };
+            for key in joint.ring_keys(*database) {
+                let known = keys.entry(key).or_insert(need);
+                *known = need.max(*known);
+            }
+        }
+        let bytes = joints().map(|joint| joint.bytes()).sum();
+        let uses = joints().map(|joint| joint.uses()).sum();
+        let is_long = uses > SLICE_COMMANDS || bytes > FEW_BYTES;
+        Self {
+            keys,
+            watched: watched.into(),
+            listings: Arc::default(),
+            notes: Arc::default(),
+            bytes,
+            is_read: joints().all(|joint| joint.is_read()),
+            is_slow: has_script || is_long || joints().any(|joint| joint.is_slow()),
+            has_script,
+            uses,
+            seed,
+            reruns: 0,
+            found_last: 0,
+            slices: sliced(commands),
+        }
+    }
+
+    /// Lets scripts list these keys of a database. They will probably use them, too.
+    pub(in crate::node) fn add_listing(&mut self, listing: Listing, keys: Vec<Bytes>) {
+        let ring_keys = keys.iter().map(|key| listing.0.key(key).into_owned());
+        self.keys
+            .extend(ring_keys.map(|key| (key.into(), Need::Value)));
+        Arc::make_mut(&mut self.listings).insert(listing, keys);
+    }
+
+    pub(super) fn add_undeclared(&mut self, keys: BTreeSet<Bytes>) {
+        self.reruns += 1;
+        self.found_last = keys.len();
+        self.keys
+            .extend(keys.into_iter().map(|key| (key, Need::Value)));
+    }
+
+    /// The keys whose values it reads.
+    pub(in crate::node) fn read_keys(&self) -> impl Iterator<Item = &Bytes> {
+        let keys = self.keys.iter();
+        keys.filter_map(|(key, need)| (*need == Need::Value).then_some(key))
+    }
+
+    /// Whether no watched key has changed, not even by an earlier transaction of the same group.
+    pub(super) fn is_valid(&self, states: &States) -> bool {
+        self.watched.iter().all(|watched| {
+            let state = states.of(&watched.key);
+            state.is_some_and(|state| !state.is_changed() && watched.is_unchanged(state.sighting()))
+        })
+    }
+}
+
+impl WatchedKey {
+    pub(super) fn is_unchanged(&self, now: Sighting) -> bool {
+        is_unchanged(self.seen, now) || (self.ignores_tombstones && !now.is_live)
+    }
+}
+
+fn sliced(commands: Commands) -> Arc<[Commands]> {
+    let count = commands.len().div_ceil(SLICE_COMMANDS);
+    let mut commands = commands.into_iter();
+    (0..count)
+        .map(|_| commands.by_ref().take(SLICE_COMMANDS).collect())
+        .collect()
+}
+
+/// So many short commands take less than a millisecond.
+pub const SLICE_COMMANDS: usize = 256;
+const FEW_BYTES: usize = 128 * 1024;
