@@ -170,7 +170,7 @@ impl ExpiryUpdate {
             return Reply::Integer(0);
         };
         let result = self.result(known.expires_at, context.now);
-        if let Some(expires_at) = result.filter(|at| *at != known.expires_at) {
+        if let Some(expires_at) = result {
             state.expire(expires_at, context.now);
         }
         result.is_some().into()

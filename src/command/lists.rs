@@ -353,11 +353,14 @@ fn remove(
 fn trim(start: i64, end: i64, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
     change(state, 0, context, |list: &mut Elements| {
         let (from, count) = span(start, end, list.len());
-        if count == list.len() {
+        if list.is_empty() {
             return Err(Reply::Ok);
         }
-        list.remove(from + count, list.len());
-        list.remove(0, from);
+        // As in Redis, it is a write even if all elements stay.
+        if count < list.len() {
+            list.remove(from + count, list.len());
+            list.remove(0, from);
+        }
         Ok(Reply::Ok)
     })
 }

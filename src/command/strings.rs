@@ -198,7 +198,7 @@ impl StringUpdate {
                 let value = state.string()?;
                 if let Some(held) = state.held().cloned() {
                     let expires_at = expiry.moment(Some(&held), context.now);
-                    if held.expires_at != expires_at {
+                    if held.expires_at != expires_at || matches!(expiry, NewExpiry::At(_)) {
                         let held = Held { expires_at, ..held };
                         state.set(held.unless_expired(context.now));
                     }

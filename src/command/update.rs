@@ -526,7 +526,7 @@ impl Change {
                     return Reply::Array(vec![Reply::Integer(0), Reply::Integer(0)]);
                 };
                 let before = known.expires_at;
-                if before != *expires_at {
+                if before.is_some() || expires_at.is_some() {
                     state.expire(*expires_at, Millis(0));
                 }
                 Reply::Array(vec![Reply::Integer(1), before.is_some().into()])

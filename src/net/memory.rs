@@ -33,6 +33,7 @@ struct State {
     bytes_per_s: Option<u32>,
     /// The most that is added to the delay of a frame, and what draws it.
     jitter: Option<(Duration, SeededRng)>,
+    carried_bytes: usize,
 }
 
 /// One node's end of a [`MemoryNetwork`].
@@ -96,6 +97,12 @@ impl MemoryNetwork {
         self.lock().jitter = Some((most, SeededRng::from_seed(seed)));
     }
 
+    /// The total size of all frames so far.
+    #[must_use]
+    pub fn carried_bytes(&self) -> usize {
+        self.lock().carried_bytes
+    }
+
     fn jitter(&self) -> Duration {
         let state = self.lock();
         let jitter = state.jitter.as_ref();
@@ -104,6 +111,7 @@ impl MemoryNetwork {
 
     /// Waits for as long as a frame of this size takes.
     async fn travel(&self, bytes: usize) {
+        self.lock().carried_bytes += bytes;
         let rate = self.lock().bytes_per_s;
         let transfer = rate.map_or(Duration::ZERO, |rate| {
             Duration::from_millis(bytes as u64 * 1_000 / u64::from(rate.max(1)))

@@ -17,6 +17,7 @@ mod sloppy;
 mod slow;
 mod thrifty;
 mod values;
+mod values_in_rings;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};

@@ -146,7 +146,7 @@ fn parts(record: &Record) -> Vec<Bytes> {
 }
 
 /// A command with so many arguments, in each of which `#` is its number.
-fn many(command: &str, count: usize, argument: &str) -> String {
+pub(crate) fn many(command: &str, count: usize, argument: &str) -> String {
     let arguments = (0..count).map(|number| argument.replace('#', &number.to_string()));
     format!("{command} {}", arguments.collect::<Vec<_>>().join(" "))
 }

@@ -12,7 +12,6 @@ use super::{UpdateError, Updater};
 use crate::command::{Change, Reply, State, Step};
 use crate::model::{HashedKey, KeyLock, LARGE_COLLECTION_BYTES, Record, Version};
 use crate::net::LARGE_BYTES;
-use crate::wire::ORDER_SINCE;
 
 impl Updater {
     /// The step that locks a key whose value is needed. Its reply is for [`Self::state_of`].
@@ -47,21 +46,34 @@ impl Updater {
         lock: Option<KeyLock>,
         until: Instant,
     ) -> Result<Option<State>, UpdateError> {
-        if let Some(version) = reply.omitted().map(|summary| summary.stamp.content()) {
+        let mut reads = 1;
+        while let Some(version) = reply.omitted().map(|summary| summary.stamp.content()) {
             let own = self.own_copy(key, version).await;
             if let Some(state) = State::of_reply(&reply, own.as_ref()) {
                 return Ok(Some(state));
             }
+            if reads > READS_MAX {
+                // The whole value was requested.
+                return Err(UpdateError::Uncertain);
+            }
+            reads += 1;
             reply = match lock {
                 // Boxed: its state is large.
                 Some(lock) => Box::pin(self.step(key.clone(), Step::Lock(lock), until)).await?,
                 None => {
-                    let pending = self.submit(key, Change::Read)?;
+                    // The copy of a busy key may be ahead. To ask again costs less than a long value.
+                    let is_long = self.0.proposer.held_bytes(key) >= LARGE_BYTES;
+                    let change = if is_long && reads <= READS_MAX {
+                        self.read_change(key)
+                    } else {
+                        Change::Read
+                    };
+                    let pending = self.submit(key, change)?;
                     pending.await.unwrap_or(Err(UpdateError::Uncertain))?
                 }
             };
         }
-        let is_kept = self.0.parts.replica.oldest_peer() >= ORDER_SINCE;
+        let is_kept = self.0.parts.replica.is_ordered();
         Ok(State::of_reply(&reply, None).map(|state| state.keeping_content(is_kept)))
     }
 
@@ -90,7 +102,7 @@ impl Updater {
     }
 
     fn has_large_copy(&self, key: &Bytes) -> bool {
-        self.0.parts.replica.oldest_peer() >= ORDER_SINCE
+        self.0.parts.replica.is_ordered()
             && self.0.proposer.held_bytes(key) >= LARGE_COLLECTION_BYTES
     }
 
@@ -137,6 +149,8 @@ fn hashed<'a>(parts: &Parts, key: &'a [u8]) -> HashedKey<'a> {
 
 /// A value that has shrunk to this length is sent with the reply.
 const SENT_BYTES_MAX: u32 = 1_024;
+/// So often a key is read without its value.
+const READS_MAX: u32 = 3;
 /// Together about as long as it takes to fetch some megabytes instead.
 const PAUSES_MAX: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(1);

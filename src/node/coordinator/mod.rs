@@ -18,6 +18,7 @@ mod order;
 mod outbox;
 mod plain;
 mod presence;
+mod read_updates;
 mod reply;
 mod retries;
 mod stream;

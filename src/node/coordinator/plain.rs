@@ -164,7 +164,7 @@ impl Coordinator {
             };
             self.count_plain(&request, replied.is_ok());
             ran.outcomes[place] = match replied {
-                Ok(reply) => change(request.action.clone()).1.outcome(Ok(reply)),
+                Ok(reply) => self.outcome_of(&request, reply).await,
                 Err(error) => Outcome::Failed(self.failure(&request, &ran.outcomes[place], error)),
             };
             if !is_read(&request) && !matches!(ran.outcomes[place], Outcome::Failed(_)) {
@@ -255,7 +255,7 @@ impl Coordinator {
                 .saturating_add(patience);
             (now.monotonic + patience, HlcTime::from_millis(end))
         });
-        let (mut change, _) = change(request.action.clone());
+        let mut change = self.change_of(request);
         if !is_read(request) && self.0.replica.is_ordered() {
             let (tried, until) = (*tried, until.map(|(_, until)| until));
             change = Change::Plain(Box::new(PlainWrite {
