@@ -5,7 +5,7 @@
 
 use super::{
     Change, Condition, Context, End, ExpiryUpdate, FieldsUpdate, HashUpdate, Host, KeyEvent,
-    ListUpdate, MetadataQuery, NewExpiry, Reply, Selection, SetIf, SetReply, SetUpdate,
+    KeyUpdate, ListUpdate, MetadataQuery, NewExpiry, Reply, Selection, SetIf, SetReply, SetUpdate,
     SiblingsUpdate, SortedSetUpdate, State, StringUpdate, Update, script,
 };
 use crate::model::Millis;
@@ -103,6 +103,15 @@ impl Update {
         events
     }
 
+    /// Whether it asks how a key is stored. Redis reports no miss for that.
+    #[must_use]
+    pub const fn is_introspection(&self) -> bool {
+        matches!(
+            self,
+            Self::Key(KeyUpdate::Object(_)) | Self::Metadata(MetadataQuery::Usage(_))
+        )
+    }
+
     /// How many misses Redis reports if the key does not exist.
     fn lookups(&self) -> usize {
         if let Self::String(StringUpdate::GetTimes(times))
@@ -122,7 +131,7 @@ impl Update {
                     })
             )
         );
-        usize::from(returns_value || self.is_read())
+        usize::from(returns_value || (self.is_read() && !self.is_introspection()))
     }
 
     /// The events that are particular to this command.

@@ -74,7 +74,7 @@ pub use self::hashes::{HashSetReply, HashUpdate};
 pub use self::held::{Held, StepReply, Write};
 pub use self::host::{Host, RingQuery};
 use self::joint::JointOperation;
-pub use self::joint::{Commands, Guess, Joint, Listing, Listings, States, apply_all, apply_all_in};
+pub use self::joint::{Commands, Guess, Joint, Listing, Listings, States, apply_all_in};
 pub use self::key_event::KeyEvent;
 pub use self::keys::{Condition, KeyUpdate, KeysQuery, ObjectQuery, ScanPage};
 pub use self::kind::{commands, keys_in};

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::Limit;
 use super::held::StepReply;
 use super::shown::Shown;
 use crate::model::{Kind, Millis, Version};
@@ -144,15 +143,6 @@ impl Reply {
     /// An error with this text.
     pub(crate) fn error(text: &str) -> Self {
         Self::Error(text.to_owned())
-    }
-
-    /// The error for a transaction that is not applied because it took too long.
-    pub(super) fn took_long(limit: &Limit) -> Self {
-        let ms = limit.batch_max().as_millis();
-        Self::Error(format!(
-            "ERR the transaction took longer than {ms} ms (four times script_timeout); nothing was changed: \
-             send fewer commands together"
-        ))
     }
 
     /// The error for a command that does not fit the type of the value.

@@ -1,22 +1,22 @@
 //! Sends keyspace notifications, and finds the keys that have expired.
 //!
-//! Each home of a key could report that it has expired. The first one that can be reached does, after a read of the other
-//! homes has shown that the key was not written since.
+//! Each home tells its own subscribers that a key has expired, and the first home also tells those of the nodes that are
+//! not homes. A home gets a write before the events of that write, so its subscribers see `expired` before them.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::coordinator::{Action, Coordinator, Outcome, Request};
-use super::pubsub::{Channels, KeyEvent};
+use super::pubsub::{Audience, Channels, KeyEvent};
 use super::replica::Replica;
 use crate::env::Env;
-use crate::model::{Level, Millis, NodeTag, PartitionId};
+use crate::model::{HashedKey, Level, Millis, NodeTag, PartitionId, lock};
 use crate::ring::View;
-use crate::store::Store;
+use crate::store::{ExpiredKey, ExpiryObserver, Store};
+use crate::wire::ORDER_SINCE;
 
 /// The tasks that send the notifications of one node.
 #[derive(Debug)]
@@ -56,16 +56,23 @@ impl Notifier {
     /// Finds keys that have expired, for as long as the environment's tasks run.
     pub async fn find_expired(self: Arc<Self>) {
         let events = self.channels.key_events();
+        let recent = Arc::new(Mutex::new(Arc::clone(&self.view.borrow())));
+        self.store.observe_expiries(Box::new(Overwrites {
+            notifier: Arc::downgrade(&self),
+            view: Arc::clone(&recent),
+        }));
         let mut after = self.now();
         loop {
             sleep(EVERY).await;
-            let now = self.now();
+            let view = Arc::clone(&self.view.borrow());
+            *lock(&recent) = Arc::clone(&view);
+            let now = Millis(self.now().0.saturating_sub(LAG_MS)).max(after);
             if events.wants(KeyEvent::Expired) {
                 for group in 0..self.store.groups() {
                     let mut expired = self.store.expired(group, after, now);
-                    expired.retain(|(partition, _)| self.is_first_home(*partition));
+                    expired.retain(|found| self.audience(&view, found.partition).is_some());
                     for some in expired.chunks(READS_AT_ONCE) {
-                        self.note_expired(some).await;
+                        self.note_expired(&view, some).await;
                     }
                     // Requests come first.
                     tokio::task::yield_now().await;
@@ -79,33 +86,73 @@ impl Notifier {
         self.replica.now(self.env.clock.wall()).millis()
     }
 
-    /// Whether this node is the first home of a partition that can be reached.
-    fn is_first_home(&self, partition: PartitionId) -> bool {
-        let view = self.view.borrow();
+    /// Whom this node tells that a key of a partition has expired.
+    fn audience(&self, view: &View, partition: PartitionId) -> Option<Audience> {
         let is_there = |home: NodeTag| {
             home == self.self_tag || view.member(home).is_some_and(|member| member.reachable)
         };
-        let mut homes = view.homes(partition).iter().copied();
-        homes.find(|&home| is_there(home)) == Some(self.self_tag)
+        let homes = view.homes(partition);
+        let is_first = homes.iter().find(|&&home| is_there(home)) == Some(&self.self_tag);
+        if self.replica.oldest_peer() < ORDER_SINCE {
+            // Older nodes leave it all to the first home.
+            is_first.then_some(Audience::Ring)
+        } else if is_first {
+            Some(Audience::NonHomes(partition))
+        } else {
+            homes.contains(&self.self_tag).then_some(Audience::Own)
+        }
     }
 
-    /// Notes the events of keys that no home has a newer value of.
-    async fn note_expired(&self, keys: &[(PartitionId, Bytes)]) {
-        let requests = keys.iter().map(|(_, key)| Request {
-            key: key.clone(),
+    fn note(&self, view: &View, partition: PartitionId, key: &[u8]) {
+        let events = self.channels.key_events();
+        if events.wants(KeyEvent::Expired)
+            && let Some(audience) = self.audience(view, partition)
+        {
+            events.note_for(audience, KeyEvent::Expired, key);
+        }
+    }
+
+    /// Notes the events of these keys, unless this node has missed a write from before their expiry.
+    async fn note_expired(&self, view: &View, keys: &[ExpiredKey]) {
+        let requests = keys.iter().map(|found| Request {
+            key: found.key.clone(),
             action: Action::Summary,
             level: Level::Quorum,
             is_sloppy: true,
         });
-        let ran = self.coordinator.run(requests.collect()).await;
-        for ((_, key), outcome) in keys.iter().zip(ran.outcomes) {
-            if outcome == Outcome::Summary(None) {
-                self.channels.key_events().note(KeyEvent::Expired, key);
+        let requests: Vec<_> = requests.collect();
+        let mut outcomes = self
+            .coordinator
+            .stream(requests.into_iter(), usize::MAX)
+            .without_events();
+        for found in keys {
+            if let Some(Outcome::Summary(live)) = Box::pin(outcomes.next()).await
+                && live.is_none_or(|live| live.stamp.value.hlc.millis() >= found.at)
+            {
+                self.note(view, found.partition, &found.key);
             }
         }
     }
 }
 
+#[derive(Debug)]
+struct Overwrites {
+    /// Weak, because it holds the store that holds this.
+    notifier: Weak<Notifier>,
+    /// A recent copy: to wait for the ring's own lock under that of a key could deadlock.
+    view: Arc<Mutex<Arc<View>>>,
+}
+
+impl ExpiryObserver for Overwrites {
+    fn on_overwritten(&self, key: HashedKey<'_>) {
+        if let Some(notifier) = self.notifier.upgrade() {
+            notifier.note(&lock(&self.view), key.partition, key.bytes);
+        }
+    }
+}
+
+/// Scans stay so far behind the clock: a value with a short TTL may expire on its way to a home.
+const LAG_MS: u64 = 100;
 /// How late a message about an expired key may be.
 const EVERY: Duration = Duration::from_millis(500);
 const READS_AT_ONCE: usize = 64;

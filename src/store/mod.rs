@@ -14,6 +14,7 @@ mod compare;
 mod digests;
 mod due;
 mod evict;
+mod expired;
 mod expiry;
 mod flush;
 mod held;
@@ -55,6 +56,8 @@ pub use evict::{
     EvictedRecords, Eviction, EvictionCheck, EvictionReport, Exemption, HitEstimate, KeyFilter,
     Scope, Staying,
 };
+use expired::ExpiryWatch;
+pub use expired::{ExpiredKey, ExpiryObserver};
 pub use expiry::ExpiryChange;
 use flush::HeldFlushes;
 use held::Held;
@@ -88,6 +91,7 @@ pub struct Store {
     exempt: Exempt,
     estimate: Estimate,
     changes: ChangeLog,
+    expiries: ExpiryWatch,
 }
 
 /// The settings of a store.
@@ -140,6 +144,7 @@ impl Store {
             exempt: Exempt::default(),
             estimate: Estimate::default(),
             changes: ChangeLog::default(),
+            expiries: ExpiryWatch::default(),
         }
     }
 
@@ -428,6 +433,9 @@ impl Store {
         let too_old = promises.keeps_out(key.hash, record, Some(held.version));
         if let Some(ballot) = too_old.filter(|_| held.stamp() != record.stamp()) {
             return Err(Applied::Promised { ballot });
+        }
+        if !prior.live {
+            self.note_overwritten(key, packed, record, now);
         }
         let before = Held::of(packed);
         let share = if packed.is_plain() && record.is_plain() {

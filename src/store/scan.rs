@@ -225,31 +225,6 @@ impl Store {
         old.take(LOCKED_MAX).collect()
     }
 
-    /// The keys of a group that have expired after one time, up to another, with their partitions. If there are very many,
-    /// only some of them.
-    #[must_use]
-    pub fn expired(&self, number: u16, after: Millis, until: Millis) -> Vec<(PartitionId, Bytes)> {
-        let Some(group) = self.groups.get(&number) else {
-            return Vec::new();
-        };
-        let expired = group.slab.iter().filter(|packed| {
-            let ends = packed.expires_at();
-            ends.is_some_and(|at| at > after && at <= until)
-                && packed.is_value()
-                && !self.flushes.covers(packed.key(), packed.stamp())
-        });
-        let mut bytes = 0;
-        let expired = expired.take_while(|packed| {
-            bytes += packed.key().len() + HEADER_BYTES;
-            bytes <= EXPIRED_BYTES_MAX
-        });
-        let found = expired.map(|packed| {
-            let partition = self.partition_of(self.hasher.hash(packed.key()));
-            (partition, Bytes::copy_from_slice(packed.key()))
-        });
-        found.collect()
-    }
-
     fn show_in_order(
         &self,
         found: &[(u64, Packed<'_>)],
@@ -277,7 +252,5 @@ const HEADER_BYTES: usize = 32;
 const LOCKED_BYTES_MAX: usize = 16 * 1024;
 /// The cost of finding a record by its hash, in bytes.
 const LOOK_UP_BYTES: usize = 256;
-/// The most keys that have expired and are found at once, in bytes.
-const EXPIRED_BYTES_MAX: usize = 1024 * 1024;
 /// The most keys that are found at once.
 const LOCKED_MAX: usize = 64;

@@ -6,7 +6,8 @@ use std::net::TcpStream;
 
 use redis::{RedisResult, Value};
 
-use crate::common::{Cluster, LONG_TIMEOUT, PATIENCE, eventually};
+use crate::common::{Cluster, LONG_TIMEOUT, PATIENCE, SCRIPT_TIMEOUT, eventually, skipped};
+use crate::replies::Redis;
 
 fn settled() -> Cluster {
     let cluster = Cluster::start(3, &[]);
@@ -79,7 +80,7 @@ fn scripts_publish_to_sharded_channels() {
 
 /// A cluster on which a slow machine does not make scripts fail.
 fn patient() -> Cluster {
-    let cluster = Cluster::start(3, &[LONG_TIMEOUT, "script_timeout=1s"]);
+    let cluster = Cluster::start(3, &[LONG_TIMEOUT, SCRIPT_TIMEOUT]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
     cluster
 }
@@ -206,4 +207,115 @@ fn the_eviction_policy_is_set_on_all_nodes() {
             })
         });
     }
+}
+
+#[test]
+fn a_script_may_derive_keys_from_the_time_and_random_numbers() {
+    let cluster = patient();
+    let connection = &mut cluster.connect(0);
+    for name in ["math.random(1e9)", "redis.call('time')[2]"] {
+        let key: String = run(
+            connection,
+            &format!("local key = 'job:' .. {name} redis.call('incr', key) return key"),
+        );
+        assert_eq!(call::<i64>(connection, ("GETDEL", key)), 1);
+    }
+    assert_eq!(call::<Vec<String>>(connection, ("KEYS", "*")), [""; 0]);
+}
+
+#[test]
+fn scripts_may_call_what_redis_lets_them_call() {
+    let Some(redis) = Redis::start() else {
+        return skipped("commands in scripts", "redis-server is not installed");
+    };
+    let theirs = redis::Client::open(format!("redis://{}", redis.address)).unwrap();
+    let cluster = Cluster::start(1, &[LONG_TIMEOUT, SCRIPT_TIMEOUT]);
+    let mut both = [theirs.get_connection().unwrap(), cluster.connect(0)];
+    let source =
+        "local reply = redis.pcall(unpack(ARGV)) return type(reply) == 'table' and reply.err or ''";
+    let mut compared = 0;
+    // It has the subcommands too.
+    for name in call::<Vec<String>>(&mut both[0], ("COMMAND", "LIST")) {
+        let [info]: [Vec<Value>; 1] = call(&mut both[0], ("COMMAND", "INFO", &name));
+        let Value::Int(arity) = info[1] else {
+            panic!("{info:?}")
+        };
+        let mut words: Vec<&str> = name.split('|').collect();
+        if quorate::command::CommandKind::of(words[0].as_bytes()).is_none() {
+            continue;
+        }
+        words.resize(arity.unsigned_abs().try_into().unwrap(), "1");
+        let [theirs, ours] = both
+            .each_mut()
+            .map(|side| call::<String>(side, ("EVAL", source, 0, &words)));
+        if theirs.contains("not allowed") {
+            assert_ne!(ours, "", "{name}");
+        } else {
+            assert!(!ours.contains("not allowed"), "{name}");
+        }
+        compared += 1;
+    }
+    assert!(compared > 200, "{compared}");
+}
+
+#[test]
+fn scripts_ask_about_the_node_and_the_ring() {
+    let cluster = patient();
+    let mut listener = cluster.connect(2);
+    let mut listener = listener.as_pubsub();
+    listener.subscribe("news").unwrap();
+    let connection = &mut cluster.connect(0);
+    for keys in [&[][..], &["a"], &["a", "b"]] {
+        for (source, expected) in [
+            (
+                "return r('info', 'server'):match('redis_mode:(%a+)')",
+                "standalone",
+            ),
+            ("return r('command', 'info', 'get')[1][3][1].ok", "readonly"),
+            ("return r('memory', 'stats')[1]", "total.allocated"),
+            (
+                "return r('incr', 'a') .. r('pubsub', 'numsub', 'news')[2] .. r('pubsub', 'channels')[1]",
+                "11news",
+            ),
+            (
+                "r('sadd', 'b', 1) return table.concat(r('scan', 0, 'type', 'set')[2])",
+                "b",
+            ),
+            (
+                "r('select', 5) return r('incrby', 'a', 7) .. r('dbsize')",
+                "71",
+            ),
+            ("return r('get', 'a') .. r('dbsize')", "12"),
+            (
+                "r('flushdb') r('set', 'c', 1) return table.concat(r('keys', '*'))",
+                "c",
+            ),
+            (
+                "r('select', 5) return r('get', 'a') .. r('flushall').ok .. r('exists', 'a')",
+                "7OK0",
+            ),
+        ] {
+            let whole = format!("local r = redis.call {source}");
+            assert_eq!(
+                call::<String>(connection, ("EVAL", whole, keys.len(), keys)),
+                expected,
+                "{source} on {keys:?}"
+            );
+        }
+        assert_eq!(call::<i64>(connection, "DBSIZE"), 0);
+    }
+}
+
+#[test]
+fn commands_take_thousands_of_keys_and_over_a_million_arguments() {
+    let cluster = Cluster::start(1, &[LONG_TIMEOUT]);
+    let connection = &mut cluster.connect(0);
+    assert_eq!(
+        call::<i64>(connection, ("SADD", 1_499, vec!["m"; 1_100_000])),
+        1
+    );
+    let keys = Vec::from_iter(0..1_500);
+    assert_eq!(call::<Vec<String>>(connection, ("SUNION", &keys)), ["m"]);
+    let union = ("ZUNION", keys.len(), &keys, "WEIGHTS", &keys, "WITHSCORES");
+    assert_eq!(call::<Vec<String>>(connection, union), ["m", "1499"]);
 }

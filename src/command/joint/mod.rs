@@ -427,12 +427,3 @@ pub fn apply_all_in(
     }
     Ok(replies)
 }
-
-/// Executes commands like [`apply_all_in`], without events.
-pub fn apply_all(
-    commands: &Commands,
-    states: &mut States,
-    context: Context<'_>,
-) -> Result<Vec<Reply>, Reply> {
-    apply_all_in(commands, states, &mut Host::default(), context)
-}

@@ -240,6 +240,17 @@ impl Limit {
     }
 }
 
+impl Reply {
+    /// The error for a transaction that is not applied because it took too long.
+    pub(in crate::command) fn took_long(limit: &Limit) -> Self {
+        let ms = limit.batch_max().as_millis();
+        Self::Error(format!(
+            "ERR the transaction took longer than {ms} ms (four times script_timeout); nothing was changed: \
+             send fewer commands together"
+        ))
+    }
+}
+
 /// Counts the steps of one script. The libraries of a virtual machine share it, and it is renewed for the next script.
 #[derive(Debug, Default)]
 pub(super) struct Meter {

@@ -419,10 +419,17 @@ impl Executor<'_> {
 
     /// Adds a command with few keys to the plan.
     fn plan_narrow(&mut self, kind: CommandKind, command: DataCommand<'_>) {
-        if self.shared.channels.key_events().wants(KeyEvent::KeyMiss) {
+        let wants_misses = self.shared.channels.key_events().wants(KeyEvent::KeyMiss);
+        if wants_misses {
             self.plan.read_separately();
         }
         match command {
+            // As a plain read, it would count as a miss.
+            DataCommand::Update { key, update }
+                if wants_misses && update.is_introspection() && !self.is_mergeable(key) =>
+            {
+                self.plan.push_merging(kind, key, update);
+            }
             DataCommand::Update {
                 key,
                 update: update @ Update::Set(SetUpdate::Contains(_)),

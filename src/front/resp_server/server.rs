@@ -9,7 +9,7 @@ use tracing::warn;
 
 use super::executor::Executor;
 use super::{Config, Shared, command_info, info, replies};
-use crate::command::{Reply, ScriptQuery, ServerCommand, SlowLogQuery};
+use crate::command::{Reply, ScriptQuery, ServerCommand};
 use crate::env::available_bytes;
 use crate::model::{EvictionPolicy, MEMORY_MIN};
 use crate::node::pubsub::EventClasses;
@@ -45,7 +45,7 @@ impl Executor<'_> {
                 shared.stats.reset();
                 self.reply().simple("OK");
             }
-            C::SlowLog(query) => return self.send_reply(&slow_log(query, shared)).await,
+            C::SlowLog(query) => return self.send_reply(&shared.slow.answer(query)).await,
             C::MemoryStats => return self.send_reply(&shared.memory_stats()).await,
             C::LatencyEvents => self.reply().array(0),
             C::LatencyReset => self.reply().integer(0),
@@ -103,47 +103,6 @@ impl Executor<'_> {
             // The writes of a script are applied when it has ended, so it is always safe to kill it.
             ScriptQuery::Kill if shared.env.tasks.watchdog().kill() => self.reply_simple("OK"),
             ScriptQuery::Kill => self.reply_error("NOTBUSY No scripts in execution right now."),
-        }
-    }
-}
-
-/// The reply to one of the commands about this node that scripts may call.
-pub(super) fn answer_script(command: ServerCommand<'_>, shared: &Shared) -> Option<Reply> {
-    Some(match command {
-        ServerCommand::Command(query) => command_info::whole(query),
-        ServerCommand::Info { sections } => {
-            let wanted: Vec<&[u8]> = sections.iter().collect();
-            Reply::Bulk(info::text(shared, &wanted).into())
-        }
-        ServerCommand::SlowLog(query) => slow_log(query, shared),
-        ServerCommand::MemoryStats => shared.memory_stats(),
-        _ => return None,
-    })
-}
-
-/// The format of Redis: id, time, microseconds, the words of the command, the client and its name.
-fn slow_log(query: SlowLogQuery, shared: &Shared) -> Reply {
-    let bulk = |text: String| Reply::Bulk(text.into());
-    match query {
-        SlowLogQuery::Get(count) => {
-            let entries = shared.slow.newest(count.unwrap_or(usize::MAX));
-            let entries = entries.into_iter().map(|entry| {
-                let words = [Some(entry.commands), entry.key, entry.error];
-                Reply::Array(vec![
-                    replies::number(entry.id),
-                    replies::number(entry.at_ms / 1_000),
-                    replies::number(entry.took_us),
-                    Reply::Array(words.into_iter().flatten().map(bulk).collect()),
-                    bulk(entry.client),
-                    bulk(String::new()),
-                ])
-            });
-            Reply::Array(entries.collect())
-        }
-        SlowLogQuery::Len => replies::number(shared.slow.len() as u64),
-        SlowLogQuery::Reset => {
-            shared.slow.clear();
-            Reply::Ok
         }
     }
 }

@@ -3,14 +3,14 @@
 use std::fmt::{self, Write as _};
 use std::sync::{Arc, Weak};
 
-use super::{Shared, server};
+use super::{Shared, command_info, info};
 use crate::command::{Reply, ServerCommand};
 use crate::env::{CallObserver, Clock};
 use crate::model::{Database, Millis};
 use crate::node::pubsub::Channels;
 use crate::resp::Args;
 
-/// Shows the commands that scripts call.
+/// Shows the commands that scripts call, and answers those about this node.
 pub(super) struct ScriptCalls {
     pub(super) shared: Weak<Shared>,
     pub(super) channels: Arc<Channels>,
@@ -24,7 +24,17 @@ impl CallObserver for ScriptCalls {
     }
 
     fn answer(&self, command: ServerCommand<'_>) -> Option<Reply> {
-        server::answer_script(command, &*self.shared.upgrade()?)
+        let shared = &*self.shared.upgrade()?;
+        Some(match command {
+            ServerCommand::Command(query) => command_info::whole(query),
+            ServerCommand::Info { sections } => {
+                let wanted: Vec<&[u8]> = sections.iter().collect();
+                Reply::Bulk(info::text(shared, &wanted).into())
+            }
+            ServerCommand::SlowLog(query) => shared.slow.answer(query),
+            ServerCommand::MemoryStats => shared.memory_stats(),
+            _ => return None,
+        })
     }
 
     fn show(&self, line: String) {

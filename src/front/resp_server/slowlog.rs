@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use crate::command::{Reply, SlowLogQuery};
 use crate::model::{Millis, lock};
 
 /// One entry. Field names are part of the JSON output of `quorate slowlog`: do not change them.
@@ -46,6 +47,33 @@ struct Kept {
 }
 
 impl SlowLog {
+    /// The reply to `SLOWLOG`. An entry has: id, time, microseconds, the words of the command, the client and its name.
+    pub(super) fn answer(&self, query: SlowLogQuery) -> Reply {
+        let bulk = |text: String| Reply::Bulk(text.into());
+        match query {
+            SlowLogQuery::Get(count) => {
+                let entries = self.newest(count.unwrap_or(usize::MAX));
+                let entries = entries.into_iter().map(|entry| {
+                    let words = [Some(entry.commands), entry.key, entry.error];
+                    Reply::Array(vec![
+                        Reply::integer(entry.id),
+                        Reply::integer(entry.at_ms / 1_000),
+                        Reply::integer(entry.took_us),
+                        Reply::Array(words.into_iter().flatten().map(bulk).collect()),
+                        bulk(entry.client),
+                        bulk(String::new()),
+                    ])
+                });
+                Reply::Array(entries.collect())
+            }
+            SlowLogQuery::Len => Reply::integer(self.len()),
+            SlowLogQuery::Reset => {
+                self.clear();
+                Reply::Ok
+            }
+        }
+    }
+
     /// Whether to record a failure now: a few per second are enough, even if all requests fail.
     pub(super) fn wants_failure(&self, now: Millis) -> bool {
         let mut kept = self.lock();

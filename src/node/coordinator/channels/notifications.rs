@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::super::item::beyond_majority;
 use super::super::{Action, Coordinator, Outcome, Request, RequestError};
 use crate::command::{Change, ExpiryArg, KeyEvent, Reply, SetIf, StringUpdate, Update};
 use crate::model::Millis;
@@ -27,13 +28,14 @@ impl Coordinator {
     pub(in super::super) fn ask_for_events(&self, request: &mut Request) -> (Bytes, Action) {
         let key = request.key.clone();
         let can_report = self.oldest_peer() >= ORDER_SINCE && !self.is_mergeable(&key);
+        let reports_new = can_report && self.reports_new(request);
         match &mut request.action {
             Action::Update(change) if can_report => {
                 for update in change.updates_mut() {
                     *update = Update::Reporting(Box::new(update.clone()));
                 }
             }
-            Action::Set { value, expires_at } if can_report && self.reports_new(&key) => {
+            Action::Set { value, expires_at } if reports_new => {
                 let expiry =
                     expires_at.map(|at| ExpiryArg::At(at.0.try_into().unwrap_or(i64::MAX)));
                 let set = StringUpdate::Set(SetIf::plain(value.clone(), expiry));
@@ -48,12 +50,13 @@ impl Coordinator {
         (key, request.action.clone())
     }
 
-    /// Whether a `SET` must be an update, because only that knows whether the key is new. Without a majority of the
-    /// homes, the write matters more than its event.
-    fn reports_new(&self, key: &Bytes) -> bool {
+    /// Whether a `SET` must be an update, because only that knows whether the key is new. A write that needs
+    /// stand-ins, or more than a majority of the homes, goes without that event.
+    fn reports_new(&self, request: &Request) -> bool {
         self.0.channels.key_events().wants(KeyEvent::New) && {
-            let reach = self.0.updater.reach(key);
-            reach.got >= reach.need
+            let reach = self.0.updater.reach(&request.key);
+            let more = beyond_majority(&self.0, &self.view(), request);
+            reach.got >= reach.need && more.is_none_or(|more| more == 0)
         }
     }
 }
