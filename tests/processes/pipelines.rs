@@ -84,7 +84,7 @@ fn a_flag_a_queue_entry_or_an_unlock_is_never_seen_before_its_data() {
 
 #[test]
 fn a_script_that_becomes_a_transaction_keeps_its_place() {
-    let cluster = settled(&[LOAD_TIMEOUT]);
+    let cluster = settled(&[LOAD_TIMEOUT, "script_timeout=500ms"]);
     let mut client = cluster.connect(0);
     let publishes = "redis.call('rpush', KEYS[1], 1) redis.call('publish', 'c', 'm')";
     let doubles = "redis.call('set', 'other', 2 * redis.call('get', 'other'))";
@@ -117,6 +117,23 @@ fn with_strict_order_all_reads_and_writes_keep_their_place() {
             pipe.get("d").get("c").get("b").get("a");
             let rounds: Vec<Option<u64>> = pipe.query(client).unwrap();
             assert!(rounds.is_sorted(), "{rounds:?}");
+        },
+    );
+}
+
+#[test]
+fn reads_of_one_key_never_go_back_in_time() {
+    let cluster = settled(&[LOAD_TIMEOUT]);
+    race(
+        &cluster,
+        |pipe, _| pipe.append("k", "x"),
+        |client| {
+            let mut pipe = redis::pipe();
+            pipe.get("k").get("k").strlen("k").strlen("k").get("k");
+            let (a, b, c, d, e): (Vec<u8>, Vec<u8>, usize, usize, Vec<u8>) =
+                pipe.query(client).unwrap();
+            let lengths = [a.len(), b.len(), c, d, e.len()];
+            assert!(lengths.is_sorted(), "{lengths:?}");
         },
     );
 }

@@ -2,7 +2,8 @@
 //!
 //! Requests are sent in *waves*. A wave begins when the one before it has its outcomes.
 //!
-//! - Requests on one key take effect in their order.
+//! - Requests on one key take effect in their order. Even two reads could overtake each other, so equal ones share one
+//!   outcome.
 //! - A write that commonly announces other writes (a flag, a queue entry, the release of a lock) waits for earlier writes
 //!   of the other kinds. These barriers are one-way: later writes to other keys may go ahead, so a thousand pairs of
 //!   `HSET job` and `RPUSH queue` take two waves.
@@ -15,6 +16,7 @@ use smallvec::SmallVec;
 use super::merge::TOGETHER_MAX;
 use super::{Action, Coordinator, Request, is_update};
 use crate::command::{Change, KeyUpdate, ListUpdate, SortedSetUpdate, StringUpdate, Update};
+use crate::model::Level;
 
 /// How the first requests of a pipeline are run.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -23,6 +25,18 @@ pub(super) struct Schedule {
     pub(super) count: usize,
     /// The wave of each, counted from 0. Empty if there is only one wave.
     pub(super) waves: Vec<usize>,
+    /// In the order of their places.
+    pub(super) rereads: Vec<Reread>,
+}
+
+/// A read that follows another read of its key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Reread {
+    pub(super) place: usize,
+    /// The place of the read before it.
+    pub(super) follows: usize,
+    /// Whether it takes the outcome of that read instead of being sent.
+    pub(super) is_shared: bool,
 }
 
 impl Coordinator {
@@ -31,7 +45,7 @@ impl Coordinator {
         let [first, _, ..] = requests else {
             return Schedule {
                 count: requests.len(),
-                waves: Vec::new(),
+                ..Schedule::default()
             };
         };
         let is_merging = self.is_mergeable(&first.key);
@@ -40,9 +54,11 @@ impl Coordinator {
             .iter()
             .take(count_max)
             .take_while(|request| self.is_mergeable(&request.key) == is_merging);
-        Schedule::of(alike.map(|request| {
+        let mut schedule = Schedule::of(alike.map(|request| {
             let class = match Class::of(request) {
-                Class::Read | Class::Write | Class::Update if is_merging => Class::Alone,
+                Class::Get(_) | Class::Summary(_) | Class::Write | Class::Update if is_merging => {
+                    Class::Alone
+                }
                 class => class,
             };
             Access {
@@ -50,7 +66,13 @@ impl Coordinator {
                 class,
                 kind: WriteKind::of(&request.action),
             }
-        }))
+        }));
+        for reread in &mut schedule.rereads {
+            // Different keys may have the same hash.
+            let (read, before) = (&requests[reread.place], &requests[reread.follows]);
+            reread.is_shared &= read.key == before.key && read.is_sloppy == before.is_sloppy;
+        }
+        schedule
     }
 }
 
@@ -65,15 +87,26 @@ impl Schedule {
                 break;
             }
             let last = keys.entry(access.key_hash);
-            let earliest = match *last {
+            let wave_of = |place: usize| schedule.waves.get(place).copied().unwrap_or(0);
+            let earliest = match last.map(|(before, place)| (before, wave_of(place))) {
                 None => 0,
                 Some((before, wave)) if before.class.travels_with(access.class) => wave,
+                // At most two waves read, because each may fill the room for values.
+                Some((before, 0)) if before.class.is_read() && access.class.is_read() => 1,
                 // A read whose value does not fit is repeated after all waves, so none of them may write its key.
                 Some((before, _)) if before.kind.is_none() || access.kind.is_none() => break,
                 Some((_, wave)) => wave + 1,
             };
             let wave = barriers.place(access, earliest);
-            *last = Some((access, wave));
+            if let Some((before, follows)) = last.replace((access, schedule.count))
+                && access.class.is_read()
+            {
+                schedule.rereads.push(Reread {
+                    place: schedule.count,
+                    follows,
+                    is_shared: before.class == access.class,
+                });
+            }
             if wave > 0 || !schedule.waves.is_empty() {
                 schedule.waves.resize(schedule.count, 0);
                 schedule.waves.push(wave);
@@ -96,7 +129,8 @@ struct Access {
 /// Which operations on one key keep their order within a wave.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Class {
-    Read,
+    Get(Level),
+    Summary(Level),
     Write,
     /// Updates have a queue of their own.
     Update,
@@ -109,7 +143,8 @@ enum Class {
 impl Class {
     fn of(request: &Request) -> Self {
         match &request.action {
-            Action::Get | Action::Summary => Self::Read,
+            Action::Get => Self::Get(request.level),
+            Action::Summary => Self::Summary(request.level),
             Action::Update(Change::Update(Update::Script(script))) if !script.is_confined() => {
                 Self::Transaction
             }
@@ -119,6 +154,10 @@ impl Class {
                 Self::Alone
             }
         }
+    }
+
+    const fn is_read(self) -> bool {
+        matches!(self, Self::Get(_) | Self::Summary(_))
     }
 
     fn travels_with(self, other: Self) -> bool {
@@ -205,7 +244,7 @@ impl Barriers {
     }
 }
 
-/// The last request on each key, and its wave.
+/// The last request on each key, and its place.
 #[derive(Debug, Default)]
 struct LastAccesses {
     first_hashes: SmallVec<[u64; SCANNED_MAX]>,
@@ -236,7 +275,6 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::model::Level;
 
     /// The waves of the first commands of a pipeline. Keys are numbers.
     fn waves(pipeline: &str) -> Vec<usize> {
@@ -244,6 +282,7 @@ mod tests {
             let words: Vec<&str> = command.split(' ').collect();
             let action = match words[0] {
                 "GET" => Action::Get,
+                "TTL" => Action::Summary,
                 "DEL" => Action::Delete,
                 "SET" => Action::Set {
                     value: Bytes::new(),
@@ -292,6 +331,7 @@ mod tests {
         assert_eq!(waves("SET 1; INCR 1; SET 1"), [0, 1, 2]);
         assert_eq!(waves("LPUSH 1 x; LTRIM 1 0 9; LPUSH 1 y"), [0; 3]);
         assert_eq!(waves("LPOP 1; LPOP 2; LPUSH 1 y"), [0, 0, 1]);
+        assert_eq!(waves("GET 1; TTL 1; GET 2; TTL 2; GET 1"), [0, 1, 0, 1]);
         assert_eq!(waves("GET 1; SET 1"), [0]);
         assert_eq!(waves("INCR 1; GET 1"), [0]);
     }

@@ -6,7 +6,7 @@
 //! that it depends on have their outcomes, values included. To make room for a value that does not
 //! fit, the caller can ask for its length first: [`Stream::next_beyond_room`].
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use super::item::Deferred;
 use super::order::Schedule;
@@ -142,19 +142,19 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
         let wanted = self.window.saturating_sub(self.next.len());
         self.next.extend(self.requests.by_ref().take(wanted));
         let first = &self.next[..self.next.len().min(self.window)];
-        let Schedule { count, waves } = self.coordinator.schedule(first);
-        if count == 0 {
+        let schedule = self.coordinator.schedule(first);
+        if schedule.count == 0 {
             return false;
         }
-        let later = self.next.split_off(count);
+        let later = self.next.split_off(schedule.count);
         let requests = std::mem::replace(&mut self.next, later);
         self.begun = if self.has_events && self.coordinator.is_notifying() {
-            Box::pin(self.run_notifying(requests, waves)).await
-        } else if waves.is_empty() {
+            Box::pin(self.run_notifying(requests, schedule)).await
+        } else if schedule.waves.is_empty() && schedule.rereads.is_empty() {
             self.run(requests, self.room, None).await.into()
         } else {
             // Boxed: plain reads and writes need none of its state.
-            Box::pin(self.run_waves(requests, waves)).await
+            Box::pin(self.run_waves(requests, schedule)).await
         };
         true
     }
@@ -163,7 +163,7 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
     async fn run_notifying(
         &mut self,
         mut requests: Vec<Request>,
-        mut waves: Vec<usize>,
+        schedule: Schedule,
     ) -> VecDeque<Begun> {
         let coordinator = self.coordinator;
         let sent = Vec::from_iter(
@@ -171,8 +171,7 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
                 .iter_mut()
                 .map(|request| coordinator.ask_for_events(request)),
         );
-        waves.resize(requests.len(), 0);
-        let mut results = self.run_waves(requests, waves).await;
+        let mut results = self.run_waves(requests, schedule).await;
         for ((key, action), result) in sent.into_iter().zip(&mut results) {
             if let Begun::Done(outcome) = result {
                 coordinator.note_events(&key, action, outcome);
@@ -182,17 +181,53 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
     }
 
     /// Runs each request in its wave, and returns the results in the order of the requests.
-    async fn run_waves(&mut self, requests: Vec<Request>, waves: Vec<usize>) -> VecDeque<Begun> {
+    async fn run_waves(&mut self, requests: Vec<Request>, schedule: Schedule) -> VecDeque<Begun> {
+        let Schedule {
+            count,
+            mut waves,
+            rereads,
+        } = schedule;
+        waves.resize(count, 0);
         let mut by_wave = vec![Vec::new(); waves.iter().max().map_or(0, |last| last + 1)];
-        for (request, wave) in requests.into_iter().zip(&waves) {
-            by_wave[*wave].push(request);
+        let (mut rereads, mut kept) = (rereads.into_iter().peekable(), Vec::new());
+        for (place, request) in requests.into_iter().enumerate() {
+            let Some(reread) = rereads.next_if(|reread| reread.place == place) else {
+                by_wave[waves[place]].push(request);
+                continue;
+            };
+            if !reread.is_shared {
+                by_wave[waves[place]].push(request.clone());
+            }
+            kept.push((reread, request));
         }
         let mut results = Vec::with_capacity(by_wave.len());
         for wave in by_wave {
             results.push(self.run(wave, self.room, None).await.into_iter());
         }
-        let waves = waves.into_iter();
-        waves.filter_map(|wave| results[wave].next()).collect()
+        let mut kept = kept.into_iter().peekable();
+        let mut all: VecDeque<Begun> = VecDeque::with_capacity(count);
+        for (place, wave) in waves.into_iter().enumerate() {
+            let Some((reread, request)) = kept.next_if(|(reread, _)| reread.place == place) else {
+                all.extend(results[wave].next());
+                continue;
+            };
+            let own = if reread.is_shared {
+                None
+            } else {
+                results[wave].next()
+            };
+            let begun = match (&all[reread.follows], own) {
+                (Begun::Done(outcome), None) => Begun::Done(outcome.clone()),
+                (Begun::Done(_), Some(own)) => own,
+                // The read before it is repeated, and may then find a newer value.
+                (Begun::Deferred(before), None) => Begun::Deferred(Box::new((request, before.1))),
+                (Begun::Deferred(_), Some(_)) => {
+                    Begun::Deferred(Box::new((request, Deferred::NoRoom)))
+                }
+            };
+            all.push_back(begun);
+        }
+        all
     }
 
     /// Repeats reads whose values did not fit, as many as may fit now. A large one is run alone: a
@@ -201,6 +236,7 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
         let mut again = Vec::new();
         let mut places = Vec::new();
         let mut large = None;
+        let mut keys = BTreeSet::new();
         for (place, begun) in self.begun.iter().enumerate() {
             if let Begun::Deferred(deferred) = begun {
                 let (request, deferred) = &**deferred;
@@ -208,7 +244,10 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
                     Deferred::Large { bytes } => Some(*bytes),
                     Deferred::NoRoom => None,
                 };
-                if again.len() >= self.window || (bytes.is_some() && !again.is_empty()) {
+                if again.len() >= self.window
+                    || (bytes.is_some() && !again.is_empty())
+                    || !keys.insert(request.key.clone())
+                {
                     break;
                 }
                 again.push(request.clone());
