@@ -141,7 +141,8 @@ impl Updater {
                 }
             }
         }
-        if parts.env.clock.monotonic() >= end.min(holder.alive_at + parts.timeout) {
+        // By the time at which the lock was seen: during a slow inquiry it may have been removed.
+        if now >= end.min(holder.alive_at + parts.timeout) {
             return Waited::TimedOut;
         }
         Waited::Retry
