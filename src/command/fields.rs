@@ -131,7 +131,7 @@ pub(super) fn apply(
     if needed > held.len() || !changed.is_empty() {
         drop(held);
         edit(state, needed, context, |value| {
-            changed.into_iter().for_each(|(at, byte)| value[at] = byte)
+            changed.into_iter().for_each(|(at, byte)| value[at] = byte);
         })?;
     }
     Ok(Reply::Array(replies))

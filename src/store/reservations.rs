@@ -40,7 +40,7 @@ impl Reservations {
     /// A ballot was used, or never will be.
     pub(super) fn close(&mut self, key_hash: u64, ballot: Version) {
         self.change(key_hash, |open| {
-            _ = open.latest.take_if(|latest| *latest == ballot)
+            _ = open.latest.take_if(|latest| *latest == ballot);
         });
     }
 

@@ -225,7 +225,7 @@ fn commands_and_transactions_cost_what_they_touch() {
     let all = many("HEXPIRE k 100 FIELDS 10000", 10_000, "field-#");
     let one = "HEXPIRE k 100 FIELDS 1 field-7";
     for (before, command) in [
-        (&[&list[..]][..], "LPOP k"),
+        (&[list.as_str()][..], "LPOP k"),
         (&[&list, "EXPIRE k 100"], "RPUSH k more"),
         (&[&ranking], "ZINCRBY k 4000 a-member-of-the-set-7"),
         (&[&hash], one),

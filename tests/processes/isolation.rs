@@ -162,7 +162,7 @@ fn any_number_of_commands_on_one_key_is_atomic() {
         }
     };
     race(&cluster, 1, write, |client| {
-        assert_eq!(client.llen("list"), Ok(3_000))
+        assert_eq!(client.llen("list"), Ok(3_000));
     });
 }
 

@@ -237,7 +237,7 @@ impl<'a> Connection<'a> {
                     executor.deliver(&delivery).await;
                     false
                 }
-                Event::Input => self.on_input(&mut ending).await == Next::Close,
+                Event::Input => Box::pin(self.on_input(&mut ending)).await == Next::Close,
             };
             if is_over || self.executor.output.closed().is_some() {
                 return End::Here;

@@ -9,13 +9,14 @@ use futures_util::future::{BoxFuture, select_all};
 use serde_bytes::Bytes as ByteSlice;
 use tokio::time::{Instant, timeout_at};
 
+use super::Updater;
 use super::attempt::Attempt;
 use super::request::{CallOutcome, Replied, read_updated};
-use super::{PATIENCE_MIN, Updater};
 use crate::command::Change;
 use crate::model::NodeTag;
 use crate::net::{CallError, LARGE_BYTES, Lane, Operations, Response};
 use crate::node::call::call;
+use crate::node::hedging::absent_after;
 use crate::protocol::{Updated, Updates};
 use crate::wire::{FrameReader, Operation, WireUpdates, encode};
 
@@ -134,7 +135,7 @@ impl Updater {
                 let now = parts.env.clock.now();
                 let mut operations = Operations::new(parts.replica.frame_context(now.wall));
                 operations.push(&Operation::Summary(ByteSlice::new(PROBED_KEY)));
-                let deadline = now.monotonic + PATIENCE_MIN.min(parts.timeout / 5);
+                let deadline = now.monotonic + absent_after(parts.timeout);
                 let called = call(
                     &parts.transport,
                     home,

@@ -137,7 +137,7 @@ impl Coordinator {
                         && !is_read(&request)
                         && Presence::of(&self.0, &view, &request).needs_stand_ins() =>
                 {
-                    left.unordered.push((place, request))
+                    left.unordered.push((place, request));
                 }
                 FollowUp::Update(request, tried) => updates.push(AsUpdate {
                     place,
@@ -287,7 +287,7 @@ impl Coordinator {
                     if is_read(request)
                         && clock.monotonic() < update.begun + self.0.config.timeout =>
                 {
-                    sleep(CHECK_EVERY).await
+                    sleep(CHECK_EVERY).await;
                 }
                 // The acknowledgement of a `SET` is lost.
                 Err(UpdateError::Uncertain | UpdateError::AnswerLost)

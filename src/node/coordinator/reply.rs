@@ -41,28 +41,22 @@ impl ReplicaReply {
         is_complete: bool,
         keep: impl FnOnce(RecordRef<'_>) -> Option<Record>,
     ) -> Self {
+        let read = |held, record, floor| {
+            Self::Read(ReadReply {
+                held,
+                record,
+                is_complete,
+                floor,
+            })
+        };
         match answer {
             Answer::Record(record) => {
                 let record = record.map(RecordRef::from);
-                Self::Read(ReadReply {
-                    held: record.map(Summary::of),
-                    record: record.and_then(keep),
-                    is_complete,
-                    floor: Version::default(),
-                })
+                let held = record.map(Summary::of);
+                read(held, record.and_then(keep), Version::default())
             }
-            Answer::Summary(held) => Self::Read(ReadReply {
-                held,
-                record: None,
-                is_complete,
-                floor: Version::default(),
-            }),
-            Answer::Evicted(floor) => Self::Read(ReadReply {
-                held: None,
-                record: None,
-                is_complete,
-                floor: from_wire(floor),
-            }),
+            Answer::Summary(held) => read(held, None, Version::default()),
+            Answer::Evicted(floor) => read(None, None, from_wire(floor)),
             Answer::Applied(prior) => Self::Written(Written::Applied(prior)),
             Answer::Superseded(by) => Self::Written(Written::Superseded(by)),
             Answer::Promised(ballot) => Self::Written(Written::Promised(from_wire(ballot))),

@@ -20,7 +20,8 @@ use crate::store::{
     Accepted, Eviction, EvictionCheck, ExpiryChange, KeyFilter, PrefetchedHashes, Proposal,
 };
 use crate::wire::{
-    Answer, Operation, Refusal, StateWanted, WireEviction, WireProposal, from_wire, to_wire,
+    Answer, Operation, Refusal, StateWanted, WireEviction, WireExpiry, WireProposal, WireVersion,
+    from_wire, to_wire,
 };
 
 /// A pattern for the operations that are not about one key.
@@ -160,7 +161,7 @@ impl Replica {
         let keys = keys.filter(|key| check_key(key).is_ok());
         match operations.first() {
             Some(Operation::Prepare(..) | Operation::Promise(..) | Operation::Accept(..)) => {
-                self.prefetch_for_votes(keys)
+                self.prefetch_for_votes(keys);
             }
             _ => drop(self.prefetch(keys)),
         }
@@ -211,24 +212,15 @@ impl ReplicaService {
                 let held = self.read_hint(key.bytes, |record| record.map(Summary::of));
                 reply(Answer::Summary(held), false)
             }
-            Operation::Write(_, record) => {
-                let record = RecordRef::from(record);
-                let checked = self.check(record.version, context.is_own);
-                let written = checked.and_then(|()| self.replica.write(key, record, wall));
-                reply(write_answer(written), true)
-            }
+            Operation::Write(_, record) => reply(self.write(key, record.into(), context), true),
             Operation::Restore(_, record, floor) => {
                 let floor = from_wire(floor);
                 let written = self.replica.restore(key, record.into(), floor, wall);
                 reply(write_answer(written), true)
             }
             Operation::Expire(_, expiry, of) => {
-                let change = MissedExpiry {
-                    expiry: expiry.into(),
-                    of: of.map(from_wire),
-                };
                 let is_complete = self.replica.is_complete(key.partition);
-                reply(self.change_expiry(key, change, context), is_complete)
+                reply(self.change_expiry(key, expiry, of, context), is_complete)
             }
             Operation::WriteOnce(_, record) => reply(
                 self.write_once(key, record.into(), None, context.caller()),
@@ -262,6 +254,17 @@ impl ReplicaService {
             }
             Operation::State(..) | served_elsewhere!() => refuse(Refusal::Busy),
         }
+    }
+
+    #[inline]
+    fn write(
+        &self,
+        key: HashedKey<'_>,
+        record: RecordRef<'_>,
+        context: &Context<'_>,
+    ) -> Answer<'static> {
+        let checked = self.check(record.version, context.is_own);
+        write_answer(checked.and_then(|()| self.replica.write(key, record, context.now.wall)))
     }
 
     fn read_summary<T>(&self, key: HashedKey<'_>, reply: impl FnOnce(Answer<'_>, bool) -> T) -> T {
@@ -371,9 +374,14 @@ impl ReplicaService {
     fn change_expiry(
         &self,
         key: HashedKey<'_>,
-        change: MissedExpiry,
+        expiry: WireExpiry,
+        of: Option<WireVersion>,
         context: &Context<'_>,
     ) -> Answer<'static> {
+        let change = MissedExpiry {
+            expiry: expiry.into(),
+            of: of.map(from_wire),
+        };
         let changed = self
             .check(change.expiry.version, context.is_own)
             .and_then(|()| self.replica.change_expiry_of(key, change, context.now.wall));

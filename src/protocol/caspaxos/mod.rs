@@ -142,6 +142,10 @@ pub struct UpdateOp {
 }
 
 #[derive(Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "nearly every update passes through the largest one"
+)]
 enum Phase {
     Idle,
     Preparing(Replicas<Option<Vote<Promise>>>),

@@ -346,6 +346,14 @@ impl Plan {
         self.replies.push(Planned::Command { kind, shape, steps });
     }
 
+    /// Empties the list of steps, and frees the memory of a long one.
+    fn clear_steps(&mut self) {
+        self.steps.clear();
+        if self.steps.capacity() > 2 * STEPS_MAX {
+            self.steps = Vec::new();
+        }
+    }
+
     /// Runs and empties the plan. Returns how many writes counted acknowledgements of stand-ins.
     pub(super) async fn run(
         &mut self,
@@ -414,19 +422,15 @@ impl Plan {
         }
         while must_finish && run.stream.next().await.is_some() {}
         run.output.release();
-        let replied_bytes = run.replied_bytes;
+        self.values_max = self.values_max.after(run.replied_bytes > VALUES_BYTES_MAX);
         self.read_bytes = run.read_bytes;
         let sloppy_writes = run.stream.sloppy_writes();
         drop(run);
         drop(updating);
-        self.values_max = self.values_max.after(replied_bytes > VALUES_BYTES_MAX);
         queries.clear();
         (self.updates, self.queries) = (updates, queries);
         (self.steps, self.replies) = (steps, replies);
-        self.steps.clear();
-        if self.steps.capacity() > 2 * STEPS_MAX {
-            self.steps = Vec::new();
-        }
+        self.clear_steps();
         sloppy_writes
     }
 

@@ -184,22 +184,12 @@ impl Batch {
                 }
             };
             let is_again = !tried.again.is_empty() && retries.pause_in(tried.ring).await;
+            tried.count_failures(shared, is_again);
+            room = room.saturating_sub(tried.outcomes.iter().map(value_bytes).sum());
             ran.sloppy_writes += tried.sloppy_writes;
             let deferred = tried.deferred.into_iter();
             ran.deferred
                 .extend(deferred.map(|(number, request, why)| (places[number], request, why)));
-            for (number, outcome) in tried.outcomes.iter().enumerate() {
-                if matches!(outcome, Outcome::Failed(_))
-                    && !(is_again && tried.again.contains_key(&number))
-                    && tried
-                        .prevented
-                        .binary_search_by_key(&number, |(of, _)| *of)
-                        .is_err()
-                {
-                    count_failure(shared, tried.is_read.get(number) == Some(&true));
-                }
-                room = room.saturating_sub(value_bytes(outcome));
-            }
             let prevented = tried
                 .prevented
                 .into_iter()
@@ -611,6 +601,24 @@ struct Tried {
     sloppy_writes: u64,
     /// Requests to retry, by their numbers.
     again: BTreeMap<usize, RetriedRequest>,
+}
+
+impl Tried {
+    /// Counts the requests that have failed for good. `is_again`: there is another attempt.
+    fn count_failures(&self, shared: &Inner, is_again: bool) {
+        let goes_on = |number| {
+            (is_again && self.again.contains_key(&number))
+                || self
+                    .prevented
+                    .binary_search_by_key(&number, |(of, _)| *of)
+                    .is_ok()
+        };
+        for (number, outcome) in self.outcomes.iter().enumerate() {
+            if matches!(outcome, Outcome::Failed(_)) && !goes_on(number) {
+                count_failure(shared, self.is_read.get(number) == Some(&true));
+            }
+        }
+    }
 }
 
 /// There are too many requests: nothing was done for these.
