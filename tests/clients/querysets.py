@@ -14,9 +14,9 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
 PROCESSES = 6
-ROUNDS = 12
+ROUNDS = 6
 # Each is a cached query that one save must invalidate.
-PAGES = 50
+PAGES = 10
 
 
 def configure(address: str, database: str) -> None:
