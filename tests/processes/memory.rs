@@ -337,7 +337,8 @@ fn a_node_that_restarts_with_less_memory_keeps_the_useful_records() {
 
 #[test]
 fn deletions_of_missing_keys_do_not_exceed_the_limit() {
-    let cluster = Cluster::start(1, &["max_memory=64MiB", "eviction=none"]);
+    // A single node stores no tombstones for them.
+    let cluster = Cluster::start(3, &["max_memory=64MiB", "eviction=none", LONG_TIMEOUT]);
     let mut connection = cluster.connect(0);
     let mut delete = |key| {
         redis::cmd("DEL")

@@ -115,9 +115,10 @@ async fn it_merges_siblings_and_refuses_bad_requests() {
         cache.get("long").await.unwrap().unwrap().len(),
         (2 << 20) + 1
     );
+    cache.set("", "x").await.unwrap();
+    assert_eq!(cache.get("").await.unwrap().unwrap(), "x");
     for (error, why) in [
         (cache.get("moved").await.err(), "WRONGTYPE"),
-        (cache.set("", "x").await.err(), "ERR"),
         (cache.set("long", vec![0; 17 << 20]).await.err(), "TOOBIG"),
         (
             cache.command(&["FLUSHALL"]).await.err(),

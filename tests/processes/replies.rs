@@ -201,6 +201,8 @@ fn replies_are_those_of_redis() {
         let mut ours = Client::connect(&cluster.nodes[0].resp);
         let hello = [b"HELLO".to_vec(), protocol.as_bytes().to_vec()];
         let _greetings = theirs.call_both(&mut ours, &hello);
+        // The empty key has no number, and Redis may have it from the run on the other cluster.
+        let _deleted = theirs.call_both(&mut ours, &[b"DEL".to_vec(), Vec::new()]);
         for (number, case) in all[..cases].iter().enumerate() {
             let number = number * runs.len() + run;
             for command in case {

@@ -136,6 +136,11 @@ impl<'a> Local<'a> {
     ) -> Result<Option<bool>, Refusal> {
         let bytes = self.database.key(key.name);
         let key = self.hashed(&bytes, key.hash);
+        let is_live = |held: Summary| held.is_live(self.now());
+        if value.is_none() && !self.inner.replica.summary(key).is_some_and(is_live) {
+            // No other copy needs a tombstone, and `WATCH` would take one for a change.
+            return Ok(Some(false));
+        }
         loop {
             let version = self.stamp();
             let expiry = Expiry {

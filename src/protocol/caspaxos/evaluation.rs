@@ -32,6 +32,8 @@ pub struct Evaluated {
     pub(super) is_news: bool,
     /// A reply was taken from the lineage, so a majority must hold that.
     pub(super) uses_lineage: bool,
+    /// It only deletes a key that has no record, so no client can tell whether it is accepted.
+    pub(super) is_void: bool,
     /// See [`Evaluated::growth`].
     pub(super) growth: usize,
 }
@@ -119,7 +121,10 @@ impl Evaluation {
             next: None,
             change: record.and_then(|record| Some((record.stamp(), state.difference(record)?))),
         };
+        let is_delete = |change: &Change| matches!(change, Change::Plain(write) if write.change == Change::Delete);
+        let mut changes = self.of.iter().flat_map(|updates| &updates.changes);
         Evaluated {
+            is_void: record.is_none() && changes.all(is_delete),
             growth: self.growth(bytes_before, stored_bytes(&proposed.record)),
             ballot: self.ballot,
             proposed,

@@ -420,9 +420,10 @@ impl UpdateOp {
             outcomes,
             is_news,
             uses_lineage,
+            is_void,
             ..
         } = evaluated;
-        self.has_proposed |= is_news;
+        self.has_proposed |= is_news && !is_void;
         Some(match basis {
             Basis::Promised {
                 is_decided: true,
