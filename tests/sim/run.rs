@@ -322,6 +322,13 @@ impl World {
         }
     }
 
+    /// Whether the write of a value was never acknowledged.
+    fn has_failed(&self, key: usize, value: u64) -> bool {
+        let is_write =
+            |of: &Operation| matches!(of.kind, Kind::MaybeWrite(written) if written == value);
+        self.history().of_key[&key].iter().any(is_write)
+    }
+
     /// After all faults are healed: all nodes must converge to the same value for every key.
     async fn settle(&self) -> Result<(), String> {
         for _ in 0..600 {
@@ -347,7 +354,7 @@ impl World {
         sleep(Duration::from_secs(2)).await;
         let nodes = self.cluster().nodes.len();
         for key in 0..self.keys() {
-            for round in 0..2 {
+            for round in 0..3 {
                 let mut seen = Vec::new();
                 for node in 0..nodes {
                     let client = FINAL_READERS + u32::try_from(node).unwrap_or(0);
@@ -361,11 +368,20 @@ impl World {
                 if self.is_full {
                     seen.retain(|value| *value != ABSENT);
                 }
-                if round == 1 && seen.windows(2).any(|pair| pair[0] != pair[1]) {
+                let agree = seen.windows(2).all(|pair| pair[0] == pair[1]);
+                // Reads do not copy a recent write that has failed, so it may appear only now. Then it must stay.
+                let has_appeared = round == 1
+                    && seen
+                        .last()
+                        .is_some_and(|value| self.has_failed(key, *value));
+                if round > 0 && !agree && !has_appeared {
                     return Err(format!("key-{key} did not converge: nodes see {seen:?}"));
                 }
                 if !is_readable {
                     return Err(format!("key-{key} cannot be read after the faults ended"));
+                }
+                if round == 1 && agree {
+                    break;
                 }
             }
         }

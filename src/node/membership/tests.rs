@@ -564,7 +564,9 @@ fn the_files_and_the_gossip_of_version_11_are_read() {
         partitions: Partitions::new(4_096).unwrap(),
         ..config(0).params
     };
-    assert!(Params::of(&params).works_with(&gossip[2].parse().unwrap()));
+    let works_with = |text: &str| Params::of(&params).works_with(&text.parse().unwrap());
+    assert!(!works_with(gossip[2]), "no release has this version");
+    assert!(works_with("wire=12 partitions=4096 n=3 wire-oldest=9"));
 }
 
 /// What one node sends per second, on average over nodes and time: with digests that change in every
