@@ -237,7 +237,7 @@ impl<'a> Connection<'a> {
                     executor.deliver(&delivery).await;
                     false
                 }
-                Event::Input => Box::pin(self.on_input(&mut ending)).await == Next::Close,
+                Event::Input => self.on_input(&mut ending).await == Next::Close,
             };
             if is_over || self.executor.output.closed().is_some() {
                 return End::Here;
@@ -258,7 +258,8 @@ impl<'a> Connection<'a> {
             self.executor.output.stream.hold_back(true);
         }
         let polled = self.executor.output.polled();
-        let next = self.process().await;
+        // Boxed: an idle connection needs none of its state.
+        let next = Box::pin(self.process()).await;
         let has_waited = self.executor.output.polled() != polled;
         let is_last = (ends && !self.expects_more()) || ending.is_overdue();
         if ends && !is_last {
