@@ -118,7 +118,7 @@ pub(crate) fn run(seed: u64, variant: Variant) -> Result<Tally, String> {
     }
     let table = Table::of(|_| true);
     let tally = run_seed_with(seed, async move || {
-        simulate(seed, variant, setting, table).await
+        Box::pin(simulate(seed, variant, setting, table)).await
     });
     tally.verdict().map_err(|why| format!("{setting:?}: {why}"))
 }
@@ -274,7 +274,7 @@ impl World {
                 lock(&self.cluster).kill(victim);
                 self.outage().await;
                 lock(&self.cluster).start_node(victim, &Memory::Nothing);
-                let starting = lock(&self.cluster).serve_resp(victim);
+                let starting = Box::pin(lock(&self.cluster).serve_resp(victim));
                 let server = starting.await;
                 lock(&self.servers)[victim] = Some(server);
             }
