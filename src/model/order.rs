@@ -1,4 +1,4 @@
-//! How plain writes and updates of a key are told apart, and what a home knows of past updates.
+//! What distinguishes plain writes from updates of a key, and what a home knows of past updates.
 
 use serde::{Deserialize, Serialize};
 

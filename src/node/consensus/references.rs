@@ -1,4 +1,4 @@
-//! Large values by reference. A home that locks or reads a key is only told the content version of such a value, and takes
+//! Large values by reference. A home that locks or reads a key receives only the content version of such a value, and takes
 //! the value from its own copy.
 
 use std::sync::Arc;
