@@ -103,7 +103,7 @@ impl Store {
             return Promised::Full;
         }
         let found = self.use_in(group, key);
-        let (lineage, scope) = group.lineage(key.hash, held, forgotten);
+        let (lineage, scope) = group.lineage(key, held, forgotten);
         let evicted = group.eviction_floor(key.partition);
         let evicted = self.exempt.floor(key.bytes, evicted);
         let record = found.map(|packed| match packed.entries() {
@@ -231,7 +231,7 @@ impl Store {
     pub fn raise_floor(&self, partition: crate::model::PartitionId, floor: Version) {
         let promises = &mut self.group_mut(partition).promises;
         promises.forget(floor);
-        promises.lineages.on_missed(floor);
+        promises.lineages.on_partition_copied(partition, floor.hlc);
     }
 
     /// Drops all promises as if they had never been made. No real node does this: tests must notice it.
@@ -358,21 +358,23 @@ impl Group {
     /// The lineage of the last result that was accepted for a key. If no record is held, none was newer than `forgotten`.
     fn lineage(
         &self,
-        key_hash: u64,
+        key: HashedKey<'_>,
         held: Option<Stamp>,
         forgotten: Version,
     ) -> (Option<&[u8]>, LineageScope) {
         let lineages = &self.promises.lineages;
-        let latest = lineages.latest(key_hash);
+        let latest = lineages.latest(key.hash);
         let known = latest.filter(|(_, encoded)| !encoded.is_empty());
         let missed = match held.map(|held| held.value) {
             Some(version) if !version.is_plain() => version,
-            version => version.unwrap_or(forgotten).min(lineages.horizon()),
+            version => version
+                .unwrap_or(forgotten)
+                .min(lineages.horizon(key.partition)),
         };
         let scope = LineageScope {
             ballot: known.map(|(ballot, _)| ballot),
             newest: latest.map_or(missed, |(ballot, _)| ballot.max(missed)),
-            is_reserved: self.promises.reservations.of(key_hash).is_some(),
+            is_reserved: self.promises.reservations.of(key.hash).is_some(),
         };
         (known.map(|(_, encoded)| encoded), scope)
     }

@@ -12,8 +12,9 @@ use std::ops::Range;
 use hashbrown::HashTable;
 
 use super::cache_line::{fetch, fetch_bytes};
-use super::table_hash;
-use crate::model::{Millis, Version};
+use super::digests::GROUP;
+use super::{place_in_group, table_hash};
+use crate::model::{HlcTime, Millis, NodeTag, PartitionId, Version};
 
 /// The lineages of a group of partitions, by the hashes of their keys.
 #[derive(Debug, Default)]
@@ -25,6 +26,8 @@ pub(super) struct Lineages {
     encoded: Vec<u8>,
     /// The newest ballot whose lineage was dropped, or may have been missed. Above it, no lineage means no update.
     horizon: Version,
+    /// For each partition of the group, when it was last copied from other homes, which send no lineages.
+    copied_at: [HlcTime; GROUP as usize],
 }
 
 #[derive(Debug)]
@@ -100,6 +103,7 @@ impl Lineages {
     pub(super) fn forget_after(&mut self, last: Version) {
         self.retain(|version, _| version <= last);
         self.horizon = self.horizon.min(last);
+        self.copied_at = self.copied_at.map(|at| at.min(last.hlc));
     }
 
     /// Results up to this ballot may have been accepted without this home, or before it lost its memory.
@@ -107,8 +111,21 @@ impl Lineages {
         self.horizon = self.horizon.max(up_to);
     }
 
-    pub(super) const fn horizon(&self) -> Version {
-        self.horizon
+    /// Like [`Self::on_missed`], but the other partitions of the group have missed nothing.
+    pub(super) fn on_partition_copied(&mut self, partition: PartitionId, at: HlcTime) {
+        let copied_at = &mut self.copied_at[place_in_group(partition)];
+        *copied_at = at.max(*copied_at);
+    }
+
+    /// The newest ballot in a partition whose lineage may be missing.
+    pub(super) fn horizon(&self, partition: PartitionId) -> Version {
+        match self.copied_at[place_in_group(partition)] {
+            HlcTime(0) => self.horizon,
+            hlc => self.horizon.max(Version {
+                hlc,
+                node: NodeTag(u64::MAX),
+            }),
+        }
     }
 
     /// The ballot of the last result of a key, and its lineage.
@@ -305,5 +322,13 @@ mod tests {
                 prop_assert!(lineages.get(key, version).is_none_or(|held| held == encoded));
             }
         }
+    }
+
+    #[test]
+    fn the_copy_of_a_partition_leaves_the_others_of_its_group_certain() {
+        let mut lineages = Lineages::default();
+        lineages.on_partition_copied(PartitionId(1), HlcTime(9));
+        assert_eq!(lineages.horizon(PartitionId(1)).hlc, HlcTime(9));
+        assert_eq!(lineages.horizon(PartitionId(2)), Version::default());
     }
 }
