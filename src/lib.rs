@@ -49,6 +49,7 @@
 //!     store     records by partition and key, TTL, counters; `now` passed in       pure
 //!     wire      peer messages, size limits, protocol version                       pure
 //!     resp      RESP2 and RESP3: bytes to arguments, replies to bytes              pure
+//!     text      values and files as people write them; text that is safe to print  pure
 //! F2  command   every command of Redis: its arguments, and its effect on a key     pure
 //! F3  protocol  one small state machine per operation; hints, agreement, staleness pure
 //! F4  env       the only access to clocks, random numbers, threads and files
@@ -118,6 +119,8 @@ pub mod resp;
 pub mod ring;
 #[cfg_attr(not(feature = "testing"), doc(hidden))]
 pub mod store;
+#[cfg_attr(not(feature = "testing"), doc(hidden))]
+pub mod text;
 #[cfg_attr(not(feature = "testing"), doc(hidden))]
 pub mod wire;
 

@@ -224,7 +224,7 @@ pub(super) fn handoff_config(settings: &Settings) -> handoff::Config {
 
 /// The most acknowledgements that a write needs at one of the configured levels.
 fn largest_w(settings: &Settings) -> u8 {
-    let of_prefixes = settings.keyspace_levels.iter().map(|of| of.levels);
+    let of_prefixes = settings.keyspace_levels.iter().map(|of| of.setting);
     let mut levels = of_prefixes.chain([settings.resp_level, settings.resp_socket_level]);
     match levels.any(|levels| levels.write == Level::All) {
         true => settings.quorum().n(),
@@ -297,7 +297,7 @@ pub(super) fn client_settings(settings: &Settings) -> Result<ClientSettings, Rin
 pub(super) fn conflicts(settings: &Settings) -> Conflicts {
     let keyspaces = settings.keyspace_conflict.iter();
     Conflicts {
-        keyspaces: keyspaces.map(|of| (&of.prefix, of.kind)).collect(),
+        keyspaces: keyspaces.map(|of| (&of.prefix, of.setting)).collect(),
         siblings_max: settings.siblings_max,
     }
 }
@@ -310,14 +310,14 @@ fn level_rules(settings: &Settings) -> LevelRules {
         keyspaces: settings
             .keyspace_levels
             .iter()
-            .map(|keyspace| (&keyspace.prefix, keyspace.levels))
+            .map(|keyspace| (&keyspace.prefix, keyspace.setting))
             .collect(),
         strict_order: settings.pipeline_order == config::PipelineOrder::Strict,
         sloppy: settings.sloppy,
         sloppy_keyspaces: settings
             .keyspace_sloppy
             .iter()
-            .map(|keyspace| (&keyspace.prefix, keyspace.is_sloppy))
+            .map(|keyspace| (&keyspace.prefix, keyspace.setting))
             .collect(),
     }
 }
@@ -325,7 +325,7 @@ fn level_rules(settings: &Settings) -> LevelRules {
 /// When records are evicted, by the prefix of their keys.
 pub(super) fn eviction_turns(settings: &Settings) -> EvictionTurns {
     let turns = settings.keyspace_evict.iter();
-    let turns = turns.map(|keyspace| (keyspace.prefix.clone().into_bytes(), keyspace.turn));
+    let turns = turns.map(|keyspace| (keyspace.prefix.clone().into_bytes(), keyspace.setting));
     EvictionTurns(turns.collect())
 }
 

@@ -20,6 +20,7 @@ use crate::front::admin::{self, AdminReply, AdminRequest};
 use crate::net::{CredentialFiles, Credentials, Role, call_node};
 use crate::node::coordinator::Action;
 use crate::node::status::KeyOwners;
+use crate::text::{HostPort, QUIC_PORT};
 
 /// How to reach the node and how to print.
 #[derive(Debug, Clone, Args)]
@@ -174,6 +175,9 @@ fn checked(reply: AdminReply) -> anyhow::Result<AdminReply> {
 }
 
 fn resolve(address: &str) -> anyhow::Result<SocketAddr> {
+    let address = HostPort::parse(address, QUIC_PORT)
+        .context("--connect")?
+        .to_string();
     let found = address.to_socket_addrs().with_context(|| {
         format!("cannot resolve `{address}`: use HOST:PORT with the port of quic_listen (7479)")
     })?;

@@ -9,6 +9,7 @@ use anyhow::{Context, anyhow, bail};
 use clap::{Args, Subcommand, value_parser};
 use serde::Serialize;
 
+use super::flags;
 use super::table::{Table, TableStyle, WideArgs};
 use crate::model::{Millis, NodeId};
 use crate::net::{
@@ -62,7 +63,7 @@ struct InitArgs {
     #[arg(long, value_name = "NAME", default_value = "quorate")]
     cluster: String,
     /// Days until the authority expires
-    #[arg(long, default_value_t = 3650, value_parser = value_parser!(u32).range(1..=i64::from(DAYS_MAX)))]
+    #[arg(long, default_value_t = 3650, value_parser = flags::days)]
     days: u32,
 }
 
@@ -77,7 +78,7 @@ struct IssueArgs {
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     /// Days until the certificate expires; never later than the authority
-    #[arg(long, default_value_t = 365, value_parser = value_parser!(u32).range(1..=i64::from(DAYS_MAX)))]
+    #[arg(long, default_value_t = 365, value_parser = flags::days)]
     days: u32,
     /// Host names and IP addresses to include for other tools; Quorate itself does not use them
     #[arg(long, value_name = "HOST_OR_IP", num_args = 1..)]
@@ -99,7 +100,7 @@ struct RevokeArgs {
     #[arg(long, value_name = "DIR", default_value = DIR)]
     dir: PathBuf,
     /// Days until the list should be renewed; nodes keep using it after that
-    #[arg(long, default_value_t = 365, value_parser = value_parser!(u32).range(1..=i64::from(DAYS_MAX)))]
+    #[arg(long, default_value_t = 365, value_parser = flags::days)]
     days: u32,
 }
 

@@ -70,6 +70,9 @@ pub fn run(command: &ConfigCommand, out: &mut dyn Write) -> anyhow::Result<()> {
             let unchecked = check_machine(&settings, args.settings_only)?;
             writeln!(out, "{}: the configuration is good", file.display())?;
             writeln!(out, "not checked: {}", unchecked.join("; "))?;
+            for (key, meaning) in settings.explain() {
+                writeln!(out, "{key}: {meaning}")?;
+            }
             write!(out, "{}", Bounds::of(&settings, available_bytes()))?;
             writeln!(
                 out,

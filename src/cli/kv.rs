@@ -1,6 +1,7 @@
 //! `quorate get`, `set`, `del`: read and write single keys through a node.
 
 use std::io::{IsTerminal, Read, Write};
+use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use base64::Engine;
@@ -10,6 +11,7 @@ use serde_bytes::ByteBuf;
 use serde_json::{Map, Value, json};
 
 use super::admin::AdminArgs;
+use super::flags;
 use crate::front::admin::{AdminReply, AdminRequest};
 use crate::model::Kind;
 
@@ -38,9 +40,9 @@ pub struct SetArgs {
     key: String,
     /// The value; `-` reads it from standard input.
     value: String,
-    /// Seconds until the key expires.
-    #[arg(long, value_name = "SECONDS")]
-    ttl: Option<u64>,
+    /// Time until the key expires: seconds, or with a unit such as 90min.
+    #[arg(long, value_name = "SECONDS", value_parser = flags::seconds)]
+    ttl: Option<Duration>,
     #[command(flatten)]
     admin: AdminArgs,
 }
@@ -136,9 +138,12 @@ fn text(bytes: &[u8]) -> Option<&str> {
 
 /// Sets a key.
 pub fn set(args: &SetArgs, out: &mut dyn Write) -> anyhow::Result<()> {
+    let ttl_ms = args
+        .ttl
+        .map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX));
     ensure!(
-        args.ttl != Some(0),
-        "--ttl 0: the value must be at least 1 second"
+        ttl_ms != Some(0),
+        "--ttl 0: the value must be at least 1 millisecond"
     );
     let mut value = Vec::new();
     if args.value == "-" {
@@ -146,7 +151,6 @@ pub fn set(args: &SetArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     } else {
         value = args.value.clone().into_bytes();
     }
-    let ttl_ms = args.ttl.map(|seconds| seconds.saturating_mul(MS_A_SECOND));
     let request = AdminRequest::Set {
         key: args.key.clone().into_bytes(),
         value,
@@ -188,7 +192,6 @@ pub fn del(args: &DelArgs, out: &mut dyn Write) -> anyhow::Result<()> {
 }
 
 const OTHER_VERSION: &str = "unexpected reply: the node runs another version of quorate";
-const MS_A_SECOND: u64 = 1_000;
 
 const OTHER_KEYSPACES: &str =
     "the value is mergeable, but keyspace_conflict of this node does not say so";

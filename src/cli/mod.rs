@@ -8,6 +8,7 @@ pub mod certs;
 pub mod config;
 pub mod dev;
 pub mod doctor;
+mod flags;
 pub mod generate;
 pub mod health;
 pub mod hints;
@@ -175,7 +176,11 @@ pub fn main() -> ExitCode {
     // Tells a service manager that a restart does not help until the configuration is changed.
     let unusable = error.downcast_ref::<Unusable>();
     let has_other_n = matches!(error.downcast_ref(), Some(MembershipError::Copies(_)));
-    if error.is::<ConfigErrors>() || has_other_n || unusable.is_some_and(|files| !files.may_pass())
+    if error
+        .downcast_ref::<ConfigErrors>()
+        .is_some_and(|errors| !errors.may_pass())
+        || has_other_n
+        || unusable.is_some_and(|files| !files.may_pass())
     {
         return ExitCode::from(WRONG_CONFIGURATION);
     }

@@ -24,6 +24,7 @@ use crate::node::replica::serve::ReplicaService;
 use crate::node::replica::{Merging, Replica, SyncState};
 use crate::protocol::{ClientSettings, HintLimits};
 use crate::store::{Limits, Store};
+use crate::text::{HostPort, QUIC_PORT};
 use crate::wire::WIRE_VERSION;
 
 /// The certificate of a client or node, with its key and the authority of its cluster. `quorate certs issue` makes them.
@@ -92,7 +93,10 @@ impl ClientBuilder {
     /// # Ok(()) }
     /// ```
     pub fn seed(mut self, address: impl Into<String>) -> Self {
-        self.seeds.push(address.into());
+        let address = address.into();
+        // `connect` reports what is not an address.
+        let seed = HostPort::parse(&address, QUIC_PORT).map_or(address, |seed| seed.to_string());
+        self.seeds.push(seed);
         self
     }
 

@@ -1,13 +1,15 @@
 //! Checks that involve several keys.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
+use super::keyspaces::PrefixRule;
 use super::problem::{Fault, Place, Problem, Warning};
 use super::rules::COMMAND_VALUES;
 use super::settings::Draft;
 use super::source::Given;
-use super::value::HostPort;
 use crate::model::{Quorum, QuorumError, majority_u8};
+use crate::text::{HostPort, excerpt};
 
 /// The result of these checks.
 #[derive(Debug)]
@@ -33,6 +35,10 @@ pub(super) fn across_keys(draft: &Draft, given: &Given, problems: &mut Vec<Probl
     check.advertised_address();
     check.distinct_listeners();
     check.input_bound();
+    check.prefixes("keyspace_levels", draft.keyspace_levels.as_deref());
+    check.prefixes("keyspace_conflict", draft.keyspace_conflict.as_deref());
+    check.prefixes("keyspace_sloppy", draft.keyspace_sloppy.as_deref());
+    check.prefixes("keyspace_evict", draft.keyspace_evict.as_deref());
     Finding {
         quorum,
         warnings: check.warnings,
@@ -93,6 +99,25 @@ impl Checker<'_> {
             );
             let place = self.given.place("n");
             self.warnings.push(Warning { place, text });
+        }
+    }
+
+    /// Warns of rules that probably do not match the keys that they are meant for.
+    fn prefixes<T>(&mut self, key: &str, rules: Option<&[PrefixRule<T>]>) {
+        let mut seen = BTreeSet::new();
+        for PrefixRule { prefix, .. } in rules.unwrap_or_default() {
+            let why = if !seen.insert(prefix) {
+                "has several rules; keep one"
+            } else if prefix.contains('*') || prefix.starts_with('^') {
+                "is no pattern: keys must begin with exactly these characters"
+            } else {
+                continue;
+            };
+            let text = format!("{key}: the prefix `{}` {why}", excerpt(prefix));
+            self.warnings.push(Warning {
+                place: self.given.place(key),
+                text,
+            });
         }
     }
 

@@ -1,5 +1,7 @@
 //! The description of a configuration key.
 
+use crate::text::is_word;
+
 /// A group of keys under one heading.
 #[derive(Debug)]
 pub(super) struct Section {
@@ -65,4 +67,34 @@ pub(super) const RELOADABLE: [&str; 32] = [
     "max_memory",
     "eviction",
     "keyspace_evict",
+];
+
+/// Our key for a name that Redis or other programs use.
+pub(super) fn counterpart(name: &str) -> Option<&'static str> {
+    let has_name = |(_, names): &(_, &str)| names.split(' ').any(|other| is_word(name, other));
+    COUNTERPARTS.into_iter().find(has_name).map(|(key, _)| key)
+}
+
+const COUNTERPARTS: [(&str, &str); 18] = [
+    ("resp_listen", "port bind host listen address resp_port"),
+    (
+        "resp_password_file",
+        "requirepass password password_file resp_password",
+    ),
+    ("resp_socket", "unixsocket"),
+    ("resp_tls_cert", "tls_cert_file"),
+    ("resp_tls_key", "tls_key_file"),
+    ("quic_listen", "quic_port cluster_port"),
+    ("http_listen", "http_port metrics_port"),
+    ("log", "log_level verbosity"),
+    ("max_memory", "memory memory_limit"),
+    ("eviction", "maxmemory_policy eviction_policy"),
+    ("connections_max", "maxclients max_connections"),
+    ("client_timeout", "timeout"),
+    ("data_dir", "dir"),
+    ("node", "name node_name node_id"),
+    ("seeds", "peers join replicaof"),
+    ("n", "replicas replication_factor"),
+    ("slowlog_threshold", "slowlog_log_slower_than"),
+    ("script_timeout", "lua_time_limit"),
 ];

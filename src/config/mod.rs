@@ -3,12 +3,14 @@
 //! One table (`settings.rs`) defines the type, default, limits and description of every key;
 //! parsing, `config default` and all messages are generated from it. Loading is pure: text in,
 //! settings or the full list of problems out. Only [`Sources::read`] accesses the file system and
-//! the environment. This module does not know what the settings are used for.
+//! the environment, and only a host name as a listener is looked up. This module does not know what the settings are used for.
 
+mod addresses;
 mod check;
-mod conflict;
 mod key;
+mod keyspaces;
 mod load;
+mod log_filter;
 mod problem;
 mod render;
 mod rules;
@@ -17,16 +19,12 @@ mod source;
 mod table;
 #[cfg(test)]
 mod tests;
-mod units;
 mod value;
 
-pub use conflict::ConflictKeyspace;
+pub use keyspaces::PrefixRule;
 pub use load::Checked;
+pub use log_filter::LogFilter;
 pub use problem::{ConfigErrors, Fault, Place, Problem, Warning};
 pub use settings::{Settings, TlsFiles};
 pub use source::Sources;
-pub use units::{ByteSize, UnitError};
-pub use value::{
-    EvictionKeyspace, HintSync, HostPort, Keyspace, LogFormat, MemorySize, OnShutdown,
-    PipelineOrder, Replies, SloppyKeyspace,
-};
+pub use value::{HintSync, LogFormat, MemorySize, OnShutdown, PipelineOrder, Replies};

@@ -6,12 +6,23 @@ use std::path::PathBuf;
 use thiserror::Error;
 
 use crate::model::QuorumError;
+use crate::text::escaped;
 
 /// Everything that is wrong with a configuration: at least one problem. Ordered by place: first the
 /// file, then the environment, then the command line. Displayed one per line.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 #[error("{}", lines(.0))]
 pub struct ConfigErrors(pub Vec<Problem>);
+
+impl ConfigErrors {
+    /// Whether it may pass by itself: the only fault is that DNS has failed.
+    #[must_use]
+    pub fn may_pass(&self) -> bool {
+        self.0
+            .iter()
+            .all(|problem| matches!(problem.fault, Fault::Unresolved { .. }))
+    }
+}
 
 /// One problem and its place.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
@@ -74,12 +85,20 @@ pub enum Fault {
         reason: String,
     },
     /// The file is not TOML, or has a key twice.
-    #[error("{reason}, in `{text}`")]
+    #[error("{reason}{context}")]
     Syntax {
         /// The error of the parser.
         reason: String,
-        /// The text of the line.
-        text: String,
+        /// The line if it has no secret, or which format it seems to have.
+        context: String,
+    },
+    /// The host name of a listener cannot be looked up.
+    #[error("{given}: cannot look up the host name ({reason}); correct it, or write an IP address")]
+    Unresolved {
+        /// As given.
+        given: String,
+        /// The error of the resolver.
+        reason: String,
     },
     /// A TOML table; configuration keys are never in tables.
     #[error("`{name}` is a section; write every key on a line of its own, outside any section")]
@@ -219,6 +238,9 @@ fn instead_of_unknown(nearest: &Option<String>) -> String {
 }
 
 fn lines(problems: &[Problem]) -> String {
-    let lines: Vec<_> = problems.iter().map(Problem::to_string).collect();
+    let lines: Vec<_> = problems
+        .iter()
+        .map(|problem| escaped(&problem.to_string()).into_owned())
+        .collect();
     lines.join("\n")
 }

@@ -60,8 +60,8 @@ const HEADER: &str = "\
 # (--set n=3). The command line overrides the environment, the environment overrides this file,
 # and a key that is set nowhere has its default.
 #
-# Durations are whole numbers with units: 250ms, 1s, 1h30m. Sizes are bytes, or have a unit:
-# 1048576, 64MiB, 16KB. Relative paths start from the directory in which the node is started.
+# Durations have units: 250ms, 0.5s, 1h 30m. Sizes are bytes, or have a unit: 64MiB, 512Mi and 4gb
+# count in 1024s, 16KB and 4G in 1000s. Relative paths start from the node's working directory.
 #
 # Keys marked `Changes with SIGHUP` can be changed without a restart (`systemctl reload quorate`);
 # the others need one. `quorate config check FILE` checks a file before a node uses it.

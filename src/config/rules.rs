@@ -11,8 +11,6 @@ pub(super) enum BrokenRule {
     Name,
     #[error("it must be a power of two")]
     PowerOfTwo,
-    #[error("`{0}` must be a level ({levels}) or TARGET=LEVEL", levels = LEVELS.join(", "))]
-    LogFilter(String),
 }
 
 /// The largest command, as a multiple of `max_value_bytes`: a command with several values (such as MSET) is buffered
@@ -46,26 +44,3 @@ pub(super) fn power_of_two(number: &u32) -> Result<(), BrokenRule> {
     }
     Err(BrokenRule::PowerOfTwo)
 }
-
-/// Log levels, each alone or as `TARGET=LEVEL`, separated by commas. This is stricter than the
-/// filter of the logging library: that one takes a mistyped level for a target, and then nothing is
-/// logged.
-#[expect(
-    clippy::ptr_arg,
-    reason = "the table passes a reference to the type of the key"
-)]
-pub(super) fn log_filter(filter: &String) -> Result<(), BrokenRule> {
-    for part in filter.split(',') {
-        let (target, level) = part.split_once('=').unwrap_or(("quorate", part));
-        let is_target = !target.is_empty()
-            && target
-                .chars()
-                .all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | ':'));
-        if !is_target || !LEVELS.contains(&level) {
-            return Err(BrokenRule::LogFilter(part.to_owned()));
-        }
-    }
-    Ok(())
-}
-
-const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];

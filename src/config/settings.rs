@@ -4,19 +4,17 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::conflict::ConflictKeyspace;
 use super::key::{Key, Section, is_reloadable};
+use super::keyspaces::PrefixRule;
+use super::log_filter::LogFilter;
 use super::problem::Problem;
 use super::rules;
 use super::source::Given;
-use super::table::{Check, is_default, read, settings};
-use super::units::ByteSize;
-use super::value::{
-    EvictionKeyspace, HintSync, HostPort, Keyspace, LogFormat, MemorySize, OnShutdown,
-    PipelineOrder, Replies, SloppyKeyspace, Value,
-};
-use crate::model::{EvictionPolicy, Levels, NodeId, Quorum};
+use super::table::{Check, explain, is_default, read, settings};
+use super::value::{HintSync, LogFormat, MemorySize, OnShutdown, PipelineOrder, Replies, Value};
+use crate::model::{EvictionPolicy, EvictionTurn, Kind, Levels, NodeId, Quorum};
 use crate::ring::Role;
+use crate::text::{ByteSize, HostPort};
 
 settings! {
     /// All settings of one node, validated: only [`Settings::load`] creates them.
@@ -86,7 +84,7 @@ settings! {
 
         /// Consistency levels by key prefix. They replace `resp_level` and `resp_socket_level`, but
         /// not what a client sets with QUORATE LEVEL. The longest matching prefix applies.
-        pub keyspace_levels: Vec<Keyspace> = [], like ["lock:=linearizable", "seen:=one/quorum"];
+        pub keyspace_levels: Vec<PrefixRule<Levels>> = [], like ["lock:=linearizable", "seen:=one/quorum"];
 
         /// The order of pipelined commands on different keys. "barriers": they run together, but SET,
         /// DEL, a push or ZADD waits for earlier writes of other kinds. "strict": each command waits
@@ -97,7 +95,7 @@ settings! {
         /// wins. "siblings": all are kept until a client merges them. "counter", "set": the nodes
         /// merge them. The longest matching prefix applies. Must be the same on every node before
         /// such keys are used.
-        pub keyspace_conflict: Vec<ConflictKeyspace> = [], like ["cart:=siblings", "views:=counter", "tags:=set"];
+        pub keyspace_conflict: Vec<PrefixRule<Option<Kind>>> = [], like ["cart:=siblings", "views:=counter", "tags:=set"];
 
         /// If a key has this many siblings, a write that replaces none of them is refused.
         pub siblings_max: u32 = 100, like 10, within 1 to 10000;
@@ -114,7 +112,7 @@ settings! {
         pub sloppy: bool = true, like false;
 
         /// Sloppy quorums on or off by key prefix; replaces `sloppy`. The longest matching prefix applies.
-        pub keyspace_sloppy: Vec<SloppyKeyspace> = [], like ["lock:=false"];
+        pub keyspace_sloppy: Vec<PrefixRule<bool>> = [], like ["lock:=false"];
 
         /// When a hint is acknowledged. "always": after it is synced to disk. "interval": after it
         /// is written to the operating system. It is then synced within 200 ms, so a power failure
@@ -225,8 +223,8 @@ settings! {
         /// in the directory that systemd provides (`RUNTIME_DIRECTORY`), otherwise in `data_dir`.
         admin_socket: Option<PathBuf> = "", like "/run/quorate/admin.sock";
 
-        /// Nodes that this node contacts to join the cluster: names or addresses, with their QUIC
-        /// port. One that replies is enough. Set them on every node, also on the first one:
+        /// Nodes that this node contacts to join the cluster: names or addresses, with their QUIC port
+        /// if it is not 7479. One that replies is enough. Set them on every node, also on the first one:
         /// without seeds, a node with an empty `data_dir` does not find its ring.
         pub seeds: Vec<HostPort> = [], like ["10.0.0.6:7479", "10.0.0.7:7479"];
 
@@ -268,7 +266,7 @@ settings! {
 
         /// Keys with a prefix that are never evicted, or before all others. The longest matching prefix
         /// applies. Use the same on every node: any home node of a key may evict it.
-        pub keyspace_evict: Vec<EvictionKeyspace> = [], like ["lock:=never", "page:=first"];
+        pub keyspace_evict: Vec<PrefixRule<EvictionTurn>> = [], like ["lock:=never", "page:=first"];
 
         /// How long one script (EVAL) may run. A script that takes longer is stopped with an error,
         /// and none of its changes are applied.
@@ -285,7 +283,7 @@ settings! {
     "Log" {
         /// The log level: off, error, warn, info, debug or trace. Modules can have their own level,
         /// as in the example.
-        pub log: String = "info", like "warn,quorate::node=debug", check rules::log_filter;
+        pub log: LogFilter = "info", like "warn,quorate::node=debug";
 
         /// "text": one line per event, for people. "json": one JSON object per event, for log collectors.
         pub log_format: LogFormat = "text", like "json";

@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::env;
 use std::ffi::OsString;
 use std::fs::File;
-use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 
 use toml::de::{DeTable, DeValue};
 
-use super::key::{Key, Section};
+use super::addresses::host_port;
+use super::key::{Key, Section, counterpart};
 use super::problem::{ConfigErrors, Fault, Place, Problem, VARIABLE_PREFIX, Warning, variable};
+use crate::text::{self, FileError, QUIC_PORT, excerpt, is_word};
 
 use super::value::Raw;
 
@@ -91,14 +92,23 @@ impl Given {
 
     /// The key of this name.
     pub(super) fn key(&self, name: &str) -> Option<&'static Key> {
-        self.keys().find(|key| key.name == name)
+        self.keys().find(|key| is_word(name, key.name))
+    }
+
+    /// The port of a key's address if none is given: that of its default, or else that of `quic_listen`.
+    pub(super) fn default_port(&self, key: &Key) -> u16 {
+        let address = match self.entries.get("quic_listen") {
+            Some(listen) if key.name == "quic_advertise" => listen.raw.clone(),
+            _ => Raw::from_toml(key.default),
+        };
+        host_port(&address, QUIC_PORT).map_or(QUIC_PORT, |address| address.port)
     }
 
     /// The value is left out of the message: text that was mistaken for a key may be a password.
     fn unknown_key(&self, name: &str, like: &str, place: Place) -> Problem {
         Problem {
             fault: Fault::UnknownKey {
-                name: printable(name),
+                name: excerpt(name),
                 nearest: self.nearest_key(like).map(|key| place.key_name(key.name)),
             },
             place,
@@ -112,6 +122,9 @@ impl Given {
         // the lengths.
         if name.len() > 2 * LIKENESS_LENGTH_MAX {
             return None;
+        }
+        if let Some(key) = self.key(counterpart(name).unwrap_or(name)) {
+            return Some(key);
         }
         self.keys()
             .map(|key| (strsim::normalized_damerau_levenshtein(name, key.name), key))
@@ -150,10 +163,18 @@ impl Given {
     ) -> Result<(), ConfigErrors> {
         let (table, errors) = DeTable::parse_recoverable(text);
         if !errors.is_empty() {
-            let problem = |error: &toml::de::Error| syntax_problem(path, text, error);
-            return Err(ConfigErrors(errors.iter().map(problem).collect()));
+            let mut found: Vec<_> = errors
+                .iter()
+                .take(PROBLEMS_MAX)
+                .map(|error| self.syntax_problem(path, text, error))
+                .collect();
+            found.dedup_by(|a, b| a.fault == b.fault);
+            return Err(ConfigErrors(found));
         }
         for (name, value) in table.get_ref() {
+            if problems.len() >= PROBLEMS_MAX {
+                break;
+            }
             let place = Place::Line {
                 path: path.to_owned(),
                 line: position(text, name.span().start).0,
@@ -163,7 +184,14 @@ impl Given {
                 (_, DeValue::Table(_)) => problems.push(Problem {
                     place,
                     fault: Fault::Section {
-                        name: printable(name.get_ref()),
+                        name: excerpt(name.get_ref()),
+                    },
+                }),
+                (Some(key), _) if self.entries.contains_key(key.name) => problems.push(Problem {
+                    place,
+                    fault: Fault::Syntax {
+                        reason: "duplicate key".to_owned(),
+                        context: format!(": {} is set in two spellings", key.name),
                     },
                 }),
                 (Some(key), raw) => {
@@ -184,7 +212,7 @@ impl Given {
                 continue;
             };
             if let Some(key) = self.keys().find(|key| variable(key.name) == *name) {
-                self.put(key, Raw::Word(value.clone()), value, Place::Environment);
+                self.put(key, Raw::word(value), value, Place::Environment);
                 continue;
             }
             let belongs_to_our_programs =
@@ -201,7 +229,7 @@ impl Given {
     fn add_command_line(&mut self, set: &[String], problems: &mut Vec<Problem>) {
         for argument in set {
             let Some((name, value)) = argument.split_once('=') else {
-                let argument = printable(argument);
+                let argument = excerpt(argument);
                 problems.push(Problem {
                     place: Place::CommandLine,
                     fault: Fault::NotAssignment { argument },
@@ -209,7 +237,7 @@ impl Given {
                 continue;
             };
             let (name, value) = (name.trim(), value.trim());
-            let raw = Raw::Word(value.to_owned());
+            let raw = Raw::word(value);
             match self.key(name) {
                 Some(key) => self.put(key, raw, value, Place::CommandLine),
                 None => problems.push(self.unknown_key(name, name, Place::CommandLine)),
@@ -217,8 +245,40 @@ impl Given {
         }
     }
 
+    fn syntax_problem(&self, path: &Path, text: &str, error: &toml::de::Error) -> Problem {
+        // An error without a position is at the end of the file.
+        let start = error.span().map_or(text.len(), |span| span.start);
+        let (line, column) = position(text, start);
+        let line_text = text.lines().nth(line - 1).unwrap_or_default();
+        Problem {
+            place: Place::Line {
+                path: path.to_owned(),
+                line,
+                column: Some(column),
+            },
+            fault: Fault::Syntax {
+                reason: error.message().to_owned(),
+                context: self.syntax_context(line_text.trim()),
+            },
+        }
+    }
+
+    /// Only the line of a known key is quoted: any other may hold a secret.
+    fn syntax_context(&self, line: &str) -> String {
+        let (name, rest) = line.split_at(line.find([' ', '\t', '=', ':']).unwrap_or(line.len()));
+        let format = match rest.trim_start().chars().next() {
+            Some('=') if self.key(name).is_some() => return format!(", in `{}`", excerpt(line)),
+            _ if line.starts_with(['{', '"']) => "JSON",
+            _ if line.contains(VARIABLE_PREFIX) => "a list of environment variables",
+            Some(':') => "YAML",
+            Some('=') | None => return String::new(),
+            Some(_) => "redis.conf",
+        };
+        format!("; this looks like {format}, but the file must be TOML: key = \"value\"")
+    }
+
     fn put(&mut self, key: &Key, raw: Raw, as_written: &str, place: Place) {
-        let text = printable(as_written);
+        let text = excerpt(as_written);
         self.entries.insert(key.name, Entry { raw, text, place });
     }
 }
@@ -233,24 +293,6 @@ fn is_service_link(name: &str, value: &str) -> bool {
         || (name.ends_with("_PORT") && value.contains("://"))
 }
 
-fn syntax_problem(path: &Path, text: &str, error: &toml::de::Error) -> Problem {
-    // An error without a position is at the end of the file.
-    let start = error.span().map_or(text.len(), |span| span.start);
-    let (line, column) = position(text, start);
-    let line_text = text.lines().nth(line - 1).unwrap_or_default();
-    Problem {
-        place: Place::Line {
-            path: path.to_owned(),
-            line,
-            column: Some(column),
-        },
-        fault: Fault::Syntax {
-            reason: error.message().to_owned(),
-            text: printable(line_text),
-        },
-    }
-}
-
 /// Line and column of a byte, both from 1.
 fn position(text: &str, byte: usize) -> (usize, usize) {
     let before = text.get(..byte).unwrap_or(text);
@@ -260,27 +302,9 @@ fn position(text: &str, byte: usize) -> (usize, usize) {
     (line, column + 1)
 }
 
-/// Makes user input fit for a message: one line, without control characters, not too long.
-fn printable(text: &str) -> String {
-    let visible = |c: char| if c.is_control() { ' ' } else { c };
-    let mut shown: String = text.trim().chars().take(SHOWN_MAX).map(visible).collect();
-    if text.trim().chars().count() > SHOWN_MAX {
-        shown.push_str("...");
-    }
-    shown
-}
-
 fn read_text(path: &Path) -> Result<String, ConfigErrors> {
-    let read = || -> io::Result<String> {
-        let mut text = String::new();
-        let mut file = File::open(path)?.take(FILE_BYTES_MAX + 1);
-        file.read_to_string(&mut text)?;
-        if file.limit() == 0 {
-            let reason = format!("it has more than {FILE_BYTES_MAX} bytes");
-            return Err(io::Error::other(reason));
-        }
-        Ok(text)
-    };
+    let read =
+        || -> Result<String, FileError> { text::read_text(File::open(path)?, FILE_BYTES_MAX) };
     read().map_err(|error| {
         let place = Place::File {
             path: path.to_owned(),
@@ -305,5 +329,5 @@ const LIKENESS_MIN: f64 = 0.6;
 /// No key is longer.
 const LIKENESS_LENGTH_MAX: usize = 32;
 
-/// How many characters of a wrong value are shown.
-const SHOWN_MAX: usize = 60;
+/// A file with more problems is not a configuration.
+const PROBLEMS_MAX: usize = 30;

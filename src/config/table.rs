@@ -76,6 +76,16 @@ macro_rules! settings {
                 chosen
             }
 
+            /// How the sizes, durations, addresses and prefix rules were read that are not the defaults.
+            #[must_use]
+            pub fn explain(&self) -> Vec<(&'static str, String)> {
+                let mut lines = Vec::new();
+                $( $( lines.extend(explain(stringify!($key), &self.$key)); )+ )+
+                let chosen = self.chosen();
+                lines.retain(|(key, _)| chosen.iter().any(|(name, _)| name == key));
+                lines
+            }
+
             /// Every key with its value as TOML.
             pub(super) fn all(&self) -> Vec<(&'static str, String)> {
                 vec![ $( $( (stringify!($key), self.$key.to_toml()) ),+ ),+ ]
@@ -112,7 +122,7 @@ pub(super) fn read<T: Value>(
     given: &Given,
     problems: &mut Vec<Problem>,
 ) -> Option<T> {
-    match parse(key, checks, &given.raw(key)) {
+    match parse(key, checks, given) {
         Ok(value) => Some(value),
         Err(refusal) => {
             problems.push(Problem {
@@ -124,13 +134,21 @@ pub(super) fn read<T: Value>(
     }
 }
 
+pub(super) fn explain(key: &'static str, value: &impl Value) -> Vec<(&'static str, String)> {
+    value
+        .explain()
+        .into_iter()
+        .map(|line| (key, line))
+        .collect()
+}
+
 /// Whether a value is the default in the table.
 pub(super) fn is_default<T: Value>(value: &T, default: &str) -> bool {
     T::parse(&Raw::from_toml(default)).is_ok_and(|default| default == *value)
 }
 
-fn parse<T: Value>(key: &Key, checks: &[Check<T>], raw: &Raw) -> Result<T, ValueRefusal> {
-    let value = T::parse(raw)?;
+fn parse<T: Value>(key: &Key, checks: &[Check<T>], given: &Given) -> Result<T, ValueRefusal> {
+    let value = T::parse_with_port(&given.raw(key), given.default_port(key))?;
     if let Some((least, most)) = key.limits {
         let limit = |toml| T::parse(&Raw::from_toml(toml));
         if value < limit(least)? || value > limit(most)? {
@@ -167,6 +185,10 @@ fn fault(key: &Key, given: &Given, refusal: ValueRefusal) -> Fault {
             given: text,
             reason: "the number is too large".to_owned(),
             write: format!("for example {write}"),
+        },
+        (ValueRefusal::Unresolved(reason), _) => Fault::Unresolved {
+            given: text,
+            reason,
         },
         (ValueRefusal::Bad(reason), _) => Fault::BadValue {
             given: text,

@@ -1,24 +1,21 @@
 //! The types of configuration values: how each is parsed, and how it is written as TOML.
 
 use std::fmt;
-use std::net::{Ipv6Addr, SocketAddr};
+use std::net::IpAddr;
 use std::path::PathBuf;
-use std::str::{FromStr, ParseBoolError};
 use std::time::Duration;
 
 use toml::de::{DeInteger, DeValue};
 
-use super::units::{self, ByteSize, UnitError};
-use crate::model::{
-    EvictionPolicy, EvictionTurn, LevelError, Levels, MEMORY_MIN, NodeId, majority_u8,
-};
+use crate::model::{EvictionPolicy, Levels, MEMORY_MIN, NodeId, majority_u8};
 use crate::ring::{Role, VOTERS_MAX};
+use crate::text::{self, ByteSize, SizeUnits, UnitError, is_word, unquoted};
 
 /// The value as given for a key, before it is parsed as the key's type.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Raw {
-    /// Text from the environment or the command line, where numbers are text as well; or `true` or
-    /// `false` in a file.
+    /// Text from the environment or the command line, where numbers are text as well; or a truth value
+    /// or a fraction in a file.
     Word(String),
     /// A string in a file.
     Text(String),
@@ -26,7 +23,7 @@ pub(super) enum Raw {
     Integer(i128),
     /// A list in a file.
     List(Vec<Self>),
-    /// What no key accepts: a float, a date, an integer of more than 127 bits.
+    /// What no key accepts: a date, an integer of more than 127 bits.
     Other,
 }
 
@@ -41,6 +38,8 @@ pub(super) enum ValueRefusal {
     OutOfRange,
     /// It has the right type, but is invalid for this reason.
     Bad(String),
+    /// It is a host name that cannot be looked up now, for this reason.
+    Unresolved(String),
 }
 
 /// A type of configuration value.
@@ -50,6 +49,16 @@ pub(super) trait Value: Sized + PartialOrd {
 
     /// Reads what was given.
     fn parse(raw: &Raw) -> Result<Self, ValueRefusal>;
+
+    /// Reads it for a key whose addresses have this port by default.
+    fn parse_with_port(raw: &Raw, _port: u16) -> Result<Self, ValueRefusal> {
+        Self::parse(raw)
+    }
+
+    /// What it means, in lines for `config check`, if its spelling leaves room for doubt.
+    fn explain(&self) -> Vec<String> {
+        Vec::new()
+    }
 
     /// Writes it as TOML, so that [`Value::parse`] reads the same value.
     fn to_toml(&self) -> String;
@@ -98,8 +107,8 @@ pub enum LogFormat {
 pub enum MemorySize {
     /// This much; 0: no limit.
     Bytes(ByteSize),
-    /// This part of what is available, in percent.
-    Percent(u8),
+    /// This part of what is available, in hundredths of a percent.
+    Percent(u16),
 }
 
 impl MemorySize {
@@ -109,8 +118,8 @@ impl MemorySize {
         match self {
             Self::Bytes(ByteSize(0)) => None,
             Self::Bytes(ByteSize(bytes)) => Some(bytes),
-            Self::Percent(percent) => {
-                let part = available? / 100 * u64::from(percent);
+            Self::Percent(hundredths) => {
+                let part = (available? / 100).saturating_mul(hundredths.into()) / 100;
                 Some(part.max(MEMORY_MIN))
             }
         }
@@ -135,83 +144,24 @@ pub enum OnShutdown {
     Leave,
 }
 
-/// Whether other nodes may accept writes for home nodes that are down, for keys with a prefix:
-/// `lock:=false`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SloppyKeyspace {
-    /// What the keys begin with.
-    pub prefix: String,
-    /// Whether this is allowed.
-    pub is_sloppy: bool,
-}
-
-impl fmt::Display for SloppyKeyspace {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}={}", self.prefix, self.is_sloppy)
-    }
-}
-
-/// When the keys with a prefix are evicted: `lock:=never`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct EvictionKeyspace {
-    /// What the keys begin with.
-    pub prefix: String,
-    /// When they are evicted.
-    pub turn: EvictionTurn,
-}
-
-impl fmt::Display for EvictionKeyspace {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let turn = match self.turn {
-            EvictionTurn::Never => "never",
-            EvictionTurn::Usual => "usual",
-            EvictionTurn::First => "first",
-        };
-        write!(f, "{}={turn}", self.prefix)
-    }
-}
-
-/// A host, by name or address, and a port: `cache-1.example:7479`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct HostPort {
-    /// A name to be looked up, or an IP address (an IPv6 address without brackets).
-    pub host: String,
-    /// Never 0.
-    pub port: u16,
-}
-
-/// The consistency levels of all keys with a prefix: `lock:=linearizable`.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Keyspace {
-    /// What the keys begin with.
-    pub prefix: String,
-    /// The levels of requests for them.
-    pub levels: Levels,
-}
-
-impl fmt::Display for Keyspace {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}={}", self.prefix, self.levels)
-    }
-}
-
-impl fmt::Display for HostPort {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.host.contains(':') {
-            write!(f, "[{}]:{}", self.host, self.port)
-        } else {
-            write!(f, "{}:{}", self.host, self.port)
-        }
-    }
-}
-
 impl Raw {
     /// Parses a TOML value such as `3`, `"1s"` or `["a", "b"]`.
     pub(super) fn from_toml(text: &str) -> Self {
         DeValue::parse(text).map_or(Self::Other, |value| Self::from(value.get_ref()))
     }
 
-    fn text(&self) -> Result<&str, ValueRefusal> {
+    /// Text from the environment or the command line. Files of variables often leave quotes or a carriage return in it.
+    pub(super) fn word(text: &str) -> Self {
+        let text = text.trim();
+        Self::Word(unquoted(text).unwrap_or(text).to_owned())
+    }
+
+    fn is_among(&self, words: &[&str]) -> bool {
+        self.text()
+            .is_ok_and(|text| words.iter().any(|word| is_word(text, word)))
+    }
+
+    pub(super) fn text(&self) -> Result<&str, ValueRefusal> {
         match self {
             Self::Word(text) | Self::Text(text) => Ok(text),
             _ => Err(ValueRefusal::WrongType),
@@ -221,8 +171,7 @@ impl Raw {
     fn integer(&self) -> Result<i128, ValueRefusal> {
         match self {
             Self::Integer(number) => Ok(*number),
-            Self::Word(text) => text.trim().parse().or(Err(ValueRefusal::WrongType)),
-            _ => Err(ValueRefusal::WrongType),
+            _ => text::parse_integer(self.text()?).ok_or(ValueRefusal::WrongType),
         }
     }
 }
@@ -231,6 +180,7 @@ impl From<&DeValue<'_>> for Raw {
     fn from(value: &DeValue<'_>) -> Self {
         match value {
             DeValue::String(text) => Self::Text(text.clone().into_owned()),
+            DeValue::Float(number) => Self::Word(number.as_str().to_owned()),
             DeValue::Boolean(truth) => Self::Word(truth.to_string()),
             DeValue::Integer(number) => integer(number).map_or(Self::Other, Self::Integer),
             DeValue::Array(items) => Self::List(
@@ -246,15 +196,15 @@ impl From<&DeValue<'_>> for Raw {
 
 /// Settings that are one of a few words.
 macro_rules! one_of_words {
-    ($($kind:ident = $form:literal { $($word:literal => $variant:ident),* })*) => {
+    ($($kind:ident = $form:literal { $($word:literal $(| $synonym:literal)* => $variant:ident),* })*) => {
         $(impl Value for $kind {
             const FORM: &'static str = $form;
 
             fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
-                match raw.text()? {
-                    $($word => Ok(Self::$variant),)*
-                    _ => Err(ValueRefusal::Bad(format!("it must be {}", Self::FORM))),
-                }
+                $(if raw.is_among(&[$word $(, $synonym)*]) {
+                    return Ok(Self::$variant);
+                })*
+                Err(bad(format!("it must be {}", Self::FORM)))
             }
 
             fn to_toml(&self) -> String {
@@ -267,19 +217,34 @@ macro_rules! one_of_words {
 }
 
 one_of_words! {
-    LogFormat = "\"text\" or \"json\"" { "text" => Text, "json" => Json }
-    EvictionPolicy = "\"s3-fifo\", \"volatile\" or \"none\"" { "s3-fifo" => All, "volatile" => Volatile, "none" => None }
-    HintSync = "\"always\" or \"interval\"" { "always" => Always, "interval" => Interval }
+    LogFormat = "\"text\" or \"json\"" { "text" | "plain" => Text, "json" => Json }
+    HintSync = "\"always\" or \"interval\"" { "always" => Always, "interval" | "everysec" => Interval }
     OnShutdown = "\"stay\" or \"leave\"" { "stay" => Stay, "leave" => Leave }
     PipelineOrder = "\"barriers\" or \"strict\"" { "barriers" => Barriers, "strict" => Strict }
     Role = "\"member\" or \"proxy\"" { "member" => Member, "proxy" => Proxy }
+}
+
+impl Value for EvictionPolicy {
+    const FORM: &'static str = "\"s3-fifo\", \"volatile\", \"none\" or a policy of Redis";
+
+    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
+        text::parse_eviction(raw.text()?).ok_or_else(|| bad(format!("it must be {}", Self::FORM)))
+    }
+
+    fn to_toml(&self) -> String {
+        quote(match self {
+            Self::All => "s3-fifo",
+            Self::Volatile => "volatile",
+            Self::None => "none",
+        })
+    }
 }
 
 impl Value for String {
     const FORM: &'static str = "text";
 
     fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
-        Ok(raw.text()?.to_owned())
+        Ok(raw.text()?.trim().to_owned())
     }
 
     fn to_toml(&self) -> String {
@@ -291,7 +256,7 @@ impl Value for NodeId {
     const FORM: &'static str = "1 to 63 of a-z A-Z 0-9 . _ -";
 
     fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
-        match raw.text()? {
+        match raw.text()?.trim() {
             "" => Err(ValueRefusal::Missing),
             name => name.parse().map_err(bad),
         }
@@ -324,10 +289,10 @@ impl Value for Replies {
     const FORM: &'static str = "a whole number or \"majority\"";
 
     fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
-        match raw.text() {
-            Ok("majority") => Ok(Self::Majority),
-            _ => u8::parse(raw).map(Self::Exactly),
+        if raw.is_among(&["majority", "quorum"]) {
+            return Ok(Self::Majority);
         }
+        u8::parse(raw).map(Self::Exactly)
     }
 
     fn to_toml(&self) -> String {
@@ -343,8 +308,8 @@ impl Value for bool {
 
     fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
         match raw {
-            Raw::Word(word) => word.trim().parse().or(Err(ValueRefusal::WrongType)),
-            _ => Err(ValueRefusal::WrongType),
+            Raw::Integer(number @ (0 | 1)) => Ok(*number == 1),
+            _ => text::parse_bool(raw.text()?).ok_or(ValueRefusal::WrongType),
         }
     }
 
@@ -359,14 +324,18 @@ impl Value for Duration {
     fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
         match raw {
             // The unit parser requires a unit unless the number is 0.
-            Raw::Integer(number) => units::parse_duration(&number.to_string()),
-            _ => units::parse_duration(raw.text()?),
+            Raw::Integer(number) => text::parse_duration(&number.to_string()),
+            _ => text::parse_duration(raw.text()?),
         }
         .map_err(bad_unit)
     }
 
     fn to_toml(&self) -> String {
-        quote(&units::format_duration(*self))
+        quote(&text::format_duration(*self))
+    }
+
+    fn explain(&self) -> Vec<String> {
+        vec![text::format_duration(*self)]
     }
 }
 
@@ -378,8 +347,17 @@ impl Value for ByteSize {
             Raw::Integer(number) => u64::try_from(*number)
                 .map(ByteSize)
                 .or(Err(ValueRefusal::OutOfRange)),
-            _ => units::parse_size(raw.text()?).map_err(bad_unit),
+            _ => text::parse_size(raw.text()?, SizeUnits::Standard).map_err(bad_unit),
         }
+    }
+
+    fn explain(&self) -> Vec<String> {
+        let (bytes, short) = (self.0.to_string(), self.to_string());
+        vec![if short == bytes {
+            format!("{bytes} bytes")
+        } else {
+            format!("{bytes} bytes ({short})")
+        }]
     }
 
     fn to_toml(&self) -> String {
@@ -391,15 +369,15 @@ impl Value for MemorySize {
     const FORM: &'static str = "a size such as \"4GiB\", or a part such as \"80%\"";
 
     fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
-        if let Some(percent) = raw
-            .text()
-            .ok()
-            .and_then(|text| text.trim().strip_suffix('%'))
+        if let Ok(part) = raw.text()
+            && part.contains('%')
         {
-            return match percent.trim_end().parse() {
-                Ok(percent @ 1..=100) => Ok(Self::Percent(percent)),
-                _ => Err(ValueRefusal::Bad("a part must be 1% to 100%".to_owned())),
-            };
+            return text::parse_percent(part)
+                .map(Self::Percent)
+                .ok_or_else(|| bad("a part must be 1% to 100%"));
+        }
+        if raw.is_among(&["unlimited", "none", "off"]) {
+            return Ok(Self::Bytes(ByteSize(0)));
         }
         match ByteSize::parse(raw)? {
             ByteSize(bytes @ 1..MEMORY_MIN) => Err(ValueRefusal::Bad(format!(
@@ -413,7 +391,18 @@ impl Value for MemorySize {
     fn to_toml(&self) -> String {
         match self {
             Self::Bytes(bytes) => bytes.to_toml(),
-            Self::Percent(percent) => quote(&format!("{percent}%")),
+            Self::Percent(hundredths) => quote(&format!("{}%", f64::from(*hundredths) / 100.0)),
+        }
+    }
+
+    fn explain(&self) -> Vec<String> {
+        match self {
+            Self::Bytes(ByteSize(0)) => vec!["no limit".to_owned()],
+            Self::Bytes(bytes) => bytes.explain(),
+            Self::Percent(hundredths) => vec![format!(
+                "{}% of the available memory",
+                f64::from(*hundredths) / 100.0
+            )],
         }
     }
 }
@@ -424,6 +413,9 @@ impl Value for PathBuf {
     fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
         match raw.text()? {
             "" => Err(ValueRefusal::Missing),
+            path if path == "~" || path.starts_with("~/") => Err(bad(
+                "only a shell expands `~`: use the full path, or `./~` for a directory of that name",
+            )),
             path => Ok(Self::from(path)),
         }
     }
@@ -434,54 +426,15 @@ impl Value for PathBuf {
     }
 }
 
-impl Value for SocketAddr {
-    const FORM: &'static str = "an IP address and a port";
+impl Value for Option<PathBuf> {
+    const FORM: &'static str = "a path or \"\"";
 
     fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
-        match raw.text()? {
-            "" => Err(ValueRefusal::Missing),
-            text => match text.parse() {
-                Ok(address) => Ok(address),
-                Err(_) => Err(ValueRefusal::Bad(format!("not {}", Self::FORM))),
-            },
-        }
+        optional(PathBuf::parse(raw))
     }
 
     fn to_toml(&self) -> String {
-        quote(&self.to_string())
-    }
-}
-
-/// Types whose value may be empty.
-macro_rules! optional {
-    ($($type:ty, $form:literal);+) => { $(
-        impl Value for Option<$type> {
-            const FORM: &'static str = $form;
-
-            fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
-                match <$type>::parse(raw) {
-                    Err(ValueRefusal::Missing) => Ok(None),
-                    other => other.map(Some),
-                }
-            }
-
-            fn to_toml(&self) -> String {
-                self.as_ref().map_or_else(|| quote(""), Value::to_toml)
-            }
-        }
-    )+ };
-}
-optional!(PathBuf, "a path or \"\""; SocketAddr, "an IP address and a port, or \"\"");
-
-impl Value for Vec<HostPort> {
-    const FORM: &'static str = "a list of \"host:port\"";
-
-    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
-        list(raw, host_port)
-    }
-
-    fn to_toml(&self) -> String {
-        list_to_toml(self)
+        self.as_ref().map_or_else(|| quote(""), Value::to_toml)
     }
 }
 
@@ -489,47 +442,11 @@ impl Value for Vec<NodeId> {
     const FORM: &'static str = "a list of node names";
 
     fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
-        let names = list(raw, |name| name.parse().map_err(bad))?;
+        let names = list(raw, names, |name| name.parse().map_err(bad))?;
         match names.len() <= VOTERS_MAX {
             true => Ok(names),
             false => Err(bad(format!("at most {VOTERS_MAX} nodes can vote"))),
         }
-    }
-
-    fn to_toml(&self) -> String {
-        list_to_toml(self)
-    }
-}
-
-impl Value for Vec<Keyspace> {
-    const FORM: &'static str = "a list of \"PREFIX=LEVEL\" or \"PREFIX=READ/WRITE\"";
-
-    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
-        list(raw, keyspace)
-    }
-
-    fn to_toml(&self) -> String {
-        list_to_toml(self)
-    }
-}
-
-impl Value for Vec<SloppyKeyspace> {
-    const FORM: &'static str = "a list of \"PREFIX=true\" or \"PREFIX=false\"";
-
-    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
-        list(raw, sloppy_keyspace)
-    }
-
-    fn to_toml(&self) -> String {
-        list_to_toml(self)
-    }
-}
-
-impl Value for Vec<EvictionKeyspace> {
-    const FORM: &'static str = "a list of \"PREFIX=never\", \"PREFIX=first\" or \"PREFIX=usual\"";
-
-    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
-        list(raw, eviction_keyspace)
     }
 
     fn to_toml(&self) -> String {
@@ -542,7 +459,7 @@ impl Value for Levels {
         "one of one, quorum, all, local_quorum, linearizable, or two of them as \"READ/WRITE\"";
 
     fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
-        levels(raw.text()?)
+        raw.text()?.parse().map_err(bad)
     }
 
     fn to_toml(&self) -> String {
@@ -550,18 +467,62 @@ impl Value for Levels {
     }
 }
 
-/// A list in a file, or comma-separated items on the command line.
+/// `None` for an empty value.
+pub(super) fn optional<T>(parsed: Result<T, ValueRefusal>) -> Result<Option<T>, ValueRefusal> {
+    match parsed {
+        Err(ValueRefusal::Missing) => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// Reads a TOML list, or a text with commas or line breaks. `split` divides each of their parts into items.
 pub(super) fn list<T>(
     raw: &Raw,
+    split: fn(&str) -> Vec<&str>,
     item: impl Fn(&str) -> Result<T, ValueRefusal>,
 ) -> Result<Vec<T>, ValueRefusal> {
-    match raw {
-        Raw::List(items) => items.iter().map(|raw| item(raw.text()?)).collect(),
-        Raw::Word(text) if text.starts_with('[') => list(&Raw::from_toml(text), item),
-        Raw::Word(text) if text.is_empty() => Ok(Vec::new()),
-        Raw::Word(text) => text.split(',').map(item).collect(),
-        _ => Err(ValueRefusal::WrongType),
+    let as_toml = raw.text().map(|text| Raw::from_toml(text.trim()));
+    let parts: Vec<&str> = match (raw, &as_toml) {
+        (Raw::List(parts), _) | (_, Ok(Raw::List(parts))) => {
+            parts.iter().map(Raw::text).collect::<Result<_, _>>()?
+        }
+        _ => {
+            let parts = without_brackets(raw.text()?.trim())
+                .split([',', '\n'])
+                .map(str::trim);
+            parts.map(|part| unquoted(part).unwrap_or(part)).collect()
+        }
+    };
+    let items = parts
+        .into_iter()
+        .flat_map(split)
+        .map(str::trim)
+        .filter(|text| !text.is_empty());
+    let items: Vec<&str> = items.take(ITEMS_MAX + 1).collect();
+    if items.len() > ITEMS_MAX {
+        return Err(bad(format!("a list can have at most {ITEMS_MAX} items")));
     }
+    items.into_iter().map(item).collect()
+}
+
+/// Splits names or addresses, which contain no spaces.
+pub(super) fn names(text: &str) -> Vec<&str> {
+    text.split(|c: char| matches!(c, ',' | ';') || c.is_whitespace())
+        .collect()
+}
+
+/// The inside of `[a, b]`, as YAML has it, and as a shell leaves it of TOML. The brackets of addresses stay.
+fn without_brackets(text: &str) -> &str {
+    let inside = text
+        .strip_prefix('[')
+        .and_then(|rest| rest.strip_suffix(']'));
+    let is_list = |inside: &&str| {
+        inside
+            .split(']')
+            .next()
+            .is_some_and(|first| first.parse::<IpAddr>().is_err())
+    };
+    inside.filter(is_list).unwrap_or(text)
 }
 
 pub(super) fn list_to_toml(items: &[impl fmt::Display]) -> String {
@@ -569,102 +530,11 @@ pub(super) fn list_to_toml(items: &[impl fmt::Display]) -> String {
     format!("[{}]", items.join(", "))
 }
 
-fn levels(text: &str) -> Result<Levels, ValueRefusal> {
-    text.parse()
-        .map_err(|error: LevelError| ValueRefusal::Bad(error.to_string()))
-}
-
-fn keyspace(text: &str) -> Result<Keyspace, ValueRefusal> {
-    let (prefix, named) = text.rsplit_once('=').ok_or_else(|| {
-        ValueRefusal::Bad(format!("`{text}` is not PREFIX=LEVEL: the `=` is missing"))
-    })?;
-    if prefix.is_empty() {
-        let why = format!("`{text}` names no prefix; for all keys set `resp_level`");
-        return Err(ValueRefusal::Bad(why));
-    }
-    Ok(Keyspace {
-        prefix: prefix.to_owned(),
-        levels: levels(named)?,
-    })
-}
-
-fn sloppy_keyspace(text: &str) -> Result<SloppyKeyspace, ValueRefusal> {
-    let refuse = |why: &str| {
-        ValueRefusal::Bad(format!(
-            "`{text}` is not PREFIX=true or PREFIX=false: {why}"
-        ))
-    };
-    let (prefix, truth) = text
-        .rsplit_once('=')
-        .ok_or_else(|| refuse("the `=` is missing"))?;
-    if prefix.is_empty() {
-        return Err(refuse("it names no prefix; for all keys set `sloppy`"));
-    }
-    Ok(SloppyKeyspace {
-        prefix: prefix.to_owned(),
-        is_sloppy: truth.parse().map_err(|_error: ParseBoolError| {
-            refuse("the value after the `=` is neither true nor false")
-        })?,
-    })
-}
-
-fn eviction_keyspace(text: &str) -> Result<EvictionKeyspace, ValueRefusal> {
-    let refuse = |why: &str| {
-        ValueRefusal::Bad(format!(
-            "`{text}` is not PREFIX=never, PREFIX=first or PREFIX=usual: {why}"
-        ))
-    };
-    let (prefix, turn) = text
-        .rsplit_once('=')
-        .ok_or_else(|| refuse("the `=` is missing"))?;
-    if prefix.is_empty() {
-        return Err(refuse("it names no prefix; for all keys set `eviction`"));
-    }
-    Ok(EvictionKeyspace {
-        prefix: prefix.to_owned(),
-        turn: match turn {
-            "never" => EvictionTurn::Never,
-            "first" => EvictionTurn::First,
-            "usual" => EvictionTurn::Usual,
-            _ => return Err(refuse("the value after the `=` is none of them")),
-        },
-    })
-}
-
-fn host_port(text: &str) -> Result<HostPort, ValueRefusal> {
-    let refuse = |why: &str| ValueRefusal::Bad(format!("`{text}` is not host:port: {why}"));
-    let (host, port) = text
-        .trim()
-        .rsplit_once(':')
-        .ok_or_else(|| refuse("the port is missing"))?;
-    let in_brackets = host
-        .strip_prefix('[')
-        .and_then(|rest| rest.strip_suffix(']'));
-    let is_host = match in_brackets {
-        Some(address) => Ipv6Addr::from_str(address).is_ok(),
-        None => !host.is_empty() && host.chars().all(is_host_character),
-    };
-    if !is_host {
-        return Err(refuse("the host is neither a name nor an IP address"));
-    }
-    match port.parse() {
-        Ok(port) if port > 0 => Ok(HostPort {
-            host: in_brackets.unwrap_or(host).to_owned(),
-            port,
-        }),
-        _ => Err(refuse("the port must be 1 to 65535")),
-    }
-}
-
-const fn is_host_character(c: char) -> bool {
-    c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_')
-}
-
 fn integer(number: &DeInteger<'_>) -> Option<i128> {
     i128::from_str_radix(number.as_str(), number.radix()).ok()
 }
 
-fn bad(error: impl fmt::Display) -> ValueRefusal {
+pub(super) fn bad(error: impl fmt::Display) -> ValueRefusal {
     ValueRefusal::Bad(error.to_string())
 }
 
@@ -676,7 +546,7 @@ fn bad_unit(error: UnitError) -> ValueRefusal {
 }
 
 /// A TOML basic string.
-fn quote(text: &str) -> String {
+pub(super) fn quote(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('"');
     for c in text.chars() {
@@ -689,6 +559,8 @@ fn quote(text: &str) -> String {
     quoted.push('"');
     quoted
 }
+
+const ITEMS_MAX: usize = 10_000;
 
 #[cfg(test)]
 mod tests {
@@ -706,10 +578,7 @@ mod tests {
         assert_eq!(u32::parse(&Raw::from_toml("1_000")), Ok(1_000));
         assert_eq!(u32::parse(&Raw::from_toml("0x10")), Ok(16));
         assert_eq!(u8::parse(&word(" 3 ")), Ok(3));
-        assert_eq!(
-            u8::parse(&Raw::from_toml("\"3\"")),
-            Err(ValueRefusal::WrongType)
-        );
+        assert_eq!(u8::parse(&Raw::from_toml("\"3\"")), Ok(3));
         assert_eq!(
             u8::parse(&Raw::from_toml("3.0")),
             Err(ValueRefusal::WrongType)
@@ -736,46 +605,6 @@ mod tests {
         assert_eq!(duration("0"), Ok(Duration::ZERO));
         assert_eq!(duration("\"1s\""), Ok(Duration::from_secs(1)));
         assert!(matches!(duration("5"), Err(ValueRefusal::Bad(why)) if why.contains("unit")));
-    }
-
-    #[test]
-    fn hosts_are_names_or_addresses_with_a_port() {
-        let read = |text: &str| host_port(text).map(|parsed| parsed.to_string());
-        for good in ["cache-1.example:7479", "10.0.0.1:1", "[::1]:65535"] {
-            assert_eq!(read(good), Ok(good.to_owned()));
-        }
-        for wrong in [
-            "", "a", ":1", "a:", "a:0", "a:65536", "::1:1", "[a]:1", "a b:1",
-        ] {
-            assert!(matches!(read(wrong), Err(ValueRefusal::Bad(_))), "{wrong}");
-        }
-    }
-
-    #[test]
-    fn lists_come_from_a_file_or_with_commas() {
-        let expected = Vec::parse(&Raw::from_toml("[\"a:1\", \"b:2\"]"));
-        assert_eq!(expected.as_ref().map(Vec::len), Ok(2));
-        assert_eq!(Vec::<HostPort>::parse(&word("a:1, b:2")), expected);
-        assert_eq!(
-            Vec::<HostPort>::parse(&word("[\"a:1\", \"b:2\"]")),
-            expected
-        );
-        assert_eq!(Vec::<HostPort>::parse(&word("")), Ok(Vec::new()));
-        assert_eq!(
-            Vec::<HostPort>::parse(&Raw::from_toml("\"a:1\"")),
-            Err(ValueRefusal::WrongType)
-        );
-    }
-
-    #[test]
-    fn empty_is_none_where_it_may_be() {
-        assert_eq!(Option::<PathBuf>::parse(&word("")), Ok(None));
-        assert_eq!(PathBuf::parse(&word("")), Err(ValueRefusal::Missing));
-        assert_eq!(SocketAddr::parse(&word("")), Err(ValueRefusal::Missing));
-        assert!(matches!(
-            Option::<SocketAddr>::parse(&word("localhost:1")),
-            Err(ValueRefusal::Bad(_))
-        ));
     }
 
     proptest! {

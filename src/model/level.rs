@@ -111,9 +111,10 @@ impl FromStr for Level {
     type Err = LevelError;
 
     fn from_str(name: &str) -> Result<Self, LevelError> {
+        let given = name.trim().replace(['-', ' '], "_");
         Self::EVERY
             .into_iter()
-            .find(|level| level.name().eq_ignore_ascii_case(name))
+            .find(|level| level.name().eq_ignore_ascii_case(&given))
             .ok_or_else(|| LevelError(name.to_owned()))
     }
 }

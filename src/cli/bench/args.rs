@@ -5,10 +5,13 @@ use std::path::PathBuf;
 use std::str::FromStr;
 use std::time::Duration;
 
+use anyhow::ensure;
 use clap::Args;
 
 use super::commands::WriteCommand;
+use crate::cli::flags;
 use crate::model::KEY_BYTES_MAX;
+use crate::text::{AddressError, HostPort, RESP_PORT, SizeUnits, parse_size};
 
 /// Put load on any RESP server and measure throughput, latency and hit ratio
 #[derive(Debug, Clone, Args)]
@@ -76,6 +79,7 @@ pub struct BenchArgs {
         long,
         value_name = "COMMAND",
         default_value = "set",
+        ignore_case = true,
         conflicts_with = "trace"
     )]
     pub(super) write: WriteCommand,
@@ -97,11 +101,11 @@ pub struct BenchArgs {
     pub(super) value_size: Option<u64>,
 
     /// Time to live of each written key [default: none, or as recorded in a CSV trace]
-    #[arg(long, value_name = "SECONDS", value_parser = bounded(1, TTL_SECONDS_MAX))]
+    #[arg(long, value_name = "SECONDS", value_parser = ttl)]
     pub(super) ttl: Option<u64>,
 
     /// How long to measure, for example 500ms, 10s, 2m [default: 10s unless --requests or --trace]
-    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = run_time)]
     pub(super) duration: Option<Duration>,
 
     /// Stop after this many requests
@@ -109,7 +113,7 @@ pub struct BenchArgs {
     pub(super) requests: Option<u64>,
 
     /// How long to run the load before measuring starts [default: 1s with --duration, else 0s]
-    #[arg(long, value_name = "TIME", value_parser = parse_duration)]
+    #[arg(long, value_name = "TIME", value_parser = run_time)]
     pub(super) warmup: Option<Duration>,
 
     /// Send this many requests per second, even if replies are late; latency is then measured from
@@ -191,8 +195,8 @@ pub(super) enum Distribution {
 /// Why the value of an argument is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ArgError {
-    #[error("`{0}` is neither HOST:PORT nor the path of a Unix socket (a path has a `/`)")]
-    Target(String),
+    #[error("{0}: use HOST:PORT, or the path of a Unix socket (a path has a `/`)")]
+    Target(AddressError),
     #[error("`{0}` is not GET:SET, two numbers up to {RATIO_MAX}, for example 9:1")]
     Ratio(String),
     #[error("0:0 gives no requests; use for example 1:1")]
@@ -208,7 +212,7 @@ impl FromStr for TargetGroup {
 
     fn from_str(text: &str) -> Result<Self, ArgError> {
         text.split(',')
-            .map(str::parse)
+            .map(|target| target.trim().parse())
             .collect::<Result<_, _>>()
             .map(Self)
     }
@@ -218,15 +222,11 @@ impl FromStr for Target {
     type Err = ArgError;
 
     fn from_str(text: &str) -> Result<Self, ArgError> {
-        if text.contains('/') {
+        if text.contains('/') && !text.contains("://") {
             return Ok(Self::Unix(PathBuf::from(text)));
         }
-        match text.rsplit_once(':') {
-            Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => {
-                Ok(Self::Tcp(text.to_owned()))
-            }
-            _ => Err(ArgError::Target(text.to_owned())),
-        }
+        let address = HostPort::parse(text, RESP_PORT).map_err(ArgError::Target)?;
+        Ok(Self::Tcp(address.to_string()))
     }
 }
 
@@ -236,7 +236,7 @@ impl FromStr for Ratio {
     fn from_str(text: &str) -> Result<Self, ArgError> {
         let parsed = text
             .split_once(':')
-            .and_then(|(gets, sets)| Some((gets.parse().ok()?, sets.parse().ok()?)));
+            .and_then(|(gets, sets)| Some((gets.trim().parse().ok()?, sets.trim().parse().ok()?)));
         match parsed {
             Some((0, 0)) => Err(ArgError::NoRequests),
             Some((gets, sets)) if gets <= RATIO_MAX && sets <= RATIO_MAX => Ok(Self { gets, sets }),
@@ -253,7 +253,10 @@ impl FromStr for Distribution {
             Some((name, alpha)) => (name, Some(alpha)),
             None => (text, None),
         };
-        match (name, alpha) {
+        match (
+            name.trim().to_ascii_lowercase().as_str(),
+            alpha.map(str::trim),
+        ) {
             ("uniform", None) => Ok(Self::Uniform),
             ("zipf", alpha) => alpha
                 .map_or(Ok(ZIPF_ALPHA), str::parse)
@@ -301,29 +304,34 @@ impl fmt::Display for Distribution {
     }
 }
 
-/// A number of seconds, or one with a unit: `500ms`, `10s`, `2m`, `1h`.
-fn parse_duration(text: &str) -> Result<Duration, String> {
-    let digits = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit_ms = match text.strip_prefix(digits) {
-        Some("ms") => Some(1),
-        Some("" | "s") => Some(1000),
-        Some("m") => Some(60 * 1000),
-        Some("h") => Some(60 * 60 * 1000),
-        _ => None,
-    };
-    let millis = digits
-        .parse::<u64>()
-        .ok()
-        .zip(unit_ms)
-        .and_then(|(number, unit_ms)| number.checked_mul(unit_ms))
-        .filter(|millis| *millis <= DURATION_MS_MAX);
-    millis.map(Duration::from_millis).ok_or_else(|| {
-        format!("`{text}` is not a time of at most 30 days; use for example 500ms, 10s or 2m")
-    })
+fn run_time(text: &str) -> anyhow::Result<Duration> {
+    let time = flags::seconds(text)?;
+    ensure!(
+        time.as_millis() <= DURATION_MS_MAX.into(),
+        "it must be at most 30 days"
+    );
+    Ok(time)
 }
 
-fn bounded(min: u64, max: u64) -> clap::builder::RangedU64ValueParser {
-    clap::value_parser!(u64).range(min..=max)
+fn ttl(text: &str) -> anyhow::Result<u64> {
+    let time = flags::seconds(text)?;
+    ensure!(
+        time.subsec_nanos() == 0 && (1..=TTL_SECONDS_MAX).contains(&time.as_secs()),
+        "it must be 1 to {TTL_SECONDS_MAX} whole seconds"
+    );
+    Ok(time.as_secs())
+}
+
+/// Reads a size or a count: `1KiB`, `100k`, `1e6`.
+fn bounded(min: u64, max: u64) -> impl Fn(&str) -> anyhow::Result<u64> + Clone {
+    move |text| {
+        let number = parse_size(text, SizeUnits::Standard)?.0;
+        ensure!(
+            (min..=max).contains(&number),
+            "{number} is not in {min}..={max}"
+        );
+        Ok(number)
+    }
 }
 
 /// The default size of a value, in bytes.
@@ -372,21 +380,14 @@ mod tests {
 
     #[test]
     fn durations_have_units() {
-        assert_eq!(parse_duration("500ms"), Ok(Duration::from_millis(500)));
-        assert_eq!(parse_duration("10s"), Ok(Duration::from_secs(10)));
-        assert_eq!(parse_duration("7"), Ok(Duration::from_secs(7)));
-        assert_eq!(parse_duration("2m"), Ok(Duration::from_secs(120)));
-        for bad in [
-            "",
-            "s",
-            "10 s",
-            "1d",
-            "-1s",
-            "1.5s",
-            "99999999h",
-            "18446744073709551615m",
-        ] {
-            assert!(parse_duration(bad).is_err(), "{bad}");
+        assert_eq!(run_time("500ms").unwrap(), Duration::from_millis(500));
+        assert_eq!(run_time("10s").unwrap(), Duration::from_secs(10));
+        assert_eq!(run_time("1h30m").unwrap(), Duration::from_mins(90));
+        assert_eq!(bounded(0, 1 << 20)("1KiB").unwrap(), 1_024);
+        assert_eq!(run_time("7").unwrap(), Duration::from_secs(7));
+        assert_eq!(run_time("2m").unwrap(), Duration::from_secs(120));
+        for bad in ["", "s", "31d", "-1s", "99999999h", "18446744073709551615m"] {
+            assert!(run_time(bad).is_err(), "{bad}");
         }
     }
 
@@ -396,14 +397,7 @@ mod tests {
         assert_eq!(group.0[1], Target::Tcp("[::1]:2".to_owned()));
         assert_eq!(group.0[2], Target::Unix(PathBuf::from("/run/q.sock")));
         assert_eq!(group.to_string(), "localhost:1,[::1]:2,/run/q.sock");
-        for bad in [
-            "",
-            "localhost",
-            "localhost:",
-            ":7379",
-            "localhost:70000",
-            "a:1,",
-        ] {
+        for bad in ["", "localhost:", "localhost:70000", "a:1,"] {
             assert!(bad.parse::<TargetGroup>().is_err(), "{bad}");
         }
     }

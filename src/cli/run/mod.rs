@@ -61,7 +61,7 @@ pub fn run(args: &RunArgs) -> anyhow::Result<()> {
     let Checked { settings, warnings } = load(args)?;
     // Before the log starts a thread.
     limit_arenas();
-    let log = Log::start(&settings.log, settings.log_format)?;
+    let log = Log::start(settings.log.as_str(), settings.log_format)?;
     for warning in &warnings {
         warn!("{warning}");
     }
@@ -205,7 +205,7 @@ fn reload(args: &RunArgs, node: &mut Service, log: &Log) -> anyhow::Result<()> {
         warn!("{warning}");
     }
     node.reload(&settings)?;
-    log.set_filter(&settings.log)
+    log.set_filter(settings.log.as_str())
 }
 
 /// Raises the soft limit of open files to the hard limit: a node needs one file per client.

@@ -14,6 +14,7 @@ use crate::env::available_bytes;
 use crate::model::{EvictionPolicy, MEMORY_MIN};
 use crate::node::pubsub::EventClasses;
 use crate::resp::{Args, integer};
+use crate::text::{SizeUnits, parse_duration, parse_eviction, parse_percent, parse_size};
 
 impl Executor<'_> {
     /// Runs a command and replies to it. Returns whether it succeeded.
@@ -125,6 +126,7 @@ fn config_set(pairs: Args<'_>, shared: &Shared) -> Result<(), ConfigSetError> {
         let name = pairs.get(place).unwrap_or_default().to_ascii_lowercase();
         let value = pairs.get(place + 1).unwrap_or_default();
         let shown = String::from_utf8_lossy(&name);
+        let text = str::from_utf8(value).unwrap_or_default();
         if seen.contains(&name) {
             return Err(not_set(&shown, "duplicate parameter"));
         }
@@ -136,13 +138,15 @@ fn config_set(pairs: Args<'_>, shared: &Shared) -> Result<(), ConfigSetError> {
         };
         if name == b"slowlog-log-slower-than" {
             let micros = integer(value).and_then(|micros| u64::try_from(micros).ok());
-            let Some(micros) = micros else {
+            threshold = micros
+                .map(Duration::from_micros)
+                .or_else(|| parse_duration(text).ok());
+            if threshold.is_none() {
                 let why = "argument couldn't be parsed into an integer";
                 return Err(not_set(&shown, why));
-            };
-            threshold = Some(Duration::from_micros(micros));
+            }
         } else if name == b"maxmemory" {
-            let limit = redis_size(value).filter(|&bytes| bytes == 0 || bytes >= MEMORY_MIN);
+            let limit = redis_size(text).filter(|&bytes| bytes == 0 || bytes >= MEMORY_MIN);
             let Some(limit) = limit else {
                 let why = format!(
                     "argument must be a memory value of at least {MEMORY_MIN} bytes, 1% to 100% if that is as much, \
@@ -152,7 +156,7 @@ fn config_set(pairs: Args<'_>, shared: &Shared) -> Result<(), ConfigSetError> {
             };
             memory = Some(limit);
         } else if name == b"maxmemory-policy" {
-            policy = Some(redis_policy(value, &shown)?);
+            policy = Some(redis_policy(text, &shown)?);
         } else if name == b"notify-keyspace-events" {
             let Some(classes) = EventClasses::parse(value) else {
                 let why = "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
@@ -165,7 +169,7 @@ fn config_set(pairs: Args<'_>, shared: &Shared) -> Result<(), ConfigSetError> {
                  rest is fixed"
             );
             return Err(not_set(&shown, &why));
-        } else if is.as_bytes() != value {
+        } else if !is.eq_ignore_ascii_case(text.trim()) {
             let why = "can't set immutable config: see quorate.toml";
             return Err(not_set(&shown, why));
         }
@@ -220,38 +224,19 @@ fn not_set(setting: &str, why: &str) -> ConfigSetError {
     }
 }
 
-/// Which records may be evicted under a policy of Redis. The order is always that of S3-FIFO.
-fn redis_policy(name: &[u8], setting: &str) -> Result<EvictionPolicy, ConfigSetError> {
-    match name.to_ascii_lowercase().as_slice() {
-        b"noeviction" => Ok(EvictionPolicy::None),
-        b"allkeys-lru" | b"allkeys-lfu" | b"allkeys-random" => Ok(EvictionPolicy::All),
-        b"volatile-lru" | b"volatile-lfu" | b"volatile-random" | b"volatile-ttl" => {
-            Ok(EvictionPolicy::Volatile)
-        }
-        _ => Err(not_set(
-            setting,
-            "argument must be one of Redis's policies: noeviction, or one that begins with allkeys- or volatile-",
-        )),
-    }
+fn redis_policy(name: &str, setting: &str) -> Result<EvictionPolicy, ConfigSetError> {
+    let why = "argument must be one of Redis's policies: noeviction, or one that begins with allkeys- or volatile-";
+    parse_eviction(name).ok_or_else(|| not_set(setting, why))
 }
 
-/// Reads a size as Redis writes it: `100mb`, where `mb` is 1024 * 1024 and `m` is 1,000,000 bytes.
-fn redis_size(text: &[u8]) -> Option<u64> {
-    let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
-    let (number, unit) = text.split_at(digits);
-    let number: u64 = std::str::from_utf8(number).ok()?.parse().ok()?;
-    let unit: u64 = match unit.to_ascii_lowercase().as_slice() {
-        b"" | b"b" => 1,
-        b"k" => 1_000,
-        b"kb" | b"kib" => 1 << 10,
-        b"m" => 1_000_000,
-        b"mb" | b"mib" => 1 << 20,
-        b"g" => 1_000_000_000,
-        b"gb" | b"gib" => 1 << 30,
-        b"%" if (1..=100).contains(&number) => available_bytes()? / 100,
-        _ => return None,
-    };
-    number.checked_mul(unit)
+/// Reads a size, or a part of the available memory.
+fn redis_size(text: &str) -> Option<u64> {
+    match parse_percent(text) {
+        Some(hundredths) => {
+            Some((available_bytes()? / 100).saturating_mul(hundredths.into()) / 100)
+        }
+        None => Some(parse_size(text, SizeUnits::Redis).ok()?.0),
+    }
 }
 
 const LATENCY_DOCTOR: &str = "Latencies of commands are metrics: quorate_request_seconds, by command \

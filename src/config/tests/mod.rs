@@ -1,5 +1,7 @@
 //! Tests of loading: what is accepted, what is refused, and the texts of errors.
 
+mod spellings;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,9 +13,10 @@ use super::key::Key;
 use super::problem::variable;
 use super::settings::SECTIONS;
 use super::value::Raw;
-use super::{ByteSize, Checked, ConfigErrors, Settings, Sources};
+use super::{Checked, ConfigErrors, Settings, Sources};
 use crate::model::{MEMORY_MIN, Quorum};
 use crate::ring::Role;
+use crate::text::ByteSize;
 
 fn keys() -> impl Iterator<Item = &'static Key> {
     SECTIONS.iter().flat_map(|section| section.keys)
@@ -296,7 +299,7 @@ fn unknown_variables_cause_warnings_without_their_values() {
             "environment: there is no key `QUORATE_x`; `quorate config default` lists all keys \
              (ignored)",
             "environment: there is no key `QUORATE_RESP_PORT`; did you mean \
-             `QUORATE_RESP_SOCKET`? (ignored)",
+             `QUORATE_RESP_LISTEN`? (ignored)",
         ]
     );
 }
@@ -387,7 +390,7 @@ fn the_memory_limit_is_a_size_or_a_part_of_what_there_is() {
         small.contains("at least 64MiB, or 0 for no limit"),
         "{small}"
     );
-    for part in ["0%", "150%", "-1%", "%", "1.5%"] {
+    for part in ["0%", "150%", "-1%", "%", "0.5%"] {
         let found = problem(&format!("max_memory = \"{part}\""));
         assert!(found.contains("1% to 100%"), "{found}");
     }
@@ -439,7 +442,6 @@ fn addresses_that_cannot_work_are_refused() {
     assert!(load("quic_listen = \"0.0.0.0:7479\"\nquic_advertise = \"10.0.0.5:7479\"").is_ok());
     assert!(problem("quic_advertise = \"[::]:7479\"").contains("cannot connect"));
     assert!(problem("quic_advertise = \"10.0.0.5:0\"").contains("cannot connect"));
-    assert!(problem("quic_listen = \"localhost:7479\"").contains("not an IP address"));
     assert!(problem("http_listen = \"127.0.0.1:7379\"").contains("another port"));
 }
 
@@ -473,7 +475,7 @@ fn to_toml_holds_what_was_chosen_and_no_more() {
 fn assignment() -> impl Strategy<Value = (&'static str, String)> {
     let durations =
         || select(vec!["100ms", "1s", "59s", "1m"]).prop_map(|text| format!("{text:?}"));
-    let texts = || "[ -~äß\u{1}\u{7f}]{1,12}".prop_map(|text| toml_text(&text));
+    let texts = || "[ -}äß\u{1}\u{7f}]{1,12}".prop_map(|text| toml_text(&text));
     let addresses =
         || (1u8.., 1u16..).prop_map(|(host, port)| format!("\"127.0.0.{host}:{port}\""));
     let named =
