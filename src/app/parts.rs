@@ -330,9 +330,8 @@ pub(super) fn eviction_turns(settings: &Settings) -> EvictionTurns {
 }
 
 fn read_password(path: &Path) -> anyhow::Result<Password> {
-    let place = || format!("cannot read {} (resp_password_file)", path.display());
-    let text = std::fs::read_to_string(path).with_context(place)?;
-    Password::parse(&text).with_context(|| format!("{} (resp_password_file)", path.display()))
+    Password::read(path)
+        .with_context(|| format!("cannot read {} (resp_password_file)", path.display()))
 }
 
 fn resp_tls(cert: &Path, key: &Path) -> anyhow::Result<Arc<ServerConfig>> {

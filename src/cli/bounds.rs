@@ -191,8 +191,7 @@ fn bytes(bytes: usize) -> u64 {
 /// The hash contains its memory cost. A file that cannot be read is reported elsewhere.
 fn password_bytes(settings: &Settings) -> u64 {
     let file = settings.resp_password_file.as_deref();
-    let text = file.and_then(|file| std::fs::read_to_string(file).ok());
-    let password = text.and_then(|text| Password::parse(&text).ok());
+    let password = file.and_then(|file| Password::read(file).ok());
     password.map_or(0, |password| password.checks_bytes_max())
 }
 

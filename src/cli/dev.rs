@@ -390,7 +390,8 @@ fn plan_more(dir: &Path, first: &ClusterNode, seeds: &str, number: u16) -> anyho
 }
 
 fn config_of(path: &Path) -> io::Result<(PathBuf, String)> {
-    Ok((path.to_owned(), fs::read_to_string(path)?))
+    let sources = Sources::read(Some(path), Vec::new()).map_err(io::Error::other)?;
+    Ok(sources.file.unwrap_or_default())
 }
 
 /// Starts the nodes that a `quorate dev add` has prepared.

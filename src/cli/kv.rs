@@ -1,6 +1,6 @@
 //! `quorate get`, `set`, `del`: read and write single keys through a node.
 
-use std::io::{IsTerminal, Read, Write};
+use std::io::{IsTerminal, Write};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
@@ -14,6 +14,7 @@ use super::admin::AdminArgs;
 use super::flags;
 use crate::front::admin::{AdminReply, AdminRequest};
 use crate::model::Kind;
+use crate::text::read_limited;
 
 /// Arguments of `get`.
 #[derive(Debug, Args)]
@@ -145,12 +146,11 @@ pub fn set(args: &SetArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         ttl_ms != Some(0),
         "--ttl 0: the value must be at least 1 millisecond"
     );
-    let mut value = Vec::new();
-    if args.value == "-" {
-        std::io::stdin().lock().read_to_end(&mut value)?;
+    let value = if args.value == "-" {
+        piped_value(&args.admin)?
     } else {
-        value = args.value.clone().into_bytes();
-    }
+        args.value.clone().into_bytes()
+    };
     let request = AdminRequest::Set {
         key: args.key.clone().into_bytes(),
         value,
@@ -169,6 +169,16 @@ pub fn set(args: &SetArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         writeln!(out, "OK")?;
     }
     Ok(())
+}
+
+fn piped_value(admin: &AdminArgs) -> anyhow::Result<Vec<u8>> {
+    let bytes_max = match admin.request(&AdminRequest::ValueLimit) {
+        Ok(AdminReply::ValueLimit(bytes)) => bytes,
+        // An older node does not know this request. Any other fault will make the write fail too.
+        _ => ANY_VALUE_BYTES_MAX,
+    };
+    read_limited(std::io::stdin().lock(), bytes_max)
+        .context("cannot take the value from standard input (max_value_bytes)")
 }
 
 /// Deletes keys and prints how many of them existed.
@@ -195,3 +205,6 @@ const OTHER_VERSION: &str = "unexpected reply: the node runs another version of 
 
 const OTHER_KEYSPACES: &str =
     "the value is mergeable, but keyspace_conflict of this node does not say so";
+
+/// The largest `max_value_bytes`.
+const ANY_VALUE_BYTES_MAX: u64 = 512 << 20;

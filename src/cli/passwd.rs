@@ -1,12 +1,13 @@
 //! `quorate passwd`: hashes a password for `resp_password_file`.
 
-use std::io::{BufRead, IsTerminal, Write};
+use std::io::{BufRead, IsTerminal, Read, Write};
 
-use anyhow::{bail, ensure};
+use anyhow::{Context, bail, ensure};
 use clap::Args;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
-use crate::front::resp_server::Password;
+use crate::front::resp_server::{PASSWORD_BYTES_MAX, Password, PasswordError};
+use crate::text::{lines, read_text};
 
 /// Hash a password for Redis clients (Argon2id), to be stored in `resp_password_file`.
 #[derive(Debug, Args)]
@@ -40,9 +41,11 @@ pub fn run(_args: &PasswdArgs, out: &mut dyn Write) -> anyhow::Result<()> {
 }
 
 fn line(input: &mut dyn BufRead) -> anyhow::Result<String> {
-    let mut line = String::new();
-    input.read_line(&mut line)?;
-    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+    let (mut line, bytes_max) = (Vec::new(), 2 * PASSWORD_BYTES_MAX as u64);
+    input.take(bytes_max).read_until(b'\n', &mut line)?;
+    let line = lines(&line).next().unwrap_or_default();
+    ensure!(line.len() <= PASSWORD_BYTES_MAX, PasswordError::TooLong);
+    read_text(line, bytes_max).context("cannot read the password")
 }
 
 fn prompt_hidden(prompt: &str) -> anyhow::Result<String> {

@@ -146,6 +146,8 @@ pub enum AdminRequest {
     RingLoss(Vec<String>),
     /// The addresses on which the node listens.
     Addresses,
+    /// The length of the longest value that the node takes.
+    ValueLimit,
 }
 
 /// The answer to an [`AdminRequest`].
@@ -200,6 +202,8 @@ pub enum AdminReply {
     RingLoss(RingLoss),
     /// To `Addresses`.
     Addresses(Vec<ListenAddress>),
+    /// To `ValueLimit`.
+    ValueLimit(u64),
 }
 
 /// Starts the server; it runs until the tasks of the environment end.
@@ -368,6 +372,9 @@ async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
             return or_error(changed, |()| AdminReply::RingRequested);
         }
         AdminRequest::RingLoss(names) => return AdminReply::RingLoss(status.ring_loss(&names)),
+        AdminRequest::ValueLimit => {
+            return AdminReply::ValueLimit(desk.resp.value_bytes_max() as u64);
+        }
         AdminRequest::Addresses => return AdminReply::Addresses(desk.addresses.clone()),
         AdminRequest::TakeOver => return AdminReply::Error(TAKE_OVER_HERE.to_owned()),
         AdminRequest::RingPlan(request) => {

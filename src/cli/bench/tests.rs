@@ -278,7 +278,7 @@ fn a_csv_trace_brings_its_own_writes_deletes_and_sizes() {
 fn a_bad_line_of_a_trace_ends_the_run_with_its_number() {
     let dir = tempfile::tempdir().unwrap();
     let server = Server::start(Faults::default());
-    let trace = trace_file(dir.path(), "a\n\n");
+    let trace = trace_file(dir.path(), "0,k,1,1,1,get,0\n0,,1,1,1,get,0\n");
     let error = run(&format!("--target {} --trace {trace}", server.address)).unwrap_err();
     assert!(error.contains("line 2: key is empty"), "{error}");
 }

@@ -9,6 +9,7 @@ use thiserror::Error;
 
 use super::args::{TTL_SECONDS_MAX, VALUE_BYTES_MAX};
 use crate::model::{KEY_BYTES_MAX, KeyError, check_key};
+use crate::text::{FileError, is_comment, other_format, without_bom};
 
 /// Why a trace cannot be read.
 #[derive(Debug, Error)]
@@ -44,6 +45,10 @@ pub(super) enum LineError {
         "unknown operation (supported: get, gets, set, add, replace, cas, append, prepend, incr, decr, delete)"
     )]
     Operation,
+    #[error(
+        "this looks like {0}; a trace has one key on each line, or the fields timestamp,key,key_size,value_size,client_id,op,ttl"
+    )]
+    Format(&'static str),
 }
 
 /// One recorded request.
@@ -82,12 +87,15 @@ impl Trace {
         let opened = File::open(path).and_then(|file| {
             let mut file = BufReader::with_capacity(READ_BYTES, file);
             let is_zstd = file.fill_buf()?.starts_with(&ZSTD_MAGIC);
-            let input: Box<dyn BufRead + Send> = if is_zstd {
+            let mut input: Box<dyn BufRead + Send> = if is_zstd {
                 let frames = zstd::stream::read::Decoder::with_buffer(file)?;
                 Box::new(BufReader::with_capacity(READ_BYTES, frames))
             } else {
                 Box::new(file)
             };
+            if let Some(format) = other_format(input.fill_buf()?) {
+                return Err(io::Error::other(FileError::Format(format)));
+            }
             Ok(input)
         });
         match opened {
@@ -107,27 +115,48 @@ impl Trace {
 
     /// The next request; `None` at the end.
     pub(super) fn next(&mut self) -> Result<Option<Entry<'_>>, TraceError> {
-        if !self.read_line()? {
-            return Ok(None);
-        }
-        let line = trimmed(&self.line);
-        // The first line determines the format, so that a broken row is an error and not a key.
-        let format = *self.format.get_or_insert_with(|| Format::of(line));
-        let parsed = if self.line.len() > LINE_BYTES_MAX {
-            Err(LineError::TooLong)
-        } else {
-            match format {
-                Format::Keys => plain(line),
-                Format::Csv => row(line),
+        let format = loop {
+            if !self.read_line()? {
+                return Ok(None);
+            }
+            if self.line.len() > LINE_BYTES_MAX {
+                return Err(self.error(LineError::TooLong));
+            }
+            let line = trimmed(&self.line);
+            // Spreadsheets save an empty row as its separators.
+            if is_comment(line) || line.iter().all(|byte| SEPARATORS.contains(byte)) {
+                continue;
+            }
+            // A broken row of a table is an error and not a key. But a table may follow a title, so any line may reveal one.
+            let format = match self.format {
+                Some(format @ Format::Csv(_)) => format,
+                Some(Format::Keys) if self.line_number > TITLE_LINES_MAX => Format::Keys,
+                known => match Format::of(line).map_err(|problem| self.error(problem))? {
+                    Format::Csv(_) if known.is_some() => {
+                        return Err(self.error(LineError::Format(
+                            "a table below a title, which must begin with `# `",
+                        )));
+                    }
+                    format => format,
+                },
+            };
+            let is_first = self.format.replace(format).is_none();
+            if !(is_first && format.is_header(line)) {
+                break format;
             }
         };
-        match parsed {
-            Ok(entry) => Ok(Some(entry)),
-            Err(problem) => Err(TraceError::Line {
-                path: self.path.clone(),
-                line: self.line_number,
-                problem,
-            }),
+        let parsed = match format {
+            Format::Keys => plain(trimmed(&self.line)),
+            Format::Csv(separator) => row(trimmed(&self.line), separator),
+        };
+        parsed.map(Some).map_err(|problem| self.error(problem))
+    }
+
+    fn error(&self, problem: LineError) -> TraceError {
+        TraceError::Line {
+            path: self.path.clone(),
+            line: self.line_number,
+            problem,
         }
     }
 
@@ -156,17 +185,63 @@ impl Trace {
 #[derive(Debug, Clone, Copy)]
 enum Format {
     Keys,
-    Csv,
+    /// With this separator.
+    Csv(u8),
 }
 
 impl Format {
-    fn of(first_line: &[u8]) -> Self {
-        let commas = first_line.iter().filter(|byte| **byte == b',').count();
-        if commas >= CSV_FIELDS - 1 {
-            Self::Csv
-        } else {
-            Self::Keys
+    fn of(line: &[u8]) -> Result<Self, LineError> {
+        let has = |part: &[u8]| memchr::memmem::find(line, part).is_some();
+        let other = match line {
+            [b'0'..=b'9', .., b'"'] if has(b"] \"") => "the output of MONITOR",
+            [b'{' | b'['] | [b'{' | b'[', b'"' | b'{', ..] => "JSON",
+            [b'*', b'0'..=b'9'] => "the Redis protocol",
+            _ if has(b"\r") => "text whose lines end in a carriage return alone",
+            _ if let Some(separator) = SEPARATORS
+                .into_iter()
+                .find(|separator| fields(line, *separator).count() >= CSV_FIELDS) =>
+            {
+                return Ok(Self::Csv(separator));
+            }
+            _ if SEPARATORS.iter().any(|separator| {
+                line.contains(separator)
+                    && fields(line, *separator)
+                        .any(|field| is_key_title(field) || operation(field).is_ok())
+            }) =>
+            {
+                "a table with other columns"
+            }
+            _ => return Ok(Self::Keys),
+        };
+        Err(LineError::Format(other))
+    }
+
+    /// A header must have the key in its place. With other columns it is read as a row, and refused.
+    fn is_header(self, line: &[u8]) -> bool {
+        match self {
+            Self::Keys => is_key_title(line),
+            Self::Csv(separator) => {
+                !line.iter().any(u8::is_ascii_digit)
+                    && fields(line, separator)
+                        .nth(1)
+                        .is_some_and(|title| title.to_ascii_lowercase().ends_with(b"key"))
+            }
         }
+    }
+}
+
+fn is_key_title(text: &[u8]) -> bool {
+    text.eq_ignore_ascii_case(b"key") || text.eq_ignore_ascii_case(b"keys")
+}
+
+fn fields(line: &[u8], separator: u8) -> impl Iterator<Item = &[u8]> {
+    line.split(move |byte| *byte == separator).map(bare)
+}
+
+/// A field without the spaces and quotes around it.
+fn bare(field: &[u8]) -> &[u8] {
+    match field.trim_ascii() {
+        [b'"', inside @ .., b'"'] | inside => inside,
     }
 }
 
@@ -181,16 +256,16 @@ fn plain(line: &[u8]) -> Result<Entry<'_>, LineError> {
 }
 
 /// Parses `timestamp,key,key_size,value_size,client_id,op,ttl`; the key may contain commas.
-fn row(line: &[u8]) -> Result<Entry<'_>, LineError> {
-    let mut from_end = line.rsplitn(CSV_FIELDS - 1, |byte| *byte == b',');
+fn row(line: &[u8], separator: u8) -> Result<Entry<'_>, LineError> {
+    let mut from_end = line.rsplitn(CSV_FIELDS - 1, |byte| *byte == separator);
     let mut field = || from_end.next().ok_or(LineError::Fields);
     let (ttl, op, _client) = (field()?, field()?, field()?);
     let (value_size, _key_size, front) = (field()?, field()?, field()?);
     let comma = front
         .iter()
-        .position(|byte| *byte == b',')
+        .position(|byte| *byte == separator)
         .ok_or(LineError::Fields)?;
-    let (timestamp, key) = (&front[..comma], &front[comma + 1..]);
+    let (timestamp, key) = (&front[..comma], bare(&front[comma + 1..]));
     check_key(key)?;
     number(timestamp, "timestamp", u64::from(u32::MAX))?;
     let ttl = number(ttl, "ttl", TTL_SECONDS_MAX)?;
@@ -203,18 +278,18 @@ fn row(line: &[u8]) -> Result<Entry<'_>, LineError> {
 }
 
 fn operation(text: &[u8]) -> Result<Op, LineError> {
-    match text {
+    match bare(text).to_ascii_lowercase().as_slice() {
         b"get" | b"gets" => Ok(Op::Read),
         b"set" | b"add" | b"replace" | b"cas" | b"append" | b"prepend" | b"incr" | b"decr" => {
             Ok(Op::Write)
         }
-        b"delete" => Ok(Op::Delete),
+        b"delete" | b"del" => Ok(Op::Delete),
         _ => Err(LineError::Operation),
     }
 }
 
 fn number(text: &[u8], field: &'static str, max: u64) -> Result<u32, LineError> {
-    std::str::from_utf8(text)
+    std::str::from_utf8(bare(text))
         .ok()
         .and_then(|text| text.parse::<u32>().ok())
         .filter(|number| u64::from(*number) <= max)
@@ -222,14 +297,15 @@ fn number(text: &[u8], field: &'static str, max: u64) -> Result<u32, LineError> 
 }
 
 fn trimmed(line: &[u8]) -> &[u8] {
-    let line = line.strip_suffix(b"\n").unwrap_or(line);
-    line.strip_suffix(b"\r").unwrap_or(line)
+    without_bom(line).trim_ascii()
 }
 
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 
 const READ_BYTES: usize = 64 * 1024;
 
+const SEPARATORS: [u8; 4] = *b",;\t|";
+const TITLE_LINES_MAX: u64 = 10;
 const CSV_FIELDS: usize = 7;
 
 /// The longest key, and space for the other fields of a CSV row.
@@ -310,17 +386,24 @@ mod tests {
         let long = vec![b'k'; KEY_BYTES_MAX + 1];
         let endless = vec![b'k'; LINE_BYTES_MAX * 2];
         for (content, expected) in [
-            (&b"a\n\nb\n"[..], "line 2: key is empty"),
+            (&b"\x1f\x8b\x08"[..], "gzip"),
+            (b"\xff\xfea\0", "UTF-16"),
+            (
+                b"OK\n1.5 [0 127.0.0.1:1] \"GET\" \"a\"\n",
+                "line 2: this looks like the output of MONITOR",
+            ),
+            (b"op,key\nget,a\n", "other columns"),
+            (b"Monday\n0,k,1,1,1,get,0\n", "below a title"),
             (&long, "line 1: key has 65537 bytes"),
             (&endless, "line 1: longer than"),
             (
-                b"timestamp,key,key_size,value_size,client_id,op,ttl\n",
+                b"key,timestamp,key_size,value_size,client_id,op,ttl\n",
                 "line 1: timestamp",
             ),
             (b"0,k,1,1,1,get,0\nk\n", "line 2: not the 7 fields"),
             (b"0,k,1,1,1,get,0\n0,k,1,-1,1,get,0\n", "line 2: value_size"),
             (b"0,k,1,600000000,1,get,0\n", "line 1: value_size"),
-            (b"0,k,1,1,1,GET,0\n", "line 1: unknown operation"),
+            (b"0,k,1,1,1,peek,0\n", "line 1: unknown operation"),
             (b"0,,1,1,1,get,0\n", "line 1: key is empty"),
         ] {
             let error = read(content).unwrap_err();
@@ -332,5 +415,27 @@ mod tests {
     fn a_missing_file_is_reported_with_its_path() {
         let error = Trace::open(Path::new("/nonexistent/trace")).err().unwrap();
         assert!(error.to_string().contains("/nonexistent/trace"), "{error}");
+    }
+
+    #[test]
+    fn the_way_of_saving_changes_no_request() {
+        for saved in ["\u{feff}a\r\n#b\r\n\r\n", "# note\nKey\n  a\n\n#b"] {
+            assert_eq!(
+                read(saved.as_bytes()).unwrap(),
+                ["a Read None None", "#b Read None None"]
+            );
+        }
+        for saved in [
+            "\u{feff}Timestamp,Key,key_size,value_size,client_id,op,ttl\r\n0,k,1,9,7,GET,0\r\n,,,,,,\r\n",
+            "0;k;1;9;7;get;0\n\n",
+            "0\tk\t1\t9\t7\tGet\t0",
+            "\"0\", \"k\", 1, \"9\", 7, \"get\", 0",
+        ] {
+            assert_eq!(
+                read(saved.as_bytes()).unwrap(),
+                ["k Read Some(9) None"],
+                "{saved}"
+            );
+        }
     }
 }

@@ -9,156 +9,20 @@
 //! application with an old password must not lock out the others.
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use argon2::password_hash::phc::PasswordHash;
-use argon2::password_hash::{PasswordHasher, PasswordVerifier};
-use argon2::{Algorithm, Argon2, Params, Version};
 use hashlink::LruCache;
 use ring::hmac;
 use ring::rand::SystemRandom;
-use thiserror::Error;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use super::password::{CHECKS_KIB_MAX, PASSWORD_BYTES_MAX, Password};
 use crate::env::Env;
 use crate::front::places::Source;
 use crate::model::lock;
-
-/// The password that clients must know.
-#[derive(Clone, PartialEq, Eq)]
-pub struct Password(Kept);
-
-#[derive(Clone, PartialEq, Eq)]
-enum Kept {
-    /// Argon2id, as a PHC string.
-    Hash(String),
-    /// Plain text, from a file that was written before hashes were supported.
-    Plain(String),
-}
-
-/// Why the content of a password file is not valid, or a password could not be hashed.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum PasswordError {
-    /// There is no password.
-    #[error("it contains no password: write the output of `quorate passwd` there")]
-    Empty,
-    /// It begins like a hash, but is not one.
-    #[error("it contains a hash that is malformed: write the output of `quorate passwd` there")]
-    BadHash,
-    /// A hash of another kind.
-    #[error(
-        "it contains a hash of kind `{kind}`, but only argon2id is supported: use `quorate passwd`"
-    )]
-    OtherKind {
-        /// The name of the algorithm.
-        kind: String,
-    },
-    /// Checking the hash would take too much memory or time.
-    #[error(
-        "it contains a hash that needs {memory_kib} KiB and {rounds} rounds, but at most \
-         {MEMORY_KIB_MAX} and {ROUNDS_MAX} are allowed: use `quorate passwd`"
-    )]
-    TooCostly {
-        /// Memory, in KiB.
-        memory_kib: u32,
-        /// Passes over it.
-        rounds: u32,
-    },
-    /// The password could not be hashed.
-    #[error("cannot hash the password: {0}")]
-    Hashing(String),
-}
-
-impl Password {
-    /// Parses the content of a password file: its first line.
-    pub fn parse(text: &str) -> Result<Self, PasswordError> {
-        let line = text.lines().next().unwrap_or_default();
-        if line.is_empty() {
-            return Err(PasswordError::Empty);
-        }
-        if !line.starts_with('$') {
-            return Ok(Self(Kept::Plain(line.to_owned())));
-        }
-        let hash = PasswordHash::new(line).map_err(|_syntax| PasswordError::BadHash)?;
-        if hash.algorithm.as_str() != Algorithm::Argon2id.as_str() {
-            let kind = hash.algorithm.to_string();
-            return Err(PasswordError::OtherKind { kind });
-        }
-        let params = Params::try_from(&hash).map_err(|_parameters| PasswordError::BadHash)?;
-        if hash.salt.is_none() || hash.hash.is_none() {
-            return Err(PasswordError::BadHash);
-        }
-        let (memory_kib, rounds) = (params.m_cost(), params.t_cost());
-        if memory_kib > MEMORY_KIB_MAX || rounds > ROUNDS_MAX {
-            return Err(PasswordError::TooCostly { memory_kib, rounds });
-        }
-        Ok(Self(Kept::Hash(line.to_owned())))
-    }
-
-    /// Hashes a password for a password file: Argon2id with the parameters that OWASP recommends (19 MiB, 2 passes,
-    /// 1 lane) and a new salt.
-    pub fn hash(password: &str) -> Result<String, PasswordError> {
-        if password.is_empty() {
-            return Err(PasswordError::Empty);
-        }
-        let hashed = hasher().hash_password(password.as_bytes());
-        match hashed {
-            Ok(hash) => Ok(hash.to_string()),
-            Err(error) => Err(PasswordError::Hashing(error.to_string())),
-        }
-    }
-
-    /// Memory for all password checks that run at the same time. The hash determines what one of them needs; expensive
-    /// ones run one after the other.
-    #[must_use]
-    pub fn checks_bytes_max(&self) -> u64 {
-        let kib = self.check_kib();
-        let at_once = if 2 * kib <= CHECKS_KIB_MAX { 2 } else { 1 };
-        at_once * u64::from(kib) * 1024
-    }
-
-    /// Memory to check a password against it, in KiB.
-    fn check_kib(&self) -> u32 {
-        let Kept::Hash(hash) = &self.0 else {
-            return 0;
-        };
-        let params = PasswordHash::new(hash)
-            .ok()
-            .map(|hash| Params::try_from(&hash));
-        // It was valid when it was parsed.
-        params.map_or(0, |params| params.map_or(0, |params| params.m_cost()))
-    }
-
-    /// Whether the file contains the password itself and not its hash.
-    #[must_use]
-    pub const fn is_plain(&self) -> bool {
-        matches!(self.0, Kept::Plain(_))
-    }
-
-    /// Whether the given password is correct. Takes tens of milliseconds for a hash.
-    fn verify(&self, given: &[u8]) -> bool {
-        match &self.0 {
-            Kept::Plain(expected) => same(given, expected.as_bytes()),
-            Kept::Hash(hash) => PasswordHash::new(hash)
-                .is_ok_and(|hash| hasher().verify_password(given, &hash).is_ok()),
-        }
-    }
-}
-
-/// Without the password.
-impl fmt::Debug for Password {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Password")
-    }
-}
-
-fn hasher() -> Argon2<'static> {
-    Argon2::new(Algorithm::Argon2id, Version::V0x13, Params::DEFAULT)
-}
 
 /// Recent logins, and the last correct password.
 pub(super) struct Logins {
@@ -339,7 +203,7 @@ impl Logins {
         }: Attempt<'_>,
     ) -> hmac::Tag {
         let mut context = hmac::Context::with_key(&self.key);
-        let (Kept::Hash(expected) | Kept::Plain(expected)) = &expected.0;
+        let expected = expected.stored();
         context.update(&(expected.len() as u64).to_le_bytes());
         context.update(expected.as_bytes());
         context.update(given);
@@ -384,21 +248,6 @@ impl Failed {
     }
 }
 
-/// Compares in constant time.
-fn same(given: &[u8], expected: &[u8]) -> bool {
-    let differences = given
-        .iter()
-        .zip(expected)
-        .fold(0, |sum, (a, b)| sum | (a ^ b));
-    given.len() == expected.len() && differences == 0
-}
-
-/// Longer than any password, and short enough to hash quickly.
-const PASSWORD_BYTES_MAX: usize = 4 * 1024;
-const MEMORY_KIB_MAX: u32 = 1024 * 1024;
-const ROUNDS_MAX: u32 = 64;
-/// Enough to check two hashes of [`Password::hash`] at the same time.
-const CHECKS_KIB_MAX: u32 = 64 * 1024;
 const SOURCES_MAX: usize = 4_096;
 const WRONG_MAX: usize = 8;
 const DELAY_MIN: Duration = Duration::from_millis(250);
@@ -429,34 +278,6 @@ mod tests {
             given,
             from: Some(from),
         }
-    }
-
-    #[test]
-    fn a_file_contains_a_hash_or_a_plain_password() {
-        let hash = Password::hash("swordfish").unwrap();
-        assert!(
-            hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"),
-            "{hash}"
-        );
-        let hashed = Password::parse(&format!("{hash}\n")).unwrap();
-        assert!(!hashed.is_plain());
-        assert!(hashed.verify(b"swordfish") && !hashed.verify(b"sailfish"));
-        let plain = Password::parse("swordfish\r\n").unwrap();
-        assert!(plain.is_plain());
-        assert!(plain.verify(b"swordfish") && !plain.verify(b"swordfis"));
-        assert_eq!(Password::parse("\n"), Err(PasswordError::Empty));
-        assert_eq!(Password::parse("$argon2id$x"), Err(PasswordError::BadHash));
-        let costly = hash.replace("m=19456", "m=4194304");
-        assert!(matches!(
-            Password::parse(&costly),
-            Err(PasswordError::TooCostly { .. })
-        ));
-        let other = hash.replace("$argon2id$", "$argon2d$");
-        assert!(matches!(
-            Password::parse(&other),
-            Err(PasswordError::OtherKind { .. })
-        ));
-        assert_eq!(format!("{plain:?}"), "Password");
     }
 
     /// Two hashes used to be checked at the same time, whatever memory they needed.

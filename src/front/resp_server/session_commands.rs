@@ -162,8 +162,8 @@ impl Executor<'_> {
             None => None,
         };
         // Checked first, as in Redis: a bad name means that no part of the command takes effect.
-        if !name.is_none_or(is_printable) {
-            return self.reply_error(BAD_NAME);
+        if let Some(error) = name.and_then(|name| name_error(CLIENT_NAMES, name)) {
+            return self.reply_error(&error);
         }
         if let Some(login) = login
             && let Err(error) = self.session.log_in(login)
@@ -244,11 +244,13 @@ impl Executor<'_> {
                 self.reply().integer(id);
                 true
             }
-            ClientCommand::SetName(name) if is_printable(name) => {
+            ClientCommand::SetName(name) if let Some(error) = name_error(CLIENT_NAMES, name) => {
+                self.reply_error(&error)
+            }
+            ClientCommand::SetName(name) => {
                 client.set_name(name);
                 self.reply_simple("OK")
             }
-            ClientCommand::SetName(_) => self.reply_error(BAD_NAME),
             ClientCommand::GetName => {
                 match client.name() {
                     name if name.is_empty() => self.reply().null(),
@@ -320,10 +322,8 @@ impl Executor<'_> {
         if !is_name && !attribute.eq_ignore_ascii_case(b"lib-ver") {
             return self.reply_error(&format!("ERR Unrecognized option '{shown}'"));
         }
-        if !is_printable(value) {
-            return self.reply_error(&format!(
-                "ERR {shown} cannot contain spaces, newlines or special characters."
-            ));
+        if let Some(error) = name_error(&shown, value) {
+            return self.reply_error(&error);
         }
         if is_name {
             self.session.client().set_library(value);
@@ -334,15 +334,21 @@ impl Executor<'_> {
     }
 }
 
-/// Whether a name may appear in a line of `CLIENT LIST`: the rule of Redis, and a limit on the length.
-fn is_printable(name: &[u8]) -> bool {
-    name.len() <= NAME_BYTES_MAX && name.iter().all(u8::is_ascii_graphic)
+/// The error for a name that may not appear in a line of `CLIENT LIST`: by the rule of Redis, or for its length.
+fn name_error(subject: &str, name: &[u8]) -> Option<String> {
+    if name.len() > NAME_BYTES_MAX {
+        return Some(format!(
+            "ERR {subject} cannot be longer than {NAME_BYTES_MAX} bytes."
+        ));
+    }
+    (!name.iter().all(u8::is_ascii_graphic))
+        .then(|| format!("ERR {subject} cannot contain spaces, newlines or special characters."))
 }
 
 const HELLO_WITHOUT_AUTH: &str = "NOAUTH HELLO must be called with the client already \
     authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to \
     authenticate the client and select the RESP protocol version at the same time";
-const BAD_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";
+const CLIENT_NAMES: &str = "Client names";
 const NAME_BYTES_MAX: usize = 1_024;
 /// A pause must not make a node unusable for long.
 const PAUSE_MS_MAX: u64 = 60_000;

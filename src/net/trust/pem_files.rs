@@ -2,7 +2,7 @@
 //! for their owner only.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
@@ -11,6 +11,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use thiserror::Error;
 
 use super::identity::IdentityError;
+use crate::text::{FileError, content_lines, other_format, read_limited};
 
 /// Why a file with certificates or keys could not be read or written.
 ///
@@ -52,12 +53,18 @@ pub enum PemFileError {
         path: PathBuf,
     },
     /// Not PEM.
-    #[error("{} is not a PEM file: {reason}", path.display())]
+    #[error("{} is not a PEM file: it is {reason}", path.display())]
     NotPem {
         /// Which file.
         path: PathBuf,
-        /// The error of the parser.
-        reason: pem::Error,
+        /// What it is instead. The errors of the parser may quote a key.
+        reason: &'static str,
+    },
+    /// A private key that needs a passphrase.
+    #[error("the private key in {} is encrypted: decrypt it with `openssl pkey`", path.display())]
+    Encrypted {
+        /// Which file.
+        path: PathBuf,
     },
     /// PEM without a certificate in it.
     #[error("{} holds no certificate (`BEGIN CERTIFICATE`)", path.display())]
@@ -157,11 +164,7 @@ pub(in crate::net) fn certificates(
     pem: &[u8],
     path: &Path,
 ) -> Result<Vec<CertificateDer<'static>>, PemFileError> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
-    let found = found.map_err(|reason| PemFileError::NotPem {
-        path: path.to_owned(),
-        reason,
-    })?;
+    let found = sections(pem, path)?;
     if found.is_empty() {
         return Err(PemFileError::NoCertificate {
             path: path.to_owned(),
@@ -175,14 +178,39 @@ pub(in crate::net) fn private_key(
     pem: &[u8],
     path: &Path,
 ) -> Result<PrivateKeyDer<'static>, PemFileError> {
-    PrivateKeyDer::from_pem_slice(pem).map_err(|reason| match reason {
-        pem::Error::NoItemsFound => PemFileError::NoKey {
+    if content_lines(pem)
+        .any(|line| line.starts_with(b"-----BEGIN ENCRYPTED") || line.ends_with(b",ENCRYPTED"))
+    {
+        return Err(PemFileError::Encrypted {
             path: path.to_owned(),
-        },
-        reason => PemFileError::NotPem {
+        });
+    }
+    sections(pem, path)?
+        .into_iter()
+        .next()
+        .ok_or_else(|| PemFileError::NoKey {
             path: path.to_owned(),
-            reason,
-        },
+        })
+}
+
+/// The sections of one kind in a PEM text. `path` is used in error messages.
+pub(super) fn sections<T: PemObject>(pem: &[u8], path: &Path) -> Result<Vec<T>, PemFileError> {
+    let text = content_lines(pem).collect::<Vec<_>>().join(&b'\n');
+    let reason = match T::pem_slice_iter(&text).collect::<Result<Vec<_>, _>>() {
+        Ok(found) if !found.is_empty() => return Ok(found),
+        _ if let Some(format) = other_format(pem) => format,
+        _ if text.starts_with(b"LS0tLS1CRUdJT") => "encoded once more: decode it with `base64 -d`",
+        _ if text.starts_with(b"-----BEGIN OPENSSH") => "an OpenSSH key",
+        _ if text.starts_with(b"-----BEGIN PKCS7") => {
+            "a PKCS#7 bundle: convert it with `openssl pkcs7 -print_certs`"
+        }
+        Ok(none) => return Ok(none),
+        Err(pem::Error::Base64Decode(_)) => "damaged: a section is not base64",
+        Err(_) => "cut off, or its BEGIN and END marks are not on lines of their own",
+    };
+    Err(PemFileError::NotPem {
+        path: path.to_owned(),
+        reason,
     })
 }
 
@@ -254,18 +282,12 @@ fn write_new(path: &Path, content: &str, readers: Readers) -> Result<(), PemFile
 }
 
 fn read_bounded(file: File, path: &Path) -> Result<Vec<u8>, PemFileError> {
-    let mut content = Vec::new();
-    let mut bounded = file.take(PEM_BYTES_MAX + 1);
-    let bytes = bounded
-        .read_to_end(&mut content)
-        .map_err(failed("read", path))?;
-    if u64::try_from(bytes).is_ok_and(|bytes| bytes <= PEM_BYTES_MAX) {
-        Ok(content)
-    } else {
-        Err(PemFileError::TooLong {
+    read_limited(file, PEM_BYTES_MAX).map_err(|error| match error {
+        FileError::Io(reason) => failed("read", path)(reason),
+        _ => PemFileError::TooLong {
             path: path.to_owned(),
-        })
-    }
+        },
+    })
 }
 
 pub(super) fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> PemFileError {
@@ -359,5 +381,36 @@ mod tests {
     fn a_file_that_never_ends_is_refused() {
         let refused = read(Path::new("/dev/zero")).unwrap_err();
         assert!(matches!(refused, PemFileError::TooLong { .. }), "{refused}");
+    }
+
+    #[test]
+    fn saved_keys_are_read_and_other_formats_are_named() {
+        let pair = rcgen::KeyPair::generate().unwrap();
+        let (pem, path) = (pair.serialize_pem(), Path::new("key"));
+        for saved in [
+            format!("\u{feff}{pem}"),
+            format!("key: |\n{pem}").replace('\n', " \r\n    "),
+            pem.replace('\n', "\n\n# note\n"),
+        ] {
+            assert_eq!(
+                private_key(saved.as_bytes(), path).unwrap().secret_der(),
+                pair.serialize_der()
+            );
+        }
+        for (saved, cause) in [
+            (pair.serialize_der(), "DER"),
+            (
+                pem.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+                "UTF-16",
+            ),
+            (
+                pem.replace("PRIVATE", "ENCRYPTED PRIVATE").into(),
+                "encrypted",
+            ),
+            (pem.replace('\n', " ").into(), "lines of their own"),
+        ] {
+            let error = private_key(&saved, path).unwrap_err().to_string();
+            assert!(error.contains(cause) && !error.contains("MIG"), "{error}");
+        }
     }
 }

@@ -8,7 +8,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 use x509_parser::prelude::FromDer;
 use x509_parser::revocation_list::CertificateRevocationList;
@@ -45,11 +44,7 @@ impl Revocations {
         path: &Path,
         authorities: &[CertificateDer<'static>],
     ) -> Result<Self, PemFileError> {
-        let lists: Result<Vec<_>, _> = CertificateRevocationListDer::pem_slice_iter(pem).collect();
-        let lists = lists.map_err(|reason| PemFileError::NotPem {
-            path: path.to_owned(),
-            reason,
-        })?;
+        let lists: Vec<CertificateRevocationListDer<'_>> = pem_files::sections(pem, path)?;
         if lists.is_empty() {
             return Err(PemFileError::NoRevocationList {
                 path: path.to_owned(),
@@ -196,7 +191,10 @@ impl Listed {
             path: path.to_owned(),
         };
         let pem = pem_files::read(path)?;
-        let der = CertificateRevocationListDer::from_pem_slice(&pem).map_err(|_parser| broken())?;
+        let der: CertificateRevocationListDer<'_> = pem_files::sections(&pem, path)?
+            .into_iter()
+            .next()
+            .ok_or_else(broken)?;
         let (_, list) = CertificateRevocationList::from_der(&der).map_err(|_parser| broken())?;
         let authority = parse_certificate(authority)?;
         if list.verify_signature(authority.public_key()).is_err() {
@@ -221,6 +219,8 @@ pub(super) const LIST_FILE: &str = "ca.crl";
 
 #[cfg(test)]
 mod tests {
+    use rustls::pki_types::pem::PemObject;
+
     use super::*;
 
     const NOW: Millis = Millis(1_800_000_000_000);
