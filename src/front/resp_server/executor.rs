@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::watch;
+use tracing::warn;
 
 use super::clients::Client;
 use super::counters::Counters;
@@ -131,7 +132,13 @@ impl Executor<'_> {
         self.flush().await;
         let stats = &self.shared.stats;
         stats.protocol_errors.fetch_add(1, Ordering::Relaxed);
-        if self.session.replies() == Replies::On {
+        if *error == ProtocolError::Http {
+            let client = self.session.client().address();
+            warn!(
+                client,
+                "closed a connection that sent HTTP to the Redis port: a web page or a webhook may be abused to reach this node"
+            );
+        } else if self.session.replies() == Replies::On {
             self.reply().error(&format!("ERR {error}"));
         }
     }

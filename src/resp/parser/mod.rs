@@ -75,6 +75,9 @@ pub enum ProtocolError {
     /// An inline command has unbalanced quotes.
     #[error("Protocol error: unbalanced quotes in request")]
     Quotes,
+    /// The client speaks HTTP. A web page or a webhook may be abused to send commands in a body.
+    #[error("Protocol error: HTTP request")]
+    Http,
 }
 
 /// Finds requests in a stream.
@@ -283,6 +286,9 @@ impl Parser {
             return Err(ProtocolError::InlineLine);
         }
         let line = input[..end].strip_suffix(b"\r").unwrap_or(&input[..end]);
+        if is_http(line) {
+            return Err(ProtocolError::Http);
+        }
         self.unquoted.clear();
         self.is_inline = true;
         split_words(line, &mut self.unquoted, &mut self.ranges)?;
@@ -410,6 +416,28 @@ impl Parser {
         self.state = State::Start;
         parsed
     }
+}
+
+/// Redis looks only for `POST` and `Host:`. But the request line comes first, and any method may be the name of a command.
+fn is_http(line: &[u8]) -> bool {
+    let mut words = line
+        .split(u8::is_ascii_whitespace)
+        .filter(|word| !word.is_empty());
+    let first = words.next().unwrap_or_default();
+    let is_request = words
+        .next()
+        .zip(words.next_back())
+        .is_some_and(|(target, version)| {
+            let is_target = matches!(target, [b'/', ..] | b"*")
+                || target.starts_with(b"http")
+                || first == b"CONNECT";
+            is_target && version.starts_with(b"HTTP/")
+        });
+    is_request
+        || first.eq_ignore_ascii_case(b"post")
+        || first
+            .get(..5)
+            .is_some_and(|name| name.eq_ignore_ascii_case(b"host:"))
 }
 
 /// The line that starts at `start`, without its line break, and the start of the next one.
