@@ -9,7 +9,10 @@
 //! pages or the log that describe its structure are damaged. Entries with this format can still be
 //! found by reading its files from end to end.
 
+use std::borrow::Cow;
+
 use memchr::memmem::Finder;
+use ring::digest::{SHA256, digest};
 use xxhash_rust::xxh3::Xxh3Default;
 
 /// Encodes an entry.
@@ -23,6 +26,15 @@ pub(super) fn frame(key: &[u8], value: &[u8]) -> Vec<u8> {
     framed.extend_from_slice(key);
     framed.extend_from_slice(value);
     framed
+}
+
+/// The key under which an entry is stored. The database takes only 65,535 bytes, and the entry has the whole key anyway.
+pub(super) fn tree_key(key: &[u8]) -> Cow<'_, [u8]> {
+    if u16::try_from(key.len()).is_ok() {
+        Cow::Borrowed(key)
+    } else {
+        Cow::Owned(digest(&SHA256, key).as_ref().to_vec())
+    }
 }
 
 /// Decodes the entry at the beginning of `bytes`, if it is complete and intact.

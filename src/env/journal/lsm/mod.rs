@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use tracing::{error, info, warn};
 
-use super::frame::{frame, search, unframe};
+use super::frame::{frame, search, tree_key, unframe};
 use super::sparse::read_used;
 use super::{
     Changes, Committed, Durability, Found, Journal, JournalBusy, JournalFailed, JournalHealth,
@@ -559,10 +559,10 @@ impl Tree {
             let mut batch = self.database.batch();
             for Changes { puts, removes } in changes {
                 for (key, value) in puts {
-                    batch.insert(&self.entries, &key[..], frame(key, value));
+                    batch.insert(&self.entries, &*tree_key(key), frame(key, value));
                 }
                 for key in removes {
-                    batch.remove(&self.entries, &key[..]);
+                    batch.remove(&self.entries, &*tree_key(key));
                 }
             }
             if batch.is_empty() {
