@@ -25,6 +25,7 @@ use crate::node::membership::{self, Shared};
 use crate::node::replica::EvictionTurns;
 use crate::protocol::{ClientSettings, HintLimits};
 use crate::ring::{Partitions, RingError, RingParams};
+use crate::text::escaped;
 
 /// The files with the certificates of the node. If they are not set, they are looked for in the
 /// directory where systemd puts credentials (`LoadCredential=`).
@@ -136,7 +137,10 @@ fn all_usable(checks: Vec<anyhow::Result<()>>) -> Result<(), Unusable> {
         matches!(cause, Some(TlsError::NotYetValid { .. }))
     };
     let may_pass = errors.iter().all(is_about_time);
-    let texts: Vec<_> = errors.iter().map(|error| format!("{error:#}")).collect();
+    let texts: Vec<_> = errors
+        .iter()
+        .map(|error| escaped(&format!("{error:#}")).into_owned())
+        .collect();
     match texts.is_empty() {
         true => Ok(()),
         false => Err(Unusable(texts, may_pass)),

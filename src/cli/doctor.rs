@@ -8,11 +8,13 @@ use clap::Args;
 
 use super::admin::AdminArgs;
 use super::sockets::{NoReply, SERVICE_CONFIG};
+use super::table::write_styled;
 use crate::app::check_files;
 use crate::config::{Checked, Settings, Sources};
 use crate::env::{Clock, SystemClock};
 use crate::front::admin::{AdminReply, AdminRequest};
 use crate::front::doctor::{DoctorReport, Finding, Severity};
+use crate::text::escaped;
 
 /// Find problems of a node and its cluster, and suggest what to do. Exits 1 if there is a problem.
 #[derive(Debug, Args)]
@@ -80,7 +82,13 @@ fn without_node_from(config: &Path) -> Vec<Finding> {
     let loaded = Sources::read(Some(config), Vec::new());
     let Checked { settings, warnings } = match loaded.and_then(|sources| Settings::load(&sources)) {
         Ok(checked) => checked,
-        Err(error) => return vec![Finding::problem(CHECK, error.to_string(), advice)],
+        Err(error) => {
+            return error
+                .0
+                .iter()
+                .map(|problem| Finding::problem(CHECK, problem.to_string(), advice))
+                .collect();
+        }
     };
     let mut findings: Vec<_> = warnings
         .iter()
@@ -89,7 +97,11 @@ fn without_node_from(config: &Path) -> Vec<Finding> {
     if let Err(error) = check_files(&settings, SystemClock.wall()) {
         let found = format!("{error:#}");
         let advice = "correct these files; certs/README.md explains how to create them";
-        findings.push(Finding::problem("certificates", found, advice));
+        findings.extend(
+            found
+                .lines()
+                .map(|line| Finding::problem("certificates", line, advice)),
+        );
     }
     if findings.is_empty() {
         let found = format!("{} and the files it refers to are good", config.display());
@@ -110,13 +122,13 @@ fn print(report: &DoctorReport, all: bool, out: &mut dyn Write) -> anyhow::Resul
             Severity::Problem => ("PROBLEM", "31"),
         };
         if is_coloured {
-            write!(out, "\x1b[{colour}m{word}\x1b[0m")?;
+            write_styled(out, colour, word)?;
         } else {
             write!(out, "{word}")?;
         }
-        writeln!(out, " {}: {}", finding.check, finding.found)?;
+        writeln!(out, " {}: {}", finding.check, escaped(&finding.found))?;
         if let Some(advice) = &finding.advice {
-            writeln!(out, "    {advice}")?;
+            writeln!(out, "    {}", escaped(advice))?;
         }
     }
     let passed = report.findings.iter();

@@ -14,12 +14,12 @@ use super::admin::AdminArgs;
 use super::flags;
 use crate::front::admin::{AdminReply, AdminRequest};
 use crate::model::Kind;
-use crate::text::read_limited;
+use crate::text::{escaped, read_limited};
 
 /// Arguments of `get`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The value is printed unchanged; a newline is added only on a terminal. A hash or \
+    after_help = "The value is printed unchanged, but on a terminal its control characters are escaped. A hash or \
     sorted set is printed as a JSON object, a set or list as an array.\n\nExamples:\n  quorate get user:42\n  quorate get logo > logo.png\n  \
     quorate get user:42 --json"
 )]
@@ -68,14 +68,12 @@ pub fn get(args: &GetArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         return Ok(());
     }
     match reply {
-        AdminReply::Value(Some(value)) => {
-            // Byte for byte, so that a stored file comes back unchanged.
-            out.write_all(&value)?;
-            if std::io::stdout().is_terminal() {
-                writeln!(out)?;
-            }
+        AdminReply::Value(Some(value)) if std::io::stdout().is_terminal() => {
+            writeln!(out, "{}", escaped(&String::from_utf8_lossy(&value)))?
         }
-        AdminReply::Value(None) => bail!("there is no key `{}`", args.key),
+        // Byte for byte, so that a stored file comes back unchanged.
+        AdminReply::Value(Some(value)) => out.write_all(&value)?,
+        AdminReply::Value(None) => bail!("there is no key `{}`", escaped(&args.key)),
         AdminReply::Collection(kind, parts) => writeln!(out, "{}", shown(kind, &parts)?)?,
         _ => bail!(OTHER_VERSION),
     }

@@ -34,6 +34,7 @@ use crate::app::Unusable;
 use crate::config::ConfigErrors;
 use crate::env::{Clock, SystemClock};
 use crate::node::membership::MembershipError;
+use crate::text::{Escaping, escaped};
 
 /// A leaderless peer-to-peer cache that speaks the Redis protocol.
 #[derive(Debug, Parser)]
@@ -124,8 +125,11 @@ const LIKENESS_MIN: f64 = 0.6;
 /// Runs the program with the arguments of the process.
 #[must_use]
 pub fn main() -> ExitCode {
-    let cli = Cli::try_parse().unwrap_or_else(|error| corrected(error).exit());
-    let out = &mut io::stdout().lock();
+    let cli = match Cli::try_parse() {
+        Ok(cli) => cli,
+        Err(error) => return usage(&corrected(error)),
+    };
+    let out = &mut Escaping(io::stdout().lock());
     let done = match cli.command {
         Command::Run(args) => run::run(&args),
         Command::Dev(args) => dev::run(&args, out),
@@ -139,7 +143,7 @@ pub fn main() -> ExitCode {
         Command::Slowlog(args) => slowlog::run(&args, out),
         Command::Passwd(args) => passwd::run(&args, out),
         Command::Completions(args) => {
-            generate::completions(&args, out);
+            generate::completions(&args, &mut out.0);
             Ok(())
         }
         Command::Man(args) => generate::man(&args, out),
@@ -150,7 +154,7 @@ pub fn main() -> ExitCode {
             let progress = &mut io::stderr();
             let is_watched = io::IsTerminal::is_terminal(progress);
             let shown = is_watched.then_some(progress as &mut dyn Write);
-            bench::run(&args, out, &mut io::stderr(), shown)
+            bench::run(&args, out, &mut Escaping(io::stderr()), shown)
         }
         Command::Get(args) => kv::get(&args, out),
         Command::Set(args) => kv::set(&args, out),
@@ -159,10 +163,8 @@ pub fn main() -> ExitCode {
     let Err(error) = done else {
         return ExitCode::SUCCESS;
     };
-    if let Some(usage) = error.downcast_ref::<clap::Error>() {
-        // Clap prints it, in colour on a terminal.
-        drop(usage.print());
-        return ExitCode::from(2);
+    if let Some(error) = error.downcast_ref() {
+        return usage(error);
     }
     // A reader that closes the pipe early (`| head`) is not a failure.
     let broken_pipe = error.downcast_ref::<io::Error>().map(io::Error::kind);
@@ -171,7 +173,7 @@ pub fn main() -> ExitCode {
     }
     if !error.is::<run::Logged>() {
         // If this fails, there is nowhere left to report it.
-        drop(writeln!(io::stderr(), "quorate: {error:#}"));
+        drop(writeln!(Escaping(io::stderr()), "quorate: {error:#}"));
     }
     // Tells a service manager that a restart does not help until the configuration is changed.
     let unusable = error.downcast_ref::<Unusable>();
@@ -185,6 +187,18 @@ pub fn main() -> ExitCode {
         return ExitCode::from(WRONG_CONFIGURATION);
     }
     ExitCode::FAILURE
+}
+
+/// Prints the help, or what is wrong with the arguments.
+fn usage(error: &clap::Error) -> ExitCode {
+    let is_plain = |argument: &str| escaped(argument) == argument;
+    if std::env::args_os().all(|argument| is_plain(&argument.to_string_lossy())) {
+        // In colour on a terminal.
+        drop(error.print());
+    } else {
+        drop(write!(Escaping(io::stderr()), "{error}"));
+    }
+    ExitCode::from(if error.use_stderr() { 2 } else { 0 })
 }
 
 /// `EX_CONFIG` of sysexits.h.

@@ -13,7 +13,7 @@ use super::ring_text::{
     cancelled_joins, change_text, few_copies_text, nodes_text, outside_text, pending_titles,
     shortage_text,
 };
-use super::table::{Table, TableStyle, WideArgs, bytes, duration};
+use super::table::{RED, Table, TableStyle, WideArgs, bytes, duration, write_styled};
 use crate::env::{Clock, SystemClock};
 use crate::front::admin::{AdminReply, AdminRequest};
 use crate::front::certificates::WARN_DAYS;
@@ -21,6 +21,7 @@ use crate::node::ring_requests::{RingLoss, RingRequest};
 use crate::node::staleness::StalenessReport;
 use crate::node::status::{NodeRow, NodeState, RingStatus};
 use crate::ring::Role;
+use crate::text::escaped;
 
 /// Show the nodes of the ring, the home nodes of a key, or how fresh reads are.
 #[derive(Debug, Subcommand)]
@@ -353,14 +354,15 @@ pub(super) fn repeat(
 fn write_watched(text: &[u8], silence: Option<&str>, out: &mut dyn Write) -> std::io::Result<()> {
     if std::io::stdout().is_terminal() {
         // Moves the cursor to the top left and clears the screen.
-        write!(out, "\x1b[H\x1b[2J")?;
+        out.write_all(b"\x1b[H\x1b[2J")?;
         out.write_all(text)?;
         if let Some(silence) = silence {
-            writeln!(out, "\x1b[31m{silence}\x1b[0m")?;
+            write_styled(out, RED, silence)?;
+            writeln!(out)?;
         }
     } else if let Some(silence) = silence {
         // A program that reads standard output expects only what the node replied.
-        writeln!(std::io::stderr(), "quorate: {silence}")?;
+        writeln!(std::io::stderr(), "quorate: {}", escaped(silence))?;
     } else {
         out.write_all(text)?;
     }
@@ -553,7 +555,7 @@ fn owners(args: &OwnersArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         writeln!(out, "{}", serde_json::to_string(&owners)?)?;
         return Ok(());
     }
-    writeln!(out, "key        {}", owners.key)?;
+    writeln!(out, "key {}", escaped(&owners.key))?;
     writeln!(out, "partition  {}", owners.partition)?;
     writeln!(out, "homes      {}", owners.homes.join(" "))?;
     match owners.stand_ins.as_slice() {

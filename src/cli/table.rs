@@ -4,6 +4,8 @@ use std::io::{self, IsTerminal, Write};
 
 use clap::Args;
 
+use crate::text::escaped;
+
 /// The option for the width of tables.
 #[derive(Debug, Clone, Copy, Default, Args)]
 pub(super) struct WideArgs {
@@ -88,7 +90,12 @@ impl Table {
         if is_alert {
             self.red_rows.push(self.rows.len());
         }
-        self.rows.push(cells);
+        self.rows.push(
+            cells
+                .into_iter()
+                .map(|cell| escaped(&cell).into_owned())
+                .collect(),
+        );
     }
 
     /// Prints the first columns, as many as there is room for.
@@ -99,12 +106,11 @@ impl Table {
             let line = cells.collect::<Vec<_>>().join(GAP);
             let line = line.trim_end();
             match (style.is_coloured, number) {
-                (true, 0) => writeln!(out, "\x1b[1m{line}\x1b[0m")?,
-                (true, number) if self.red_rows.contains(&number) => {
-                    writeln!(out, "\x1b[31m{line}\x1b[0m")?;
-                }
-                _ => writeln!(out, "{line}")?,
+                (true, 0) => write_styled(out, BOLD, line)?,
+                (true, number) if self.red_rows.contains(&number) => write_styled(out, RED, line)?,
+                _ => write!(out, "{line}")?,
             }
+            writeln!(out)?;
         }
         Ok(())
     }
@@ -168,6 +174,14 @@ fn is_numeric(cells: &[String]) -> bool {
     cells.iter().any(|text| is_number(text))
         && cells.iter().all(|text| is_number(text) || text == "-")
 }
+
+/// Writes text with the attribute of a terminal, such as [`RED`].
+pub(super) fn write_styled(out: &mut dyn Write, attribute: &str, text: &str) -> io::Result<()> {
+    out.write_all(format!("\x1b[{attribute}m{}\x1b[0m", escaped(text)).as_bytes())
+}
+
+const BOLD: &str = "1";
+pub(super) const RED: &str = "31";
 
 /// Bytes for people.
 #[expect(clippy::cast_precision_loss, reason = "for people to read, two digits")]

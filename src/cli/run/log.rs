@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::hash::BuildHasherDefault;
-use std::io::IsTerminal;
+use std::io::{self, IsTerminal, Write};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -10,10 +10,13 @@ use anyhow::Context;
 use siphasher::sip::SipHasher13;
 use tokio::time::Instant;
 use tracing::callsite::Identifier;
+use tracing::field::Field;
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Metadata, Subscriber, warn};
-use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
+use tracing_appender::non_blocking::{ErrorCounter, NonBlocking, NonBlockingBuilder, WorkerGuard};
+use tracing_subscriber::field::MakeExt;
 use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::format::{Writer, debug_fn};
 use tracing_subscriber::layer::{Context as LayerContext, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, fmt, reload};
@@ -21,6 +24,7 @@ use tracing_subscriber::{Registry, fmt, reload};
 use crate::config::LogFormat;
 use crate::env::{Clock, SystemClock, Tasks};
 use crate::model::lock;
+use crate::text::{Escaping, escaped};
 
 /// The running log of this process.
 #[derive(Debug)]
@@ -41,14 +45,27 @@ impl Log {
         let (lines, writer) = NonBlockingBuilder::default()
             .buffered_lines_limit(WAITING_LINES_MAX)
             .thread_name("log")
-            .finish(std::io::stderr());
+            .finish(io::stderr());
         let lost = lines.error_counter();
+        let json_lines = lines.clone();
         let lines = fmt::layer().with_writer(lines);
+        let fields = debug_fn(write_field).delimited(" ");
         let lines: Box<dyn Layer<_> + Send + Sync> = match format {
-            LogFormat::Json => Box::new(lines.json().flatten_event(true)),
+            LogFormat::Json => Box::new(
+                lines
+                    .json()
+                    .flatten_event(true)
+                    .with_writer(move || JsonLines(json_lines.clone())),
+            ),
             // The journal adds the time itself.
-            LogFormat::Text if is_for_journal() => Box::new(lines.with_ansi(false).without_time()),
-            LogFormat::Text => Box::new(lines.with_ansi(std::io::stderr().is_terminal())),
+            LogFormat::Text if is_for_journal() => {
+                Box::new(lines.with_ansi(false).without_time().fmt_fields(fields))
+            }
+            LogFormat::Text => Box::new(
+                lines
+                    .with_ansi(io::stderr().is_terminal())
+                    .fmt_fields(fields),
+            ),
         };
         tracing_subscriber::registry()
             .with(layer)
@@ -100,8 +117,32 @@ fn parse(filter: &str) -> anyhow::Result<Targets> {
     parsed.with_context(|| format!("log = \"{filter}\""))
 }
 
+fn write_field(
+    out: &mut Writer<'_>,
+    field: &Field,
+    value: &dyn std::fmt::Debug,
+) -> std::fmt::Result {
+    if field.name() != "message" {
+        write!(out, "{field}=")?;
+    }
+    out.write_str(&escaped(&format!("{value:?}")))
+}
+
+/// Escapes the control characters that JSON allows in a string. Each write is one event.
+struct JsonLines(NonBlocking);
+
+impl Write for JsonLines {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        write!(Escaping(&mut self.0), "{}", String::from_utf8_lossy(event)).map(|()| event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
 fn is_for_journal() -> bool {
-    std::env::var_os("JOURNAL_STREAM").is_some() && !std::io::stderr().is_terminal()
+    std::env::var_os("JOURNAL_STREAM").is_some() && !io::stderr().is_terminal()
 }
 
 /// Limits the events that each place in the source code logs per [`WINDOW`].
