@@ -65,7 +65,7 @@ groups:
           summary: "The clocks of {{ $labels.instance }} and {{ $labels.peer }} differ by {{ $value | humanizeDuration }}"
           description: "Writes are refused if the difference exceeds max_clock_drift (10s). `quorate doctor` shows which clock is wrong."
       - alert: QuorateCertificateEnds
-        expr: quorate_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        expr: (quorate_certificate_expiry_timestamp_seconds - time()) and (quorate_certificate_due_timestamp_seconds < time())
         labels: {severity: warning}
         annotations:
           summary: "A certificate ({{ $labels.certificate }}) of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"

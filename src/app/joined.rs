@@ -10,8 +10,8 @@ use super::parts;
 use super::{Doors, Memory, Node, Work, assemble};
 use crate::config::Settings;
 use crate::env::{Clock, Env, bind_when_free};
-use crate::model::{MemoryLimit, Millis, NodeTag, Quorum};
-use crate::net::{self, Credentials, Endpoint, NetError, PeerService};
+use crate::model::{MemoryLimit, NodeTag, Quorum};
+use crate::net::{self, CertificateEnd, Credentials, Endpoint, NetError, PeerService};
 use crate::node::membership::{Membership, PreparedRing};
 use crate::ring::View;
 
@@ -22,7 +22,7 @@ pub(super) struct Joined {
     pub(super) membership: Membership,
     pub(super) endpoint: Endpoint,
     /// When the certificate that peers see expires.
-    pub(super) until: watch::Sender<Option<Millis>>,
+    pub(super) until: watch::Sender<Option<CertificateEnd>>,
 }
 
 impl Joined {
@@ -44,7 +44,7 @@ impl Joined {
         let endpoint = bind_when_free(bind, NetError::is_in_use).await?;
         let config = parts::membership_config(settings)?;
         let membership = Membership::start(config, env, Arc::new(endpoint.clone()), ring).await?;
-        let until = watch::Sender::new(Some(credentials.not_after()));
+        let until = watch::Sender::new(Some(credentials.end()));
         let mut node = assemble(
             settings,
             Doors {

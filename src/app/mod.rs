@@ -27,8 +27,8 @@ use crate::config::Settings;
 use crate::env::{Clock, DiskError, Env};
 use crate::front::client_server::{self, ClientServer};
 use crate::front::peer_server::PeerServer;
-use crate::model::{Epoch, Hlc, KeyHasher, MemoryLimit, Millis, NodeTag};
-use crate::net::Transport;
+use crate::model::{Epoch, Hlc, KeyHasher, MemoryLimit, NodeTag};
+use crate::net::{CertificateEnd, Transport};
 use crate::node::agreed_clock::AgreedClock;
 use crate::node::anti_entropy::{self, AntiEntropy, DigestGossip, Responder};
 use crate::node::clock_probe::{self, ClockProbe};
@@ -62,7 +62,7 @@ pub struct Doors {
     /// The ring and the information that its nodes publish.
     pub directory: Arc<dyn Directory>,
     /// When the certificate of this node expires, if it has one.
-    pub certificate_until: watch::Receiver<Option<Millis>>,
+    pub certificate_until: watch::Receiver<Option<CertificateEnd>>,
     /// How much memory the node may use.
     pub memory_limit: Arc<MemoryLimit>,
     /// Which data the node still has when it starts.

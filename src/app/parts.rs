@@ -17,7 +17,7 @@ use crate::front::listen_address::ListenAddress;
 use crate::front::resp_server::{self, LevelRules, Password, SlowRules};
 use crate::model::{Conflicts, Level, Millis};
 use crate::net::{
-    self, CredentialFiles, Credentials, TlsError, certificate_end, load_chain, load_key,
+    self, CertificateEnd, CredentialFiles, Credentials, TlsError, load_chain, load_key,
 };
 use crate::node::anti_entropy;
 use crate::node::handoff;
@@ -351,9 +351,9 @@ fn resp_tls(cert: &Path, key: &Path) -> anyhow::Result<Arc<ServerConfig>> {
 }
 
 /// When the certificate for Redis clients expires, if there is one.
-pub(super) fn resp_certificate_end(settings: &Settings) -> Option<Millis> {
+pub(super) fn resp_certificate_end(settings: &Settings) -> Option<CertificateEnd> {
     let chain = load_chain(settings.resp_tls()?.cert).ok()?;
-    certificate_end(chain.first()?)
+    CertificateEnd::of(&chain)
 }
 
 pub(super) fn doctor_config(settings: &Settings) -> doctor::Config {

@@ -28,7 +28,7 @@ use crate::front::metrics::Metrics;
 use crate::front::resp_server::{self, LocalFacts, NodeFacts, RespServer};
 use crate::front::takeover::Takeover;
 use crate::model::{MemoryLimit, MemoryUse, Millis};
-use crate::net::{Credentials, Endpoint, utc_text};
+use crate::net::{CertificateEnd, Credentials, Endpoint, utc_text};
 use crate::node::membership::{Membership, PreparedRing};
 use crate::node::pubsub::Channels;
 use crate::node::ring_requests::RingRequest;
@@ -47,7 +47,7 @@ pub struct Service {
     membership: Membership,
     endpoint: Endpoint,
     /// When the certificate that peers see expires.
-    until: watch::Sender<Option<Millis>>,
+    until: watch::Sender<Option<CertificateEnd>>,
     resp: RespServer,
     client_settings: watch::Sender<ClientSettings>,
     certificates: Arc<CertificateWatch>,
@@ -297,15 +297,10 @@ impl Service {
             return Ok(());
         }
         self.endpoint.renew(fresh)?;
-        self.until.send_replace(Some(fresh.not_after()));
+        self.until.send_replace(Some(fresh.end()));
         self.certificates.on_reload();
-        let (until, revoked) = (utc_text(fresh.not_after()), fresh.revocations().len());
+        let (until, revoked) = (utc_text(fresh.end().until), fresh.revocations().len());
         info!(until, revoked, "loaded new certificates");
-        if fresh.revocations().foreign() > 0 {
-            warn!(
-                "crl_file contains a list that was not signed by an authority in ca_file: the list is ignored"
-            );
-        }
         Ok(())
     }
 

@@ -9,7 +9,7 @@ use tracing::{error, warn};
 
 use super::parts;
 use crate::config::Settings;
-use crate::front::certificates::{CertificateWatch, ending};
+use crate::front::certificates::{CertificateWatch, ending, ignored};
 use crate::net::Credentials;
 use crate::node::status::NodeStatus;
 
@@ -70,7 +70,7 @@ impl TrustFiles {
     ) {
         let now = status.env.clock.wall();
         let mut all = BTreeMap::new();
-        for (which, until) in watch.ends(credentials) {
+        for (which, until) in watch.ends(credentials, now) {
             let whose = match which {
                 "ca" => "an authority in ca_file".to_owned(),
                 "resp" => "the certificate for Redis clients (resp_tls_cert)".to_owned(),
@@ -79,18 +79,18 @@ impl TrustFiles {
             all.insert(whose, until);
         }
         for (id, load) in status.membership.loads() {
-            if let Some(until) = load.certificate_until {
+            if let Some(until) = load.certificate_end() {
                 all.insert(format!("the certificate of {id}"), until);
             }
         }
-        for (whose, until) in &all {
-            let Some(text) = ending(whose, *until, now) else {
+        for (whose, end) in &all {
+            let Some(text) = ending(whose, *end, now) else {
                 self.warned.remove(whose);
                 continue;
             };
             // The text contains the number of days, so it changes every day.
             if self.warned.get(whose) != Some(&text) {
-                if *until < now {
+                if end.until < now {
                     error!("{text}: new connections with it are refused; renew it");
                 } else {
                     warn!("{text}; renew it");
@@ -98,7 +98,19 @@ impl TrustFiles {
                 self.warned.insert(whose.clone(), text);
             }
         }
-        self.warned.retain(|whose, _| all.contains_key(whose));
+        let ignored = ignored(credentials, now);
+        for (found, advice) in &ignored {
+            if self
+                .warned
+                .insert((*found).to_owned(), String::new())
+                .is_none()
+            {
+                warn!("{found}; {advice}");
+            }
+        }
+        self.warned.retain(|about, _| {
+            all.contains_key(about) || ignored.iter().any(|(found, _)| found == about)
+        });
     }
 }
 

@@ -6,14 +6,14 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, bail};
-use clap::{Args, Subcommand, value_parser};
+use clap::{Args, Subcommand};
 use serde::Serialize;
 
 use super::flags;
 use super::table::{Table, TableStyle, WideArgs};
 use crate::model::{Millis, NodeId};
 use crate::net::{
-    AuthorityError, CertificateAuthority, CertificateFacts, DAYS_MAX, Existing, Holder, Identity,
+    AuthorityError, CertificateAuthority, CertificateFacts, Existing, Holder, Identity,
     IssuedFiles, PemFileError, REPLACED_DIR, ReplacedCertificate, Revocations, Role, load_chain,
     utc_text,
 };
@@ -353,11 +353,18 @@ fn read(
 ) -> Result<Vec<Line>, PemFileError> {
     let facts = CertificateFacts::read_file(file)?;
     let certificates = load_chain(file)?;
+    let issuers = |der| {
+        if der == &certificates[0] {
+            &certificates[1..]
+        } else {
+            &[]
+        }
+    };
     let lines = facts
         .into_iter()
         .zip(&certificates)
         .map(|(facts, der)| Line {
-            revoked: revocations.map(|revocations| revocations.covers(der)),
+            revoked: revocations.map(|revocations| revocations.covers_chain(der, issuers(der))),
             ..Line::new(file, facts, now)
         });
     Ok(lines.collect())

@@ -16,7 +16,6 @@ use super::ring_text::{
 use super::table::{RED, Table, TableStyle, WideArgs, bytes, duration, write_styled};
 use crate::env::{Clock, SystemClock};
 use crate::front::admin::{AdminReply, AdminRequest};
-use crate::front::certificates::WARN_DAYS;
 use crate::node::ring_requests::{RingLoss, RingRequest};
 use crate::node::staleness::StalenessReport;
 use crate::node::status::{NodeRow, NodeState, RingStatus};
@@ -618,7 +617,7 @@ fn write_ring(ring: &RingStatus, style: TableStyle, out: &mut dyn Write) -> anyh
                 node.role.clone(),
                 node.version.clone(),
             ],
-            !node.reachable || node.certificate_days.is_some_and(|days| days < WARN_DAYS),
+            !node.reachable || node.certificate_due,
         );
     }
     table.print(style, out)?;

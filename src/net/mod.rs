@@ -57,8 +57,8 @@ pub use transport::{
     Operations, PeerService, ReplySink, Response, Transport, time_budget,
 };
 pub use trust::{
-    AuthorityError, CertificateAuthority, CertificateFacts, CredentialFiles, Credentials, DAYS_MAX,
-    Existing, Holder, Identity, IdentityError, IssuedCertificate, IssuedFiles, PemFileError,
-    REPLACED_DIR, ReplacedCertificate, Revocations, Role, TlsError, certificate_end, days_left,
-    load_chain, load_key, utc_text,
+    AuthorityError, CertificateAuthority, CertificateEnd, CertificateFacts, CredentialFiles,
+    Credentials, DAYS_MAX, Existing, Holder, Identity, IdentityError, IssuedCertificate,
+    IssuedFiles, PemFileError, REPLACED_DIR, ReplacedCertificate, Revocations, Role, TlsError,
+    days_left, load_chain, load_key, utc_text,
 };

@@ -197,7 +197,7 @@ impl ServerCertVerifier for NodeVerifier {
     ) -> Result<ServerCertVerified, rustls::Error> {
         verify_server_cert_signed_by_trust_anchor(
             &ParsedCertificate::try_from(end_entity)?,
-            &self.authorities.roots,
+            &self.authorities.roots_at(now),
             intermediates,
             now,
             self.provider.signature_verification_algorithms.all,

@@ -17,7 +17,7 @@ use super::copy_sizes::{CopySizes, LISTING_MAX};
 use super::handoff::{Handoff, HintsReport};
 pub use super::key_owners::KeyOwners;
 use super::membership::{
-    Absence, BirthWait, Directory, HINTS_FOR_MAX, IncompatiblePeer, Load, Shared,
+    Absence, BirthWait, Details, Directory, HINTS_FOR_MAX, IncompatiblePeer, Load, Shared,
 };
 use super::replica::{Replica, Voting};
 use super::ring_error::RingRequestError;
@@ -31,7 +31,7 @@ use crate::env::Env;
 use crate::model::{
     ClockDrift, Database, HlcTime, KeyHasher, Millis, NodeId, NodeTag, PartitionId, Version,
 };
-use crate::net::{days_left, utc_text};
+use crate::net::{CertificateEnd, days_left, utc_text};
 use crate::ring::{Member, MemberState, Phase, Role, View};
 use crate::store::Store;
 use crate::wire::WIRE_VERSION;
@@ -64,7 +64,7 @@ pub struct NodeStatus {
     /// Settings that should be the same on all nodes.
     pub settings: Shared,
     /// When its certificate expires, if it has one.
-    pub certificate_until: watch::Receiver<Option<Millis>>,
+    pub certificate_until: watch::Receiver<Option<CertificateEnd>>,
     /// Whether the node is being stopped.
     pub is_stopping: Arc<AtomicBool>,
     /// How long the present change of the ring takes.
@@ -175,6 +175,9 @@ pub struct NodeRow {
     /// Whether it was requested to leave, also if that has not begun yet; `null` from earlier versions.
     #[serde(default)]
     pub leaves: Option<bool>,
+    /// Whether its certificate is overdue for renewal.
+    #[serde(default)]
+    pub certificate_due: bool,
 }
 
 /// Why a node cannot serve requests for all keys.
@@ -267,6 +270,7 @@ impl NodeStatus {
     #[must_use]
     pub fn load(&self) -> Load {
         let homes = self.handoff.summaries().into_keys();
+        let certificate = *self.certificate_until.borrow();
         let (ring, keeper) = (self.coordinator.view().version(), self.membership.keeper());
         Load {
             keys: self.store.keys(),
@@ -281,7 +285,10 @@ impl NodeStatus {
             wire_version: WIRE_VERSION,
             ring,
             ring_hash: keeper.as_ref().and_then(|keeper| keeper.fingerprint(ring)),
-            certificate_until: *self.certificate_until.borrow(),
+            certificate_until: certificate.map(|end| end.until),
+            details: Details {
+                certificate_due: certificate.map(|end| end.due),
+            },
             settings: self.settings,
             flushes: self.flushes(),
             is_stopping: false,
@@ -411,6 +418,7 @@ impl NodeStatus {
                 uptime_s: started_at
                     .filter(|_| answers)
                     .map(|started| now.0.saturating_sub(started.0) / 1_000),
+                certificate_due: load.certificate_end().is_some_and(|end| now > end.due),
                 version: load.version,
                 share: share(view.homes_held(member.tag), copies),
                 certificate_until: load.certificate_until.map(utc_text),

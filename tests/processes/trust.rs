@@ -217,9 +217,12 @@ fn certificates_that_expire_soon_or_have_expired_are_reported_everywhere() {
     let certs = cluster.certs();
     let dir = certs.to_str().unwrap();
     let soon = [
-        "certs", "issue", "--force", "--node", "node-1", "--dir", dir, "--days", "10",
+        "certs", "issue", "--force", "--node", "node-1", "--dir", dir, "--days", "100",
     ];
-    assert!(quorate(&soon).status.success());
+    let Some(issued) = at("-90d", &soon) else {
+        return skipped("expiring certificates", "libfaketime is not installed");
+    };
+    assert!(issued.status.success(), "{issued:?}");
     // By the node itself and by the others.
     for node in 0..3 {
         eventually("the remaining days are reported", PATIENCE, || {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 pub use self::reloads::ReloadWatch;
-use super::certificates::{CertificateWatch, ending};
+use super::certificates::{CertificateWatch, ending, ignored};
 use super::resp_server::RespServer;
 use crate::env::SchedulerWatch;
 use crate::net::Endpoint;
@@ -163,7 +163,7 @@ impl Doctor {
         let credentials = self.endpoint.credentials();
         let own = &self.status.self_id;
         let mut findings = Vec::new();
-        for (which, until) in self.certificates.ends(&credentials) {
+        for (which, until) in self.certificates.ends(&credentials, now) {
             let (whose, advice) = match which {
                 "ca" => (
                     "an authority in ca_file".to_owned(),
@@ -174,7 +174,7 @@ impl Doctor {
                     "renew it: the node loads the new file automatically".to_owned(),
                 ),
                 _ => (
-                    format!("the certificate of this node, {own}, (cert_file)"),
+                    format!("the certificate of this node, {own}, or its chain (cert_file)"),
                     format!(
                         "`quorate certs issue --node {own} --force` where the authority is, and copy \
                          certificate and key here: the node loads them automatically"
@@ -188,7 +188,7 @@ impl Doctor {
         for member in self.others() {
             let until = self
                 .load_of(&member)
-                .and_then(|load| load.certificate_until);
+                .and_then(|load| load.certificate_end());
             let whose = format!("the certificate of {}", member.id);
             if let Some(found) = until.and_then(|until| ending(&whose, until, now)) {
                 let advice = format!(
@@ -205,10 +205,7 @@ impl Doctor {
             findings.push(Finding::problem(CHECK, found, advice));
         }
         let revocations = credentials.revocations();
-        if revocations.foreign() > 0 {
-            let found = "crl_file contains a list that no authority in ca_file has signed: it has no \
-                         effect";
-            let advice = "remove it, or replace it with the list of the right authority";
+        for (found, advice) in ignored(&credentials, now) {
             findings.push(Finding::warning(CHECK, found, advice));
         }
         if revocations.next_update().is_some_and(|due| due < now) {

@@ -45,7 +45,8 @@ impl Metrics {
             self.endpoint.metrics(),
             self.resp.stats().metrics(),
             self.resp.memory().metrics(),
-            self.certificates.metrics(&credentials),
+            self.certificates
+                .metrics(&credentials, status.env.clock.wall()),
             process::metrics(),
         ];
         let mut registry = Registry::with_prefix("quorate");

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use ring::digest::{SHA256, digest};
+use rustls::pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::time::ASN1Time;
 
@@ -80,11 +81,56 @@ pub fn days_left(not_after: Millis, now: Millis) -> i64 {
     end.saturating_sub(now).div_euclid(DAY_MS)
 }
 
-/// When a certificate of any issuer expires; `None` if it is not a valid certificate.
-#[must_use]
-pub fn certificate_end(der: &[u8]) -> Option<Millis> {
-    let certificate = parse_certificate(der).ok()?;
-    Some(millis(certificate.validity().not_after))
+/// When a chain of certificates expires.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CertificateEnd {
+    /// When the first of them expires.
+    pub until: Millis,
+    /// From when on its renewal is overdue: for the last fifth of a lifetime, but at most 30 days. Tools that renew
+    /// certificates do so earlier, after two thirds.
+    pub due: Millis,
+}
+
+impl CertificateEnd {
+    /// The end of a chain of any issuer, its holder's certificate first; `None` if it has no valid certificate.
+    #[must_use]
+    pub fn of(chain: &[CertificateDer<'_>]) -> Option<Self> {
+        let mut lifetime = 0;
+        let ends = chain
+            .iter()
+            .filter_map(|der| parse_certificate(der).ok())
+            .map(|certificate| {
+                let (from, until) = (
+                    millis(certificate.validity().not_before),
+                    millis(certificate.validity().not_after),
+                );
+                // An authority must not end long before what it has issued.
+                lifetime = lifetime.max(until.0.saturating_sub(from.0));
+                Self::after(lifetime, until)
+            });
+        ends.reduce(Self::earlier)
+    }
+
+    /// What a peer has published. Older versions do not say when it is due.
+    #[must_use]
+    pub fn published(until: Millis, due: Option<Millis>) -> Self {
+        due.map_or_else(|| Self::after(u64::MAX, until), |due| Self { until, due })
+    }
+
+    pub(super) fn after(lifetime_ms: u64, until: Millis) -> Self {
+        let notice = (lifetime_ms / 5).min(30 * DAY_MS.unsigned_abs());
+        Self {
+            until,
+            due: Millis(until.0.saturating_sub(notice)),
+        }
+    }
+
+    pub(super) fn earlier(self, other: Self) -> Self {
+        Self {
+            until: self.until.min(other.until),
+            due: self.due.min(other.due),
+        }
+    }
 }
 
 /// Formats a time as `2026-11-20T22:26:00Z`.

@@ -19,8 +19,8 @@ use rustls::{InconsistentKeys, RootCertStore};
 use thiserror::Error;
 
 use super::authority::IssuedCertificate;
-use super::certificate::{CertificateFacts, Holder, utc_text};
-use super::identity::{Identity, Role};
+use super::certificate::{CertificateEnd, CertificateFacts, Holder, utc_text};
+use super::identity::{Identity, Role, parse_certificate};
 use super::pem_files::{self, PemFileError};
 use super::revocation::Revocations;
 use super::verifier::{Authorities, CallerVerifier};
@@ -65,7 +65,7 @@ impl CredentialFiles {
 #[derive(Clone)]
 pub struct Credentials {
     identity: Identity,
-    not_after: Millis,
+    end: CertificateEnd,
     authorities: Arc<Authorities>,
     certified: Arc<CertifiedKey>,
     callers: Arc<dyn ClientCertVerifier>,
@@ -189,6 +189,7 @@ impl Credentials {
     pub fn same_as(&self, other: &Self) -> bool {
         self.has_certificate_of(other)
             && self.authorities.roots.roots == other.authorities.roots.roots
+            && self.authorities.periods == other.authorities.periods
             && self.authorities.revocations == other.authorities.revocations
     }
 
@@ -229,20 +230,41 @@ impl Credentials {
         &self.identity
     }
 
-    /// When our certificate expires.
+    /// When our certificate, or an intermediate one, expires.
     #[must_use]
-    pub const fn not_after(&self) -> Millis {
-        self.not_after
+    pub const fn end(&self) -> CertificateEnd {
+        self.end
     }
 
     pub(in crate::net) fn certified(&self) -> Arc<CertifiedKey> {
         Arc::clone(&self.certified)
     }
 
-    /// When the first of the trusted authorities expires.
+    /// When the first of the valid authorities expires. If none is valid, those count that have expired.
     #[must_use]
-    pub fn authority_not_after(&self) -> Millis {
-        self.authorities.not_after
+    pub fn authority_end(&self, now: Millis) -> CertificateEnd {
+        let periods = &self.authorities.periods;
+        let has_valid = self.skipped_authorities(now) < periods.len();
+        let counted = periods
+            .iter()
+            .filter(|period| period.contains(&now) == has_valid);
+        let ends = counted.map(|period| {
+            CertificateEnd::after(
+                period.end().0.saturating_sub(period.start().0),
+                *period.end(),
+            )
+        });
+        ends.reduce(CertificateEnd::earlier).unwrap_or(self.end)
+    }
+
+    /// How many authorities have expired, or are not valid yet.
+    #[must_use]
+    pub fn skipped_authorities(&self, now: Millis) -> usize {
+        self.authorities
+            .periods
+            .iter()
+            .filter(|period| !period.contains(&now))
+            .count()
     }
 
     /// The certificates that our authorities have revoked.
@@ -258,7 +280,9 @@ impl Credentials {
     /// Whether one of these certificates was revoked.
     pub(in crate::net) fn has_revoked(&self, chain: &[CertificateDer<'_>]) -> bool {
         let revocations = &self.authorities.revocations;
-        chain.iter().any(|der| revocations.covers(der))
+        chain
+            .split_first()
+            .is_some_and(|(first, rest)| revocations.covers_chain(first, rest))
     }
 
     /// Checks whether a connected peer with this chain would still be accepted. A certificate that
@@ -272,7 +296,7 @@ impl Credentials {
         let Some((end_entity, intermediates)) = chain.split_first() else {
             return Err(rustls::Error::NoCertificatesPresented);
         };
-        let ends = CertificateFacts::from_der(end_entity).map(|facts| facts.not_after);
+        let ends = CertificateEnd::of(chain).map(|end| end.until);
         let then = now.min(ends.unwrap_or(now));
         let then = UnixTime::since_unix_epoch(Duration::from_millis(then.0));
         let verified = self
@@ -305,39 +329,47 @@ impl Credentials {
 
     fn check(material: &Material, files: &CredentialFiles, now: Millis) -> Result<Self, TlsError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let authorities = Arc::new(trusted(material, files, now)?);
+        let roots = pem_files::certificates(&material.ca, &files.ca)?;
+        let chain = pem_files::certificates(&material.cert, &files.cert)?;
+        let authorities = Arc::new(trusted(&roots, &chain, files)?);
         let callers = WebPkiClientVerifier::builder_with_provider(
             Arc::clone(&authorities.roots),
             Arc::clone(&provider),
         )
         .build()?;
         let callers = Arc::new(CallerVerifier::new(callers, Arc::clone(&authorities)));
-        let chain = pem_files::certificates(&material.cert, &files.cert)?;
+        let mut outdated = outdated_issuer(&roots, &chain, files, now);
         // `certificates` returns at least one.
-        let facts = current_facts(&chain[0], &files.cert, now)?;
+        let facts = current_facts(&chain[0], &files.cert, now)
+            .map_err(|own| outdated.take().unwrap_or(own))?;
         let Holder::Member(identity) = facts.holder else {
             return Err(TlsError::NotAMember {
                 path: files.cert.clone(),
             });
         };
+        // The chain is verified below, so a certificate in it that is not valid now is a spare one.
+        let mut current = chain.clone();
+        current.retain(|der| current_facts(der, &files.cert, now).is_ok());
+        let end = CertificateEnd::of(&current)
+            .unwrap_or_else(|| CertificateEnd::published(facts.not_after, None));
         let key = pem_files::private_key(&material.key, &files.key)?;
         let certified = CertifiedKey::from_der(chain, key, &provider)
             .map_err(|reason| unusable_key(reason, files))?;
         let credentials = Self {
             identity,
-            not_after: facts.not_after,
+            end,
             authorities,
             certified: Arc::new(certified),
             callers,
             provider,
         };
-        credentials
-            .verify_as_peers_do(now)
-            .map_err(|reason| TlsError::NotFromAuthority {
+        credentials.verify_as_peers_do(now).map_err(|reason| {
+            outdated.unwrap_or_else(|| TlsError::NotFromAuthority {
                 cert: files.cert.clone(),
                 ca: files.ca.clone(),
                 reason,
-            })?;
+            })
+        })?;
         Ok(credentials)
     }
 
@@ -365,7 +397,7 @@ impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Credentials")
             .field("identity", &self.identity)
-            .field("not_after", &self.not_after)
+            .field("not_after", &self.end.until)
             .finish_non_exhaustive()
     }
 }
@@ -377,38 +409,67 @@ struct Material {
     key: Vec<u8>,
 }
 
+/// The authorities of `ca_file` that are not revoked. `chain`: our own certificates.
 fn trusted(
-    material: &Material,
+    ders: &[CertificateDer<'static>],
+    chain: &[CertificateDer<'static>],
     files: &CredentialFiles,
-    now: Millis,
 ) -> Result<Authorities, TlsError> {
-    let mut roots = RootCertStore::empty();
-    let mut not_after = Millis(u64::MAX);
-    let ders = pem_files::certificates(&material.ca, &files.ca)?;
-    for der in &ders {
-        // TLS does not check whether the certificate of an authority has expired.
-        let facts = current_facts(der, &files.ca, now)?;
+    let revocations = match &files.crl {
+        Some(path) => Revocations::read(path, &[ders, &chain[1..]].concat())?,
+        None => Revocations::default(),
+    };
+    let (mut roots, mut periods) = (RootCertStore::empty(), Vec::new());
+    for der in ders {
+        let facts =
+            CertificateFacts::from_der(der).map_err(PemFileError::certificate(&files.ca))?;
         if matches!(facts.holder, Holder::Member(_)) {
             return Err(TlsError::NotAnAuthority {
                 path: files.ca.clone(),
             });
         }
-        not_after = not_after.min(facts.not_after);
-        roots
-            .add(der.clone())
-            .map_err(|reason| TlsError::Authority {
-                path: files.ca.clone(),
-                reason,
-            })?;
+        if !revocations.covers(der) {
+            periods.push(facts.not_before..=facts.not_after);
+            roots
+                .add(der.clone())
+                .map_err(|reason| TlsError::Authority {
+                    path: files.ca.clone(),
+                    reason,
+                })?;
+        }
     }
-    let revocations = match &files.crl {
-        Some(path) => Revocations::read(path, &ders)?,
-        None => Revocations::default(),
-    };
     Ok(Authorities {
         roots: Arc::new(roots),
         revocations,
-        not_after,
+        periods,
+    })
+}
+
+/// The error for an authority of our chain that is not valid now. It explains why the chain cannot be verified.
+fn outdated_issuer(
+    roots: &[CertificateDer<'_>],
+    chain: &[CertificateDer<'_>],
+    files: &CredentialFiles,
+    now: Millis,
+) -> Option<TlsError> {
+    let has_issued = |issuer: &[u8]| {
+        parse_certificate(issuer).is_ok_and(|issuer| {
+            let mut issued = chain.iter().filter_map(|der| parse_certificate(der).ok());
+            issued.any(|certificate| {
+                certificate
+                    .verify_signature(Some(issuer.public_key()))
+                    .is_ok()
+            })
+        })
+    };
+    let mut issuers = chain
+        .iter()
+        .map(|der| (der, &files.cert))
+        .chain(roots.iter().map(|der| (der, &files.ca)));
+    issuers.find_map(|(der, path)| {
+        current_facts(der, path, now)
+            .err()
+            .filter(|_| has_issued(der))
     })
 }
 
@@ -488,7 +549,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let credentials = Credentials::load(&written(dir.path()), NOW).unwrap();
         assert_eq!(credentials.identity().to_string(), "quorate://blue/node/a");
-        assert_eq!(credentials.not_after(), Millis(NOW.0 + 365 * DAY_MS));
+        assert_eq!(credentials.end().until, Millis(NOW.0 + 365 * DAY_MS));
         let ca = authority();
         for role in ["node", "client", "admin"] {
             let issued = issue(&ca, &format!("quorate://blue/{role}/a"));

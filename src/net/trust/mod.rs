@@ -7,12 +7,14 @@ mod identity;
 pub(super) mod pem_files;
 mod replaced;
 mod revocation;
+#[cfg(test)]
+mod tests;
 pub(super) mod verifier;
 
 pub use authority::{
     AuthorityError, CertificateAuthority, DAYS_MAX, IssuedCertificate, IssuedFiles,
 };
-pub use certificate::{CertificateFacts, Holder, certificate_end, days_left, utc_text};
+pub use certificate::{CertificateEnd, CertificateFacts, Holder, days_left, utc_text};
 pub use credentials::{CredentialFiles, Credentials, TlsError};
 pub(super) use identity::SCHEME;
 pub use identity::{Identity, IdentityError, Role};

@@ -148,7 +148,9 @@ pub(in crate::net) fn read_key(path: &Path) -> Result<Vec<u8>, PemFileError> {
     // Checked on the open file, so that the file cannot be replaced between the check and the read.
     let metadata = file.metadata().map_err(failed("read", path))?;
     let mode = metadata.permissions().mode() & 0o7777;
-    let is_foreign = metadata.uid() == 0 && !rustix::process::geteuid().is_root();
+    // The CSI driver of cert-manager writes mode 0440 also for a process of root.
+    let is_foreign =
+        metadata.uid() == 0 && (mode == 0o440 || !rustix::process::geteuid().is_root());
     let forbidden = if is_foreign { 0o037 } else { 0o077 };
     if mode & forbidden != 0 {
         return Err(PemFileError::Exposed {

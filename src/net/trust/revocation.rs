@@ -1,7 +1,7 @@
 //! Revoked certificates: certificate revocation lists (RFC 5280, section 5).
 //!
-//! A list is accepted if it was signed by one of the trusted authorities. It stays in effect after
-//! its `nextUpdate` time: a revoked certificate stays revoked.
+//! A list counts if its signer is a trusted authority, or an intermediate one in the chain that is checked. It stays in
+//! effect after its `nextUpdate` time: a revoked certificate stays revoked.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -23,15 +23,14 @@ use crate::model::Millis;
 pub struct Revocations {
     /// The issuer's distinguished name in DER, and the serial number.
     revoked: BTreeSet<(Vec<u8>, Vec<u8>)>,
-    /// The number of lists that no trusted authority has signed. They are ignored.
-    foreign: usize,
+    /// The lists whose signers are not known here. A peer may have one of them in its chain.
+    foreign: Vec<CertificateRevocationListDer<'static>>,
     /// The earliest time at which one of the lists is due for replacement.
     next_update: Option<Millis>,
 }
 
 impl Revocations {
-    /// Reads a PEM file with one or more lists. Only lists signed by one of the `authorities` are
-    /// accepted.
+    /// Reads a PEM file with one or more lists. `authorities`: the roots, and our own intermediates.
     pub fn read(
         path: &Path,
         authorities: &[CertificateDer<'static>],
@@ -57,12 +56,19 @@ impl Revocations {
                     path: path.to_owned(),
                 });
             };
-            all.add(&list, authorities);
+            if !all.add(&list, authorities) {
+                all.foreign.push(der.clone());
+            }
         }
         Ok(all)
     }
 
-    fn add(&mut self, list: &CertificateRevocationList<'_>, authorities: &[CertificateDer<'_>]) {
+    /// Returns whether one of the authorities has signed it.
+    fn add(
+        &mut self,
+        list: &CertificateRevocationList<'_>,
+        authorities: &[CertificateDer<'_>],
+    ) -> bool {
         let has_signed = |der: &CertificateDer<'_>| {
             parse_certificate(der).is_ok_and(|authority| {
                 authority.subject() == list.issuer()
@@ -70,8 +76,7 @@ impl Revocations {
             })
         };
         if !authorities.iter().any(has_signed) {
-            self.foreign += 1;
-            return;
+            return false;
         }
         let issuer = list.issuer().as_raw();
         for revoked in list.iter_revoked_certificates() {
@@ -82,6 +87,20 @@ impl Revocations {
             let next = millis(next);
             self.next_update = Some(self.next_update.map_or(next, |known| known.min(next)));
         }
+        true
+    }
+
+    /// Whether any certificate of a chain was revoked.
+    #[must_use]
+    pub fn covers_chain(&self, end_entity: &[u8], intermediates: &[CertificateDer<'_>]) -> bool {
+        let mut of_chain = Self::default();
+        for der in self.foreign.iter().filter(|_| !intermediates.is_empty()) {
+            if let Ok((_, list)) = CertificateRevocationList::from_der(der) {
+                of_chain.add(&list, intermediates);
+            }
+        }
+        let mut chain = intermediates.iter().map(AsRef::as_ref).chain([end_entity]);
+        chain.any(|der| self.covers(der) || of_chain.covers(der))
     }
 
     /// Whether a certificate was revoked. One that cannot be parsed counts as revoked, because no
@@ -110,10 +129,10 @@ impl Revocations {
         self.revoked.is_empty()
     }
 
-    /// The number of lists that were ignored because no trusted authority has signed them.
+    /// The number of lists whose signers are not known here.
     #[must_use]
     pub const fn foreign(&self) -> usize {
-        self.foreign
+        self.foreign.len()
     }
 
     /// The earliest time at which one of the lists is due for replacement.

@@ -1,9 +1,12 @@
 //! Verifies certificates: they must be issued by the cluster's authorities and not be revoked.
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use rustls::client::danger::HandshakeSignatureValid;
+use rustls::crypto::ring::default_provider;
 use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, OtherError, RootCertStore,
@@ -20,8 +23,25 @@ use crate::model::Millis;
 pub(in crate::net) struct Authorities {
     pub(in crate::net) roots: Arc<RootCertStore>,
     pub(in crate::net) revocations: Revocations,
-    /// When the first of the authorities expires.
-    pub(in crate::net) not_after: Millis,
+    /// When each of the roots is valid, in their order.
+    pub(in crate::net) periods: Vec<RangeInclusive<Millis>>,
+}
+
+impl Authorities {
+    /// The roots that are valid at this time. TLS itself does not check that.
+    pub(in crate::net) fn roots_at(&self, now: UnixTime) -> Arc<RootCertStore> {
+        let now = Millis(now.as_secs().saturating_mul(1_000));
+        if self.periods.iter().all(|period| period.contains(&now)) {
+            return Arc::clone(&self.roots);
+        }
+        let valid = self
+            .roots
+            .roots
+            .iter()
+            .zip(&self.periods)
+            .filter(|(_, period)| period.contains(&now));
+        Arc::new(valid.map(|(root, _)| root.clone()).collect())
+    }
 }
 
 #[cfg(test)]
@@ -30,7 +50,7 @@ impl Authorities {
         Self {
             roots: Arc::new(roots),
             revocations: Revocations::default(),
-            not_after: Millis(u64::MAX),
+            periods: Vec::new(),
         }
     }
 }
@@ -101,8 +121,10 @@ pub(in crate::net) fn check_revocation(
     end_entity: &CertificateDer<'_>,
     intermediates: &[CertificateDer<'_>],
 ) -> Result<(), rustls::Error> {
-    let mut chain = std::iter::once(end_entity).chain(intermediates);
-    if chain.any(|der| authorities.revocations.covers(der)) {
+    if authorities
+        .revocations
+        .covers_chain(end_entity, intermediates)
+    {
         return Err(Refused::error(end_entity, "it has been revoked (crl_file)"));
     }
     Ok(())
@@ -138,8 +160,17 @@ impl ClientCertVerifier for CallerVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let verified = self
-            .chains
+        let roots = self.authorities.roots_at(now);
+        let chains = if roots.len() == self.authorities.roots.len() {
+            Arc::clone(&self.chains)
+        } else {
+            let builder =
+                WebPkiClientVerifier::builder_with_provider(roots, Arc::new(default_provider()));
+            builder.build().map_err(|_no_roots| {
+                Refused::error(end_entity, "no authority in ca_file is valid now")
+            })?
+        };
+        let verified = chains
             .verify_client_cert(end_entity, intermediates, now)
             .map_err(|reason| Refused::of_chain(end_entity, &reason))?;
         check_revocation(&self.authorities, end_entity, intermediates)?;

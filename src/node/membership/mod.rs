@@ -74,10 +74,10 @@ use self::known_ids::{KnownIds, Members};
 #[cfg(any(test, feature = "testing"))]
 pub use self::memory::{DigestSets, MemoryBoard, MemoryDirectory};
 use self::published::{
-    BACKGROUND_KEY, BIRTH_KEY, LOAD_KEY, PARAMS_KEY, Params, RING_ID_KEY, RING_KEY, TABLE_KEY,
-    complete_in, entry_text, load_text,
+    BACKGROUND_KEY, BIRTH_KEY, DETAILS_KEY, LOAD_KEY, PARAMS_KEY, Params, RING_ID_KEY, RING_KEY,
+    TABLE_KEY, complete_in, details_text, entry_text, load_text,
 };
-pub use self::published::{HINTS_FOR_MAX, Load, Shared};
+pub use self::published::{Details, HINTS_FOR_MAX, Load, Shared};
 use self::refusals::Refusals;
 pub use self::roster::{Absence, Candidate, IncompatiblePeer, Wanted};
 use self::roster::{Gossiped, Refused, Roster, Todo};
@@ -687,8 +687,7 @@ impl Inner {
 
     /// Publishes this node's state. chitchat ignores values that have not changed.
     fn publish_state(&self, chitchat: &mut Chitchat, table_digest: &str) {
-        let load = lock(&self.load);
-        let load = load_text(&load);
+        let load = lock(&self.load).clone();
         let own = self.roster().own().map(entry_text);
         let state = chitchat.self_node_state();
         if let Some(own) = own {
@@ -698,7 +697,8 @@ impl Inner {
             state.set(RING_ID_KEY, ring_id);
         }
         state.set(TABLE_KEY, table_digest);
-        state.set(LOAD_KEY, load);
+        state.set(DETAILS_KEY, details_text(&load.details));
+        state.set(LOAD_KEY, load_text(&load));
         if let Some(port) = self.net.background_port() {
             state.set(BACKGROUND_KEY, port);
         }

@@ -7,6 +7,7 @@ use std::str::FromStr;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Millis, NodeId, NodeTag};
+use crate::net::CertificateEnd;
 use crate::ring::{MemberEntry, RingParams};
 use crate::wire::{WIRE_VERSION, WIRE_VERSION_OLDEST};
 
@@ -22,6 +23,8 @@ pub(super) const PARAMS_KEY: &str = "params";
 pub(super) const TABLE_KEY: &str = "table";
 /// [`Load`], as JSON.
 pub(super) const LOAD_KEY: &str = "load";
+/// [`Details`], as JSON. Nodes that were released without this key ignore it.
+pub(super) const DETAILS_KEY: &str = "details";
 /// The node's port for large values and background work.
 pub(super) const BACKGROUND_KEY: &str = "background";
 /// The epoch of the digests, and the number of their pages.
@@ -93,6 +96,17 @@ pub struct Load {
     /// The number of its data directory, if the ring names another one. Until the ring names this one, it cannot vote.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new_disk: Option<u64>,
+    /// Published under a key of its own: it seldom changes, and released nodes read no longer load.
+    #[serde(skip)]
+    pub details: Details,
+}
+
+/// The part of a [`Load`] that seldom changes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Details {
+    /// See [`CertificateEnd::due`].
+    pub certificate_due: Option<Millis>,
 }
 
 /// The nodes that act by this version of the ring, and are not syncing.
@@ -198,7 +212,26 @@ pub(super) fn parse_entry(text: &str) -> Option<MemberEntry> {
         .flatten()
 }
 
+pub(super) fn details_text(details: &Details) -> String {
+    serde_json::to_string(details).unwrap_or_default()
+}
+
+pub(super) fn parse_details(text: &str) -> Option<Details> {
+    (text.len() <= ENTRY_BYTES_MAX)
+        .then(|| serde_json::from_str(text).ok())
+        .flatten()
+}
+
 impl Load {
+    /// When its certificate expires, if it has one.
+    #[must_use]
+    pub fn certificate_end(&self) -> Option<CertificateEnd> {
+        Some(CertificateEnd::published(
+            self.certificate_until?,
+            self.details.certificate_due,
+        ))
+    }
+
     /// What a node publishes before it has measured anything. The others act on its wire version at once.
     pub(super) fn at_start() -> Self {
         Self {

@@ -22,8 +22,8 @@ use super::gossip_id::GossipId;
 use super::known_ids::{Members, members_max};
 use super::peer::{ConnectionState, Peer};
 use super::published::{
-    BIRTH_KEY, LOAD_KEY, Load, PARAMS_KEY, Params, RING_ID_KEY, RING_KEY, TABLE_KEY, parse_entry,
-    parse_load,
+    BIRTH_KEY, DETAILS_KEY, LOAD_KEY, Load, PARAMS_KEY, Params, RING_ID_KEY, RING_KEY, TABLE_KEY,
+    parse_details, parse_entry, parse_load,
 };
 use super::views::as_decided;
 use crate::digest::DigestSet;
@@ -285,7 +285,12 @@ impl Roster {
         let entry = value(RING_KEY).and_then(|text| parse_entry(&text));
         peer.entry = entry.filter(|entry| entry.id == id && entry.incarnation == *incarnation);
         peer.read_digests(*value);
-        peer.load = value(LOAD_KEY).and_then(|text| parse_load(&text));
+        let details = value(DETAILS_KEY)
+            .and_then(|text| parse_details(&text))
+            .unwrap_or_default();
+        peer.load = value(LOAD_KEY)
+            .and_then(|text| parse_load(&text))
+            .map(|load| Load { details, ..load });
         peer.table_digest = value(TABLE_KEY);
         peer.ring_id = value(RING_ID_KEY).and_then(|text| text.parse().ok());
         if peer.ring_id.is_some() {
