@@ -740,12 +740,13 @@ fn chitchat_config(config: &Config, id: GossipId, table: &MemberTable) -> Chitch
     // Known members serve as seeds too, so that a node can rejoin even if its seeds are down.
     let members = table.entries().filter(|entry| entry.id != config.id);
     let members = members.map(|entry| entry.quic.to_string());
+    let addresses = config.seeds.iter().filter(|seed| seeds::is_address(seed));
     ChitchatConfig {
         chitchat_id: id.to_chitchat(),
         cluster_id: config.params.cluster.clone(),
         gossip_interval: config.gossip_interval,
         listen_addr: config.quic,
-        seed_nodes: config.seeds.iter().cloned().chain(members).collect(),
+        seed_nodes: addresses.cloned().chain(members).collect(),
         failure_detector_config: FailureDetectorConfig {
             phi_threshold: PHI_THRESHOLD,
             sampling_window_size: SAMPLES,

@@ -1,63 +1,101 @@
 //! Seeds that are host names: they are resolved periodically, because their addresses change.
 //!
 //! In Kubernetes the name of a headless service has an address for each pod, and the first pods start before it
-//! has any. chitchat resolves names once a minute. A node without any peers needs to do it more often.
+//! has any. chitchat gets only the seeds that are addresses: it would look up names before it starts, without a deadline.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::net::lookup_host;
-use tokio::time::timeout;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
 use tracing::{debug, info, warn};
 
 use super::{Config, Inner, Seeds};
 
+/// The addresses of each name that was looked up.
+type Found = BTreeMap<String, BTreeSet<SocketAddr>>;
+
 impl Inner {
-    /// Gossips with the current addresses of the seeds, for as long as the environment's tasks run. Does nothing
-    /// if all seeds are addresses, because chitchat contacts those itself.
+    /// Gossips with the current addresses of the seeds that are names, for as long as the environment's tasks run.
     pub(super) async fn follow_seeds(self: Arc<Self>) {
-        let seeds = self.config.seeds.iter();
-        let names: Vec<String> = seeds
-            .filter(|seed| seed.parse::<SocketAddr>().is_err())
-            .cloned()
+        let names: BTreeSet<_> = self
+            .config
+            .seeds
+            .iter()
+            .filter(|seed| !is_address(seed))
             .collect();
-        if names.is_empty() {
-            return;
+        let found = watch::Sender::new(Found::new());
+        let lookups = names.iter().map(|name| self.follow_name(name, &found));
+        if !names.is_empty() {
+            tokio::join!(
+                join_all(lookups),
+                self.greet_seeds(found.subscribe(), names.len())
+            );
         }
-        let mut known = BTreeSet::new();
+    }
+
+    /// Looks up one name again and again. A lookup cannot be cancelled, so the next one begins only when it has ended.
+    async fn follow_name(&self, name: &str, found: &watch::Sender<Found>) {
+        let mut has_warned = false;
         loop {
-            let mut found = resolve(&names).await;
-            if found.is_empty() {
-                // The name service may be down while the nodes are not.
-                found.clone_from(&known);
+            let addresses = lookup_host(name).await.map(BTreeSet::from_iter);
+            found.send_modify(|found| {
+                let known = found.entry(name.to_owned()).or_default();
+                match addresses {
+                    Ok(addresses) => {
+                        for addr in addresses.difference(known) {
+                            info!(%addr, "found a new address for a seed");
+                        }
+                        (*known, has_warned) = (addresses, false);
+                    }
+                    // The last addresses stay: the name service may be down while the nodes are not.
+                    Err(error) if !std::mem::replace(&mut has_warned, true) => {
+                        warn!(name, %error, "cannot resolve a seed")
+                    }
+                    Err(_) => {}
+                }
+            });
+            let is_alone = self.net.peers().borrow().is_empty();
+            sleep(if is_alone { ALONE_PAUSE } else { PAUSE }).await;
+        }
+    }
+
+    /// Gossips with the addresses at which no member is known. chitchat keeps in touch with the others.
+    async fn greet_seeds(&self, mut found: watch::Receiver<Found>, names: usize) {
+        loop {
+            let of_names = found.borrow_and_update().clone();
+            let mut addresses: BTreeSet<_> = of_names.values().flatten().copied().collect();
+            if of_names.len() == names {
+                self.roster().founding.seeds = classify(&self.config, &addresses);
             }
-            self.roster().founding.seeds = classify(&self.config, &found);
-            for addr in found.difference(&known) {
-                info!(%addr, "found a new address for a seed");
+            let view = Arc::clone(&self.view.borrow());
+            for member in view.members().iter().filter(|member| member.reachable) {
+                addresses.remove(&member.quic);
             }
-            let connected = Arc::clone(&self.net.peers().borrow());
-            let is_alone = connected.is_empty();
-            let unconnected = found
-                .iter()
-                .filter(|addr| **addr != self.config.quic)
-                .filter(|addr| !connected.values().any(|peer| peer == *addr));
-            for &addr in unconnected.take(ADDRESSES_MAX) {
+            addresses.retain(|addr| !is_own(*addr, self.config.quic));
+            for &addr in addresses.iter().take(ADDRESSES_MAX) {
                 if let Err(error) = self.gossip().chitchat.gossip(addr) {
                     debug!(%addr, %error, "cannot gossip with a seed");
                 }
             }
-            known = found;
-            let pause = if is_alone { ALONE_PAUSE } else { PAUSE };
-            tokio::time::sleep(pause).await;
+            let is_settled = view.epoch().is_some() && view.is_whole();
+            let pause = if is_settled {
+                ALONE_PAUSE
+            } else {
+                self.config.gossip_interval
+            };
+            drop(timeout(pause, found.changed()).await);
         }
     }
 
     /// Warns once if this node still waits for its first ring after a while. Failed dials are not logged as warnings,
     /// because they are normal while a cluster starts.
     pub(super) async fn warn_without_ring(self: Arc<Self>) {
-        tokio::time::sleep(WARN_AFTER).await;
+        sleep(WARN_AFTER).await;
         let view = Arc::clone(&self.view.borrow());
         let birth = self.roster().birth();
         if let Some(why) = birth.wait(&view) {
@@ -95,23 +133,13 @@ fn is_own(addr: SocketAddr, own: SocketAddr) -> bool {
     addr == own || (addr.port() == own.port() && is_localhost(addr.ip()) && has_localhost)
 }
 
-async fn resolve(names: &[String]) -> BTreeSet<SocketAddr> {
-    let mut found = BTreeSet::new();
-    for name in names {
-        match timeout(LOOKUP_MAX, lookup_host(name)).await {
-            Ok(Ok(addresses)) => found.extend(addresses),
-            // chitchat logs this as well, as a warning.
-            Ok(Err(error)) => debug!(name, %error, "cannot resolve a seed"),
-            Err(_) => debug!(name, "timeout while resolving a seed"),
-        }
-    }
-    found
+pub(super) fn is_address(seed: &str) -> bool {
+    seed.parse::<SocketAddr>().is_ok()
 }
 
 const ALONE_PAUSE: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_secs(30);
 /// Nodes that are started together have their ring long before.
 const WARN_AFTER: Duration = Duration::from_secs(30);
-const LOOKUP_MAX: Duration = Duration::from_secs(5);
 /// In a large cluster a few seeds are enough: they know the other nodes.
 const ADDRESSES_MAX: usize = 16;
