@@ -106,9 +106,9 @@ spec:
             - {name: quic, containerPort: 7479, protocol: UDP}
             - {name: background, containerPort: 7480, protocol: UDP}
             - {name: http, containerPort: 7579, protocol: TCP}
-          # The application starts after this has succeeded.
+          # The application starts when the node serves, or after 30 s without a ring.
           startupProbe:
-            exec: {command: [/usr/bin/quorate, health]}
+            exec: {command: [/usr/bin/quorate, health, --started]}
             periodSeconds: 1
             timeoutSeconds: 3
             failureThreshold: 60

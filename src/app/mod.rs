@@ -199,6 +199,7 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
         settings: parts::shared_settings(settings),
         certificate_until: doors.certificate_until,
         is_stopping: Arc::default(),
+        has_started: watch::Sender::default(),
         change_timer: Arc::default(),
         change_watch: Arc::default(),
         sync_progress: Arc::default(),

@@ -122,6 +122,7 @@ impl Service {
         } = Joined::start(settings, env, &credentials, memory, ring).await?;
         env.tasks.spawn(trim_after_growth(env.tasks.clone()));
         env.tasks.spawn(measure_memory(node.status.clone()));
+        env.tasks.spawn(node.status.clone().finish_start());
         let certificates = Arc::new(CertificateWatch::default());
         let takeover = Arc::new(Takeover::new(Arc::clone(&listeners)));
         let (resp, reloads) = start_servers(
@@ -161,6 +162,29 @@ impl Service {
     /// Resolves when another process takes over from this one, which then has to stop.
     pub async fn taken_over(&self) {
         self.takeover.requested().await;
+    }
+
+    /// Resolves when the application may start: see [`NodeStatus::finish_start`].
+    pub async fn started(&self) {
+        drop(
+            self.status
+                .has_started
+                .subscribe()
+                .wait_for(|has_started| *has_started)
+                .await,
+        );
+    }
+
+    /// The node continues the work of another process, so no client must wait for its start.
+    pub fn skip_start(&self) {
+        self.status.has_started.send_replace(true);
+    }
+
+    /// How long a stop may take with the present settings.
+    #[must_use]
+    pub fn stop_time_max(&self) -> Duration {
+        let leaves = self.settings.on_shutdown == OnShutdown::Leave;
+        5 * self.settings.shutdown_timeout + u32::from(leaves) * self.settings.leave_timeout
     }
 
     /// The state of the node, in one line.
@@ -507,6 +531,7 @@ impl NodeFacts for Facts {
             tombstones: store.tombstones(),
             bytes: store.bytes(),
             uptime_s: self.status.uptime_s(),
+            is_starting: !*self.status.has_started.borrow(),
         }
     }
 

@@ -19,6 +19,9 @@ pub struct HealthArgs {
     /// its data, or it is stopping
     #[arg(long)]
     ready: bool,
+    /// Exit 1 also until it serves commands for the first time, but for at most 30 s: for startup probes
+    #[arg(long)]
+    started: bool,
     #[command(flatten)]
     admin: AdminArgs,
 }
@@ -51,6 +54,19 @@ pub fn health(args: &HealthArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         let answer =
             serde_json::json!({ "alive": true, "ready": not_ready.is_none(), "why": not_ready });
         writeln!(out, "{answer}")?;
+    }
+    if args.started
+        && !matches!(
+            args.admin.request(&AdminRequest::Started)?,
+            AdminReply::Started(true)
+        )
+    {
+        bail!(
+            "still starting: {}",
+            not_ready
+                .as_deref()
+                .unwrap_or("too few of the other nodes are ready")
+        );
     }
     match not_ready {
         Some(why) if args.ready => bail!("not ready: {why}"),

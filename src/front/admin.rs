@@ -148,6 +148,8 @@ pub enum AdminRequest {
     Addresses,
     /// The length of the longest value that the node takes.
     ValueLimit,
+    /// Whether the application may start.
+    Started,
 }
 
 /// The answer to an [`AdminRequest`].
@@ -204,6 +206,8 @@ pub enum AdminReply {
     Addresses(Vec<ListenAddress>),
     /// To `ValueLimit`.
     ValueLimit(u64),
+    /// To `Started`.
+    Started(bool),
 }
 
 /// Starts the server; it runs until the tasks of the environment end.
@@ -375,6 +379,7 @@ async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
         AdminRequest::ValueLimit => {
             return AdminReply::ValueLimit(desk.resp.value_bytes_max() as u64);
         }
+        AdminRequest::Started => return AdminReply::Started(*status.has_started.borrow()),
         AdminRequest::Addresses => return AdminReply::Addresses(desk.addresses.clone()),
         AdminRequest::TakeOver => return AdminReply::Error(TAKE_OVER_HERE.to_owned()),
         AdminRequest::RingPlan(request) => {

@@ -19,7 +19,7 @@ use tracing::{Level, debug, error, info, warn};
 use self::log::Log;
 use self::takeover::{check_addresses, release, suggest_take_over, take_over};
 use crate::app::{Preloaded, Service, Stopped, admin_socket, check_files};
-use crate::config::{Checked, LogFormat, OnShutdown, Settings, Sources};
+use crate::config::{Checked, LogFormat, Settings, Sources};
 use crate::env::{
     Clock, Env, Listeners, RealDisk, SeededRng, SystemClock, Tasks, become_background,
     limit_arenas, reuse_freed_blocks,
@@ -164,7 +164,10 @@ async fn serve(
         .set_background(process.background.handle().clone());
     let mut node = Service::start(settings, env, preloaded, Arc::new(listeners)).await?;
     log.report_suppressed(&env.tasks);
-    notify::ready(&node.summary());
+    if args.take_over {
+        node.skip_start();
+    }
+    let mut has_started = false;
     notify::feed_watchdog(node.admin_socket(), &env.tasks);
     let mut ticks = tokio::time::interval(CHECK_INTERVAL);
     loop {
@@ -173,13 +176,21 @@ async fn serve(
             _ = terminate.recv() => break info!("stopping (SIGTERM)"),
             _ = interrupt.recv() => break info!("stopping (SIGINT)"),
             () = node.taken_over() => break info!("stopping: another process takes over"),
+            () = node.started(), if !has_started => {
+                has_started = true;
+                notify::ready(&node.summary());
+            }
             _ = hangup.recv() => {
                 info!("reloading the configuration (SIGHUP)");
-                notify::reloading();
+                if has_started {
+                    notify::reloading();
+                }
                 if let Err(error) = reload(args, &mut node, log) {
                     node.on_refused_reload(&error);
                 }
-                notify::ready(&node.summary());
+                if has_started {
+                    notify::ready(&node.summary());
+                }
             }
             _ = ticks.tick() => {
                 node.check_certificates();
@@ -187,13 +198,7 @@ async fn serve(
             }
         }
     }
-    let leaves = settings.on_shutdown == OnShutdown::Leave;
-    let leaving_max = if leaves {
-        settings.leave_timeout
-    } else {
-        Duration::ZERO
-    };
-    notify::stopping(5 * settings.shutdown_timeout + leaving_max);
+    notify::stopping(node.stop_time_max());
     let stopped = node.stop(settings.shutdown_timeout).await;
     info!("stopped");
     Ok(stopped)

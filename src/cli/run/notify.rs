@@ -39,11 +39,12 @@ pub(super) fn reloading() {
 
 /// The node is stopping, which may take so long.
 pub(super) fn stopping(wait_max: Duration) {
-    let us = u32::try_from(wait_max.as_micros()).unwrap_or(u32::MAX);
+    // The field of the library has 32 bits, which is 71 minutes.
+    let extension = format!("EXTEND_TIMEOUT_USEC={}", wait_max.as_micros());
     notify(&[
         NotifyState::Stopping,
         NotifyState::Status("stopping: finishing requests in progress"),
-        NotifyState::ExtendTimeoutUsec(us),
+        NotifyState::Custom(&extension),
     ]);
 }
 

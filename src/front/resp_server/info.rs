@@ -171,8 +171,12 @@ fn memory_policy(shared: &Shared) -> &'static str {
     }
 }
 
-fn persistence(_: &Shared, text: &mut String) {
-    line!(text, "loading:0");
+fn persistence(shared: &Shared, text: &mut String) {
+    line!(
+        text,
+        "loading:{}",
+        u8::from(shared.facts.local().is_starting)
+    );
     line!(text, "rdb_bgsave_in_progress:0");
     line!(text, "aof_enabled:0");
 }

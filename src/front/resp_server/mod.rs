@@ -216,6 +216,8 @@ pub struct LocalFacts {
     pub bytes: u64,
     /// Seconds since the node started.
     pub uptime_s: u64,
+    /// Commands may still fail because the node has just started.
+    pub is_starting: bool,
 }
 
 /// The RESP server; it runs until the tasks of its environment end.

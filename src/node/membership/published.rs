@@ -107,6 +107,8 @@ pub struct Load {
 pub struct Details {
     /// See [`CertificateEnd::due`].
     pub certificate_due: Option<Millis>,
+    /// It has just started, and does not vote on updates yet.
+    pub abstains: bool,
 }
 
 /// The nodes that act by this version of the ring, and are not syncing.

@@ -1,6 +1,7 @@
 //! This home's part in the order of a key's writes: its votes on updates, and on plain writes that are sent once.
 
 use serde_bytes::Bytes as ByteSlice;
+use tokio::time::Instant;
 
 use super::serve::{Caller, Context, ReplicaService, proposed, write_answer};
 use super::{Replica, Voting, Written};
@@ -17,6 +18,12 @@ impl Replica {
     #[must_use]
     pub fn is_ordered(&self) -> bool {
         self.oldest_peer() >= ORDER_SINCE
+    }
+
+    /// Whether the time after a start is over in which it votes on no update.
+    #[must_use]
+    pub fn has_begun_voting(&self, now: Instant) -> bool {
+        self.sync_state.votes_from.is_none_or(|from| now >= from)
     }
 
     /// See [`Store::apply_once`](crate::store::Store::apply_once).

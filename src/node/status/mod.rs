@@ -1,5 +1,7 @@
 //! The status of a node and of the ring as this node sees it, for operators and tools.
 
+mod readiness;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
@@ -7,9 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use thiserror::Error;
 use tokio::sync::watch;
 
+pub use self::readiness::NotReady;
 use super::anti_entropy::{AntiEntropy, RepairReport};
 use super::clock_probe::ClockProbe;
 use super::coordinator::Coordinator;
@@ -28,11 +30,9 @@ use super::ring_progress::{ChangeTimer, RingChange, Stored, SyncProgress};
 use super::ring_requests::{RingDesk, RingLoss, RingRequest, StuckRing};
 use super::transfers::Transfers;
 use crate::env::Env;
-use crate::model::{
-    ClockDrift, Database, HlcTime, KeyHasher, Millis, NodeId, NodeTag, PartitionId, Version,
-};
+use crate::model::{Database, HlcTime, KeyHasher, Millis, NodeId, NodeTag, PartitionId, Version};
 use crate::net::{CertificateEnd, days_left, utc_text};
-use crate::ring::{Member, MemberState, Phase, Role, View};
+use crate::ring::{Member, MemberState, Phase, View};
 use crate::store::Store;
 use crate::wire::WIRE_VERSION;
 
@@ -67,6 +67,8 @@ pub struct NodeStatus {
     pub certificate_until: watch::Receiver<Option<CertificateEnd>>,
     /// Whether the node is being stopped.
     pub is_stopping: Arc<AtomicBool>,
+    /// See [`Self::finish_start`].
+    pub has_started: watch::Sender<bool>,
     /// How long the present change of the ring takes.
     pub change_timer: Arc<ChangeTimer>,
     /// How the last change of the ring has ended.
@@ -180,49 +182,6 @@ pub struct NodeRow {
     pub certificate_due: bool,
 }
 
-/// Why a node cannot serve requests for all keys.
-#[derive(Debug, Clone, PartialEq, Eq, Error)]
-pub enum NotReady {
-    /// It is about to stop.
-    #[error("the node is being stopped")]
-    Stopping,
-    /// Most nodes refuse what it writes.
-    #[error("most nodes refuse this node's clock, which is {ahead_ms} ms ahead")]
-    ClockRefused {
-        /// How far it is ahead, in milliseconds.
-        ahead_ms: u64,
-    },
-    /// Its hybrid clock is too far ahead of the wall clock.
-    #[error("the hybrid clock is wrong: {0}")]
-    ClockWrong(ClockDrift),
-    /// Too few nodes that hold data can be reached.
-    #[error("too few nodes with data can be reached: {reachable} of the {need} that are needed")]
-    Alone {
-        /// How many can be reached.
-        reachable: usize,
-        /// How many r and w need.
-        need: usize,
-    },
-    /// The nodes of a new cluster have not agreed on their ring yet.
-    #[error("the ring is still being formed")]
-    Forming,
-    /// The first epoch cannot be decided now.
-    #[error(transparent)]
-    Unborn(BirthWait),
-    /// It started a moment ago.
-    #[error("the node is not a voter on atomic updates yet")]
-    NoVoter,
-    /// The ring cannot spare a member until this node is one.
-    #[error("the node is still joining, and r and w need all present members")]
-    Joining,
-    /// It copies what it may have lost.
-    #[error("{partitions} {} still syncing", if *partitions == 1 { "partition is" } else { "partitions are" })]
-    Syncing {
-        /// How many.
-        partitions: usize,
-    },
-}
-
 /// The state of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -288,6 +247,7 @@ impl NodeStatus {
             certificate_until: certificate.map(|end| end.until),
             details: Details {
                 certificate_due: certificate.map(|end| end.due),
+                abstains: !self.replica.has_begun_voting(self.env.clock.monotonic()),
             },
             settings: self.settings,
             flushes: self.flushes(),
@@ -662,65 +622,6 @@ impl NodeStatus {
         self.membership.publish_stopping(is_stopping).await;
     }
 
-    /// Whether requests for all keys can be served now.
-    ///
-    /// # Errors
-    /// The first reason that they cannot.
-    pub fn readiness(&self) -> Result<(), NotReady> {
-        if self.is_stopping.load(Ordering::Relaxed) {
-            return Err(NotReady::Stopping);
-        }
-        if let Some(ahead_ms) = self.replica.refused_ahead_ms() {
-            return Err(NotReady::ClockRefused { ahead_ms });
-        }
-        if let Some(drift) = self.replica.clock_ahead(self.env.clock.wall()) {
-            return Err(NotReady::ClockWrong(drift));
-        }
-        if let Some(why) = self.birth_wait() {
-            return Err(NotReady::Unborn(why));
-        }
-        if self.is_forming() {
-            return Err(NotReady::Forming);
-        }
-        let view = self.coordinator.view();
-        let quorum = self.coordinator.config().quorum;
-        let need = usize::from(quorum.r().max(quorum.w()));
-        let members = view.members().iter();
-        let reachable = members.filter(|m| m.reachable && view.homes_held(m.tag) > 0);
-        let reachable = reachable.count();
-        if reachable < need {
-            return Err(NotReady::Alone { reachable, need });
-        }
-        if reachable == need && self.is_joining(&view) {
-            // In a rolling restart with leaves, the next node could not leave, and would be stopped all the same.
-            return Err(NotReady::Joining);
-        }
-        // Rolling restarts wait for this. There is a time limit, because the nodes to copy from may be down.
-        match (self.syncing_partitions(), self.has_votes()) {
-            (0, true) => Ok(()),
-            _ if self.stuck_for() >= STUCK_MAX => Ok(()),
-            (0, false) => Err(NotReady::NoVoter),
-            (partitions, _) => Err(NotReady::Syncing { partitions }),
-        }
-    }
-
-    /// Whether this node is about to get data in a ring, or is getting it. Not if that has made no progress for a minute.
-    fn is_joining(&self, view: &View) -> bool {
-        match view.member(self.self_id.tag()).map(|own| own.state) {
-            Some(MemberState::Joining) => {
-                let now = self.env.clock.monotonic();
-                !self.change_timer.has_stalled(view.version(), now)
-            }
-            Some(MemberState::Up | MemberState::Leaving | MemberState::Left) => false,
-            None => {
-                let nodes = self.membership.candidates();
-                let mut waiting = waiting_joins(view, &nodes).map(|node| &node.entry);
-                self.uptime_s() < STUCK_MAX.as_secs()
-                    && waiting.any(|node| node.id == self.self_id && node.role == Role::Member)
-            }
-        }
-    }
-
     /// The home nodes of a key, and the nodes that stand in for them.
     #[must_use]
     pub fn owners(&self, key: &str) -> KeyOwners {
@@ -750,6 +651,3 @@ fn share(held: usize, copies: usize) -> f64 {
     let share = held as f64 / copies as f64;
     share
 }
-
-/// Far longer than a sync takes if the other homes are up.
-const STUCK_MAX: Duration = Duration::from_secs(60);
