@@ -3,6 +3,21 @@
 groups:
   - name: quorate
     rules:
+      # All other rules need the metrics of a running node.
+      - alert: QuorateNodeDown
+        expr: up == 0 and on (job, instance) last_over_time(quorate_build_info[1d])
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot be scraped"
+          description: "The node is down, or its http_listen cannot be reached. See its log."
+      - alert: QuorateAllNodesGone
+        expr: absent(quorate_build_info)
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "No Quorate node reports metrics"
+          description: "All nodes are down, or Prometheus does not find them."
       - alert: QuorateRequestsFail
         expr: sum by (job) (rate(quorate_quorums_not_met_total[5m])) > 0.001 * sum by (job) (rate(quorate_quorums_total[5m]))
         for: 1m

@@ -95,7 +95,8 @@ spec:
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
-            - {name: QUORATE_QUIC_ADVERTISE, value: "$(POD_IP):7479"}
+            # The brackets suit IPv4 and IPv6.
+            - {name: QUORATE_QUIC_LISTEN, value: "[$(POD_IP)]:7479"}
             - {name: QUORATE_CERT_FILE, value: /etc/quorate/certs/$(QUORATE_NODE).pem}
             - {name: QUORATE_KEY_FILE, value: /etc/quorate/certs/$(QUORATE_NODE).key}
             # Two of these begin the ring, so pods that do not see each other yet cannot begin two. Leave it
@@ -130,7 +131,8 @@ spec:
               # SIGTERM stops the node.
               exec: {command: [/usr/bin/quorate, ring, leave]}
           resources:
-            requests: {cpu: 250m, memory: 512Mi}
+            # As much as the limit: a cache fills up, and pods above their request are evicted first.
+            requests: {cpu: 250m, memory: 1Gi}
             # The node evicts records before it uses 80 % of this (max_memory).
             limits: {memory: 1Gi}
           securityContext:
@@ -179,7 +181,6 @@ data:
     cluster = "shop"
     data_dir = "/var/lib/quorate"
     ca_file = "/etc/quorate/certs/ca.pem"
-    quic_listen = "0.0.0.0:7479"
     # The network policy must allow it.
     quic_background_port = 7480
     # Resolved repeatedly, because the pods behind the name change.
@@ -187,7 +188,7 @@ data:
     # Redis clients of this pod only.
     resp_listen = "127.0.0.1:7379"
     # For the kubelet and Prometheus: health and metrics, read-only.
-    http_listen = "0.0.0.0:7579"
+    http_listen = "[::]:7579"
     log_format = "json"
 ---
 apiVersion: policy/v1

@@ -8,6 +8,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, AtomicI32, Ordering};
 use std::time::Duration;
 
+#[cfg(target_os = "linux")]
 use rustix::process::setpriority_process;
 use tokio::time::Instant;
 
@@ -33,7 +34,8 @@ pub fn become_background(nice: i32) -> io::Result<()> {
     }
     GAVE_WAY_AT.set(Some(SystemClock.monotonic()));
     NICE.store(nice, Ordering::Relaxed);
-    // On Linux, this concerns only the calling thread.
+    // Other systems would lower the priority of the whole process.
+    #[cfg(target_os = "linux")]
     setpriority_process(None, nice)?;
     #[cfg(target_os = "linux")]
     set_slices(0, LONG_SLICE_NANOS)?;

@@ -48,22 +48,23 @@ pub fn control_group_bytes() -> Option<u64> {
 fn least_limit(root: &Path, groups: &str) -> Option<u64> {
     let of_line = |line: &str| {
         // Version 2 has one line, `0::/path`. Version 1 has one for each controller.
-        let (dir, file, group) = match line.strip_prefix("0::/") {
-            Some(group) => ("", "memory.max", group),
+        let (dir, files, group): (_, &[&str], _) = match line.strip_prefix("0::/") {
+            // Above `memory.high` the process is throttled.
+            Some(group) => ("", &["memory.max", "memory.high"], group),
             None => (
                 "memory",
-                "memory.limit_in_bytes",
+                &["memory.limit_in_bytes"],
                 line.split_once(":memory:/")?.1,
             ),
         };
-        let limit = |group| {
-            fs::read_to_string(root.join(dir).join(group).join(file))
-                .ok()?
-                .trim()
-                .parse()
-                .ok()
-        };
-        Path::new(group).ancestors().filter_map(limit).min()
+        let paths = Path::new(group).ancestors().flat_map(|group| {
+            files
+                .iter()
+                .map(move |file| root.join(dir).join(group).join(file))
+        });
+        paths
+            .filter_map(|path| fs::read_to_string(path).ok()?.trim().parse().ok())
+            .min()
     };
     groups
         .lines()
@@ -169,6 +170,7 @@ mod tests {
         for (file, limit) in [
             ("a/memory.max", "100\n"),
             ("a/b/memory.max", "max\n"),
+            ("a/c/memory.high", "50\n"),
             ("memory/memory.limit_in_bytes", "9223372036854771712\n"),
             ("memory/a/memory.limit_in_bytes", "200\n"),
         ] {
@@ -176,6 +178,7 @@ mod tests {
             fs::create_dir_all(file.parent().unwrap()).unwrap();
             fs::write(file, limit).unwrap();
         }
+        assert_eq!(least_limit(root.path(), "0::/a/c\n"), Some(50));
         assert_eq!(least_limit(root.path(), "0::/a/b\n"), Some(100));
         assert_eq!(
             least_limit(root.path(), "5:cpu:/\n4:memory:/a/b\n0::/\n"),

@@ -161,7 +161,7 @@ pub fn receive_sockets(stream: &UnixStream) -> io::Result<Vec<OwnedFd>> {
         stream,
         &mut [IoSliceMut::new(&mut byte)],
         &mut ancillary,
-        RecvFlags::CMSG_CLOEXEC,
+        RECEIVE_FLAGS,
     )?;
     if received.bytes == 0 {
         let why = "it did not hand over its sockets: perhaps another process takes over already";
@@ -186,7 +186,7 @@ fn send_connection(mut stream: &UnixStream, connection: &MovedConnection) -> io:
         stream,
         &[IoSlice::new(&length)],
         &mut ancillary,
-        SendFlags::NOSIGNAL,
+        SendFlags::empty(),
     )?;
     stream.write_all(&length[sent..])?;
     stream.write_all(&connection.state)
@@ -211,7 +211,7 @@ pub fn receive_connections(
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);
         let mut length = [0; size_of::<u32>()];
         let parts = &mut [IoSliceMut::new(&mut length)];
-        let received = recvmsg(stream, parts, &mut ancillary, RecvFlags::CMSG_CLOEXEC)?;
+        let received = recvmsg(stream, parts, &mut ancillary, RECEIVE_FLAGS)?;
         if received.bytes == 0 {
             return Ok(());
         }
@@ -236,6 +236,12 @@ const BEGIN: &[u8] = b"\0begin";
 const SEND_MAX: Duration = Duration::from_secs(1);
 /// RESP over TCP and Unix sockets, and HTTP.
 const SOCKETS_MAX: usize = 3;
+
+#[cfg(target_os = "linux")]
+const RECEIVE_FLAGS: RecvFlags = RecvFlags::CMSG_CLOEXEC;
+/// Not all systems have that flag. A node starts no programs that could inherit the sockets.
+#[cfg(not(target_os = "linux"))]
+const RECEIVE_FLAGS: RecvFlags = RecvFlags::empty();
 
 #[cfg(test)]
 mod tests {
