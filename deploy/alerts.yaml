@@ -91,6 +91,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} could not reload changed certificates"
           description: "It still uses the old ones. Its log and `quorate doctor` show what is wrong with the new ones."
+      - alert: QuorateSettingsDiffer
+        expr: quorate_settings_differing > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "Settings of {{ $labels.instance }} differ from those of other nodes"
+          description: "`quorate doctor` shows which. Give all nodes the same values."
       - alert: QuorateOtherParameters
         expr: quorate_peers_with_other_parameters > 0
         for: 1m

@@ -11,12 +11,14 @@ mod service;
 mod trust;
 mod versions;
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use thiserror::Error;
 use tokio::sync::watch;
 use tokio::time::sleep;
+use tracing::warn;
 
 pub use self::parts::{
     Unusable, admin_socket, check_files, check_files_of_service, listen_addresses, tombstone_age,
@@ -27,7 +29,7 @@ use crate::config::Settings;
 use crate::env::{Clock, DiskError, Env};
 use crate::front::client_server::{self, ClientServer};
 use crate::front::peer_server::PeerServer;
-use crate::model::{Epoch, Hlc, KeyHasher, MemoryLimit, NodeTag};
+use crate::model::{Epoch, Hlc, KeyHasher, MemoryLimit, NodeId, NodeTag};
 use crate::net::{CertificateEnd, Transport};
 use crate::node::agreed_clock::AgreedClock;
 use crate::node::anti_entropy::{self, AntiEntropy, DigestGossip, Responder};
@@ -42,7 +44,7 @@ use crate::node::pubsub::{Channels, EventClasses, KeyEvent};
 use crate::node::replica::serve::ReplicaService;
 use crate::node::replica::{Merging, Replica, SyncState, voting_delay};
 use crate::node::ring_changes::{self, RingChanges};
-use crate::node::status::NodeStatus;
+use crate::node::status::{Mismatch, NodeStatus};
 use crate::node::sweeper::sweep;
 use crate::node::sync::{SyncTask, head_start};
 use crate::node::transfers::Transfers;
@@ -199,12 +201,14 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
         settings: parts::shared_settings(settings),
         certificate_until: doors.certificate_until,
         is_stopping: Arc::default(),
+        compared: Arc::default(),
         has_started: watch::Sender::default(),
         change_timer: Arc::default(),
         change_watch: Arc::default(),
         sync_progress: Arc::default(),
         transfers: Arc::clone(&plan.transfers),
     };
+    status.set_compared(settings.compared());
     let channels = Arc::clone(&plan.channels);
     let peer_server = peer_server(&status, Arc::clone(&plan.service), Arc::clone(&channels));
     let sync = plan.sync(Arc::clone(&peer_server));
@@ -474,7 +478,7 @@ async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>, channels: A
         status.env.tasks.spawn(versions.store(&status.env));
     }
     let mut ring = directory.view();
-    let started_at = status.load().started_at;
+    let (started_at, mut mismatches) = (status.started_at, Vec::new());
     loop {
         status.membership.publish_load(Load {
             key_events: channels.key_events().own().bits(),
@@ -496,6 +500,7 @@ async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>, channels: A
             status.follow_flushes(&load.flushes);
         }
         let view = Arc::clone(&ring.borrow_and_update());
+        follow_settings(&status, &loads, &mut mismatches);
         let published = loads.iter().map(|(id, load)| (id.tag(), load.wire_version));
         let oldest = versions.on_gossip(&view, published);
         status.replica.set_oldest_peer(oldest);
@@ -532,6 +537,28 @@ async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>, channels: A
             () = sleep(PUBLISH_INTERVAL) => {}
         }
     }
+}
+
+/// Logs each setting once that differs from those of the members, and holds back the rules that not all of them have.
+fn follow_settings(
+    status: &NodeStatus,
+    loads: &BTreeMap<NodeId, Load>,
+    logged: &mut Vec<Mismatch>,
+) {
+    let found = status.mismatches(loads);
+    for mismatch in found.iter().filter(|mismatch| !logged.contains(mismatch)) {
+        warn!("{mismatch}: give all nodes the same value");
+    }
+    *logged = found;
+    let view = status.coordinator.view();
+    let of_members = view
+        .members()
+        .iter()
+        .filter_map(|member| loads.get(&member.id)?.details.conflict_rules.as_deref());
+    status
+        .coordinator
+        .merging()
+        .compare_rules(&of_members.collect::<Vec<_>>());
 }
 
 /// The data of a node.

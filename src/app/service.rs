@@ -249,6 +249,7 @@ impl Service {
         watchdog.set_script_max(next.script_timeout);
         self.client_settings
             .send_replace(parts::client_settings(&next)?);
+        self.status.set_compared(next.compared());
         self.settings = next;
         self.trust.follow(trust);
         let pending = changes.iter().filter(|(_, is_reloadable)| !is_reloadable);

@@ -69,6 +69,15 @@ pub(super) const RELOADABLE: [&str; 32] = [
     "keyspace_evict",
 ];
 
+/// Keys that must be the same on all nodes, besides the numbers that are published with the load of a node.
+pub(super) const COMPARED: [&str; 5] = [
+    "keyspace_conflict",
+    "siblings_max",
+    "keyspace_evict",
+    "auto_remove_after",
+    "max_value_bytes",
+];
+
 /// Our key for a name that Redis or other programs use.
 pub(super) fn counterpart(name: &str) -> Option<&'static str> {
     let has_name = |(_, names): &(_, &str)| names.split(' ').any(|other| is_word(name, other));

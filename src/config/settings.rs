@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::key::{Key, Section, is_reloadable};
+use super::key::{COMPARED, Key, Section, is_reloadable};
 use super::keyspaces::PrefixRule;
 use super::log_filter::LogFilter;
 use super::problem::Problem;
@@ -93,8 +93,8 @@ settings! {
 
         /// What becomes of concurrent writes, by key prefix. "newest" (the default): the newest one
         /// wins. "siblings": all are kept until a client merges them. "counter", "set": the nodes
-        /// merge them. The longest matching prefix applies. Must be the same on every node before
-        /// such keys are used.
+        /// merge them. The longest matching prefix applies. A rule applies to new keys once every
+        /// node has it; existing keys keep their type.
         pub keyspace_conflict: Vec<PrefixRule<Option<Kind>>> = [], like ["cart:=siblings", "views:=counter", "tags:=set"];
 
         /// If a key has this many siblings, a write that replaces none of them is refused.
@@ -346,6 +346,17 @@ impl Settings {
             .filter(|(our, their)| our != their)
             .map(|((key, _), _)| (key, is_reloadable(key)))
             .collect()
+    }
+
+    /// The keys that nodes compare as text, with their values as TOML.
+    #[must_use]
+    pub fn compared(&self) -> Vec<(&'static str, String)> {
+        let mut sorted = self.clone();
+        sorted.keyspace_conflict.sort();
+        sorted.keyspace_evict.sort();
+        let mut all = sorted.all();
+        all.retain(|(key, _)| COMPARED.contains(key));
+        all
     }
 
     /// The keys that can change while the node runs, on SIGHUP, in the order of the table.

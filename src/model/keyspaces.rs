@@ -24,6 +24,13 @@ impl<T: Copy> Keyspaces<T> {
         Some(*setting)
     }
 
+    /// All prefixes with their settings.
+    pub fn iter(&self) -> impl Iterator<Item = (&[u8], T)> {
+        self.0
+            .iter()
+            .map(|(prefix, setting)| (&prefix[..], *setting))
+    }
+
     /// Whether there are no prefixes.
     #[must_use]
     pub const fn is_empty(&self) -> bool {

@@ -103,7 +103,12 @@ impl NodeStatus {
     }
 
     fn peer_metrics(&self, view: &View) -> Vec<Metric> {
-        let mut rows = Vec::new();
+        let differing = self.mismatches(&self.membership.loads()).len() as u64;
+        let mut rows = vec![Metric::gauge(
+            "settings_differing",
+            "Settings that must match, and have another value on a reachable member",
+            differing,
+        )];
         let others = view
             .members()
             .iter()

@@ -185,33 +185,19 @@ impl Doctor {
 
     pub(super) fn settings(&self) -> Vec<Finding> {
         const CHECK: &str = "parameters";
-        let (own, mut findings) = (self.status.settings, Vec::new());
+        let mut findings = Vec::new();
+        for mismatch in self.status.mismatches(&self.status.membership.loads()) {
+            let advice = format!(
+                "set {} to the same value on all nodes, and restart those that you change",
+                mismatch.key
+            );
+            findings.push(Finding::problem(CHECK, mismatch.to_string(), advice));
+        }
         for member in self.others().into_iter().filter(|member| member.reachable) {
             let Some(load) = self.load_of(&member) else {
                 continue;
             };
-            let (id, theirs) = (&member.id, load.settings);
-            let pairs = [
-                ("r", u64::from(theirs.r), u64::from(own.r)),
-                ("w", u64::from(theirs.w), u64::from(own.w)),
-                (
-                    "hint_window (ms)",
-                    theirs.hint_window_ms,
-                    own.hint_window_ms,
-                ),
-                (
-                    "max_clock_drift (ms)",
-                    theirs.clock_drift_ms,
-                    own.clock_drift_ms,
-                ),
-            ];
-            for (key, theirs, ours) in pairs.into_iter().filter(|(_, a, b)| a != b) {
-                let found = format!("{key} is {theirs} on {id} and {ours} here");
-                let advice = format!(
-                    "set {key} to the same value on all nodes, and restart those that you change"
-                );
-                findings.push(Finding::problem(CHECK, found, advice));
-            }
+            let id = &member.id;
             let own_version = env!("CARGO_PKG_VERSION");
             if load.version != own_version {
                 let found = format!(

@@ -168,6 +168,15 @@ impl Updater {
     /// Queues an update. Updates of one key are applied in the order in which they are queued.
     pub fn submit(&self, key: &Bytes, change: Change) -> Result<PendingUpdate, UpdateError> {
         self.check_key(key)?;
+        self.submit_unchecked(key, change)
+    }
+
+    /// Like [`Self::submit`], but also for a key in a mergeable keyspace.
+    pub(in crate::node) fn submit_unchecked(
+        &self,
+        key: &Bytes,
+        change: Change,
+    ) -> Result<PendingUpdate, UpdateError> {
         if change.wire_version() > self.0.parts.replica.oldest_peer() {
             // The home that decides could not read it.
             return Err(UpdateError::NotApplied(QuorumNotMet {

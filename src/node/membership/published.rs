@@ -109,6 +109,10 @@ pub struct Details {
     pub certificate_due: Option<Millis>,
     /// It has just started, and does not vote on updates yet.
     pub abstains: bool,
+    /// Further settings that must be the same on all nodes. A long value ends in its hash.
+    pub settings: BTreeMap<String, String>,
+    /// The hashes of its rules in `keyspace_conflict`; `None`: they are not known, or too many.
+    pub conflict_rules: Option<Vec<u32>>,
 }
 
 /// The nodes that act by this version of the ring, and are not syncing.

@@ -4,11 +4,12 @@ use std::fmt;
 use std::sync::Mutex;
 
 use serde_bytes::Bytes as ByteSlice;
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::{Replica, Written, written};
 use crate::model::{
-    Conflicts, DotRange, HashedKey, Mergeable, Millis, NodeTag, Record, RecordRef, Stamp, Version,
-    lock,
+    Conflicts, Database, DotRange, HashedKey, Keyspaces, Kind, Mergeable, Millis, NodeTag, Record,
+    RecordRef, Stamp, Version, lock,
 };
 use crate::net::LARGE_BYTES;
 use crate::protocol::{ContextKey, Issuer, reduce};
@@ -24,6 +25,8 @@ pub struct Merging {
     partitions: Partitions,
     ring_id: RingIdSource,
     issuer: Mutex<Issuer>,
+    /// For each rule, whether a member lacks it.
+    disputed: Mutex<Keyspaces<bool>>,
 }
 
 /// Returns [`Merging::ring_id`].
@@ -52,6 +55,7 @@ impl Merging {
             partitions,
             ring_id,
             issuer: Mutex::default(),
+            disputed: Mutex::default(),
         }
     }
 
@@ -59,6 +63,35 @@ impl Merging {
     #[must_use]
     pub fn ring_id(&self) -> u64 {
         (self.ring_id)()
+    }
+
+    /// The hashes of the rules, unless they are too many to be gossiped.
+    #[must_use]
+    pub fn published_rules(&self) -> Option<Vec<u32>> {
+        let hashes: Vec<_> = self
+            .conflicts
+            .keyspaces
+            .iter()
+            .map(|(prefix, kind)| rule_hash(prefix, kind))
+            .collect();
+        (hashes.len() <= PUBLISHED_RULES_MAX).then_some(hashes)
+    }
+
+    /// Takes the [`Self::published_rules`] of the other members.
+    pub fn compare_rules(&self, of_members: &[&[u32]]) {
+        let is_missing = |rule: u32| of_members.iter().any(|theirs| !theirs.contains(&rule));
+        *lock(&self.disputed) = self
+            .conflicts
+            .keyspaces
+            .iter()
+            .map(|(prefix, kind)| (prefix, is_missing(rule_hash(prefix, kind))))
+            .collect();
+    }
+
+    /// Whether some member lacks the rule for a key, and so could not use a mergeable value there.
+    #[must_use]
+    pub fn is_disputed(&self, key: &[u8]) -> bool {
+        lock(&self.disputed).of(Database::split(key).1) == Some(true)
     }
 
     /// What authenticates the contexts of a key.
@@ -130,19 +163,16 @@ impl Replica {
     /// A copy of the mergeable record of a key. `Err`: there is none, and this is the newest version that may have been
     /// evicted.
     pub(super) fn mergeable(&self, key: HashedKey<'_>) -> Result<Record, Version> {
-        if self
-            .summary(key)
-            .is_some_and(|held| !held.kind.is_mergeable())
-        {
-            // It was written before its keyspace was configured.
-            return Err(Version::default());
-        }
         self.read_with_floor(key, |record, floor| match record {
             Some(record) => Ok(record.to_record()),
             None if self.store.is_exempt(key.bytes) => Err(Version::default()),
             None => Err(floor),
         })
     }
+}
+
+fn rule_hash(prefix: &[u8], kind: Option<Kind>) -> u32 {
+    (xxh3_64_with_seed(prefix, kind.map_or(0, |kind| kind as u64)) >> 32) as u32
 }
 
 /// Replies with the requested part of a record.
@@ -167,3 +197,5 @@ pub(super) fn reply_with_state<T>(
 /// The issuer may use this part of the memory limit. That is enough for all keys, even if they are short.
 const ISSUER_PART: u64 = 4;
 const ISSUER_BYTES_MIN: usize = 1024 * 1024;
+
+const PUBLISHED_RULES_MAX: usize = 100;

@@ -283,6 +283,18 @@ impl ReplicaService {
         reply: impl FnOnce(Answer<'_>, bool) -> T,
     ) -> T {
         let is_complete = !wanted.is_hinted && self.replica.is_complete(key.partition);
+        if !wanted.is_hinted
+            && let Some(held) = self
+                .replica
+                .summary(key)
+                .filter(|held| !held.kind.is_mergeable())
+        {
+            // It was written without the rule. The caller must know that it exists, but needs no value.
+            return reply(
+                Answer::State(serde_bytes::Bytes::new(&[]), held),
+                is_complete,
+            );
+        }
         let held = match wanted.is_hinted {
             true => self
                 .handoff

@@ -1,17 +1,19 @@
 //! The status of a node and of the ring as this node sees it, for operators and tools.
 
 mod readiness;
+mod settings;
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
 pub use self::readiness::NotReady;
+pub use self::settings::Mismatch;
 use super::anti_entropy::{AntiEntropy, RepairReport};
 use super::clock_probe::ClockProbe;
 use super::coordinator::Coordinator;
@@ -30,7 +32,9 @@ use super::ring_progress::{ChangeTimer, RingChange, Stored, SyncProgress};
 use super::ring_requests::{RingDesk, RingLoss, RingRequest, StuckRing};
 use super::transfers::Transfers;
 use crate::env::Env;
-use crate::model::{Database, HlcTime, KeyHasher, Millis, NodeId, NodeTag, PartitionId, Version};
+use crate::model::{
+    Database, HlcTime, KeyHasher, Millis, NodeId, NodeTag, PartitionId, Version, lock,
+};
 use crate::net::{CertificateEnd, days_left, utc_text};
 use crate::ring::{Member, MemberState, Phase, View};
 use crate::store::Store;
@@ -63,6 +67,8 @@ pub struct NodeStatus {
     pub clocks: Arc<ClockProbe>,
     /// Settings that should be the same on all nodes.
     pub settings: Shared,
+    /// See [`Self::set_compared`].
+    pub compared: Arc<Mutex<BTreeMap<String, String>>>,
     /// When its certificate expires, if it has one.
     pub certificate_until: watch::Receiver<Option<CertificateEnd>>,
     /// Whether the node is being stopped.
@@ -247,6 +253,8 @@ impl NodeStatus {
             certificate_until: certificate.map(|end| end.until),
             details: Details {
                 certificate_due: certificate.map(|end| end.due),
+                settings: lock(&self.compared).clone(),
+                conflict_rules: self.coordinator.merging().published_rules(),
                 abstains: !self.replica.has_begun_voting(self.env.clock.monotonic()),
             },
             settings: self.settings,

@@ -20,6 +20,8 @@ pub enum MergeReply {
     Held(Box<Mergeable>, Summary),
     /// Nothing. It has evicted records up to this time.
     Absent(HlcTime),
+    /// A record of another type, which was written with other rules.
+    Other(Summary),
 }
 
 /// The read of one mergeable value.
@@ -28,6 +30,8 @@ pub struct MergeRead {
     need: usize,
     state: Mergeable,
     replies: Vec<Replied>,
+    /// The newest record of another type.
+    other: Option<Summary>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -54,6 +58,7 @@ impl MergeRead {
             need: need.into(),
             state: Mergeable::new(kind),
             replies: Vec::new(),
+            other: None,
         }
     }
 
@@ -65,12 +70,34 @@ impl MergeRead {
                 (Some(summary), HlcTime(0))
             }
             MergeReply::Absent(evicted) => (None, evicted),
+            MergeReply::Other(held) => {
+                self.other = self
+                    .other
+                    .into_iter()
+                    .chain([held])
+                    .max_by_key(|held| held.stamp);
+                (None, HlcTime(0))
+            }
         };
         self.replies.push(Replied {
             source,
             held,
             evicted,
         });
+    }
+
+    /// Whether the key has a value of another type, which a write of this type would destroy.
+    #[must_use]
+    pub fn has_other_type(&self, flushed: HlcTime, now: Millis) -> bool {
+        self.other.is_some_and(|held| {
+            held.is_live(now) && held.stamp.value.hlc > flushed.max(self.state.written())
+        })
+    }
+
+    /// Whether no replica has a record of this type.
+    #[must_use]
+    pub fn is_absent(&self) -> bool {
+        self.replies.iter().all(|reply| reply.held.is_none())
     }
 
     /// How many replicas have replied.

@@ -20,6 +20,7 @@ use crate::net::{LARGE_BYTES, Lane, Operations, Response};
 use crate::node::call::call;
 use crate::node::consensus::UpdateError;
 use crate::node::hedging::late_after;
+use crate::node::replica::Merging;
 use crate::protocol::{EditLimits, MergeError, QuorumNotMet};
 use crate::wire::{Answer, DotsWanted, Operation, Refusal};
 
@@ -38,6 +39,8 @@ struct Merger<'a> {
 enum Stopped {
     /// It has to be repeated as a large request of so many bytes. Nothing was changed.
     Large(usize),
+    /// The rule does not apply: the key has a value of another type, or is new while some member lacks the rule.
+    Ordinary,
     Failed(RequestError),
 }
 
@@ -60,6 +63,24 @@ impl Coordinator {
     #[must_use]
     pub fn is_mergeable(&self, key: &[u8]) -> bool {
         self.0.service.merging.conflicts.kind_of(key).is_some()
+    }
+
+    /// The rules and the state for mergeable values.
+    #[must_use]
+    pub fn merging(&self) -> &Merging {
+        &self.0.service.merging
+    }
+
+    /// Runs a request as nodes without a rule for its key do. As an update, it is in one order with their writes.
+    async fn run_ordinary(&self, request: &Request) -> Outcome {
+        let pending = self
+            .0
+            .updater
+            .submit_unchecked(&request.key, self.change_of(request));
+        match self.wait_for_update(pending).await {
+            Ok(reply) => self.outcome_of(request, reply).await,
+            Err(error) => Outcome::Failed(error.into()),
+        }
     }
 
     /// The random number that the ring drew when it was created. It authenticates contexts.
@@ -96,6 +117,7 @@ impl Coordinator {
                     outcome
                 }
                 Err(Stopped::Failed(error)) => Outcome::Failed(error),
+                Err(Stopped::Ordinary) => Box::pin(self.run_ordinary(&request)).await,
                 Err(Stopped::Large(bytes)) => {
                     let place = ran.outcomes.len();
                     ran.deferred
@@ -173,6 +195,11 @@ impl Merger<'_> {
             })?;
         let flushed = inner.replica.flush_of(self.key).unwrap_or_default().hlc;
         let now = inner.clock.tick(inner.env.clock.wall());
+        if read.has_other_type(flushed, now.millis())
+            || (read.is_absent() && inner.service.merging.is_disputed(self.key))
+        {
+            return Err(Stopped::Ordinary);
+        }
         let evaluate = move || {
             let repair = read.repair().filter(|_| intent.repairs());
             let repair = repair.map(|state| state.to_record());

@@ -284,11 +284,9 @@ impl<'a> Reading<'a> {
         } = *self.merger;
         self.awaited.retain(|tag| *tag != from);
         let (newest, held, is_complete) = match received {
-            Received::State(state, summary, is_complete) if summary.kind == kind => {
+            Received::State(state, summary, is_complete) => {
                 (summary.stamp.value.hlc, Some((state, summary)), is_complete)
             }
-            // The keyspace had another type before.
-            Received::State(.., is_complete) => (HlcTime(0), None, is_complete),
             Received::Absent(floor, is_complete) => (floor, None, is_complete),
             Received::Larger(bytes) if large.is_none() => return Err(Stopped::Large(bytes)),
             Received::Larger(_) => return Ok(read),
@@ -319,6 +317,9 @@ impl<'a> Reading<'a> {
         };
         let merge = move || {
             let reply = held.map_or(Some(MergeReply::Absent(newest)), |(state, summary)| {
+                if summary.kind != kind {
+                    return Some(MergeReply::Other(summary));
+                }
                 let state =
                     Mergeable::decode(kind, state).filter(|state| state.written() <= newest);
                 Some(MergeReply::Held(Box::new(state?), summary))
