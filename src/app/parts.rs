@@ -277,6 +277,7 @@ pub(super) fn resp_config(settings: &Settings) -> anyhow::Result<resp_server::Co
             with_keys: settings.slowlog_keys,
         },
         levels: level_rules(settings),
+        tryagain: settings.resp_tryagain,
     })
 }
 

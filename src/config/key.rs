@@ -34,7 +34,7 @@ pub(super) fn is_reloadable(key: &str) -> bool {
     RELOADABLE.contains(&key)
 }
 
-pub(super) const RELOADABLE: [&str; 32] = [
+pub(super) const RELOADABLE: [&str; 33] = [
     "zone",
     "weight",
     "ca_file",
@@ -55,6 +55,7 @@ pub(super) const RELOADABLE: [&str; 32] = [
     "resp_password_file",
     "resp_tls_cert",
     "resp_tls_key",
+    "resp_tryagain",
     "connections_max",
     "client_timeout",
     "unfinished_timeout",

@@ -180,6 +180,9 @@ settings! {
         /// The private key of `resp_tls_cert`, PEM.
         resp_tls_key: Option<PathBuf> = "", like "/etc/quorate/resp.key";
 
+        /// Whether NOQUORUM and BUSY become TRYAGAIN if the command has certainly changed nothing.
+        /// Several client libraries retry that error by themselves.
+        pub resp_tryagain: bool = false, like true;
         /// How many Redis clients may be connected at the same time. Further ones get an error and
         /// are disconnected.
         pub connections_max: u32 = 10000, like 50000, within 1 to 1000000;

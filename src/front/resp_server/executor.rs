@@ -19,6 +19,7 @@ use super::output::{BYTES_PER_COMMAND, Closed, Output, Signals};
 use super::plan::{Plan, RunContext};
 use super::prefetched::Prefetched;
 use super::replies;
+use super::retry::Retry;
 
 use super::scripts::NotRun;
 use super::session::{Dispatch, Next, Session};
@@ -487,7 +488,7 @@ impl Executor<'_> {
         bytes: usize,
     ) {
         let reply = match self.keep_script(&script.source).await {
-            Err(error) => error.into(),
+            Err(error) => Reply::Error(self.retry().refusal(error.to_string())),
             Ok(_) if key.is_some() => {
                 let command = DataCommand::Script { key, script };
                 return self.run_data(kind, command, bytes).await;
@@ -512,7 +513,7 @@ impl Executor<'_> {
         let work = move |limit: &Limit| Update::Script(script).run(now, limit);
         match self.shared.env.compute_update(work).await {
             Ok(reply) => reply,
-            Err(error) => NotRun::Busy(error).into(),
+            Err(error) => Reply::Error(self.retry().refusal(NotRun::Busy(error).to_string())),
         }
     }
 
@@ -616,6 +617,11 @@ impl Executor<'_> {
         !self.session.is_queueing() && command.may_write()
     }
 
+    /// A command within a transaction cannot be repeated by itself.
+    pub(super) fn retry(&self) -> Retry {
+        Retry(self.config.tryagain && !self.is_ordered && !self.session.is_queueing())
+    }
+
     /// The present limits for a request.
     pub(super) fn limits(&self) -> Limits {
         self.config.limits(self.shared.facts.memory_limit())
@@ -646,7 +652,7 @@ impl Executor<'_> {
 
     /// Adds an error to the replies, in the order of the commands.
     pub(super) async fn refuse(&mut self, text: String) {
-        self.plan.push_error(text);
+        self.plan.push_error(self.retry().refusal(text));
         if self.plan.is_full() {
             self.flush().await;
         }
@@ -669,7 +675,7 @@ impl Executor<'_> {
         let begun = self.begun.take().filter(|_| !has_waited);
         let now = begun.unwrap_or_else(|| self.shared.env.clock.now());
         let protocol = self.session.protocol();
-        let is_large = self.plan.is_large();
+        let (is_large, retry) = (self.plan.is_large(), self.retry());
         let must_finish = self.is_ordered && !self.plan.is_read_only();
         let rules = &self.config.levels;
         let levels = |key: &[u8]| {
@@ -692,6 +698,7 @@ impl Executor<'_> {
                 now: now.wall,
                 counters,
                 must_finish,
+                retry,
             };
             let mut running = pin!(self.plan.run(context, &mut self.output, protocol));
             match is_large {

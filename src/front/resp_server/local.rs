@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::plan::VALUES_BYTES_MAX;
 use super::replies::{Outcomes, Shape, count_read, encode, encode_reply, one};
+use super::retry::Retry;
 use super::stats::RespStats;
 use crate::command::{DataCommand, Held, Needs, State, Update, WRONG_TYPE};
 use crate::model::{Kind, LargeCollection, LockedValue, Millis};
@@ -102,7 +103,7 @@ pub(super) fn run_local(
         DataCommand::Script { .. } | DataCommand::NamedScript { .. } => return None,
         DataCommand::Joint(_) => return None,
     };
-    Some(encode(&outcomes, shape, now, stats, reply).is_none())
+    Some(encode(&outcomes, shape, now, stats, Retry::NEVER, reply).is_none())
 }
 
 /// Answers a read of a value, from a copy unless a short part is enough. `None`: the value or the reply is too long.

@@ -58,6 +58,7 @@ mod prefetched;
 mod read_ahead;
 mod reading;
 mod replies;
+mod retry;
 mod ring_wide;
 mod scripts;
 mod server;
@@ -152,6 +153,8 @@ pub struct Config {
     pub input_bytes_max: usize,
     /// Consistency levels of requests.
     pub levels: LevelRules,
+    /// Whether errors that are safe to retry begin with `TRYAGAIN`.
+    pub tryagain: bool,
     /// Which requests the slow log records.
     pub slow: SlowRules,
 }

@@ -3,10 +3,11 @@
 use smallvec::{SmallVec, smallvec};
 
 use super::output::Output;
+use super::retry::Retry;
 use super::stats::RespStats;
 use crate::command::{Known, MetadataQuery, Part, Reply, Show, Shown, Typed, WRONG_TYPE};
 use crate::model::{Millis, Summary};
-use crate::node::coordinator::{Outcome, RequestError, error_text};
+use crate::node::coordinator::{Outcome, RequestError};
 use crate::resp::{Encoder, Protocol};
 
 /// A pattern for the outcomes of plain reads and writes that have succeeded.
@@ -47,6 +48,7 @@ pub(super) fn encode(
     shape: Shape,
     now: Millis,
     stats: &RespStats,
+    retry: Retry,
     reply: &mut Encoder<'_>,
 ) -> Option<(usize, RequestError)> {
     let mut numbered = outcomes.iter().enumerate();
@@ -55,7 +57,7 @@ pub(super) fn encode(
         Outcome::Updated(_) | plain_outcome!() => None,
     });
     if let Some((_, error)) = failed {
-        reply.error(&error_text(error));
+        reply.error(&retry.error(error));
         return failed;
     }
     match shape {

@@ -16,7 +16,7 @@ impl Executor<'_> {
             RingCommand::Keys(query) => return self.keys(&query).await,
             RingCommand::DatabaseSize => {
                 let count = shared.coordinator.count(database).await;
-                count.map_or_else(failure, number)
+                count.map_or_else(|error| Reply::Error(self.retry().error(error)), number)
             }
             RingCommand::Flush { is_all } => flush(is_all, database, shared).await,
             RingCommand::Channels(query) => return self.channels(query).await,
@@ -49,6 +49,9 @@ impl Executor<'_> {
             .await;
         };
         self.output.unless_over(listing).await;
+        if let Err(KeysError::Request(error)) = found {
+            return self.reply_error(&self.retry().error(error));
+        }
         let is_ok = found.is_ok();
         keys::send(found, &mut self.output, self.session.protocol()).await;
         is_ok

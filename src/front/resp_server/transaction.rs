@@ -10,6 +10,7 @@ use super::executor::Executor;
 use super::levels::level_of;
 use super::output::{BYTES_PER_COMMAND, Closed};
 use super::replies::{self};
+use super::retry::Retry;
 use super::scripts::NotRun;
 use super::session::Next;
 use crate::command::{
@@ -137,7 +138,7 @@ impl Executor<'_> {
         level: Option<Level>,
         reply: Result<Reply, NotExecuted>,
     ) {
-        let reply = reply.unwrap_or_else(NotExecuted::into_reply);
+        let reply = reply.unwrap_or_else(|why| why.into_reply(self.retry()));
         self.shared
             .stats
             .count(kind, !matches!(reply, Reply::Error(_)));
@@ -177,7 +178,7 @@ impl Executor<'_> {
                 }
                 self.reply_error(TOO_MANY_WATCHED)
             }
-            Err(error) => self.reply_error(&error_text(error)),
+            Err(error) => self.reply_error(&self.retry().error(error)),
         }
     }
 
@@ -189,6 +190,8 @@ impl Executor<'_> {
     pub(super) async fn run_transaction(&mut self, queue: &RequestQueue) -> Next {
         self.flush().await;
         let mut watched = self.session.take_watched();
+        // A client would repeat it without its `WATCH`.
+        let retry = Retry(self.config.tryagain && watched.is_empty());
         let extent = self.measure(queue).await;
         let may_split = watched.is_empty() && extent.may_split();
         let mut grouping = match &extent.excess {
@@ -220,11 +223,11 @@ impl Executor<'_> {
                         continue;
                     }
                     Err(why) if is_first => {
-                        self.send_reply(&why.into_reply()).await;
+                        self.send_reply(&why.into_reply(retry)).await;
                         break;
                     }
                     // The commands before these have run.
-                    Err(why) => Some(vec![why.into_reply(); count].into()),
+                    Err(why) => Some(vec![why.into_reply(Retry::NEVER); count].into()),
                 };
             }
             if std::mem::take(&mut is_first) {
@@ -455,11 +458,11 @@ impl Extent {
 }
 
 impl NotExecuted {
-    fn into_reply(self) -> Reply {
+    fn into_reply(self, retry: Retry) -> Reply {
         match self {
             Self::Changed => Reply::NoArray,
             Self::Unfit(text) => Reply::Error(text),
-            Self::Failed(error) => Reply::Error(error_text(error)),
+            Self::Failed(error) => Reply::Error(retry.error(error)),
         }
     }
 }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use super::retry::Retry;
 use crate::command::{CommandKind, DataCommand, Needs, Update};
 use crate::model::{Database, Millis};
 use crate::net::LARGE_BYTES;
@@ -33,6 +34,7 @@ pub(super) struct RunContext<'a> {
     pub(super) counters: Counters<'a>,
     /// Whether all commands run even if the client leaves.
     pub(super) must_finish: bool,
+    pub(super) retry: Retry,
 }
 
 /// Commands that will run together.
@@ -367,6 +369,7 @@ impl Plan {
             now,
             counters,
             must_finish,
+            retry,
         } = context;
         // One copy of what the client sent, shared by all its requests.
         self.last_bytes = self.buffer.len();
@@ -404,6 +407,7 @@ impl Plan {
             replied_bytes: 0,
             read_bytes: 0,
             last_read: None,
+            retry,
             window,
             stream: coordinator.stream(requests, room).with_window(window),
         };
@@ -493,6 +497,7 @@ struct Run<'r, 'a, I> {
     read_bytes: usize,
     /// The value that was read for the last query.
     last_read: Option<Outcome>,
+    retry: Retry,
     /// How many requests may be in progress at once.
     window: usize,
     stream: Stream<'r, I>,

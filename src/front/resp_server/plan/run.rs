@@ -3,7 +3,8 @@
 use std::ops::Range;
 
 use crate::command::{CommandKind, Reply, State};
-use crate::node::coordinator::{Action, Outcome, Request, RequestError, error_text};
+use crate::front::resp_server::retry::Retry;
+use crate::node::coordinator::{Action, Outcome, Request, RequestError};
 use crate::resp::Encoder;
 
 use super::{Run, VALUES_BYTES_MAX};
@@ -29,11 +30,11 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
             Shape::Value => self.value().await,
             Shape::Count if count > 1 => {
                 let folded = self.fold(count).await;
-                self.reply_folded(folded, |folded, reply| reply.integer(folded.counted))
+                self.reply_folded(kind, folded, |folded, reply| reply.integer(folded.counted))
             }
             Shape::Ok if count > 1 => {
                 let folded = self.fold(count).await;
-                self.reply_folded(folded, |_, reply| reply.simple("OK"))
+                self.reply_folded(kind, folded, |_, reply| reply.simple("OK"))
             }
             Shape::Answer(query) => {
                 self.last_read = self.next().await;
@@ -51,7 +52,7 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
                     outcomes.extend(outcome);
                 }
                 let (now, stats) = (self.now, self.counters.stats);
-                encode(&outcomes, shape, now, stats, &mut self.reply())
+                encode(&outcomes, shape, now, stats, self.retry, &mut self.reply())
             }
         };
         let first = self.steps.get(steps.start);
@@ -92,7 +93,7 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
     async fn answer(&mut self, query: usize) -> Option<(usize, RequestError)> {
         let (query, now) = (&self.queries[query], self.now);
         if let Some(Outcome::Failed(error)) = self.last_read {
-            self.reply().error(&error_text(error));
+            self.reply_error(error);
             return Some((0, error));
         }
         let found = self.last_read.clone().and_then(Outcome::found);
@@ -112,7 +113,10 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
                 .compute(move || query.answer(found.unwrap_or_default(), now, seed))
                 .await;
             answered.unwrap_or_else(|error| {
-                Reply::Error(format!("BUSY {error}; the command was not run"))
+                Reply::Error(
+                    self.retry
+                        .refusal(format!("BUSY {error}; the command was not run")),
+                )
             })
         } else {
             query.answer(found.unwrap_or_default(), now, seed)
@@ -136,7 +140,7 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
                 replies::send(&reply, self.output, self.protocol).await;
             }
             Outcome::Failed(error) => {
-                self.reply().error(&error_text(error));
+                self.reply_error(error);
                 return Some((0, error));
             }
             replies::plain_outcome!() => self.reply().null(),
@@ -163,7 +167,7 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
                 }
             }
             Some(Outcome::Failed(error)) => {
-                self.reply().error(&error_text(error));
+                self.reply_error(error);
                 return Some((0, error));
             }
             outcome => outcome
@@ -186,7 +190,7 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
             match self.next().await {
                 Some(Outcome::Failed(error)) => {
                     self.stream.skip(steps.len() - read.len() - 1);
-                    self.reply().error(&error_text(error));
+                    self.reply_error(error);
                     return Some((read.len(), error));
                 }
                 Some(outcome) => {
@@ -206,7 +210,7 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
         let rest = steps.start + read.len()..steps.end;
         if let Some((place, error)) = self.read_summaries(rest.clone()).await {
             self.stream.skip(rest.len());
-            self.reply().error(&error_text(error));
+            self.reply_error(error);
             return Some((read.len() + place, error));
         }
         self.reply().array(steps.len());
@@ -296,15 +300,23 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
 
     fn reply_folded(
         &mut self,
+        kind: CommandKind,
         folded: Folded,
         encode: impl FnOnce(&Folded, &mut Encoder<'_>),
     ) -> Option<(usize, RequestError)> {
         let mut reply = self.output.encoder(self.protocol);
         match &folded.failed {
-            Some((_, error)) => reply.error(&error_text(*error)),
+            // Its other keys may have been written.
+            Some((_, error)) if kind.is_write() => reply.error(&Retry::NEVER.error(*error)),
+            Some((_, error)) => reply.error(&self.retry.error(*error)),
             None => encode(&folded, &mut reply),
         }
         folded.failed
+    }
+
+    fn reply_error(&mut self, error: RequestError) {
+        let text = self.retry.error(error);
+        self.reply().error(&text);
     }
 
     pub(super) fn reply(&mut self) -> Encoder<'_> {
