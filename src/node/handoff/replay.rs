@@ -121,6 +121,10 @@ impl Replay {
 
     /// The homes to which a replay begins now. They are marked as running.
     fn due(&self, view: &View, now: Instant) -> Vec<NodeTag> {
+        if view.waits_for_ring() {
+            // Keys have no homes yet, and a node drops what it holds of a partition when it becomes one.
+            return Vec::new();
+        }
         let homes: BTreeSet<NodeTag> = self.handoff.summaries().into_keys().collect();
         let mut due = Vec::new();
         let mut progress = self.handoff.progress();
