@@ -50,7 +50,7 @@ impl Metrics {
             process::metrics(),
         ];
         let mut registry = Registry::with_prefix("quorate");
-        registry.register_collector(Box::new(Rows(rows.concat())));
+        registry.register_collector(Box::new(Rows(with_aliases(rows.concat()))));
         for family in [self.resp.stats().histograms(), self.scheduler.histograms()] {
             registry.register_collector(Box::new(Histograms(family)));
         }
@@ -66,6 +66,53 @@ impl Metrics {
         Ok(format.convert(text))
     }
 }
+
+/// Adds the names under which the first release exported some metrics.
+fn with_aliases(mut rows: Vec<Metric>) -> Vec<Metric> {
+    for (present, name, help) in ALIASES {
+        let row = rows.iter().find(|row| row.name == present).cloned();
+        rows.extend(row.map(|row| Metric { name, help, ..row }));
+    }
+    rows
+}
+
+const ALIASES: [(&str, &str, &str); 7] = [
+    (
+        "hints_stored",
+        "hints_kept",
+        "Deprecated: use quorate_hints_stored_total",
+    ),
+    (
+        "partitions_syncing",
+        "partitions_unsure",
+        "Deprecated: use quorate_partitions_syncing",
+    ),
+    (
+        "update_prepares",
+        "update_promises_asked",
+        "Deprecated: use quorate_update_prepares_total",
+    ),
+    (
+        "update_accepts",
+        "update_results_given",
+        "Deprecated: use quorate_update_accepts_total",
+    ),
+    (
+        "update_retries",
+        "update_rounds_again",
+        "Deprecated: use quorate_update_retries_total",
+    ),
+    (
+        "updates_applied",
+        "updates_made",
+        "Deprecated: use quorate_updates_applied_total",
+    ),
+    (
+        "updates_not_applied",
+        "updates_not_made",
+        "Deprecated: use quorate_updates_not_applied_total",
+    ),
+];
 
 /// Encodes metrics; those with the same name become one family.
 #[derive(Debug)]
