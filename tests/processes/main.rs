@@ -22,6 +22,8 @@ mod console;
 #[cfg(test)]
 mod dev;
 #[cfg(test)]
+mod doors;
+#[cfg(test)]
 mod embedded;
 #[cfg(test)]
 mod history;
@@ -51,9 +53,13 @@ mod operate;
 #[path = "../oracle/mod.rs"]
 mod oracle;
 #[cfg(test)]
+mod outside;
+#[cfg(test)]
 mod pipelines;
 #[cfg(test)]
 mod races;
+#[cfg(test)]
+mod releases;
 #[cfg(test)]
 mod repair;
 #[cfg(test)]
