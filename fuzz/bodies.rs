@@ -9,12 +9,13 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quorate::app::{Doors, Memory, assemble};
+use quorate::cluster::membership;
 use quorate::command::{Change, Context, Limit, Pattern, State};
 use quorate::config::{Settings, Sources};
 use quorate::env::{Env, MemoryDisk, SeededRng, SystemClock, Tasks};
 use quorate::model::{Database, HlcTime, Kind, Mergeable, Millis, NodeTag, Record, Version};
 use quorate::net::{MemoryNetwork, PeerService};
-use quorate::node::{handoff, membership};
+use quorate::node::handoff;
 use quorate::protocol::{ContextKey, Description, Lineage};
 use quorate::resp::{Args, Limits, Parsed, Parser, decode};
 use quorate::ring::{Member, MemberTable, Partitions, RingParams, View};

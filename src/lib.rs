@@ -55,11 +55,12 @@
 //! F4  env       the only access to clocks, random numbers, threads and files
 //!     config    the configuration file: defaults, checks and messages
 //! F5  net       QUIC endpoint, lanes, trait Transport, gossip messages; net::trust: certificates
-//! F6  node      replica, coordinator, consensus, membership, handoff, anti_entropy, sync, pubsub
-//! F7  client    the native client: the coordinator of `node`, driven from outside the ring
-//!     front     the servers: RESP, peers, native clients, HTTP, admin socket
-//! F8  app       assembles a node from its parts, for `run`, the simulator and the tests
-//! F9  cli       subcommands
+//! F6  node      the path of a request: coordinator, consensus, transactions, replica, handoff, pubsub
+//! F7  cluster   upkeep: membership, changes of the ring, sync, anti-entropy, eviction, status
+//!     client    the native client: the coordinator of `node`, driven from outside the ring
+//! F8  front     the servers: RESP, peers, native clients, HTTP, admin socket
+//! F9  app       assembles a node from its parts, for `run`, the simulator and the tests
+//! F10 cli       subcommands
 //! ```
 //!
 //! Decisions (is this quorum met, which replica is stale) are made on floors 0 to 3. These modules
@@ -93,6 +94,9 @@ pub mod app;
 #[cfg(feature = "server")]
 #[cfg_attr(not(feature = "testing"), doc(hidden))]
 pub mod cli;
+#[cfg(feature = "server")]
+#[cfg_attr(not(feature = "testing"), doc(hidden))]
+pub mod cluster;
 #[cfg_attr(not(feature = "testing"), doc(hidden))]
 pub mod command;
 #[cfg(feature = "server")]

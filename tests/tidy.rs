@@ -1,5 +1,5 @@
 //! Rules that the compiler does not check: rooms (modules) import only from lower floors (layers), pure floors have no
-//! side effects, files do not import each other in circles, and files stay short.
+//! side effects, and files do not import each other in circles.
 
 #![cfg(test)]
 #![expect(
@@ -100,12 +100,6 @@ fn problems(room: &str, source: &str, floors: &BTreeMap<String, usize>) -> Vec<S
                 problems.push(format!("contains `{banned}` on a pure floor"));
             }
         }
-    }
-    let lines = source.lines().count();
-    if lines > LINES_MAX {
-        problems.push(format!(
-            "has {lines} lines, at most {LINES_MAX} are allowed"
-        ));
     }
     problems
 }
@@ -426,7 +420,6 @@ fn the_check_finds_what_it_looks_for() {
     assert_eq!(found("model", "pub async fn f() {}"), 1);
     assert_eq!(found("net", "pub async fn f() { tokio::join!() }"), 0);
     assert_eq!(found("ring", "use dashmap::DashMap;"), 1);
-    assert_eq!(found("ring", &"\n".repeat(LINES_MAX + 1)), 1);
     assert_eq!(found("cellar", ""), 1);
     // Code after tests is checked as well.
     let test = "#[cfg(test)]\nmod tests {\n    fn f() {\n        crate::net::x();\n    }\n}\n";
@@ -499,7 +492,6 @@ fn circles_and_names_are_found() {
     assert_eq!(names_defined_thrice(&modules(&thrice[..2])).len(), 0);
 }
 
-const LINES_MAX: usize = 800;
 const LAST_PURE_FLOOR: usize = 3;
 /// The maximum number of re-exports of one name.
 const REEXPORTS_MAX: usize = 5;

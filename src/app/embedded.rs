@@ -13,12 +13,12 @@ use super::joined::Joined;
 use super::parts;
 use super::service::leave;
 use crate::client::{Certificates, Client, Error};
+use crate::cluster::membership::Membership;
+use crate::cluster::status::NodeStatus;
 use crate::config::{Checked, OnShutdown, Settings, Sources};
 use crate::env::{Env, RealDisk, SeededRng, SystemClock, Tasks, available_bytes};
 use crate::model::MemoryLimit;
 use crate::net::Endpoint;
-use crate::node::membership::Membership;
-use crate::node::status::NodeStatus;
 
 /// A node of a cluster inside this process. It has all methods of a [`Client`], and stops when it is dropped.
 ///

@@ -6,13 +6,12 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::timeout_at;
 
-use super::parts;
-use super::{Doors, Memory, Node, Work, assemble};
+use super::{Doors, Memory, Node, Work, assemble, parts};
+use crate::cluster::membership::{Membership, PreparedRing};
 use crate::config::Settings;
 use crate::env::{Clock, Env, bind_when_free};
 use crate::model::{MemoryLimit, NodeTag, Quorum};
 use crate::net::{self, CertificateEnd, Credentials, Endpoint, NetError, PeerService};
-use crate::node::membership::{Membership, PreparedRing};
 use crate::ring::View;
 
 /// A node with its connections to the others.

@@ -25,29 +25,29 @@ pub use self::parts::{
 };
 pub use self::service::{Preloaded, Service, Stopped};
 use self::versions::PeerVersions;
+use crate::cluster::anti_entropy::{self, AntiEntropy, DigestGossip, Responder};
+use crate::cluster::change::driver::{self, RingChanges};
+use crate::cluster::membership::{Directory, Load};
+use crate::cluster::status::{Mismatch, NodeStatus};
+use crate::cluster::sync::transfers::Transfers;
+use crate::cluster::sync::{SyncTask, head_start};
+use crate::cluster::workers::clock_probe::{self, ClockProbe};
+use crate::cluster::workers::evictor::Evictor;
+use crate::cluster::workers::notifier::Notifier;
+use crate::cluster::workers::sweeper::sweep;
 use crate::config::Settings;
 use crate::env::{Clock, DiskError, Env};
-use crate::front::client_server::{self, ClientServer};
 use crate::front::peer_server::PeerServer;
+use crate::front::peer_server::client_server::{self, ClientServer};
 use crate::model::{Epoch, Hlc, KeyHasher, MemoryLimit, NodeId, NodeTag};
 use crate::net::{CertificateEnd, Transport};
-use crate::node::agreed_clock::AgreedClock;
-use crate::node::anti_entropy::{self, AntiEntropy, DigestGossip, Responder};
-use crate::node::clock_probe::{self, ClockProbe};
+use crate::node::clock::agreed_clock::AgreedClock;
 use crate::node::coordinator::{self, Coordinator};
-use crate::node::evictor::Evictor;
 use crate::node::handoff::replay::Replay;
 use crate::node::handoff::{Handoff, Owed};
-use crate::node::membership::{Directory, Load};
-use crate::node::notifier::Notifier;
 use crate::node::pubsub::{Channels, EventClasses, KeyEvent};
 use crate::node::replica::serve::ReplicaService;
 use crate::node::replica::{Merging, Replica, SyncState, voting_delay};
-use crate::node::ring_changes::{self, RingChanges};
-use crate::node::status::{Mismatch, NodeStatus};
-use crate::node::sweeper::sweep;
-use crate::node::sync::{SyncTask, head_start};
-use crate::node::transfers::Transfers;
 use crate::protocol::ClientSettings;
 #[cfg(feature = "testing")]
 use crate::protocol::RingProgress;
@@ -334,7 +334,7 @@ impl Plan<'_> {
         let keeper = self.directory.keeper()?;
         let replica = Arc::clone(&self.held.replica);
         keeper.set_on_gain(Box::new(move |partitions| replica.begin(partitions)));
-        Some(RingChanges::new(ring_changes::Parts {
+        Some(RingChanges::new(driver::Parts {
             self_id: self.settings.node.clone(),
             writer: self.settings.node.writer_tag(self.directory.incarnation()),
             quorum: self.settings.quorum(),

@@ -10,18 +10,18 @@ use rustix::fs::{Access, access};
 use rustls::ServerConfig;
 use thiserror::Error;
 
+use crate::cluster::anti_entropy;
+use crate::cluster::membership::{self, Shared};
 use crate::config::{self, Settings};
 use crate::env::Durability;
-use crate::front::doctor;
-use crate::front::listen_address::ListenAddress;
+use crate::front::admin::doctor;
+use crate::front::listen::address::ListenAddress;
 use crate::front::resp_server::{self, LevelRules, Password, SlowRules};
 use crate::model::{Conflicts, Level, Millis};
 use crate::net::{
     self, CertificateEnd, CredentialFiles, Credentials, TlsError, load_chain, load_key,
 };
-use crate::node::anti_entropy;
 use crate::node::handoff;
-use crate::node::membership::{self, Shared};
 use crate::node::replica::EvictionTurns;
 use crate::protocol::{ClientSettings, HintLimits};
 use crate::ring::{Partitions, RingError, RingParams};

@@ -11,28 +11,26 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info, warn};
 
-use super::Node;
 use super::joined::Joined;
-use super::parts;
 use super::trust::TrustFiles;
+use super::{Node, parts};
+use crate::cluster::change::requests::RingRequest;
+use crate::cluster::membership::{Membership, PreparedRing};
+use crate::cluster::status::NodeStatus;
 use crate::config::{MemorySize, OnShutdown, Settings};
 use crate::env::{
     Disk, Env, Listeners, MovedConnection, SchedulerWatch, available_bytes, hurry_background,
     resident_bytes, trim_after_growth, trim_memory,
 };
-use crate::front::admin::{self, AdminDesk};
-use crate::front::certificates::CertificateWatch;
-use crate::front::doctor::{Doctor, ReloadWatch};
-use crate::front::http;
-use crate::front::metrics::Metrics;
+use crate::front::admin::certificates::CertificateWatch;
+use crate::front::admin::doctor::{Doctor, ReloadWatch};
+use crate::front::admin::metrics::Metrics;
+use crate::front::admin::{self, AdminDesk, http};
+use crate::front::listen::takeover::Takeover;
 use crate::front::resp_server::{self, LocalFacts, NodeFacts, RespServer};
-use crate::front::takeover::Takeover;
 use crate::model::{MemoryLimit, MemoryUse, Millis};
 use crate::net::{CertificateEnd, Credentials, Endpoint, utc_text};
-use crate::node::membership::{Membership, PreparedRing};
 use crate::node::pubsub::Channels;
-use crate::node::ring_requests::RingRequest;
-use crate::node::status::NodeStatus;
 use crate::protocol::ClientSettings;
 use crate::ring::{Phase, Role, Share, View};
 use crate::store::{EvictionReport, HitEstimate, Store};

@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use tracing::{error, warn};
 
 use super::parts;
+use crate::cluster::status::NodeStatus;
 use crate::config::Settings;
-use crate::front::certificates::{CertificateWatch, ending, ignored};
+use crate::front::admin::certificates::{CertificateWatch, ending, ignored};
 use crate::net::Credentials;
-use crate::node::status::NodeStatus;
 
 /// The watched files, and the last warnings about them.
 #[derive(Debug)]

@@ -15,11 +15,11 @@ use super::sockets::{
     DEV_DIR, NoReply, SOCKET_VARIABLE, default_sockets, first_live, socket_of_config,
 };
 use crate::client::{Certificates, Client};
+use crate::cluster::status::KeyOwners;
 use crate::env::{Clock, SystemClock};
 use crate::front::admin::{self, AdminReply, AdminRequest};
 use crate::net::{CredentialFiles, Credentials, Role, call_node};
 use crate::node::coordinator::Action;
-use crate::node::status::KeyOwners;
 use crate::text::{HostPort, QUIC_PORT};
 
 /// How to reach the node and how to print.

@@ -10,8 +10,8 @@ use super::table;
 use crate::command::script_bytes_max;
 use crate::config::Settings;
 use crate::env::{JOURNAL_BYTES_MAX, JOURNAL_QUEUE_BYTES_MAX, pool_threads};
+use crate::front::admin::http::HTTP_BYTES_MAX;
 use crate::front::admin::messages_bytes_max;
-use crate::front::http::HTTP_BYTES_MAX;
 use crate::front::peer_server::TAKING_BYTES_MAX;
 use crate::front::resp_server::{
     BUFFERS_BYTES_MAX, KEYS_BYTES_MAX, OWN_BUFFER_BYTES, OWN_PLAN_BYTES, PAGES_BYTES_MAX,

@@ -17,12 +17,12 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::ring::print_ring;
 use super::sockets::{DEV_DIR, LOCK_FILE, SOCKET_FILE};
+use crate::cluster::status::RingStatus;
 use crate::config::{Checked, Settings, Sources};
 use crate::env::{Clock, SystemClock};
 use crate::front::admin::{AdminReply, AdminRequest, ask, ask_async};
 use crate::model::NodeId;
 use crate::net::{CertificateAuthority, Existing, Identity, Role};
-use crate::node::status::RingStatus;
 
 /// Arguments of `dev`.
 #[derive(Debug, Args)]

@@ -12,8 +12,8 @@ use super::table::write_styled;
 use crate::app::check_files;
 use crate::config::{Checked, Settings, Sources};
 use crate::env::{Clock, SystemClock};
+use crate::front::admin::doctor::{DoctorReport, Finding, Severity};
 use crate::front::admin::{AdminReply, AdminRequest};
-use crate::front::doctor::{DoctorReport, Finding, Severity};
 use crate::text::escaped;
 
 /// Find problems of a node and its cluster, and suggest what to do. Exits 1 if there is a problem.

@@ -17,8 +17,6 @@ pub mod memory;
 pub mod passwd;
 pub mod repair;
 pub mod ring;
-pub mod ring_plan;
-mod ring_text;
 pub mod run;
 pub mod slowlog;
 mod sockets;
@@ -31,9 +29,9 @@ use clap::error::{ContextKind, ContextValue};
 use clap::{CommandFactory, Parser, Subcommand};
 
 use crate::app::Unusable;
+use crate::cluster::membership::MembershipError;
 use crate::config::ConfigErrors;
 use crate::env::{Clock, SystemClock};
-use crate::node::membership::MembershipError;
 use crate::text::{Escaping, escaped};
 
 /// A leaderless peer-to-peer cache that speaks the Redis protocol.

@@ -11,9 +11,9 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use super::admin::AdminArgs;
 use super::ring::repeat;
 use super::table::{Table, WideArgs, bytes, duration};
+use crate::cluster::anti_entropy::{PeerRepair, RepairReport};
 use crate::env::{Clock, SystemClock};
 use crate::front::admin::{AdminReply, AdminRequest};
-use crate::node::anti_entropy::{PeerRepair, RepairReport};
 
 /// Show whether a node's replicas agree with other nodes, or compare and repair them now.
 #[derive(Debug, Args)]

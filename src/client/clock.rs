@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use crate::env::{Clock, Now};
 use crate::model::{Millis, NodeTag, lock};
-use crate::node::agreed_clock::AgreedClock;
+use crate::node::clock::agreed_clock::AgreedClock;
 
 /// The last reading of each node's wall clock.
 #[derive(Debug)]

@@ -3,7 +3,7 @@
 use thiserror::Error;
 
 use super::glob::PatternTooLong;
-use super::refused::refused;
+use super::table::refused::refused;
 use crate::model::{KeyError, LevelError};
 use crate::resp::Args;
 

@@ -13,46 +13,23 @@
     reason = "a new command must not compile until each dispatcher knows it"
 )]
 
-mod bits;
-mod collections;
-mod connection;
-mod content;
-mod content_version;
+mod control;
+mod data;
+
 mod cursor;
 mod draw;
 mod error;
 mod events;
-mod expiry;
-mod field_expiry;
-mod fields;
 mod glob;
-mod hashes;
-mod held;
-mod help;
 mod host;
 mod joint;
 mod key_event;
-mod keys;
-mod kind;
-mod lists;
-mod locks;
-mod metadata;
 mod number;
-mod plain_write;
-mod pubsub;
-mod refused;
 mod reply;
 mod script;
-mod scripting;
-mod server;
-mod sets;
 mod shown;
-mod siblings;
-mod sorted_sets;
 mod state;
-mod strings;
 mod table;
-mod transactions;
 mod update;
 
 #[cfg(test)]
@@ -60,46 +37,48 @@ mod tests;
 
 use bytes::Bytes;
 
-pub use self::bits::{BitRange, BitsUpdate, PositionRange};
-pub use self::collections::Picked;
-pub use self::connection::{ClientCommand, ClientFilter, ClientType, KillFilter, Replies};
-pub use self::content_version::{Sighting, is_unchanged};
+pub use self::control::connection::{ClientCommand, ClientFilter, ClientType, KillFilter, Replies};
+use self::control::help;
+pub use self::control::pubsub::ChannelQuery;
+pub use self::control::scripting::{Access, ScriptQuery};
+pub use self::control::server::{CommandFilter, CommandQuery, SlowLogQuery};
 pub use self::cursor::Cursor;
+pub use self::data::bitfield::{FieldAction, FieldOperation, Overflow};
+pub use self::data::bits::{BitRange, BitsUpdate, PositionRange};
+pub use self::data::collections::Picked;
+pub use self::data::expiry::{ExpireCondition, ExpiryArg, ExpiryUpdate, Only};
+pub use self::data::field_expiry::{FieldsUpdate, SetFields};
+pub use self::data::hashes::{HashSetReply, HashUpdate};
+pub use self::data::keys::{Condition, KeyUpdate, KeysQuery, ObjectQuery, ScanPage};
+pub use self::data::lists::{Beside, End, ListUpdate, Wanted};
+pub use self::data::metadata::{Known, MetadataQuery, TtlFormat};
+pub use self::data::sets::SetUpdate;
+pub use self::data::siblings::SiblingsUpdate;
+pub use self::data::sorted_sets::{
+    AddOptions, Compared, NameBound, Page, ScoreBound, Selection, SortedSetUpdate,
+};
+pub use self::data::strings::{NewExpiry, SetIf, SetReply, StringUpdate};
 pub use self::error::{CHANNEL_BYTES_MAX, CommandError, SCRIPT_SOURCE_BYTES_MAX};
-pub use self::expiry::{ExpireCondition, ExpiryArg, ExpiryUpdate, Only};
-pub use self::field_expiry::{FieldsUpdate, SetFields};
-pub use self::fields::{FieldAction, FieldOperation, Overflow};
 pub use self::glob::{PATTERN_BYTES_MAX, Pattern, PatternTooLong};
-pub use self::hashes::{HashSetReply, HashUpdate};
-pub use self::held::{Held, StepReply, Write};
 pub use self::host::{Host, RingQuery};
 use self::joint::JointOperation;
 pub use self::joint::{Commands, Guess, Joint, Listing, Listings, States, apply_all_in};
 pub use self::key_event::KeyEvent;
-pub use self::keys::{Condition, KeyUpdate, KeysQuery, ObjectQuery, ScanPage};
-pub use self::kind::{commands, keys_in};
-pub use self::lists::{Beside, End, ListUpdate, Wanted};
-pub use self::locks::{Step, committed_writes};
-pub use self::metadata::{Known, MetadataQuery, TtlFormat};
-pub use self::plain_write::{PlainWrite, TOO_LATE};
-pub use self::pubsub::ChannelQuery;
 pub use self::reply::{Reply, Typed, WRONG_TYPE};
 pub use self::script::{
     Ended, Limit, Script, ScriptError, Watch, check_script, script_bytes_max, script_name,
     uses_other_keys,
 };
-pub use self::scripting::{Access, ScriptQuery};
-pub use self::server::{CommandFilter, CommandQuery, SlowLogQuery};
-pub use self::sets::SetUpdate;
 pub use self::shown::{Part, Show, Shown};
-pub use self::siblings::SiblingsUpdate;
-pub use self::sorted_sets::{
-    AddOptions, Compared, NameBound, Page, ScoreBound, Selection, SortedSetUpdate,
-};
+pub use self::state::content_version::{Sighting, is_unchanged};
+pub use self::state::held::{Held, StepReply, Write};
+pub use self::state::locks::{Step, committed_writes};
 pub use self::state::{Context, State};
-pub use self::strings::{NewExpiry, SetIf, SetReply, StringUpdate};
+pub use self::table::kind::{commands, keys_in};
+use self::table::refused;
 pub use self::table::{CommandFacts, CommandKind};
 pub use self::update::{Change, Copied, Needs, Update};
+pub use self::update::{PlainWrite, TOO_LATE};
 use crate::model::{ChannelKind, Level, check_key_name};
 use crate::resp::{Args, integer};
 

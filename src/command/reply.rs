@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::held::StepReply;
 use super::shown::Shown;
+use super::state::held::StepReply;
 use crate::model::{Kind, Millis, Version};
 
 /// The reply to a command.

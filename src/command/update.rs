@@ -3,15 +3,15 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::locks::LOCAL_BYTES;
-use super::siblings::{NO_SIBLINGS, SiblingsUpdate};
+use super::data::siblings::{NO_SIBLINGS, SiblingsUpdate};
+use super::state::locks::LOCAL_BYTES;
 use super::{
     BitsUpdate, Context, ExpiryArg, ExpiryUpdate, FieldsUpdate, HashUpdate, Held, Host, KeyUpdate,
-    Limit, ListUpdate, MetadataQuery, PlainWrite, Reply, Script, SetUpdate, SortedSetUpdate, State,
-    Step, StepReply, StringUpdate, script,
+    Limit, ListUpdate, MetadataQuery, Reply, Script, SetUpdate, SortedSetUpdate, State, Step,
+    StepReply, StringUpdate, script,
 };
 use crate::model::{
-    Database, Flushes, KeyLock, Kind, Millis, StoredCollection, TransactionId, Version,
+    Database, Flushes, HlcTime, KeyLock, Kind, Millis, StoredCollection, TransactionId, Version,
 };
 use crate::wire::ORDER_SINCE;
 
@@ -734,3 +734,18 @@ const SHORT_ENTRY_BYTES: usize = 1_024;
 const CHANGED_BYTES: usize = 32;
 /// The most that a random selection of entries may have.
 const ANSWER_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// A write that is decided by consensus, but goes to stand-ins if no majority of the homes answers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PlainWrite<C> {
+    /// What it does.
+    pub change: C,
+    /// It was sent to the homes with this version before, and may have taken effect.
+    pub tried: Option<Version>,
+    /// It is not applied under a later ballot than this. So if its coordinator gives up and writes with a later version,
+    /// it cannot undo that write or any that follows.
+    pub until: Option<HlcTime>,
+}
+
+/// The reply to a [`PlainWrite`] whose time was over.
+pub const TOO_LATE: Reply = Reply::NoArray;

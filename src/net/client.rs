@@ -11,12 +11,12 @@ use thiserror::Error;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
-use super::alpn::{Protocol, no_common_version};
+use super::endpoint::link::call_lane;
+use super::endpoint::peers::{CloseCode, Link, Opened, Peers};
 use super::lane::Frames;
-use super::link::call_lane;
-use super::peers::{CloseCode, Link, Opened, Peers};
 use super::quic;
-use super::tls::{SERVER_NAME, peer_identity, quic_client};
+use super::quic::alpn::{Protocol, no_common_version};
+use super::quic::tls::{SERVER_NAME, peer_identity, quic_client};
 use super::transport::{CallError, Lane, Operations, ReplySink, Transport};
 use super::trust::{Credentials, TlsError};
 use crate::env::Env;

@@ -9,7 +9,9 @@ use serde_bytes::Bytes as ByteSlice;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use super::refusals::RefusalReason;
+use super::endpoint::refusals::RefusalReason;
+use super::endpoint::{namesakes, peers};
+use super::quic::alpn;
 use super::*;
 use crate::env::{Clock, Env, MemoryDisk, SeededRng, SystemClock, Tasks};
 use crate::model::{HlcTime, NodeId, NodeTag, lock};

@@ -1,8 +1,7 @@
 //! Changes of the expiry alone.
 
-use super::held::Held;
 use super::slab::Slot;
-use super::{Group, Store, covers, group_of, place_in_group, table_hash};
+use super::{Group, Held, Store, covers, group_of, place_in_group, table_hash};
 use crate::model::{Expiry, HashedKey, Millis, RecordRef, Stamp, Summary, Version};
 
 /// The result of a change of expiry alone.

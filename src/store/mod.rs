@@ -12,18 +12,13 @@ mod cache_line;
 mod changes;
 mod compare;
 mod digests;
-mod due;
 mod evict;
 mod expired;
 mod expiry;
 mod flush;
-mod held;
-mod lineages;
 mod merge;
 mod packed;
 mod prefetch;
-mod promises;
-mod reservations;
 mod rewritten;
 mod scan;
 mod slab;
@@ -36,38 +31,36 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use dashmap::DashMap;
+use digests::{DigestShare, Digests, GROUP};
+use evict::{Estimate, EvictionStats, Evictions, Exempt, Followed};
+use expired::ExpiryWatch;
+use flush::HeldFlushes;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
+use packed::Packed;
+use slab::{Slab, SlabPlace, Slot};
 
+use self::acceptor::promises::Promises;
 use self::changes::ChangeLog;
+use self::packed::Layout;
 use self::slab::Arrival;
 use self::spread::Spread;
 use crate::model::{
     Body, Epoch, HashedKey, KeyHasher, KeyUsage, Kind, Millis, PartitionId, Prior, Record,
     RecordRef, Summary, Version,
 };
-
 pub use acceptor::{Accepted, Floors, Promised, PromisedRecord, Proposal};
 pub use compare::{Rolled, Scrubbed, States};
-use digests::{DigestShare, Digests, GROUP};
-use due::Due;
-use evict::{Estimate, EvictionStats, Evictions, Exempt, Followed};
 pub use evict::{
     EvictedRecords, Eviction, EvictionCheck, EvictionReport, Exemption, HitEstimate, KeyFilter,
     Scope, Staying,
 };
-use expired::ExpiryWatch;
 pub use expired::{ExpiredKey, ExpiryObserver};
 pub use expiry::ExpiryChange;
-use flush::HeldFlushes;
-use held::Held;
 pub use merge::Merge;
-use packed::Packed;
 pub use packed::ReadyRecord;
 pub use prefetch::{PREFETCH_KEYS, PrefetchedHashes};
-use promises::Promises;
 pub use scan::{KeyList, ListedRecord, ScanSlice, SizedRecord};
-use slab::{Slab, SlabPlace, Slot};
 
 /// All records of one node.
 #[derive(Debug)]
@@ -778,6 +771,80 @@ const fn place_in_group(partition: PartitionId) -> usize {
 /// bits. Rotating brings other bits to the top; otherwise every probe would compare keys.
 const fn table_hash(key_hash: u64) -> u64 {
     key_hash.rotate_left(32)
+}
+
+/// Before these times nothing has to be done for any record of a group.
+#[derive(Debug, Clone, Copy, Default)]
+struct Due {
+    /// The end of the first digest epoch that must leave a record out.
+    leave_out: Option<Millis>,
+    /// The earliest expiry of a record.
+    free: Option<Millis>,
+}
+
+impl Due {
+    fn note(&mut self, share: DigestShare, record: RecordRef<'_>, epoch: Epoch) {
+        if share.is_counted(epoch) {
+            self.leave_out = earlier(self.leave_out, share.until);
+        }
+        if !record.kind.is_mergeable() {
+            self.free = earlier(self.free, record.expiry.at);
+        }
+    }
+}
+
+fn earlier(a: Option<Millis>, b: Option<Millis>) -> Option<Millis> {
+    match (a, b) {
+        (Some(a), Some(b)) => Some(a.min(b)),
+        (a, b) => a.or(b),
+    }
+}
+
+/// The share of a record, or of a whole group, in the counters.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+struct Held {
+    values: u64,
+    tombstones: u64,
+    bytes: u64,
+}
+
+impl Held {
+    fn of(packed: Packed<'_>) -> Self {
+        let values = u64::from(packed.is_value());
+        Self {
+            values,
+            tombstones: 1 - values,
+            bytes: packed.bytes(),
+        }
+    }
+
+    const fn plus(self, other: Self) -> Self {
+        Self {
+            values: self.values + other.values,
+            tombstones: self.tombstones + other.tombstones,
+            bytes: self.bytes + other.bytes,
+        }
+    }
+
+    fn arriving(key: &[u8], arriving: &Arriving<'_>) -> Self {
+        let held = Self::new(key, arriving.record);
+        match &arriving.ready {
+            Some(ready) => Self {
+                bytes: ready.bytes(),
+                ..held
+            },
+            None => held,
+        }
+    }
+
+    fn new(key: &[u8], record: RecordRef<'_>) -> Self {
+        let values = u64::from(record.value.is_some());
+        Self {
+            values,
+            tombstones: 1 - values,
+            bytes: Layout::of(key, record).total() as u64,
+        }
+    }
 }
 
 /// Digests leave out records that expire within this time after a digest epoch, or a round of epochs

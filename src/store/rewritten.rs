@@ -1,8 +1,7 @@
 //! Records that were rewritten without a change, for nodes that know no content versions.
 
-use super::held::Held;
 use super::slab::Slot;
-use super::{Group, ListedRecord, Store, group_of, place_in_group, table_hash};
+use super::{Group, Held, ListedRecord, Store, group_of, place_in_group, table_hash};
 use crate::model::HashedKey;
 
 impl Store {

@@ -8,7 +8,6 @@
 
 mod client;
 mod frame;
-mod lineage;
 mod merge;
 
 pub use client::{LogPosition, WireRelay};
@@ -16,7 +15,6 @@ pub use frame::{
     FrameError, FrameReader, LENGTH_BYTES, OPERATIONS_MAX, ResponseFrame, encode, encode_to,
     finish_frame, split_frame, start_frame,
 };
-pub use lineage::WireLineage;
 pub use merge::{DotsWanted, StatePart, StateWanted};
 
 use serde::{Deserialize, Serialize};
@@ -24,8 +22,8 @@ use serde_bytes::Bytes;
 use thiserror::Error;
 
 use crate::model::{
-    ChannelKind, DotRange, Epoch, Expiry, HlcTime, KeyUsage, Kind, Millis, NodeTag, PartitionId,
-    Prior, RecordRef, Stamp, Summary, Version,
+    ChannelKind, DotRange, Epoch, Expiry, HlcTime, KeyUsage, Kind, LineageScope, Millis, NodeTag,
+    PartitionId, Prior, RecordRef, Stamp, Summary, Version,
 };
 
 /// The version of everything peers must agree on: frames, gossip, hashes, placement.
@@ -704,4 +702,14 @@ pub const fn from_wire(version: WireVersion) -> Version {
         hlc: HlcTime(hlc),
         node: NodeTag(node),
     }
+}
+
+/// The lineage of the last result that a home has accepted for a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WireLineage<'a> {
+    /// Empty if there is none.
+    #[serde(borrow)]
+    pub encoded: &'a Bytes,
+    /// Which results it covers.
+    pub scope: LineageScope,
 }

@@ -1,9 +1,9 @@
 //! Clocks that are wrong for some time.
 
+use quorate::cluster::workers::clock_probe::{self, ClockProbe};
 use quorate::command::Change;
 use quorate::model::{Database, DatabaseSet, HlcTime, Version};
-use quorate::node::agreed_clock::AgreedClock;
-use quorate::node::clock_probe::{self, ClockProbe};
+use quorate::node::clock::agreed_clock::AgreedClock;
 use quorate::node::replica::Voting;
 use quorate::store::{Accepted, Proposal};
 

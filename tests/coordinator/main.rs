@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate::app::{Doors, Memory, Work, assemble};
+use quorate::cluster::membership::{MemoryBoard, MemoryDirectory};
 use quorate::config::{Settings, Sources};
 use quorate::env::{Clock, Disk, Env, MemoryDisk, SeededRng, SystemClock, Tasks};
 use quorate::model::{HashedKey, KeyHasher, Level, Millis, NodeId, NodeTag, Quorum, Record};
@@ -32,7 +33,6 @@ use quorate::net::{MemoryNetwork, PeerService};
 use quorate::node::consensus::UpdateError;
 use quorate::node::coordinator::{Action, Coordinator, Outcome, Request, RequestError};
 use quorate::node::handoff::{self, Handoff, Owed};
-use quorate::node::membership::{MemoryBoard, MemoryDirectory};
 use quorate::node::replica::Replica;
 use quorate::ring::{Member, Partitions, RingParams, View};
 use quorate::store::{Applied, Store};

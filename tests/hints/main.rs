@@ -13,12 +13,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate::app::{Doors, Memory, Node, assemble};
+use quorate::cluster::membership::{MemoryBoard, MemoryDirectory};
 use quorate::config::{Settings, Sources};
 use quorate::env::{Env, RealDisk, SeededRng, SystemClock, Tasks};
 use quorate::model::{HlcTime, NodeTag, Record, Version};
 use quorate::net::MemoryNetwork;
 use quorate::node::handoff::{Handoff, HintReply, MissedRef, NewHint};
-use quorate::node::membership::{MemoryBoard, MemoryDirectory};
 use quorate::node::replica::Written;
 use quorate::ring::{Partitions, RingParams, View};
 use tokio::sync::watch;

@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use quorate::cluster::anti_entropy::RepairReport;
 use quorate::model::{Body, Millis, NodeTag, PartitionId, Record, Version};
 use quorate::net::{LateResponse, PeerService};
-use quorate::node::anti_entropy::RepairReport;
 use quorate::ring::{FORCED_AHEAD, Phase};
 use quorate::wire::{FrameError, FrameReader, Operation, RequestHeader};
 

@@ -5,15 +5,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use quorate::app::{Doors, Memory, Node, Work, assemble};
+use quorate::cluster::anti_entropy::AntiEntropy;
+use quorate::cluster::membership::{Directory, Load, MemoryBoard, MemoryDirectory};
 use quorate::config::{Settings, Sources};
 use quorate::env::{Clock, Disk, Env, MemoryDisk, SeededRng, SystemClock, Tasks};
 use quorate::model::{
     Epoch, HashedKey, HlcTime, KeyHasher, Millis, NodeId, NodeTag, Record, Version,
 };
 use quorate::net::{MemoryNetwork, PeerService};
-use quorate::node::anti_entropy::AntiEntropy;
 use quorate::node::handoff::Owed;
-use quorate::node::membership::{Directory, Load, MemoryBoard, MemoryDirectory};
 use quorate::ring::{Member, Partitions, Phase, RingParams, View};
 use quorate::store::Store;
 use tokio::sync::watch;

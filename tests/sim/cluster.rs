@@ -6,6 +6,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate::app::{self, Doors, Work};
+use quorate::cluster::anti_entropy::AntiEntropy;
+use quorate::cluster::membership::{
+    Directory, Membership as RealMembership, MemoryBoard, MemoryDirectory,
+};
+use quorate::cluster::status::NodeStatus;
 use quorate::command::Reply;
 use quorate::config::{Settings, Sources};
 use quorate::env::{Clock, Disk, Env, SeededRng, SystemClock, Tasks};
@@ -15,13 +20,8 @@ use quorate::model::{
     RecordRef,
 };
 use quorate::net::MemoryGossip;
-use quorate::node::anti_entropy::AntiEntropy;
 use quorate::node::consensus::ProposerStats;
 use quorate::node::coordinator::{Coordinator, Outcome, Request, RequestError, Together};
-use quorate::node::membership::{
-    Directory, Membership as RealMembership, MemoryBoard, MemoryDirectory,
-};
-use quorate::node::status::NodeStatus;
 use quorate::node::transactions::WatchedKey;
 use quorate::protocol::RingProgress;
 use quorate::ring::{Member, Partitions, Phase, RingParams, RingRecord, Share, View};

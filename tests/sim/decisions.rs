@@ -4,11 +4,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate::cluster::change::error::RingRequestError;
+use quorate::cluster::change::requests::RingRequest;
 use quorate::command::Change;
 use quorate::model::{Level, Quorum};
 use quorate::node::coordinator::{Action, Outcome, Request};
-use quorate::node::ring_error::RingRequestError;
-use quorate::node::ring_requests::RingRequest;
 use tokio::time::sleep;
 
 use crate::cluster::{Cluster, Membership, Memory, Plan, now};
@@ -147,7 +147,12 @@ fn three_of_five_change_the_ring_and_two_cannot() {
         until(&mut cluster, "the split is noticed", is_noticed).await;
         let remove = async |at: usize, node: usize| {
             let request = RingRequest::Remove(format!("n{node}"));
-            cluster.status(at).unwrap().change_ring(request).await
+            cluster
+                .status(at)
+                .unwrap()
+                .ring_admin()
+                .change_ring(request)
+                .await
         };
         let refusal = RingRequestError::NoMajority {
             reached: 2,

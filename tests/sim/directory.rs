@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use quorate::cluster::membership::{DigestSets, MemoryDirectory};
 use quorate::model::NodeTag;
-use quorate::node::membership::{DigestSets, MemoryDirectory};
 
 use crate::breakage::Breakage;
 use crate::network::Network;

@@ -8,11 +8,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use quorate::cluster::change::requests::{RingDesk, RingRequest};
+use quorate::cluster::membership::{Config, Directory, Membership};
 use quorate::env::{Env, SeededRng};
 use quorate::model::NodeId;
 use quorate::net::MemoryGossip;
-use quorate::node::membership::{Config, Directory, Membership};
-use quorate::node::ring_requests::{RingDesk, RingRequest};
 use quorate::ring::{MemberEntry, MemberState, Phase, RingParams, Role, View};
 use tokio::time::{Instant, sleep};
 

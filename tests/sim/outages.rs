@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate::cluster::change::error::RingRequestError;
+use quorate::cluster::change::requests::RingRequest;
 use quorate::model::{Level, MetricValue, Quorum};
 use quorate::node::coordinator::{Action, Outcome, Request};
-use quorate::node::ring_error::RingRequestError;
-use quorate::node::ring_requests::RingRequest;
 use quorate::ring::{Phase, Share};
 use tokio::time::sleep;
 
@@ -323,7 +323,12 @@ async fn rests(cluster: &Cluster) {
 }
 
 async fn ask(cluster: &Cluster, at: usize, request: RingRequest) -> Result<(), RingRequestError> {
-    cluster.status(at).unwrap().change_ring(request).await
+    cluster
+        .status(at)
+        .unwrap()
+        .ring_admin()
+        .change_ring(request)
+        .await
 }
 
 fn leave(node: usize) -> RingRequest {
@@ -350,6 +355,6 @@ fn stuck_metric(cluster: &Cluster, node: usize) -> MetricValue {
 
 /// What `doctor` says about the ring.
 fn stuck(cluster: &Cluster, node: usize) -> String {
-    let stuck = cluster.status(node).unwrap().stuck_change();
+    let stuck = cluster.status(node).unwrap().ring_admin().stuck_change();
     stuck.map(|stuck| stuck.why).unwrap_or_default()
 }

@@ -1,7 +1,7 @@
 //! Pages of a copy that lose their records on the way: only the digest of their range shows it.
 
 use bytes::Bytes;
-use quorate::node::record_pages::RecordPage;
+use quorate::cluster::sync::record_pages::RecordPage;
 use quorate::wire::{Answer, FrameReader, ResponseHeader, WireRecord, encode};
 use serde_bytes::Bytes as ByteSlice;
 

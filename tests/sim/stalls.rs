@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate::cluster::change::requests::RingRequest;
 use quorate::command::Change;
 use quorate::env::SeededRng;
 use quorate::model::{Level, NodeTag, lock};
 use quorate::node::coordinator::{Action, Outcome, Request};
-use quorate::node::ring_requests::RingRequest;
 use quorate::ring::Phase;
 use tokio::time::sleep;
 

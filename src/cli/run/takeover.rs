@@ -14,7 +14,7 @@ use crate::app::{admin_socket, listen_addresses};
 use crate::config::Settings;
 use crate::env::{Clock, Listeners, MovedConnection, RealDisk, SystemClock};
 use crate::front::admin::{self, AdminReply, AdminRequest};
-use crate::front::takeover::{Takeover, receive_connections, receive_sockets};
+use crate::front::listen::takeover::{Takeover, receive_connections, receive_sockets};
 use crate::net::NetError;
 use crate::node::handoff::JOURNAL;
 

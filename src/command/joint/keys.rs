@@ -5,13 +5,13 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::super::error::OPTIONS_MAX;
-use super::super::expiry::ExpiryOption;
-use super::super::strings::set_absent as set_absent_alone;
 use super::super::{
     Call, CommandError, Condition, Context, DataCommand, KeyUpdate, NewExpiry, Reply, SetIf,
     StringUpdate,
 };
 use super::{JointOperation, States, keys_from};
+use crate::command::data::expiry::ExpiryOption;
+use crate::command::data::strings::set_absent as set_absent_alone;
 use crate::model::Database;
 
 type Replied = Result<Reply, Reply>;

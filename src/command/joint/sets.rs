@@ -4,10 +4,10 @@ use std::collections::{BTreeSet, HashSet};
 
 use bytes::Bytes;
 
-use super::super::sets::in_order;
 use super::super::shown::{Show, Shown};
 use super::super::{Call, CommandError, Context, DataCommand, Reply, SetUpdate};
 use super::{JointOperation, States, keys_from};
+use crate::command::data::sets::in_order;
 use crate::model::{Collected, Members, Packed};
 
 /// A command on several sets.

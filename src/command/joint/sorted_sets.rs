@@ -6,10 +6,10 @@ use bytes::Bytes;
 
 use super::super::number::float;
 use super::super::shown::{Show, Shown};
-use super::super::sorted_sets::selected;
 use super::super::{Call, CommandError, Context, DataCommand, Page, Reply, Selection};
 use super::sets::{Combined, counted};
 use super::{JointOperation, States, in_time, keys_from};
+use crate::command::data::sorted_sets::selected;
 use crate::model::{Collected, Kind, Members, Ranking, Score};
 
 /// A command on several sorted sets. Sets count as sorted sets whose members have score 1.

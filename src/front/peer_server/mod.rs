@@ -1,10 +1,10 @@
 //! Server for peers: request frames in, response frames out.
 
 mod channels;
+pub mod client_server;
 mod flushes;
 mod large;
 mod load;
-mod requester;
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -18,20 +18,19 @@ use tokio::time::sleep;
 pub use self::large::TAKING_BYTES_MAX;
 use self::large::Turns;
 use self::load::FrameLoad;
-pub(super) use self::requester::Requester;
+use crate::cluster::anti_entropy::Responder;
+use crate::cluster::epoch::keeper::ring_ballot;
+use crate::cluster::membership::Directory;
+use crate::cluster::sync::record_pages::{PageReader, RecordPages};
 use crate::command::{Change, Reply};
 use crate::env::Tasks;
 use crate::model::{ChannelKind, Database, DatabaseSet, Millis, NodeTag, Stamp};
 use crate::net::{LARGE_BYTES, LateResponse, PeerService};
-use crate::node::anti_entropy::Responder;
 use crate::node::consensus::Proposer;
-use crate::node::key_pages::{KeysWanted, key_pages};
-use crate::node::membership::Directory;
 use crate::node::pubsub::Channels;
-use crate::node::record_pages::{PageReader, RecordPages};
 use crate::node::replica::Replica;
+use crate::node::replica::key_pages::{KeysWanted, key_pages};
 use crate::node::replica::serve::{CallerRing, Context, ReplicaService, hint_answer, new_hint};
-use crate::node::ring_keeper::ring_ballot;
 use crate::protocol::{RingProgress, UpdateId, Updated, Updates};
 use crate::ring::RingRecord;
 use crate::store::{PREFETCH_KEYS, ScanSlice};
@@ -767,6 +766,42 @@ async fn encoded(updated: Updated, tasks: &Tasks) -> Vec<u8> {
             })
         }
         false => encode_all(),
+    }
+}
+
+/// The sender of a frame.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::front) enum Requester {
+    Node(NodeTag),
+    /// A native client. It may use only some operations, and fetches epochs itself.
+    Client,
+}
+
+impl PeerServer {
+    /// If a node's frame is for another epoch, whichever of the two is behind will get the later one. `epoch` is that of the
+    /// frame's header. Proposers leave it out, and name one in each operation.
+    pub(super) fn check_epoch(
+        &self,
+        requester: Requester,
+        epoch: Option<u64>,
+        first: &Operation<'_>,
+    ) {
+        let epoch = match *first {
+            Operation::Promise(.., epoch)
+            | Operation::Prepare(.., epoch)
+            | Operation::Accept(.., epoch)
+            | Operation::AcceptChange(.., epoch) => Some(epoch),
+            _ => epoch,
+        };
+        let (Requester::Node(node), Some(epoch)) = (requester, epoch) else {
+            return;
+        };
+        let own = self.service.view.borrow().version();
+        if epoch != own
+            && let Some(keeper) = self.directory.keeper()
+        {
+            keeper.gaps().on_request(node, epoch, own);
+        }
     }
 }
 

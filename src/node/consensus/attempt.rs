@@ -2,21 +2,22 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::request::CallOutcome;
-use super::together::ALONE_BYTES;
+use super::proposer::batch::ALONE_BYTES;
 use super::{UpdateError, budget};
 use crate::command::{Change, Reply};
 use crate::model::HlcTime;
+use crate::net::{LARGE_BYTES, Response};
 use crate::protocol::{QuorumNotMet, Updated, Updates};
-use crate::wire::Refusal;
+use crate::wire::{Answer, FrameError, FrameReader, Refusal};
 
 /// Updates that are sent to one home after the other.
-pub(super) struct Attempt {
+pub(crate) struct Attempt {
     pub(super) started: Instant,
     pub(super) is_own_first: bool,
-    pub(super) updates: Updates,
+    pub(crate) updates: Updates,
     /// The total length of the changes.
     pub(super) sent_bytes: usize,
     /// The length of the value, as far as is known.
@@ -30,9 +31,9 @@ pub(super) struct Attempt {
 }
 
 /// The results of the first updates, at least one. The others were not started.
-pub(super) type Results = Vec<Result<Reply, UpdateError>>;
+pub(crate) type Results = Vec<Result<Reply, UpdateError>>;
 
-pub(super) fn applied(replies: Vec<Reply>) -> Results {
+pub(crate) fn applied(replies: Vec<Reply>) -> Results {
     replies.into_iter().map(Ok).collect()
 }
 
@@ -43,7 +44,7 @@ pub(super) fn lost(count: u32, all: usize) -> Results {
 }
 
 /// What to do after a home's answer.
-pub(super) enum Judged {
+pub(crate) enum Judged {
     Over(Result<Results, UpdateError>),
     SameAgain,
     Next,
@@ -60,7 +61,7 @@ impl Attempt {
     }
 
     /// The timeout of these updates, where updates of small values have the timeout `small`.
-    pub(super) fn time(&self, small: Duration) -> Duration {
+    pub(crate) fn time(&self, small: Duration) -> Duration {
         budget::of_coordinator(small, self.value_bytes.saturating_add(self.sent_bytes))
     }
 
@@ -144,6 +145,37 @@ impl Attempt {
 /// Whether a home would refuse the updates again if it was retried.
 fn is_for_good(why: QuorumNotMet) -> bool {
     why.refusal.is_some_and(Refusal::is_final)
+}
+
+/// The result of a request to one home.
+pub(crate) enum CallOutcome {
+    HomeReply(Updated),
+    /// It has not started them: the value is longer than the request said, and has this many bytes.
+    Larger(usize),
+    /// It never received them.
+    Unreached,
+    /// It may have received them.
+    Silent,
+}
+
+/// A home's reply.
+pub(crate) enum Replied {
+    Read(CallOutcome),
+    /// The result of the updates, still encoded.
+    Long(Bytes),
+}
+
+pub(super) fn read_updated(response: &mut Response<'_>) -> Result<Replied, FrameError> {
+    Ok(Replied::Read(match response.answers.read()? {
+        Answer::Updated(updated) if updated.len() >= LARGE_BYTES => {
+            return Ok(Replied::Long(response.frame.slice_ref(updated)));
+        }
+        Answer::Updated(updated) => CallOutcome::HomeReply(FrameReader::new(updated).read()?),
+        Answer::Refused(refusal) => CallOutcome::HomeReply(Updated::refused(refusal)),
+        Answer::Larger(bytes) => CallOutcome::Larger(usize::try_from(bytes).unwrap_or(usize::MAX)),
+        // Not a valid answer to this request: the same as none.
+        _ => CallOutcome::HomeReply(Updated::Unknown),
+    }))
 }
 
 /// A few rounds.

@@ -9,7 +9,7 @@ use crate::net::{LARGE_BYTES, time_budget};
 
 /// The time limit of updates that one proposer applies together.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Budget {
+pub(crate) struct Budget {
     begun: Instant,
     timeout: Duration,
     /// Bytes of large values whose transfer has started or finished.
@@ -19,7 +19,7 @@ pub(super) struct Budget {
 
 impl Budget {
     /// `timeout`: of updates of small values.
-    pub(super) const fn new(begun: Instant, timeout: Duration) -> Self {
+    pub(crate) const fn new(begun: Instant, timeout: Duration) -> Self {
         Self {
             begun,
             timeout,
@@ -38,7 +38,7 @@ impl Budget {
     }
 
     /// When the updates must be finished.
-    pub(super) fn deadline(&self) -> Instant {
+    pub(crate) fn deadline(&self) -> Instant {
         self.begun + time_budget(self.timeout, self.moved)
     }
 

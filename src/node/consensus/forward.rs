@@ -10,18 +10,17 @@ use serde_bytes::Bytes as ByteSlice;
 use tokio::time::{Instant, timeout_at};
 
 use super::Updater;
-use super::attempt::Attempt;
-use super::request::{CallOutcome, Replied, read_updated};
+use super::attempt::{Attempt, CallOutcome, Replied, read_updated};
 use crate::command::Change;
 use crate::model::NodeTag;
 use crate::net::{CallError, LARGE_BYTES, Lane, Operations, Response};
-use crate::node::call::call;
-use crate::node::hedging::absent_after;
+use crate::node::peers::call::call;
+use crate::node::peers::hedging::absent_after;
 use crate::protocol::{Updated, Updates};
 use crate::wire::{FrameReader, Operation, WireUpdates, encode};
 
 /// Requests that were given up, but may still get a reply. There is one for each try within the timeout.
-pub(super) type Unanswered = Vec<BoxFuture<'static, Result<Replied, CallError>>>;
+pub(crate) type Unanswered = Vec<BoxFuture<'static, Result<Replied, CallError>>>;
 
 impl Updater {
     /// Sends updates to a home, and waits for its reply until `end`.

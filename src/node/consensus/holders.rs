@@ -17,7 +17,7 @@ use crate::model::{KeyLock, Kind, Millis, TransactionId, lock};
 
 /// How long a task has waited for locks.
 #[derive(Debug, Default)]
-pub(in crate::node) struct LockWait {
+pub(crate) struct LockWait {
     since: Option<Instant>,
     holder: Option<Holder>,
 }
@@ -34,7 +34,7 @@ struct Holder {
 
 /// The result of waiting for a moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::node) enum Waited {
+pub(crate) enum Waited {
     /// The keys may be free now.
     Retry,
     /// The holder itself waits for a younger transaction.
@@ -58,7 +58,7 @@ type Inquiry = tokio::sync::Mutex<Option<(Status, Instant)>>;
 
 /// One entry for each transaction that a task waits for.
 #[derive(Debug, Default)]
-pub(super) struct Inquiries(Mutex<HashMap<TransactionId, Weak<Inquiry>>>);
+pub(crate) struct Inquiries(Mutex<HashMap<TransactionId, Weak<Inquiry>>>);
 
 impl Inquiries {
     fn about(&self, id: TransactionId) -> Arc<Inquiry> {

@@ -9,28 +9,16 @@
 //! for all nodes: see `routes.rs`. If that home does not answer, the same updates go to the next one. The state of the
 //! key shows whether they were applied before (see [`crate::protocol::Lineage`]).
 
-mod answer;
 mod attempt;
-mod begun;
 mod budget;
 
-#[cfg(feature = "server")]
-mod decide;
 mod forward;
 mod holders;
-mod homes;
-mod large;
-mod outbox;
 mod parts;
-mod proposer;
+pub(crate) mod proposer;
 mod reach;
 mod references;
-mod reply_queue;
-mod request;
-mod round;
-mod routes;
 mod steps;
-mod together;
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fmt;
@@ -43,26 +31,21 @@ use thiserror::Error;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use self::attempt::{Attempt, Judged, Results, applied, lost};
-use self::begun::Begun;
-use self::proposer::BEGUN_BEHIND;
-
-#[cfg(feature = "server")]
-pub(in crate::node) use self::decide::Proposing;
+use self::attempt::{Attempt, CallOutcome, Judged, Results, applied, lost};
 pub(in crate::node) use self::holders::{INQUIRE_AFTER, LockWait, Waited};
-pub use self::large::UPDATED_BYTES_MAX;
-pub(in crate::node) use self::parts::Parts;
+pub(crate) use self::parts::Parts;
+use self::proposer::BEGUN_BEHIND;
+use self::proposer::batch::{KEYS_TOGETHER_MAX, Tried};
+pub use self::proposer::large::UPDATED_BYTES_MAX;
+use self::proposer::routes::Route;
 pub use self::proposer::{Proposer, ProposerStats};
 use self::reach::{LastChange, may_propose, reach};
-use self::request::CallOutcome;
-use self::routes::Route;
-pub(in crate::node) use self::steps::Unlocked;
-use self::together::{KEYS_TOGETHER_MAX, Tried};
+pub(crate) use self::steps::Unlocked;
+use super::peers::hedging::late_after;
+use super::peers::ring_wait::wait_for_ring;
 use crate::command::{Change, Reply, StepReply};
 use crate::model::{HlcTime, KeyLock, NodeTag, lock};
-use crate::node::hedging::late_after;
 use crate::node::replica::writer_after;
-use crate::node::ring_wait::wait_for_ring;
 use crate::protocol::{QuorumNotMet, UpdateId, Updated, Updates};
 use crate::wire::Refusal;
 
@@ -143,7 +126,7 @@ type ReplyTo = oneshot::Sender<Result<Reply, UpdateError>>;
 pub type PendingUpdate = oneshot::Receiver<Result<Reply, UpdateError>>;
 
 impl Updater {
-    pub(in crate::node) fn new(parts: Parts) -> Self {
+    pub(crate) fn new(parts: Parts) -> Self {
         let parts = Arc::new(parts);
         Self(Arc::new(Inner {
             proposer: Proposer::new(Arc::clone(&parts)),
@@ -205,7 +188,7 @@ impl Updater {
     }
 
     /// Checks that the writes of a key have an order.
-    pub(in crate::node) fn check_key(&self, key: &[u8]) -> Result<(), UpdateError> {
+    pub(crate) fn check_key(&self, key: &[u8]) -> Result<(), UpdateError> {
         let kind = self.0.parts.service.merging.conflicts.kind_of(key);
         kind.map_or(Ok(()), |_| Err(UpdateError::Mergeable))
     }
@@ -564,7 +547,7 @@ impl Updater {
     }
 
     /// How many homes of a key can be reached, and how many an update needs.
-    pub(in crate::node) fn reach(&self, key: &Bytes) -> QuorumNotMet {
+    pub(crate) fn reach(&self, key: &Bytes) -> QuorumNotMet {
         let parts = &self.0.parts;
         reach(&parts.view.borrow(), parts.hasher.hash(key), parts.self_tag)
     }
@@ -682,6 +665,21 @@ impl fmt::Debug for Updater {
         f.debug_struct("Updater")
             .field("keys", &self.keys().len())
             .finish_non_exhaustive()
+    }
+}
+
+/// The latest start time of updates since the last reset of the clock.
+#[derive(Debug, Default)]
+pub(crate) struct Begun {
+    pub(super) clock_drops: u64,
+    pub(super) latest: HlcTime,
+}
+
+impl Begun {
+    /// This time, or the latest earlier start time if that is later.
+    pub(super) fn begin_at(&mut self, moment: HlcTime) -> HlcTime {
+        self.latest = self.latest.max(moment);
+        self.latest
     }
 }
 

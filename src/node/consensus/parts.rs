@@ -8,25 +8,25 @@ use tokio::sync::watch;
 use crate::env::Env;
 use crate::model::{Hlc, KeyHasher, NodeTag};
 use crate::net::Transport;
-use crate::node::hedging::Hedging;
+use crate::node::peers::hedging::Hedging;
 use crate::node::replica::Replica;
 use crate::node::replica::serve::ReplicaService;
 use crate::ring::View;
 
 /// What a proposer needs from its node.
 #[derive(Debug)]
-pub(in crate::node) struct Parts {
-    pub(in crate::node) service: Arc<ReplicaService>,
-    pub(in crate::node) self_tag: NodeTag,
+pub(crate) struct Parts {
+    pub(crate) service: Arc<ReplicaService>,
+    pub(crate) self_tag: NodeTag,
     /// The writer ID in its ballots.
-    pub(in crate::node) writer: NodeTag,
+    pub(crate) writer: NodeTag,
     /// The timeout of updates of small values.
-    pub(in crate::node) timeout: Duration,
-    pub(in crate::node) env: Env,
-    pub(in crate::node) view: watch::Receiver<Arc<View>>,
-    pub(in crate::node) replica: Arc<Replica>,
-    pub(in crate::node) clock: Arc<Hlc>,
-    pub(in crate::node) hasher: KeyHasher,
-    pub(in crate::node) transport: Arc<dyn Transport>,
+    pub(crate) timeout: Duration,
+    pub(crate) env: Env,
+    pub(crate) view: watch::Receiver<Arc<View>>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) clock: Arc<Hlc>,
+    pub(crate) hasher: KeyHasher,
+    pub(crate) transport: Arc<dyn Transport>,
     pub(in crate::node) hedging: Arc<Hedging>,
 }

@@ -18,7 +18,7 @@ use crate::ring::View;
 
 /// When the ring, or the reachability of its members, last changed.
 #[derive(Debug)]
-pub(super) struct LastChange(Arc<Mutex<Instant>>);
+pub(crate) struct LastChange(Arc<Mutex<Instant>>);
 
 impl LastChange {
     /// Follows the ring for as long as the tasks of the node run.

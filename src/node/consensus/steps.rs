@@ -7,8 +7,8 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
 use super::attempt::Attempt;
-use super::routes::Route;
-use super::together::{KEYS_TOGETHER_MAX, Tried};
+use super::proposer::batch::{KEYS_TOGETHER_MAX, Tried};
+use super::proposer::routes::Route;
 use super::{UpdateError, Updater};
 use crate::command::{Change, Reply, Step, StepReply, Write};
 use crate::model::{NodeTag, TransactionId};
@@ -16,11 +16,11 @@ use crate::protocol::Updated;
 use crate::wire::Refusal;
 
 /// The result of a step.
-pub(in crate::node) type Stepped = Result<Reply, UpdateError>;
+pub(crate) type Stepped = Result<Reply, UpdateError>;
 
 /// What came of unlocking the keys of a transaction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::node) enum Unlocked {
+pub(crate) enum Unlocked {
     All,
     /// Others have unlocked, overwritten or flushed some of them before.
     Some,
@@ -125,7 +125,7 @@ impl Updater {
     }
 
     /// Carries out a step. While its result is unknown, it is repeated, which does no harm.
-    pub(in crate::node) async fn step(&self, key: Bytes, step: Step, until: Instant) -> Stepped {
+    pub(crate) async fn step(&self, key: Bytes, step: Step, until: Instant) -> Stepped {
         let env = &self.0.parts.env;
         let mut pause = PAUSE_MIN;
         loop {

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::batch::Batch;
-use super::item::{Deferred, FollowUp, Mode};
+use super::batch::item::{Deferred, FollowUp, Mode};
 use super::retries::Retries;
 use super::{Action, Coordinator, Outcome, Ran, Request, RequestError};
 use crate::model::{Level, majority};

@@ -3,18 +3,19 @@
 //! This node's own copy is the whole quorum. The rules of a replica are the same, but there are no
 //! peers to wait for, no hints to store and no batches to build.
 
+use std::sync::Arc;
+
 use super::Inner;
+use super::admission::Admission;
 use crate::command::{Context, Limit, Reply, State, Update};
 use crate::model::{
     Body, Database, Expiry, HashedKey, Kind, LargeCollection, Millis, Record, RecordRef, Summary,
     Version,
 };
-use crate::node::admission::Admission;
 use crate::node::replica::Written;
 use crate::ring::View;
 use crate::store::{ExpiryChange, PrefetchedHashes};
 use crate::wire::Refusal;
-use std::sync::Arc;
 
 /// Runs requests at once. It is valid for one batch only: get a new one for the next, as the ring may have changed.
 #[derive(Debug)]

@@ -5,25 +5,21 @@
 //! pipeline that go to the same peer are sent in one frame, and its replies are handled on the task
 //! that reads them. There is no task, channel or timer per operation.
 
+pub(crate) mod admission;
+pub(crate) mod backlog;
 mod batch;
-mod channels;
 mod copies;
-mod databases;
 mod errors;
-mod item;
-mod keyspace;
 mod local;
 mod merge;
 mod order;
-mod outbox;
 mod plain;
 mod presence;
-mod read_updates;
-mod reply;
 mod retries;
+mod ring_wide;
+pub mod staleness;
 mod stream;
 mod together;
-mod usage;
 
 use std::fmt;
 use std::sync::Arc;
@@ -34,24 +30,25 @@ use bytes::Bytes;
 use thiserror::Error;
 use tokio::sync::{SemaphorePermit, watch};
 
+use self::admission::{Admission, Admitted, Overloaded};
 use self::batch::Batch;
-pub use self::channels::ChannelNames;
+use self::batch::item::{Deferred, FollowUp, Mode};
 pub use self::errors::error_text;
-use self::item::{Deferred, FollowUp, Mode};
-pub use self::keyspace::{KeyPage, PAGE_RECEIVED_BYTES_MAX};
 pub use self::local::{Local, LocalKey};
+pub use self::ring_wide::channels::ChannelNames;
+use self::ring_wide::databases;
+pub use self::ring_wide::keyspace::{KeyPage, PAGE_RECEIVED_BYTES_MAX};
+use self::staleness::StalenessMeter;
 pub use self::stream::{Stream, WINDOW_MAX};
 pub use self::together::Together;
 use self::together::script_of;
-use super::admission::{Admission, Admitted, Overloaded};
 use super::consensus::{self, PendingUpdate, UpdateError, Updater};
-use super::flush_exchange::FlushExchange;
 use super::handoff::{Handoff, Owed};
-use super::hedging::Hedging;
+use super::peers::flush_exchange::FlushExchange;
+use super::peers::hedging::Hedging;
 use super::pubsub::Channels;
 use super::replica::Replica;
 use super::replica::serve::ReplicaService;
-use super::staleness::StalenessMeter;
 use super::transactions::{self, Transactions};
 use crate::command::{Change, Held, Reply, State};
 use crate::env::{Env, Tasks};
@@ -269,21 +266,21 @@ impl Ran {
 #[derive(Debug, Clone)]
 pub struct Coordinator(Arc<Inner>);
 
-pub(super) struct Inner {
-    pub(super) config: Config,
+pub(crate) struct Inner {
+    pub(crate) config: Config,
     service: Arc<ReplicaService>,
-    pub(super) self_tag: NodeTag,
-    pub(super) writer: NodeTag,
-    pub(super) env: Env,
-    pub(super) view: watch::Receiver<Arc<View>>,
-    pub(super) replica: Arc<Replica>,
-    pub(super) clock: Arc<Hlc>,
-    pub(super) hasher: KeyHasher,
-    pub(super) transport: Arc<dyn Transport>,
+    pub(crate) self_tag: NodeTag,
+    pub(crate) writer: NodeTag,
+    pub(crate) env: Env,
+    pub(crate) view: watch::Receiver<Arc<View>>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) clock: Arc<Hlc>,
+    pub(crate) hasher: KeyHasher,
+    pub(crate) transport: Arc<dyn Transport>,
     pub(super) flushes_begun: AtomicU64,
-    pub(super) handoff: Arc<Handoff>,
-    pub(super) owed: watch::Receiver<Arc<Owed>>,
-    pub(super) stats: CoordinatorStats,
+    pub(crate) handoff: Arc<Handoff>,
+    pub(crate) owed: watch::Receiver<Arc<Owed>>,
+    pub(crate) stats: CoordinatorStats,
     hedging: Arc<Hedging>,
     admission: Admission,
     updater: Updater,
@@ -661,7 +658,7 @@ impl Inner {
             .wait_for_memory(bytes, &self.replica, &self.env.tasks)
     }
 
-    pub(super) fn hashed<'a>(&self, view: &View, bytes: &'a [u8]) -> HashedKey<'a> {
+    pub(crate) fn hashed<'a>(&self, view: &View, bytes: &'a [u8]) -> HashedKey<'a> {
         let hash = self.hasher.hash(bytes);
         HashedKey {
             bytes,

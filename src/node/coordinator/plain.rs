@@ -7,18 +7,19 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::batch::Batch;
-use super::item::{Deferred, FollowUp, Mode, beyond_majority};
+use super::batch::item::{Deferred, FollowUp, Mode, beyond_majority};
 use super::presence::Presence;
 use super::{Action, Coordinator, Outcome, Ran, Request, RequestError, change};
 use crate::command::{Change, PlainWrite, Reply, TOO_LATE};
-use crate::model::{HlcTime, Level, Version};
+use crate::model::{Body, HlcTime, Kind, Level, Record, Version};
 use crate::net::time_budget;
 use crate::node::consensus::{PendingUpdate, UpdateError};
-use crate::node::hedging::absent_after;
+use crate::node::peers::hedging::absent_after;
 use crate::protocol::QuorumNotMet;
 use crate::wire::Refusal;
 
@@ -410,6 +411,43 @@ const fn depends_on_value(request: &Request) -> bool {
 
 const fn is_read(request: &Request) -> bool {
     matches!(request.action, Action::Get | Action::Summary)
+}
+
+impl Coordinator {
+    /// The change that carries out a request. Its reply is for [`Self::outcome_of`].
+    pub(super) fn change_of(&self, request: &Request) -> Change {
+        if matches!(request.action, Action::Get) {
+            self.0.updater.read_change(&request.key)
+        } else if matches!(request.action, Action::Summary) && self.0.replica.is_ordered() {
+            Change::ReadUpTo(0, None)
+        } else {
+            change(request.action.clone()).0
+        }
+    }
+
+    /// The outcome of a request whose change has this reply.
+    pub(super) async fn outcome_of(&self, request: &Request, reply: Reply) -> Outcome {
+        match reply.omitted() {
+            None => change(request.action.clone()).1.outcome(Ok(reply)),
+            summary if matches!(request.action, Action::Summary) => Outcome::Summary(summary),
+            // Boxed: its state is large.
+            Some(_) => Box::pin(self.omitted_value(&request.key, reply)).await,
+        }
+    }
+
+    async fn omitted_value(&self, key: &Bytes, reply: Reply) -> Outcome {
+        let until = self.0.env.clock.monotonic() + self.0.config.timeout;
+        let Ok(Some(state)) = self.0.updater.state_of(key, reply, None, until).await else {
+            return Outcome::Failed(RequestError::Contended);
+        };
+        let Record { body, kind, .. } = state.record(Version::default());
+        match body {
+            Body::Large(large) => Outcome::Large(large),
+            Body::Value(value) if kind == Kind::String => Outcome::Value(Some(value)),
+            Body::Value(value) => Outcome::Collection(kind, value),
+            Body::Tombstone => Outcome::Value(None),
+        }
+    }
 }
 
 /// How often an update that is overdue looks whether a majority still answers.

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Inner;
-use crate::node::ring_wait::wait_for_ring;
+use crate::node::peers::ring_wait::wait_for_ring;
 
 /// The retries of one request or batch, until its deadline.
 pub(super) struct Retries<'a> {

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use super::item::Deferred;
+use super::batch::item::Deferred;
 use super::order::Schedule;
 use super::{Coordinator, Outcome, Ran, Request};
 use crate::net::LARGE_BYTES;

@@ -7,7 +7,6 @@ mod entry;
 mod flushes;
 mod load;
 mod owed;
-mod progress;
 pub mod replay;
 mod report;
 mod spare;
@@ -19,14 +18,14 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::sync::{Notify, oneshot, watch};
+use tokio::time::Instant;
 use tracing::warn;
 
 #[doc(hidden)]
 pub use self::entry::is_hint_entry;
 pub use self::owed::Owed;
-use self::progress::Progress;
 pub use self::report::{HintsReport, HomeHints};
-use super::pace::Pace;
+use super::peers::pace::Pace;
 use super::replica::{Replica, Written};
 use crate::env::{
     Changes, Clock, Disk, DiskError, Durability, Journal, JournalFailed, JournalHealth,
@@ -75,7 +74,7 @@ pub struct Handoff {
     /// The same, for the replay task.
     wake: Notify,
     /// The rate limit of the replay.
-    pub(super) pace: Pace,
+    pub(crate) pace: Pace,
     stats: HandoffStats,
 }
 
@@ -602,6 +601,42 @@ impl fmt::Debug for Handoff {
 
 fn summary(record: Option<&Record>) -> Option<Summary> {
     record.map(Record::summary)
+}
+
+/// The progress of the replay to one home.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Progress {
+    /// Whether a task is replaying to this home now.
+    pub(super) is_running: bool,
+    /// Hints, bytes and duration of the current or last replay.
+    pub(super) replayed: u64,
+    pub(super) bytes: u64,
+    pub(super) since: Option<Instant>,
+    pub(super) lasted: Duration,
+    pub(super) last_error: Option<String>,
+    /// Since when no attempt has found a node that could take any of the hints of this one, which leaves.
+    pub(super) stranded_since: Option<Instant>,
+    /// Attempts that failed in a row.
+    pub(super) failures: u32,
+    /// When the next attempt may begin.
+    pub(super) next: Option<Instant>,
+    /// Since when the home has not been a member of the ring.
+    pub(super) absent: Option<Instant>,
+}
+
+impl Progress {
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        clippy::cast_precision_loss,
+        reason = "a rough figure for display"
+    )]
+    pub(super) fn bytes_per_s(&self) -> u64 {
+        if !self.is_running || self.lasted.is_zero() {
+            return 0;
+        }
+        (self.bytes as f64 / self.lasted.as_secs_f64()) as u64
+    }
 }
 
 /// The name of the journal in the data directory.

@@ -23,12 +23,12 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, info};
 
-use super::super::flush_exchange::FlushExchange;
 use super::Handoff;
 use crate::env::Env;
 use crate::model::{KeyHasher, Millis, NodeTag, PartitionId, RecordRef, Stamp};
 use crate::net::{CallError, FrameContext, Lane, Operations, Response, Transport};
-use crate::node::call::call;
+use crate::node::peers::call::call;
+use crate::node::peers::flush_exchange::FlushExchange;
 use crate::node::replica::serve::{CallerRing, Context, ReplicaService};
 use crate::protocol::Missed;
 use crate::ring::{Member, MemberState, Phase, View};

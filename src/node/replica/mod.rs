@@ -1,11 +1,13 @@
 //! This node as a replica: its own copies of records, for its own requests and those of peers.
 
 mod flushes;
+pub(crate) mod holds;
+pub mod key_pages;
 pub mod large;
 mod late_writes;
 mod merge;
 mod order;
-pub(super) mod own;
+pub(crate) mod own;
 mod room;
 pub mod serve;
 mod sync_state;
@@ -19,13 +21,13 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::{debug, warn};
 
+use self::holds::Holds;
 use self::late_writes::LateWrites;
 pub use self::merge::Merging;
 use self::room::Room;
 pub use self::room::{Evicted, EvictionTurns, Followed};
 pub use self::sync_state::{SyncState, Voting, voting_delay};
-use super::holds::Holds;
-use super::peer_clocks::PeerClocks;
+use super::clock::peer_clocks::PeerClocks;
 use crate::env::{Now, give_way};
 use crate::model::{
     ClockDrift, Database, Expiry, HashedKey, Hlc, HlcTime, KeyLock, Kind, MemoryLimit, Millis,

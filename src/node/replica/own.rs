@@ -16,17 +16,17 @@ use crate::wire::{Answer, Operation, Refusal};
 
 /// An operation on one key that this node requests of itself.
 #[derive(Clone, Copy)]
-pub(in crate::node) struct OwnRequest<'a> {
-    pub(in crate::node) operation: &'a Operation<'a>,
+pub(crate) struct OwnRequest<'a> {
+    pub(crate) operation: &'a Operation<'a>,
     /// The value in the operation, or [`NO_VALUE`].
-    pub(in crate::node) value: &'a Bytes,
+    pub(crate) value: &'a Bytes,
     /// The ring by which this node was chosen.
-    pub(in crate::node) ring: &'a CallerRing,
-    pub(in crate::node) now: Now,
+    pub(crate) ring: &'a CallerRing,
+    pub(crate) now: Now,
 }
 
 /// What has become of an [`OwnRequest`].
-pub(in crate::node) enum OwnReply<T> {
+pub(crate) enum OwnReply<T> {
     /// It is answered.
     Now(T),
     /// A read has found a large collection. An [`Answer`] would need a copy of all its entries.
@@ -36,7 +36,7 @@ pub(in crate::node) enum OwnReply<T> {
 }
 
 /// An operation whose answer is still to come.
-pub(in crate::node) enum SlowOperation {
+pub(crate) enum SlowOperation {
     /// It copies a large value, and has not begun.
     Large(Box<LargeOperation>),
     /// A hint that is being written to disk.

@@ -7,7 +7,7 @@ use tokio::sync::Notify;
 /// Only a shortcut: a node that is no home of the key, or misses the record, is not woken. Keys share stripes, so a task
 /// may also be woken for another key.
 #[derive(Debug)]
-pub(in crate::node) struct Unlocks(Box<[Stripe]>);
+pub(crate) struct Unlocks(Box<[Stripe]>);
 
 #[derive(Debug, Default)]
 struct Stripe {
@@ -26,7 +26,7 @@ impl Default for Unlocks {
 
 impl Unlocks {
     /// Waits for the next record of this key that has no lock.
-    pub(in crate::node) async fn next(&self, key_hash: u64) {
+    pub(crate) async fn next(&self, key_hash: u64) {
         let stripe = self.stripe(key_hash);
         let unlocked = stripe.unlocked.notified();
         stripe.waiters.fetch_add(1, Ordering::Relaxed);

@@ -69,7 +69,7 @@ use tokio::time::Instant;
 use self::hot_keys::HotKeys;
 use self::queues::{Queues, Ticket};
 use self::slots::Slots;
-pub(super) use self::work::Work;
+pub(crate) use self::work::Work;
 pub use self::work::{SLICE_COMMANDS, WatchedKey};
 use super::consensus::{UPDATED_BYTES_MAX, UpdateError, Updater};
 use super::replica::Replica;
@@ -79,15 +79,15 @@ use crate::model::{Hlc, KeyHasher, MemoryPart, MemoryShare, Metric, NodeTag, cou
 use crate::wire::ORDER_SINCE;
 
 /// What transactions need from their node.
-pub(super) struct Parts {
-    pub(super) updater: Updater,
-    pub(super) env: Env,
-    pub(super) clock: Arc<Hlc>,
-    pub(super) hasher: KeyHasher,
-    pub(super) replica: Arc<Replica>,
+pub(crate) struct Parts {
+    pub(crate) updater: Updater,
+    pub(crate) env: Env,
+    pub(crate) clock: Arc<Hlc>,
+    pub(crate) hasher: KeyHasher,
+    pub(crate) replica: Arc<Replica>,
     /// The tag of this node, which differs between two starts.
-    pub(super) writer: NodeTag,
-    pub(super) timeout: Duration,
+    pub(crate) writer: NodeTag,
+    pub(crate) timeout: Duration,
 }
 
 counters! {
@@ -129,7 +129,7 @@ enum Setback {
 }
 
 impl Transactions {
-    pub(super) fn new(parts: Parts) -> Self {
+    pub(crate) fn new(parts: Parts) -> Self {
         let this = Self(Arc::new(Inner {
             queues: Queues::new(parts.hasher),
             parts,
@@ -160,7 +160,7 @@ impl Transactions {
     ///
     /// # Errors
     /// If it was not committed, or this is not known.
-    pub(super) async fn run(&self, mut work: Work) -> Result<Reply, UpdateError> {
+    pub(crate) async fn run(&self, mut work: Work) -> Result<Reply, UpdateError> {
         let Parts { updater, env, .. } = &self.0.parts;
         let until = env.clock.monotonic() + updater.lock_wait_max();
         self.check(&work)?;

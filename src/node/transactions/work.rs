@@ -10,7 +10,7 @@ use crate::model::Published;
 
 /// A transaction. It may be evaluated several times, each time on other states.
 #[derive(Debug, Clone)]
-pub(in crate::node) struct Work {
+pub(crate) struct Work {
     /// The keys that it uses, as the ring knows them. Those that scripts use without declaring them are added.
     pub(super) keys: BTreeMap<Bytes, Need>,
     /// Its commands. Each slice has the time limit of one batch, and other work gets a thread between two slices.
@@ -20,7 +20,7 @@ pub(in crate::node) struct Work {
     /// Shared by all clones.
     pub(in crate::node) notes: Arc<Mutex<Notes>>,
     /// The size of its commands.
-    pub(in crate::node) bytes: usize,
+    pub(crate) bytes: usize,
     /// Whether it never changes anything.
     pub(super) is_read: bool,
     /// Whether it may take longer than a millisecond on short values.
@@ -45,12 +45,12 @@ pub(super) enum Need {
 
 /// What the last evaluation has left for the coordinator.
 #[derive(Debug, Default)]
-pub(in crate::node) struct Notes {
+pub(crate) struct Notes {
     pub(in crate::node) host: Host,
     /// Patterns of keys that scripts wanted to list.
     pub(in crate::node) unlisted: BTreeSet<Listing>,
     /// What scripts have published.
-    pub(in crate::node) messages: Vec<Published>,
+    pub(crate) messages: Vec<Published>,
 }
 
 /// A key that must not have changed since `WATCH`.
@@ -67,7 +67,7 @@ pub struct WatchedKey {
 
 impl Work {
     /// Takes O(n log n) time for n mentions of keys.
-    pub(in crate::node) fn new(commands: Commands, watched: Vec<WatchedKey>, seed: u64) -> Self {
+    pub(crate) fn new(commands: Commands, watched: Vec<WatchedKey>, seed: u64) -> Self {
         let joints = || commands.iter().map(|(_, joint)| joint);
         let has_script = joints().any(|joint| joint.script().is_some());
         // A script may read any key.

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Mutex;
 use std::time::Duration;
 
+use quorate::cluster::change::requests::RingRequest;
 use quorate::env::{Clock, SystemClock};
+use quorate::front::admin::doctor::Severity;
 use quorate::front::admin::{AdminReply, AdminRequest};
-use quorate::front::doctor::Severity;
-use quorate::node::ring_requests::RingRequest;
 
 use super::{MEMBERS_MIN, Ring, SETTLED_MAX, variable};
 use crate::common::{Cluster, LOAD_TIMEOUT, connect, eventually};

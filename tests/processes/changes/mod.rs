@@ -10,10 +10,10 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate::cluster::status::{NodeRow, NodeState, RingStatus};
 use quorate::env::{Clock, SeededRng, SystemClock};
+use quorate::front::admin::doctor::Severity;
 use quorate::front::admin::{AdminReply, AdminRequest};
-use quorate::front::doctor::Severity;
-use quorate::node::status::{NodeRow, NodeState, RingStatus};
 
 use self::clients::Work;
 use self::report::{Report, Step};

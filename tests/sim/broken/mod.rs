@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use bytes::{Bytes, BytesMut};
+use quorate::cluster::sync::record_pages::RecordPage;
 use quorate::model::{
     HlcTime, Kind, LockedValue, Millis, NodeTag, Prior, RecordRef, Stamp, Summary, Version,
 };
 use quorate::net::{Lane, PeerService};
-use quorate::node::record_pages::RecordPage;
 use quorate::protocol::Lineage;
 use quorate::wire::{
     Answer, FrameReader, LENGTH_BYTES, Operation, Refusal, RequestHeader, ResponseHeader,

@@ -6,25 +6,26 @@
 //! previous ones.
 
 mod run;
+pub(crate) mod shapes;
+pub(crate) mod step;
 
 use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::retry::Retry;
+use self::shapes::{ValuesMax, Wide};
+use self::step::{KeyStep, LevelsOf, Span, Verb};
+use super::buffers::budget::{Budget, BudgetShare};
+use super::buffers::output::Output;
+use super::executor::replies::Shape;
+use super::executor::retry::Retry;
+use super::stats::counters::Counters;
 use crate::command::{CommandKind, DataCommand, Needs, Update};
 use crate::model::{Database, Millis};
 use crate::net::LARGE_BYTES;
 use crate::node::coordinator::{Coordinator, Outcome, Stream, WINDOW_MAX};
 use crate::resp::Protocol;
-
-use super::budget::{Budget, BudgetShare};
-use super::counters::Counters;
-use super::output::Output;
-use super::replies::Shape;
-use super::shapes::{ValuesMax, Wide};
-use super::step::{KeyStep, LevelsOf, Span, Verb};
 
 /// What a plan runs with.
 pub(super) struct RunContext<'a> {
@@ -254,7 +255,7 @@ impl Plan {
             // The names of known scripts were replaced with their sources before.
             // Commands on several keys together do not run in a plan.
             DataCommand::NamedScript { .. } | DataCommand::Joint(_) => {
-                return self.push_error(super::scripts::NotRun::Unknown.to_string());
+                return self.push_error(super::state::scripts::NotRun::Unknown.to_string());
             }
         };
         let steps = match shape {
@@ -520,9 +521,9 @@ pub(super) const VALUES_BYTES_MAX: usize = 1024 * 1024;
 
 #[cfg(test)]
 mod tests {
-    use super::super::budget::PLANS_BYTES_MAX;
     use super::*;
     use crate::command::Command;
+    use crate::front::resp_server::buffers::budget::PLANS_BYTES_MAX;
     use crate::model::{MemoryPart, MemoryShare};
     use crate::resp::KeptRequest;
 

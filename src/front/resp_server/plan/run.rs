@@ -2,17 +2,16 @@
 
 use std::ops::Range;
 
-use crate::command::{CommandKind, Reply, State};
-use crate::front::resp_server::retry::Retry;
-use crate::node::coordinator::{Action, Outcome, Request, RequestError};
-use crate::resp::Encoder;
-
 use super::{Run, VALUES_BYTES_MAX};
-use crate::front::resp_server::counters::Failed;
-use crate::front::resp_server::output::{BYTES_PER_COMMAND, Closed};
-use crate::front::resp_server::replies::{
+use crate::command::{CommandKind, Reply, State};
+use crate::front::resp_server::buffers::output::{BYTES_PER_COMMAND, Closed};
+use crate::front::resp_server::executor::replies::{
     self, Outcomes, Shape, count_read, counts, encode, encode_value, value_bytes,
 };
+use crate::front::resp_server::executor::retry::Retry;
+use crate::front::resp_server::stats::counters::Failed;
+use crate::node::coordinator::{Action, Outcome, Request, RequestError};
+use crate::resp::Encoder;
 
 /// The combined outcome of a command with several keys.
 #[derive(Default)]

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::Proposer;
+use super::round::Round;
 use crate::model::{HlcTime, Millis, NodeTag, Version};
-use crate::node::consensus::round::Round;
 use crate::node::replica::writer_after;
 use crate::protocol::{HeldPromise, UpdateAction, UpdateOp, Voters};
 

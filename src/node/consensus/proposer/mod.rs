@@ -3,13 +3,20 @@
 //! Any node may do this for any key at any time. Usually one home node does it on behalf of all:
 //! then proposers do not compete, and updates that arrive together are applied together.
 
+pub(crate) mod answer;
+pub(crate) mod batch;
 mod held;
+pub(crate) mod homes;
+pub(crate) mod large;
+pub(crate) mod outbox;
+pub(crate) mod reply_queue;
 mod rivals;
-mod stats;
+pub(crate) mod round;
+pub(crate) mod routes;
 
 use std::collections::{HashMap, VecDeque};
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -17,22 +24,21 @@ use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{timeout, timeout_at};
 
+use self::answer::HomeReply;
 pub(super) use self::held::BEGUN_BEHIND;
+use self::homes::{Homes, held_bytes, is_large};
+use self::large::{LargePromise, LargePromises, LargeTurns};
+use self::outbox::Outbox;
+use self::reply_queue::ReplyQueue;
 use self::rivals::{Retry, Rival};
-pub use self::stats::ProposerStats;
-use super::answer::HomeReply;
+use self::round::Round;
+use self::routes::Routes;
 use super::budget::Budget;
-use super::homes::{Homes, held_bytes, is_large};
-use super::large::{LargePromise, LargePromises, LargeTurns};
-use super::outbox::Outbox;
 use super::parts::Parts;
 use super::reach::reach;
-use super::reply_queue::ReplyQueue;
-use super::round::Round;
-use super::routes::Routes;
 use crate::command::Limit;
 use crate::env::{ComputeError, Now};
-use crate::model::{HashedKey, HlcTime, Record, Version, lock};
+use crate::model::{HashedKey, HlcTime, Record, Version, counters, lock};
 use crate::protocol::{
     Evaluated, HeldPromise, Promise, Proposed, UpdateAction, UpdateOp, UpdatePlan, Updated,
     Updates, Voters,
@@ -70,7 +76,7 @@ struct Waiting {
 }
 
 impl Proposer {
-    pub(in crate::node) fn new(parts: Arc<Parts>) -> Self {
+    pub(crate) fn new(parts: Arc<Parts>) -> Self {
         let outbox = Arc::<Outbox>::default();
         let sending = Arc::clone(&outbox).run(Arc::clone(&parts));
         parts.env.tasks.spawn(sending);
@@ -300,7 +306,7 @@ impl Proposer {
         held_promise
     }
 
-    pub(super) fn plan(&self, homes: &Homes<'_>, need: u8) -> UpdatePlan {
+    pub(crate) fn plan(&self, homes: &Homes<'_>, need: u8) -> UpdatePlan {
         UpdatePlan {
             homes: homes.count(),
             need,
@@ -726,7 +732,7 @@ impl Proposer {
         }
     }
 
-    pub(super) fn now(&self) -> crate::model::Millis {
+    pub(crate) fn now(&self) -> crate::model::Millis {
         let parts = &self.0.parts;
         parts.clock.read(parts.env.clock.wall()).millis()
     }
@@ -765,6 +771,36 @@ impl fmt::Debug for Proposer {
         f.debug_struct("Proposer")
             .field("keys", &self.keys().len())
             .finish_non_exhaustive()
+    }
+}
+
+counters! {
+    /// What a proposer counts.
+    pub struct ProposerStats {
+        applied = "updates_applied", "Atomic updates that this node has applied, or that changed nothing";
+        not_applied = "updates_not_applied", "Atomic updates that this node could not apply";
+        prepares = "update_prepares", "Round trips in which home nodes were to promise a ballot";
+        accepts = "update_accepts", "Round trips in which home nodes were to accept a result";
+        fast_accepts = "update_fast_accepts", "Accepts that needed no prepare, because their ballot was promised in advance";
+        retries = "update_retries", "Rounds of updates that were retried";
+        preemptions = "update_preemptions", "Rounds of this node's clients that another proposer has preempted";
+        handovers = "update_handovers", "Contended keys that were handed over to their first home node";
+    } and {
+        /// Updates of which it is not known whether they were applied.
+        pub uncertain: AtomicU64,
+    }
+}
+
+impl ProposerStats {
+    /// Counts the outcome of updates.
+    pub(crate) fn count(&self, updates: &Updates, updated: &Updated) {
+        let counter = match updated {
+            Updated::Applied(_) | Updated::Lost(_) => &self.applied,
+            Updated::NotApplied(_) => &self.not_applied,
+            Updated::Unknown => &self.uncertain,
+            Updated::TooOld => return,
+        };
+        counter.fetch_add(updates.changes.len() as u64, Ordering::Relaxed);
     }
 }
 

@@ -6,15 +6,15 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Proposer;
+use super::homes::is_large;
+use super::round::Round;
+use super::routes::Route;
 use crate::model::{HlcTime, Stamp, Version, lock};
 use crate::node::consensus::budget::ROUNDS;
-use crate::node::consensus::homes::is_large;
 use crate::node::consensus::parts::Parts;
 use crate::node::consensus::reach::is_preferred_elsewhere;
-use crate::node::consensus::round::Round;
-use crate::node::consensus::routes::Route;
-use crate::node::hedging::late_after;
-use crate::node::ring_wait::wait_for_ring;
+use crate::node::peers::hedging::late_after;
+use crate::node::peers::ring_wait::wait_for_ring;
 use crate::protocol::{UpdateOp, Voters};
 
 impl Proposer {
@@ -38,7 +38,7 @@ impl Proposer {
     }
 
     /// Another proposer has preempted updates of this node's clients.
-    pub(in crate::node::consensus) fn on_preempted(&self, key: &[u8]) {
+    pub(crate) fn on_preempted(&self, key: &[u8]) {
         let (parts, stats) = (&self.0.parts, &self.0.stats);
         let (key_hash, now) = (parts.hasher.hash(key), parts.env.clock.monotonic());
         let is_handed_over = lock(&self.0.routes).on_preempted(key_hash, now);

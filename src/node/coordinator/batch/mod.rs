@@ -1,7 +1,10 @@
 //! Requests that are sent together: their state machines, and the code that carries out their actions.
 
 mod answer;
+pub(crate) mod item;
+pub(crate) mod outbox;
 mod perform;
+pub(crate) mod reply;
 mod send;
 mod stand_in;
 mod timers;
@@ -15,15 +18,15 @@ use smallvec::SmallVec;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::item::{Deferred, ExpireOp, FollowUp, Item, Mode, Op, RetriedRequest, Start};
-use super::outbox::{Expected, Outbox, PeerBatch, Purpose};
-use super::reply::ReplicaReply;
+use self::item::{Deferred, ExpireOp, FollowUp, Item, Mode, Op, RetriedRequest, Start};
+use self::outbox::{Expected, Outbox, PeerBatch, Purpose};
+use self::reply::ReplicaReply;
+use super::admission::Admitted;
 use super::retries::Retries;
 use super::{Inner, Outcome, Ran, Request, RequestError};
 use crate::env::Now;
 use crate::model::{Millis, NodeTag, PartitionId, Prior, Summary, lock};
 use crate::net::{CallError, FrameContext, LARGE_BYTES, Lane, ReplySink, Response, time_budget};
-use crate::node::admission::Admitted;
 use crate::node::handoff::Owed;
 use crate::protocol::{QuorumNotMet, ReadOp, WriteSample};
 use crate::ring::View;

@@ -6,11 +6,11 @@ use futures_util::future::join_all;
 use serde_bytes::Bytes as ByteSlice;
 use tokio::time::Instant;
 
+use super::outbox::{Outbox, Own, ReplicaRequest};
 use super::{Batch, Expected, Op, Purpose, ReplicaReply, State, count};
 use crate::env::Now;
 use crate::model::{Expiry, RecordRef, Version};
 use crate::net::LARGE_BYTES;
-use crate::node::coordinator::outbox::{Outbox, Own, ReplicaRequest};
 use crate::node::replica::own::{NO_VALUE, OwnReply, OwnRequest};
 use crate::node::replica::serve::CallerRing;
 use crate::protocol::{ReadOp, ReadReply};

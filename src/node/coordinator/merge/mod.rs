@@ -13,13 +13,13 @@ use tokio::time::timeout_at;
 
 use self::intent::Intent;
 use super::batch::Batch;
-use super::item::{Deferred, Mode};
+use super::batch::item::{Deferred, Mode};
 use super::{Action, Coordinator, Inner, Outcome, Ran, Request, RequestError};
 use crate::model::{DotRange, HlcTime, Kind, Level, NodeTag, Record};
 use crate::net::{LARGE_BYTES, Lane, Operations, Response};
-use crate::node::call::call;
 use crate::node::consensus::UpdateError;
-use crate::node::hedging::late_after;
+use crate::node::peers::call::call;
+use crate::node::peers::hedging::late_after;
 use crate::node::replica::Merging;
 use crate::protocol::{EditLimits, MergeError, QuorumNotMet};
 use crate::wire::{Answer, DotsWanted, Operation, Refusal};

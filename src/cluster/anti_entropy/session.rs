@@ -1,0 +1,470 @@
+//! The requesting side of a comparison: compares several partitions at once, and then transfers the records
+//! that differ.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use serde_bytes::Bytes as ByteSlice;
+use thiserror::Error;
+use tokio::time::sleep_until;
+use tracing::{debug, warn};
+
+use super::{AntiEntropy, lock};
+use crate::digest::{CodedSymbol, Item, SessionKey};
+use crate::model::{Epoch, HashedKey, NodeTag, PartitionId, RecordRef, Stamp, check_key};
+use crate::net::{CallError, Lane, Operations, Response};
+use crate::node::peers::call::call;
+use crate::node::replica::Written;
+use crate::protocol::{ComparisonStep, Differences, Exchange, STATE_BYTES};
+use crate::store::{States, Store};
+use crate::wire::{Answer, FrameError, FrameReader, Operation, Refusal, WireRecord};
+
+/// Why a comparison with a peer has failed.
+#[derive(Debug, Error)]
+pub(super) enum SessionError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Malformed(#[from] FrameError),
+    #[error("{0}")]
+    Refused(Refusal),
+    #[error("unexpected answer from the peer")]
+    Unexpected,
+}
+
+/// A comparison in progress.
+struct Session {
+    partition: PartitionId,
+    key: SessionKey,
+    exchange: Exchange,
+    step: ComparisonStep,
+}
+
+/// One key whose record must be transferred.
+#[derive(Debug, Clone, Copy)]
+struct Move {
+    partition: PartitionId,
+    hash: u64,
+    way: Way,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Way {
+    /// Request it from the peer.
+    Fetch,
+    /// Request it if the peer's record is newer; otherwise send this node's record.
+    Compare,
+    /// Send it to the peer.
+    Push,
+}
+
+/// A peer's answer to one operation.
+#[derive(Debug)]
+enum Got {
+    Symbols(u64, Vec<CodedSymbol>),
+    States(Vec<Item>, bool),
+    Records(u32, Vec<u8>),
+    /// The peer holds the record now. Before, it held one with this stamp.
+    Applied(Option<Stamp>),
+    Superseded,
+    Refused(Refusal),
+}
+
+impl AntiEntropy {
+    /// Compares partitions with a peer and transfers missing and newer records, in both directions.
+    pub(super) async fn reconcile(
+        &self,
+        peer: NodeTag,
+        partitions: &[PartitionId],
+    ) -> Result<(), SessionError> {
+        let epoch = self.parts.store.digest_epoch();
+        let of_late = lock(&self.peers).entry(peer).or_default().symbols_taken;
+        let (mut sessions, mut group, mut states) = (Vec::new(), None, BTreeMap::new());
+        for &partition in partitions {
+            if group != Some(Store::group(partition)) {
+                group = Some(Store::group(partition));
+                states = self
+                    .parts
+                    .store
+                    .group_states(Store::group(partition), epoch);
+            }
+            let states = states.remove(&partition).unwrap_or_default();
+            sessions.push(self.begin(partition, states, of_late));
+            // Let other tasks run in between.
+            tokio::task::yield_now().await;
+        }
+        let (mut moves, mut taken) = (VecDeque::new(), Vec::new());
+        let mut unfinished = None;
+        while !sessions.is_empty() {
+            let mut operations = self.operations();
+            for session in &sessions {
+                operations.push(&session.request(epoch));
+            }
+            let answers = self.call(peer, &operations, Kind::Compare).await?;
+            if answers.len() != sessions.len() {
+                return Err(SessionError::Unexpected);
+            }
+            let mut going_on = Vec::new();
+            for (mut session, answer) in sessions.into_iter().zip(answers) {
+                match session.on_answer(answer) {
+                    Ok(Some(differences)) => {
+                        let has_fallen_back = session.exchange.has_fallen_back();
+                        taken.push(session.exchange.taken());
+                        self.found(peer, session.partition, &differences, has_fallen_back);
+                        moves.extend(moves_of(session.partition, &differences));
+                    }
+                    Ok(None) => going_on.push(session),
+                    Err(why) => unfinished = Some(why),
+                }
+                tokio::task::yield_now().await;
+            }
+            sessions = going_on;
+        }
+        if !taken.is_empty() {
+            let mean = taken.iter().sum::<u32>() / u32::try_from(taken.len()).unwrap_or(1);
+            lock(&self.peers).entry(peer).or_default().symbols_taken = mean;
+        }
+        self.perform(peer, moves).await?;
+        unfinished.map_or(Ok(()), Err)
+    }
+
+    fn begin(&self, partition: PartitionId, states: States, of_late: u32) -> Session {
+        let rng = &self.parts.env.rng;
+        let key = SessionKey(rng.next_u64(), rng.next_u64());
+        let items = states.into_iter().map(|(key, state)| Item { key, state });
+        Session {
+            partition,
+            key,
+            exchange: Exchange::new(key, items),
+            step: Exchange::first(of_late),
+        }
+    }
+
+    fn found(
+        &self,
+        peer: NodeTag,
+        partition: PartitionId,
+        differences: &Differences,
+        has_fallen_back: bool,
+    ) {
+        let count = differences.count() as u64;
+        let stats = &self.stats;
+        let outcome = match count {
+            0 => &stats.equal,
+            _ => &stats.repaired,
+        };
+        outcome.fetch_add(1, Ordering::Relaxed);
+        stats.differences.fetch_add(count, Ordering::Relaxed);
+        if has_fallen_back {
+            stats.fallbacks.fetch_add(1, Ordering::Relaxed);
+            debug!(
+                partition = partition.0,
+                count,
+                "compared complete lists, because the partitions differ too much for coded symbols"
+            );
+        }
+        let mut peers = lock(&self.peers);
+        let progress = peers.entry(peer).or_default();
+        progress.sessions += 1;
+        progress.differences += count;
+    }
+
+    /// Transfers records, one frame after another.
+    async fn perform(&self, peer: NodeTag, mut moves: VecDeque<Move>) -> Result<(), SessionError> {
+        while !moves.is_empty() {
+            let mut operations = self.operations();
+            let (mut requested, mut fetches) = (Vec::new(), 0);
+            while let Some(next) = moves.front() {
+                let is_full = operations.bytes() >= FRAME_BYTES || fetches >= FETCHES;
+                if is_full {
+                    break;
+                }
+                let stamps = self.push_move(next, &mut operations);
+                fetches += usize::from(next.way != Way::Push);
+                requested.extend(stamps.into_iter().map(|sent| (*next, sent)));
+                moves.pop_front();
+            }
+            if requested.is_empty() {
+                // These records do not exist any more.
+                continue;
+            }
+            let answers = self.call(peer, &operations, Kind::Records).await?;
+            if answers.len() != requested.len() {
+                return Err(SessionError::Unexpected);
+            }
+            // Keys that one side holds and the other has evicted.
+            let (mut fixed, mut evicted) = (0, Vec::new());
+            for ((requested, sent), answer) in requested.into_iter().zip(answers) {
+                match answer {
+                    Got::Records(0, _) if requested.way == Way::Compare => moves.push_back(Move {
+                        way: Way::Push,
+                        ..requested
+                    }),
+                    Got::Records(count, records) => {
+                        fixed += self.take(count, &records, &mut evicted)?;
+                        if requested.way == Way::Compare && is_mergeable(&records) {
+                            // Each side may lack something.
+                            moves.push_back(Move {
+                                way: Way::Push,
+                                ..requested
+                            });
+                        }
+                    }
+                    // Another home may have sent the same record since the comparison.
+                    Got::Applied(prior) => fixed += u64::from(prior != sent),
+                    Got::Superseded => {
+                        let Move {
+                            partition, hash, ..
+                        } = requested;
+                        let store = &self.parts.store;
+                        store.find(partition, hash, |key, _| evicted.push(key.to_vec()));
+                    }
+                    // The response was full.
+                    Got::Refused(Refusal::Busy) => moves.push_back(requested),
+                    Got::Refused(refusal) => debug!(%refusal, "a peer refused a record"),
+                    Got::Symbols(..) | Got::States(..) => {
+                        return Err(SessionError::Unexpected);
+                    }
+                }
+            }
+            fixed += self.settle_evicted(&evicted).await;
+            self.stats.fixed.fetch_add(fixed, Ordering::Relaxed);
+            lock(&self.peers).entry(peer).or_default().fixed += fixed;
+        }
+        Ok(())
+    }
+
+    /// Adds the operations for one transfer. Returns, for each, the stamp of the record that it sends.
+    fn push_move(&self, next: &Move, operations: &mut Operations) -> Vec<Option<Stamp>> {
+        let Move {
+            partition,
+            hash,
+            way,
+        } = *next;
+        let store = &self.parts.store;
+        if way == Way::Push {
+            let mut stamps = Vec::new();
+            let wall = self.parts.env.clock.wall();
+            store.find(partition, hash, |key, record| {
+                if self.parts.replica.is_in_progress(record, wall) {
+                    return;
+                }
+                stamps.push(Some(record.stamp()));
+                operations.push(&Operation::Write(ByteSlice::new(key), record.into()));
+            });
+            return stamps;
+        }
+        let mut held: Option<Stamp> = None;
+        if way == Way::Compare {
+            // If several keys have this hash, use the oldest stamp, so that no newer record is missed.
+            store.find(partition, hash, |_, record| {
+                let stamp = record.stamp();
+                held = Some(held.map_or(stamp, |held| held.min(stamp)));
+            });
+        }
+        operations.push(&Operation::Fetch(partition, hash, held));
+        vec![None]
+    }
+
+    /// Stores records of a peer. Returns how many of them were newer. Adds the keys that this node has evicted.
+    fn take(
+        &self,
+        count: u32,
+        records: &[u8],
+        evicted: &mut Vec<Vec<u8>>,
+    ) -> Result<u64, SessionError> {
+        let wall = self.parts.env.clock.wall();
+        let partitions = self.parts.view.borrow().params().partitions;
+        let mut reader = FrameReader::new(records);
+        let mut taken = 0;
+        for _ in 0..count {
+            let (key, record): (&ByteSlice, WireRecord<'_>) = reader.read()?;
+            check_key(key).map_err(FrameError::from)?;
+            let hash = self.parts.hasher.hash(key);
+            let key = HashedKey {
+                bytes: key,
+                hash,
+                partition: partitions.of(hash),
+            };
+            let record = RecordRef::from(record);
+            if self.parts.replica.is_in_progress(record, wall) {
+                continue;
+            }
+            match self.parts.replica.write(key, record, wall) {
+                Ok(Written::Applied(prior)) => {
+                    taken += u64::from(prior.stamp != Some(record.stamp()));
+                }
+                Ok(Written::Superseded(_)) if self.parts.replica.summary(key).is_none() => {
+                    evicted.push(key.bytes.to_vec());
+                }
+                // This node holds a newer record, or an update will write one soon.
+                Ok(Written::Superseded(_) | Written::Promised(_)) => {}
+                Err(refusal) => debug!(%refusal, "skipped a record"),
+            }
+        }
+        Ok(taken)
+    }
+
+    fn operations(&self) -> Operations {
+        let wall = self.parts.env.clock.wall();
+        Operations::new(self.parts.replica.frame_context(wall))
+    }
+
+    /// Sends operations to a peer, and then pauses for as long as the rate limit requires.
+    async fn call(
+        &self,
+        peer: NodeTag,
+        operations: &Operations,
+        kind: Kind,
+    ) -> Result<Vec<Got>, SessionError> {
+        let clock = &self.parts.env.clock;
+        let begun = clock.monotonic();
+        let deadline = begun + CALL_MAX;
+        let replied = call(
+            &self.parts.transport,
+            peer,
+            Lane::Bulk,
+            operations,
+            deadline,
+            read_all,
+        );
+        let replied = match replied {
+            Ok(replied) => replied.await,
+            Err(error) => Err(error),
+        };
+        let (answers, received) = replied?;
+        let bytes = (operations.bytes() + received) as u64;
+        let counter = match kind {
+            Kind::Compare => &self.stats.compare_bytes,
+            Kind::Records => &self.stats.record_bytes,
+        };
+        counter.fetch_add(bytes, Ordering::Relaxed);
+        lock(&self.peers).entry(peer).or_default().bytes += bytes;
+        let now = clock.monotonic();
+        let took = now.saturating_duration_since(begun);
+        let pause = self.pace.take(bytes, begun).max(now + took * PAUSE_FACTOR);
+        sleep_until(pause).await;
+        Ok(answers)
+    }
+}
+
+/// The counter to which the bytes of a call are added.
+#[derive(Debug, Clone, Copy)]
+enum Kind {
+    Compare,
+    Records,
+}
+
+impl Session {
+    fn request(&self, epoch: Epoch) -> Operation<'static> {
+        let key = (self.key.0, self.key.1);
+        match self.step {
+            ComparisonStep::Symbols { from: 0, count } => {
+                Operation::Compare(self.partition, key, epoch, count)
+            }
+            ComparisonStep::Symbols { from, count } => Operation::Symbols(key, from, count),
+            ComparisonStep::States { after } => {
+                let after = after.map(|item| (item.key, item.state));
+                Operation::States(self.partition, epoch, after)
+            }
+            // Not reached: a session that has ended sends no more requests.
+            ComparisonStep::Done(_) => Operation::States(self.partition, epoch, None),
+        }
+    }
+
+    /// Processes an answer. Returns the differences once they are known.
+    fn on_answer(&mut self, answer: Got) -> Result<Option<Differences>, SessionError> {
+        let step = match (&self.step, answer) {
+            (ComparisonStep::Symbols { .. }, Got::Symbols(states, symbols)) => {
+                self.exchange.on_symbols(states, &symbols)
+            }
+            (ComparisonStep::States { .. }, Got::States(states, has_more)) => {
+                self.exchange.on_states(&states, has_more)
+            }
+            (_, Got::Refused(refusal)) => return Err(SessionError::Refused(refusal)),
+            _ => return Err(SessionError::Unexpected),
+        };
+        self.step = step;
+        Ok(match &self.step {
+            ComparisonStep::Done(differences) => Some(differences.clone()),
+            _ => None,
+        })
+    }
+}
+
+/// Whether the first of these records is a mergeable value.
+fn is_mergeable(records: &[u8]) -> bool {
+    let first = FrameReader::new(records).read::<(&ByteSlice, WireRecord<'_>)>();
+    first.is_ok_and(|(_, record)| RecordRef::from(record).kind.is_mergeable())
+}
+
+fn moves_of(partition: PartitionId, differences: &Differences) -> Vec<Move> {
+    let Differences {
+        missing,
+        differing,
+        extra,
+    } = differences;
+    let ways = [
+        (missing, Way::Fetch),
+        (differing, Way::Compare),
+        (extra, Way::Push),
+    ];
+    let moves = ways.into_iter().flat_map(|(hashes, way)| {
+        hashes.iter().map(move |&hash| Move {
+            partition,
+            hash,
+            way,
+        })
+    });
+    moves.collect()
+}
+
+fn read_all(response: &mut Response<'_>) -> Result<(Vec<Got>, usize), FrameError> {
+    let bytes = response.frame.len();
+    let answers = (0..response.count).map(|_| read(response));
+    Ok((answers.collect::<Result<_, _>>()?, bytes))
+}
+
+fn read(response: &mut Response<'_>) -> Result<Got, FrameError> {
+    Ok(match response.answers.read()? {
+        Answer::Symbols(states, bytes) => {
+            let mut rest: &[u8] = bytes;
+            let symbols = std::iter::from_fn(|| CodedSymbol::decode(&mut rest));
+            Got::Symbols(states, symbols.collect())
+        }
+        Answer::States(bytes, has_more) => {
+            let number = |bytes: &[u8]| {
+                bytes
+                    .iter()
+                    .rev()
+                    .fold(0, |number, byte| number << 8 | u64::from(*byte))
+            };
+            let item = |state: &[u8]| Item {
+                key: number(&state[..8]),
+                state: number(&state[8..]),
+            };
+            Got::States(
+                bytes.chunks_exact(STATE_BYTES).map(item).collect(),
+                has_more,
+            )
+        }
+        Answer::Page(count, records, _) => Got::Records(count, records.to_vec()),
+        Answer::Applied(prior) => Got::Applied(prior.stamp),
+        Answer::Superseded(_) => Got::Superseded,
+        Answer::Refused(refusal) => Got::Refused(refusal),
+        _ => {
+            warn!("unexpected answer from a peer to a repair request");
+            Got::Refused(Refusal::NoSession)
+        }
+    })
+}
+
+/// About a millisecond of work for the peer.
+pub(super) const FRAME_BYTES: usize = 16 * 1024;
+/// Records requested per frame: 16 kB with records of usual size.
+const FETCHES: usize = 64;
+pub(super) const CALL_MAX: Duration = Duration::from_secs(5);
+/// Measured with a million differences and all cores busy: the p99 of requests is 0.9 to 1.3 times
+/// what it is without repairs.
+const PAUSE_FACTOR: u32 = 8;

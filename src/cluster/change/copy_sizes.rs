@@ -1,0 +1,237 @@
+//! How many bytes it takes to copy each partition, for the plan of a change of the ring.
+//!
+//! A node measures the partitions that it holds. For the others it lists the keys on their sources, as `SCAN` does: nodes
+//! of all versions answer that, and with the length of each value.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::time::Duration;
+
+use serde_bytes::Bytes as ByteSlice;
+
+use crate::env::give_way;
+use crate::model::{Expiry, PartitionId, RecordRef, Summary};
+use crate::node::replica::key_pages::KeysWanted;
+use crate::protocol::HomeKeys;
+use crate::store::Store;
+use crate::wire::{WireRecord, encode_to};
+
+/// The sizes of some partitions.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CopySizes {
+    /// The bytes of their [pages](crate::cluster::sync::record_pages), before compression.
+    pub(crate) sent: BTreeMap<PartitionId, u64>,
+    /// The bytes of all their records in the store.
+    pub(crate) stored: u64,
+    /// As `sent`, for partitions whose keys other nodes have listed.
+    listed: BTreeMap<PartitionId, u64>,
+}
+
+/// Listing ends after this time. The command waits for five seconds, and measuring may take one of them.
+pub(crate) const LISTING_MAX: Duration = Duration::from_secs(2);
+
+impl CopySizes {
+    /// Measures the partitions that a store holds, or as many of them as it can in about a second. It reads no values, but it
+    /// must not run on a thread that serves requests.
+    #[must_use]
+    pub fn measure(store: &Store, is_held: impl Fn(PartitionId) -> bool) -> Self {
+        let (mut sizes, mut records) = (Self::default(), 0);
+        for group in 0..store.groups() {
+            if records >= RECORDS_MAX {
+                break;
+            }
+            give_way();
+            let held = Store::partitions_of(group).filter(|partition| is_held(*partition));
+            let mut sent: BTreeMap<_, _> = held.map(|partition| (partition, Length(0))).collect();
+            store.sizes(group, |sized| {
+                records += 1;
+                if let Some(length) = sent.get_mut(&sized.partition) {
+                    length.add(sized.key, sized.record, sized.collection_bytes);
+                    sizes.stored += sized.stored_bytes;
+                }
+            });
+            let sent = sent.into_iter().map(|(of, length)| (of, length.0));
+            sizes.sent.extend(sent);
+        }
+        sizes
+    }
+
+    /// Adds the sizes of partitions that another node holds. `request` gets pages of its keys, and must fail once the time
+    /// is up. Partitions that were not listed to their end stay unknown.
+    pub(crate) async fn list<F: Future<Output = Option<HomeKeys>>>(
+        &mut self,
+        partitions: Vec<PartitionId>,
+        mut request: impl FnMut(Vec<KeysWanted>) -> F,
+    ) {
+        let first_page = |partition| KeysWanted {
+            partition,
+            after: None,
+            limit: PAGE_KEYS_MAX,
+        };
+        let pages = partitions.into_iter().map(|of| (first_page(of), Length(0)));
+        let mut waiting: VecDeque<_> = pages.collect();
+        while !waiting.is_empty() {
+            let wanted = waiting.iter().take(PAGES_MAX).map(|(wanted, _)| *wanted);
+            let wanted: Vec<_> = wanted.collect();
+            let is_usable = |keys: &HomeKeys| keys.is_complete && !keys.pages.is_empty();
+            let Some(keys) = request(wanted).await.filter(is_usable) else {
+                return;
+            };
+            let answered = waiting.drain(..keys.pages.len().min(waiting.len()));
+            let answered: Vec<_> = answered.zip(keys.pages).collect();
+            // Those with further pages stay in front, so that little is half done when the time is up.
+            for ((wanted, mut length), page) in answered.into_iter().rev() {
+                for (key, summary) in &page.entries {
+                    length.add_summary(key, summary);
+                }
+                match page.next {
+                    None => _ = self.listed.insert(wanted.partition, length.0),
+                    after => waiting.push_front((KeysWanted { after, ..wanted }, length)),
+                }
+            }
+        }
+    }
+
+    /// Whether a partition was measured or listed.
+    pub(crate) fn is_known(&self, partition: PartitionId) -> bool {
+        self.sent.contains_key(&partition) || self.listed.contains_key(&partition)
+    }
+
+    /// The bytes of any partition, if `partitions` of them take `stored_each` in a store on average. One that is not known
+    /// gets the average of those that this node has not measured.
+    #[expect(clippy::cast_precision_loss, reason = "an estimate")]
+    pub(super) fn of_each(&self, partitions: u32, stored_each: f64) -> impl Fn(PartitionId) -> f64 {
+        let (partitions, stored) = (f64::from(partitions), self.stored as f64);
+        let sent_per_stored = match self.stored {
+            0 => 1.0,
+            _ => self.sent.values().sum::<u64>() as f64 / stored,
+        };
+        let rest = (partitions * stored_each - stored).max(0.0) * sent_per_stored;
+        let usual = rest / (partitions - self.sent.len() as f64).max(1.0);
+        move |partition| {
+            let known = self
+                .sent
+                .get(&partition)
+                .or_else(|| self.listed.get(&partition));
+            known.map_or(usual, |sent| *sent as f64)
+        }
+    }
+}
+
+/// Counts the bytes that are written to it.
+struct Length(u64);
+
+impl Length {
+    /// Adds a record of a page. `left_out`: the length of its value, if that is empty in `record`.
+    fn add(&mut self, key: &[u8], record: RecordRef<'_>, left_out: u64) {
+        self.0 = self.0.max(PAGE_END_BYTES).saturating_add(left_out);
+        encode_to(&(ByteSlice::new(key), WireRecord::from(record)), self);
+    }
+
+    fn add_summary(&mut self, key: &[u8], summary: &Summary) {
+        let record = RecordRef {
+            version: summary.stamp.value,
+            expiry: Expiry {
+                version: summary.stamp.expiry,
+                at: summary.expires_at,
+            },
+            value: summary.value_bytes.map(|_| &[][..]),
+            kind: summary.kind,
+            covers: false,
+        };
+        self.add(key, record, summary.value_bytes.unwrap_or(0));
+    }
+}
+
+impl io::Write for Length {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0 = self.0.saturating_add(bytes.len() as u64);
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// What follows the records of a page: an empty string and a digest.
+const PAGE_END_BYTES: u64 = 11;
+/// Each takes about 200 ns.
+const RECORDS_MAX: u64 = 5_000_000;
+/// As for `SCAN`, so that a reply fits into a frame.
+const PAGE_KEYS_MAX: usize = 1_000;
+/// The pages in one request. The other node leaves out those that would be too much work at once.
+const PAGES_MAX: usize = 256;
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::model::{Kind, Stamp};
+    use crate::protocol::KeysPage;
+
+    /// Lists partitions 0 to 2 on a node that answers so many requests, each with one page. Partition 0 has two pages with
+    /// a value of 200 bytes each, 1 is empty, and 2 has two pages too.
+    async fn listed(replies: usize, is_complete: bool) -> Vec<(u16, u64)> {
+        let summary = Summary {
+            stamp: Stamp::default(),
+            expires_at: None,
+            value_bytes: Some(200),
+            kind: Kind::String,
+        };
+        let (mut sizes, mut left) = (CopySizes::default(), 0..replies);
+        let request = |wanted: Vec<KeysWanted>| {
+            let page = match wanted[0].partition {
+                PartitionId(1) => KeysPage::default(),
+                _ => KeysPage {
+                    entries: vec![(Bytes::from_static(b"key"), summary)],
+                    next: wanted[0].after.is_none().then_some(7),
+                },
+            };
+            let pages = vec![page];
+            ready(left.next().map(|_| HomeKeys { is_complete, pages }))
+        };
+        sizes.list([0, 1, 2].map(PartitionId).into(), request).await;
+        sizes
+            .listed
+            .iter()
+            .map(|(of, sent)| (of.0, *sent))
+            .collect()
+    }
+
+    #[tokio::test]
+    async fn only_partitions_that_a_complete_node_lists_to_their_end_are_known() {
+        let stamp = Stamp::default();
+        let record = RecordRef {
+            version: stamp.value,
+            expiry: Expiry {
+                version: stamp.expiry,
+                at: None,
+            },
+            value: Some(&[0; 200]),
+            kind: Kind::String,
+            covers: false,
+        };
+        let mut two = Length(0);
+        two.add(b"key", record, 0);
+        two.add(b"key", record, 0);
+        assert_eq!(listed(5, true).await, [(0, two.0), (1, 0), (2, two.0)]);
+        assert_eq!(listed(4, true).await, [(0, two.0), (1, 0)]);
+        assert_eq!(listed(5, false).await, []);
+    }
+
+    #[test]
+    fn partitions_that_are_not_known_get_the_average_of_the_rest() {
+        let sizes = CopySizes {
+            sent: [(PartitionId(0), 1_400), (PartitionId(1), 0)].into(),
+            stored: 700,
+            listed: [(PartitionId(3), 450)].into(),
+        };
+        let bytes_of = sizes.of_each(4, 250.0);
+        let all = [0, 1, 2, 3].map(|number| bytes_of(PartitionId(number)).to_string());
+        assert_eq!(all, ["1400", "0", "300", "450"]);
+    }
+}

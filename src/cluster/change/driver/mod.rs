@@ -1,0 +1,526 @@
+//! Changes the ring: lets nodes join, leave and replace each other while clients go on.
+//!
+//! One node does this for all, the first member by name that it can reach. If several do at the same time, as on the two
+//! sides of a split, nothing goes wrong: what an epoch is like is decided by consensus. The steps are in
+//! [`RingRecord`], and [`may_advance`](crate::protocol::may_advance) has the conditions. That node sends each epoch to all others. If a request or gossip shows
+//! that one has missed it, any node that reaches it sends it again.
+//!
+//! A new ring begins when nodes have seen each other for a while. Until then keys have no homes, except on a node that is
+//! meant to be alone: see [`View::waits_for_ring`]. [`Birth`] says which nodes decide it.
+
+mod missed;
+mod seen;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde_bytes::Bytes as ByteSlice;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+use tracing::{debug, info, warn};
+
+use self::seen::{ABANDON_AFTER, Seen, Step, UNKNOWN};
+use super::requests::{RingDesk, RingRequest};
+use crate::cluster::epoch::decide::Proposing;
+use crate::cluster::epoch::keeper::RingKeeper;
+use crate::cluster::membership::{Birth, BirthWait, Candidate, Directory, Seeds};
+use crate::env::Env;
+use crate::model::{Hlc, NodeId, NodeTag, Quorum, majority};
+use crate::net::{Lane, Operations, Transport};
+use crate::node::peers::call::call;
+use crate::node::replica::serve::ReplicaService;
+use crate::protocol::RingProgress;
+use crate::ring::{FORCED_AHEAD, MemberState, Phase, RingMember, RingRecord, Role, View};
+use crate::wire::{Answer, Operation};
+
+/// What the task needs from its node.
+#[derive(Debug)]
+pub struct Parts {
+    /// This node.
+    pub self_id: NodeId,
+    /// The writer ID of this start.
+    pub writer: NodeTag,
+    /// How many copies there are, and how many of them requests need.
+    pub quorum: Quorum,
+    /// A member that cannot be reached for this long is removed; `None`: it never is.
+    pub remove_after: Option<Duration>,
+    /// How often nodes gossip.
+    pub gossip_interval: Duration,
+    /// The clock, random numbers and tasks.
+    pub env: Env,
+    /// What is known of other nodes.
+    pub directory: Arc<dyn Directory>,
+    /// The replica, for its progress.
+    pub service: Arc<ReplicaService>,
+    /// The hybrid clock.
+    pub clock: Arc<Hlc>,
+    /// Calls to peers.
+    pub transport: Arc<dyn Transport>,
+    /// Where epochs and votes are stored.
+    pub keeper: Arc<RingKeeper>,
+}
+
+/// The task that changes the ring.
+pub struct RingChanges {
+    self_id: NodeId,
+    quorum: Quorum,
+    remove_after: Option<Duration>,
+    lag_max: Duration,
+    view: watch::Receiver<Arc<View>>,
+    directory: Arc<dyn Directory>,
+    service: Arc<ReplicaService>,
+    proposing: Proposing,
+}
+
+/// The nodes that act by another epoch than this one.
+type Lagging = BTreeMap<NodeId, Lag>;
+
+#[derive(Debug, Clone, Copy)]
+struct Lag {
+    /// The epoch that it has published.
+    epoch: u64,
+    since: Instant,
+}
+
+/// The nodes that decide an epoch.
+struct Electorate {
+    voters: Vec<NodeTag>,
+    /// How many of them must agree.
+    need: usize,
+}
+
+impl RingChanges {
+    /// Creates the task.
+    #[must_use]
+    pub fn new(parts: Parts) -> Self {
+        Self {
+            proposing: Proposing {
+                self_tag: parts.self_id.tag(),
+                writer: parts.writer,
+                env: parts.env,
+                clock: parts.clock,
+                replica: Arc::clone(&parts.service.replica),
+                transport: parts.transport,
+                keeper: parts.keeper,
+            },
+            self_id: parts.self_id,
+            quorum: parts.quorum,
+            remove_after: parts.remove_after,
+            lag_max: LAG_MAX.max(parts.gossip_interval * 7),
+            view: parts.directory.view(),
+            directory: parts.directory,
+            service: parts.service,
+        }
+    }
+
+    /// Runs for as long as the environment's tasks run.
+    pub async fn run(self) {
+        self.check_role();
+        tokio::join!(self.run_rounds(), self.send_missed(), self.fetch_missed());
+    }
+
+    async fn run_rounds(&self) {
+        let (mut seen, mut lagging) = (Seen::default(), Lagging::new());
+        let mut record = self.proposing.keeper.watch();
+        let mut logged = None;
+        loop {
+            self.log_birth(&mut logged);
+            let pause = self.round(&mut seen, &mut lagging).await;
+            // A new epoch may come from another node.
+            let _news = timeout(pause, record.changed()).await;
+        }
+    }
+
+    /// A member keeps the role with which it has joined.
+    fn check_role(&self) {
+        let mut nodes = self.directory.candidates().into_iter();
+        if let Some(own) = nodes.find(|node| node.entry.id == self.self_id)
+            && let Some(member) = self.view.borrow().member(self.self_id.tag())
+            && member.role != own.entry.role
+        {
+            warn!("the new `role` has no effect: run `quorate ring leave`, then restart this node");
+        }
+    }
+
+    /// Logs what the first epoch waits for, whenever that changes.
+    fn log_birth(&self, logged: &mut Option<BirthWait>) {
+        if self.proposing.keeper.record().is_none()
+            && let Birth::Waits(why) = self.directory.birth()
+            && logged.as_ref() != Some(&why)
+        {
+            match why {
+                BirthWait::OtherList(_) | BirthWait::NoSeedReached | BirthWait::OwnSeeds => {
+                    warn!("{why}");
+                }
+                BirthWait::NoMajority { .. } | BirthWait::NoList(_) | BirthWait::RingExists(_) => {
+                    info!("{why}");
+                }
+            }
+            *logged = Some(why);
+        }
+    }
+
+    /// Checks once whether there is something to do. Returns when to check again.
+    async fn round(&self, seen: &mut Seen, lagging: &mut Lagging) -> Duration {
+        let keeper = &self.proposing.keeper;
+        let record = keeper.record();
+        let nodes = self.directory.candidates();
+        self.note_lagging(record.as_deref(), lagging);
+        if !self.leads(record.as_deref(), &nodes, lagging) {
+            *seen = Seen::default();
+            if let Some(record) = &record {
+                self.pass_on(record, nodes, lagging).await;
+            }
+            return PAUSE;
+        }
+        seen.note(&nodes, record.as_deref(), self.now());
+        if let Some(record) = &record {
+            for id in seen.note_restarts(&nodes, record, self.now()) {
+                warn!(node = %id, "a joining node restarts again and again, so its join is given up for now: see its log");
+            }
+        }
+        self.request_progress(&nodes, record.as_deref(), seen).await;
+        seen.note_complete(self.now());
+        let next = match &record {
+            None => self.first(&nodes, seen),
+            Some(record) => {
+                let next = self.next(record, &nodes, seen);
+                next.map(|next| (next, Electorate::after(record)))
+            }
+        };
+        match (next, record) {
+            (Some((next, electorate)), _) => {
+                self.propose(next, electorate, seen).await;
+                Duration::ZERO
+            }
+            (None, Some(record)) if record.phase != Phase::Stable => {
+                // A copy takes long, and to report its progress each node goes through all partitions.
+                let is_copying = seen.progress.values().any(|of| of.missing > 0);
+                if is_copying { PAUSE } else { PAUSE_IN_CHANGE }
+            }
+            (None, _) => PAUSE,
+        }
+    }
+
+    /// Notes which nodes act by another epoch.
+    fn note_lagging(&self, record: Option<&RingRecord>, lagging: &mut Lagging) {
+        let epoch = record.map_or(0, |record| record.epoch);
+        let loads = self.directory.loads().into_iter();
+        let others = loads.filter(|(_, load)| epoch > 0 && load.ring != epoch);
+        let (before, now) = (std::mem::take(lagging), self.now());
+        lagging.extend(others.map(|(id, load)| {
+            let since = before.get(&id).map_or(now, |lag| lag.since);
+            let epoch = load.ring;
+            (id, Lag { epoch, since })
+        }));
+    }
+
+    /// Sends the epoch to nodes that have missed it: the one that leads may not reach them.
+    async fn pass_on(&self, record: &RingRecord, mut nodes: Vec<Candidate>, lagging: &Lagging) {
+        let now = self.now();
+        let has_missed = |lag: &Lag| now >= lag.since + MISSED_AFTER;
+        let senders = u64::try_from(nodes.len()).unwrap_or(u64::MAX);
+        nodes.retain(|node| lagging.get(&node.entry.id).is_some_and(has_missed));
+        // In a large ring, a few senders are enough.
+        if !nodes.is_empty() && self.proposing.env.rng.next_u64() % senders < SENDERS {
+            // Gossip may be outdated, and the epoch of a large ring is long. So they are asked first.
+            let mut seen = Seen::default();
+            self.request_progress(&nodes, None, &mut seen).await;
+            self.request_progress(&nodes, Some(record), &mut seen).await;
+        }
+    }
+
+    /// Whether this node is the first member that it can reach. One that has acted by another epoch for a while does not
+    /// count: it may have missed the news, and gets them only from a leader that has them.
+    fn leads(&self, record: Option<&RingRecord>, nodes: &[Candidate], lagging: &Lagging) -> bool {
+        let now = self.now();
+        let epoch = record.map_or(0, |record| record.epoch);
+        // An epoch that was forced is known only where that happened.
+        let is_far = |lag: &Lag| epoch.saturating_sub(lag.epoch) >= FORCED_AHEAD;
+        let is_long = |lag: &Lag| now >= lag.since + self.lag_max;
+        let lags = |id: &NodeId| {
+            lagging
+                .get(id)
+                .is_some_and(|lag| is_far(lag) || is_long(lag))
+        };
+        let birth = record.is_none().then(|| self.directory.birth());
+        let is_member = |id: &NodeId| match record {
+            None => match &birth {
+                Some(Birth::Listed { voters, .. }) => voters.contains(id),
+                Some(Birth::Waits(_)) => false,
+                Some(Birth::Unlisted(_)) | None => true,
+            },
+            Some(record) => record
+                .member(id)
+                .is_some_and(|member| member.state != MemberState::Joining),
+        };
+        let reachable = nodes.iter().filter(|node| node.is_reachable);
+        let mut members = reachable
+            .map(|node| &node.entry.id)
+            .filter(|id| is_member(id) && !lags(id));
+        is_member(&self.self_id) && members.all(|id| *id >= self.self_id)
+    }
+
+    /// Requests the progress of all nodes. Those that do not know the present epoch get it with the request.
+    async fn request_progress(
+        &self,
+        nodes: &[Candidate],
+        record: Option<&RingRecord>,
+        seen: &mut Seen,
+    ) {
+        let Proposing {
+            env,
+            replica,
+            transport,
+            keeper,
+            ..
+        } = &self.proposing;
+        let encoded = record.map(RingRecord::to_bytes);
+        let epoch = record.map_or(0, |record| record.epoch);
+        let deadline = env.clock.monotonic() + PROGRESS_MAX;
+        let mut calls = Vec::new();
+        for node in nodes.iter().filter(|node| node.is_reachable) {
+            let tag = node.entry.id.tag();
+            if tag == self.proposing.self_tag {
+                continue;
+            }
+            let is_behind = seen.progress.get(&tag).is_none_or(|of| of.epoch < epoch);
+            let news = encoded.as_deref().filter(|_| is_behind).map(ByteSlice::new);
+            let mut operations = Operations::new(replica.frame_context(env.clock.wall()));
+            operations.push(&Operation::Ring(news));
+            // Requests wait until nodes act by the same epoch, so it does not travel with background work.
+            let lane = news.map_or(Lane::Bulk, |_| Lane::Foreground);
+            let called = call(transport, tag, lane, &operations, deadline, |response| {
+                Ok(match response.answers.read()? {
+                    Answer::Ring(epoch, disk, missing, hints) => Some(RingProgress {
+                        epoch,
+                        disk,
+                        missing,
+                        hints,
+                    }),
+                    _ => None,
+                })
+            });
+            if let Ok(reply) = called {
+                calls.push((tag, reply));
+            }
+        }
+        let own = self.service.ring_progress(keeper.disk_id());
+        seen.progress = BTreeMap::from([(self.proposing.self_tag, own)]);
+        for (tag, reply) in calls {
+            // Each ends at the deadline at the latest.
+            if let Ok(Some(progress)) = reply.await {
+                seen.progress.insert(tag, progress);
+            }
+        }
+    }
+
+    /// The first epoch of a new ring and its voters, once all nodes have known each other for a while.
+    fn first(&self, nodes: &[Candidate], seen: &Seen) -> Option<(RingRecord, Electorate)> {
+        let is_up = |node: &&Candidate| node.entry.state != MemberState::Left;
+        let members = nodes.iter().filter(is_up).map(|node| seen.member(node));
+        let mut members: Vec<RingMember> = members.collect();
+        let is_known = |member: &RingMember| member.disk != UNKNOWN;
+        let known = members.iter().filter(|member| is_known(member)).count();
+        // Such a node will send its ring.
+        let has_ring = seen.progress.values().any(|of| of.epoch > 0);
+        let birth = self.directory.birth();
+        let is_meant_alone = self.quorum.n() == 1 && birth == Birth::Unlisted(Seeds::None);
+        let calm = match known == members.len() {
+            true if known == 1 && !is_meant_alone => CALM_ALONE,
+            true => CALM_AT_FIRST,
+            // The others are down.
+            false => ABANDON_AFTER,
+        };
+        if has_ring || !seen.is_calm(self.now(), calm) {
+            return None;
+        }
+        let electorate = match birth {
+            Birth::Waits(_) => return None,
+            Birth::Listed { voters, need } => {
+                // Members that are down would have to vote on the next epoch. They join when they are back.
+                members.retain(is_known);
+                // Many nodes without data must not take all places.
+                members.sort_by_key(|member| member.role != Role::Member);
+                members.truncate(FIRST_MAX);
+                let has_data = members.iter().any(|member| member.role == Role::Member);
+                let voters = voters.iter().map(NodeId::tag).collect();
+                has_data.then_some(Electorate { voters, need })?
+            }
+            Birth::Unlisted(seeds) => {
+                let expects_others = match seeds {
+                    Seeds::None => false,
+                    Seeds::Own => self.quorum.n() > 1,
+                    Seeds::Others => true,
+                };
+                // Unless a majority is up, the others could begin a ring themselves.
+                if (members.len() < 2 && expects_others) || 2 * known <= members.len() {
+                    return None;
+                }
+                members.truncate(FIRST_MAX);
+                // All of them, so that no two groups of nodes can begin a ring with one member in common.
+                let up = members.iter().filter(|member| is_known(member));
+                let voters: Vec<NodeTag> = up.map(|member| member.id.tag()).collect();
+                let need = voters.len();
+                Electorate { voters, need }
+            }
+        };
+        let ring = self.proposing.env.rng.next_u64();
+        Some((RingRecord::first(ring, members), electorate))
+    }
+
+    /// The next epoch of a ring, if it is time for it.
+    fn next(
+        &self,
+        record: &RingRecord,
+        nodes: &[Candidate],
+        seen: &mut Seen,
+    ) -> Option<RingRecord> {
+        let view = Arc::clone(&self.view.borrow());
+        if view.version() != record.epoch {
+            // This node is about to act by it.
+            return None;
+        }
+        if record.phase != Phase::Stable {
+            // The change may wait for them.
+            self.remove_lost(record, &view, nodes, seen);
+            let step = seen.next_step(record, &view, nodes, self.quorum, self.now())?;
+            return Some(match step {
+                Step::Advance => record.advance(),
+                Step::Abort => {
+                    warn!("the change of the ring is aborted");
+                    record.abort()
+                }
+                Step::RollBack => {
+                    warn!(
+                        "the change of the ring is rolled back until the members that are down are started or removed"
+                    );
+                    record.abort()
+                }
+            });
+        }
+        let is_up_to_date = |member: &RingMember| {
+            let progress = seen.progress.get(&member.id.tag());
+            progress.is_none_or(|of| of.epoch == record.epoch)
+        };
+        if !record.members.iter().all(is_up_to_date) {
+            return None;
+        }
+        let disk = |member: &RingMember| Some(seen.progress.get(&member.id.tag())?.disk);
+        let mut members = record.members.iter();
+        if let Some(member) =
+            members.find(|member| disk(member).is_some_and(|disk| disk != member.disk))
+        {
+            warn!(node = %member.id, "a node is back with an empty data directory");
+            return Some(record.with_disk(&member.id, disk(member)?));
+        }
+        self.remove_lost(record, &view, nodes, seen);
+        seen.next_change(record, &view, nodes, self.quorum, self.now())
+    }
+
+    /// Removes members that could not be reached for too long. They leave with the next change.
+    fn remove_lost(&self, record: &RingRecord, view: &View, nodes: &[Candidate], seen: &Seen) {
+        let Some(remove_after) = self.remove_after else {
+            return;
+        };
+        for id in seen.lost(record, nodes, self.now(), remove_after) {
+            let desk = RingDesk {
+                own: &self.self_id,
+                quorum: self.quorum,
+                view,
+                directory: &*self.directory,
+            };
+            match desk.submit(&RingRequest::Remove(id.to_string())) {
+                Ok(()) => {
+                    warn!(node = %id, "a lost node will be removed from the ring (auto_remove_after)");
+                }
+                // It is tried again in each round.
+                Err(why) => debug!(node = %id, %why, "a lost node stays in the ring"),
+            }
+        }
+    }
+
+    async fn propose(&self, next: RingRecord, electorate: Electorate, seen: &mut Seen) {
+        let (epoch, phase) = (next.epoch, next.phase);
+        let Electorate { voters, need } = electorate;
+        let need = u8::try_from(need).unwrap_or(u8::MAX);
+        let value = Bytes::from(next.to_bytes());
+        let decided = self
+            .proposing
+            .decide(epoch, &voters, need, value, seen.failures)
+            .await;
+        let decided = decided.and_then(|bytes| RingRecord::from_bytes(&bytes));
+        let Some(decided) = decided else {
+            info!(
+                epoch,
+                ?phase,
+                "the next epoch of the ring could not be decided: too few members voted"
+            );
+            seen.failures = seen.failures.saturating_add(1);
+            // Another node may be proposing as well.
+            let pause = PAUSE.mul_f64(1.0 + self.proposing.env.rng.fraction());
+            return sleep(pause).await;
+        };
+        seen.failures = 0;
+        let nodes = self.directory.candidates();
+        let keeper = Arc::clone(&self.proposing.keeper);
+        let own = decided.clone();
+        let received = self
+            .proposing
+            .env
+            .tasks
+            .offload(move || keeper.receive(own));
+        // All nodes receive it at the same time: requests between nodes that act by different epochs have to wait.
+        // An error: the node is stopping.
+        let (_stopping, ()) = tokio::join!(
+            received,
+            self.request_progress(&nodes, Some(&decided), seen)
+        );
+        sleep(EPOCH_MIN).await;
+    }
+
+    fn now(&self) -> Instant {
+        self.proposing.env.clock.monotonic()
+    }
+}
+
+impl Electorate {
+    /// A majority of the voters that an epoch names decides the next one.
+    fn after(record: &RingRecord) -> Self {
+        let voters: Vec<NodeTag> = record.voters().into_iter().map(|(tag, _)| tag).collect();
+        let need = majority(voters.len());
+        Self { voters, need }
+    }
+}
+
+impl fmt::Debug for RingChanges {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RingChanges")
+            .field("self_id", &self.self_id)
+            .finish_non_exhaustive()
+    }
+}
+
+/// Nodes publish a new epoch within a second.
+const LAG_MAX: Duration = Duration::from_secs(5);
+const MISSED_AFTER: Duration = Duration::from_secs(1);
+/// About so many nodes send an epoch to one that has missed it, in each round.
+const SENDERS: u64 = 5;
+const PAUSE: Duration = Duration::from_millis(300);
+const PAUSE_IN_CHANGE: Duration = Duration::from_millis(50);
+/// Requests that were refused because of one epoch end before the next one refuses them again.
+const EPOCH_MIN: Duration = Duration::from_millis(100);
+/// A node that does not reply delays a round by this much.
+const PROGRESS_MAX: Duration = Duration::from_secs(1);
+/// Nodes that are started together see each other within this time.
+const CALM_AT_FIRST: Duration = Duration::from_secs(2);
+/// A node that sees no other one may be a member that has lost its data. The others take two seconds to notice that their
+/// connections have ended, and up to two more to dial it.
+const CALM_ALONE: Duration = Duration::from_secs(8);
+/// How many nodes begin a ring together. Further ones join it afterwards.
+const FIRST_MAX: usize = 30;

@@ -1,0 +1,611 @@
+//! Decides something once, by consensus of some nodes: the next epoch of the ring.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep};
+
+use super::keeper::RingKeeper;
+use crate::command::{Change, Copied, Limit, Reply};
+use crate::env::Env;
+use crate::model::{Database, Flushes, Hlc, Kind, NodeTag, Record, RecordRef, Version};
+use crate::net::{CallError, Lane, Operations, Response, Transport};
+use crate::node::consensus::proposer::answer::{HomeReply, failed, home_reply};
+use crate::node::consensus::proposer::reply_queue::{ReplyQueue, Waiting};
+use crate::node::replica::Replica;
+use crate::protocol::{
+    JointVoters, UpdateAction, UpdateId, UpdateOp, UpdatePlan, Updated, Updates,
+};
+use crate::wire::{Operation, WireProposal, to_wire};
+
+/// What a proposer of an epoch needs from its node.
+#[derive(Debug, Clone)]
+pub(crate) struct Proposing {
+    pub(crate) self_tag: NodeTag,
+    /// The writer ID in its ballots.
+    pub(crate) writer: NodeTag,
+    pub(crate) env: Env,
+    pub(crate) clock: Arc<Hlc>,
+    pub(crate) replica: Arc<Replica>,
+    pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) keeper: Arc<RingKeeper>,
+}
+
+/// What voters are requested to do in one round.
+struct VoteRequest {
+    epoch: u64,
+    ballot: Version,
+    /// The record to accept, and its lineage; `None`: a promise.
+    proposal: Option<(Record, Vec<u8>)>,
+}
+
+impl VoteRequest {
+    fn operation(&self) -> Operation<'_> {
+        match &self.proposal {
+            None => Operation::RingPromise(self.epoch, to_wire(self.ballot)),
+            Some((record, lineage)) => {
+                let proposal = WireProposal::new(RecordRef::from(record), lineage, None);
+                Operation::RingAccept(self.epoch, proposal)
+            }
+        }
+    }
+}
+
+impl Proposing {
+    /// Proposes a value for an epoch. Returns the one that is decided, which may be that of another proposer; `None` if it is
+    /// not known in time. The more attempts have failed in a row (`failures`), the longer it waits for votes.
+    pub(crate) async fn decide(
+        &self,
+        epoch: u64,
+        voters: &[NodeTag],
+        need: u8,
+        value: Bytes,
+        failures: u32,
+    ) -> Option<Bytes> {
+        let clock = &self.env.clock;
+        let deadline = clock.monotonic() + DECIDE_MAX;
+        let round = round_max(failures);
+        let plan = UpdatePlan {
+            homes: voters.len(),
+            need,
+            voters: JointVoters::EVERYONE,
+            database: Database::SYSTEM,
+            value_bytes_max: usize::MAX,
+            ring: epoch,
+            is_ordered: false,
+        };
+        let mut op = UpdateOp::new(plan, vec![self.updates(value)]);
+        let mut action = UpdateAction::Retry {
+            past: Version::default(),
+            pause: Duration::ZERO,
+        };
+        let replies = ReplyQueue::default();
+        loop {
+            let now = || self.clock.read(clock.wall()).millis();
+            action = match action {
+                UpdateAction::Finished => break,
+                UpdateAction::Retry { .. } if clock.monotonic() >= deadline => op.on_deadline(),
+                UpdateAction::Retry { past, pause } => {
+                    sleep(pause.mul_f64(1.0 + self.env.rng.fraction())).await;
+                    self.clock.observe(past.hlc, clock.wall()).ok()?;
+                    let ballot = self.ballot();
+                    // No other voter would promise it, and this node's promise would keep out all later ballots.
+                    if !self.replica.may_keep(ballot, clock.monotonic()) {
+                        return None;
+                    }
+                    op.begin(ballot, now())
+                }
+                UpdateAction::Evaluate => {
+                    let evaluation = op.evaluation(now(), Flushes::default())?;
+                    op.on_evaluated(evaluation.run(&Limit::at_once()), || None)?
+                }
+                UpdateAction::Promise => {
+                    let request = VoteRequest {
+                        epoch,
+                        ballot: op.ballot(),
+                        proposal: None,
+                    };
+                    self.request_votes(request, voters, &replies, round).await;
+                    self.wait(&mut op, &replies, round).await
+                }
+                UpdateAction::Accept => {
+                    let proposed = op.proposal()?;
+                    let proposal = Some((proposed.record.clone(), proposed.lineage.encode()));
+                    let request = VoteRequest {
+                        epoch,
+                        ballot: op.ballot(),
+                        proposal,
+                    };
+                    self.request_votes(request, voters, &replies, round).await;
+                    self.wait(&mut op, &replies, round).await
+                }
+            };
+        }
+        match op.outcomes().0.pop()?.1 {
+            Updated::Applied(applied) => match applied.into_iter().next_back()? {
+                Reply::Seen(Some((value, ..)), _) => Some(value),
+                _ => None,
+            },
+            _ => None,
+        }
+    }
+
+    /// Writes the value unless there is one, and reads it.
+    fn updates(&self, value: Bytes) -> Updates {
+        let copied = Copied {
+            value,
+            kind: Kind::String,
+            expires_at: None,
+            if_absent: true,
+            // No flush is as new.
+            from: (0, self.ballot()),
+        };
+        let coordinator = self.replica.writer(self.writer);
+        let begun = self.clock.tick(self.env.clock.wall());
+        Updates {
+            id: UpdateId {
+                coordinator,
+                // It must grow: if voters hold the value of an attempt that was interrupted, an earlier number is refused.
+                sequence: begun.0,
+            },
+            begun,
+            is_open: false,
+            proposed: Vec::new(),
+            changes: vec![Change::Put(copied), Change::Read],
+        }
+    }
+
+    fn ballot(&self) -> Version {
+        Version {
+            hlc: self.clock.tick(self.env.clock.wall()),
+            node: self.replica.writer(self.writer).of_updates(),
+        }
+    }
+
+    async fn request_votes(
+        &self,
+        request: VoteRequest,
+        voters: &[NodeTag],
+        replies: &ReplyQueue,
+        round: Duration,
+    ) {
+        let (ballot, wall) = (request.ballot, self.env.clock.wall());
+        let deadline = self.env.clock.monotonic() + round;
+        for (home, &to) in voters
+            .iter()
+            .enumerate()
+            .filter(|(_, to)| **to != self.self_tag)
+        {
+            let mut operations = Operations::new(self.replica.frame_context(wall));
+            operations.push(&request.operation());
+            let waiting = Waiting {
+                home,
+                ballot,
+                queue: replies.clone(),
+            };
+            let unsent = waiting.clone();
+            let on_response = move |response: Result<Response<'_>, CallError>| match response {
+                Ok(mut response) => waiting.read(&mut response),
+                Err(_) => {
+                    waiting.fail();
+                    Ok(())
+                }
+            };
+            let sink = Box::new(on_response);
+            if self
+                .transport
+                .call(to, Lane::Bulk, &operations, deadline, sink)
+                .is_err()
+            {
+                unsent.fail();
+            }
+        }
+        let Some(own) = voters.iter().position(|&to| to == self.self_tag) else {
+            return;
+        };
+        // The vote waits for the disk.
+        let keeper = Arc::clone(&self.keeper);
+        let vote = move || {
+            keeper.vote(&request.operation(), |answer| {
+                home_reply(own, ballot, answer, |record| record.to_record())
+            })
+        };
+        let voted = self.env.tasks.offload(vote).await;
+        replies.push(voted.unwrap_or_else(|_ended| failed(own, ballot, None)));
+    }
+
+    async fn wait(&self, op: &mut UpdateOp, replies: &ReplyQueue, round: Duration) -> UpdateAction {
+        let end: Instant = self.env.clock.monotonic() + round;
+        loop {
+            let next = match replies.next(end).await {
+                Some(HomeReply::Promised {
+                    home,
+                    ballot,
+                    promise,
+                }) => op.on_promise(home, ballot, promise),
+                Some(HomeReply::Accepted { home, ballot, .. }) => {
+                    op.on_accepted(home, ballot, false)
+                }
+                Some(HomeReply::Preempted { home, ballot, by }) => {
+                    op.on_preempted(home, ballot, by)
+                }
+                Some(HomeReply::Failed {
+                    home,
+                    ballot,
+                    refusal,
+                }) => op.on_failed(home, ballot, refusal),
+                Some(HomeReply::PromisedLarge { .. } | HomeReply::Fetched { .. }) => None,
+                None => op.on_slow().or_else(|| Some(op.on_deadline())),
+            };
+            if let Some(next) = next {
+                return next;
+            }
+        }
+    }
+}
+
+/// How long a round waits for votes. A vote waits for a disk, and that of a slow one must count at last.
+fn round_max(failures: u32) -> Duration {
+    FIRST_ROUND_MAX
+        .saturating_mul(2_u32.saturating_pow(failures))
+        .min(LAST_ROUND_MAX)
+}
+
+const FIRST_ROUND_MAX: Duration = Duration::from_secs(1);
+/// A lost message delays a decision by up to this much, and the proposer does nothing else meanwhile.
+const LAST_ROUND_MAX: Duration = Duration::from_secs(8);
+/// No further ballot is tried after this time.
+const DECIDE_MAX: Duration = Duration::from_secs(5);
+
+/// Whole decisions by real keepers, on virtual time. A seed determines delays, lost messages, restarts and emptied disks.
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::sync::Mutex;
+
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::env::{Clock, Disk, MemoryDisk, SeededRng, SystemClock, Tasks};
+    use crate::model::{HlcTime, KeyHasher, Millis, NodeId, lock};
+    use crate::net::{LateResponse, MemoryNetwork, PeerService};
+    use crate::node::replica::SyncState;
+    use crate::ring::{MemberState, Partitions, RingMember, RingRecord, Role};
+    use crate::store::{Limits, Store};
+    use crate::wire::{FrameError, FrameReader, ResponseHeader, encode, finish_frame, start_frame};
+
+    #[tokio::test(start_paused = true)]
+    async fn each_epoch_has_one_value() {
+        let mut epochs = 0;
+        for seed in 0..SEEDS {
+            let decided = run(seed, false).await;
+            assert_eq!(conflict(&decided), None, "seed {seed}");
+            epochs += decided.len() as u64;
+        }
+        assert!(epochs >= SEEDS * EPOCHS / 2, "only {epochs} epochs");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_keeper_that_forgets_its_promise_is_noticed() {
+        let mut is_noticed = false;
+        for seed in 0..SEEDS {
+            is_noticed = is_noticed || conflict(&run(seed, true).await).is_some();
+        }
+        assert!(is_noticed);
+    }
+
+    /// Regression test: attempts had random numbers, and those below that of the stored one failed.
+    #[tokio::test(start_paused = true)]
+    async fn a_proposer_finds_the_value_of_its_earlier_attempts() {
+        let (cluster, ids) = Cluster::of(0, 1, false);
+        let node = cluster.node(&ids[0]);
+        for _attempt in 0..20 {
+            let voters = [node.self_tag];
+            let decided = node.decide(1, &voters, 1, Bytes::from("first"), 0).await;
+            assert_eq!(decided, Some(Bytes::from("first")));
+        }
+        cluster.tasks.stop();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_vote_counts_after_failed_attempts() {
+        let (cluster, ids) = Cluster::of(0, 2, false);
+        let slow = SlowVoter(Arc::clone(&cluster), ids[1].clone());
+        cluster.network.connect(ids[1].tag(), Arc::new(slow));
+        let (node, value) = (cluster.node(&ids[0]), Bytes::from("first"));
+        let voters = [ids[0].tag(), ids[1].tag()];
+        for failures in 0..3 {
+            let decided = node.decide(1, &voters, 2, value.clone(), failures).await;
+            assert_eq!(decided, (failures == 2).then(|| value.clone()));
+        }
+        assert_eq!(round_max(u32::MAX), LAST_ROUND_MAX);
+        cluster.tasks.stop();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_node_whose_clock_is_far_ahead_does_not_propose() {
+        let (cluster, ids) = Cluster::of(0, 1, false);
+        let (node, value) = (cluster.node(&ids[0]), Bytes::from("first"));
+        let (voters, clock) = ([node.self_tag], &node.env.clock);
+        let note_peer = |wall| {
+            let theirs = HlcTime::from_millis(wall);
+            node.replica
+                .note_peer_clock(NodeTag(1), theirs, clock.monotonic());
+        };
+        let stored = || node.env.disk.read("ring").unwrap();
+        let before = stored();
+        note_peer(Millis(clock.wall().0 - 60_000));
+        assert_eq!(node.decide(1, &voters, 1, value.clone(), 0).await, None);
+        assert_eq!(stored(), before, "it has promised nothing");
+        note_peer(clock.wall());
+        let decided = node.decide(1, &voters, 1, value.clone(), 0).await;
+        assert_eq!(decided, Some(value));
+        cluster.tasks.stop();
+    }
+
+    /// What proposers have taken for decided, by epoch.
+    type Decided = BTreeMap<u64, Vec<RingRecord>>;
+
+    /// The first epoch with two values.
+    fn conflict(decided: &Decided) -> Option<u64> {
+        let mut epochs = decided.iter();
+        let found = epochs.find(|(_, values)| values.iter().any(|value| *value != values[0]));
+        found.map(|(epoch, _)| *epoch)
+    }
+
+    #[derive(Debug)]
+    struct Cluster {
+        rng: SeededRng,
+        network: MemoryNetwork,
+        tasks: Tasks,
+        begun: Instant,
+        forgets_promises: bool,
+        nodes: Mutex<BTreeMap<NodeId, Proposing>>,
+        decided: Mutex<Decided>,
+    }
+
+    async fn run(seed: u64, forgets_promises: bool) -> Decided {
+        let (cluster, ids) = Cluster::of(seed, 3 + seed % 3, forgets_promises);
+        let first = RingRecord::first(7, cluster.members());
+        cluster.node(&ids[0]).keeper.receive(first);
+        let faults = async {
+            while (lock(&cluster.decided).len() as u64) < EPOCHS {
+                cluster.pause(400).await;
+                let id = cluster.any_node();
+                let mut disk = cluster.node(&id).env.disk;
+                // One at a time: without a majority that has its votes, no epoch can follow.
+                let newest = lock(&cluster.decided)
+                    .values()
+                    .flatten()
+                    .next_back()
+                    .cloned();
+                let disks =
+                    |members: &[RingMember]| Vec::from_iter(members.iter().map(|of| of.disk));
+                let is_whole =
+                    newest.is_some_and(|of| disks(&of.members) == disks(&cluster.members()));
+                if is_whole && cluster.rng.fraction() < 0.3 {
+                    disk = Arc::new(MemoryDisk::default());
+                }
+                cluster.start(&id, disk);
+            }
+        };
+        drop(timeout(Duration::from_secs(60), faults).await);
+        cluster.tasks.stop();
+        lock(&cluster.decided).clone()
+    }
+
+    impl Cluster {
+        /// So many running nodes without a ring, and their names.
+        fn of(seed: u64, nodes: u64, forgets_promises: bool) -> (Arc<Self>, Vec<NodeId>) {
+            let tasks = Tasks::inline();
+            let cluster = Arc::new(Self {
+                rng: SeededRng::from_seed(seed),
+                network: MemoryNetwork::new(tasks.clone(), Duration::ZERO),
+                tasks,
+                begun: SystemClock.monotonic(),
+                forgets_promises,
+                nodes: Mutex::default(),
+                decided: Mutex::default(),
+            });
+            let ids = (0..nodes).map(|number| format!("n{number}").parse().unwrap());
+            let ids: Vec<NodeId> = ids.collect();
+            for id in &ids {
+                cluster.start(id, Arc::new(MemoryDisk::default()));
+            }
+            (cluster, ids)
+        }
+
+        /// Starts a node, and ends its previous start wherever that is.
+        fn start(self: &Arc<Self>, id: &NodeId, disk: Arc<dyn Disk>) {
+            let clock = Arc::new(Hlc::new(Duration::from_secs(10)));
+            let limits = Limits {
+                partitions: 1,
+                tombstone_age: Duration::from_secs(600),
+            };
+            let store = Arc::new(Store::new(KeyHasher::new("test"), limits));
+            let state = SyncState::complete(Partitions::new(1).unwrap());
+            let node = Proposing {
+                self_tag: id.tag(),
+                writer: id.writer_tag(self.rng.next_u64()),
+                replica: Arc::new(Replica::new(
+                    store,
+                    Arc::clone(&clock),
+                    1 << 20,
+                    Arc::default(),
+                    state,
+                )),
+                clock,
+                transport: Arc::new(self.network.transport(id.tag())),
+                keeper: RingKeeper::open(id.clone(), Arc::clone(&disk), &self.rng).unwrap(),
+                env: Env {
+                    clock: Arc::new(VirtualClock(self.begun)),
+                    rng: self.rng.clone(),
+                    tasks: self.tasks.child(),
+                    disk,
+                },
+            };
+            if let Some(previous) = lock(&self.nodes).insert(id.clone(), node.clone()) {
+                previous.env.tasks.stop();
+            }
+            let voter = Voter(Arc::clone(self), id.clone());
+            self.network.connect(id.tag(), Arc::new(voter));
+            node.env.tasks.spawn(Arc::clone(self).propose(node.clone()));
+        }
+
+        /// Proposes one epoch after the other, each with a value that no other proposer has.
+        async fn propose(self: Arc<Self>, node: Proposing) {
+            loop {
+                self.pause(100).await;
+                if let Some(news) = self.node(&self.any_node()).keeper.record() {
+                    node.keeper.receive((*news).clone());
+                }
+                let Some(known) = node.keeper.record() else {
+                    continue;
+                };
+                let mut next = RingRecord::first(known.ring, self.members());
+                next.epoch = known.epoch + 1;
+                next.members[0].zone = self.rng.next_u64().to_string();
+                // The voters change too.
+                if next.members.len() > 3 && self.rng.fraction() < 0.5 {
+                    let proxy = self.any_node();
+                    let members = next.members.iter_mut().filter(|of| of.id == proxy);
+                    members.for_each(|member| member.role = Role::Proxy);
+                }
+                let voters = Vec::from_iter(known.voters().into_iter().map(|(tag, _)| tag));
+                let need = u8::try_from(crate::model::majority(voters.len())).unwrap();
+                let value = node
+                    .decide(next.epoch, &voters, need, next.to_bytes().into(), 0)
+                    .await;
+                if let Some(record) = value.and_then(|value| RingRecord::from_bytes(&value)) {
+                    lock(&self.decided)
+                        .entry(next.epoch)
+                        .or_default()
+                        .push(record.clone());
+                    // Until it is stored, the node can crash, and it goes on voting on this epoch.
+                    self.pause(200).await;
+                    node.keeper.receive(record);
+                }
+            }
+        }
+
+        fn vote(&self, id: &NodeId, frame: &Bytes) -> Vec<u8> {
+            let mut operations = FrameReader::new(frame);
+            let request = operations.read_request().unwrap();
+            let operation: Operation<'_> = operations.read().unwrap();
+            let mut keeper = self.node(id).keeper;
+            if self.forgets_promises && matches!(operation, Operation::RingPromise(..)) {
+                // A copy of the keeper makes the promise.
+                let (copy, file) = (MemoryDisk::default(), self.node(id).env.disk.read("ring"));
+                copy.write("ring", &file.unwrap().unwrap()).unwrap();
+                keeper = RingKeeper::open(id.clone(), Arc::new(copy), &self.rng).unwrap();
+            }
+            let header = ResponseHeader {
+                id: request.id,
+                count: 1,
+                clock: HlcTime::default(),
+                flushes: None,
+                is_complete: false,
+            };
+            let mut out = Vec::new();
+            let start = start_frame(&header, &mut out);
+            keeper.vote(&operation, |answer| encode(&answer, &mut out));
+            finish_frame(start, &mut out);
+            out
+        }
+
+        /// All nodes, with their present disks.
+        fn members(&self) -> Vec<RingMember> {
+            let member = |(id, node): (&NodeId, &Proposing)| RingMember {
+                id: id.clone(),
+                disk: node.keeper.disk_id(),
+                role: Role::Member,
+                zone: String::new(),
+                weight: 1,
+                state: MemberState::Up,
+                place: None,
+                next: None,
+            };
+            lock(&self.nodes).iter().map(member).collect()
+        }
+
+        fn node(&self, id: &NodeId) -> Proposing {
+            lock(&self.nodes)[id].clone()
+        }
+
+        fn any_node(&self) -> NodeId {
+            let nodes = lock(&self.nodes);
+            let number = usize::try_from(self.rng.next_u64() % nodes.len() as u64).unwrap();
+            nodes.keys().nth(number).unwrap().clone()
+        }
+
+        async fn pause(&self, max_ms: u64) {
+            sleep(Duration::from_millis(1 + self.rng.next_u64() % max_ms)).await;
+        }
+
+        /// Delays a message, and loses one in ten.
+        async fn carry(&self) {
+            if self.rng.fraction() < 0.1 {
+                std::future::pending::<()>().await;
+            }
+            self.pause(40).await;
+        }
+    }
+
+    /// The server of one node.
+    #[derive(Debug)]
+    struct Voter(Arc<Cluster>, NodeId);
+
+    impl PeerService for Voter {
+        fn serve(
+            &self,
+            _from: NodeTag,
+            frame: &Bytes,
+            _out: &mut Vec<u8>,
+        ) -> Result<Option<LateResponse>, FrameError> {
+            let (cluster, id, frame) = (Arc::clone(&self.0), self.1.clone(), frame.clone());
+            Ok(Some(Box::pin(async move {
+                cluster.carry().await;
+                let response = cluster.vote(&id, &frame);
+                cluster.carry().await;
+                response
+            })))
+        }
+    }
+
+    /// The server of a node whose disk takes three seconds for a vote.
+    #[derive(Debug)]
+    struct SlowVoter(Arc<Cluster>, NodeId);
+
+    impl PeerService for SlowVoter {
+        fn serve(
+            &self,
+            _from: NodeTag,
+            frame: &Bytes,
+            _out: &mut Vec<u8>,
+        ) -> Result<Option<LateResponse>, FrameError> {
+            let response = self.0.vote(&self.1, frame);
+            Ok(Some(Box::pin(async move {
+                sleep(Duration::from_secs(3)).await;
+                response
+            })))
+        }
+    }
+
+    #[derive(Debug)]
+    struct VirtualClock(Instant);
+
+    impl Clock for VirtualClock {
+        fn wall(&self) -> Millis {
+            Millis(1_000_000).saturating_add(self.0.elapsed())
+        }
+
+        fn monotonic(&self) -> Instant {
+            SystemClock.monotonic()
+        }
+    }
+
+    const SEEDS: u64 = 18;
+    /// A run ends after so many.
+    const EPOCHS: u64 = 6;
+}

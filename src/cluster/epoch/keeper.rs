@@ -1,0 +1,466 @@
+//! The ring that this node knows, and its votes on the next epoch. Both are on disk before they are used.
+//!
+//! Each epoch is decided once: by consensus of the voters that the epoch before it names, like an update of a key. A
+//! voter is a node with its data directory: with an empty one it would forget its votes, so it does not vote until an
+//! epoch names its new directory.
+
+use std::fmt;
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+
+use serde_bytes::{ByteBuf, Bytes as ByteSlice};
+use thiserror::Error;
+use tokio::sync::watch;
+use tracing::{info, warn};
+
+use super::gaps::EpochGaps;
+use crate::env::{Disk, DiskError, SeededRng};
+use crate::model::{NodeId, PartitionId, Record, RecordRef, Version, lock};
+use crate::ring::RingRecord;
+use crate::wire::{
+    Answer, FrameReader, Operation, Refusal, WireRecord, WireVersion, encode, from_wire, to_wire,
+};
+
+/// The newest epoch of the ring that a node knows, and its votes.
+pub struct RingKeeper {
+    own: NodeId,
+    disk: Arc<dyn Disk>,
+    /// The number of the data directory.
+    disk_id: u64,
+    /// Locked while the disk is written, so never on a thread that serves requests.
+    vote: Mutex<Vote>,
+    record: watch::Sender<Option<Arc<RingRecord>>>,
+    on_gain: OnceLock<OnGain>,
+    gaps: EpochGaps,
+}
+
+/// The names of the members, for the log.
+fn record_names(record: &RingRecord) -> String {
+    let names = record.members.iter().map(|member| member.id.to_string());
+    let shown: Vec<String> = names.take(NAMES_SHOWN).collect();
+    shown.join(" ")
+}
+
+/// The ballot of an operation on the next epoch of the ring.
+#[must_use]
+pub fn ring_ballot(operation: &Operation<'_>) -> Version {
+    match *operation {
+        Operation::RingPromise(_, ballot) => from_wire(ballot),
+        Operation::RingAccept(_, proposal) => RecordRef::from(proposal.record).version,
+        _ => Version::default(),
+    }
+}
+
+/// Called with the partitions of which this node becomes a home, before it is one.
+pub type OnGain = Box<dyn Fn(&[PartitionId]) + Send + Sync>;
+
+/// Why the ring cannot be read.
+#[derive(Debug, Error)]
+pub enum RingKeeperError {
+    /// The disk has failed.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// The file is damaged, or from a later version.
+    #[error(
+        "file `ring` in the data directory is damaged or of a later version: start that version, or empty the data \
+         directory; never restore it from a backup"
+    )]
+    Damaged,
+}
+
+/// The vote on one epoch.
+#[derive(Debug, Clone, Default)]
+struct Vote {
+    epoch: u64,
+    promised: Version,
+    accepted: Option<(Record, Vec<u8>)>,
+}
+
+/// The content of the file: data directory, ring, epoch of the vote, promised ballot, accepted record and its lineage.
+type Stored = (u64, ByteBuf, u64, WireVersion, Option<(ByteBuf, ByteBuf)>);
+
+impl RingKeeper {
+    /// Reads what this node knew when it stopped.
+    ///
+    /// # Errors
+    /// When the file cannot be read or written.
+    pub fn open(
+        own: NodeId,
+        disk: Arc<dyn Disk>,
+        rng: &SeededRng,
+    ) -> Result<Arc<Self>, RingKeeperError> {
+        let stored = disk.read(FILE)?;
+        let (disk_id, vote, record) = match &stored {
+            Some(bytes) => read(bytes).ok_or(RingKeeperError::Damaged)?,
+            // 0 stands for an unknown one.
+            None => (rng.next_u64() | 1, Vote::default(), None),
+        };
+        let keeper = Self {
+            own,
+            disk,
+            disk_id,
+            vote: Mutex::new(vote),
+            record: watch::Sender::new(record.map(Arc::new)),
+            on_gain: OnceLock::new(),
+            gaps: EpochGaps::default(),
+        };
+        if stored.is_none() {
+            keeper.save(&keeper.vote_lock(), None)?;
+        }
+        Ok(Arc::new(keeper))
+    }
+
+    /// The epoch that [`Self::open`] would find. Nothing is written.
+    pub(crate) fn stored(disk: &dyn Disk) -> Result<Option<RingRecord>, RingKeeperError> {
+        match disk.read(FILE)? {
+            Some(bytes) => Ok(read(&bytes).ok_or(RingKeeperError::Damaged)?.2),
+            None => Ok(None),
+        }
+    }
+
+    /// The newest epoch, as it changes; `None`: this node has never been in a decided ring.
+    #[must_use]
+    pub fn watch(&self) -> watch::Receiver<Option<Arc<RingRecord>>> {
+        self.record.subscribe()
+    }
+
+    /// The newest epoch.
+    #[must_use]
+    pub fn record(&self) -> Option<Arc<RingRecord>> {
+        self.record.borrow().clone()
+    }
+
+    /// The [fingerprint](RingRecord::fingerprint) of this epoch; `None` if it is not the newest one.
+    #[must_use]
+    pub fn fingerprint(&self, epoch: u64) -> Option<u32> {
+        let record = self.record().filter(|record| record.epoch == epoch)?;
+        Some(record.fingerprint())
+    }
+
+    /// Whether this node belongs to another ring than the one with this ID.
+    #[must_use]
+    pub fn is_of_other_ring(&self, ring_id: u64) -> bool {
+        self.record().is_some_and(|known| known.ring != ring_id)
+    }
+
+    /// The peers that act by another epoch.
+    #[must_use]
+    pub const fn gaps(&self) -> &EpochGaps {
+        &self.gaps
+    }
+
+    /// The number of the data directory.
+    #[must_use]
+    pub const fn disk_id(&self) -> u64 {
+        self.disk_id
+    }
+
+    /// The same, if the ring knows this node with another one.
+    #[must_use]
+    pub fn new_disk(&self) -> Option<u64> {
+        (self.record()?.member(&self.own)?.disk != self.disk_id).then_some(self.disk_id)
+    }
+
+    /// Sets what is called with the partitions of which this node becomes a home.
+    pub fn set_on_gain(&self, on_gain: OnGain) {
+        // Later calls have no effect.
+        let _set = self.on_gain.set(on_gain);
+    }
+
+    /// This node becomes a home of these partitions.
+    pub(crate) fn gain(&self, partitions: &[PartitionId]) {
+        if let Some(on_gain) = self.on_gain.get() {
+            on_gain(partitions);
+        }
+    }
+
+    /// Whether this node may act by an epoch that a peer has sent.
+    ///
+    /// An epoch does not say how many copies a key has, and a node with another n would place keys differently. Peers send
+    /// epochs as soon as a member is connected, which can be before gossip has shown its new parameters. So the first epoch
+    /// needs evidence that they are the same: it names this data directory, or `has_peer_in_ring`. The sender tries again.
+    #[must_use]
+    pub fn may_receive(
+        &self,
+        record: &RingRecord,
+        has_peer_in_ring: impl FnOnce() -> bool,
+    ) -> bool {
+        let own = record.member(&self.own);
+        self.record().is_some()
+            || own.is_some_and(|own| own.disk == self.disk_id)
+            || has_peer_in_ring()
+    }
+
+    /// Takes over an epoch that was decided, if it is newer. It blocks for the disk.
+    pub fn receive(&self, record: RingRecord) {
+        let vote = self.vote_lock();
+        let known = self.record();
+        let is_news = match known.as_deref() {
+            None => true,
+            Some(known) if known.ring != record.ring => {
+                warn!(
+                    our_members = record_names(known),
+                    their_members = record_names(&record),
+                    "this cluster has two rings, which do not mix. {TWO_RINGS_ADVICE}"
+                );
+                false
+            }
+            Some(known) => record.epoch > known.epoch,
+        };
+        if !is_news {
+            return;
+        }
+        match self.save(&vote, Some(&record)) {
+            Ok(()) => {
+                info!(epoch = record.epoch, phase = ?record.phase, members = record.members.len(), "the ring has a new epoch");
+                self.record.send_replace(Some(Arc::new(record)));
+            }
+            Err(error) => {
+                warn!(%error, "cannot store the new epoch of the ring: this node stays in the old one");
+            }
+        }
+    }
+
+    /// Votes on the next epoch: answers [`Operation::RingPromise`] and [`Operation::RingAccept`]. It blocks for the disk.
+    pub fn vote<T>(&self, operation: &Operation<'_>, reply: impl FnOnce(Answer<'_>) -> T) -> T {
+        let mut vote = self.vote_lock();
+        match self.voted(&mut vote, operation) {
+            Err(refusal) => reply(Answer::Refused(refusal)),
+            Ok(Some(by)) => reply(Answer::Preempted(to_wire(by))),
+            Ok(None) if matches!(operation, Operation::RingAccept(..)) => {
+                reply(Answer::Accepted(false))
+            }
+            Ok(None) => {
+                let accepted = vote.accepted.as_ref();
+                let record = accepted.map(|(record, _)| RecordRef::from(record).into());
+                let lineage = accepted.map(|(_, lineage)| ByteSlice::new(lineage));
+                reply(Answer::Promise(
+                    record,
+                    lineage,
+                    to_wire(Version::default()),
+                ))
+            }
+        }
+    }
+
+    /// `Ok(Some)`: it has promised a newer ballot.
+    fn voted(
+        &self,
+        last: &mut Vote,
+        operation: &Operation<'_>,
+    ) -> Result<Option<Version>, Refusal> {
+        let (Operation::RingPromise(epoch, _) | Operation::RingAccept(epoch, _)) = *operation
+        else {
+            return Err(Refusal::Busy);
+        };
+        let ballot = ring_ballot(operation);
+        let known = self.record();
+        if epoch != known.as_ref().map_or(0, |known| known.epoch) + 1 {
+            return Err(Refusal::OtherRing);
+        }
+        let own = (self.own.tag(), self.disk_id);
+        if known.is_some_and(|known| !known.voters().contains(&own)) {
+            return Err(Refusal::NoVote);
+        }
+        let mut vote = match last.epoch == epoch {
+            true => last.clone(),
+            false => Vote {
+                epoch,
+                ..Vote::default()
+            },
+        };
+        let is_accept = matches!(operation, Operation::RingAccept(..));
+        if ballot < vote.promised || (ballot == vote.promised && !is_accept) {
+            return Ok(Some(vote.promised));
+        }
+        vote.promised = ballot;
+        if let Operation::RingAccept(_, proposal) = operation {
+            let record = RecordRef::from(proposal.record).to_record();
+            vote.accepted = Some((record, proposal.lineage.to_vec()));
+        }
+        self.save(&vote, self.record().as_deref())
+            .map_err(|error| {
+                warn!(%error, "cannot store a vote on the ring");
+                Refusal::Busy
+            })?;
+        *last = vote;
+        Ok(None)
+    }
+
+    fn save(&self, vote: &Vote, record: Option<&RingRecord>) -> Result<(), DiskError> {
+        let Vote {
+            epoch,
+            promised,
+            accepted,
+        } = vote;
+        let record = record.map_or_else(Vec::new, RingRecord::to_bytes);
+        let accepted = accepted.as_ref().map(|(record, lineage)| {
+            let mut encoded = Vec::new();
+            encode(&WireRecord::from(RecordRef::from(record)), &mut encoded);
+            (ByteBuf::from(encoded), ByteBuf::from(lineage.clone()))
+        });
+        let stored: Stored = (
+            self.disk_id,
+            ByteBuf::from(record),
+            *epoch,
+            to_wire(*promised),
+            accepted,
+        );
+        let mut bytes = Vec::new();
+        encode(&stored, &mut bytes);
+        // Always as long, so that a node with a full disk follows the ring: changes would wait for it.
+        let length = (2 * bytes.len()).next_power_of_two().max(LENGTH_MIN);
+        bytes.resize(length, 0);
+        self.disk.write(FILE, &bytes)
+    }
+
+    fn vote_lock(&self) -> MutexGuard<'_, Vote> {
+        // std Mutex: never held across an await.
+        lock(&self.vote)
+    }
+}
+
+fn read(bytes: &[u8]) -> Option<(u64, Vote, Option<RingRecord>)> {
+    let (disk, record, epoch, promised, accepted): Stored = FrameReader::new(bytes).read().ok()?;
+    let record = match record.is_empty() {
+        true => None,
+        false => Some(RingRecord::from_bytes(&record)?),
+    };
+    let accepted = match accepted {
+        None => None,
+        Some((accepted, lineage)) => {
+            let accepted: WireRecord<'_> = FrameReader::new(&accepted).read().ok()?;
+            Some((RecordRef::from(accepted).to_record(), lineage.into_vec()))
+        }
+    };
+    let vote = Vote {
+        epoch,
+        promised: from_wire(promised),
+        accepted,
+    };
+    Some((disk, vote, record))
+}
+
+impl fmt::Debug for RingKeeper {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("RingKeeper")
+            .field("own", &self.own)
+            .finish_non_exhaustive()
+    }
+}
+
+/// What to do about two rings of one cluster.
+pub const TWO_RINGS_ADVICE: &str = "Keep one: the ring that has the data, usually the larger. It may not be this node's: \
+    compare `quorate ring status` on a node of each. Then stop the nodes of the ring that you give up, empty their \
+    data_dir (its keys are lost), set `seeds` to nodes of the ring that stays, and start them";
+const NAMES_SHOWN: usize = 20;
+/// The length of the file for up to some sixty nodes.
+const LENGTH_MIN: usize = 64 * 1024;
+/// The file in the data directory.
+const FILE: &str = "ring";
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::env::MemoryDisk;
+    use crate::model::{HlcTime, NodeTag};
+    use crate::ring::{MemberState, RingMember, Role};
+    use crate::wire::WireProposal;
+
+    fn ballot(hlc: u64) -> Version {
+        Version {
+            hlc: HlcTime(hlc),
+            node: NodeTag(3),
+        }
+    }
+
+    fn open(disk: &Arc<MemoryDisk>) -> Arc<RingKeeper> {
+        let disk = Arc::clone(disk) as Arc<dyn Disk>;
+        RingKeeper::open("a".parse().unwrap(), disk, &SeededRng::from_seed(1)).unwrap()
+    }
+
+    fn promise(keeper: &RingKeeper, epoch: u64, hlc: u64) -> String {
+        let promise = Operation::RingPromise(epoch, to_wire(ballot(hlc)));
+        keeper.vote(&promise, |answer| match answer {
+            Answer::Promise(record, ..) => {
+                let value =
+                    record.and_then(|record| RecordRef::from(record).value.map(<[u8]>::to_vec));
+                format!(
+                    "promised {:?}",
+                    value.map(|value| String::from_utf8(value).unwrap())
+                )
+            }
+            Answer::Preempted((hlc, _)) => format!("preempted by {hlc}"),
+            other => format!("{other:?}"),
+        })
+    }
+
+    fn member(disk: u64) -> RingMember {
+        RingMember {
+            id: "a".parse().unwrap(),
+            disk,
+            role: Role::Member,
+            zone: String::new(),
+            weight: 1,
+            state: MemberState::Up,
+            place: None,
+            next: None,
+        }
+    }
+
+    #[test]
+    fn the_first_epoch_needs_evidence_of_the_same_parameters() {
+        let keeper = open(&Arc::default());
+        let with_disk = |disk| RingRecord::first(1, vec![member(disk)]);
+        let (own, emptied) = (with_disk(keeper.disk_id()), with_disk(2));
+        assert!(!keeper.may_receive(&emptied, || false));
+        assert!(keeper.may_receive(&emptied, || true));
+        assert!(keeper.may_receive(&own, || false));
+        keeper.receive(emptied.clone());
+        assert!(keeper.may_receive(&emptied.advance(), || false));
+    }
+
+    #[test]
+    fn votes_and_epochs_survive_a_restart() {
+        let disk = Arc::new(MemoryDisk::default());
+        let keeper = open(&disk);
+        assert_eq!(promise(&keeper, 1, 5), "promised None");
+        let record = Record::value(ballot(5), None, Bytes::from_static(b"ring"));
+        let accept =
+            |epoch| Operation::RingAccept(epoch, WireProposal::new((&record).into(), b"", None));
+        keeper.vote(&accept(1), |answer| {
+            assert_eq!(answer, Answer::Accepted(false));
+        });
+        let disk_id = keeper.disk_id();
+        drop(keeper);
+        let keeper = open(&disk);
+        assert_eq!(keeper.disk_id(), disk_id);
+        assert_eq!(promise(&keeper, 1, 4), "preempted by 5");
+        assert_eq!(promise(&keeper, 1, 6), "promised Some(\"ring\")");
+        keeper.vote(&accept(1), |answer| {
+            assert_eq!(answer, Answer::Preempted(to_wire(ballot(6))));
+        });
+        assert_eq!(promise(&keeper, 2, 9), "Refused(OtherRing)");
+        // Once an epoch is decided, its voters decide the next one.
+        let first = RingRecord::first(1, vec![member(disk_id)]);
+        keeper.receive(first.clone());
+        assert_eq!(promise(&keeper, 1, 9), "Refused(OtherRing)");
+        assert_eq!(promise(&keeper, 2, 9), "promised None");
+        keeper.receive(first.with_disk(&"a".parse().unwrap(), 77));
+        assert_eq!(
+            promise(&keeper, 3, 9),
+            "Refused(NoVote)",
+            "another data directory votes"
+        );
+        // Neither an older epoch nor another ring replaces it.
+        keeper.receive(first);
+        keeper.receive(
+            RingRecord::first(2, Vec::new())
+                .with_disk(&"a".parse().unwrap(), 1)
+                .advance(),
+        );
+        drop(keeper);
+        assert_eq!(open(&disk).record().unwrap().epoch, 2);
+    }
+}

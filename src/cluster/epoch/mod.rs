@@ -1,0 +1,5 @@
+//! The epochs of the ring: how the next one is decided, stored and passed on.
+
+pub(crate) mod decide;
+pub mod gaps;
+pub mod keeper;

@@ -1,0 +1,85 @@
+//! The interface to membership: the ring and what its nodes publish.
+
+use std::collections::BTreeMap;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::watch;
+
+use super::{Absence, Birth, Candidate, IncompatiblePeer, Load, Seeds, Wanted};
+use crate::cluster::anti_entropy::DigestGossip;
+use crate::cluster::epoch::keeper::RingKeeper;
+use crate::model::NodeId;
+use crate::ring::{Share, View};
+
+/// The ring, and what its nodes publish about themselves. Implemented by [`Membership`](super::Membership), and
+/// by an in-memory version for tests.
+pub trait Directory: DigestGossip {
+    /// The ring, as it changes.
+    fn view(&self) -> watch::Receiver<Arc<View>>;
+
+    /// The incarnation of this node: it grows with every start.
+    fn incarnation(&self) -> u64;
+
+    /// Whether the data directory was empty. As far as this node knows, it has never run before.
+    fn is_first_start(&self) -> bool;
+
+    /// Publishes this node's load with the next gossip round.
+    fn publish_load(&self, load: Load);
+
+    /// The load that each other node published last.
+    fn loads(&self) -> BTreeMap<NodeId, Load>;
+
+    /// The members that this node cannot reach, or that are about to stop.
+    fn absences(&self) -> BTreeMap<NodeId, Absence>;
+
+    /// Publishes whether this node is about to stop. Resolves when the other nodes should have received it.
+    fn publish_stopping(&self, is_stopping: bool) -> Published<'_>;
+
+    /// The encoded member table, for a peer that requests it.
+    fn table_bytes(&self) -> Bytes;
+
+    /// Nodes that are kept out of the ring because their parameters differ, or because they belong to another one.
+    fn incompatible_peers(&self) -> Vec<IncompatiblePeer>;
+
+    /// Where the epochs of the ring are kept; `None` if the ring never changes.
+    fn keeper(&self) -> Option<Arc<RingKeeper>> {
+        None
+    }
+
+    /// Whether a node with the same parameters as this one has published that it acts by an epoch.
+    fn has_peer_in_ring(&self) -> bool {
+        false
+    }
+
+    /// Who may decide the first epoch, while this node knows none.
+    fn birth(&self) -> Birth {
+        Birth::Unlisted(Seeds::None)
+    }
+
+    /// The nodes that could be in the ring, or could leave it.
+    fn candidates(&self) -> Vec<Candidate> {
+        Vec::new()
+    }
+
+    /// Notes whether a node shall be in the ring. Returns whether it is known.
+    fn set_wanted(&self, _id: &NodeId, _wanted: Wanted) -> bool {
+        false
+    }
+
+    /// Writes what [`Self::set_wanted`] has noted to disk now, if that is possible. It blocks for the disk.
+    fn save_wanted(&self) {}
+
+    /// Publishes the zone and weight in the settings of this node, if they have changed.
+    fn set_share(&self, _share: Share) {}
+
+    /// Notes that a node shall keep this zone and weight, until it restarts or its settings get other ones.
+    fn revert_share(&self, _id: &NodeId, _share: Share) {}
+
+    /// The number of gossip messages that failed their validation.
+    fn refused_messages(&self) -> u64;
+}
+
+/// Resolves when something has been published.
+pub type Published<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;

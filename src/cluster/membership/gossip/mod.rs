@@ -1,0 +1,8 @@
+//! What lies between chitchat and the network.
+
+pub(crate) mod digest_pages;
+pub(crate) mod gossip_id;
+pub(crate) mod known_ids;
+pub(crate) mod refusals;
+pub(crate) mod socket;
+pub(crate) mod validation;

@@ -1,0 +1,781 @@
+//! Membership: which nodes are in the ring and which are reachable, as a `watch` of an immutable [`View`].
+//!
+//! chitchat gossips a few keys per node (Scuttlebutt) and detects failed nodes (phi accrual). The member table,
+//! a CRDT stored on disk, records which nodes belong to the ring. A node that is down stays in the ring until
+//! an administrator removes it.
+//!
+//! # Size
+//!
+//! Each chitchat message begins with a digest of all nodes, and must stay below 64 KiB. A node takes 52 bytes in it
+//! with an IPv4 address and 64 with an IPv6 address, however long its name is (see `gossip_id`). So a ring can have
+//! 1,000 members with IPv4 addresses, or 812 with IPv6 addresses. One more is refused: it and the members log why and
+//! what to do, and nothing else changes (see `known_ids`). A member that restarts counts twice until its earlier start
+//! is forgotten, after at most 14 s: 3.6 s until it is suspected, and 10 s. There is room for 150 such members, or for
+//! 125 with IPv6 addresses; further ones are admitted some seconds later.
+//!
+//! Of the keys, the entry takes about 200 bytes, the parameters 30, the digest of the table 16 and the load 290,
+//! plus 20 for each home node that the node holds hints for, at most 41 of them. That is 540 kB for 1,000 nodes,
+//! sent once; after that only changes are sent. The member table itself is sent over the bulk lane to nodes whose
+//! digest differs: 150 kB for 1,000 nodes.
+//!
+//! # Failure detection
+//!
+//! phi = time since the last heartbeat / mean interval. The mean is over the samples and a prior that counts as
+//! five samples. A node's heartbeat grows in each gossip round and with each message it receives. So with
+//! three nodes that gossip every 300 ms the mean is about 150 ms; in a large cluster it is up to 300 ms. With a
+//! threshold of 12, a node that is down is suspected after 1.8 s, at the latest after 3.6 s. A lost
+//! connection shows after 2.5 s: 2 s of idle timeout and 0.5 s to reconnect.
+
+mod birth;
+mod config;
+mod directory;
+mod gossip;
+mod incarnation;
+#[cfg(test)]
+mod many;
+#[cfg(any(test, feature = "testing"))]
+mod memory;
+mod peer;
+mod published;
+mod roster;
+mod seeds;
+mod table_file;
+#[cfg(test)]
+mod tests;
+mod views;
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::fmt;
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use chitchat::{
+    Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat,
+};
+use thiserror::Error;
+use tokio::sync::{Notify, watch};
+use tracing::{error, info, warn};
+
+pub use self::birth::{Birth, BirthWait, Seeds};
+pub use self::config::Config;
+use self::config::own_entry;
+pub use self::directory::{Directory, Published};
+use self::gossip::digest_pages::DigestPages;
+use self::gossip::gossip_id::GossipId;
+use self::gossip::known_ids::{KnownIds, Members};
+use self::gossip::refusals::Refusals;
+use self::gossip::socket::{GossipQueue, GossipTransport};
+#[doc(hidden)]
+pub use self::gossip::validation::is_trusted;
+use self::incarnation::{incarnation_max, next_incarnation, plausible};
+#[cfg(any(test, feature = "testing"))]
+pub use self::memory::{DigestSets, MemoryBoard, MemoryDirectory};
+use self::published::{
+    BACKGROUND_KEY, BIRTH_KEY, DETAILS_KEY, LOAD_KEY, PARAMS_KEY, Params, RING_ID_KEY, RING_KEY,
+    TABLE_KEY, complete_in, details_text, entry_text, load_text,
+};
+pub use self::published::{Details, HINTS_FOR_MAX, Load, Shared};
+pub use self::roster::{Absence, Candidate, IncompatiblePeer, Wanted};
+use self::roster::{Gossiped, Refused, Roster, Todo};
+pub use self::table_file::OtherCopies;
+use self::table_file::{TABLE_FILE, TableFile, check_copies};
+pub use self::views::PreparedRing;
+use self::views::{first_view, gained, log_changes};
+use super::anti_entropy::DigestGossip;
+use super::epoch::keeper::{RingKeeper, RingKeeperError, TWO_RINGS_ADVICE};
+use crate::digest::DigestSet;
+use crate::env::{Disk, DiskError, Env};
+use crate::model::{NodeId, NodeTag, lock};
+use crate::net::GossipNet;
+use crate::ring::{
+    Member, MemberEntry, MemberTable, RingParams, RingRecord, Share, TableError, View,
+};
+
+/// Why a node cannot take part.
+#[derive(Debug, Error)]
+pub enum MembershipError {
+    /// The member table cannot be read or written.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// The member table on disk is malformed or belongs to another cluster.
+    #[error("file `members` in the data directory: {0}")]
+    Table(TableError),
+    /// The file with the ring cannot be read.
+    #[error(transparent)]
+    Ring(#[from] RingKeeperError),
+    /// It would place keys differently than the other members.
+    #[error(transparent)]
+    Copies(#[from] OtherCopies),
+    /// chitchat did not start.
+    #[error("cannot start gossip: {0}")]
+    Gossip(String),
+}
+
+// Not `#[from]`: that makes it the source too, and its text would be printed twice.
+impl From<TableError> for MembershipError {
+    fn from(error: TableError) -> Self {
+        Self::Table(error)
+    }
+}
+
+/// A node's membership, running until its environment's tasks end.
+#[derive(Debug, Clone)]
+pub struct Membership(Arc<Inner>);
+
+struct Inner {
+    config: Config,
+    env: Env,
+    net: Arc<dyn GossipNet>,
+    queue: GossipQueue,
+    gossip: Mutex<Arc<Gossip>>,
+    roster: Mutex<Roster>,
+    view: watch::Sender<Arc<View>>,
+    load: Mutex<Load>,
+    digests: Mutex<DigestPages>,
+    refusals: Arc<Refusals>,
+    is_first_start: bool,
+    keeper: Arc<RingKeeper>,
+    table_file: TableFile,
+    table_changed: Notify,
+}
+
+/// One run of chitchat, which publishes for one incarnation of this node.
+struct Gossip {
+    chitchat: ChitchatHandle,
+    incarnation: u64,
+    known_ids: Arc<KnownIds>,
+}
+
+impl Membership {
+    /// Reads the member table, adds this node to it and starts to gossip. `prepared`: from [`Self::prepare`], with the same
+    /// parameters.
+    pub async fn start(
+        config: Config,
+        env: &Env,
+        net: Arc<dyn GossipNet>,
+        prepared: Option<PreparedRing>,
+    ) -> Result<Self, MembershipError> {
+        let params = &config.params;
+        let remembered = read_table(&*env.disk, params)?;
+        let is_first_start = remembered.is_none();
+        let mut table = plausible(&remembered.unwrap_or_default(), env.clock.wall());
+        let own = own_entry(&config, next_incarnation(env, &config.id, &table));
+        table.merge_entry(own.clone());
+        let mut roster = Roster::new(config.id.clone(), params, table);
+        roster.first_rounds = roster.first_rounds.max(config.gossip_interval * 7);
+        roster.waits_for_ring = seeds::waits_for_ring(&config);
+        roster.founding.list.extend(config.birth.iter().cloned());
+        roster.founding.seeds = seeds::classify(&config, &BTreeSet::new());
+        let keeper = RingKeeper::open(config.id.clone(), Arc::clone(&env.disk), &env.rng)?;
+        check_copies(&*env.disk, params.n, keeper.record().as_deref())?;
+        let view = match keeper.record() {
+            None => View::new(params.clone(), roster.members()),
+            Some(record) => first_view(params, &record, roster.members_in(&record), prepared),
+        };
+        let table_file = TableFile::new(Arc::clone(&env.disk), params.clone());
+        // Otherwise it is saved in the background: clients may be waiting, and the disk may be full. Even without it, the
+        // next incarnation is greater, because it follows the wall clock.
+        if is_first_start || own.incarnation > env.clock.wall().0 {
+            table_file.save(|| roster.table().clone())?;
+        }
+
+        let queue = GossipQueue::of(net.as_ref())
+            .ok_or_else(|| MembershipError::Gossip("the network is already in use".to_owned()))?;
+        let refusals = Arc::new(Refusals::new(Arc::clone(&env.clock)));
+        let first = First::new(&config, &own, &roster);
+        // Boxed, so that the future of the whole node stays small.
+        let gossip = Box::pin(Gossip::start(first, &net, &queue, &refusals)).await?;
+        let inner = Arc::new(Inner {
+            digests: Mutex::new(DigestPages::new(config.gossip_interval)),
+            config,
+            env: env.clone(),
+            net,
+            queue,
+            gossip: Mutex::new(Arc::new(gossip)),
+            roster: Mutex::new(roster),
+            view: watch::Sender::new(Arc::new(view)),
+            load: Mutex::new(Load::at_start()),
+            refusals,
+            is_first_start,
+            keeper,
+            table_file,
+            table_changed: Notify::new(),
+        });
+        env.tasks.spawn(Arc::clone(&inner).save_changes());
+        env.tasks.spawn(Arc::clone(&inner).run());
+        env.tasks.spawn(Arc::clone(&inner).supervise());
+        env.tasks.spawn(Arc::clone(&inner).follow_seeds());
+        env.tasks.spawn(Arc::clone(&inner).warn_without_ring());
+        Ok(Self(inner))
+    }
+
+    /// Checks that the files in a data directory can be used with these parameters. Another process may be using them.
+    /// Returns the ring in them, if there is one.
+    pub fn prepare(
+        disk: &dyn Disk,
+        params: &RingParams,
+    ) -> Result<Option<PreparedRing>, MembershipError> {
+        read_table(disk, params)?;
+        let ring = RingKeeper::stored(disk)?;
+        check_copies(disk, params.n, ring.as_ref())?;
+        Ok(ring.map(|record| PreparedRing::new(params, record)))
+    }
+
+    /// Stops gossiping. The node stays in the ring.
+    pub fn stop(&self) {
+        // This fails only if gossip has stopped already.
+        drop(self.0.gossip().chitchat.initiate_shutdown());
+    }
+}
+
+impl Directory for Membership {
+    fn view(&self) -> watch::Receiver<Arc<View>> {
+        self.0.view.subscribe()
+    }
+
+    fn incarnation(&self) -> u64 {
+        self.0.gossip().incarnation
+    }
+
+    fn is_first_start(&self) -> bool {
+        self.0.is_first_start
+    }
+
+    fn publish_load(&self, load: Load) {
+        let mut present = lock(&self.0.load);
+        let is_stopping = present.is_stopping;
+        *present = Load {
+            is_stopping,
+            ..load
+        };
+    }
+
+    fn loads(&self) -> BTreeMap<NodeId, Load> {
+        self.0.roster().loads()
+    }
+
+    fn absences(&self) -> BTreeMap<NodeId, Absence> {
+        self.0.roster().absences().clone()
+    }
+
+    fn incompatible_peers(&self) -> Vec<IncompatiblePeer> {
+        self.0.roster().incompatible_peers()
+    }
+
+    fn publish_stopping(&self, is_stopping: bool) -> Published<'_> {
+        Box::pin(async move {
+            let inner = &self.0;
+            let load = {
+                let mut load = lock(&inner.load);
+                load.is_stopping = is_stopping;
+                load_text(&load)
+            };
+            let gossip = inner.gossip();
+            let publish = |chitchat: &mut Chitchat| chitchat.self_node_state().set(LOAD_KEY, &load);
+            gossip.publish(publish).await;
+            let rounds = inner.config.gossip_interval * GOODBYE_ROUNDS;
+            tokio::time::sleep(rounds.min(GOODBYE_MAX)).await;
+        })
+    }
+
+    fn table_bytes(&self) -> Bytes {
+        let params = &self.0.config.params;
+        self.0
+            .roster()
+            .table()
+            .to_bytes(&params.cluster, params.partitions.count())
+            .into()
+    }
+
+    fn keeper(&self) -> Option<Arc<RingKeeper>> {
+        Some(Arc::clone(&self.0.keeper))
+    }
+
+    fn has_peer_in_ring(&self) -> bool {
+        self.0.roster().has_peer_in_ring()
+    }
+
+    fn birth(&self) -> Birth {
+        self.0.roster().birth()
+    }
+
+    fn candidates(&self) -> Vec<Candidate> {
+        self.0.roster().candidates()
+    }
+
+    fn set_wanted(&self, id: &NodeId, wanted: Wanted) -> bool {
+        self.0.roster().set_wanted(id, wanted)
+    }
+
+    fn save_wanted(&self) {
+        // With a full disk the ring must still be able to change.
+        self.0.save_table();
+    }
+
+    fn set_share(&self, share: Share) {
+        self.0.roster().set_share(share);
+    }
+
+    fn revert_share(&self, id: &NodeId, share: Share) {
+        self.0.roster().revise_share(id, share);
+    }
+
+    fn refused_messages(&self) -> u64 {
+        self.0.refusals.count()
+    }
+}
+
+impl DigestGossip for Membership {
+    fn publish(&self, digest_set: Arc<DigestSet>) {
+        lock(&self.0.digests).set(digest_set);
+    }
+
+    fn received(&self) -> BTreeMap<NodeTag, Arc<DigestSet>> {
+        self.0.roster().digest_sets()
+    }
+
+    fn complete_in(&self, version: u64) -> BTreeSet<NodeTag> {
+        complete_in(self.loads(), version)
+    }
+}
+
+/// What a run of chitchat begins with.
+struct First {
+    id: GossipId,
+    members: Members,
+    config: ChitchatConfig,
+    keys: Vec<(String, String)>,
+}
+
+impl First {
+    fn new(config: &Config, own: &MemberEntry, roster: &Roster) -> Self {
+        let id = GossipId::new(&config.id, own.incarnation, config.quic);
+        let keys = [
+            (RING_KEY, entry_text(own)),
+            (PARAMS_KEY, Params::of(&config.params).to_string()),
+            (TABLE_KEY, roster.digest().to_owned()),
+        ];
+        // These come first, so that no node receives the entry without them.
+        let ring_id = roster.ring_id().map(|id| (RING_ID_KEY, id.to_string()));
+        let birth = roster
+            .founding
+            .hash()
+            .map(|hash| (BIRTH_KEY, hash.to_string()));
+        let keys = ring_id.into_iter().chain(birth).chain(keys);
+        Self {
+            id,
+            members: roster.ring_names(),
+            config: chitchat_config(config, id, roster.table()),
+            keys: keys.map(|(key, text)| (key.to_owned(), text)).collect(),
+        }
+    }
+}
+
+impl Gossip {
+    async fn start(
+        first: First,
+        net: &Arc<dyn GossipNet>,
+        queue: &GossipQueue,
+        refusals: &Arc<Refusals>,
+    ) -> Result<Self, MembershipError> {
+        let known_ids = Arc::new(KnownIds::new(first.id, first.members));
+        known_ids.on_published(first.keys.len() as u64);
+        let transport = GossipTransport {
+            own: first.id.addr,
+            net: Arc::clone(net),
+            queue: queue.clone(),
+            known: Arc::clone(&known_ids),
+            refusals: Arc::clone(refusals),
+        };
+        let chitchat = spawn_chitchat(first.config, first.keys, &transport)
+            .await
+            .map_err(|error| MembershipError::Gossip(error.to_string()))?;
+        Ok(Self {
+            chitchat,
+            incarnation: first.id.incarnation,
+            known_ids,
+        })
+    }
+
+    /// Changes the keys of this node.
+    async fn publish(&self, change: impl Fn(&mut Chitchat)) {
+        let publish = |chitchat: &mut Chitchat| {
+            change(chitchat);
+            let version = chitchat.self_node_state().max_version();
+            self.known_ids.on_published(version);
+        };
+        self.chitchat.with_chitchat(publish).await;
+    }
+
+    /// Resolves when this run must be replaced: chitchat has ended, or another node has published data in this
+    /// node's name.
+    async fn ended(self: Arc<Self>, mut ticks: tokio::time::Interval) -> Ended {
+        let mut terminated = pin!(self.chitchat.termination_watcher());
+        loop {
+            tokio::select! {
+                result = &mut terminated => return match result {
+                    Ok(()) => Ended::Stopped,
+                    Err(error) => Ended::Failed(error.to_string()),
+                },
+                _ = ticks.tick() => if self.known_ids.is_impersonated() {
+                    return Ended::Impersonated;
+                },
+            }
+        }
+    }
+}
+
+/// Why a run of chitchat has ended.
+enum Ended {
+    /// The node is stopping.
+    Stopped,
+    Failed(String),
+    Impersonated,
+}
+
+impl Inner {
+    /// Restarts gossip when it has ended, with a new incarnation. The new incarnation also invalidates anything
+    /// that other nodes have published in the name of the previous one.
+    async fn supervise(self: Arc<Self>) {
+        loop {
+            let gossip = self.gossip();
+            let ended = Arc::clone(&gossip).ended(tokio::time::interval(TICK)).await;
+            match ended {
+                Ended::Stopped => return,
+                Ended::Failed(error) => error!(error, "gossip has failed and is being restarted"),
+                Ended::Impersonated => warn!(
+                    incarnation = gossip.incarnation,
+                    "peers have gossip in this node's name that this process did not send: gossip is being restarted"
+                ),
+            }
+            gossip.chitchat.abort();
+            drop(gossip);
+            // The ended run needs a moment to return the queue. Also, a malicious node or a permanent fault must
+            // not keep all nodes busy with new incarnations.
+            tokio::time::sleep(RESTART_PAUSE).await;
+            if let Err(error) = self.start_again().await {
+                error!(%error, "cannot restart gossip");
+            }
+        }
+    }
+
+    async fn start_again(&self) -> Result<(), MembershipError> {
+        let first = {
+            let mut roster = self.roster();
+            let incarnation = next_incarnation(&self.env, &self.config.id, roster.table());
+            let own = roster.on_restart(own_entry(&self.config, incarnation));
+            First::new(&self.config, &own, &roster)
+        };
+        let gossip = Gossip::start(first, &self.net, &self.queue, &self.refusals).await?;
+        *lock(&self.gossip) = Arc::new(gossip);
+        Ok(())
+    }
+
+    fn gossip(&self) -> Arc<Gossip> {
+        // std Mutex: never held across an await.
+        Arc::clone(&lock(&self.gossip))
+    }
+
+    async fn run(self: Arc<Self>) {
+        let mut connected = self.net.peers();
+        let mut ticks = tokio::time::interval(TICK);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut table_digest = self.roster().digest().to_owned();
+        let mut record = self.keeper.watch();
+        loop {
+            tokio::select! {
+                biased;
+                _ = record.changed() => {
+                    // Nodes that act by the new epoch refuse this one until it does the same.
+                    self.publish_view().await;
+                    continue;
+                }
+                changed = connected.changed() => if changed.is_err() { return },
+                _ = ticks.tick() => {}
+            }
+            let gossip = self.gossip();
+            let read = |chitchat: &mut Chitchat| self.read_gossip(chitchat, &gossip);
+            gossip.chitchat.with_chitchat(read).await;
+            let peers = Arc::clone(&connected.borrow_and_update());
+            let todo = {
+                let mut roster = self.roster();
+                let now = self.env.clock.monotonic();
+                roster.on_connected(now, &peers);
+                let todo = roster.conclude(now);
+                if table_digest != roster.digest() {
+                    roster.digest().clone_into(&mut table_digest);
+                    self.table_changed.notify_one();
+                }
+                todo
+            };
+            self.perform(todo);
+            self.publish_view().await;
+            let publish = |chitchat: &mut Chitchat| {
+                self.publish_state(chitchat, &table_digest);
+                self.publish_digests(chitchat, gossip.incarnation);
+            };
+            gossip.publish(publish).await;
+        }
+    }
+
+    /// Saves the table now and whenever it has changed. It is a task of its own, so that no view waits for the disk.
+    async fn save_changes(self: Arc<Self>) {
+        loop {
+            let inner = Arc::clone(&self);
+            match self.env.tasks.offload(move || inner.save_table()).await {
+                Ok(true) => self.table_changed.notified().await,
+                Ok(false) => tokio::time::sleep(SAVE_PAUSE).await,
+                Err(_stopping) => return,
+            }
+        }
+    }
+
+    /// Returns whether the table is on disk now. It blocks for the disk.
+    fn save_table(&self) -> bool {
+        let saved = self.table_file.save(|| self.roster().table().clone());
+        saved
+            .inspect_err(|error| warn!(%error, "cannot save the member table"))
+            .is_ok()
+    }
+
+    /// Passes the received state of all nodes to the roster.
+    fn read_gossip(&self, chitchat: &Chitchat, gossip: &Gossip) {
+        let now = self.env.clock.monotonic();
+        let incarnation_max = incarnation_max(self.env.clock.wall());
+        let live: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
+        let mut roster = self.roster();
+        let mut ids = Vec::with_capacity(live.len());
+        // By node: that of its last start. Gossip still knows earlier ones for a while.
+        let mut ports: BTreeMap<NodeTag, (u64, u16)> = BTreeMap::new();
+        for (chitchat_id, state) in chitchat.node_states() {
+            // Validation admits no other ids.
+            let Some(id) = GossipId::from_chitchat(chitchat_id) else {
+                continue;
+            };
+            ids.push(id);
+            if id.incarnation > incarnation_max {
+                continue;
+            }
+            if let Some(port) = state.get(BACKGROUND_KEY)
+                && let Ok(port) = port.parse()
+            {
+                let newest = ports.entry(id.tag).or_default();
+                *newest = (*newest).max((id.incarnation, port));
+            }
+            let gossiped = Gossiped {
+                id,
+                version: state.max_version(),
+                live: live.contains(chitchat_id),
+                value: &|key| state.get(key).map(str::to_owned),
+            };
+            roster.on_gossip(now, &gossiped);
+        }
+        for (peer, (_, port)) in ports {
+            self.net.on_background_port(peer, port);
+        }
+        roster.retain(now);
+        gossip.known_ids.refresh(ids.into_iter());
+        let live = live.into_iter().filter_map(GossipId::from_chitchat);
+        if roster.is_superseded(now, live) {
+            gossip.known_ids.set_impersonated();
+        }
+    }
+
+    fn perform(self: &Arc<Self>, todo: Todo) {
+        let Todo {
+            meet,
+            fetch,
+            greet,
+            refused,
+            of_other_rings,
+        } = todo;
+        self.net.on_other_rings(&of_other_rings);
+        for refused in refused {
+            match refused {
+                Refused::Params(IncompatiblePeer {
+                    id, theirs, ours, ..
+                }) => warn!(
+                    node = %id, theirs, ours,
+                    "a node with different parameters is kept out of the ring: configure the same ones"
+                ),
+                Refused::OtherRing(IncompatiblePeer {
+                    id, theirs, ours, ..
+                }) => warn!(
+                    node = %id, theirs, ours,
+                    "a node of another ring is kept out of this one. {TWO_RINGS_ADVICE}"
+                ),
+                Refused::Entry { addr } => self.refusals.on_foreign_entry(addr),
+            }
+        }
+        if let Some(addr) = greet {
+            // This fails only while gossip is restarted.
+            drop(self.gossip().chitchat.gossip(addr));
+        }
+        meet.iter().for_each(|(id, addr)| self.net.meet(id, *addr));
+        if let Some(peer) = fetch {
+            let inner = Arc::clone(self);
+            self.env
+                .tasks
+                .spawn(async move { inner.fetch_table(&peer).await });
+        }
+    }
+
+    async fn fetch_table(&self, peer: &NodeId) {
+        let params = &self.config.params;
+        match self.net.fetch_table(peer).await {
+            Ok(bytes) => {
+                match MemberTable::from_bytes(&bytes, &params.cluster, params.partitions.count()) {
+                    Ok(table) => {
+                        let table = plausible(&table, self.env.clock.wall());
+                        self.roster().on_table(&table);
+                    }
+                    Err(error) => warn!(%peer, %error, "received an invalid member table"),
+                }
+            }
+            Err(error) => info!(%peer, %error, "cannot fetch the member table of a peer"),
+        }
+    }
+
+    /// Publishes a new view if the members have changed.
+    async fn publish_view(self: &Arc<Self>) {
+        let record = self.keeper.record();
+        let members = match &record {
+            None => self.roster().members(),
+            Some(record) => self.roster().members_in(record),
+        };
+        let before = Arc::clone(&self.view.borrow());
+        let epoch = record.as_ref().map(|record| record.epoch);
+        if before.members() != members || before.epoch() != epoch {
+            let inner = Arc::clone(self);
+            let has_same_homes = epoch.is_some() && before.epoch() == epoch;
+            let work = move || inner.next_view(&before, record.as_deref(), members);
+            let view = match has_same_homes {
+                // Requests may be waiting for a connection, and to start a thread on a busy machine takes long.
+                true => Ok(work()),
+                // The placement of a large ring takes milliseconds.
+                false => self.env.tasks.offload(work).await,
+            };
+            let Ok(view) = view else {
+                return;
+            };
+            log_changes(&self.view.borrow(), &view);
+            self.view.send_replace(Arc::new(view));
+            let names = self.roster().ring_names();
+            self.gossip().known_ids.set_members(names);
+        }
+    }
+
+    /// The view with these members. Before this node becomes a home of partitions, it marks them as not copied.
+    fn next_view(&self, before: &View, record: Option<&RingRecord>, members: Vec<Member>) -> View {
+        let Some(record) = record else {
+            return before.update(members);
+        };
+        let view = before.turn(record.epoch, record.phase, members);
+        if before.epoch() != Some(record.epoch) {
+            let gained = gained(before, &view, record, self.config.id.tag());
+            self.keeper.gain(&gained.collect::<Vec<_>>());
+        }
+        view
+    }
+
+    /// Publishes this node's state. chitchat ignores values that have not changed.
+    fn publish_state(&self, chitchat: &mut Chitchat, table_digest: &str) {
+        let load = lock(&self.load).clone();
+        let own = self.roster().own().map(entry_text);
+        let state = chitchat.self_node_state();
+        if let Some(own) = own {
+            state.set(RING_KEY, own);
+        }
+        if let Some(ring_id) = self.roster().ring_id() {
+            state.set(RING_ID_KEY, ring_id);
+        }
+        state.set(TABLE_KEY, table_digest);
+        state.set(DETAILS_KEY, details_text(&load.details));
+        state.set(LOAD_KEY, load_text(&load));
+        if let Some(port) = self.net.background_port() {
+            state.set(BACKGROUND_KEY, port);
+        }
+    }
+
+    fn publish_digests(&self, chitchat: &mut Chitchat, incarnation: u64) {
+        let (mut digests, now) = (lock(&self.digests), self.env.clock.monotonic());
+        while let Some(entry) = digests.next_due(incarnation, now) {
+            chitchat.self_node_state().set(entry.key, entry.value);
+        }
+    }
+
+    fn roster(&self) -> std::sync::MutexGuard<'_, Roster> {
+        // std Mutex: never held across an await.
+        lock(&self.roster)
+    }
+}
+
+impl fmt::Debug for Inner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Membership")
+            .field("config", &self.config)
+            .finish_non_exhaustive()
+    }
+}
+
+/// The stored member table; `None` if there is none.
+fn read_table(
+    disk: &dyn Disk,
+    params: &RingParams,
+) -> Result<Option<MemberTable>, MembershipError> {
+    let decode = |bytes: Vec<u8>| {
+        MemberTable::from_bytes(&bytes, &params.cluster, params.partitions.count())
+    };
+    Ok(disk.read(TABLE_FILE)?.map(decode).transpose()?)
+}
+
+fn chitchat_config(config: &Config, id: GossipId, table: &MemberTable) -> ChitchatConfig {
+    // Known members serve as seeds too, so that a node can rejoin even if its seeds are down.
+    let members = table.entries().filter(|entry| entry.id != config.id);
+    let members = members.map(|entry| entry.quic.to_string());
+    let addresses = config.seeds.iter().filter(|seed| seeds::is_address(seed));
+    ChitchatConfig {
+        chitchat_id: id.to_chitchat(),
+        cluster_id: config.params.cluster.clone(),
+        gossip_interval: config.gossip_interval,
+        listen_addr: config.quic,
+        seed_nodes: addresses.cloned().chain(members).collect(),
+        failure_detector_config: FailureDetectorConfig {
+            phi_threshold: PHI_THRESHOLD,
+            sampling_window_size: SAMPLES,
+            max_interval: SAMPLE_MAX,
+            initial_interval: config.gossip_interval,
+            dead_node_grace_period: FORGET_AFTER.max(config.gossip_interval * FORGET_AFTER_ROUNDS),
+        },
+        marked_for_deletion_grace_period: KEEP_DELETED,
+        catchup_callback: None,
+        extra_liveness_predicate: None,
+    }
+}
+
+/// One round to publish, and one for nodes that the first did not reach.
+const GOODBYE_ROUNDS: u32 = 2;
+/// If gossip rounds are long, the other nodes notice the closed connections instead.
+const GOODBYE_MAX: Duration = Duration::from_secs(3);
+/// The pause after the member table could not be written.
+const SAVE_PAUSE: Duration = Duration::from_secs(1);
+/// A third of a gossip round, so that news is processed before the next round.
+const TICK: Duration = Duration::from_millis(100);
+/// The pause between two runs of chitchat.
+const RESTART_PAUSE: Duration = Duration::from_secs(1);
+/// See the module's documentation.
+const PHI_THRESHOLD: f64 = 12.0;
+/// Fifteen seconds of samples, so that the mean adapts when the load of the machine changes.
+const SAMPLES: usize = 100;
+/// A longer interval was an outage and does not count as a sample.
+const SAMPLE_MAX: Duration = Duration::from_secs(2);
+/// chitchat omits dead nodes from its messages after half of this time, and forgets them after all of it. Until then a
+/// restarted node counts twice in the digest. All nodes notice a failure within 2 s of each other, and receive the last
+/// heartbeat within another 2 s, so none still spreads what the others have forgotten. The member table keeps the node.
+const FORGET_AFTER: Duration = Duration::from_secs(10);
+/// The same with a longer `gossip_interval`.
+const FORGET_AFTER_ROUNDS: u32 = 34;
+/// How long chitchat keeps deleted keys, so that no node brings them back.
+const KEEP_DELETED: Duration = Duration::from_secs(600);

@@ -1,0 +1,11 @@
+//! The upkeep of the cluster: who is in the ring, how it changes, and how its replicas are kept complete.
+//!
+//! No request of a client passes through here; that is `node`.
+
+pub mod anti_entropy;
+pub mod change;
+pub mod epoch;
+pub mod membership;
+pub mod status;
+pub mod sync;
+pub mod workers;

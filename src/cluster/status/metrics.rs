@@ -1,0 +1,133 @@
+//! The status of a node as rows of `/metrics`.
+
+use super::NodeStatus;
+use crate::model::Metric;
+use crate::ring::{Phase, View};
+
+impl NodeStatus {
+    /// The rows of all modules of the node in `/metrics`.
+    #[must_use]
+    pub fn metrics(&self) -> Vec<Metric> {
+        let view = self.coordinator.view();
+        let is_ready = u64::from(self.readiness().is_ok());
+        let held = view.homes_held(self.self_id.tag()) as u64;
+        let syncing = self.syncing_partitions() as u64;
+        let incompatible = self.membership.incompatible_peers().len() as u64;
+        let refused_gossip = self.membership.refused_messages();
+        let drift = self.replica.drift_refusals();
+        let (gauge, count) = (Metric::gauge, Metric::count);
+        let mut rows = vec![
+            gauge(
+                "ready",
+                "1 if requests for all keys can be served, as in /readyz",
+                is_ready,
+            ),
+            gauge("build_info", "The release that runs", 1)
+                .of("version", env!("CARGO_PKG_VERSION")),
+            gauge(
+                "uptime_seconds",
+                "Seconds since the node started",
+                self.uptime_s(),
+            ),
+            gauge("store_keys", "Values held", self.store.keys()),
+            gauge(
+                "store_tombstones",
+                "Tombstones held",
+                self.store.tombstones(),
+            ),
+            gauge(
+                "store_bytes",
+                "Bytes of records: headers, keys and values",
+                self.store.bytes(),
+            ),
+            gauge("partitions_held", "Partitions this node is a home of", held),
+            gauge(
+                "partitions_syncing",
+                "Partitions that are not complete yet after a start",
+                syncing,
+            ),
+            gauge(
+                "peers_with_other_parameters",
+                "Nodes kept out of the ring for their parameters, or because they belong to another ring",
+                incompatible,
+            ),
+            count(
+                "gossip_refused",
+                "Gossip that failed its validation",
+                refused_gossip,
+            ),
+            count(
+                "clock_drift_refusals",
+                "Writes too far ahead of the clock",
+                drift,
+            ),
+        ];
+        rows.extend(self.ring_metrics(&view));
+        rows.extend(self.replica.memory_metrics());
+        rows.extend(self.peer_metrics(&view));
+        rows.extend(self.coordinator.metrics());
+        rows.extend(self.handoff.metrics(&view));
+        rows.extend(self.anti_entropy.metrics());
+        rows
+    }
+
+    fn ring_metrics(&self, view: &View) -> [Metric; 4] {
+        // A change can go on while members are down.
+        let now = self.env.clock.monotonic();
+        let is_stuck = match view.phase() {
+            Phase::Stable => self.stuck_change().is_some(),
+            Phase::Copying | Phase::Switching => self.change_timer.has_stalled(view.version(), now),
+        };
+        [
+            Metric::gauge(
+                "ring_epoch",
+                "How many epochs the ring has had; 0 until the first one is decided",
+                view.epoch().unwrap_or(0),
+            ),
+            Metric::gauge(
+                "ring_changing",
+                "1 while nodes join, leave or change their share",
+                u64::from(view.phase() != Phase::Stable),
+            ),
+            Metric::gauge(
+                "ring_stuck",
+                "1 while a change of the ring cannot begin or makes no progress, or nodes disagree about the ring",
+                u64::from(is_stuck),
+            ),
+            Metric::count(
+                "transfer_bytes",
+                "Bytes of records copied from other nodes after a start or a change of the ring",
+                self.transfers.bytes(),
+            ),
+        ]
+    }
+
+    fn peer_metrics(&self, view: &View) -> Vec<Metric> {
+        let differing = self.mismatches(&self.membership.loads()).len() as u64;
+        let mut rows = vec![Metric::gauge(
+            "settings_differing",
+            "Settings that must match, and have another value on a reachable member",
+            differing,
+        )];
+        let others = view
+            .members()
+            .iter()
+            .filter(|member| member.id != self.self_id);
+        rows.extend(others.map(|member| {
+            let help = "Whether this node can reach a peer";
+            let is_reachable = u64::from(member.reachable);
+            Metric::gauge("peer_reachable", help, is_reachable).of("peer", member.id.as_str())
+        }));
+        rows.extend(self.clocks.known().into_iter().filter_map(|(tag, offset)| {
+            let help = "How far a peer's clock is ahead of this node's";
+            let row = Metric::fraction("peer_clock_offset_seconds", help, seconds(offset.ahead_ms));
+            Some(row.of("peer", view.member(tag)?.id.as_str()))
+        }));
+        rows
+    }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "metrics are doubles")]
+fn seconds(ms: i64) -> f64 {
+    ms as f64 / 1e3
+}

@@ -1,0 +1,165 @@
+//! Whether a node has started, and whether it is ready.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use thiserror::Error;
+
+use super::NodeStatus;
+use crate::cluster::change::outlook::waiting_joins;
+use crate::cluster::membership::BirthWait;
+use crate::model::ClockDrift;
+use crate::ring::{Member, MemberState, Role, View};
+
+/// Why a node cannot serve requests for all keys.
+#[derive(Debug, Clone, PartialEq, Eq, Error)]
+pub enum NotReady {
+    /// It is about to stop.
+    #[error("the node is being stopped")]
+    Stopping,
+    /// Most nodes refuse what it writes.
+    #[error("most nodes refuse this node's clock, which is {ahead_ms} ms ahead")]
+    ClockRefused {
+        /// How far it is ahead, in milliseconds.
+        ahead_ms: u64,
+    },
+    /// Its hybrid clock is too far ahead of the wall clock.
+    #[error("the hybrid clock is wrong: {0}")]
+    ClockWrong(ClockDrift),
+    /// Too few nodes that hold data can be reached.
+    #[error("too few nodes with data can be reached: {reachable} of the {need} that are needed")]
+    Alone {
+        /// How many can be reached.
+        reachable: usize,
+        /// How many r and w need.
+        need: usize,
+    },
+    /// The nodes of a new cluster have not agreed on their ring yet.
+    #[error("the ring is still being formed")]
+    Forming,
+    /// The first epoch cannot be decided now.
+    #[error(transparent)]
+    Unborn(BirthWait),
+    /// It started a moment ago.
+    #[error("the node is not a voter on atomic updates yet")]
+    NoVoter,
+    /// The ring cannot spare a member until this node is one.
+    #[error("the node is still joining, and r and w need all present members")]
+    Joining,
+    /// It copies what it may have lost.
+    #[error("{partitions} {} still syncing", if *partitions == 1 { "partition is" } else { "partitions are" })]
+    Syncing {
+        /// How many.
+        partitions: usize,
+    },
+}
+
+impl NodeStatus {
+    /// Waits until commands on all keys succeed, so that the application can start. The wait is limited, because an
+    /// application must also start while the other nodes are down.
+    pub async fn finish_start(self) {
+        let deadline = self.env.clock.monotonic() + START_MAX;
+        while !self.serves() && self.env.clock.monotonic() < deadline {
+            tokio::time::sleep(START_POLL).await;
+        }
+        self.has_started.send_replace(true);
+    }
+
+    /// A node that is not ready serves all the same if the other homes have quorums without it.
+    fn serves(&self) -> bool {
+        if !matches!(
+            self.readiness(),
+            Ok(()) | Err(NotReady::NoVoter | NotReady::Syncing { .. } | NotReady::Joining)
+        ) {
+            return false;
+        }
+        let (view, mut loads) = (self.coordinator.view(), self.membership.loads());
+        loads.insert(self.self_id.clone(), self.load());
+        let votes = |member: &&Member| {
+            member.reachable
+                && loads.get(&member.id).is_some_and(|load| {
+                    load.ring == view.version() && !load.is_syncing && !load.details.abstains
+                })
+        };
+        let voters: Vec<_> = view
+            .members()
+            .iter()
+            .filter(votes)
+            .map(|member| member.tag)
+            .collect();
+        let quorum = self.coordinator.config().quorum;
+        let need = usize::from(quorum.r().max(quorum.majority_of_n()));
+        view.params().partitions.all().all(|partition| {
+            view.homes(partition)
+                .iter()
+                .filter(|home| voters.contains(home))
+                .count()
+                >= need
+        })
+    }
+
+    /// Whether requests for all keys can be served now.
+    ///
+    /// # Errors
+    /// The first reason that they cannot.
+    pub fn readiness(&self) -> Result<(), NotReady> {
+        if self.is_stopping.load(Ordering::Relaxed) {
+            return Err(NotReady::Stopping);
+        }
+        if let Some(ahead_ms) = self.replica.refused_ahead_ms() {
+            return Err(NotReady::ClockRefused { ahead_ms });
+        }
+        if let Some(drift) = self.replica.clock_ahead(self.env.clock.wall()) {
+            return Err(NotReady::ClockWrong(drift));
+        }
+        if let Some(why) = self.birth_wait() {
+            return Err(NotReady::Unborn(why));
+        }
+        if self.is_forming() {
+            return Err(NotReady::Forming);
+        }
+        let view = self.coordinator.view();
+        let quorum = self.coordinator.config().quorum;
+        let need = usize::from(quorum.r().max(quorum.w()));
+        let members = view.members().iter();
+        let reachable = members.filter(|m| m.reachable && view.homes_held(m.tag) > 0);
+        let reachable = reachable.count();
+        if reachable < need {
+            return Err(NotReady::Alone { reachable, need });
+        }
+        if reachable == need && self.is_joining(&view) {
+            // In a rolling restart with leaves, the next node could not leave, and would be stopped all the same.
+            return Err(NotReady::Joining);
+        }
+        // Rolling restarts wait for this. There is a time limit, because the nodes to copy from may be down.
+        match (self.syncing_partitions(), self.has_votes()) {
+            (0, true) => Ok(()),
+            _ if self.stuck_for() >= STUCK_MAX => Ok(()),
+            (0, false) => Err(NotReady::NoVoter),
+            (partitions, _) => Err(NotReady::Syncing { partitions }),
+        }
+    }
+
+    /// Whether this node is about to get data in a ring, or is getting it. Not if that has made no progress for a minute.
+    fn is_joining(&self, view: &View) -> bool {
+        match view.member(self.self_id.tag()).map(|own| own.state) {
+            Some(MemberState::Joining) => {
+                let now = self.env.clock.monotonic();
+                !self.change_timer.has_stalled(view.version(), now)
+            }
+            Some(MemberState::Up | MemberState::Leaving | MemberState::Left) => false,
+            None => {
+                let nodes = self.membership.candidates();
+                let mut waiting = waiting_joins(view, &nodes).map(|node| &node.entry);
+                self.uptime_s() < STUCK_MAX.as_secs()
+                    && waiting.any(|node| node.id == self.self_id && node.role == Role::Member)
+            }
+        }
+    }
+}
+
+/// Far longer than a sync takes if the other homes are up.
+const STUCK_MAX: Duration = Duration::from_secs(60);
+/// Half of what the systemd unit and the pod allow for a start.
+const START_MAX: Duration = Duration::from_secs(30);
+const START_POLL: Duration = Duration::from_millis(100);

@@ -1,0 +1,99 @@
+//! Compares the settings that must be the same on all nodes.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::NodeStatus;
+use crate::cluster::membership::{Load, Shared};
+use crate::model::{NodeId, lock};
+use crate::text::excerpt;
+
+/// A setting that has another value on a reachable member.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Mismatch {
+    /// The name of the setting.
+    pub key: String,
+    node: NodeId,
+    theirs: String,
+    ours: String,
+}
+
+impl fmt::Display for Mismatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "{} is {} on {} and {} here",
+            self.key, self.theirs, self.node, self.ours
+        )
+    }
+}
+
+impl NodeStatus {
+    /// Sets the values that this node publishes and compares.
+    pub fn set_compared(&self, settings: Vec<(&str, String)>) {
+        let published = settings.into_iter().map(|(key, value)| {
+            let start = excerpt(&value);
+            let short = if start == value {
+                value
+            } else {
+                format!("{start} (hash {:016x})", xxh3_64(value.as_bytes()))
+            };
+            (key.to_owned(), short)
+        });
+        *lock(&self.compared) = published.collect();
+    }
+
+    /// The settings that differ, given what the nodes have published.
+    #[must_use]
+    pub fn mismatches(&self, loads: &BTreeMap<NodeId, Load>) -> Vec<Mismatch> {
+        let (view, own) = (self.coordinator.view(), lock(&self.compared).clone());
+        let mut found = Vec::new();
+        for member in view.members().iter().filter(|member| member.reachable) {
+            // A node that has just started has published none yet.
+            let Some(load) = loads
+                .get(&member.id)
+                .filter(|load| load.settings != Shared::default())
+            else {
+                continue;
+            };
+            let mut add = |key: &str, theirs, ours| {
+                found.push(Mismatch {
+                    key: key.to_owned(),
+                    node: member.id.clone(),
+                    theirs,
+                    ours,
+                })
+            };
+            for ((key, theirs), (_, ours)) in numbers(load.settings)
+                .into_iter()
+                .zip(numbers(self.settings))
+            {
+                if theirs != ours {
+                    add(key, theirs.to_string(), ours.to_string());
+                }
+            }
+            for (key, ours) in &own {
+                if let Some(theirs) = load
+                    .details
+                    .settings
+                    .get(key)
+                    .filter(|theirs| *theirs != ours)
+                {
+                    add(key, theirs.clone(), ours.clone());
+                }
+            }
+        }
+        found
+    }
+}
+
+fn numbers(of: Shared) -> [(&'static str, u64); 4] {
+    [
+        ("r", of.r.into()),
+        ("w", of.w.into()),
+        ("hint_window (ms)", of.hint_window_ms),
+        ("max_clock_drift (ms)", of.clock_drift_ms),
+    ]
+}

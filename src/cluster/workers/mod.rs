@@ -1,0 +1,6 @@
+//! Background tasks that each node runs for itself.
+
+pub mod clock_probe;
+pub mod evictor;
+pub mod notifier;
+pub mod sweeper;

@@ -1,0 +1,158 @@
+//! Sends keyspace notifications, and finds the keys that have expired.
+//!
+//! Each home tells its own subscribers that a key has expired, and the first home also tells those of the nodes that are
+//! not homes. A home gets a write before the events of that write, so its subscribers see `expired` before them.
+
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::env::Env;
+use crate::model::{HashedKey, Level, Millis, NodeTag, PartitionId, lock};
+use crate::node::coordinator::{Action, Coordinator, Outcome, Request};
+use crate::node::pubsub::{Audience, Channels, KeyEvent};
+use crate::node::replica::Replica;
+use crate::ring::View;
+use crate::store::{ExpiredKey, ExpiryObserver, Store};
+use crate::wire::ORDER_SINCE;
+
+/// The tasks that send the notifications of one node.
+#[derive(Debug)]
+pub struct Notifier {
+    /// This node.
+    pub self_tag: NodeTag,
+    /// The clock.
+    pub env: Env,
+    /// The ring, as it changes.
+    pub view: watch::Receiver<Arc<View>>,
+    /// The records.
+    pub store: Arc<Store>,
+    /// Knows the clock of the cluster.
+    pub replica: Arc<Replica>,
+    /// The subscribers on this node, and the events.
+    pub channels: Arc<Channels>,
+    /// Reads keys, and reaches the subscribers on other nodes.
+    pub coordinator: Coordinator,
+}
+
+impl Notifier {
+    /// Sends messages about events, for as long as the environment's tasks run.
+    pub async fn send(self: Arc<Self>) {
+        loop {
+            let messages = self.channels.key_events().next().await;
+            let now = self.env.clock.monotonic();
+            for (_, message) in &messages {
+                self.channels
+                    .publish(message.kind, &message.channel, &message.text, now);
+                // With very many patterns, each message takes about a millisecond.
+                tokio::task::yield_now().await;
+            }
+            self.coordinator.publish_all(&messages).await;
+        }
+    }
+
+    /// Finds keys that have expired, for as long as the environment's tasks run.
+    pub async fn find_expired(self: Arc<Self>) {
+        let events = self.channels.key_events();
+        let recent = Arc::new(Mutex::new(Arc::clone(&self.view.borrow())));
+        self.store.observe_expiries(Box::new(Overwrites {
+            notifier: Arc::downgrade(&self),
+            view: Arc::clone(&recent),
+        }));
+        let mut after = self.now();
+        loop {
+            sleep(EVERY).await;
+            let view = Arc::clone(&self.view.borrow());
+            *lock(&recent) = Arc::clone(&view);
+            let now = Millis(self.now().0.saturating_sub(LAG_MS)).max(after);
+            if events.wants(KeyEvent::Expired) {
+                for group in 0..self.store.groups() {
+                    let mut expired = self.store.expired(group, after, now);
+                    expired.retain(|found| self.audience(&view, found.partition).is_some());
+                    for some in expired.chunks(READS_AT_ONCE) {
+                        self.note_expired(&view, some).await;
+                    }
+                    // Requests come first.
+                    tokio::task::yield_now().await;
+                }
+            }
+            after = now;
+        }
+    }
+
+    fn now(&self) -> Millis {
+        self.replica.now(self.env.clock.wall()).millis()
+    }
+
+    /// Whom this node tells that a key of a partition has expired.
+    fn audience(&self, view: &View, partition: PartitionId) -> Option<Audience> {
+        let is_there = |home: NodeTag| {
+            home == self.self_tag || view.member(home).is_some_and(|member| member.reachable)
+        };
+        let homes = view.homes(partition);
+        let is_first = homes.iter().find(|&&home| is_there(home)) == Some(&self.self_tag);
+        if self.replica.oldest_peer() < ORDER_SINCE {
+            // Older nodes leave it all to the first home.
+            is_first.then_some(Audience::Ring)
+        } else if is_first {
+            Some(Audience::NonHomes(partition))
+        } else {
+            homes.contains(&self.self_tag).then_some(Audience::Own)
+        }
+    }
+
+    fn note(&self, view: &View, partition: PartitionId, key: &[u8]) {
+        let events = self.channels.key_events();
+        if events.wants(KeyEvent::Expired)
+            && let Some(audience) = self.audience(view, partition)
+        {
+            events.note_for(audience, KeyEvent::Expired, key);
+        }
+    }
+
+    /// Notes the events of these keys, unless this node has missed a write from before their expiry.
+    async fn note_expired(&self, view: &View, keys: &[ExpiredKey]) {
+        let requests = keys.iter().map(|found| Request {
+            key: found.key.clone(),
+            action: Action::Summary,
+            level: Level::Quorum,
+            is_sloppy: true,
+        });
+        let requests: Vec<_> = requests.collect();
+        let mut outcomes = self
+            .coordinator
+            .stream(requests.into_iter(), usize::MAX)
+            .without_events();
+        for found in keys {
+            if let Some(Outcome::Summary(live)) = Box::pin(outcomes.next()).await
+                && live.is_none_or(|live| live.stamp.value.hlc.millis() >= found.at)
+            {
+                self.note(view, found.partition, &found.key);
+            }
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Overwrites {
+    /// Weak, because it holds the store that holds this.
+    notifier: Weak<Notifier>,
+    /// A recent copy: to wait for the ring's own lock under that of a key could deadlock.
+    view: Arc<Mutex<Arc<View>>>,
+}
+
+impl ExpiryObserver for Overwrites {
+    fn on_overwritten(&self, key: HashedKey<'_>) {
+        if let Some(notifier) = self.notifier.upgrade() {
+            notifier.note(&lock(&self.view), key.partition, key.bytes);
+        }
+    }
+}
+
+/// Scans stay so far behind the clock: a value with a short TTL may expire on its way to a home.
+const LAG_MS: u64 = 100;
+/// How late a message about an expired key may be.
+const EVERY: Duration = Duration::from_millis(500);
+const READS_AT_ONCE: usize = 64;

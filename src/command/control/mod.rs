@@ -1,0 +1,8 @@
+//! Commands on the connection, the server, channels and scripts.
+
+pub(crate) mod connection;
+pub(crate) mod help;
+pub(crate) mod pubsub;
+pub(crate) mod scripting;
+pub(crate) mod server;
+pub(crate) mod transactions;

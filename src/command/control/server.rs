@@ -1,0 +1,183 @@
+//! Commands on this node and on databases.
+
+use crate::command::error::CONFIG_PATTERNS_MAX;
+use crate::command::glob::Pattern;
+use crate::command::{Args, Call, CommandError, RingCommand, ServerCommand, SessionCommand};
+use crate::resp::integer;
+
+/// A subcommand of `SLOWLOG`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SlowLogQuery {
+    /// `SLOWLOG GET`: the number of entries; `None` for all.
+    Get(Option<usize>),
+    /// `SLOWLOG LEN`
+    Len,
+    /// `SLOWLOG RESET`
+    Reset,
+}
+
+/// A subcommand of `COMMAND`.
+#[derive(Debug, Clone, Copy)]
+pub enum CommandQuery<'a> {
+    /// `COMMAND`
+    All,
+    /// `COMMAND COUNT`
+    Count,
+    /// `COMMAND DOCS`
+    Docs(Args<'a>),
+    /// `COMMAND INFO`
+    Info(Args<'a>),
+    /// `COMMAND LIST`
+    List(CommandFilter<'a>),
+    /// `COMMAND GETKEYS`
+    Keys(Args<'a>),
+}
+
+/// Which commands `COMMAND LIST` returns.
+#[derive(Debug, Clone, Copy)]
+pub enum CommandFilter<'a> {
+    /// All.
+    All,
+    /// Those in this category.
+    Category(&'a [u8]),
+    /// Those whose names match this pattern.
+    Pattern(&'a [u8]),
+    /// Those of a module, of which there are none.
+    Module,
+}
+
+type Parsed<'a> = Result<ServerCommand<'a>, CommandError>;
+
+/// `INFO [section...]`
+pub(crate) fn info(call: Call<'_>) -> Parsed<'_> {
+    let sections = call.args.from(1);
+    Ok(ServerCommand::Info { sections })
+}
+
+/// `CONFIG GET | SET | RESETSTAT`
+pub(crate) fn config(call: Call<'_>) -> Parsed<'_> {
+    match (call.upper(1).as_slice(), call.len()) {
+        (b"GET", 3..) => {
+            let patterns = call.args.from(2);
+            if patterns.len() > CONFIG_PATTERNS_MAX {
+                return Err(CommandError::TooManyPatterns);
+            }
+            patterns.iter().try_for_each(Pattern::check)?;
+            Ok(ServerCommand::ConfigGet { patterns })
+        }
+        (b"SET", 4..) if call.len().is_multiple_of(2) => {
+            let pairs = call.args.from(2);
+            Ok(ServerCommand::ConfigSet { pairs })
+        }
+        (b"RESETSTAT", 2) => Ok(ServerCommand::ConfigResetStat),
+        (b"GET" | b"SET" | b"RESETSTAT", _) => Err(call.subcommand_arity()),
+        (b"REWRITE", _) => Err(CommandError::Refused("CONFIG REWRITE", NO_REWRITE)),
+        _ => Err(call.unknown_subcommand()),
+    }
+}
+
+/// `COMMAND [COUNT | DOCS | INFO | LIST]`
+pub(crate) fn command(call: Call<'_>) -> Parsed<'_> {
+    use CommandQuery as Q;
+    let query = match (call.upper(1).as_slice(), call.len()) {
+        (_, 1) => Q::All,
+        (b"COUNT", 2) => Q::Count,
+        (b"DOCS", _) => Q::Docs(call.args.from(2)),
+        (b"INFO", _) => Q::Info(call.args.from(2)),
+        (b"LIST", 2) => Q::List(CommandFilter::All),
+        (b"LIST", 5) if call.word(2).eq_ignore_ascii_case(b"filterby") => {
+            Q::List(match call.upper(3).as_slice() {
+                b"ACLCAT" => CommandFilter::Category(call.word(4)),
+                b"PATTERN" => {
+                    CommandFilter::Pattern(crate::command::data::keys::checked(call.word(4))?)
+                }
+                b"MODULE" => CommandFilter::Module,
+                _ => return Err(CommandError::Syntax),
+            })
+        }
+        (b"GETKEYS", 4..) => Q::Keys(call.args.from(2)),
+        (b"COUNT" | b"GETKEYS", _) => return Err(call.subcommand_arity()),
+        (b"LIST", _) => return Err(CommandError::Syntax),
+        _ => return Err(call.unknown_subcommand()),
+    };
+    Ok(ServerCommand::Command(query))
+}
+
+/// `SLOWLOG GET [count] | LEN | RESET`
+pub(crate) fn slow_log(call: Call<'_>) -> Parsed<'_> {
+    use SlowLogQuery as Q;
+    let query = match (call.upper(1).as_slice(), call.len()) {
+        (b"GET", 2) => Q::Get(Some(SLOW_ENTRIES)),
+        (b"GET", 3) => match integer(call.word(2)) {
+            Some(-1) => Q::Get(None),
+            count => {
+                let count = count.and_then(|count| usize::try_from(count).ok());
+                Q::Get(Some(count.ok_or(CommandError::SlowLogCount)?))
+            }
+        },
+        (b"GET", _) => {
+            return Err(CommandError::SubcommandOrArity {
+                command: "SLOWLOG",
+                name: crate::command::error::lossy(call.word(1)),
+            });
+        }
+        (b"LEN", 2) => Q::Len,
+        (b"RESET", 2) => Q::Reset,
+        (b"LEN" | b"RESET", _) => return Err(call.subcommand_arity()),
+        _ => return Err(call.unknown_subcommand()),
+    };
+    Ok(ServerCommand::SlowLog(query))
+}
+
+/// `LATENCY LATEST | HISTORY event | RESET [event...] | DOCTOR`
+pub(crate) fn latency(call: Call<'_>) -> Parsed<'_> {
+    match (call.upper(1).as_slice(), call.len()) {
+        (b"LATEST", 2) | (b"HISTORY", 3) => Ok(ServerCommand::LatencyEvents),
+        (b"RESET", _) => Ok(ServerCommand::LatencyReset),
+        (b"DOCTOR", 2) => Ok(ServerCommand::LatencyDoctor),
+        (b"LATEST" | b"HISTORY" | b"DOCTOR", _) => Err(call.subcommand_arity()),
+        _ => Err(call.unknown_subcommand()),
+    }
+}
+
+/// `ASKING`, `CLUSTER`, `READONLY`, `READWRITE`
+pub(crate) const fn cluster(_: Call<'_>) -> Parsed<'_> {
+    Err(CommandError::NoCluster)
+}
+
+/// `TIME`
+pub(crate) const fn time(_: Call<'_>) -> Parsed<'_> {
+    Ok(ServerCommand::Time)
+}
+
+/// `WAIT replicas timeout`
+pub(crate) fn wait(call: Call<'_>) -> Parsed<'_> {
+    call.integer(1)?;
+    match integer(call.word(2)) {
+        None => Err(CommandError::TimeoutNumber),
+        Some(..0) => Err(CommandError::NegativeTimeout),
+        Some(_) => Ok(ServerCommand::Wait),
+    }
+}
+
+/// `MONITOR`
+pub(crate) const fn monitor(_: Call<'_>) -> Result<SessionCommand<'_>, CommandError> {
+    Ok(SessionCommand::Monitor)
+}
+
+/// `DBSIZE`
+pub(crate) const fn database_size(_: Call<'_>) -> Result<RingCommand<'_>, CommandError> {
+    Ok(RingCommand::DatabaseSize)
+}
+
+/// `FLUSHDB [SYNC | ASYNC]`, `FLUSHALL`
+pub(crate) fn flush<'a>(call: Call<'a>, is_all: bool) -> Result<RingCommand<'a>, CommandError> {
+    match (call.upper(1).as_slice(), call.len()) {
+        (_, 1) | (b"SYNC" | b"ASYNC", 2) => Ok(RingCommand::Flush { is_all }),
+        _ => Err(CommandError::Syntax),
+    }
+}
+
+const NO_REWRITE: &str = "the configuration is a file of yours";
+/// The default of Redis.
+const SLOW_ENTRIES: usize = 10;

@@ -1,0 +1,256 @@
+//! What the commands on hashes, sets, sorted sets and lists have in common.
+
+use serde::{Deserialize, Serialize};
+use siphasher::sip::SipHasher13;
+
+use crate::command::draw::distinct;
+use crate::command::{Context, Cursor, Pattern, Reply, ScanPage, Show, Shown, State};
+use crate::model::{Collected, Form, Parts};
+
+/// Reads a collection. Without a value it is empty.
+///
+/// # Errors
+/// The error reply, if the value has another type.
+pub(crate) fn read<C: Collected>(
+    state: &mut State,
+    read: impl FnOnce(&mut C) -> Reply,
+) -> Result<Reply, Reply> {
+    let mut collection = state.take::<C>()?;
+    let reply = read(&mut collection);
+    state.keep(collection);
+    Ok(reply)
+}
+
+/// Changes a collection, which grows by `more` bytes at most. If `make` returns an error, it must not have changed
+/// anything. An empty collection is deleted.
+///
+/// # Errors
+/// The error reply. Nothing was changed.
+pub(crate) fn change<C: Collected>(
+    state: &mut State,
+    more: usize,
+    context: Context<'_>,
+    make: impl FnOnce(&mut C) -> Result<Reply, Reply>,
+) -> Result<Reply, Reply> {
+    let mut collection = state.take::<C>()?;
+    let bytes_max = context.value_bytes_max;
+    // What is stored beside the fields of a hash does not grow.
+    let bytes_max = bytes_max.saturating_sub(state.expiries_bytes());
+    // The limit falls with `max_memory`. What is above it now can still shrink.
+    let bytes_max = bytes_max.max(collection.bytes());
+    // If the result may be too large, a copy is needed to undo the change. This is rare.
+    let may_fit = collection.bytes().saturating_add(more) <= bytes_max;
+    let before = (!may_fit).then(|| collection.clone());
+    match make(&mut collection) {
+        Ok(reply) if collection.bytes() <= bytes_max => {
+            state.put(collection, context.now);
+            Ok(reply)
+        }
+        Ok(_) => {
+            state.keep(before.unwrap_or_default());
+            Err(Reply::too_long(context.value_bytes_max))
+        }
+        Err(unchanged) => {
+            state.keep(collection);
+            Err(unchanged)
+        }
+    }
+}
+
+/// Returns a page of a collection, ordered by a hash of the names. So an entry that exists during the whole scan is
+/// returned exactly once, even if others are added and removed between two pages. A small collection is returned as a
+/// whole, as in Redis.
+pub(crate) fn scan<C: Collected>(page: &ScanPage, state: &mut State) -> Result<Reply, Reply> {
+    let pattern = page.pattern.as_deref().map(Pattern::new).transpose();
+    let pattern = pattern.map_err(|error| Reply::Error(format!("ERR {error}")))?;
+    let Cursor(start) = Cursor::of_client(page.cursor, f64::MANTISSA_DIGITS);
+    read::<C>(state, |collection| {
+        let placed = collection.entries().map(|entry| (place_of(entry.0), entry));
+        let mut left: Vec<_> = placed.filter(|(place, _)| *place >= start).collect();
+        let count = match collection.len() {
+            ..=SCANNED_AT_ONCE => SCANNED_AT_ONCE,
+            // Each page has to look at all entries, so the number of pages is limited.
+            total => page.count.max(total / SCAN_PAGES_MAX),
+        };
+        let mut next = 0;
+        if count < left.len() {
+            let (_, (place, _), _) = left.select_nth_unstable_by_key(count, |(place, _)| *place);
+            // Many names may share the first position.
+            next = (*place).max(start + 1);
+            left.retain(|(place, _)| *place < next);
+        }
+        let is_wanted = |name: &[u8]| pattern.as_ref().is_none_or(|pattern| pattern.matches(name));
+        let found = left.iter().map(|(_, entry)| *entry);
+        let found = found.filter(|(name, _)| is_wanted(name));
+        let show = match page.is_without_values || C::FORM == Form::Names {
+            true => Show::Names,
+            false => Show::Flat,
+        };
+        let next = Reply::bulk(next.to_string().as_bytes());
+        Reply::Array(vec![next, Reply::Entries(Shown::of(C::FORM, found, show))])
+    })
+}
+
+/// The position of an entry in a scan.
+fn place_of(name: &[u8]) -> u64 {
+    Cursor::of_hash(SipHasher13::new().hash(name)).0
+}
+
+/// How many random entries a command wants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Picked {
+    /// One, not in an array.
+    #[serde(rename = "o")]
+    One,
+    /// So many different ones, or all.
+    #[serde(rename = "d")]
+    Distinct(u64),
+    /// So many, some of which may be the same.
+    #[serde(rename = "a")]
+    Any(u32),
+}
+
+/// Whether so many entries are found and shown at once; `None`: one.
+pub(super) const fn are_few(count: Option<u64>) -> bool {
+    matches!(count, None | Some(0..=FEW_MAX))
+}
+
+impl Picked {
+    pub(super) const fn are_few(self) -> bool {
+        match self {
+            Self::One => true,
+            Self::Distinct(count) => are_few(Some(count)),
+            Self::Any(count) => are_few(Some(count as u64)),
+        }
+    }
+
+    /// About how many bytes the reply has in addition to the entries.
+    pub(crate) const fn bytes(self) -> usize {
+        match self {
+            Self::Any(count) => count as usize * PICKED_BYTES,
+            Self::One | Self::Distinct(_) => 0,
+        }
+    }
+}
+
+/// Replies with random entries of a collection.
+pub(super) fn pick<C: Collected>(
+    picked: Picked,
+    show: Show,
+    state: &mut State,
+    context: Context<'_>,
+) -> Result<Reply, Reply> {
+    let mut draw = state.draws(context);
+    let room = context.value_bytes_max;
+    let mut is_too_long = false;
+    let reply = read::<C>(state, |collection| {
+        let total = collection.len();
+        let numbers: Vec<usize> = match picked {
+            _ if total == 0 => Vec::new(),
+            Picked::One => vec![draw.below(total)],
+            Picked::Distinct(count) => distinct(count, total, &mut draw),
+            Picked::Any(count) => {
+                let numbers = 0..count.min(PICKED_MAX);
+                numbers.map(|_| draw.below(total)).collect()
+            }
+        };
+        let entry = |number: &usize| collection.entry(*number).unwrap_or_default();
+        let shown = match (picked, &numbers[..]) {
+            (Picked::One, []) => return Reply::Nil,
+            (Picked::One, [number, ..]) => return Reply::bulk(entry(number).0),
+            (_, []) => return Reply::Array(Vec::new()),
+            (Picked::Distinct(_), numbers) if numbers.len() > total / PASSED_FOR_ONE => {
+                let (all, mut rest) = (collection.entries(), numbers.iter().peekable());
+                let found = all.enumerate().filter_map(move |(number, entry)| {
+                    let is_picked = rest.next_if_eq(&&number).is_some();
+                    is_picked.then_some(entry)
+                });
+                shown_in::<C, _>(found, show, room)
+            }
+            (_, numbers) => {
+                let found: Vec<Parts<'_>> = numbers.iter().map(entry).collect();
+                shown_in::<C, _>(found.into_iter(), show, room)
+            }
+        };
+        is_too_long = shown.is_none();
+        shown.map_or(Reply::Nil, Reply::Entries)
+    })?;
+    match is_too_long {
+        true => Err(Reply::Error(format!(
+            "ERR the reply would have more than {room} bytes (max_value_bytes): ask for fewer"
+        ))),
+        false => Ok(reply),
+    }
+}
+
+/// Entries as a reply; `None`: they have more bytes than this.
+fn shown_in<'a, C: Collected, P: Iterator<Item = Parts<'a>> + Clone>(
+    found: P,
+    show: Show,
+    room: usize,
+) -> Option<Shown> {
+    let bytes = found.clone().map(|(name, value)| name.len() + value.len());
+    let fits = bytes.sum::<usize>() <= room;
+    fits.then(|| Shown::of(C::FORM, found, show))
+}
+
+/// The entries from `start` to `end`, both included, as Redis counts them: negative numbers from the end. Returns the first
+/// and how many there are.
+pub(super) fn span(start: i64, end: i64, total: usize) -> (usize, usize) {
+    let total_signed = i64::try_from(total).unwrap_or(i64::MAX);
+    let from_begin = |place: i64| match place {
+        ..0 => place.saturating_add(total_signed),
+        _ => place,
+    };
+    let start = from_begin(start).max(0);
+    let end = from_begin(end).min(total_signed - 1);
+    match start <= end {
+        true => {
+            let number = |of: i64| usize::try_from(of).unwrap_or(0);
+            (number(start), number(end - start) + 1)
+        }
+        false => (0, 0),
+    }
+}
+
+/// Whether a range has few entries, whatever the size of the collection.
+pub(crate) const fn is_short(start: i64, end: i64) -> bool {
+    (start < 0) == (end < 0) && end.saturating_sub(start) < SHORT_RANGE
+}
+
+/// So many entries are copied in a fraction of a millisecond.
+const SHORT_RANGE: i64 = 1_000;
+/// So many entries are passed in the time in which one is found by its number.
+const PASSED_FOR_ONE: usize = 64;
+/// Up to this size Redis stores a hash as a listpack by default, and returns it in one page.
+const SCANNED_AT_ONCE: usize = 512;
+const SCAN_PAGES_MAX: usize = 64;
+/// They are found and shown in some microseconds.
+const FEW_MAX: u64 = 256;
+/// About what each requested entry costs.
+const PICKED_BYTES: usize = 16;
+/// How many entries can be requested of which some may be the same.
+pub(super) const PICKED_MAX: u32 = 1 << 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn spans_are_those_of_redis() {
+        for (start, end, expected) in [
+            (0, -1, (0, 5)),
+            (1, 3, (1, 3)),
+            (-2, -1, (3, 2)),
+            (-100, 0, (0, 1)),
+            (3, 100, (3, 2)),
+            (3, 1, (0, 0)),
+            (5, 9, (0, 0)),
+            (0, -9, (0, 0)),
+            (i64::MIN, i64::MAX, (0, 5)),
+        ] {
+            assert_eq!(span(start, end, 5), expected, "{start} {end}");
+        }
+        assert_eq!(span(0, -1, 0), (0, 0));
+    }
+}

@@ -1,0 +1,15 @@
+//! Commands on one key, by the type of its value.
+
+pub(crate) mod bitfield;
+pub(crate) mod bits;
+pub(crate) mod collections;
+pub(crate) mod expiry;
+pub(crate) mod field_expiry;
+pub(crate) mod hashes;
+pub(crate) mod keys;
+pub(crate) mod lists;
+pub(crate) mod metadata;
+pub(crate) mod sets;
+pub(crate) mod siblings;
+pub(crate) mod sorted_sets;
+pub(crate) mod strings;

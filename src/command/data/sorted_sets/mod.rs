@@ -1,0 +1,229 @@
+//! Commands on sorted sets.
+
+mod add;
+mod parse;
+mod selection;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::collections::{Picked, are_few, change, pick, read, scan as scan_entries};
+use crate::command::number::score_text;
+use crate::command::shown::{Show, Shown};
+use crate::command::{Context, Reply, ScanPage, State};
+use crate::model::{Collected, Packed, Ranking, Score};
+pub use add::{AddOptions, Compared};
+pub(crate) use parse::*;
+pub use selection::{NameBound, Page, ScoreBound, Selection};
+
+/// An operation on a sorted set.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SortedSetUpdate {
+    /// `ZADD`: each score is followed by its member.
+    #[serde(rename = "a")]
+    Add(AddOptions, Packed),
+    /// `ZINCRBY`, `ZADD` with INCR
+    #[serde(rename = "i")]
+    Increment(AddOptions, Bytes, Bytes),
+    /// `ZREM`
+    #[serde(rename = "d")]
+    Remove(Packed),
+    /// `ZSCORE`
+    #[serde(rename = "s")]
+    Score(Bytes),
+    /// `ZMSCORE`
+    #[serde(rename = "m")]
+    Scores(Packed),
+    /// `ZCARD`
+    #[serde(rename = "l")]
+    Length,
+    /// `ZCOUNT`, `ZLEXCOUNT`
+    #[serde(rename = "c")]
+    Count(Selection),
+    /// `ZRANK`, `ZREVRANK`
+    #[serde(rename = "k")]
+    Rank {
+        /// The member.
+        member: Bytes,
+        /// Whether it is counted from the greatest score.
+        is_reversed: bool,
+        /// Whether the reply has its score, too.
+        with_score: bool,
+    },
+    /// `ZRANGE` and similar commands
+    #[serde(rename = "r")]
+    Range(Selection, Page),
+    /// `ZREMRANGEBYRANK`, `ZREMRANGEBYSCORE`, `ZREMRANGEBYLEX`
+    #[serde(rename = "x")]
+    RemoveRange(Selection),
+    /// `ZPOPMIN`; `ZPOPMAX` with `true`. `None`: one member.
+    #[serde(rename = "p")]
+    Pop(bool, Option<u64>),
+    /// `ZRANDMEMBER`; with scores if `true`
+    #[serde(rename = "e")]
+    Pick(Picked, bool),
+    /// `ZSCAN`
+    #[serde(rename = "n")]
+    Scan(ScanPage),
+}
+
+impl SortedSetUpdate {
+    pub(crate) const fn is_read(&self) -> bool {
+        match self {
+            Self::Add(..) | Self::Increment(..) | Self::Remove(_) => false,
+            Self::RemoveRange(_) | Self::Pop(..) => false,
+            Self::Score(_) | Self::Scores(_) | Self::Length | Self::Count(_) => true,
+            Self::Rank { .. } | Self::Range(..) | Self::Pick(..) | Self::Scan(_) => true,
+        }
+    }
+
+    /// Whether it looks at a few members only, however many there are.
+    pub(crate) const fn is_local(&self) -> bool {
+        match self {
+            Self::Range(selection, page) => selection.is_short() || page.is_short(),
+            Self::RemoveRange(selection) => selection.is_short(),
+            Self::Pick(picked, _) => picked.are_few(),
+            Self::Pop(_, count) => are_few(*count),
+            Self::Scan(_) => false,
+            Self::Add(..) | Self::Increment(..) | Self::Remove(_) => true,
+            Self::Score(_) | Self::Scores(_) | Self::Length => true,
+            Self::Count(_) | Self::Rank { .. } => true,
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::Add(_, members) | Self::Remove(members) | Self::Scores(members) => {
+                members.bytes()
+            }
+            Self::Increment(_, by, member) => by.len() + member.len(),
+            Self::Score(member) | Self::Rank { member, .. } => member.len(),
+            Self::Count(selection) | Self::Range(selection, _) | Self::RemoveRange(selection) => {
+                selection.bytes()
+            }
+            Self::Pick(picked, _) => picked.bytes(),
+            Self::Scan(page) => page.bytes(),
+            Self::Length | Self::Pop(..) => 0,
+        }
+    }
+
+    pub(crate) fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
+        match self {
+            Self::Add(options, pairs) => options.add(pairs, state, context),
+            Self::Increment(options, by, member) => options.increment(by, member, state, context),
+            Self::Remove(members) => change(state, 0, context, |set: &mut Ranking| {
+                match members.iter().filter(|member| set.remove(member)).count() {
+                    0 => Err(Reply::Integer(0)),
+                    removed => Ok(Reply::integer(removed)),
+                }
+            }),
+            Self::RemoveRange(selection) => change(state, 0, context, |set: &mut Ranking| {
+                match selection.of(set) {
+                    (_, 0) => Err(Reply::Integer(0)),
+                    (from, count) => {
+                        set.remove_ranks(from, count);
+                        Ok(Reply::integer(count))
+                    }
+                }
+            }),
+            Self::Pop(is_max, count) => take(*is_max, *count, state, context),
+            Self::Pick(picked, with_scores) => {
+                let show = if *with_scores {
+                    Show::Pairs
+                } else {
+                    Show::Names
+                };
+                pick::<Ranking>(*picked, show, state, context)
+            }
+            Self::Scan(page) => scan_entries::<Ranking>(page, state),
+            Self::Score(_) | Self::Scores(_) | Self::Length | Self::Count(_) => {
+                read(state, |set: &mut Ranking| self.query(set))
+            }
+            Self::Rank { .. } | Self::Range(..) => read(state, |set: &mut Ranking| self.query(set)),
+        }
+    }
+
+    fn query(&self, set: &mut Ranking) -> Reply {
+        match self {
+            Self::Score(member) => scored(set.score(member)),
+            Self::Scores(members) => {
+                let scores = members.iter().map(|member| scored(set.score(member)));
+                Reply::Array(scores.collect())
+            }
+            Self::Length => Reply::integer(set.len()),
+            Self::Count(selection) => Reply::integer(selection.of(set).1),
+            Self::Rank {
+                member,
+                is_reversed,
+                with_score,
+            } => match (set.rank(member), with_score) {
+                (None, false) => Reply::Nil,
+                (None, true) => Reply::NoArray,
+                (Some((rank, score)), with_score) => {
+                    let rank = match is_reversed {
+                        true => set.len() - 1 - rank,
+                        false => rank,
+                    };
+                    match with_score {
+                        true => Reply::Array(vec![Reply::integer(rank), scored(Some(score))]),
+                        false => Reply::integer(rank),
+                    }
+                }
+            },
+            Self::Range(selection, page) => Reply::Entries(page.show(selection, set)),
+            Self::Add(..) | Self::Increment(..) | Self::Remove(_) => Reply::Nil,
+            Self::RemoveRange(_) | Self::Pop(..) | Self::Pick(..) | Self::Scan(_) => Reply::Nil,
+        }
+    }
+
+    /// The oldest supported wire version that has it.
+    pub(crate) const fn wire_version(&self) -> u32 {
+        match self {
+            Self::Add(..)
+            | Self::Increment(..)
+            | Self::Remove(..)
+            | Self::Score(..)
+            | Self::Scores(..)
+            | Self::Length
+            | Self::Count(..)
+            | Self::Rank { .. }
+            | Self::Range(..)
+            | Self::RemoveRange(..)
+            | Self::Pop(..)
+            | Self::Pick(..)
+            | Self::Scan(..) => 12,
+        }
+    }
+}
+
+fn scored(score: Option<Score>) -> Reply {
+    score.map_or(Reply::Nil, |score| Reply::Decimal(score_text(score)))
+}
+
+/// Removes the members with the least or the greatest scores, and returns them.
+fn take(
+    is_max: bool,
+    count: Option<u64>,
+    state: &mut State,
+    context: Context<'_>,
+) -> Result<Reply, Reply> {
+    change(state, 0, context, |set: &mut Ranking| {
+        let most = usize::try_from(count.unwrap_or(1)).unwrap_or(usize::MAX);
+        let most = most.min(set.len());
+        if most == 0 {
+            return Err(Reply::Array(Vec::new()));
+        }
+        let from = if is_max { set.len() - most } else { 0 };
+        let reply = match (count, set.entry(from)) {
+            (None, Some((member, score))) => {
+                Reply::Array(vec![Reply::bulk(member), scored(Score::decode(score))])
+            }
+            _ => {
+                let taken = Shown::new(Ranking::FORM, set.slice(from, most), most, Show::Pairs);
+                Reply::Entries(if is_max { taken.reversed() } else { taken })
+            }
+        };
+        set.remove_ranks(from, most);
+        Ok(reply)
+    })
+}

@@ -1,0 +1,556 @@
+//! Commands on strings.
+
+use bytes::{Bytes, BytesMut};
+use serde::{Deserialize, Serialize};
+
+use super::expiry::{ExpiryOption, Unit};
+use super::keys::Condition;
+use crate::command::number::{Sum, add as add_numbers};
+use crate::command::{
+    Call, CommandError, Context, DataCommand, ExpiryArg, Held, MetadataQuery, Pairs, Reply, State,
+};
+use crate::model::{Kind, Millis, check_key_name};
+use crate::resp::integer;
+
+/// An operation on a string.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum StringUpdate {
+    /// `GET`
+    #[serde(rename = "g")]
+    Get,
+    /// `MGET` with the same key this many times
+    #[serde(rename = "m")]
+    GetTimes(usize),
+    /// `GETRANGE`, `SUBSTR`. Both ends are included. Negative ones count from the end of the
+    /// string.
+    #[serde(rename = "r")]
+    Range(i64, i64),
+    /// `SET`, `SETNX`, `GETSET`
+    #[serde(rename = "s")]
+    Set(SetIf),
+    /// `GETDEL`
+    #[serde(rename = "d")]
+    GetDelete,
+    /// `GETEX` with an option
+    #[serde(rename = "e")]
+    GetExpire(NewExpiry),
+    /// `GETEX` with an invalid expiry. The error is returned only if there is a value.
+    #[serde(rename = "w")]
+    GetExpireWrong(String),
+    /// `INCR`, `DECR`, `INCRBY`, `DECRBY`
+    #[serde(rename = "i")]
+    Add(i64),
+    /// `INCRBYFLOAT`
+    #[serde(rename = "f")]
+    AddDecimal(Bytes),
+    /// `APPEND`
+    #[serde(rename = "a")]
+    Append(Bytes),
+    /// `SETRANGE`: the offset and the new bytes.
+    #[serde(rename = "o")]
+    SetRange(u64, Bytes),
+}
+
+/// A write of a string that may depend on the current value.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetIf {
+    /// The value.
+    pub value: Bytes,
+    /// When it expires.
+    pub expiry: NewExpiry,
+    /// The condition for the write.
+    pub condition: Condition,
+    /// The form of the reply.
+    pub reply: SetReply,
+}
+
+/// The expiry of a new value.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NewExpiry {
+    /// Never.
+    #[serde(rename = "n")]
+    Never,
+    /// The same as for the previous value.
+    #[serde(rename = "k")]
+    Keep,
+    /// At this time.
+    #[serde(rename = "t")]
+    At(ExpiryArg),
+}
+
+/// The reply to a write of a string.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum SetReply {
+    /// `OK`, or nil if the condition is not met.
+    #[serde(rename = "o")]
+    Ok,
+    /// 1, or 0 if the condition is not met.
+    #[serde(rename = "n")]
+    Number,
+    /// The previous value.
+    #[serde(rename = "b")]
+    Before,
+}
+
+impl SetIf {
+    /// An unconditional write.
+    pub(crate) fn plain(value: Bytes, expiry: Option<ExpiryArg>) -> Self {
+        Self {
+            value,
+            expiry: expiry.map_or(NewExpiry::Never, NewExpiry::At),
+            condition: Condition::Always,
+            reply: SetReply::Ok,
+        }
+    }
+
+    fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
+        let needs_string = self.reply == SetReply::Before || self.condition.compares();
+        let before = match state.string() {
+            Err(error) if needs_string => return Err(error),
+            before => before.unwrap_or_default(),
+        };
+        let is_met = self
+            .condition
+            .is_met(state.held_if(self.condition.compares()));
+        if is_met {
+            let expires_at = self.expiry.moment(state.held_if(false), context.now);
+            state.write(&self.value, expires_at, context)?;
+        }
+        Ok(match self.reply {
+            SetReply::Before => before.into(),
+            SetReply::Number => Reply::from(is_met),
+            SetReply::Ok if is_met => Reply::Ok,
+            SetReply::Ok => Reply::Nil,
+        })
+    }
+}
+
+impl NewExpiry {
+    fn moment(self, before: Option<&Held>, now: Millis) -> Option<Millis> {
+        match self {
+            Self::Never => None,
+            Self::Keep => before.and_then(|before| before.expires_at),
+            Self::At(expiry) => Some(expiry.moment(now)),
+        }
+    }
+}
+
+impl StringUpdate {
+    pub(crate) const fn is_read(&self) -> bool {
+        match self {
+            Self::Get | Self::GetTimes(_) | Self::Range(..) => true,
+            Self::Set(_) | Self::GetDelete | Self::GetExpire(_) | Self::GetExpireWrong(_) => false,
+            Self::Add(_) | Self::AddDecimal(_) | Self::Append(_) | Self::SetRange(..) => false,
+        }
+    }
+
+    /// Whether the reply may contain the value.
+    pub(crate) const fn replies_value(&self) -> bool {
+        match self {
+            Self::Get | Self::GetTimes(_) | Self::Range(..) => true,
+            Self::GetDelete | Self::GetExpire(_) => true,
+            Self::Set(set) => matches!(set.reply, SetReply::Before),
+            Self::GetExpireWrong(_) | Self::Add(_) | Self::AddDecimal(_) => false,
+            Self::Append(_) | Self::SetRange(..) => false,
+        }
+    }
+
+    pub(crate) const fn bytes(&self) -> usize {
+        match self {
+            Self::Set(set) => set.value.len() + set.condition.bytes(),
+            Self::AddDecimal(text) | Self::Append(text) | Self::SetRange(_, text) => text.len(),
+            Self::GetExpireWrong(text) => text.len(),
+            Self::Get | Self::GetTimes(_) | Self::Range(..) | Self::Add(_) => 0,
+            Self::GetDelete | Self::GetExpire(_) => 0,
+        }
+    }
+
+    /// Reads a short part of the string without copying the string.
+    pub(crate) fn peek(&self, value: &[u8]) -> Option<Reply> {
+        let Self::Range(start, end) = self else {
+            return None;
+        };
+        let part = part(value, *start, *end);
+        (part.len() <= PEEKED_BYTES_MAX).then(|| Reply::bulk(part))
+    }
+
+    pub(crate) fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
+        match self {
+            Self::Get => Ok(state.string()?.into()),
+            Self::GetTimes(times) => {
+                // `MGET` returns nil for values of other types, as in Redis.
+                let value = state.string().unwrap_or_default();
+                Ok(Reply::Array(vec![value.into(); (*times).min(TIMES_MAX)]))
+            }
+            Self::Range(start, end) => {
+                let value = state.string()?.unwrap_or_default();
+                Ok(Reply::Bulk(value.slice_ref(part(&value, *start, *end))))
+            }
+            Self::Set(set) => set.apply(state, context),
+            Self::GetDelete => {
+                let value = state.string()?;
+                if value.is_some() {
+                    state.set(None);
+                }
+                Ok(value.into())
+            }
+            Self::GetExpire(expiry) => {
+                let value = state.string()?;
+                if let Some(held) = state.held().cloned() {
+                    let expires_at = expiry.moment(Some(&held), context.now);
+                    if held.expires_at != expires_at || matches!(expiry, NewExpiry::At(_)) {
+                        let held = Held { expires_at, ..held };
+                        state.set(held.unless_expired(context.now));
+                    }
+                }
+                Ok(value.into())
+            }
+            Self::GetExpireWrong(error) => match state.string()? {
+                Some(_) => Err(Reply::Error(error.clone())),
+                None => Ok(Reply::Nil),
+            },
+            Self::Add(by) => {
+                let value = state.string()?;
+                let number = value.map_or(Some(0), |value| integer(&value));
+                let number = number.ok_or_else(|| Reply::error(NO_INTEGER))?;
+                let sum = number.checked_add(*by);
+                let sum = sum.ok_or_else(|| Reply::error(OVERFLOW))?;
+                state.rewrite(sum.to_string().as_bytes(), context)?;
+                Ok(Reply::Integer(sum))
+            }
+            Self::AddDecimal(by) => {
+                let value = state.string()?;
+                let sum = match add_numbers(value.as_deref().unwrap_or(b"0"), by) {
+                    Sum::Is(sum) => sum,
+                    Sum::NoNumber => return Err(Reply::error(NO_FLOAT)),
+                    Sum::Infinite => return Err(Reply::error(INFINITE)),
+                };
+                state.rewrite(sum.as_bytes(), context)?;
+                Ok(Reply::bulk(sum.as_bytes()))
+            }
+            Self::Append(more) => {
+                let start = state.string()?.map_or(0, |held| held.len());
+                write_at(state, start, more, context)
+            }
+            Self::SetRange(offset, part) => set_part(state, *offset, part, context),
+        }
+    }
+
+    /// The oldest supported wire version that has it.
+    pub(crate) const fn wire_version(&self) -> u32 {
+        match self {
+            Self::Get
+            | Self::GetTimes(..)
+            | Self::Range(..)
+            | Self::Set(..)
+            | Self::GetDelete
+            | Self::GetExpire(..)
+            | Self::GetExpireWrong(..)
+            | Self::Add(..)
+            | Self::AddDecimal(..)
+            | Self::Append(..)
+            | Self::SetRange(..) => 12,
+        }
+    }
+}
+
+fn set_part(
+    state: &mut State,
+    offset: u64,
+    part: &[u8],
+    context: Context<'_>,
+) -> Result<Reply, Reply> {
+    if part.is_empty() {
+        return Ok(Reply::integer(state.string()?.map_or(0, |held| held.len())));
+    }
+    write_at(
+        state,
+        usize::try_from(offset).unwrap_or(usize::MAX),
+        part,
+        context,
+    )
+}
+
+/// Overwrites a part of the string, and replies with its new length.
+fn write_at(
+    state: &mut State,
+    start: usize,
+    part: &[u8],
+    context: Context<'_>,
+) -> Result<Reply, Reply> {
+    let end = start.saturating_add(part.len());
+    edit(state, end, context, |value| {
+        value[start..end].copy_from_slice(part);
+        Reply::integer(value.len())
+    })
+}
+
+/// Pads the string with zeros to at least this length, and changes it. It is copied only if it is shared, so that a
+/// script or a batch of updates pays for its size once.
+pub(super) fn edit<T>(
+    state: &mut State,
+    length: usize,
+    context: Context<'_>,
+    change: impl FnOnce(&mut [u8]) -> T,
+) -> Result<T, Reply> {
+    let held = state.string()?.unwrap_or_default();
+    let length = length.max(held.len());
+    if length > context.value_bytes_max {
+        return Err(Reply::too_long(context.value_bytes_max));
+    }
+    let expires_at = state.known().and_then(|known| known.expires_at);
+    // Drops the state's own reference.
+    state.set(None);
+    let mut value = held.try_into_mut().unwrap_or_else(|shared| {
+        let mut copy = BytesMut::with_capacity(length);
+        copy.extend_from_slice(&shared);
+        copy
+    });
+    value.resize(length, 0);
+    let result = change(&mut value);
+    state.set(Some(Held {
+        value: value.freeze(),
+        kind: Kind::String,
+        expires_at,
+    }));
+    Ok(result)
+}
+
+/// The bytes from `start` to `end`, both included, with the rules of Redis for negative and too
+/// large positions.
+fn part(value: &[u8], start: i64, end: i64) -> &[u8] {
+    match bounds(value.len(), start, end) {
+        Some((first, last)) => &value[first..=last],
+        None => &[],
+    }
+}
+
+/// Converts a range to the first and last index in a sequence of this length; `None` if it is
+/// empty.
+pub(super) fn bounds(length: usize, start: i64, end: i64) -> Option<(usize, usize)> {
+    if start < 0 && end < 0 && start > end {
+        return None;
+    }
+    let length = i64::try_from(length).ok()?;
+    let place = |at: i64| match at {
+        ..0 => length.saturating_add(at).max(0),
+        at => at,
+    };
+    let (first, last) = (place(start), place(end).min(length - 1));
+    if first > last {
+        return None;
+    }
+    Some((usize::try_from(first).ok()?, usize::try_from(last).ok()?))
+}
+
+/// `GET key`
+pub(crate) fn get(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+    let key = call.key(1)?;
+    Ok(DataCommand::Get { key })
+}
+
+/// `SET key value [NX | XX | IFEQ value | IFNE value] [GET] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL]`
+pub(crate) fn set(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+    let mut expiry = None;
+    let (mut keeps, mut reply, mut condition) = (false, SetReply::Ok, Condition::Always);
+    let mut place = 3;
+    while place < call.len() {
+        let compared = || match place + 1 < call.len() {
+            true => Ok(call.bytes(place + 1)),
+            false => Err(CommandError::Syntax),
+        };
+        let new = match call.upper(place).as_slice() {
+            b"NX" => Condition::Absent,
+            b"XX" => Condition::Present,
+            b"IFEQ" => Condition::Equal(compared()?),
+            b"IFNE" => Condition::NotEqual(compared()?),
+            b"GET" => {
+                reply = SetReply::Before;
+                place += 1;
+                continue;
+            }
+            b"KEEPTTL" if expiry.is_none() => {
+                keeps = true;
+                place += 1;
+                continue;
+            }
+            _ if keeps => return Err(CommandError::Syntax),
+            _ => {
+                expiry = Some(ExpiryOption::at(place, call, expiry)?);
+                place += 2;
+                continue;
+            }
+        };
+        place += if new.compares() { 2 } else { 1 };
+        if condition != Condition::Always && condition != new {
+            return Err(CommandError::Syntax);
+        }
+        condition = new;
+    }
+    let expiry = expiry.map(|expiry| expiry.read("set")).transpose()?;
+    if condition == Condition::Always && reply == SetReply::Ok && !keeps {
+        let (key, value) = (call.key(1)?, call.word(2));
+        return Ok(DataCommand::Set { key, value, expiry });
+    }
+    let expiry = match expiry {
+        _ if keeps => NewExpiry::Keep,
+        Some(expiry) => NewExpiry::At(expiry),
+        None => NewExpiry::Never,
+    };
+    call.update(StringUpdate::Set(SetIf {
+        value: call.bytes(2),
+        expiry,
+        condition,
+        reply,
+    }))
+}
+
+/// `SETEX key time value`, `PSETEX`
+pub(crate) fn set_for<'a>(call: Call<'a>, unit: Unit) -> Result<DataCommand<'a>, CommandError> {
+    let expiry = Some(unit.read_positive(call.word(2), call.kind.name())?);
+    let (key, value) = (call.key(1)?, call.word(3));
+    Ok(DataCommand::Set { key, value, expiry })
+}
+
+/// `MGET key...`
+pub(crate) fn get_many(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+    let keys = call.keys()?;
+    Ok(DataCommand::MGet { keys })
+}
+
+/// `MSET key value...`
+pub(crate) fn set_many(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+    let pairs = call.args.from(1);
+    if !pairs.len().is_multiple_of(2) {
+        return Err(call.unpaired());
+    }
+    pairs.iter().step_by(2).try_for_each(check_key_name)?;
+    let pairs = Pairs(pairs);
+    Ok(DataCommand::MSet { pairs })
+}
+
+/// `SETNX key value`
+pub(crate) fn set_absent(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+    call.update(StringUpdate::Set(SetIf {
+        condition: Condition::Absent,
+        reply: SetReply::Number,
+        ..SetIf::plain(call.bytes(2), None)
+    }))
+}
+
+/// `GETSET key value`
+pub(crate) fn get_set(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+    call.update(StringUpdate::Set(SetIf {
+        reply: SetReply::Before,
+        ..SetIf::plain(call.bytes(2), None)
+    }))
+}
+
+/// `GETDEL key`
+pub(crate) fn get_delete(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+    call.update(StringUpdate::GetDelete)
+}
+
+/// `GETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST]`
+pub(crate) fn get_expire(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+    let (mut expiry, mut persists, mut place) = (None, false, 2);
+    while place < call.len() {
+        if call.upper(place) == b"PERSIST" && expiry.is_none() {
+            persists = true;
+            place += 1;
+        } else if persists {
+            return Err(CommandError::Syntax);
+        } else {
+            expiry = Some(ExpiryOption::at(place, call, expiry)?);
+            place += 2;
+        }
+    }
+    let update = match expiry.map(|expiry| expiry.read("getex")) {
+        Some(Ok(at)) => StringUpdate::GetExpire(NewExpiry::At(at)),
+        Some(Err(error)) => StringUpdate::GetExpireWrong(error.to_string()),
+        None if persists => StringUpdate::GetExpire(NewExpiry::Never),
+        None => return get(call),
+    };
+    call.update(update)
+}
+
+/// `STRLEN key`
+pub(crate) fn length(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+    call.update(MetadataQuery::Length)
+}
+
+/// `GETRANGE key start end`
+pub(crate) fn range(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+    let range = StringUpdate::Range(call.integer(2)?, call.integer(3)?);
+    call.update(range)
+}
+
+/// `APPEND key value`
+pub(crate) fn append(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+    call.update(StringUpdate::Append(call.bytes(2)))
+}
+
+/// `SETRANGE key offset value`
+pub(crate) fn set_range(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+    let offset = u64::try_from(call.integer(2)?).map_err(|_negative| CommandError::Offset)?;
+    let update = StringUpdate::SetRange(offset, call.bytes(3));
+    call.update(update)
+}
+
+/// `INCR key`, `DECR key`
+pub(crate) fn add_one<'a>(call: Call<'a>, by: i64) -> Result<DataCommand<'a>, CommandError> {
+    call.update(StringUpdate::Add(by))
+}
+
+/// `INCRBY key number`
+pub(crate) fn add(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+    call.update(StringUpdate::Add(call.integer(2)?))
+}
+
+/// `DECRBY key number`
+pub(crate) fn subtract(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+    let by = call.integer(2)?.checked_neg();
+    let by = by.ok_or(CommandError::DecrementOverflow)?;
+    call.update(StringUpdate::Add(by))
+}
+
+/// `INCRBYFLOAT key number`
+pub(crate) fn add_decimal(call: Call<'_>) -> Result<DataCommand<'_>, CommandError> {
+    call.update(StringUpdate::AddDecimal(call.bytes(2)))
+}
+
+/// This much is copied in a microsecond.
+const PEEKED_BYTES_MAX: usize = 16 * 1024;
+/// The maximum number of arguments of a request. Checked here because the number comes from another
+/// node.
+const TIMES_MAX: usize = 1024 * 1024;
+pub(super) const NO_INTEGER: &str = "ERR value is not an integer or out of range";
+pub(crate) const OVERFLOW: &str = "ERR increment or decrement would overflow";
+pub(super) const NO_FLOAT: &str = "ERR value is not a valid float";
+pub(super) const INFINITE: &str = "ERR increment would produce NaN or Infinity";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_are_those_of_redis() {
+        for (start, end, expected) in [
+            (0, -1, "hello"),
+            (0, 0, "h"),
+            (1, 3, "ell"),
+            (-3, -1, "llo"),
+            (-1, -3, ""),
+            (3, 1, ""),
+            (0, 100, "hello"),
+            (-100, 1, "he"),
+            (-100, -90, "h"),
+            (5, 9, ""),
+            (i64::MIN, i64::MAX, "hello"),
+        ] {
+            let range = part(b"hello", start, end);
+            assert_eq!(range, expected.as_bytes(), "{start} {end}");
+        }
+        assert_eq!(part(b"", 0, -1), b"");
+    }
+}

@@ -1,0 +1,229 @@
+//! The steps of a transaction on several keys, as changes of one key each: see `node/transactions`.
+//!
+//! Each step has the same result if it is applied again, so that a node that does not know whether it was applied
+//! repeats it.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::LOCKED_MS_MAX;
+use crate::command::{Context, Held, Reply, State, StepReply, Write};
+use crate::model::{KeyLock, Kind, Millis, TransactionId, changes};
+use crate::wire::{FrameReader, ORDER_SINCE, encode};
+
+/// A step of a transaction.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Step {
+    /// Lock the key, and return its value as [`Reply::Seen`].
+    #[serde(rename = "l")]
+    Lock(KeyLock),
+    /// Lock the key, and return its value unless that has more bytes than this: see [`StepReply::Omitted`].
+    #[serde(rename = "L")]
+    LockUpTo(KeyLock, u32),
+    /// Remove the lock of this transaction, if the key has it, and write the value.
+    #[serde(rename = "u")]
+    Unlock(TransactionId, Write),
+    /// On its decision record: commit the transaction with this number and these writes, unless it was aborted.
+    #[serde(rename = "c")]
+    Commit(u64, Vec<(Bytes, Write)>),
+    /// On its decision record: abort it, unless it was committed. Replies like `Inspect`.
+    #[serde(rename = "a")]
+    Abort(u64, Bytes),
+    /// On its decision record: forget what it has written, because all keys are unlocked.
+    #[serde(rename = "f")]
+    Finish(u64),
+    /// On its decision record: return what is decided, and what it has written to this key.
+    #[serde(rename = "d")]
+    Inspect(u64, Bytes),
+}
+
+/// The value of a decision record.
+#[derive(Debug, Serialize, Deserialize)]
+struct Decision {
+    /// The last transaction that was decided.
+    number: u64,
+    /// What it has written; `None`: it is aborted.
+    writes: Option<Vec<(Bytes, Write)>>,
+}
+
+impl Step {
+    pub(crate) fn apply(&self, state: &mut State, context: Context<'_>) -> Reply {
+        let reply = match self {
+            Self::Lock(lock) => return lock_key(state, *lock, u32::MAX),
+            Self::LockUpTo(lock, bytes_max) => return lock_key(state, *lock, *bytes_max),
+            Self::Unlock(id, write) => {
+                let is_locked = state.lock().is_some_and(|lock| lock.id == *id);
+                if is_locked && let Err(damaged) = state.unlock(write, context.now) {
+                    return Reply::Error(damaged.to_string());
+                }
+                StepReply::Unlocked(is_locked)
+            }
+            Self::Commit(number, writes) => decide(state, *number, Some(writes), None, context.now),
+            Self::Abort(number, key) => decide(state, *number, None, Some(key), context.now),
+            Self::Finish(number) => {
+                if decision(state).is_some_and(|decision| decision.is_of(*number)) {
+                    write_decision(state, *number, Some(Vec::new()), context.now);
+                }
+                StepReply::Finished
+            }
+            Self::Inspect(number, key) => match decision(state) {
+                Some(decision) if decision.number >= *number => decision.about(*number, Some(key)),
+                _ => StepReply::Open,
+            },
+        };
+        Reply::Step(reply)
+    }
+
+    /// Whether it leaves nearly all entries of a large collection alone.
+    pub(crate) fn is_local(&self) -> bool {
+        match self {
+            Self::LockUpTo(_, bytes_max) => *bytes_max as usize <= LOCAL_BYTES,
+            Self::Unlock(_, Write::Change(change)) => {
+                let changes = changes(&change.value).unwrap_or_default();
+                let removed: usize = changes.iter().map(|(_, removed, _)| removed).sum();
+                removed + change.value.len() <= LOCAL_BYTES
+            }
+            Self::Unlock(_, write) => write.bytes() == 0,
+            Self::Lock(_) | Self::Commit(..) | Self::Abort(..) => false,
+            Self::Finish(_) | Self::Inspect(..) => false,
+        }
+    }
+
+    /// The oldest supported wire version that has it.
+    pub(crate) const fn wire_version(&self) -> u32 {
+        match self {
+            Self::LockUpTo(..) => ORDER_SINCE,
+            Self::Lock(_) | Self::Unlock(..) | Self::Commit(..) => 12,
+            Self::Abort(..) | Self::Finish(_) | Self::Inspect(..) => 12,
+        }
+    }
+
+    pub(crate) fn bytes(&self) -> usize {
+        match self {
+            Self::Lock(_) | Self::LockUpTo(..) | Self::Finish(_) => 0,
+            Self::Unlock(_, write) => write.bytes(),
+            Self::Commit(_, writes) => {
+                let bytes = writes.iter().map(|(key, write)| key.len() + write.bytes());
+                bytes.sum()
+            }
+            Self::Abort(_, key) | Self::Inspect(_, key) => key.len(),
+        }
+    }
+}
+
+impl Decision {
+    /// Whether it is that of this transaction, which was committed.
+    const fn is_of(&self, number: u64) -> bool {
+        self.number == number && self.writes.is_some()
+    }
+
+    fn about(self, number: u64, key: Option<&Bytes>) -> StepReply {
+        if self.number > number {
+            return StepReply::Finished;
+        }
+        let Some(writes) = self.writes else {
+            return StepReply::Aborted;
+        };
+        let mut writes = writes.into_iter();
+        let write = writes.find_map(|(of, write)| (Some(&of) == key).then_some(write));
+        StepReply::Committed(write.unwrap_or(Write::Nothing))
+    }
+}
+
+/// Decides a transaction, unless it is decided, and returns what is decided.
+fn decide(
+    state: &mut State,
+    number: u64,
+    writes: Option<&Vec<(Bytes, Write)>>,
+    key: Option<&Bytes>,
+    now: Millis,
+) -> StepReply {
+    if let Some(decision) = decision(state).filter(|decision| decision.number >= number) {
+        return decision.about(number, key);
+    }
+    write_decision(state, number, writes.cloned(), now).about(number, key)
+}
+
+fn lock_key(state: &mut State, lock: KeyLock, bytes_max: u32) -> Reply {
+    match state.lock() {
+        Some(other) if other.id != lock.id => return Reply::Step(StepReply::Locked(other)),
+        Some(_) => {}
+        None => state.set_lock(lock),
+    }
+    state.show(bytes_max)
+}
+
+/// What the transaction with this number has written, if the value of its decision record says that it is committed.
+#[must_use]
+pub fn committed_writes(decision: &[u8], number: u64) -> Option<Vec<(Bytes, Write)>> {
+    let decision: Decision = FrameReader::new(decision).read().ok()?;
+    decision.writes.filter(|_| decision.number == number)
+}
+
+fn write_decision(
+    state: &mut State,
+    number: u64,
+    writes: Option<Vec<(Bytes, Write)>>,
+    now: Millis,
+) -> Decision {
+    let decision = Decision { number, writes };
+    let mut value = Vec::new();
+    encode(&decision, &mut value);
+    state.set(Some(Held {
+        value: value.into(),
+        kind: Kind::String,
+        expires_at: Some(Millis(now.0.saturating_add(LOCKED_MS_MAX))),
+    }));
+    decision
+}
+
+fn decision(state: &mut State) -> Option<Decision> {
+    let held = state.held()?;
+    FrameReader::new(&held.value).read().ok()
+}
+
+/// Entries of this total length are copied or changed in less than a millisecond.
+pub(crate) const LOCAL_BYTES: usize = 8 * 1024;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{Change, Limit};
+    use crate::model::{HlcTime, NodeTag};
+
+    #[test]
+    fn a_read_waits_for_one_transaction_only() {
+        let context = Context {
+            now: Millis(0),
+            database: crate::model::Database::default(),
+            value_bytes_max: 100,
+            seed: 0,
+            limit: &Limit::at_once(),
+        };
+        let lock = |number| KeyLock {
+            id: TransactionId {
+                coordinator: NodeTag(1),
+                slot: 0,
+                number,
+            },
+            begun: HlcTime(0),
+        };
+        let mut state = State::default();
+        Change::of("SET k v").make(&mut state, context);
+        Change::Step(Step::Lock(lock(2))).make(&mut state, context);
+        let is_locked = Reply::Step(StepReply::Locked(lock(2)));
+        let write = Change::of("SET k w");
+        for waiting in [
+            Change::Read,
+            Change::Read.after(lock(2), true),
+            Change::Read.after(lock(1), false),
+            write.after(lock(1), true),
+        ] {
+            assert_eq!(waiting.make(&mut state, context), is_locked, "{waiting:?}");
+        }
+        let reply = Change::Read.after(lock(1), true).make(&mut state, context);
+        let value = Bytes::from_static(b"v");
+        assert_eq!(reply, Reply::Seen(Some((value, Kind::String, None)), None));
+        assert_eq!(state.lock(), Some(lock(2)));
+    }
+}

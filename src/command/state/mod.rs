@@ -1,0 +1,641 @@
+//! The state of a key while commands are executed on it.
+
+pub(crate) mod content;
+pub(crate) mod content_version;
+pub(crate) mod held;
+pub(crate) mod locks;
+
+use bytes::Bytes;
+
+use self::content::Content;
+use self::content_version::{ContentVersion, Sighting, is_unchanged};
+use super::draw::Draw;
+use super::{Held, Known, Limit, Reply, Show, Shown, StepReply, Write};
+use crate::model::{
+    Body, Collected, Damaged, Database, Fields, KeyLock, Kind, LARGE_COLLECTION_BYTES,
+    LargeCollection, LockedValue, Millis, Record, Stamp, Summary, Version, own_expiry,
+};
+
+/// The state of a key while commands work on it. Clones share the value.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct State {
+    content: Content,
+    /// The content as it was last written, if something has expired and was removed since. Only a write changes the stored
+    /// bytes, so that a transaction can write its difference from them.
+    written: Option<Box<Content>>,
+    version: ContentVersion,
+    is_changed: bool,
+    /// How many commands have used random numbers.
+    draws: u64,
+    /// The transaction that has locked the key.
+    lock: Option<KeyLock>,
+    /// The expiry was changed since the key was locked.
+    has_new_expiry: bool,
+}
+
+/// The conditions under which a command is executed.
+#[derive(Debug, Clone, Copy)]
+pub struct Context<'a> {
+    /// The current time.
+    pub now: Millis,
+    /// The database of the key.
+    pub database: Database,
+    /// The maximum size of a value.
+    pub value_bytes_max: usize,
+    /// The source of random numbers, for commands like `SPOP`.
+    pub seed: u64,
+    /// How long scripts may run.
+    pub limit: &'a Limit,
+}
+
+impl From<Option<Held>> for State {
+    /// The result of a read, which has no version. It is not decoded before [`Update::answer`](super::Update::answer).
+    fn from(held: Option<Held>) -> Self {
+        Self {
+            content: Content {
+                held,
+                ..Content::default()
+            },
+            ..Self::default()
+        }
+    }
+}
+
+impl From<LargeCollection> for State {
+    /// The result of a read, which has no version.
+    fn from(large: LargeCollection) -> Self {
+        Self {
+            content: Content::of_collection(large.entries().clone(), None),
+            ..Self::default()
+        }
+    }
+}
+
+impl Held {
+    /// A hash as if none of its fields could expire; any other value is returned as it is.
+    #[must_use]
+    pub fn without_expired_fields(self, now: Millis) -> Option<Self> {
+        let mut state = State::seen(Some(self), None, now);
+        state.drop_expired_fields(now);
+        state.held().cloned()
+    }
+}
+
+impl State {
+    /// Finds out when the fields in the result of a read expire.
+    pub(super) fn decode(&mut self, now: Millis) {
+        let held = &mut self.content.held;
+        if let Some(timed) = held.take_if(|held| held.kind == Kind::TimedHash) {
+            self.content = Some(timed).into();
+        }
+        self.drop_if_expired(now);
+    }
+
+    /// All fields of a hash, as a reply.
+    pub(super) fn show_fields(&mut self, now: Millis) -> Result<Reply, Reply> {
+        self.drop_expired_fields(now);
+        let fields = self.take::<Fields>()?;
+        let reply = Reply::Entries(Shown::all(&fields, Show::Map));
+        self.keep(fields);
+        Ok(reply)
+    }
+
+    /// The state of a record at a point in time.
+    #[must_use]
+    pub fn of(record: Option<&Record>, now: Millis) -> Self {
+        let mut state = Self {
+            version: ContentVersion::new(record.and_then(|record| record.stamp().content())),
+            ..Self::default()
+        };
+        if let Some(record) = record.filter(|record| !record.is_expired(now)) {
+            state.content = state.open(record).unwrap_or_default();
+            state.drop_if_expired(now);
+        }
+        state
+    }
+
+    /// Notes the lock of a record, and returns its content. `None`: it has no value, or a damaged lock.
+    fn open(&mut self, record: &Record) -> Option<Content> {
+        let (mut value, large) = match &record.body {
+            Body::Value(value) => (value.clone(), None),
+            Body::Large(large) => (large.entries().head.clone(), Some(large.entries())),
+            Body::Tombstone => return None,
+        };
+        let (mut kind, mut expires_at) = (record.kind, record.expiry.at);
+        // The expiry of such records is not that of the key, unless a client has set it since.
+        let has_new_expiry = record.expiry.version > record.version;
+        if kind == Kind::Locked {
+            let locked = LockedValue::decode(&value)?;
+            (self.lock, self.has_new_expiry) = (Some(locked.lock), has_new_expiry);
+            (value, kind, expires_at) = locked.value?;
+        } else if kind == Kind::TimedHash {
+            expires_at = own_expiry(&value);
+        }
+        if has_new_expiry {
+            expires_at = record.expiry.at;
+        }
+        Some(match large {
+            Some(stored) => Content::of_collection(stored.clone(), expires_at),
+            None => Content::from(Some(Held {
+                value,
+                kind,
+                expires_at,
+            })),
+        })
+    }
+
+    /// The state of a key that another node has returned, with its content version.
+    #[must_use]
+    pub fn seen(held: Option<Held>, version: Option<Version>, now: Millis) -> Self {
+        let mut state = Self {
+            version: ContentVersion::new(version),
+            content: held.into(),
+            ..Self::default()
+        };
+        state.drop_if_expired(now);
+        state
+    }
+
+    /// The state in the reply to a read or a lock. A value that the reply omits is taken from `own`, a record of the same key.
+    /// `None`: it is another reply, or that record has other content.
+    #[must_use]
+    pub fn of_reply(reply: &Reply, own: Option<&Record>) -> Option<Self> {
+        if let Reply::Seen(seen, version) = reply {
+            let held = seen.clone().map(|(value, kind, expires_at)| Held {
+                value,
+                kind,
+                expires_at,
+            });
+            return Some(Self::seen(held, *version, Millis(0)));
+        }
+        let omitted = reply.omitted()?;
+        let mut state = Self::of(own, Millis(0)).keeping_content(true);
+        state.lock = None;
+        (state.summary()? == omitted).then_some(state)
+    }
+
+    /// A key whose value is not known, for commands that only replace it, delete it or ask whether it exists.
+    #[must_use]
+    pub fn without_value(summary: &Summary) -> Self {
+        let held = summary.value_bytes.map(|_| Held {
+            value: Bytes::new(),
+            kind: summary.kind,
+            expires_at: summary.expires_at,
+        });
+        Self::seen(held, summary.stamp.content(), Millis(0))
+    }
+
+    /// The same state, for changes whose result gets this ballot. For `is_kept`, see [`Self::keeping_content`].
+    #[must_use]
+    pub const fn under(mut self, ballot: Version, is_kept: bool) -> Self {
+        self.version.ballot = Some(ballot);
+        self.keeping_content(is_kept)
+    }
+
+    /// The same state in a ring whose nodes all keep the content of a key, with its version, until it is written. Nodes
+    /// before [`ORDER_SINCE`](crate::wire::ORDER_SINCE) do not.
+    #[must_use]
+    pub const fn keeping_content(mut self, is_kept: bool) -> Self {
+        self.version.is_kept = is_kept;
+        self
+    }
+
+    /// The transaction that has locked the key.
+    #[must_use]
+    pub const fn lock(&self) -> Option<KeyLock> {
+        self.lock
+    }
+
+    /// Locks the key.
+    pub(super) fn set_lock(&mut self, lock: KeyLock) {
+        if self.is_missing() {
+            self.written = None;
+        }
+        (self.lock, self.has_new_expiry) = (Some(lock), false);
+        self.is_changed = true;
+    }
+
+    /// Removes the lock, and writes what its transaction has decided.
+    ///
+    /// # Errors
+    /// If that is a difference from another value. Then nothing is changed.
+    pub(super) fn unlock(&mut self, write: &Write, now: Millis) -> Result<(), Damaged> {
+        let content = match write {
+            Write::Nothing => None,
+            Write::Delete => Some(Content::default()),
+            Write::Set(held) => Some(Some(held.clone()).into()),
+            // An expiry that was set since the key was locked has passed.
+            Write::Change(_) if self.is_missing() && self.has_new_expiry => {
+                Some(Content::default())
+            }
+            Write::Change(_) if self.stored().held.is_none() => Some(Content::default()),
+            Write::Change(change) => Some(self.stored().patched(change).ok_or(Damaged)?),
+        };
+        (self.lock, self.is_changed) = (None, true);
+        if let Some(mut content) = content {
+            if self.has_new_expiry
+                && let Some((held, new)) = self.content.held.as_ref().zip(content.held.as_mut())
+            {
+                new.expires_at = held.expires_at;
+            }
+            self.content = content;
+            self.on_write();
+            self.drop_if_expired(now);
+        }
+        Ok(())
+    }
+
+    /// The reply to a read or a lock. A value that is longer than `bytes_max` is omitted.
+    pub(super) fn show(&mut self, bytes_max: u32) -> Reply {
+        let is_long = |summary: &Summary| summary.value_bytes > Some(bytes_max.into());
+        if let Some(summary) = self.summary().filter(is_long) {
+            return Reply::Step(StepReply::Omitted(Box::new(summary)));
+        }
+        let seen = self
+            .whole()
+            .map(|held| (held.value, held.kind, held.expires_at));
+        Reply::Seen(seen, self.version.show())
+    }
+
+    /// See [`StepReply::Omitted`].
+    fn summary(&mut self) -> Option<Summary> {
+        let (kind, expires_at) = self.stored().stored().filter(|_| !self.is_missing())?;
+        Some(Summary {
+            stamp: Stamp::fresh(self.version.show().unwrap_or_default()),
+            expires_at,
+            value_bytes: Some(self.stored().stored_bytes() as u64),
+            kind,
+        })
+    }
+
+    /// The current value.
+    #[must_use]
+    pub fn held(&mut self) -> Option<&Held> {
+        self.encode();
+        self.content.held.as_ref()
+    }
+
+    /// The current value, or only its type and expiry: a collection is encoded only if `needs_value`.
+    pub(super) fn held_if(&mut self, needs_value: bool) -> Option<&Held> {
+        match needs_value {
+            true => self.held(),
+            false => self.content.held.as_ref(),
+        }
+    }
+
+    /// The metadata of the current value.
+    pub(super) fn known(&self) -> Option<Known> {
+        self.content.held.as_ref().map(|held| Known {
+            kind: held.kind,
+            bytes: self.held_bytes(),
+            expires_at: held.expires_at,
+        })
+    }
+
+    /// The size of the current value.
+    #[must_use]
+    pub fn held_bytes(&self) -> usize {
+        self.content.bytes()
+    }
+
+    /// The size of the value in a new state, or 0 if it shares the entries of a stored collection.
+    #[must_use]
+    pub fn copied_bytes(&self) -> usize {
+        self.content
+            .held
+            .as_ref()
+            .map_or(0, |held| held.value.len())
+    }
+
+    /// See [`Kind::work_bytes`].
+    #[must_use]
+    pub fn work_bytes(&self) -> usize {
+        let kind = self.content.stored().map_or(Kind::String, |(kind, _)| kind);
+        kind.work_bytes(self.held_bytes())
+    }
+
+    /// Whether it is a collection that is newer than its value.
+    #[cfg(test)]
+    pub(super) const fn is_apart(&self) -> bool {
+        self.content.is_apart
+    }
+
+    /// Whether it must be written.
+    #[must_use]
+    pub const fn is_changed(&self) -> bool {
+        self.is_changed
+    }
+
+    /// Sets whether it must be written.
+    pub const fn set_changed(&mut self, is_changed: bool) {
+        self.is_changed = is_changed;
+    }
+
+    /// The content version at the beginning, and whether the key exists.
+    #[must_use]
+    pub const fn sighting(&self) -> Sighting {
+        Sighting {
+            version: self.version.first,
+            is_live: !self.is_missing(),
+        }
+    }
+
+    /// Whether the key is as a client has seen it: with this content version, and with a value if `is_live`.
+    #[must_use]
+    pub fn is_as_seen(&self, version: Option<Version>, is_live: bool) -> bool {
+        !self.version.is_written() && is_unchanged(Sighting { version, is_live }, self.sighting())
+    }
+
+    /// Whether the key does not exist.
+    #[must_use]
+    pub const fn is_missing(&self) -> bool {
+        self.content.held.is_none()
+    }
+
+    /// Converts it to a record with this version.
+    #[must_use]
+    pub fn record(&self, version: Version) -> Record {
+        let (content, mut record) = (self.stored(), Record::tombstone(version));
+        record.expiry.version = self.version.stamp(version).expiry;
+        (record.kind, record.expiry.at) = match (self.lock, content.stored()) {
+            (Some(_), value) => {
+                // If nobody ever unlocks it, it does not exist for much longer than without the lock.
+                let least = Millis(version.hlc.millis().0.saturating_add(LOCKED_MS_MAX));
+                let expires_at = value.map_or(Some(least), |(_, at)| at);
+                (Kind::Locked, expires_at.map(|at| at.max(least)))
+            }
+            (None, Some((kind, _))) if !self.is_missing() => (kind, content.ends_at()),
+            (None, _) => return record,
+        };
+        record.body = content.body(self.lock.as_ref());
+        record
+    }
+
+    /// The current value as it is stored: for a hash, with the times at which fields expire.
+    #[must_use]
+    pub fn whole(&self) -> Option<Held> {
+        self.content
+            .held
+            .as_ref()
+            .and_then(|_| self.stored().whole())
+    }
+
+    /// How the value differs from the one at the beginning, if that is long and most of it has stayed.
+    #[must_use]
+    pub fn difference(&self, before: &Record) -> Option<Bytes> {
+        let (content, lock) = (self.stored(), self.lock.as_ref());
+        if self.is_missing() && lock.is_none() {
+            return None;
+        }
+        match &before.body {
+            Body::Large(large) => content.as_collection(lock)?.difference(large.entries()),
+            Body::Value(value) => content.difference(lock, before.kind, value),
+            Body::Tombstone => None,
+        }
+    }
+
+    /// Whether a transaction that has locked this value may write its difference from it.
+    pub(super) fn is_base(&self) -> bool {
+        let content = self.stored();
+        let stays =
+            self.version.is_kept || (content.expiries.is_none() && content.ends_at().is_none());
+        stays && content.stored_bytes() >= LARGE_COLLECTION_BYTES
+    }
+
+    /// What a transaction writes to leave this state. `base`: the state that it has locked, if a difference may refer to it.
+    #[must_use]
+    pub fn to_write(&self, base: Option<&Self>) -> Write {
+        let change = base.map(Self::stored).and_then(|base| {
+            let (kind, expires_at) = self.content.stored()?;
+            let value = match base.as_collection(None) {
+                Some(base) => self.content.as_collection(None)?.difference(&base),
+                None => self
+                    .content
+                    .difference(None, Kind::String, &base.whole()?.value),
+            }?;
+            Some(Write::Change(Held {
+                value,
+                kind,
+                expires_at,
+            }))
+        });
+        change.unwrap_or_else(|| self.whole().map_or(Write::Delete, Write::Set))
+    }
+
+    /// Removes the value if it has expired, or all of its fields have.
+    pub(super) fn drop_if_expired(&mut self, now: Millis) {
+        if self.content.ends_at().is_some_and(|at| at <= now) {
+            *self.expiring() = Content::default();
+        }
+    }
+
+    /// Removes all fields that have expired, in time proportional to their number.
+    pub(super) fn drop_expired_fields(&mut self, now: Millis) {
+        self.drop_if_expired(now);
+        let (expired, all) = (self.expired_fields(now), self.content.fields());
+        if expired > all.map_or(0, Fields::len) / REMOVAL_COST {
+            self.expiring().retain_live_fields(now);
+        } else {
+            self.drop_earliest_fields(expired, now);
+        }
+    }
+
+    /// Removes up to `count` fields that have expired.
+    pub(super) fn drop_earliest_fields(&mut self, count: usize, now: Millis) {
+        if let Some(expiries) = &self.content.expiries {
+            let names: Vec<_> = expiries
+                .passed(now)
+                .take(count)
+                .map(<[u8]>::to_vec)
+                .collect();
+            self.drop_expired_among(names.iter().map(Vec::as_slice), now);
+        }
+    }
+
+    /// Removes those of these fields that have expired, and the hash if all others have, too.
+    pub(super) fn drop_expired_among<'a, N: Iterator<Item = &'a [u8]>>(
+        &mut self,
+        names: N,
+        now: Millis,
+    ) {
+        if self.expired_fields(now) == 0 {
+            return;
+        }
+        self.drop_if_expired(now);
+        for name in names {
+            if self.field_expiry(name).is_some_and(|at| at <= now) {
+                self.expiring().remove_field(name);
+            }
+        }
+    }
+
+    /// How many fields have expired, but are not removed yet.
+    pub(super) fn expired_fields(&self, now: Millis) -> usize {
+        let expiries = self.content.expiries.as_ref();
+        expiries.map_or(0, |expiries| expiries.count_passed(now))
+    }
+
+    /// How many bytes the value has in addition to its fields, because some of them expire.
+    pub(super) fn expiries_bytes(&self) -> usize {
+        self.content.expiries.as_ref().map_or(0, |of| of.bytes())
+    }
+
+    /// When a field expires.
+    pub(super) fn field_expiry(&self, field: &[u8]) -> Option<Millis> {
+        self.content.expiries.as_ref()?.get(field)
+    }
+
+    /// Sets when a field expires that exists; `None`: never.
+    pub(super) fn expire_field(&mut self, field: &[u8], at: Option<Millis>) {
+        self.content.expire_field(field, at);
+        self.on_write();
+    }
+
+    /// A field was written or deleted.
+    pub(super) fn forget_expiry(&mut self, field: &[u8]) {
+        self.content.expire_field(field, None);
+    }
+
+    /// Sets when the value expires.
+    pub(super) fn expire(&mut self, expires_at: Option<Millis>, now: Millis) {
+        if expires_at.is_some_and(|at| at <= now) {
+            return self.set(None);
+        }
+        if let Some(held) = &mut self.content.held {
+            held.expires_at = expires_at;
+            self.on_write();
+        }
+    }
+
+    /// Sets the value; `None` deletes it.
+    pub(super) fn set(&mut self, held: Option<Held>) {
+        self.content = held.into();
+        self.on_write();
+    }
+
+    /// The value as a string, if there is one.
+    ///
+    /// # Errors
+    /// The error reply, if the value has another type.
+    pub(super) fn string(&self) -> Result<Option<Bytes>, Reply> {
+        match &self.content.held {
+            None => Ok(None),
+            Some(held) if held.kind == Kind::String => Ok(Some(held.value.clone())),
+            Some(_) => Err(Reply::wrong_type()),
+        }
+    }
+
+    /// Sets a string.
+    ///
+    /// # Errors
+    /// The error reply, if it is too large.
+    pub(super) fn write(
+        &mut self,
+        value: &[u8],
+        expires_at: Option<Millis>,
+        context: Context<'_>,
+    ) -> Result<(), Reply> {
+        if value.len() > context.value_bytes_max {
+            return Err(Reply::too_long(context.value_bytes_max));
+        }
+        let held = Held {
+            value: Bytes::copy_from_slice(value),
+            kind: Kind::String,
+            expires_at,
+        };
+        self.set(held.unless_expired(context.now));
+        Ok(())
+    }
+
+    /// Sets a string and keeps the current expiry.
+    pub(super) fn rewrite(&mut self, value: &[u8], context: Context<'_>) -> Result<(), Reply> {
+        let expires_at = self.content.held.as_ref().and_then(|held| held.expires_at);
+        self.write(value, expires_at, context)
+    }
+
+    /// Takes the value as a collection, which must be returned with `keep` or `put`. Without a value it is empty.
+    ///
+    /// # Errors
+    /// The error reply, if the value has another type.
+    pub(super) fn take<C: Collected>(&mut self) -> Result<C, Reply> {
+        if let Some(collection) = self.content.collection.take() {
+            return C::of(collection).map_err(|other| {
+                self.content.collection = Some(other);
+                Reply::wrong_type()
+            });
+        }
+        match &self.content.held {
+            None => Ok(C::default()),
+            Some(held) if held.kind == C::KIND => {
+                self.content.is_borrowed = true;
+                C::decode(&held.value).map_err(|damaged| Reply::Error(damaged.to_string()))
+            }
+            Some(_) => Err(Reply::wrong_type()),
+        }
+    }
+
+    /// Returns a collection that was not changed.
+    pub(super) fn keep(&mut self, collection: impl Collected) {
+        // Without a value nothing is kept: it would look like an existing one.
+        self.content.collection = (!collection.is_empty()).then(|| collection.into());
+    }
+
+    /// Sets a collection and keeps the expiry. An empty one is deleted.
+    pub(super) fn put<C: Collected>(&mut self, collection: C, now: Millis) {
+        let held = Held {
+            value: Bytes::new(),
+            kind: C::KIND,
+            expires_at: self.content.held.as_ref().and_then(|held| held.expires_at),
+        };
+        let (expiries, is_borrowed) = (self.content.expiries.take(), self.content.is_borrowed);
+        self.set(held.unless_expired(now).filter(|_| !collection.is_empty()));
+        if self.content.held.is_some() {
+            if C::KIND == Kind::Hash {
+                self.content.expiries = expiries;
+            }
+            self.content.collection = Some(collection.into());
+            (self.content.is_apart, self.content.is_borrowed) = (true, is_borrowed);
+        }
+    }
+
+    /// Random numbers for the next command.
+    pub(super) const fn draws(&mut self, context: Context<'_>) -> Draw {
+        self.draws += 1;
+        Draw::new(context.seed.rotate_left(32) ^ self.draws)
+    }
+
+    fn on_write(&mut self) {
+        (self.is_changed, self.written) = (true, None);
+        self.version.on_write();
+    }
+
+    /// The content that a record gets.
+    fn stored(&self) -> &Content {
+        self.written.as_deref().unwrap_or(&self.content)
+    }
+
+    /// The content, to remove something from it that has expired.
+    fn expiring(&mut self) -> &mut Content {
+        if self.written.is_none() && !self.version.is_private() {
+            self.written = Some(Box::new(self.content.clone()));
+        }
+        &mut self.content
+    }
+
+    /// Encodes the collection if it is newer than the value.
+    fn encode(&mut self) {
+        if let (true, Some(held), Some(collection)) = (
+            self.content.is_apart,
+            &mut self.content.held,
+            &self.content.collection,
+        ) {
+            held.value = collection.encode();
+        }
+        self.content.is_apart = false;
+    }
+}
+
+/// How long a locked key stays at least if it would expire: longer than transactions are decided.
+pub(super) const LOCKED_MS_MAX: u64 = 3_600_000;
+/// To remove one field takes about as long as to copy this many.
+const REMOVAL_COST: usize = 16;

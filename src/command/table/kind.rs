@@ -1,0 +1,149 @@
+//! What is known of commands by their kind.
+
+use super::{CommandFacts, CommandKind, FACTS, Length};
+use crate::command::error::{CommandError, OPTIONS_MAX};
+use crate::resp::{Args, integer};
+
+impl CommandKind {
+    /// The command with this name, in upper or lower case.
+    #[must_use]
+    pub fn of(name: &[u8]) -> Option<Self> {
+        let mut lower = [0; NAME_BYTES_MAX];
+        let lower = lower.get_mut(..name.len())?;
+        for (lower, byte) in lower.iter_mut().zip(name) {
+            *lower = byte.to_ascii_lowercase();
+        }
+        Self::of_lower(lower)
+    }
+
+    /// Its properties.
+    #[must_use]
+    pub const fn facts(self) -> &'static CommandFacts {
+        const ALL: &[CommandFacts] = &FACTS;
+        &ALL[self as usize]
+    }
+
+    /// Whether it may create a key. Others only delete keys, or change when they expire.
+    #[must_use]
+    pub const fn may_create(self) -> bool {
+        !matches!(
+            self,
+            Self::Del | Self::Unlink | Self::GetDel | Self::DelEx | Self::DelIfEq | Self::Persist
+        ) && !matches!(
+            self,
+            Self::Expire | Self::PExpire | Self::ExpireAt | Self::PExpireAt | Self::GetEx
+        )
+    }
+
+    /// Its name, in lower case.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        self.facts().name
+    }
+
+    /// Whether it may change the value of a key.
+    #[must_use]
+    pub fn is_write(self) -> bool {
+        self.facts().flags.contains(&"write")
+    }
+
+    /// Whether it accepts this number of arguments, including its name.
+    pub(crate) fn takes(self, args: usize) -> bool {
+        let arity = self.facts().arity;
+        let count = usize::from(arity.unsigned_abs());
+        args == count || (arity < 0 && args > count)
+    }
+
+    /// The most arguments that it accepts.
+    pub(crate) const fn args_max(self) -> usize {
+        match self.facts().length {
+            Length::Few => OPTIONS_MAX,
+            Length::Wide => WIDE_ARGS_MAX,
+            Length::Many | Length::List => usize::MAX,
+        }
+    }
+
+    /// Whether its arguments are stored with it. If there are many, they are packed before it is
+    /// parsed.
+    #[must_use]
+    pub fn has_list(self) -> bool {
+        self.facts().length == Length::List
+    }
+}
+
+/// The properties of all commands.
+pub fn commands() -> impl ExactSizeIterator<Item = &'static CommandFacts> + Clone {
+    CommandKind::ALL.iter().map(|kind| kind.facts())
+}
+
+/// The keys in the arguments of a command.
+///
+/// # Errors
+/// If there is no such command, it has no keys, or too few arguments.
+pub fn keys_in(args: Args<'_>) -> Result<Vec<&[u8]>, CommandError> {
+    let kind = CommandKind::of(args.word(0)).ok_or(CommandError::GetKeys(NO_COMMAND))?;
+    let facts = kind.facts();
+    let numkeys = facts.numkeys;
+    let has_subcommands = matches!(kind, CommandKind::Object | CommandKind::Memory);
+    if facts.first_key == 0 && numkeys.is_none() && !(has_subcommands && args.len() > 2) {
+        return Err(CommandError::GetKeys(NO_KEYS));
+    }
+    if !kind.takes(args.len()) {
+        return Err(CommandError::GetKeys(WRONG_COUNT));
+    }
+    let last = match facts.last_key {
+        last @ ..0 => args.len().saturating_sub(usize::from(last.unsigned_abs())),
+        last => usize::from(last.unsigned_abs()),
+    };
+    let step = usize::from(facts.key_step.unsigned_abs()).max(1);
+    let places = match numkeys {
+        Some(place) => {
+            let count = integer(args.word(place)).and_then(|count| usize::try_from(count).ok());
+            // As in Redis, a wrong number means that there are no keys.
+            let words = count.and_then(|count| count.checked_mul(step));
+            let words = words.filter(|words| *words < args.len() - place);
+            (place + 1..place + 1 + words.unwrap_or(0)).step_by(step)
+        }
+        None if has_subcommands => (2..3).step_by(1),
+        None => (usize::from(facts.first_key.unsigned_abs())..last + 1).step_by(step),
+    };
+    // The one that gets the result, if there are others.
+    let target = (numkeys.is_some() && facts.first_key > 0).then(|| args.word(1));
+    let keys = places.map(|place| args.word(place));
+    Ok(target.into_iter().chain(keys).collect())
+}
+
+/// More than the keys of the largest transaction, each with a weight.
+const WIDE_ARGS_MAX: usize = 100_000;
+const NAME_BYTES_MAX: usize = 16;
+
+const NO_COMMAND: &str = "Invalid command specified";
+const NO_KEYS: &str = "The command has no key arguments";
+const WRONG_COUNT: &str = "Invalid number of arguments specified for command";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn commands_are_found_by_their_names_in_any_case() {
+        for (kind, facts) in CommandKind::ALL.into_iter().zip(commands()) {
+            assert_eq!(facts.name, kind.name());
+            assert_eq!(CommandKind::of(facts.name.as_bytes()), Some(kind));
+            let upper = facts.name.to_ascii_uppercase();
+            assert_eq!(CommandKind::of(upper.as_bytes()), Some(kind));
+        }
+        assert_eq!(CommandKind::of(b"gEt"), Some(CommandKind::Get));
+        assert_eq!(CommandKind::of(b"nosuchcommand-that-is-long"), None);
+    }
+
+    #[test]
+    fn every_command_is_documented() {
+        let page = include_str!("COMMANDS.md");
+        let table: String = page.lines().filter(|line| line.starts_with('|')).collect();
+        for facts in commands() {
+            let name = format!("`{}`", facts.name.to_ascii_uppercase());
+            assert!(table.contains(&name), "{name} is not in COMMANDS.md");
+        }
+    }
+}

@@ -1,0 +1,47 @@
+//! Commands of Redis that are not supported on purpose.
+
+/// The name of such a command, and the reason. `name` may be followed by a subcommand.
+pub(crate) fn refused(name: &[u8]) -> Option<(&'static str, &'static str)> {
+    let mut all = REFUSED
+        .iter()
+        .flat_map(|(names, why)| names.iter().map(move |name| (*name, *why)));
+    all.find(|(refused, _)| name.eq_ignore_ascii_case(refused.as_bytes()))
+}
+
+/// Names, and why they are not supported.
+#[rustfmt::skip]
+const REFUSED: &[(&[&str], &str)] = &[
+    (&["DUMP", "RESTORE", "MIGRATE"], "the format is that of Redis's own memory"),
+    (&["MOVE"], "read the value and set it in the other database"),
+    (&["SWAPDB"], "databases are prefixes of keys in one ring"),
+    (&["DEBUG"], "it would stop a node that others count on"),
+    (&["SAVE", "BGSAVE", "BGREWRITEAOF", "LASTSAVE", "WAITAOF"], "contents live in memory, on several nodes"),
+    (&["SHUTDOWN"], "stop it with SIGTERM, as `systemctl stop quorate` does"),
+    (&["REPLICAOF", "SLAVEOF", "FAILOVER"], "every node takes writes, none is a primary"),
+    (
+        &["BLPOP", "BRPOP", "BLMOVE", "BRPOPLPUSH", "BLMPOP", "BZPOPMIN", "BZPOPMAX", "BZMPOP"],
+        "no command waits for an element; subscribe to a channel, or retry after a pause",
+    ),
+    (
+        &[
+            "XADD", "XREAD", "XRANGE", "XREVRANGE", "XLEN", "XDEL", "XTRIM", "XGROUP", "XREADGROUP", "XACK", "XCLAIM",
+            "XAUTOCLAIM", "XPENDING", "XINFO", "XSETID",
+        ],
+        "a cache may evict a stream that others still read; use a message queue",
+    ),
+    (
+        &[
+            "GEOADD", "GEODIST", "GEOHASH", "GEOPOS", "GEOSEARCH", "GEOSEARCHSTORE", "GEORADIUS", "GEORADIUS_RO",
+            "GEORADIUSBYMEMBER", "GEORADIUSBYMEMBER_RO",
+        ],
+        "there are no geospatial indexes; keep geohashes in a sorted set",
+    ),
+    (&["PFADD", "PFCOUNT", "PFMERGE"], "there are no HyperLogLogs; count the members of a set"),
+    (&["FCALL", "FCALL_RO"], "send scripts with EVAL"),
+    (&["SORT", "SORT_RO"], "sort in the application, or use a sorted set"),
+    (&["ACL"], "there is one user, whose password is in `resp_password_file`"),
+    (
+        &["CLIENT TRACKING", "CLIENT CACHING", "CLIENT GETREDIR", "CLIENT TRACKINGINFO"],
+        "nodes do not track the keys that clients cache; subscribe to keyspace notifications",
+    ),
+];

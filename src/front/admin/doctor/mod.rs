@@ -1,0 +1,315 @@
+//! The checks of `quorate doctor`: problems of a node and of its cluster as it sees it, with advice.
+
+mod cluster;
+mod machine;
+mod reloads;
+
+use std::fmt::Display;
+use std::fs;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+pub use self::reloads::ReloadWatch;
+use super::certificates::{CertificateWatch, ending, ignored};
+use crate::cluster::membership::Load;
+use crate::cluster::status::NodeStatus;
+use crate::env::SchedulerWatch;
+use crate::front::resp_server::RespServer;
+use crate::net::Endpoint;
+use crate::ring::Member;
+
+/// The severity of a finding.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// As it should be.
+    Ok,
+    /// It works, but should be improved or may fail soon.
+    Warning,
+    /// Something is wrong.
+    Problem,
+}
+
+/// The result of one check. Field names are part of the JSON output of `quorate doctor`: do not change them.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finding {
+    /// What was checked.
+    pub check: String,
+    /// How bad it is.
+    pub severity: Severity,
+    /// What was found.
+    pub found: String,
+    /// What to do about it.
+    pub advice: Option<String>,
+}
+
+/// All findings of one node.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DoctorReport {
+    /// The node that ran the checks.
+    #[serde(rename = "self")]
+    pub self_id: String,
+    /// The worst first.
+    pub findings: Vec<Finding>,
+}
+
+/// Settings of the node that the checks need.
+#[derive(Debug, Clone)]
+pub struct Config {
+    /// The data directory of the node.
+    pub data_dir: PathBuf,
+    /// How much disk space its hints may take.
+    pub hint_bytes_max: u64,
+    /// TCP addresses that it listens on, with their configuration keys.
+    pub listens: Vec<(&'static str, SocketAddr)>,
+}
+
+/// Runs the checks.
+#[derive(Debug, Clone)]
+pub struct Doctor {
+    /// The node.
+    pub status: NodeStatus,
+    /// Its connections to peers.
+    pub endpoint: Endpoint,
+    /// Its certificates.
+    pub certificates: Arc<CertificateWatch>,
+    /// Its Redis clients.
+    pub resp: RespServer,
+    /// Its settings.
+    pub config: Arc<Config>,
+    /// What reloads of its configuration have not applied.
+    pub reloads: Arc<ReloadWatch>,
+    /// Scheduling delays of its threads.
+    pub scheduler: Arc<SchedulerWatch>,
+}
+
+impl Finding {
+    /// A check without problems.
+    #[must_use]
+    pub fn ok(check: &str, found: impl Into<String>) -> Self {
+        Self {
+            check: check.to_owned(),
+            severity: Severity::Ok,
+            found: found.into(),
+            advice: None,
+        }
+    }
+
+    /// See [`Severity::Warning`].
+    #[must_use]
+    pub fn warning(check: &str, found: impl Into<String>, advice: impl Into<String>) -> Self {
+        Self {
+            severity: Severity::Warning,
+            advice: Some(advice.into()),
+            ..Self::ok(check, found)
+        }
+    }
+
+    /// See [`Severity::Problem`].
+    #[must_use]
+    pub fn problem(check: &str, found: impl Into<String>, advice: impl Into<String>) -> Self {
+        Self {
+            severity: Severity::Problem,
+            ..Self::warning(check, found, advice)
+        }
+    }
+}
+
+impl Doctor {
+    /// Runs all checks now.
+    pub async fn examine(&self) -> DoctorReport {
+        self.status.clocks.probe_all().await;
+        let mut findings = self.members();
+        findings.extend(self.membership());
+        findings.extend(self.refusals());
+        findings.extend(self.quorums());
+        findings.extend(self.ring().await);
+        findings.extend(self.zones());
+        findings.extend(self.settings());
+        findings.extend(self.reloads.findings());
+        findings.extend(self.clocks());
+        findings.extend(self.certificates());
+        findings.extend(self.disk());
+        findings.extend(self.limits());
+        findings.extend(self.ports().await);
+        findings.extend(self.memory());
+        findings.extend(self.threads());
+        findings.extend(self.replicas());
+        findings.extend(self.requests());
+        findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
+        DoctorReport {
+            self_id: self.status.self_id.to_string(),
+            findings,
+        }
+    }
+
+    fn others(&self) -> Vec<Member> {
+        let view = self.status.coordinator.view();
+        let members = view.members().iter();
+        let others = members.filter(|member| member.id != self.status.self_id);
+        others.cloned().collect()
+    }
+
+    fn load_of(&self, member: &Member) -> Option<Load> {
+        self.status.membership.loads().get(&member.id).cloned()
+    }
+
+    fn certificates(&self) -> Vec<Finding> {
+        const CHECK: &str = "certificates";
+        let now = self.status.env.clock.wall();
+        let credentials = self.endpoint.credentials();
+        let own = &self.status.self_id;
+        let mut findings = Vec::new();
+        for (which, until) in self.certificates.ends(&credentials, now) {
+            let (whose, advice) = match which {
+                "ca" => (
+                    "an authority in ca_file".to_owned(),
+                    "replace the authority in three steps: certs/README.md".to_owned(),
+                ),
+                "resp" => (
+                    "the certificate for Redis clients (resp_tls_cert)".to_owned(),
+                    "renew it: the node loads the new file automatically".to_owned(),
+                ),
+                _ => (
+                    format!("the certificate of this node, {own}, or its chain (cert_file)"),
+                    format!(
+                        "`quorate certs issue --node {own} --force` where the authority is, and copy \
+                         certificate and key here: the node loads them automatically"
+                    ),
+                ),
+            };
+            if let Some(found) = ending(&whose, until, now) {
+                findings.push(Finding::problem(CHECK, found, advice));
+            }
+        }
+        for member in self.others() {
+            let until = self
+                .load_of(&member)
+                .and_then(|load| load.certificate_end());
+            let whose = format!("the certificate of {}", member.id);
+            if let Some(found) = until.and_then(|until| ending(&whose, until, now)) {
+                let advice = format!(
+                    "`quorate certs issue --node {} --force` where the authority is, and copy both \
+                     files to its machine",
+                    member.id
+                );
+                findings.push(Finding::problem(CHECK, found, advice));
+            }
+        }
+        if let Some(error) = self.certificates.error() {
+            let found = format!("the files have changed and cannot be used: {error}");
+            let advice = "correct them; until then the node continues with the previous ones";
+            findings.push(Finding::problem(CHECK, found, advice));
+        }
+        let revocations = credentials.revocations();
+        for (found, advice) in ignored(&credentials, now) {
+            findings.push(Finding::warning(CHECK, found, advice));
+        }
+        if revocations.next_update().is_some_and(|due| due < now) {
+            let found = "the revocation list in crl_file is due for renewal; it is still in effect";
+            let advice = "renew it: `quorate certs revoke --dir DIR` without a name does that";
+            findings.push(Finding::warning(CHECK, found, advice));
+        }
+        if findings.is_empty() {
+            let found = format!("none expires soon, {} revoked", revocations.len());
+            findings.push(Finding::ok(CHECK, found));
+        }
+        findings
+    }
+
+    fn replicas(&self) -> Vec<Finding> {
+        const CHECK: &str = "replicas";
+        let mut findings = Vec::new();
+        let syncing = self.status.syncing_partitions();
+        if self.status.replica.is_waiting_for_room() {
+            let found =
+                "partitions cannot be copied from other home nodes: there is no memory for them";
+            let advice = "raise the memory limit, delete keys, or add nodes; this node serves what it \
+                          holds, and continues automatically when there is memory";
+            findings.push(Finding::problem(CHECK, found, advice));
+        } else if syncing > 0 {
+            let partitions = quantity(syncing, "partition");
+            let found = format!("this node is still syncing {partitions} after its start");
+            let advice = "wait, and restart no other node until it is done; if it does not finish, \
+                          other home nodes are down";
+            findings.push(Finding::warning(CHECK, found, advice));
+        }
+        findings.extend(self.syncing_peers());
+        let differing = self.status.anti_entropy.differing();
+        if differing > 0 {
+            let partitions = quantity(differing, "partition");
+            let found = format!("other home nodes have different data in {partitions}");
+            let advice = "they are being repaired: `quorate repair status --watch`";
+            findings.push(Finding::warning(CHECK, found, advice));
+        }
+        let hints = self.status.hints();
+        if hints.count > 0 {
+            let homes: Vec<_> = hints.homes.iter().map(|home| home.node.as_str()).collect();
+            let found = format!(
+                "this node stores {} for {}, {} of {}",
+                quantity(hints.count, "hint"),
+                homes.join(", "),
+                size(hints.bytes),
+                size(hints.bytes_max)
+            );
+            let advice = "they are replayed as soon as that node can be reached: `quorate hints`";
+            findings.push(Finding::warning(CHECK, found, advice));
+        }
+        if findings.is_empty() {
+            findings.push(Finding::ok(CHECK, "in sync, no differences, no hints"));
+        }
+        findings
+    }
+
+    fn requests(&self) -> Vec<Finding> {
+        const CHECK: &str = "requests";
+        let since = self.status.env.clock.wall().0.saturating_sub(LATELY_MS);
+        let entries = self.resp.slow_entries(usize::MAX).into_iter();
+        let recent = entries.filter(|entry| entry.at_ms >= since && entry.error.is_some());
+        match recent.count() {
+            0 => vec![Finding::ok(
+                CHECK,
+                "none logged as failed in the last five minutes",
+            )],
+            failed => {
+                let found = format!("{failed} logged as failed in the last five minutes");
+                let advice = "`quorate slowlog` shows which and why";
+                vec![Finding::warning(CHECK, found, advice)]
+            }
+        }
+    }
+}
+
+/// The number of files that this process has open.
+pub(super) fn open_files() -> Option<u64> {
+    Some(fs::read_dir("/proc/self/fd").ok()?.count() as u64)
+}
+
+#[expect(clippy::cast_precision_loss, reason = "for people to read, two digits")]
+fn seconds(ms: u64) -> String {
+    match ms {
+        0..1_000 => format!("{ms} ms"),
+        _ => format!("{:.1} s", ms as f64 / 1_000.0),
+    }
+}
+
+#[expect(clippy::cast_precision_loss, reason = "for people to read, two digits")]
+fn size(bytes: u64) -> String {
+    match bytes {
+        0..1_048_576 => format!("{:.1} KiB", bytes as f64 / 1_024.0),
+        1_048_576..1_073_741_824 => format!("{:.1} MiB", bytes as f64 / 1_048_576.0),
+        _ => format!("{:.1} GiB", bytes as f64 / 1_073_741_824.0),
+    }
+}
+
+/// A number with its noun: "1 node", "2 nodes".
+fn quantity(number: impl Display, noun: &str) -> String {
+    let number = number.to_string();
+    let ending = if number == "1" { "" } else { "s" };
+    format!("{number} {noun}{ending}")
+}
+
+const LATELY_MS: u64 = 5 * 60 * 1_000;

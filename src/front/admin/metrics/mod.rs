@@ -1,0 +1,191 @@
+//! `/metrics`: collects the metrics of all modules on each request.
+
+mod process;
+mod text;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::text::{encode_eof, encode_registry};
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder, NoLabelSet};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Registry;
+
+pub use self::text::TextFormat;
+use super::certificates::CertificateWatch;
+use crate::cluster::status::NodeStatus;
+use crate::env::SchedulerWatch;
+use crate::front::resp_server::RespServer;
+use crate::model::{HistogramFamily, Metric, MetricValue};
+use crate::net::Endpoint;
+
+/// Sources of the metrics that [`NodeStatus`] does not have.
+#[derive(Debug, Clone)]
+pub struct Metrics {
+    /// Connections to peers.
+    pub endpoint: Endpoint,
+    /// The RESP server.
+    pub resp: RespServer,
+    /// Expiry and reloads of the certificates.
+    pub certificates: Arc<CertificateWatch>,
+    /// Scheduling delays of threads.
+    pub scheduler: Arc<SchedulerWatch>,
+}
+
+impl Metrics {
+    /// All metrics as text.
+    pub fn render(&self, status: &NodeStatus, format: TextFormat) -> Result<String, fmt::Error> {
+        let credentials = self.endpoint.credentials();
+        let rows = [
+            status.metrics(),
+            self.endpoint.metrics(),
+            self.resp.stats().metrics(),
+            self.resp.memory().metrics(),
+            self.certificates
+                .metrics(&credentials, status.env.clock.wall()),
+            process::metrics(),
+        ];
+        let mut registry = Registry::with_prefix("quorate");
+        registry.register_collector(Box::new(Rows(with_aliases(rows.concat()))));
+        for family in [self.resp.stats().histograms(), self.scheduler.histograms()] {
+            registry.register_collector(Box::new(Histograms(family)));
+        }
+        registry.register_collector(Box::new(Rows(self.scheduler.metrics())));
+        // Standard process metrics have no prefix.
+        let mut standard = Registry::default();
+        let rows = process::standard_metrics(status.started_at);
+        standard.register_collector(Box::new(Rows(rows)));
+        let mut text = String::new();
+        encode_registry(&mut text, &registry)?;
+        encode_registry(&mut text, &standard)?;
+        encode_eof(&mut text)?;
+        Ok(format.convert(text))
+    }
+}
+
+/// Adds the names under which the first release exported some metrics.
+fn with_aliases(mut rows: Vec<Metric>) -> Vec<Metric> {
+    for (present, name, help) in ALIASES {
+        let row = rows.iter().find(|row| row.name == present).cloned();
+        rows.extend(row.map(|row| Metric { name, help, ..row }));
+    }
+    rows
+}
+
+const ALIASES: [(&str, &str, &str); 7] = [
+    (
+        "hints_stored",
+        "hints_kept",
+        "Deprecated: use quorate_hints_stored_total",
+    ),
+    (
+        "partitions_syncing",
+        "partitions_unsure",
+        "Deprecated: use quorate_partitions_syncing",
+    ),
+    (
+        "update_prepares",
+        "update_promises_asked",
+        "Deprecated: use quorate_update_prepares_total",
+    ),
+    (
+        "update_accepts",
+        "update_results_given",
+        "Deprecated: use quorate_update_accepts_total",
+    ),
+    (
+        "update_retries",
+        "update_rounds_again",
+        "Deprecated: use quorate_update_retries_total",
+    ),
+    (
+        "updates_applied",
+        "updates_made",
+        "Deprecated: use quorate_updates_applied_total",
+    ),
+    (
+        "updates_not_applied",
+        "updates_not_made",
+        "Deprecated: use quorate_updates_not_applied_total",
+    ),
+];
+
+/// Encodes metrics; those with the same name become one family.
+#[derive(Debug)]
+struct Rows(Vec<Metric>);
+
+impl Collector for Rows {
+    fn encode(&self, mut out: DescriptorEncoder<'_>) -> fmt::Result {
+        let mut named: BTreeMap<&str, Vec<&Metric>> = BTreeMap::new();
+        for row in &self.0 {
+            named.entry(row.name).or_default().push(row);
+        }
+        for (name, rows) in named {
+            let kind = match rows[0].value {
+                MetricValue::Count(_) | MetricValue::Total(_) => MetricType::Counter,
+                MetricValue::Gauge(_) | MetricValue::Fraction(_) => MetricType::Gauge,
+            };
+            let mut family = out.encode_descriptor(name, rows[0].help, None, kind)?;
+            if let [row] = rows[..]
+                && row.labels.is_empty()
+            {
+                encode_value(row.value, family)?;
+                continue;
+            }
+            for row in rows {
+                encode_value(row.value, family.encode_family(&row.labels)?)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn encode_value(value: MetricValue, encoder: MetricEncoder<'_>) -> fmt::Result {
+    match value {
+        MetricValue::Count(value) => ConstCounter::new(value).encode(encoder),
+        MetricValue::Total(value) => ConstCounter::new(value).encode(encoder),
+        MetricValue::Gauge(value) => ConstGauge::new(value).encode(encoder),
+        MetricValue::Fraction(value) => ConstGauge::new(value).encode(encoder),
+    }
+}
+
+/// Encodes a family of histograms.
+#[derive(Debug)]
+struct Histograms(HistogramFamily);
+
+impl Collector for Histograms {
+    fn encode(&self, mut out: DescriptorEncoder<'_>) -> fmt::Result {
+        let Self(of) = self;
+        let mut family = out.encode_descriptor(of.name, of.help, None, MetricType::Histogram)?;
+        for series in &of.series {
+            let encoder = family.encode_family(&series.labels)?;
+            histogram(encoder, of.bounds_us, &series.counts, series.sum_us)?;
+        }
+        Ok(())
+    }
+}
+
+/// `counts` has one bucket for each bound (in microseconds), and a last one for larger values.
+fn histogram(
+    mut encoder: MetricEncoder<'_>,
+    bounds_us: &[u64],
+    counts: &[u64],
+    sum_us: u64,
+) -> fmt::Result {
+    let bounds = bounds_us.iter().map(|&us| seconds(us));
+    let buckets: Vec<_> = bounds
+        .chain([f64::INFINITY])
+        .zip(counts.iter().copied())
+        .collect();
+    let count = counts.iter().sum();
+    encoder.encode_histogram::<NoLabelSet>(seconds(sum_us), count, &buckets, None)
+}
+
+#[expect(clippy::cast_precision_loss, reason = "metrics are doubles")]
+fn seconds(us: u64) -> f64 {
+    us as f64 / 1e6
+}

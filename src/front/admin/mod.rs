@@ -1,0 +1,629 @@
+//! Admin server: a Unix socket. Each connection sends its requests one after the other.
+//!
+//! Each message is a length (4 bytes, little endian) and `MessagePack` with field names.
+
+pub mod certificates;
+pub mod doctor;
+pub mod http;
+pub mod metrics;
+
+use std::io::{self, Read, Write};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::UnixStream;
+use tokio::sync::Semaphore;
+use tokio::time::timeout;
+use tracing::{debug, warn};
+
+use self::doctor::{Doctor, DoctorReport};
+use super::listen::address::ListenAddress;
+use super::listen::takeover::Takeover;
+use super::listen::unix::bind_unix;
+use super::resp_server::{MemoryReport, RespServer, SlowEntry};
+use crate::cluster::anti_entropy::RepairReport;
+use crate::cluster::change::plan::{PlanRequest, RingPlan};
+use crate::cluster::change::requests::{RingLoss, RingRequest, check_drain};
+use crate::cluster::status::{KeyOwners, NodeStatus, RingStatus};
+use crate::command::{Held, Part, Shown};
+use crate::env::Env;
+use crate::model::{
+    Database, Kind, Millis, NodeId, NodeTag, PartitionId, check_key, check_key_name,
+};
+use crate::net::{AdminAnswer, AdminService};
+use crate::node::coordinator::staleness::StalenessReport;
+use crate::node::coordinator::{Action, Outcome, Request};
+use crate::node::handoff::{Handoff, HintsReport};
+
+/// Answers the requests of administrators.
+#[derive(Debug, Clone)]
+pub struct AdminDesk {
+    /// The node.
+    pub status: NodeStatus,
+    /// Its Redis clients.
+    pub resp: RespServer,
+    /// The checks of `quorate doctor`.
+    pub doctor: Doctor,
+    /// Its replacement by another process.
+    pub takeover: Arc<Takeover>,
+    /// The addresses on which it listens.
+    pub addresses: Vec<ListenAddress>,
+}
+
+/// A request of an administrator.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum AdminRequest {
+    /// The ring as the node sees it.
+    RingStatus,
+    /// How fresh reads are.
+    RingStaleness,
+    /// Run the checks of `quorate doctor`.
+    Doctor,
+    /// Whether requests can be served now.
+    Ready,
+    /// Announce to the other nodes that this one is about to stop, or that it is not.
+    Drain {
+        /// Whether it is about to stop.
+        is_stopping: bool,
+        /// Whether to refuse if requests would lose their quorum. Earlier versions neither send nor read it.
+        #[serde(default)]
+        keeps_quorums: bool,
+    },
+    /// What the node uses its memory for.
+    Memory,
+    /// The newest requests that were slow or failed.
+    Slow {
+        /// How many.
+        count: usize,
+    },
+    /// Clear the slow log.
+    SlowClear,
+    /// The hints that the node stores.
+    Hints,
+    /// How many hints the node stores for another one.
+    HintsFor {
+        /// Its name, or its number if it is no longer in the ring.
+        node: String,
+    },
+    /// Replay the hints for a node now.
+    HintsReplay {
+        /// Its name, or its number if it is no longer in the ring.
+        node: String,
+    },
+    /// Drop the hints for a node.
+    HintsDrop {
+        /// Its name, or its number if it is no longer in the ring.
+        node: String,
+    },
+    /// How far the node's partitions agree with those of other home nodes.
+    Repairs,
+    /// Compare partitions with other home nodes now.
+    RepairRun {
+        /// This partition; `None`: all.
+        partition: Option<u16>,
+        /// With this node; `None`: with all.
+        peer: Option<String>,
+    },
+    /// Cancel the requested comparisons that have not begun.
+    RepairStop,
+    /// Change the ring.
+    Ring(RingRequest),
+    /// Another process of this node takes over. Only on the admin socket.
+    TakeOver,
+    /// What a change of the ring would move.
+    RingPlan(PlanRequest),
+    /// The home nodes of a key.
+    RingOwners {
+        /// The key.
+        key: String,
+    },
+    /// The value of a key.
+    Get {
+        /// The key.
+        #[serde(with = "serde_bytes")]
+        key: Vec<u8>,
+    },
+    /// Set a key.
+    Set {
+        /// The key.
+        #[serde(with = "serde_bytes")]
+        key: Vec<u8>,
+        /// The value.
+        #[serde(with = "serde_bytes")]
+        value: Vec<u8>,
+        /// Its time to live, in milliseconds.
+        ttl_ms: Option<u64>,
+    },
+    /// Delete a key.
+    Delete {
+        /// The key.
+        #[serde(with = "serde_bytes")]
+        key: Vec<u8>,
+    },
+    /// What is given up if the nodes with these names are removed by force.
+    RingLoss(Vec<String>),
+    /// The addresses on which the node listens.
+    Addresses,
+    /// The length of the longest value that the node takes.
+    ValueLimit,
+    /// Whether the application may start.
+    Started,
+}
+
+/// The answer to an [`AdminRequest`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[expect(clippy::large_enum_variant, reason = "each is encoded at once")]
+pub enum AdminReply {
+    /// To `RingStatus`.
+    RingStatus(RingStatus),
+    /// To `RingStaleness`.
+    RingStaleness(StalenessReport),
+    /// To `Doctor`.
+    Doctor(DoctorReport),
+    /// To `Ready`: why not, if not.
+    Ready(Option<String>),
+    /// To `Drain`.
+    Drained,
+    /// To `Memory`.
+    Memory(MemoryReport),
+    /// To `Slow`: the newest first.
+    Slow(Vec<SlowEntry>),
+    /// To `SlowClear`: how many there were.
+    SlowCleared(usize),
+    /// To `Hints`.
+    Hints(HintsReport),
+    /// To `HintsFor`, `HintsReplay` and `HintsDrop`: how many hints there were.
+    HintsCount(u64),
+    /// To `Repairs`.
+    Repairs(RepairReport),
+    /// To `RepairRun`: how many comparisons will run; to `RepairStop`: how many were cancelled.
+    RepairCount(usize),
+    /// To `Ring`: the change runs in the background.
+    RingRequested,
+    /// To `TakeOver`: the sockets follow, then the connections of clients. The stream ends when the ports and files of
+    /// the process are free, at the latest with the process.
+    TakenOver,
+    /// To `RingPlan`.
+    RingPlan(RingPlan),
+    /// To `RingOwners`.
+    RingOwners(KeyOwners),
+    /// To `Get`.
+    Value(Option<ByteBuf>),
+    /// To `Get`, of a collection: its entries. Each field of a hash is followed by its value, each member of a sorted set
+    /// by its score.
+    Collection(Kind, Vec<ByteBuf>),
+    /// To `Set`.
+    Written,
+    /// To `Delete`: whether there was a value.
+    Deleted(bool),
+    /// To a request that failed or cannot be decoded.
+    Error(String),
+    /// To `RingLoss`.
+    RingLoss(RingLoss),
+    /// To `Addresses`.
+    Addresses(Vec<ListenAddress>),
+    /// To `ValueLimit`.
+    ValueLimit(u64),
+    /// To `Started`.
+    Started(bool),
+}
+
+/// Starts the server; it runs until the tasks of the environment end.
+pub fn serve(path: &Path, desk: AdminDesk, env: &Env) -> io::Result<()> {
+    let listener = bind_unix(path, SOCKET_MODE)?;
+    let tasks = env.tasks.clone();
+    let (places, turns) = (
+        Arc::new(Semaphore::new(SESSIONS_MAX)),
+        Arc::new(Semaphore::new(1)),
+    );
+    env.tasks.spawn(async move {
+        loop {
+            // The semaphore is never closed. Connections over the limit are accepted later.
+            let place = Arc::clone(&places).acquire_owned().await;
+            match listener.accept().await {
+                Ok((stream, _)) => {
+                    let (desk, turns) = (desk.clone(), Arc::clone(&turns));
+                    tasks.spawn(async move {
+                        let _place = place;
+                        match timeout(SESSION_MAX, talk(stream, &desk, &turns)).await {
+                            Ok(Ok(())) => {}
+                            Ok(Err(error)) => debug!(%error, "admin connection lost"),
+                            Err(_) => debug!("an admin connection stayed open for too long"),
+                        }
+                    });
+                }
+                Err(error) => {
+                    warn!(%error, "cannot accept an admin connection");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    });
+    Ok(())
+}
+
+/// Sends a request to a node and waits for its reply. Blocks the thread.
+pub fn ask(mut stream: impl Read + Write, request: &AdminRequest) -> io::Result<AdminReply> {
+    stream.write_all(&framed(encode_body(request)?)?)?;
+    let mut length = [0; LENGTH_BYTES];
+    stream.read_exact(&mut length)?;
+    let mut body = vec![0; checked_length(length)?];
+    stream.read_exact(&mut body)?;
+    decode(&body)
+}
+
+/// Sends a request to a node through its socket and waits for its reply.
+pub async fn ask_async(stream: &mut UnixStream, request: &AdminRequest) -> io::Result<AdminReply> {
+    stream.write_all(&framed(encode_body(request)?)?).await?;
+    let mut length = [0; LENGTH_BYTES];
+    stream.read_exact(&mut length).await?;
+    let mut body = vec![0; checked_length(length)?];
+    stream.read_exact(&mut body).await?;
+    decode(&body)
+}
+
+impl AdminService for AdminDesk {
+    fn answer(self: Arc<Self>, request: Vec<u8>) -> AdminAnswer {
+        Box::pin(async move { answer_encoded(&request, &self).await })
+    }
+}
+
+async fn answer_encoded(request: &[u8], desk: &AdminDesk) -> Vec<u8> {
+    let reply = match decode(request) {
+        Ok(request) => answer(request, desk).await,
+        Err(error) => AdminReply::Error(format!("not an admin request: {error}")),
+    };
+    encode_body(&reply).unwrap_or_default()
+}
+
+/// Encodes a request for [`crate::net::call_node`].
+pub fn encode_request(request: &AdminRequest) -> io::Result<Vec<u8>> {
+    encode_body(request)
+}
+
+/// Decodes the reply that [`crate::net::call_node`] has returned.
+pub fn decode_reply(body: &[u8]) -> io::Result<AdminReply> {
+    decode(body)
+}
+
+/// Serves one connection. `turns` allows one long message at a time, for all connections together.
+async fn talk(mut stream: UnixStream, desk: &AdminDesk, turns: &Semaphore) -> io::Result<()> {
+    // A value, its key and the rest of the message.
+    let message_bytes_max = desk.resp.value_bytes_max() + 2 * SHORT_BYTES_MAX;
+    loop {
+        let mut length = [0; LENGTH_BYTES];
+        // The client has closed the connection, or is idle: then it must make room for others.
+        let Ok(Ok(_)) = timeout(IDLE_MAX, stream.read_exact(&mut length)).await else {
+            return Ok(());
+        };
+        let length = checked_length(length)?;
+        let exchange = async {
+            let mut turn = None;
+            if length > SHORT_BYTES_MAX {
+                // The semaphore is never closed.
+                turn = turns.acquire().await.ok();
+            }
+            let mut message = (&mut stream).take(u64::try_from(length).unwrap_or(u64::MAX));
+            if length > message_bytes_max {
+                tokio::io::copy(&mut message, &mut tokio::io::sink()).await?;
+                let error = AdminReply::Error(
+                    "the request is too long: its value exceeds max_value_bytes".to_owned(),
+                );
+                stream.write_all(&framed(encode_body(&error)?)?).await?;
+                return Ok(false);
+            }
+            let mut body = Vec::new();
+            // It grows with the bytes received, whatever length was announced.
+            message.read_to_end(&mut body).await?;
+            // Long requests are not decoded twice.
+            if turn.is_none() && matches!(decode(&body), Ok(AdminRequest::TakeOver)) {
+                let reply = encode_body(&AdminReply::TakenOver)?;
+                stream.write_all(&framed(reply)?).await?;
+                return Ok(true);
+            }
+            if turn.is_none() && matches!(decode(&body), Ok(AdminRequest::Get { .. })) {
+                turn = turns.acquire().await.ok();
+            }
+            let reply = framed(answer_encoded(&body, desk).await)?;
+            stream.write_all(&reply).await?;
+            drop(turn);
+            Ok::<_, io::Error>(false)
+        };
+        // A request that has begun has more time than an idle connection.
+        if timeout(EXCHANGE_MAX, exchange).await?? {
+            return desk.takeover.hand_over(stream).await;
+        }
+    }
+}
+
+async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
+    let AdminDesk { status, resp, .. } = desk;
+    let (key, action) = match request {
+        AdminRequest::Doctor => return AdminReply::Doctor(desk.doctor.examine().await),
+        AdminRequest::Ready => return readiness(status),
+        AdminRequest::Drain {
+            is_stopping,
+            keeps_quorums,
+        } => return on_drain(is_stopping, keeps_quorums, status).await,
+        AdminRequest::Memory => return AdminReply::Memory(resp.memory_report()),
+        AdminRequest::Slow { count } => return AdminReply::Slow(resp.slow_entries(count)),
+        AdminRequest::SlowClear => return AdminReply::SlowCleared(resp.clear_slow_entries()),
+        AdminRequest::RingStatus => return AdminReply::RingStatus(status.ring()),
+        AdminRequest::RingStaleness => {
+            let coordinator = &status.coordinator;
+            let report = coordinator.staleness().report(coordinator.config().quorum);
+            return AdminReply::RingStaleness(report);
+        }
+        AdminRequest::Hints => return AdminReply::Hints(status.hints()),
+        AdminRequest::HintsFor { node } => return on_hints(&node, status, |_, _| {}),
+        AdminRequest::HintsReplay { node } => {
+            return on_hints(&node, status, |handoff, home| _ = handoff.replay_now(home));
+        }
+        AdminRequest::HintsDrop { node } => {
+            return on_hints(&node, status, |handoff, home| _ = handoff.drop_all(home));
+        }
+        AdminRequest::Repairs => return AdminReply::Repairs(status.repairs()),
+        AdminRequest::RepairRun { partition, peer } => {
+            return on_repair(partition, peer.as_deref(), status);
+        }
+        AdminRequest::RepairStop => {
+            return AdminReply::RepairCount(status.anti_entropy.cancel_wanted());
+        }
+        AdminRequest::Ring(request) => {
+            let changed = status.change_ring(request).await;
+            return or_error(changed, |()| AdminReply::RingRequested);
+        }
+        AdminRequest::RingLoss(names) => return AdminReply::RingLoss(status.ring_loss(&names)),
+        AdminRequest::ValueLimit => {
+            return AdminReply::ValueLimit(desk.resp.value_bytes_max() as u64);
+        }
+        AdminRequest::Started => return AdminReply::Started(*status.has_started.borrow()),
+        AdminRequest::Addresses => return AdminReply::Addresses(desk.addresses.clone()),
+        AdminRequest::TakeOver => return AdminReply::Error(TAKE_OVER_HERE.to_owned()),
+        AdminRequest::RingPlan(request) => {
+            let planned = status.plan_ring(request).await;
+            return or_error(planned, AdminReply::RingPlan);
+        }
+        AdminRequest::RingOwners { key } => {
+            let owners = check_key_name(key.as_bytes()).map(|()| status.owners(&key));
+            return or_error(owners, AdminReply::RingOwners);
+        }
+        AdminRequest::Get { key } => (key, Action::Get),
+        AdminRequest::Delete { key } => (key, Action::Delete),
+        AdminRequest::Set { key, value, ttl_ms } => {
+            let now = status.env.clock.wall();
+            let expires_at = ttl_ms.map(|ms| now.saturating_add(Duration::from_millis(ms)));
+            (
+                key,
+                Action::Set {
+                    value: Bytes::from(value),
+                    expires_at,
+                },
+            )
+        }
+    };
+    carry_out(key, action, status).await
+}
+
+async fn on_drain(is_stopping: bool, keeps_quorums: bool, status: &NodeStatus) -> AdminReply {
+    let begins = is_stopping && !status.is_stopping.load(Ordering::Relaxed);
+    let coordinator = &status.coordinator;
+    if begins
+        && keeps_quorums
+        && let Err(why) = check_drain(
+            &coordinator.view(),
+            coordinator.config().quorum,
+            &status.self_id,
+        )
+    {
+        return AdminReply::Error(why.to_string());
+    }
+    status.drain(is_stopping).await;
+    AdminReply::Drained
+}
+
+fn readiness(status: &NodeStatus) -> AdminReply {
+    AdminReply::Ready(status.readiness().err().map(|why| why.to_string()))
+}
+
+fn or_error<T, E: ToString>(
+    result: Result<T, E>,
+    reply: impl FnOnce(T) -> AdminReply,
+) -> AdminReply {
+    match result {
+        Ok(done) => reply(done),
+        Err(error) => AdminReply::Error(error.to_string()),
+    }
+}
+
+const TAKE_OVER_HERE: &str =
+    "only a process on the same machine can take over, through the admin socket";
+
+/// Carries out one operation on a key, as for a client.
+async fn carry_out(key: Vec<u8>, action: Action, status: &NodeStatus) -> AdminReply {
+    let key = Database::default().key(&key).into_owned();
+    if let Err(error) = check_key(&key) {
+        return AdminReply::Error(error.to_string());
+    }
+    let request = Request {
+        key: Bytes::from(key),
+        action,
+        level: crate::model::Level::Quorum,
+        is_sloppy: true,
+    };
+    match status.coordinator.run(vec![request]).await.outcomes.pop() {
+        Some(outcome) => reply_to(outcome, status.env.clock.wall()),
+        None => AdminReply::Error("the node returned no result".to_owned()),
+    }
+}
+
+/// The reply to an operation on a key.
+pub(crate) fn reply_to(outcome: Outcome, now: Millis) -> AdminReply {
+    match outcome {
+        Outcome::Value(value) => AdminReply::Value(value.map(ByteBuf::from)),
+        Outcome::Collection(kind, value) => {
+            let text = |part: Part<'_>| match part {
+                Part::Pair => ByteBuf::new(),
+                Part::Bytes(bytes) => ByteBuf::from(bytes),
+                Part::Score(text) | Part::Text(text) => ByteBuf::from(text),
+            };
+            let held = Held {
+                value,
+                kind,
+                expires_at: None,
+            };
+            match held.without_expired_fields(now) {
+                Some(Held { value, kind, .. }) => {
+                    let shown = Shown::of_value(kind, &value);
+                    AdminReply::Collection(kind, shown.parts(false).map(text).collect())
+                }
+                None => AdminReply::Value(None),
+            }
+        }
+        Outcome::Large(large) => {
+            let value = large.value().clone();
+            reply_to(Outcome::Collection(large.entries().kind(), value), now)
+        }
+        Outcome::Written => AdminReply::Written,
+        Outcome::Deleted(existed) => AdminReply::Deleted(existed),
+        Outcome::Failed(error) => AdminReply::Error(error.to_string()),
+        // No admin request has such a result.
+        Outcome::Summary(_) | Outcome::Expiry { .. } | Outcome::Updated(_) => {
+            AdminReply::Error("the node returned a result of the wrong kind".to_owned())
+        }
+    }
+}
+
+fn on_repair(partition: Option<u16>, peer: Option<&str>, status: &NodeStatus) -> AdminReply {
+    let view = status.coordinator.view();
+    let partition = partition.map(PartitionId);
+    let own = status.self_id.tag();
+    if let Some(partition) = partition {
+        let count = view.params().partitions.count();
+        if u32::from(partition.0) >= count {
+            let last = count - 1;
+            return AdminReply::Error(format!(
+                "there is no partition {partition}, the last one is {last}"
+            ));
+        }
+        if !view.homes(partition).contains(&own) {
+            return AdminReply::Error(format!(
+                "{} is no home of partition {partition}: run this on one of its home nodes",
+                status.self_id
+            ));
+        }
+    }
+    let members = view.members().iter();
+    let mut others = members.filter(|member| member.tag != own);
+    let tag = match peer {
+        None => None,
+        Some(name) => match others.find(|member| *member.id.as_str() == *name) {
+            Some(member) if member.reachable => Some(member.tag),
+            Some(_) => return AdminReply::Error(format!("node `{name}` cannot be reached now")),
+            None => {
+                return AdminReply::Error(format!("there is no other node `{name}` in the ring"));
+            }
+        },
+    };
+    AdminReply::RepairCount(status.anti_entropy.want(partition, tag))
+}
+
+/// Calls `act` for a node if there are hints for it. Replies with their number; zero is no error.
+fn on_hints(node: &str, status: &NodeStatus, act: impl FnOnce(&Handoff, NodeTag)) -> AdminReply {
+    let view = status.coordinator.view();
+    let hints = status.hints().homes.into_iter();
+    let hints = hints.into_iter().find(|home| home.node == node);
+    let member = node.parse::<NodeId>().ok().map(|id| id.tag());
+    let member = member.filter(|&tag| view.member(tag).is_some());
+    // A node that is no longer in the ring is named by its number, and is only known if there are hints for it.
+    let former = || u64::from_str_radix(node, 16).ok().map(NodeTag);
+    let Some(home) = member.or_else(|| hints.as_ref().and_then(|_| former())) else {
+        return AdminReply::Error(format!("there is no node `{node}` in the ring"));
+    };
+    let Some(hints) = hints else {
+        return AdminReply::HintsCount(0);
+    };
+    act(&status.handoff, home);
+    AdminReply::HintsCount(hints.count)
+}
+
+fn encode_body(message: &impl Serialize) -> io::Result<Vec<u8>> {
+    rmp_serde::to_vec_named(message).map_err(io::Error::other)
+}
+
+fn framed(body: Vec<u8>) -> io::Result<Vec<u8>> {
+    let length = u32::try_from(body.len()).map_err(io::Error::other)?;
+    Ok([&length.to_le_bytes(), &body[..]].concat())
+}
+
+fn decode<T: DeserializeOwned>(body: &[u8]) -> io::Result<T> {
+    rmp_serde::from_slice(body).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+}
+
+fn checked_length(length: [u8; LENGTH_BYTES]) -> io::Result<usize> {
+    let bytes = usize::try_from(u32::from_le_bytes(length)).unwrap_or(usize::MAX);
+    if bytes > MESSAGE_BYTES_MAX {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "an admin message is too long",
+        ));
+    }
+    Ok(bytes)
+}
+
+const LENGTH_BYTES: usize = 4;
+/// Enough for a key and a value of the largest `max_value_bytes`.
+const MESSAGE_BYTES_MAX: usize = 600 * 1024 * 1024;
+/// Only the user and the group of the node may administer it.
+const SOCKET_MODE: u32 = 0o660;
+const SESSION_MAX: Duration = Duration::from_secs(3_600);
+const SESSIONS_MAX: usize = 64;
+/// The service manager kills a node whose admin socket does not answer for 20 s (`WatchdogSec`): idle clients must
+/// not occupy all places for that long.
+const IDLE_MAX: Duration = Duration::from_secs(5);
+const EXCHANGE_MAX: Duration = Duration::from_secs(120);
+/// Longer than any message without a value.
+const SHORT_BYTES_MAX: usize = 64 * 1024;
+/// Memory limit of all admin messages, for values of this length: one short message for each connection, and a long
+/// one with its copies.
+#[must_use]
+pub const fn messages_bytes_max(value_bytes_max: usize) -> usize {
+    SESSIONS_MAX * SHORT_BYTES_MAX + 3 * value_bytes_max
+}
+
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_previous_version_and_this_one_read_each_others_plan_requests() {
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        enum Previous {
+            RingPlan {
+                joining: Vec<String>,
+                leaving: Vec<String>,
+            },
+        }
+        let previous = Previous::RingPlan {
+            joining: vec!["a".to_owned()],
+            leaving: Vec::new(),
+        };
+        let present = AdminRequest::RingPlan(PlanRequest {
+            joining: vec!["a".to_owned()],
+            ..PlanRequest::default()
+        });
+        let read: AdminRequest = decode(&encode_body(&previous).unwrap()).unwrap();
+        assert_eq!(read, present);
+        let read: Previous = decode(&encode_body(&present).unwrap()).unwrap();
+        assert_eq!(read, previous);
+    }
+}

@@ -1,0 +1,236 @@
+//! Memory of incomplete commands, for all clients together.
+//!
+//! Each client may have one request of maximum size, and there may be many clients. Beyond a limit, the clients with
+//! the largest incomplete commands are closed, so that the others can continue.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use tokio::sync::Semaphore;
+use tokio::time::{sleep, timeout};
+
+use crate::front::resp_server::state::clients::{Client, Clients};
+use crate::net::Reservation;
+
+/// Counts the input memory of all clients.
+#[derive(Debug)]
+pub(crate) struct Inputs {
+    held: AtomicUsize,
+    /// One permit, for the client that gets the next free memory for a large request. The others wait in order of
+    /// arrival.
+    next: Semaphore,
+    /// How many clients have got memory after a wait.
+    served: AtomicUsize,
+}
+
+/// The input memory of one client, until this is dropped.
+#[derive(Debug)]
+pub(crate) struct HeldInput<'a> {
+    inputs: &'a Inputs,
+    clients: &'a Clients,
+    client: Arc<Client>,
+    bytes: usize,
+    /// The room for the large argument that is arriving.
+    pub(crate) announced: Reservation,
+}
+
+impl Default for Inputs {
+    fn default() -> Self {
+        Self {
+            held: AtomicUsize::new(0),
+            next: Semaphore::new(1),
+            served: AtomicUsize::new(0),
+        }
+    }
+}
+
+impl Inputs {
+    /// Bytes of all clients.
+    pub(crate) fn held(&self) -> usize {
+        self.held.load(Ordering::Relaxed)
+    }
+}
+
+impl<'a> HeldInput<'a> {
+    pub(crate) fn new(inputs: &'a Inputs, clients: &'a Clients, client: Arc<Client>) -> Self {
+        Self {
+            inputs,
+            clients,
+            client,
+            bytes: 0,
+            announced: Reservation::default(),
+        }
+    }
+
+    /// Sets how much the client holds. Returns false if it must be closed, because all clients together hold too much
+    /// and this one is among the largest.
+    pub(crate) fn set(&mut self, bytes: usize, all_max: usize) -> bool {
+        if bytes == self.bytes {
+            return !self.client.is_over_input();
+        }
+        let before = std::mem::replace(&mut self.bytes, bytes);
+        self.client.set_input_bytes(bytes);
+        // Wrapping: adding the two's complement subtracts.
+        let change = bytes.wrapping_sub(before);
+        let all = self.inputs.held.fetch_add(change, Ordering::Relaxed);
+        if bytes > before && all.wrapping_add(change) > all_max {
+            self.clients.close_largest(all_max);
+        }
+        !self.client.is_over_input()
+    }
+
+    /// Waits until there is room for `more` bytes, in order of arrival. But only while the queue moves, and not for ever:
+    /// other clients may never complete their large requests.
+    pub(crate) async fn wait_for_room(&self, more: usize, all_max: usize) {
+        if self.has_room(more, all_max) && self.inputs.next.available_permits() > 0 {
+            return;
+        }
+        let served = &self.inputs.served;
+        let mut turn = pin!(async {
+            let _next = self.inputs.next.acquire().await;
+            while !self.has_room(more, all_max) {
+                sleep(ROOM_WAIT).await;
+            }
+            served.fetch_add(1, Ordering::Relaxed);
+        });
+        for _ in 0..ROOM_WAITS_MAX {
+            let before = served.load(Ordering::Relaxed);
+            let has_room = timeout(STANDSTILL_MAX, turn.as_mut()).await.is_ok();
+            if has_room || served.load(Ordering::Relaxed) == before {
+                return;
+            }
+        }
+    }
+
+    fn has_room(&self, more: usize, all_max: usize) -> bool {
+        let all = self.inputs.held();
+        let others = all.saturating_sub(self.bytes);
+        // The last quarter is for small requests.
+        others <= all_max / 2 || all.saturating_add(more) <= all_max / 4 * 3
+    }
+
+    /// Whether memory is short, so that empty buffers should be freed.
+    pub(crate) fn is_tight(&self, all_max: usize) -> bool {
+        self.inputs.held() > all_max / 2
+    }
+}
+
+impl Drop for HeldInput<'_> {
+    fn drop(&mut self) {
+        self.set(0, usize::MAX);
+    }
+}
+
+/// About the time that a large value takes on a fast link.
+const ROOM_WAIT: Duration = Duration::from_millis(20);
+/// Enough for many large requests.
+const STANDSTILL_MAX: Duration = Duration::from_secs(10);
+/// A minute in all.
+const ROOM_WAITS_MAX: usize = 6;
+/// Time to write one line to a client that may not be reading.
+pub(crate) const EXPLAIN_MAX: Duration = Duration::from_millis(10);
+/// Sent to a client that is closed for this reason.
+pub(crate) const OVER_INPUT: &[u8] =
+    b"-ERR the clients of this node have sent too much that is not finished (client_input_bytes_max)\r\n";
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::Millis;
+
+    #[test]
+    fn the_largest_clients_are_closed_and_the_others_continue() {
+        let (inputs, clients) = (Inputs::default(), Clients::default());
+        let hold = |name: &str| {
+            let client = clients.register(name.to_owned(), String::new(), Millis(0));
+            HeldInput::new(&inputs, &clients, client)
+        };
+        let (mut small, mut large, mut larger) = (hold("a"), hold("b"), hold("c"));
+        assert!(small.set(10, 100) && large.set(40, 100) && larger.set(50, 100));
+        // One byte over the limit: the largest client is closed, not the one that went over it.
+        assert!(small.set(11, 100));
+        assert!(!larger.set(50, 100) && large.set(40, 100));
+        assert!(*larger.client.killed().borrow() && !*large.client.killed().borrow());
+        // What a closed client still holds no longer counts.
+        assert!(small.set(20, 100) && large.set(41, 100));
+        drop(larger);
+        assert_eq!(inputs.held(), 61);
+        assert!(!large.set(90, 100) && small.set(20, 100));
+        drop((small, large));
+        assert_eq!(inputs.held(), 0);
+    }
+
+    /// Finding S4: twenty clients with values of 16 MiB each were closed because of their total.
+    #[tokio::test(start_paused = true)]
+    async fn a_large_request_waits_for_those_before_it_but_not_for_ever() {
+        let (inputs, clients) = (Inputs::default(), Clients::default());
+        let hold = |name: &str| {
+            let client = clients.register(name.to_owned(), String::new(), Millis(0));
+            HeldInput::new(&inputs, &clients, client)
+        };
+        let (mut first, mut second, mut third) = (hold("a"), hold("b"), hold("c"));
+        let now = || crate::env::Clock::monotonic(&crate::env::SystemClock);
+        let start = now();
+        assert!(first.set(60, 100));
+        // A single client may always continue.
+        first.wait_for_room(100, 100).await;
+        assert!(second.set(5, 100) && third.set(5, 100));
+        second.wait_for_room(5, 100).await;
+        assert_eq!(now(), start);
+        let finish = async {
+            sleep(Duration::from_secs(1)).await;
+            assert!(first.set(1, 100));
+        };
+        tokio::join!(second.wait_for_room(40, 100), finish);
+        assert!((1_000..1_100).contains(&(now() - start).as_millis()));
+        assert!(second.set(60, 100));
+        // The second client never completes its request.
+        third.wait_for_room(60, 100).await;
+        assert!((now() - start).as_secs() <= 11);
+    }
+
+    /// Regression test: on a busy machine, the last clients of a queue gave up together, and were closed.
+    #[tokio::test(start_paused = true)]
+    async fn no_client_is_closed_while_the_queue_moves() {
+        let (inputs, clients) = (Inputs::default(), Clients::default());
+        let send = async |number: u8| {
+            let client = clients.register(number.to_string(), String::new(), Millis(0));
+            let mut held = HeldInput::new(&inputs, &clients, client);
+            held.wait_for_room(60, 100).await;
+            assert!(held.set(60, 100));
+            sleep(STANDSTILL_MAX / 3).await;
+            assert!(held.set(60, 100));
+        };
+        futures_util::future::join_all((0..10).map(send)).await;
+    }
+
+    /// Regression test: of many clients that waited, one could be unlucky for ten seconds.
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_comes_later_does_not_get_the_room_first() {
+        let (inputs, clients) = (Inputs::default(), Clients::default());
+        let hold = |name: &str| {
+            let client = clients.register(name.to_owned(), String::new(), Millis(0));
+            HeldInput::new(&inputs, &clients, client)
+        };
+        let (mut first, mut second, third) = (hold("a"), hold("b"), hold("c"));
+        assert!(first.set(70, 100));
+        let has_second = std::cell::Cell::new(false);
+        let wait = async {
+            second.wait_for_room(30, 100).await;
+            assert!(second.set(70, 100));
+            has_second.set(true);
+            sleep(Duration::from_secs(1)).await;
+            assert!(second.set(0, 100));
+        };
+        let come_later = async {
+            // Between two checks of the client that waits.
+            sleep(ROOM_WAIT / 2).await;
+            assert!(first.set(0, 100));
+            third.wait_for_room(30, 100).await;
+            assert!(has_second.get());
+        };
+        tokio::join!(wait, come_later);
+    }
+}

@@ -1,0 +1,244 @@
+//! Commands about this node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use thiserror::Error;
+use tracing::warn;
+
+use super::{command_info, info};
+use crate::command::{Reply, ScriptQuery, ServerCommand};
+use crate::env::available_bytes;
+use crate::front::resp_server::executor::{Executor, replies};
+use crate::front::resp_server::{Config, Shared};
+use crate::model::{EvictionPolicy, MEMORY_MIN};
+use crate::node::pubsub::EventClasses;
+use crate::resp::{Args, integer};
+use crate::text::{SizeUnits, parse_duration, parse_eviction, parse_percent, parse_size};
+
+impl Executor<'_> {
+    /// Runs a command and replies to it. Returns whether it succeeded.
+    pub(crate) async fn run_server(&mut self, command: ServerCommand<'_>) -> bool {
+        use ServerCommand as C;
+        let shared = self.shared;
+        match command {
+            C::Command(query) => {
+                command_info::answer(query, &mut self.output, self.session.protocol()).await;
+            }
+            C::Info { sections } => {
+                let wanted: Vec<&[u8]> = sections.iter().collect();
+                self.reply().verbatim(&info::text(shared, &wanted));
+            }
+            C::ConfigGet { patterns } => {
+                let found = info::config(shared, patterns);
+                let mut reply = self.reply();
+                reply.map(found.len());
+                for (name, value) in found {
+                    reply.bulk(name.as_bytes());
+                    reply.bulk(value.as_bytes());
+                }
+            }
+            C::ConfigSet { pairs } => match config_set(pairs, shared) {
+                Ok(()) => self.reply().simple("OK"),
+                Err(error) => return self.reply_error(&error.to_string()),
+            },
+            C::ConfigResetStat => {
+                shared.stats.reset();
+                self.reply().simple("OK");
+            }
+            C::SlowLog(query) => return self.send_reply(&shared.slow.answer(query)).await,
+            C::MemoryStats => return self.send_reply(&shared.memory_stats()).await,
+            C::LatencyEvents => self.reply().array(0),
+            C::LatencyReset => self.reply().integer(0),
+            C::LatencyDoctor => self.reply().verbatim(LATENCY_DOCTOR),
+            C::Script(query) => return self.script(query).await,
+            C::FunctionFlush => self.reply().simple("OK"),
+            C::Time => replies::encode_reply(
+                &Reply::time(shared.env.clock.wall_micros()),
+                &mut self.reply(),
+            ),
+            // Every write was acknowledged by w replicas before its reply was sent.
+            C::Wait => {
+                let w = shared.coordinator.config().quorum.w();
+                self.reply().integer(i64::from(w) - 1);
+            }
+            C::Help(lines) => {
+                let mut reply = self.reply();
+                reply.array(lines.len());
+                lines.iter().for_each(|line| reply.simple(line));
+            }
+        }
+        true
+    }
+
+    /// Sends a reply that may be long. Returns whether it is not an error.
+    pub(super) async fn send_reply(&mut self, reply: &Reply) -> bool {
+        self.output.hold(reply.bytes());
+        replies::send(reply, &mut self.output, self.session.protocol()).await;
+        self.output.release();
+        !matches!(reply, Reply::Error(_))
+    }
+
+    async fn script(&mut self, query: ScriptQuery<'_>) -> bool {
+        let shared = self.shared;
+        match query {
+            ScriptQuery::Load(source) => {
+                let reply = match self.keep_script(source).await {
+                    Ok(name) => Reply::Bulk(Bytes::from(name)),
+                    Err(error) => error.into(),
+                };
+                self.send_reply(&reply).await
+            }
+            ScriptQuery::Exists(names) => {
+                let mut reply = self.reply();
+                reply.array(names.len());
+                for name in names.iter() {
+                    reply.integer(i64::from(shared.scripts.get(name).is_some()));
+                }
+                true
+            }
+            ScriptQuery::Flush => {
+                shared.scripts.clear();
+                self.reply_simple("OK")
+            }
+            // The writes of a script are applied when it has ended, so it is always safe to kill it.
+            ScriptQuery::Kill if shared.env.tasks.watchdog().kill() => self.reply_simple("OK"),
+            ScriptQuery::Kill => self.reply_error("NOTBUSY No scripts in execution right now."),
+        }
+    }
+}
+
+/// Why `CONFIG SET` changes nothing. The text is the error reply, as in Redis.
+#[derive(Debug, Error)]
+enum ConfigSetError {
+    #[error("ERR Unknown option or number of arguments for CONFIG SET - '{0}'")]
+    Unknown(String),
+    #[error("ERR CONFIG SET failed (possibly related to argument '{setting}') - {why}")]
+    Refused { setting: String, why: String },
+}
+
+/// Accepts values that are set already, and settings that can change while a node runs. One error rejects all.
+fn config_set(pairs: Args<'_>, shared: &Shared) -> Result<(), ConfigSetError> {
+    let (mut threshold, mut memory, mut policy, mut events) = (None, None, None, None);
+    // Each at most once, which also limits their number.
+    let (mut settings, mut seen) = (info::settings(shared), Vec::new());
+    for place in (0..pairs.len()).step_by(2) {
+        let name = pairs.get(place).unwrap_or_default().to_ascii_lowercase();
+        let value = pairs.get(place + 1).unwrap_or_default();
+        let shown = String::from_utf8_lossy(&name);
+        let text = str::from_utf8(value).unwrap_or_default();
+        if seen.contains(&name) {
+            return Err(not_set(&shown, "duplicate parameter"));
+        }
+        let known = settings
+            .iter_mut()
+            .find(|(known, _)| known.as_bytes() == name);
+        let Some(is) = known.map(|(_, is)| std::mem::take(is)) else {
+            return Err(ConfigSetError::Unknown(shown.into_owned()));
+        };
+        if name == b"slowlog-log-slower-than" {
+            let micros = integer(value).and_then(|micros| u64::try_from(micros).ok());
+            threshold = micros
+                .map(Duration::from_micros)
+                .or_else(|| parse_duration(text).ok());
+            if threshold.is_none() {
+                let why = "argument couldn't be parsed into an integer";
+                return Err(not_set(&shown, why));
+            }
+        } else if name == b"maxmemory" {
+            let limit = redis_size(text).filter(|&bytes| bytes == 0 || bytes >= MEMORY_MIN);
+            let Some(limit) = limit else {
+                let why = format!(
+                    "argument must be a memory value of at least {MEMORY_MIN} bytes, 1% to 100% if that is as much, \
+                     or 0 for no limit"
+                );
+                return Err(not_set(&shown, &why));
+            };
+            memory = Some(limit);
+        } else if name == b"maxmemory-policy" {
+            policy = Some(redis_policy(text, &shown)?);
+        } else if name == b"notify-keyspace-events" {
+            let Some(classes) = EventClasses::parse(value) else {
+                let why = "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
+                return Err(not_set(&shown, why));
+            };
+            events = Some(classes);
+        } else if is.as_bytes() != value && name == b"client-output-buffer-limit" {
+            let why = format!(
+                "the limits are '{is}': the seconds of normal clients are unread_timeout in quorate.toml, the \
+                 rest is fixed"
+            );
+            return Err(not_set(&shown, &why));
+        } else if !is.eq_ignore_ascii_case(text.trim()) {
+            let why = "can't set immutable config: see quorate.toml";
+            return Err(not_set(&shown, why));
+        }
+        seen.push(name);
+    }
+    if let Some(limit) = memory {
+        set_memory_limit(limit, shared);
+    }
+    if let Some(classes) = events {
+        shared.channels.key_events().set(classes);
+    }
+    if let Some(policy) = policy {
+        shared
+            .facts
+            .memory_limit()
+            .set_ring_policy(policy, shared.env.clock.wall());
+    }
+    if let Some(threshold) = threshold {
+        set_slow_threshold(threshold, shared);
+    }
+    Ok(())
+}
+
+/// Sets the memory limit in bytes; 0: none.
+fn set_memory_limit(limit: u64, shared: &Shared) {
+    if let Some(available) = available_bytes().filter(|available| limit > *available) {
+        warn!(
+            limit,
+            available, "maxmemory is more than this process can have"
+        );
+    }
+    shared
+        .facts
+        .memory_limit()
+        .set((limit > 0).then_some(limit));
+}
+
+/// Sets from which duration on a command is slow.
+fn set_slow_threshold(threshold: Duration, shared: &Shared) {
+    shared.config.send_modify(|config| {
+        let mut changed = Config::clone(config);
+        changed.slow.threshold = threshold;
+        *config = Arc::new(changed);
+    });
+}
+
+/// The error of a setting that was not changed.
+fn not_set(setting: &str, why: &str) -> ConfigSetError {
+    ConfigSetError::Refused {
+        setting: setting.to_owned(),
+        why: why.to_owned(),
+    }
+}
+
+fn redis_policy(name: &str, setting: &str) -> Result<EvictionPolicy, ConfigSetError> {
+    let why = "argument must be one of Redis's policies: noeviction, or one that begins with allkeys- or volatile-";
+    parse_eviction(name).ok_or_else(|| not_set(setting, why))
+}
+
+/// Reads a size, or a part of the available memory.
+fn redis_size(text: &str) -> Option<u64> {
+    match parse_percent(text) {
+        Some(hundredths) => {
+            Some((available_bytes()? / 100).saturating_mul(hundredths.into()) / 100)
+        }
+        None => Some(parse_size(text, SizeUnits::Redis).ok()?.0),
+    }
+}
+
+const LATENCY_DOCTOR: &str = "Latencies of commands are metrics: quorate_request_seconds, by command \
+    and level. `quorate slowlog` shows the slowest requests, `quorate doctor` what is wrong.\n";

@@ -1,0 +1,502 @@
+//! One connection: reads commands, runs them and sends the replies.
+
+pub(crate) mod closing;
+pub(crate) mod ending;
+pub(crate) mod moved;
+pub(crate) mod reading;
+
+use std::future::poll_fn;
+use std::net::IpAddr;
+use std::ops::Range;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use tokio::io::AsyncWriteExt;
+use tokio::time::{Instant, timeout};
+use tracing::{debug, warn};
+
+use self::ending::Ending;
+use self::moved::Moved;
+use self::reading::{HasRead, Reading, read};
+use super::Shared;
+use super::buffers::inputs::{EXPLAIN_MAX, HeldInput, OVER_INPUT};
+use super::buffers::output::{BYTES_PER_COMMAND, Closed};
+use super::buffers::socket::Socket;
+use super::executor::Executor;
+use super::state::clients::Client;
+use super::state::levels::Door;
+use super::state::session::{Next, SessionState};
+use crate::command::Command;
+use crate::env::{RunsOn, WhenWoken};
+use crate::front::listen::places::{Place, Source};
+use crate::net::LARGE_BYTES;
+use crate::node::pubsub::Delivery;
+use crate::resp::{Parsed, Parser, Received};
+
+/// A connection's state between two reads.
+pub(super) struct Connection<'a> {
+    shared: &'a Shared,
+    parser: Parser,
+    input: Vec<u8>,
+    held: HeldInput<'a>,
+    /// Since when a request of a client that has not logged in is incomplete.
+    unfinished_since: Option<Instant>,
+    /// The place of a client that has not logged in.
+    place: Option<Place>,
+    /// The last command was not about keys, such as `AUTH`, or it is unknown here. Clients send such commands before
+    /// others.
+    is_setting_up: bool,
+    /// After `BUSY` nothing is read until this ends.
+    back_off: Option<BoxFuture<'a, ()>>,
+    executor: Executor<'a>,
+}
+
+impl<'a> Connection<'a> {
+    pub(super) fn new(
+        shared: &'a Shared,
+        client: Arc<Client>,
+        door: Door,
+        peer_ip: Option<IpAddr>,
+        stream: Box<dyn Socket>,
+    ) -> Self {
+        let held = HeldInput::new(&shared.inputs, &shared.clients, Arc::clone(&client));
+        let executor = Executor::new(shared, client, door, peer_ip, stream);
+        let mut connection = Self {
+            shared,
+            parser: Parser::new(executor.limits()),
+            input: Vec::new(),
+            held,
+            unfinished_since: None,
+            place: None,
+            is_setting_up: false,
+            back_off: None,
+            executor,
+        };
+        connection.follow_login();
+        connection
+    }
+
+    /// A client that has not logged in takes one of few places, and may send no more than a login needs.
+    fn follow_login(&mut self) {
+        let Executor {
+            session, peer_ip, ..
+        } = &self.executor;
+        let is_logged_in = session.is_logged_in();
+        self.parser.set_authenticated(is_logged_in);
+        self.place = (!is_logged_in).then(|| {
+            let lost = session.client().close_switch();
+            let places = &self.shared.unauthenticated;
+            places.take(Source::of(*peer_ip), lost)
+        });
+        allow_read_ahead(&mut self.executor);
+    }
+
+    /// The connection's task runs as `runs_on` says, which this connection changes.
+    pub(super) fn set_threads(&mut self, runs_on: RunsOn) {
+        self.executor.output.runs_on = runs_on;
+    }
+
+    /// Continues with the state of a connection that another process has served.
+    pub(super) fn restore(&mut self, state: &SessionState) {
+        self.executor.session.restore(state);
+        self.follow_login();
+    }
+
+    /// Serves the connection until either side closes it or the server shuts down. Returns its state if another process
+    /// is to continue with it.
+    pub(super) async fn run(&mut self) -> Option<Moved> {
+        let polls = self.executor.output.polls();
+        let end = {
+            let mut serving = Box::pin(self.serve());
+            let serving = poll_fn(|context| {
+                // Other tasks could run before this poll.
+                polls.fetch_add(1, Ordering::Relaxed);
+                serving.as_mut().poll(context)
+            });
+            serving.await
+        };
+        let output = &mut self.executor.output;
+        match (output.closed(), end) {
+            (None, End::Moves) => return Some(self.moved()),
+            // The client has already closed the connection.
+            (None, End::ByClient) => {}
+            (None, End::Here) => {
+                // The replies are sent already, so an error does not matter. TLS sends a last message, which the
+                // client may not read.
+                drop(timeout(SHUTDOWN_MAX, output.stream.shutdown()).await);
+            }
+            (Some(closed), _) => self.note_closed(closed),
+        }
+        None
+    }
+
+    /// Whether nothing has begun that only this process can finish.
+    fn is_between_commands(&self) -> bool {
+        let Executor {
+            session, listening, ..
+        } = &self.executor;
+        let has_input = self.has_begun_request() || self.executor.output.stream.has_read_ahead();
+        !has_input && session.is_idle() && !listening.is_active()
+    }
+
+    /// Whether a part of a request has arrived.
+    const fn has_begun_request(&self) -> bool {
+        !self.input.is_empty() || !self.parser.is_between_requests()
+    }
+
+    fn moved(&self) -> Moved {
+        let Executor {
+            session,
+            peer_ip,
+            config,
+            ..
+        } = &self.executor;
+        Moved {
+            session: session.state(config.password.is_some()),
+            identity: session.client().identity(),
+            peer_ip: *peer_ip,
+        }
+    }
+
+    /// Returns the stream, to be closed.
+    pub(super) fn into_stream(self) -> Box<dyn Socket> {
+        self.executor.output.stream
+    }
+
+    fn note_closed(&self, closed: Closed) {
+        let stats = &self.shared.stats;
+        let client = self.executor.session.client().address();
+        match closed {
+            Closed::Lost | Closed::Killed | Closed::Draining => {
+                debug!(client, ?closed, "closed a connection with replies unread");
+            }
+            Closed::Unread => {
+                stats.unread_closed.fetch_add(1, Ordering::Relaxed);
+                debug!(client, "closed a connection that does not read its replies");
+            }
+            Closed::Truncated => {
+                stats.replies_truncated.fetch_add(1, Ordering::Relaxed);
+                warn!(
+                    client,
+                    "closed a connection in the middle of a reply: the rest could not be read"
+                );
+            }
+        }
+    }
+
+    /// Serves the connection. Returns how it has ended.
+    async fn serve(&mut self) -> End {
+        let mut killed = self.executor.session.client().killed();
+        let can_move = self.executor.output.stream.can_move();
+        let killed = pin!(async { drop(killed.wait_for(|is_killed| *is_killed).await) });
+        let mut killed = WhenWoken::new(killed);
+        let mut ending = Ending::new(self.shared, can_move);
+        loop {
+            let is_killed = self.executor.output.is_killed();
+            if ending.moves() && !is_killed && self.is_between_commands() {
+                return End::Moves;
+            }
+            let (reading, memory) = (self.reading(), self.shared.facts.memory_limit());
+            // Until the request has been carried out, not only while it arrives.
+            let is_large = self.input.len() + reading.missing_bytes >= LARGE_BYTES;
+            self.executor.output.runs_on.set_background(is_large);
+            let Self {
+                input,
+                held,
+                back_off,
+                executor,
+                ..
+            } = self;
+            let Executor {
+                output, listening, ..
+            } = executor;
+            if is_killed {
+                // Checked first: a client that sends without a pause can be closed as well.
+                self.explain().await;
+                return End::Here;
+            }
+            let event = tokio::select! {
+                // Commands that have arrived run before a shutdown, and messages do not delay it.
+                biased;
+                has_read = read(input, held, back_off, reading, memory, &mut output.stream) => match has_read {
+                    Ok(HasRead::Some) => Event::Input,
+                    Ok(HasRead::TooLate) => return End::Here,
+                    Ok(HasRead::TooMuch) => Event::Killed,
+                    Ok(HasRead::End) | Err(_) => return End::ByClient,
+                },
+                () = &mut killed => Event::Killed,
+                is_over = ending.begins() => Event::Shutdown { is_over },
+                delivery = listening.next() => Event::Delivery(delivery),
+            };
+            let is_over = match event {
+                Event::Killed => {
+                    self.explain().await;
+                    true
+                }
+                Event::Shutdown { is_over } => is_over,
+                Event::Delivery(delivery) => {
+                    executor.deliver(&delivery).await;
+                    false
+                }
+                Event::Input => self.on_input(&mut ending).await == Next::Close,
+            };
+            if is_over || self.executor.output.closed().is_some() {
+                return End::Here;
+            }
+            if self.executor.listening.is_behind() {
+                debug!("closed a connection that does not read its messages");
+                return End::Here;
+            }
+        }
+    }
+
+    /// Runs the commands that have arrived, and sends the replies.
+    async fn on_input(&mut self, ending: &mut Ending<'_>) -> Next {
+        self.executor.follow_settings();
+        self.parser.set_limits(self.executor.limits());
+        let ends = ending.on_request();
+        if ends {
+            self.executor.output.stream.hold_back(true);
+        }
+        let polled = self.executor.output.polled();
+        // Boxed: an idle connection needs none of its state.
+        let next = Box::pin(self.process()).await;
+        let has_waited = self.executor.output.polled() != polled;
+        let is_last = (ends && !self.expects_more()) || ending.is_overdue();
+        if ends && !is_last {
+            self.executor.output.stream.hold_back(false);
+        }
+        if !has_waited && self.shared.stats.connections_open.load(Ordering::Relaxed) > 1 {
+            // Let other busy connections run first. The replies are then sent together, and a client with many connections
+            // wakes up once, not once for each. Those that have waited for other nodes are together already.
+            tokio::task::yield_now().await;
+        }
+        self.executor.output.send().await;
+        // Messages must not wait until the client sends no more commands.
+        self.executor.deliver_waiting().await;
+        if std::mem::take(&mut self.executor.output.is_shed) && !ends {
+            self.back_off = Some(Box::pin(back_off(self.shared)));
+        }
+        match is_last && ending.on_last_reply() {
+            true => Next::Close,
+            false => next,
+        }
+    }
+
+    /// Whether the client will send another command at once, without checking whether the connection has ended: after a
+    /// login, within a transaction, or within a long pipeline.
+    fn expects_more(&self) -> bool {
+        self.is_setting_up
+            || self.executor.session.is_in_transaction()
+            || self.executor.output.stream.has_read_ahead()
+    }
+
+    /// Sends the reason to a client that is closed because of its incomplete commands.
+    async fn explain(&mut self) {
+        let Executor {
+            session, output, ..
+        } = &mut self.executor;
+        if session.client().is_over_input() {
+            drop(timeout(EXPLAIN_MAX, output.stream.write_all(OVER_INPUT)).await);
+        }
+    }
+
+    /// Runs all complete commands of the input.
+    #[expect(clippy::too_many_lines, reason = "one loop over what the parser finds")]
+    async fn process(&mut self) -> Next {
+        let Self {
+            shared,
+            parser,
+            input,
+            is_setting_up,
+            executor,
+            ..
+        } = self;
+        let started = executor.begin().monotonic;
+        let (mut at, mut next) = (0, Next::Go);
+        let (mut has_logged_in_or_out, mut has_taken_large) = (false, false);
+        executor.prefetched.begin();
+        while next == Next::Go && executor.output.closed().is_none() {
+            executor
+                .prefetched
+                .advance(executor.local.as_ref(), &input[at..]);
+            match parser.parse(&input[at..]) {
+                Ok(Parsed::Request { consumed }) => {
+                    let (large, kept);
+                    let args = if consumed >= LARGE_BYTES {
+                        large = take_whole(input, at..at + consumed, executor);
+                        (at, has_taken_large) = (0, true);
+                        // Boxed because the future is large and rarely needed.
+                        kept = Box::pin(executor.keep(parser.keep(&large))).await;
+                        let Some(kept) = &kept else {
+                            executor.plan.end_loan();
+                            continue;
+                        };
+                        kept.args()
+                    } else {
+                        at += consumed;
+                        parser.args(&input[at - consumed..at])
+                    };
+                    executor.output.spend(consumed / BYTES_PER_COMMAND);
+                    if !args.is_empty() {
+                        let command = Command::parse(args);
+                        *is_setting_up = is_setup(command.as_ref().ok());
+                        if let Ok(command) = &command
+                            && shared.pause.is_set()
+                            // Boxed because the future is large and rarely needed.
+                            && !Box::pin(executor.until_unpaused(command)).await
+                        {
+                            break;
+                        }
+                        if executor.take_at_once(&command, consumed) {
+                            if executor.plan.is_full() {
+                                executor.carry_out().await;
+                            }
+                        } else {
+                            let request = Received {
+                                args,
+                                bytes: consumed,
+                            };
+                            next = executor.take(command, request).await;
+                        }
+                    }
+                    executor.plan.end_loan();
+                    has_logged_in_or_out |= apply_login(parser, executor);
+                }
+                Ok(Parsed::TooBig { consumed, bytes }) => {
+                    at += consumed;
+                    executor.too_big(bytes).await;
+                }
+                Ok(Parsed::Incomplete { discard }) => {
+                    at += discard;
+                    break;
+                }
+                Err(error) => {
+                    executor.on_protocol_error(&error).await;
+                    next = Next::Close;
+                }
+            }
+            if executor.output.is_relief_due() {
+                executor.output.relieve_now().await;
+            }
+            executor.begin_again();
+        }
+        executor.carry_out().await;
+        executor.local = None;
+        input.drain(..at.min(input.len()));
+        let ended = shared.env.clock.monotonic();
+        executor.note_time(ended.saturating_duration_since(started));
+        if has_logged_in_or_out {
+            self.follow_login();
+        }
+        self.unfinished_since = match (self.has_begun_request(), at, self.unfinished_since) {
+            (false, ..) => None,
+            (true, 0, Some(since)) if !has_taken_large => Some(since),
+            (true, ..) => Some(ended),
+        };
+        next
+    }
+
+    /// How to wait for the next input.
+    fn reading(&self) -> Reading {
+        let Executor {
+            config,
+            session,
+            listening,
+            ..
+        } = &self.executor;
+        let wait_max = if listening.is_active() {
+            // A client that waits for messages need not send anything.
+            Duration::ZERO
+        } else if !self.has_begun_request() {
+            config.idle_max
+        } else if let (Some(since), false) = (self.unfinished_since, session.is_logged_in()) {
+            // From the start of the request, however many bytes arrive meanwhile.
+            let now = self.shared.env.clock.monotonic();
+            let left = config
+                .unfinished_max
+                .saturating_sub(now.saturating_duration_since(since));
+            // Zero would mean no limit.
+            left.max(Duration::from_nanos(1))
+        } else {
+            config.unfinished_max
+        };
+        Reading {
+            wait_max,
+            queued_bytes: session.queued_bytes() + self.parser.many_args() * ARGUMENT_BYTES,
+            all_bytes_max: self.shared.input_bytes_max(config),
+            missing_bytes: self.parser.missing(self.input.len()),
+        }
+    }
+}
+
+/// The pause of a client that was refused. A shutdown ends it: what the client has sent meanwhile must get a reply.
+async fn back_off(shared: &Shared) {
+    let mut closes_soon = shared.closes_soon.subscribe();
+    tokio::select! {
+        biased;
+        () = async { drop(closes_soon.wait_for(Option::is_some).await) } => {}
+        () = shared.coordinator.back_off() => {}
+    }
+}
+
+/// Sets the limits for the rest of a pipeline. Returns whether its last command has logged in or out.
+fn apply_login(parser: &mut Parser, executor: &mut Executor<'_>) -> bool {
+    let is_logged_in = executor.session.is_logged_in();
+    let has_changed = parser.is_authenticated() != is_logged_in;
+    if has_changed {
+        parser.set_authenticated(is_logged_in);
+        allow_read_ahead(executor);
+    }
+    has_changed
+}
+
+/// Only clients that are logged in get memory for commands that wait.
+fn allow_read_ahead(executor: &mut Executor<'_>) {
+    let is_allowed = executor.session.is_logged_in();
+    let memory = is_allowed.then(|| Arc::clone(&executor.shared.memory.plans));
+    executor.output.stream.read_ahead(memory);
+}
+
+/// Takes a large request out of the input without copying it. Only the bytes after it are copied, which are few: see
+/// [`read`].
+fn take_whole(input: &mut Vec<u8>, request: Range<usize>, executor: &mut Executor<'_>) -> Bytes {
+    let behind = input.split_off(request.end);
+    let whole = std::mem::replace(input, behind);
+    let tasks = &executor.shared.env.tasks;
+    let large = tasks.free_aside(whole).slice(request.start..);
+    executor.plan.lend(large.clone());
+    large
+}
+
+/// Whether a command is one that clients send before others.
+const fn is_setup(command: Option<&Command<'_>>) -> bool {
+    !matches!(command, Some(Command::Data(..) | Command::Ring(..)))
+}
+
+/// What happens next on a connection.
+enum Event {
+    Input,
+    /// `is_over`: the connection has to end.
+    Shutdown {
+        is_over: bool,
+    },
+    Delivery(Delivery),
+    Killed,
+}
+
+/// How a connection has ended.
+enum End {
+    ByClient,
+    Here,
+    /// Another process continues with it.
+    Moves,
+}
+
+/// Memory for each argument besides its bytes: its position, and its step in the plan.
+const ARGUMENT_BYTES: usize = 96;
+const SHUTDOWN_MAX: Duration = Duration::from_secs(1);

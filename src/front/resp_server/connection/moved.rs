@@ -1,0 +1,95 @@
+//! Connections that outlive this process: another one takes over the node, and gets their sockets and their state. To the
+//! client this is a short pause.
+//!
+//! A connection moves between two commands. It does not during a transaction, with subscriptions, or with TLS: then it is
+//! closed.
+
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use serde::{Deserialize, Serialize};
+use tokio::net::{TcpStream, UnixStream};
+use tracing::debug;
+
+use crate::env::MovedConnection;
+use crate::front::resp_server::buffers::socket::Socket;
+use crate::front::resp_server::state::clients::Identity;
+use crate::front::resp_server::state::session::SessionState;
+use crate::front::resp_server::{Ends, Shared};
+use crate::model::lock;
+
+/// What another process needs to continue with a connection.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Moved {
+    pub(crate) identity: Identity,
+    pub(crate) session: SessionState,
+    /// `None`: it came through the Unix socket.
+    pub(crate) peer_ip: Option<IpAddr>,
+}
+
+/// The connections that another process is to get.
+#[derive(Debug, Default)]
+pub(crate) struct Moving {
+    is_on: AtomicBool,
+    connections: Mutex<Vec<MovedConnection>>,
+}
+
+impl Moving {
+    /// From now on, connections move instead of being closed.
+    pub(crate) fn begin(&self) {
+        self.is_on.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_on(&self) -> bool {
+        self.is_on.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn add(&self, stream: Box<dyn Socket>, moved: &Moved) {
+        let Some(socket) = stream.into_descriptor() else {
+            return;
+        };
+        match rmp_serde::to_vec_named(moved) {
+            Ok(state) if state.len() <= STATE_BYTES_MAX => {
+                lock(&self.connections).push(MovedConnection { socket, state });
+            }
+            // Dropping the socket closes the connection.
+            Ok(_) => debug!("the state of a connection is too long for another process"),
+            Err(error) => debug!(%error, "cannot encode the state of a connection"),
+        }
+    }
+
+    pub(crate) fn take(&self) -> Vec<MovedConnection> {
+        std::mem::take(&mut *lock(&self.connections))
+    }
+}
+
+impl Shared {
+    /// Continues with a connection of the process before this one.
+    pub(crate) async fn resume(self: &Arc<Self>, connection: MovedConnection) {
+        let MovedConnection { socket, state } = connection;
+        let moved = match rmp_serde::from_slice::<Moved>(&state) {
+            Ok(moved) => moved,
+            Err(error) => return debug!(%error, "closed a connection of another version"),
+        };
+        self.clients.reserve(moved.identity.id);
+        if moved.peer_ip.is_some() && self.config().tls.is_some() {
+            return debug!("closed a connection without TLS, which is required now");
+        }
+        let ends = Ends::of(&moved);
+        let resumed = match moved.peer_ip {
+            Some(_) => match TcpStream::from_std(socket.into()) {
+                Ok(stream) => return self.serve(stream, ends, Some(moved)).await,
+                Err(error) => error,
+            },
+            None => match UnixStream::from_std(socket.into()) {
+                Ok(stream) => return self.serve(stream, ends, Some(moved)).await,
+                Err(error) => error,
+            },
+        };
+        debug!(error = %resumed, "cannot continue with a connection of another process");
+    }
+}
+
+/// Clients choose the length of their names.
+const STATE_BYTES_MAX: usize = 16 * 1024;

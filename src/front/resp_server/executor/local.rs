@@ -1,0 +1,244 @@
+//! Commands on a node that is the only one in its ring: they run directly on its store, without a plan.
+
+use bytes::Bytes;
+
+use super::replies::{Outcomes, Shape, count_read, encode, encode_reply, one};
+use super::retry::Retry;
+use crate::command::{DataCommand, Held, Needs, State, Update, WRONG_TYPE};
+use crate::front::resp_server::plan::VALUES_BYTES_MAX;
+use crate::front::resp_server::stats::RespStats;
+use crate::model::{Kind, LargeCollection, LockedValue, Millis};
+use crate::net::LARGE_BYTES;
+use crate::node::coordinator::{Local, LocalKey, Outcome, RequestError};
+use crate::protocol::QuorumNotMet;
+use crate::resp::Encoder;
+use crate::wire::Refusal;
+
+/// What is known of the request that a command came in.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct RequestFacts {
+    pub(crate) bytes: usize,
+    /// Of its first argument: see [`LocalKey::hash`].
+    pub(crate) hash: Option<u64>,
+}
+
+/// Runs a command directly on the store. Returns whether it succeeded. `None`: it is too large for
+/// that, and nothing was done.
+pub(super) fn run_local(
+    local: &Local<'_>,
+    command: &DataCommand<'_>,
+    RequestFacts { bytes, hash }: RequestFacts,
+    now: Millis,
+    stats: &RespStats,
+    reply: &mut Encoder<'_>,
+) -> Option<bool> {
+    if local.is_slowed(bytes) {
+        return None;
+    }
+    let first = |name| LocalKey { name, hash };
+    let (outcomes, shape): (Outcomes, _) = match *command {
+        // Values go straight from the store into the output.
+        DataCommand::Get { key } => {
+            return get(local, first(key), true, stats, reply).then_some(true);
+        }
+        DataCommand::MGet { keys } => {
+            let held = || keys.iter().filter_map(|key| local.summary(key));
+            let lengths = || held().filter_map(|held| held.value_bytes);
+            if keys.len() > KEYS_MAX
+                || lengths().sum::<u64>() > VALUES_BYTES_MAX as u64
+                || held().any(|held| held.kind == Kind::Locked)
+            {
+                return None;
+            }
+            reply.array(keys.len());
+            let keys = keys.iter();
+            keys.for_each(|key| _ = get(local, key.into(), false, stats, reply));
+            return Some(true);
+        }
+        DataCommand::Set { key, value, expiry } if value.len() < LARGE_BYTES => {
+            let expires_at = expiry.map(|expiry| expiry.moment(now));
+            (
+                one(set(local, first(key), value, expires_at, true)?),
+                Shape::Ok,
+            )
+        }
+        // These cannot stop halfway to wait for a transaction.
+        DataCommand::MSet { pairs }
+            if pairs.len() <= KEYS_MAX && bytes < LARGE_BYTES && !local.may_have_locks() =>
+        {
+            let pairs = pairs.iter();
+            let set = pairs.filter_map(|(key, value)| set(local, key.into(), value, None, false));
+            (set.collect(), Shape::Ok)
+        }
+        DataCommand::Del { keys }
+            if keys.len() == 1 || (keys.len() <= KEYS_MAX && !local.may_have_locks()) =>
+        {
+            let deleted = keys.iter().map(|key| delete(local, key, keys.len() == 1));
+            (deleted.collect::<Option<_>>()?, Shape::Count)
+        }
+        DataCommand::Exists { keys } if keys.len() <= KEYS_MAX => {
+            let summaries: Option<Outcomes> = keys.iter().map(|key| summary(local, key)).collect();
+            (summaries?, Shape::Count)
+        }
+        DataCommand::Update { key, ref update } => match update.needs() {
+            Needs::Summary(query) => (one(summary(local, key)?), Shape::Known(query)),
+            Needs::Value => return answer(local, key, update, now, stats, reply),
+            Needs::Expiry(expiry) => match expiry.map(|expiry| expiry.moment(now)) {
+                // An expiry in the past deletes the key, as in Redis.
+                Some(at) if at <= now => (one(delete(local, key, true)?), Shape::Count),
+                Some(at) => (one(expire(local, key, Some(at))?), Shape::Count),
+                None => (one(expire(local, key, None)?), Shape::Persisted),
+            },
+            Needs::Consensus => {
+                let updated = local.update(key, update)?;
+                let outcome = updated.map_or_else(refused, Outcome::Updated);
+                (one(outcome), Shape::Update)
+            }
+        },
+        DataCommand::Set { .. }
+        | DataCommand::MSet { .. }
+        | DataCommand::Del { .. }
+        | DataCommand::Exists { .. } => return None,
+        // A script would block other connections.
+        DataCommand::Script { .. } | DataCommand::NamedScript { .. } => return None,
+        DataCommand::Joint(_) => return None,
+    };
+    Some(encode(&outcomes, shape, now, stats, Retry::NEVER, reply).is_none())
+}
+
+/// Answers a read of a value, from a copy unless a short part is enough. `None`: the value or the reply is too long.
+fn answer(
+    local: &Local<'_>,
+    key: &[u8],
+    update: &Update,
+    now: Millis,
+    stats: &RespStats,
+    reply: &mut Encoder<'_>,
+) -> Option<bool> {
+    let large = local.collection(key);
+    let is_quick = |large: &LargeCollection| update.is_quick_on(large.entries());
+    let is_long = |large: &LargeCollection| large.entries().bytes() >= LARGE_BYTES;
+    if large
+        .as_ref()
+        .is_some_and(|large| is_long(large) && !is_quick(large))
+    {
+        return None;
+    }
+    if let Some(large) = large.filter(is_quick) {
+        let answer = update.answer(State::from(large), now, local.random());
+        if answer.bytes() > LARGE_BYTES {
+            return None;
+        }
+        count_read(stats, true);
+        encode_reply(&answer, reply);
+        return Some(true);
+    }
+    let read = local.get(key.into(), |record| {
+        let Some((value, kind)) = record else {
+            return Some(Err(None));
+        };
+        if kind == Kind::Locked {
+            return None;
+        }
+        if let Some(answer) = update.peek(value, kind) {
+            return Some(Ok(answer));
+        }
+        let work = kind.work_bytes(value.len());
+        let is_short = value.len() < LARGE_BYTES && !update.is_slow(work);
+        is_short.then(|| {
+            Err(Some(Held {
+                value: Bytes::copy_from_slice(value),
+                kind,
+                expires_at: None,
+            }))
+        })
+    })?;
+    let is_hit = !matches!(read, Err(None));
+    let answer = read.unwrap_or_else(|held| update.answer(held.into(), now, local.random()));
+    // The same field may be requested many times. Such a reply must be sent in parts.
+    if answer.bytes() > LARGE_BYTES {
+        return None;
+    }
+    count_read(stats, is_hit);
+    encode_reply(&answer, reply);
+    Some(true)
+}
+
+/// Everything but the value; `None`: an update is needed.
+fn summary(local: &Local<'_>, key: &[u8]) -> Option<Outcome> {
+    let held = local.summary(key);
+    let is_clear = held.is_none_or(|held| held.kind.is_clear(false));
+    is_clear.then_some(Outcome::Summary(held))
+}
+
+/// Encodes a value. A collection is null, or an error if `is_strict`. Returns false, without a reply, if `is_strict` and the
+/// value is long, so that it must be sent in parts, or locked.
+#[inline(always)]
+fn get(
+    local: &Local<'_>,
+    key: LocalKey<'_>,
+    is_strict: bool,
+    stats: &RespStats,
+    reply: &mut Encoder<'_>,
+) -> bool {
+    local.get(key, |record| {
+        let is_late =
+            |(value, kind): (&[u8], Kind)| value.len() >= LARGE_BYTES || kind == Kind::Locked;
+        if is_strict && record.is_some_and(is_late) {
+            return false;
+        }
+        let record = match record {
+            // It was locked a moment ago.
+            Some((value, Kind::Locked)) => LockedValue::behind(value),
+            record => record,
+        };
+        count_read(stats, record.is_some());
+        match record {
+            Some((value, Kind::String)) => reply.bulk(value),
+            Some(_) if is_strict => reply.error(WRONG_TYPE),
+            Some(_) | None => reply.null(),
+        }
+        true
+    })
+}
+
+fn set(
+    local: &Local<'_>,
+    key: LocalKey<'_>,
+    value: &[u8],
+    expires_at: Option<Millis>,
+    may_wait: bool,
+) -> Option<Outcome> {
+    let written = local
+        .write(key, Some(value), expires_at, may_wait)
+        .transpose()?;
+    Some(written.map_or_else(refused, |_| Outcome::Written))
+}
+
+fn delete(local: &Local<'_>, key: &[u8], may_wait: bool) -> Option<Outcome> {
+    let deleted = local.write(key.into(), None, None, may_wait).transpose()?;
+    Some(deleted.map_or_else(refused, Outcome::Deleted))
+}
+
+/// `None`: only an update can change it, as the key is locked or has fields that expire.
+fn expire(local: &Local<'_>, key: &[u8], at: Option<Millis>) -> Option<Outcome> {
+    match local.change_expiry(key, at) {
+        Ok((Some(held), _)) if !held.kind.is_clear(false) => None,
+        Ok((held, before)) => Some(Outcome::Expiry {
+            existed: held.is_some_and(|summary| summary.value_bytes.is_some()),
+            had_end: before.is_some(),
+        }),
+        Err(refusal) => Some(refused(refusal)),
+    }
+}
+
+fn refused(refusal: Refusal) -> Outcome {
+    Outcome::Failed(RequestError::Write(QuorumNotMet {
+        need: 1,
+        got: 0,
+        refusal: Some(refusal),
+    }))
+}
+
+/// They take about a tenth of a millisecond, without a pause.
+const KEYS_MAX: usize = 256;

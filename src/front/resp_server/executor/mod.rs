@@ -1,0 +1,768 @@
+//! Runs the commands of a connection and collects their replies.
+
+pub(crate) mod local;
+pub(crate) mod prefetched;
+pub(crate) mod replies;
+pub(crate) mod retry;
+
+use std::net::IpAddr;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::watch;
+use tracing::warn;
+
+use self::local::{RequestFacts, run_local};
+use self::prefetched::Prefetched;
+use self::retry::Retry;
+use super::buffers::output::{BYTES_PER_COMMAND, Closed, Output, Signals};
+use super::buffers::socket::Socket;
+use super::commands::monitor;
+use super::plan::shapes::{WORK_OF_OTHERS, Wide, is_never_paused, work_of};
+use super::plan::{Plan, RunContext};
+use super::state::clients::Client;
+use super::state::levels::{Door, level_of};
+use super::state::listening::{self, Listening};
+use super::state::scripts::NotRun;
+use super::state::session::{Dispatch, Next, Session};
+use super::stats::Tally;
+use super::stats::counters::Counters;
+use super::stats::slowlog::SlowEntry;
+use super::{Config, Shared};
+use crate::command::{
+    ClientCommand, Command, CommandError, CommandKind, DataCommand, Joint, KeyUpdate, Limit,
+    ObjectQuery, Replies, Reply, Script, SessionCommand, SetUpdate, Update, check_script,
+    script_name,
+};
+use crate::env::Now;
+use crate::model::Millis;
+use crate::node::coordinator::Local;
+use crate::node::pubsub::{Delivery, KeyEvent};
+use crate::resp::{Args, Encoder, KeptRequest, Limits, ProtocolError, Received};
+
+/// Runs the commands of a connection and collects their replies.
+pub(super) struct Executor<'a> {
+    pub(super) shared: &'a Shared,
+    pub(super) config: Arc<Config>,
+    pub(super) reloaded: watch::Receiver<Arc<Config>>,
+    pub(super) door: Door,
+    pub(super) peer_ip: Option<IpAddr>,
+    pub(super) session: Session,
+    pub(super) tally: Tally,
+    pub(super) plan: Plan,
+    pub(super) output: Output,
+    /// A transaction runs: each command waits for the previous one, and runs even if the client has left.
+    pub(super) is_ordered: bool,
+    /// The wall clock when the current input arrived.
+    pub(super) now: Millis,
+    begun: Option<Now>,
+    /// How often the task had been polled at that time.
+    polled: u64,
+    pub(super) listening: Listening,
+    /// Direct access to the store while the current input is processed, if this node is the only one in its ring.
+    pub(super) local: Option<Local<'a>>,
+    pub(super) prefetched: Prefetched,
+}
+
+impl<'a> Executor<'a> {
+    pub(super) fn new(
+        shared: &'a Shared,
+        client: Arc<Client>,
+        door: Door,
+        peer_ip: Option<IpAddr>,
+        stream: Box<dyn Socket>,
+    ) -> Self {
+        let config = shared.config();
+        let levels = config.levels.of_door(door);
+        let signals = Signals {
+            killed: client.killed(),
+            draining: shared.draining.subscribe(),
+        };
+        let output = Output::new(
+            stream,
+            Arc::clone(&client),
+            signals,
+            shared.memory.clone(),
+            Arc::clone(&shared.env.clock),
+            config.write_max,
+        );
+        let listening = Listening::new(client.close_switch());
+        let session = Session::new(client, config.password.is_none(), levels);
+        Self {
+            shared,
+            config,
+            reloaded: shared.config.subscribe(),
+            door,
+            peer_ip,
+            session,
+            tally: Tally::default(),
+            plan: Plan::new(Arc::clone(&shared.memory.plans)),
+            output,
+            is_ordered: false,
+            listening,
+            now: shared.env.clock.wall(),
+            begun: None,
+            polled: 0,
+            local: None,
+            prefetched: Prefetched::default(),
+        }
+    }
+}
+
+impl Executor<'_> {
+    /// Begins with pipelined commands, or continues with them after a wait. The clock and the ring are read once for
+    /// all of them, because that costs as much as a command.
+    pub(super) fn begin(&mut self) -> Now {
+        let now = self.shared.env.clock.now();
+        (self.now, self.begun) = (now.wall, Some(now));
+        self.polled = self.output.polled();
+        self.local = self.shared.coordinator.local();
+        self.select();
+        now
+    }
+
+    /// Reads the clock and the ring again if the task has waited since.
+    pub(super) fn begin_again(&mut self) {
+        if self.output.has_waited() || self.polled != self.output.polled() {
+            self.begin();
+        }
+    }
+
+    /// Replies to the earlier commands, then reports the error.
+    pub(super) async fn on_protocol_error(&mut self, error: &ProtocolError) {
+        self.flush().await;
+        let stats = &self.shared.stats;
+        stats.protocol_errors.fetch_add(1, Ordering::Relaxed);
+        if *error == ProtocolError::Http {
+            let client = self.session.client().address();
+            warn!(
+                client,
+                "closed a connection that sent HTTP to the Redis port: a web page or a webhook may be abused to reach this node"
+            );
+        } else if self.session.replies() == Replies::On {
+            self.reply().error(&format!("ERR {error}"));
+        }
+    }
+
+    /// Applies the database that the client has selected.
+    pub(super) fn select(&mut self) {
+        let database = self.session.database();
+        self.plan.select(database);
+        self.prefetched.select(database);
+        if let Some(local) = &mut self.local {
+            local.select(database);
+        }
+    }
+
+    /// The fast path for plain reads and writes of one key. Returns whether the command was one. Most commands are, and
+    /// the futures for all other cases would cost more than the command itself.
+    pub(super) fn take_at_once(
+        &mut self,
+        command: &Result<Command<'_>, CommandError>,
+        bytes: usize,
+    ) -> bool {
+        let Ok(Command::Data(kind, command)) = command else {
+            return false;
+        };
+        let is_plain = self.session.is_plain()
+            && !self.listening.is_active()
+            && !self.is_ordered
+            && !self.is_strict();
+        let Some(command) = command.plain().filter(|_| is_plain) else {
+            return false;
+        };
+        if self.shared.channels.is_monitored() {
+            return false;
+        }
+        let hash = self.prefetched.hash();
+        if !self.run_here(*kind, &command, RequestFacts { bytes, hash }) {
+            self.plan.push(*kind, command, self.now);
+        }
+        true
+    }
+
+    /// Prepares a large request. If its command stores the arguments, they are packed, on a background thread because
+    /// there may be many. `None`: there is no capacity for that, and the client gets an error.
+    pub(super) async fn keep(&mut self, request: KeptRequest) -> Option<KeptRequest> {
+        let kind = CommandKind::of(request.args().word(0));
+        if !kind.is_some_and(CommandKind::has_list) {
+            return Some(request);
+        }
+        let packing = self.shared.env.tasks.compute(move || request.packed());
+        match packing.await {
+            Ok(request) => Some(request),
+            Err(error) => {
+                let text = format!("BUSY {error}; the command was not run");
+                self.refuse_request(text).await;
+                None
+            }
+        }
+    }
+
+    /// Takes one command: runs it, queues it for a transaction, or refuses it.
+    pub(super) async fn take(
+        &mut self,
+        command: Result<Command<'_>, CommandError>,
+        request: Received<'_>,
+    ) -> Next {
+        if self.session.replies() == Replies::On {
+            return self.take_answered(command, request).await;
+        }
+        // Earlier commands get their replies. The reply to this one is dropped, unless it turns replies on:
+        // `CLIENT REPLY ON`, or `RESET`.
+        self.flush().await;
+        let is_skipped = self.session.replies() == Replies::Skip;
+        if is_skipped {
+            self.session.set_replies(Replies::On);
+        }
+        let turns_on = matches!(
+            command,
+            Ok(Command::Session(
+                _,
+                SessionCommand::Client(ClientCommand::Reply(Replies::On))
+            ))
+        );
+        // Changes of subscriptions are confirmed by messages, which are always sent.
+        let is_confirmed = matches!(
+            command,
+            Ok(Command::Session(
+                _,
+                SessionCommand::Subscribe(..) | SessionCommand::Unsubscribe(..)
+            ))
+        );
+        if is_confirmed && self.session.is_logged_in() && !self.session.is_queueing() {
+            return self.take_answered(command, request).await;
+        }
+        self.output.mute();
+        let next = self.take_answered(command, request).await;
+        self.flush().await;
+        let is_on = self.session.replies() == Replies::On;
+        self.output.unmute(!is_on || (is_skipped && !turns_on));
+        next
+    }
+
+    async fn take_answered(
+        &mut self,
+        command: Result<Command<'_>, CommandError>,
+        request: Received<'_>,
+    ) -> Next {
+        if let Err(error) = &command {
+            self.shared.stats.refused.fetch_add(1, Ordering::Relaxed);
+            if let CommandError::Unknown { name, .. } = error {
+                self.shared.stats.count_unknown(name);
+            }
+        }
+        if let Ok(command) = &command {
+            if let Some(text) = self.listening.refuses(command, self.session.protocol()) {
+                self.refuse(text).await;
+                return Next::Go;
+            }
+            if self.shared.channels.is_monitored() && self.session.is_logged_in() {
+                self.show(command, request.args);
+            }
+        }
+        if let Ok(command) = &command
+            && self.session.is_queueing()
+            && command.may_write()
+        {
+            self.session.note_queued_write();
+        }
+        let kind = command.as_ref().ok().map(Command::kind);
+        match self.next_step(command, request) {
+            Dispatch::Run(command) => self.run(command, request.bytes).await,
+            Dispatch::Simple(text) => {
+                self.flush().await;
+                if let Some(kind) = kind {
+                    self.session.note(kind, self.now);
+                }
+                self.reply().simple(text);
+                Next::Go
+            }
+            Dispatch::Refuse(text) => {
+                self.refuse(text).await;
+                Next::Go
+            }
+            // Boxed because the future is large and rarely needed.
+            Dispatch::Transaction(queue) => Box::pin(self.run_transaction(&queue.requests)).await,
+        }
+    }
+
+    /// Runs a command of so many bytes, or adds it to the plan.
+    pub(super) async fn run(&mut self, command: Command<'_>, bytes: usize) -> Next {
+        if let Command::Data(kind, command) = &command {
+            self.session.note_write(*kind, command);
+        }
+        match command {
+            Command::Data(kind, DataCommand::Script { key, script }) => {
+                self.run_script(kind, key, script, bytes).await;
+            }
+            Command::Data(kind, DataCommand::NamedScript { key, script }) => {
+                match self.with_source(script) {
+                    Some(script) => self.run_script(kind, key, script, bytes).await,
+                    None => {
+                        self.shared.stats.count(kind, false);
+                        self.refuse(NotRun::Unknown.to_string()).await;
+                    }
+                }
+            }
+            Command::Data(kind, DataCommand::Joint(joint)) => {
+                Box::pin(self.run_joint(kind, joint)).await;
+            }
+            Command::Data(
+                kind,
+                DataCommand::Update {
+                    key,
+                    update: Update::Key(KeyUpdate::Object(query)),
+                },
+            ) if query.is_about_use() => {
+                Box::pin(self.run_usage(kind, key, query)).await;
+            }
+            Command::Data(kind, command) => {
+                let has_run = self.must_be_atomic(&command)
+                    && Box::pin(self.run_atomically(kind, &command)).await;
+                if !has_run {
+                    self.run_data(kind, command, bytes).await;
+                }
+            }
+            Command::Ring(kind, command) => {
+                if !self.begin_alone(kind, WORK_OF_OTHERS).await {
+                    return Next::Close;
+                }
+                let is_ok = Box::pin(self.run_ring(command)).await;
+                self.count(kind, is_ok);
+            }
+            Command::Server(kind, command) => {
+                if !self.begin_alone(kind, WORK_OF_OTHERS).await {
+                    return Next::Close;
+                }
+                let is_ok = Box::pin(self.run_server(command)).await;
+                self.count(kind, is_ok);
+            }
+            Command::Session(kind, command) => {
+                if !self.begin_alone(kind, work_of(&command)).await {
+                    return Next::Close;
+                }
+                let (is_ok, next) = Box::pin(self.run_session(command)).await;
+                self.count(kind, is_ok);
+                self.select();
+                return next;
+            }
+        }
+        Next::Go
+    }
+
+    /// `OBJECT IDLETIME` and `FREQ`. They do not read the key, which would count as a use.
+    async fn run_usage(&mut self, kind: CommandKind, key: &[u8], query: ObjectQuery) {
+        if !self.begin_alone(kind, WORK_OF_OTHERS).await {
+            return;
+        }
+        let stored = self.session.database().key(key);
+        let Some(usage) = self.shared.coordinator.usage(&stored).await else {
+            let update = KeyUpdate::Object(query).into();
+            return self.plan_narrow(kind, DataCommand::Update { key, update });
+        };
+        let figure = if query == ObjectQuery::IdleTime {
+            usage.idle_seconds(self.shared.env.clock.wall())
+        } else {
+            usage.frequency()
+        };
+        self.reply()
+            .integer(i64::try_from(figure).unwrap_or(i64::MAX));
+        self.count(kind, true);
+    }
+
+    /// Prepares for a command that runs outside the plan: earlier commands run and get their replies first. Returns
+    /// whether it is still to be run.
+    async fn begin_alone(&mut self, kind: CommandKind, work: usize) -> bool {
+        self.flush().await;
+        self.output.spend(work);
+        self.session.note(kind, self.shared.env.clock.wall());
+        self.output.closed().is_none() || self.is_ordered
+    }
+
+    pub(super) fn count(&mut self, kind: CommandKind, is_ok: bool) {
+        self.shared.stats.count(kind, is_ok);
+        self.tally.add(kind, None);
+    }
+
+    /// Adds a command with many keys to the plan, and lets other connections run in between.
+    async fn plan_wide(&mut self, kind: CommandKind, wide: Wide<'_>) {
+        let first = self.plan.begin_wide();
+        for (key, value) in wide.parts() {
+            self.plan.add(&wide, key, value);
+            self.output.spend(value.len() / BYTES_PER_COMMAND);
+            self.output.relieve().await;
+            if self.output.closed().is_some() && (!self.is_ordered || self.is_stopping()) {
+                // No part of the command has run, and none will.
+                return;
+            }
+        }
+        self.plan.end_wide(kind, &wide, first);
+    }
+
+    async fn run_data(&mut self, kind: CommandKind, command: DataCommand<'_>, bytes: usize) {
+        if self.is_strict() || (self.is_ordered && !(command.is_read() && self.plan.is_read_only()))
+        {
+            self.flush().await;
+            self.begin_again();
+        }
+        if command.plain().is_none() {
+            self.output.spend(WORK_OF_UPDATES);
+        }
+        if !self.run_here(kind, &command, RequestFacts { bytes, hash: None }) {
+            match Wide::of(&command) {
+                Some(wide) => Box::pin(self.plan_wide(kind, wide)).await,
+                None => self.plan_narrow(kind, command),
+            }
+            if self.plan.is_full() {
+                self.flush().await;
+            }
+        }
+    }
+
+    /// Whether each command of a pipeline waits for the one before it.
+    fn is_strict(&self) -> bool {
+        self.config.levels.strict_order
+    }
+
+    /// Adds a command with few keys to the plan.
+    fn plan_narrow(&mut self, kind: CommandKind, command: DataCommand<'_>) {
+        let wants_misses = self.shared.channels.key_events().wants(KeyEvent::KeyMiss);
+        if wants_misses {
+            self.plan.read_separately();
+        }
+        match command {
+            // As a plain read, it would count as a miss.
+            DataCommand::Update { key, update }
+                if wants_misses && update.is_introspection() && !self.is_mergeable(key) =>
+            {
+                self.plan.push_merging(kind, key, update);
+            }
+            DataCommand::Update {
+                key,
+                update: update @ Update::Set(SetUpdate::Contains(_)),
+            } if self.is_mergeable(key) => self.plan.push_merging(kind, key, update),
+            command => self.plan.push(kind, command, self.now),
+        }
+    }
+
+    /// Whether the value of a key is mergeable. That is the same in all databases.
+    pub(super) fn is_mergeable(&self, key: &[u8]) -> bool {
+        self.shared
+            .coordinator
+            .is_mergeable(&self.session.database().key(key))
+    }
+
+    /// Runs a short command directly if this node is the only one in its ring. Returns whether it did.
+    #[inline(always)]
+    fn run_here(
+        &mut self,
+        kind: CommandKind,
+        command: &DataCommand<'_>,
+        request: RequestFacts,
+    ) -> bool {
+        let is_first = self.plan.is_empty();
+        // Only the coordinator notes keyspace events.
+        let has_readers = self.shared.channels.key_events().follows_commands();
+        let Some(local) = self.local.as_ref().filter(|_| is_first && !has_readers) else {
+            return false;
+        };
+        let stats = &self.shared.stats;
+        let mut reply = self.output.encoder(self.session.protocol());
+        let ran = run_local(local, command, request, self.now, stats, &mut reply);
+        let Some(is_ok) = ran else {
+            return false;
+        };
+        stats.count(kind, is_ok);
+        let levels = self.session.levels().shown();
+        self.tally.add(kind, Some(level_of(command, levels)));
+        true
+    }
+
+    /// Runs a script: as an update of its key, or on this node if it has no key.
+    async fn run_script(
+        &mut self,
+        kind: CommandKind,
+        key: Option<&[u8]>,
+        script: Script,
+        bytes: usize,
+    ) {
+        let reply = match self.keep_script(&script.source).await {
+            Err(error) => Reply::Error(self.retry().refusal(error.to_string())),
+            Ok(_) if key.is_some() => {
+                let command = DataCommand::Script { key, script };
+                return self.run_data(kind, command, bytes).await;
+            }
+            // It may use keys that it does not name.
+            Ok(_) if script.calls_commands() => {
+                return Box::pin(self.run_joint(kind, Joint::of_script(script))).await;
+            }
+            Ok(_) => {
+                self.flush().await;
+                self.run_alone(script).await
+            }
+        };
+        self.flush().await;
+        self.count(kind, !matches!(reply, Reply::Error(_)));
+        replies::send(&reply, &mut self.output, self.session.protocol()).await;
+    }
+
+    /// Runs a script without a key, on a background thread.
+    async fn run_alone(&self, script: Script) -> Reply {
+        let now = self.now;
+        let work = move |limit: &Limit| Update::Script(script).run(now, limit);
+        match self.shared.env.compute_update(work).await {
+            Ok(reply) => reply,
+            Err(error) => Reply::Error(self.retry().refusal(NotRun::Busy(error).to_string())),
+        }
+    }
+
+    /// Checks a script, stores it and returns its name.
+    pub(super) async fn keep_script(&self, source: &[u8]) -> Result<String, NotRun> {
+        let name = script_name(source);
+        if self.shared.scripts.get(name.as_bytes()).is_none() {
+            let source = Bytes::copy_from_slice(source);
+            let compiled = source.clone();
+            let tasks = &self.shared.env.tasks;
+            tasks.compute(move || check_script(&compiled)).await??;
+            self.shared.scripts.keep(&name, &source);
+        }
+        Ok(name)
+    }
+
+    /// Replaces the name of a script with its source; `None`: this node does not know it.
+    fn with_source(&self, script: Script) -> Option<Script> {
+        let source = self.shared.scripts.get(&script.source)?;
+        Some(Script { source, ..script })
+    }
+
+    /// Decides what to do with a command. A script that is called by its name is queued with its source: this node may
+    /// no longer know it when `EXEC` runs it.
+    fn next_step<'c>(
+        &mut self,
+        command: Result<Command<'c>, CommandError>,
+        request: Received<'_>,
+    ) -> Dispatch<'c> {
+        let limit = self.limits().request_bytes_max;
+        if self.session.is_queueing()
+            && let Ok(Command::Data(_, DataCommand::NamedScript { script, .. })) = &command
+            && let Some(source) = self.shared.scripts.get(&script.source)
+        {
+            let kind = match script.is_read_only {
+                true => CommandKind::EvalRo,
+                false => CommandKind::Eval,
+            };
+            let mut words = vec![kind.name().as_bytes(), &source];
+            words.extend(request.args.from(2).iter());
+            let with_source = KeptRequest::of_words(&words);
+            let request = Received {
+                args: with_source.args(),
+                bytes: request.bytes - script.source.len() + source.len(),
+            };
+            return self.session.take(command, request, limit);
+        }
+        self.session.take(command, request, limit)
+    }
+
+    /// Sends a message, together with those that have arrived meanwhile.
+    pub(super) async fn deliver(&mut self, delivery: &Delivery) {
+        listening::send(delivery, &mut self.output, self.session.protocol()).await;
+        self.deliver_waiting().await;
+    }
+
+    /// Sends the waiting messages, as many as fit in the buffer.
+    pub(super) async fn deliver_waiting(&mut self) {
+        while self.output.len() < self.output.gathers()
+            && let Some(delivery) = self.listening.take()
+        {
+            listening::send(&delivery, &mut self.output, self.session.protocol()).await;
+        }
+        self.output.send().await;
+    }
+
+    /// Shows a command to the clients that use `MONITOR`.
+    fn show(&self, command: &Command<'_>, words: Args<'_>) {
+        if matches!(command.kind(), CommandKind::Auth | CommandKind::Hello) {
+            return;
+        }
+        let now = self.shared.env.clock.wall();
+        let client = self.session.client().address();
+        let line = monitor::line(words, self.session.database(), client, now);
+        self.shared.channels.show(line);
+    }
+
+    /// Waits while `CLIENT PAUSE` holds commands like this one. Returns false if the connection has ended meanwhile.
+    pub(super) async fn until_unpaused(&mut self, command: &Command<'_>) -> bool {
+        let pause = &self.shared.pause;
+        if !pause.is_set() || is_never_paused(command) {
+            return true;
+        }
+        let is_write = self.is_write(command);
+        let clock = Arc::clone(&self.shared.env.clock);
+        while pause.holds(is_write, clock.monotonic()) && self.output.closed().is_none() {
+            // Earlier commands get their replies meanwhile.
+            self.flush().await;
+            self.output.send().await;
+            self.output.unless_ended(pause.changed(&*clock)).await;
+            self.begin();
+        }
+        self.output.closed().is_none()
+    }
+
+    /// Whether a command may write now. One that is only queued does not.
+    fn is_write(&self, command: &Command<'_>) -> bool {
+        if matches!(command, Command::Session(_, SessionCommand::Exec)) {
+            return self.session.has_queued_writes();
+        }
+        !self.session.is_queueing() && command.may_write()
+    }
+
+    /// A command within a transaction cannot be repeated by itself.
+    pub(super) fn retry(&self) -> Retry {
+        Retry(self.config.tryagain && !self.is_ordered && !self.session.is_queueing())
+    }
+
+    /// The present limits for a request.
+    pub(super) fn limits(&self) -> Limits {
+        self.config.limits(self.shared.facts.memory_limit())
+    }
+
+    /// Refuses a command that is too long, if the client wants replies.
+    pub(super) async fn too_big(&mut self, bytes: u64) {
+        let limit = self.limits().value_bytes_max;
+        let reason = match limit < self.config.value_bytes_max {
+            true => "limited by max_memory",
+            false => "max_value_bytes",
+        };
+        let text = format!(
+            "TOOBIG the command has {bytes} bytes where at most {limit} ({reason}) fit; nothing was written"
+        );
+        self.refuse_request(text).await;
+    }
+
+    /// Refuses a request before it becomes a command. A transaction that it belongs to does not run.
+    async fn refuse_request(&mut self, text: String) {
+        match self.session.replies() {
+            Replies::On => self.refuse(text).await,
+            Replies::Skip => self.session.set_replies(Replies::On),
+            Replies::Off => {}
+        }
+        self.session.abort_queue();
+    }
+
+    /// Adds an error to the replies, in the order of the commands.
+    pub(super) async fn refuse(&mut self, text: String) {
+        self.plan.push_error(self.retry().refusal(text));
+        if self.plan.is_full() {
+            self.flush().await;
+        }
+    }
+
+    /// Runs the plan, so that all replies so far are in the output. Boxed, so that the futures of all commands do not
+    /// become as large.
+    pub(super) async fn flush(&mut self) {
+        if !self.plan.is_empty() {
+            Box::pin(self.carry_out()).await;
+        }
+    }
+
+    /// The same without an allocation, for the end of each input.
+    pub(super) async fn carry_out(&mut self) {
+        if self.plan.is_empty() {
+            return;
+        }
+        let has_waited = self.polled != self.output.polled();
+        let begun = self.begun.take().filter(|_| !has_waited);
+        let now = begun.unwrap_or_else(|| self.shared.env.clock.now());
+        let protocol = self.session.protocol();
+        let (is_large, retry) = (self.plan.is_large(), self.retry());
+        let must_finish = self.is_ordered && !self.plan.is_read_only();
+        let rules = &self.config.levels;
+        let levels = |key: &[u8]| {
+            let levels = self.session.levels().of(key, rules);
+            (levels, rules.is_sloppy(key))
+        };
+        let counters = Counters {
+            stats: &self.shared.stats,
+            tally: &mut self.tally,
+            slow: &self.shared.slow,
+            rules: self.config.slow,
+            client: self.session.client(),
+            clock: &*self.shared.env.clock,
+            started: now.monotonic,
+        };
+        let ran = {
+            let context = RunContext {
+                coordinator: &self.shared.coordinator,
+                levels: &levels,
+                now: now.wall,
+                counters,
+                must_finish,
+                retry,
+            };
+            let mut running = pin!(self.plan.run(context, &mut self.output, protocol));
+            match is_large {
+                false => Some(running.await),
+                true => {
+                    // A client that is closed for its large input must not keep that in memory here, uncounted.
+                    let mut killed = self.session.client().killed();
+                    tokio::select! {
+                        biased;
+                        _ = killed.wait_for(|is_killed| *is_killed) => None,
+                        sloppy_writes = &mut running => Some(sloppy_writes),
+                    }
+                }
+            }
+        };
+        match ran {
+            Some(sloppy_writes) => self.session.note_sloppy_writes(sloppy_writes),
+            None => self.output.close(Closed::Killed),
+        }
+    }
+
+    /// Applies settings that have changed.
+    pub(super) fn follow_settings(&mut self) {
+        // Only an atomic load if nothing has changed.
+        if self.reloaded.has_changed().unwrap_or(false) {
+            self.config = Arc::clone(&self.reloaded.borrow_and_update());
+            self.session.on_reload(&self.config, self.door);
+            self.output.write_max = self.config.write_max;
+        }
+    }
+
+    /// Records how long the commands of one input took together.
+    pub(super) fn note_time(&mut self, took: Duration) {
+        self.shared.stats.took(took, &self.tally);
+        if took > self.config.slow.threshold && !self.tally.counts().is_empty() {
+            self.note_slow(took);
+        }
+        self.tally.clear();
+    }
+
+    fn note_slow(&self, took: Duration) {
+        let counts = self.tally.counts();
+        let commands = counts.iter().map(|(kind, _, count)| match count {
+            1 => kind.name().to_owned(),
+            count => format!("{} x {count}", kind.name()),
+        });
+        let level = counts.iter().find_map(|(_, level, _)| *level);
+        self.shared.slow.push(SlowEntry {
+            at_ms: self.shared.env.clock.wall().0,
+            took_us: u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
+            commands: commands.collect::<Vec<_>>().join(", "),
+            level: level.map(|level| level.name().to_owned()),
+            client: self.session.client().address().to_owned(),
+            ..SlowEntry::default()
+        });
+    }
+
+    pub(super) fn reply(&mut self) -> Encoder<'_> {
+        self.output.encoder(self.session.protocol())
+    }
+}
+
+/// The extra work of a command that is not a plain `GET` or `SET`, in short commands: it may copy a value.
+const WORK_OF_UPDATES: usize = 7;

@@ -1,0 +1,53 @@
+//! On a node that is alone in its ring, the records for the next requests of a pipeline are prefetched together.
+
+use crate::model::Database;
+use crate::node::coordinator::Local;
+use crate::resp::LookAhead;
+use crate::store::{PREFETCH_KEYS, PrefetchedHashes};
+
+/// The hashes of the keys that were prefetched, so that they are not computed again.
+#[derive(Debug, Default)]
+pub(crate) struct Prefetched {
+    /// How many requests of the pipeline have begun.
+    requests: usize,
+    /// One for each request, from the one at which they were prefetched.
+    hashes: PrefetchedHashes,
+    /// They depend on it.
+    database: Database,
+}
+
+impl Prefetched {
+    /// A pipeline begins.
+    pub(crate) fn begin(&mut self) {
+        self.requests = 0;
+    }
+
+    /// The client has selected this database.
+    pub(crate) fn select(&mut self, database: Database) {
+        if std::mem::replace(&mut self.database, database) != database {
+            self.hashes.clear();
+        }
+    }
+
+    /// The next request is at the beginning of `rest`. Call it exactly once for each.
+    #[inline]
+    pub(crate) fn advance(&mut self, local: Option<&Local<'_>>, rest: &[u8]) {
+        self.requests += 1;
+        if self.place() == Some(0) {
+            let local = local.filter(|_| !rest.is_empty());
+            let hashes = local.map(|local| local.prefetch(LookAhead(rest)));
+            self.hashes = hashes.unwrap_or_default();
+        }
+    }
+
+    /// The hash of the first argument of that request, as a key.
+    #[inline]
+    pub(crate) fn hash(&self) -> Option<u64> {
+        self.hashes.get(self.place()?).copied()
+    }
+
+    /// It begins with the second request, so that a client without a pipeline pays nothing.
+    fn place(&self) -> Option<usize> {
+        Some(self.requests.checked_sub(2)? % PREFETCH_KEYS)
+    }
+}

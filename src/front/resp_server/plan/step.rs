@@ -1,0 +1,116 @@
+//! The steps of a plan: requests that refer to the plan's buffer while that still grows.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+
+use crate::command::{Change, Update};
+use crate::model::{Database, Level, Levels, Millis};
+use crate::node::coordinator::{Action, Request};
+
+/// The levels of requests on a key, and whether other nodes may stand in for its home nodes.
+pub(crate) type LevelsOf<'a> = &'a (dyn Fn(&[u8]) -> (Levels, bool) + Sync);
+
+/// One request on a key.
+#[derive(Debug)]
+pub(crate) struct KeyStep {
+    pub(crate) key: Range<usize>,
+    pub(super) verb: Verb,
+}
+
+#[derive(Debug)]
+pub(crate) enum Verb {
+    Get,
+    Summary,
+    Set {
+        value: Span,
+        expires_at: Option<Millis>,
+    },
+    Delete,
+    Expire {
+        at: Option<Millis>,
+    },
+    /// The next of the plan's updates.
+    Update,
+    /// The same, if that only reads a mergeable value.
+    MergedRead,
+}
+
+/// Where a part of a request is: small ones are copied into one buffer, large ones are shared.
+#[derive(Debug, Clone)]
+pub(crate) enum Span {
+    /// At this place in the plan's buffer.
+    Copied(Range<usize>),
+    /// The shared part with this index.
+    Shared(usize),
+}
+
+impl Span {
+    pub(crate) fn bytes(&self, buffer: &Bytes, shared: &[Bytes]) -> Bytes {
+        match self {
+            Self::Copied(range) => buffer.slice(range.clone()),
+            Self::Shared(number) => shared[*number].clone(),
+        }
+    }
+}
+
+impl KeyStep {
+    /// The request for the coordinator.
+    pub(crate) fn request(
+        &self,
+        buffer: &Bytes,
+        shared: &[Bytes],
+        levels: LevelsOf<'_>,
+        updates: &mut impl Iterator<Item = Update>,
+    ) -> Request {
+        let action = match &self.verb {
+            Verb::Get => Action::Get,
+            Verb::Summary => Action::Summary,
+            Verb::Set { value, expires_at } => Action::Set {
+                value: value.bytes(buffer, shared),
+                expires_at: *expires_at,
+            },
+            Verb::Delete => Action::Delete,
+            Verb::Expire { at } => Action::Expire { at: *at },
+            // There is one update for each of these steps.
+            Verb::Update | Verb::MergedRead => {
+                Action::Update(updates.next().map_or(Change::Read, Change::Update))
+            }
+        };
+        self.with(action, buffer, levels)
+    }
+
+    /// Another request on its key, at its level.
+    pub(crate) fn with(&self, action: Action, buffer: &Bytes, levels: LevelsOf<'_>) -> Request {
+        let (level, is_sloppy) = self.level(buffer, levels);
+        Request {
+            key: buffer.slice(self.key.clone()),
+            action,
+            level,
+            is_sloppy,
+        }
+    }
+
+    /// Its level, and whether other nodes may stand in.
+    pub(crate) fn level(&self, buffer: &[u8], levels: LevelsOf<'_>) -> (Level, bool) {
+        let (levels, is_sloppy) = levels(Database::split(&buffer[self.key.clone()]).1);
+        let level = match self.verb {
+            Verb::Get | Verb::Summary | Verb::MergedRead => levels.read,
+            Verb::Set { .. } | Verb::Delete | Verb::Expire { .. } | Verb::Update => levels.write,
+        };
+        (level, is_sloppy)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_shared_is_not_copied() {
+        let (buffer, shared) = (Bytes::from("a value"), [Bytes::from("a large value")]);
+        assert_eq!(Span::Copied(2..7).bytes(&buffer, &shared), "value");
+        let large = Span::Shared(0).bytes(&buffer, &shared);
+        assert_eq!(large.as_ptr(), shared[0].as_ptr());
+    }
+}

@@ -1,0 +1,409 @@
+//! The state of a connection.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+
+use super::clients::Client;
+use super::levels::{ConnectionLevels, Door};
+use super::login::Login;
+use super::watch_list::WatchList;
+use crate::command::{Command, CommandError, CommandKind, DataCommand, Replies, SessionCommand};
+use crate::front::resp_server::Config;
+use crate::model::{Database, Level, Levels, Millis};
+use crate::node::transactions::WatchedKey;
+use crate::resp::{Protocol, Received, RequestQueue};
+
+/// Why a client is not logged in. The text is the error reply.
+#[derive(Debug, Clone, Copy, Error)]
+pub(crate) enum LoginError {
+    #[error("WRONGPASS invalid username-password pair or user is disabled.")]
+    Wrong,
+    #[error(
+        "ERR a wrong password came from this address: passwords are not looked at for some seconds, try again"
+    )]
+    TooManyWrong,
+    #[error(
+        "ERR AUTH <password> called without any password configured for the default user. Are you sure your \
+         configuration is correct?"
+    )]
+    NoPassword,
+}
+
+/// What the connection does after a command.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Next {
+    Go,
+    Close,
+}
+
+/// What to do with a command.
+#[derive(Debug)]
+pub(crate) enum Dispatch<'a> {
+    Run(Command<'a>),
+    /// Send this reply.
+    Simple(&'static str),
+    /// Send this error.
+    Refuse(String),
+    /// Run the queued commands.
+    Transaction(Queue),
+}
+
+/// The commands between `MULTI` and `EXEC`.
+#[derive(Debug, Default)]
+pub(crate) struct Queue {
+    pub(crate) requests: RequestQueue,
+    has_writes: bool,
+    is_aborted: bool,
+}
+
+impl Queue {
+    /// A limit for short commands as well, because each is run and gets a reply.
+    fn commands_max(bytes_max: usize) -> usize {
+        (bytes_max / QUEUED_BYTES).max(QUEUED_MIN)
+    }
+
+    /// Adds a command. Returns whether there was room for it.
+    fn push(&mut self, request: Received<'_>, bytes_max: usize) -> bool {
+        self.requests.len() < Self::commands_max(bytes_max)
+            && self.requests.push(request, bytes_max)
+    }
+}
+
+/// The state of one connection.
+#[derive(Debug)]
+pub(crate) struct Session {
+    client: Arc<Client>,
+    protocol: Protocol,
+    is_logged_in: bool,
+    queue: Option<Queue>,
+    watched: WatchList,
+    replies: Replies,
+    database: Database,
+    levels: ConnectionLevels,
+    /// Writes of the last requests that stand-ins acknowledged.
+    sloppy_writes: u64,
+}
+
+/// What a client has set, for another process that continues with its connection.
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct SessionState {
+    is_resp3: bool,
+    is_logged_in: bool,
+    database: i64,
+    /// The names of the levels.
+    read: Option<String>,
+    write: Option<String>,
+}
+
+impl Session {
+    pub(crate) fn new(client: Arc<Client>, is_logged_in: bool, door: Levels) -> Self {
+        Self {
+            levels: ConnectionLevels::of_door(door),
+            client,
+            protocol: Protocol::Resp2,
+            is_logged_in,
+            queue: None,
+            watched: WatchList::default(),
+            replies: Replies::On,
+            database: Database::default(),
+            sloppy_writes: 0,
+        }
+    }
+
+    /// Whether nothing has begun that only this process can finish.
+    pub(crate) fn is_idle(&self) -> bool {
+        !self.is_in_transaction() && matches!(self.replies, Replies::On)
+    }
+
+    /// What the client has set. `has_password`: the client needed one to log in. If the next process requires one for the
+    /// first time, others have to log in there.
+    pub(crate) fn state(&self, has_password: bool) -> SessionState {
+        let (read, write) = self.levels.requested();
+        SessionState {
+            is_resp3: self.protocol == Protocol::Resp3,
+            is_logged_in: self.is_logged_in && has_password,
+            database: i64::try_from(self.database.number()).unwrap_or_default(),
+            read: read.map(|level| level.to_string()),
+            write: write.map(|level| level.to_string()),
+        }
+    }
+
+    /// Continues with what the client had set in another process.
+    pub(crate) fn restore(&mut self, state: &SessionState) {
+        let level = |name: &Option<String>| name.as_ref()?.parse().ok();
+        self.set_levels(level(&state.read), level(&state.write));
+        self.set_database(Database::try_from(state.database).unwrap_or_default());
+        self.set_protocol(match state.is_resp3 {
+            true => Protocol::Resp3,
+            false => Protocol::Resp2,
+        });
+        self.is_logged_in |= state.is_logged_in;
+    }
+
+    /// Records how many writes of the last plan counted acknowledgements of stand-ins.
+    pub(crate) const fn note_sloppy_writes(&mut self, sloppy_writes: u64) {
+        self.sloppy_writes = sloppy_writes;
+    }
+
+    pub(crate) const fn protocol(&self) -> Protocol {
+        self.protocol
+    }
+
+    pub(crate) const fn levels(&self) -> &ConnectionLevels {
+        &self.levels
+    }
+
+    /// Whether commands simply run and get a reply: the client has logged in, has no transaction and wants replies.
+    pub(crate) fn is_plain(&self) -> bool {
+        self.is_logged_in && !self.is_in_transaction() && matches!(self.replies, Replies::On)
+    }
+
+    /// Whether a transaction has begun, with `MULTI` or `WATCH`.
+    pub(crate) fn is_in_transaction(&self) -> bool {
+        self.is_queueing() || !self.watched.is_empty()
+    }
+
+    /// Whether commands are queued for a transaction.
+    pub(crate) const fn is_queueing(&self) -> bool {
+        self.queue.is_some()
+    }
+
+    /// Whether a queued command may write.
+    pub(crate) fn has_queued_writes(&self) -> bool {
+        self.queue.as_ref().is_some_and(|queue| queue.has_writes)
+    }
+
+    /// Records that a command that may write is being queued.
+    pub(crate) const fn note_queued_write(&mut self) {
+        if let Some(queue) = &mut self.queue {
+            queue.has_writes = true;
+        }
+    }
+
+    /// Decides what to do with a command. `request`: what it was parsed from.
+    pub(crate) fn take<'a>(
+        &mut self,
+        command: Result<Command<'a>, CommandError>,
+        request: Received<'_>,
+        queue_bytes_max: usize,
+    ) -> Dispatch<'a> {
+        use SessionCommand as C;
+        if !self.is_logged_in && !command.as_ref().is_ok_and(is_open_to_all) {
+            return Dispatch::Refuse("NOAUTH Authentication required.".to_owned());
+        }
+        match (command, &mut self.queue) {
+            (Ok(Command::Session(_, C::Multi)), None) => {
+                self.queue = Some(Queue::default());
+                Dispatch::Simple("OK")
+            }
+            (Ok(Command::Session(_, C::Multi)), Some(_)) => {
+                Dispatch::Refuse("ERR MULTI calls can not be nested".to_owned())
+            }
+            (Err(CommandError::Arity(name)), queue) if name == CommandKind::Exec.name() => {
+                *queue = None;
+                self.watched.clear();
+                let why = "wrong number of arguments for 'exec' command";
+                Dispatch::Refuse(format!("EXECABORT Transaction discarded because of: {why}"))
+            }
+            (Ok(Command::Session(_, C::Exec)), queue) => match queue.take() {
+                None => Dispatch::Refuse("ERR EXEC without MULTI".to_owned()),
+                Some(queue) if queue.is_aborted => {
+                    self.watched.clear();
+                    let text = "EXECABORT Transaction discarded because of previous errors.";
+                    Dispatch::Refuse(text.to_owned())
+                }
+                Some(queue) => Dispatch::Transaction(queue),
+            },
+            (Ok(Command::Session(_, C::Discard)), queue) => match queue.take() {
+                None => Dispatch::Refuse("ERR DISCARD without MULTI".to_owned()),
+                Some(_) => {
+                    self.watched.clear();
+                    Dispatch::Simple("OK")
+                }
+            },
+            (Ok(Command::Session(_, C::Watch(_))), Some(_)) => {
+                Dispatch::Refuse("ERR WATCH inside MULTI is not allowed".to_owned())
+            }
+            // These take effect at once, transaction or not, as in Redis.
+            (Ok(command @ Command::Session(_, C::Quit | C::Reset)), _) | (Ok(command), None) => {
+                Dispatch::Run(command)
+            }
+            (Err(error), None) => Dispatch::Refuse(error.to_string()),
+            (Err(error), Some(queue)) if error.discards_transaction() => {
+                queue.is_aborted = true;
+                Dispatch::Refuse(error.to_string())
+            }
+            // If the command is not valid, `EXEC` replies with its error.
+            (_, Some(queue)) => {
+                if queue.push(request, queue_bytes_max) {
+                    return Dispatch::Simple("QUEUED");
+                }
+                queue.is_aborted = true;
+                Dispatch::Refuse(format!(
+                    "TOOBIG a transaction has at most {queue_bytes_max} bytes, and {} commands",
+                    Queue::commands_max(queue_bytes_max)
+                ))
+            }
+        }
+    }
+
+    /// Watches a key, unless it is watched already. `false`: too many are.
+    pub(crate) fn watch(&mut self, key: WatchedKey) -> bool {
+        self.watched.add(key)
+    }
+
+    /// Records that a command runs that may create keys that are watched.
+    pub(crate) fn note_write(&mut self, kind: CommandKind, command: &DataCommand<'_>) {
+        if self.watched.is_empty() || command.is_read() || !kind.may_create() {
+            return;
+        }
+        for key in command.keys() {
+            self.watched.on_own_write(&self.database.key(key));
+        }
+    }
+
+    /// Ends the watch and returns the keys.
+    pub(crate) fn take_watched(&mut self) -> Vec<WatchedKey> {
+        self.watched.take()
+    }
+
+    /// Whether the client gets replies.
+    pub(crate) const fn replies(&self) -> Replies {
+        self.replies
+    }
+
+    /// Turns replies on or off.
+    pub(crate) const fn set_replies(&mut self, replies: Replies) {
+        self.replies = replies;
+    }
+
+    /// A command that could not be queued makes `EXEC` refuse the rest.
+    pub(crate) fn abort_queue(&mut self) {
+        if let Some(queue) = &mut self.queue {
+            queue.is_aborted = true;
+        }
+    }
+
+    /// Records the last command of the client.
+    pub(crate) fn note(&self, kind: CommandKind, now: Millis) {
+        let queued = self.queue.as_ref().map(|queue| queue.requests.len());
+        self.client.note(kind.name(), queued, now);
+    }
+
+    /// Sets the levels of the following requests; `None`: unchanged.
+    pub(crate) fn set_levels(&mut self, read: Option<Level>, write: Option<Level>) {
+        self.levels.request(read, write);
+    }
+
+    /// Selects a database.
+    pub(crate) fn set_database(&mut self, database: Database) {
+        self.database = database;
+        self.client.set_database(database);
+    }
+
+    /// Sets the version of RESP.
+    pub(crate) fn set_protocol(&mut self, protocol: Protocol) {
+        self.protocol = protocol;
+        self.client.set_protocol(protocol);
+    }
+
+    /// Writes of the last requests that stand-ins acknowledged.
+    pub(crate) const fn sloppy_writes(&self) -> u64 {
+        self.sloppy_writes
+    }
+
+    /// Resets it to the state of a new connection.
+    pub(crate) fn reset(&mut self, config: &Config) {
+        self.queue = None;
+        self.watched.clear();
+        self.replies = Replies::On;
+        self.levels.reset();
+        self.set_database(Database::default());
+        self.set_protocol(Protocol::Resp2);
+        self.is_logged_in = config.password.is_none();
+        self.client.set_name(b"");
+    }
+
+    /// Applies changed settings. Clients that have logged in stay logged in, as in Redis.
+    pub(crate) fn on_reload(&mut self, config: &Config, door: Door) {
+        self.levels.set_door(config.levels.of_door(door));
+        self.is_logged_in |= config.password.is_none();
+    }
+
+    /// The selected database.
+    pub(crate) const fn database(&self) -> Database {
+        self.database
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    pub(crate) const fn is_logged_in(&self) -> bool {
+        self.is_logged_in
+    }
+
+    /// Bytes of commands that are queued for `EXEC`, and of watched keys.
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.watched.memory()
+            + self
+                .queue
+                .as_ref()
+                .map_or(0, |queue| queue.requests.allocated_bytes())
+    }
+
+    /// Applies the result of a login.
+    pub(crate) const fn log_in(&mut self, login: Login) -> Result<(), LoginError> {
+        match login {
+            Login::Right => {
+                self.is_logged_in = true;
+                Ok(())
+            }
+            Login::Wrong => Err(LoginError::Wrong),
+            Login::Refused => Err(LoginError::TooManyWrong),
+            Login::NotRequired { is_default: true } => Ok(()),
+            Login::NotRequired { is_default: false } => Err(LoginError::NoPassword),
+        }
+    }
+}
+
+fn is_open_to_all(command: &Command<'_>) -> bool {
+    matches!(
+        command,
+        Command::Session(
+            _,
+            SessionCommand::Auth { .. }
+                | SessionCommand::Hello { .. }
+                | SessionCommand::Quit
+                | SessionCommand::Reset
+        )
+    )
+}
+
+/// The least that a queued command counts: about the cost of a command besides its bytes.
+const QUEUED_BYTES: usize = 64;
+/// The least number of commands, for a small `max_value_bytes`.
+const QUEUED_MIN: usize = 16 * 1024;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::resp::KeptRequest;
+
+    #[test]
+    fn a_transaction_is_bounded_in_commands_however_short_they_are() {
+        let request = KeptRequest::of_words(&["PING"]);
+        let args = request.args();
+        let queued = |bytes: usize, bytes_max: usize| {
+            let mut queue = Queue::default();
+            while queue.push(Received { args, bytes }, bytes_max) {}
+            queue.requests.len()
+        };
+        assert_eq!(queued(14, 2 << 20), (2 << 20) / QUEUED_BYTES);
+        // A small limit for values does not mean few commands.
+        assert_eq!(queued(14, 14 * QUEUED_MIN + 100), QUEUED_MIN);
+        assert_eq!((queued(4_096, 4_096), queued(4_097, 4_096)), (1, 0));
+    }
+}

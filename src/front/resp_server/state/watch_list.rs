@@ -1,0 +1,56 @@
+//! `WATCH`: the keys that a connection watches.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::node::transactions::{KEYS_MAX, WatchedKey};
+
+/// Watched keys, with their versions at the time of `WATCH`.
+#[derive(Debug, Default)]
+pub(crate) struct WatchList {
+    keys: BTreeMap<Bytes, WatchedKey>,
+    bytes: usize,
+}
+
+impl WatchList {
+    /// Watches a key, unless it is watched already. `false`: too many are.
+    pub(crate) fn add(&mut self, watched: WatchedKey) -> bool {
+        if self.keys.contains_key(&watched.key) {
+            return true;
+        }
+        if self.keys.len() >= KEYS_MAX || self.bytes + watched.key.len() > BYTES_MAX {
+            return false;
+        }
+        self.bytes += watched.key.len();
+        self.keys.insert(watched.key.clone(), watched);
+        true
+    }
+
+    /// The connection itself sends a command that may create this key.
+    pub(super) fn on_own_write(&mut self, key: &[u8]) {
+        if let Some(watched) = self.keys.get_mut(key) {
+            watched.ignores_tombstones = false;
+        }
+    }
+
+    pub(crate) fn clear(&mut self) {
+        *self = Self::default();
+    }
+
+    pub(crate) fn take(&mut self) -> Vec<WatchedKey> {
+        std::mem::take(self).keys.into_values().collect()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.keys.is_empty()
+    }
+
+    /// About how many bytes it takes.
+    pub(crate) fn memory(&self) -> usize {
+        self.bytes + self.keys.len() * size_of::<(Bytes, WatchedKey)>()
+    }
+}
+
+/// The total length of the keys: 256 of the longest.
+const BYTES_MAX: usize = 16 * 1024 * 1024;

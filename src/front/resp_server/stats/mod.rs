@@ -1,0 +1,418 @@
+//! Counters of the RESP server. They are plain atomics, because every request updates some of them.
+
+pub(crate) mod counters;
+pub(crate) mod slowlog;
+
+use std::collections::BTreeMap;
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use smallvec::SmallVec;
+
+use super::state::login::Login;
+use crate::command::CommandKind;
+use crate::model::{HistogramFamily, HistogramSeries, Level, Metric, lock};
+
+/// Counters of the RESP server.
+#[derive(Debug)]
+pub struct RespStats {
+    answered: [AtomicU64; CommandKind::COUNT],
+    failed: [AtomicU64; CommandKind::COUNT],
+    /// Requests that are not valid commands: unknown names, wrong syntax.
+    pub refused: AtomicU64,
+    /// Connections closed because of protocol errors.
+    pub protocol_errors: AtomicU64,
+    /// Connections ever accepted.
+    pub connections_accepted: AtomicU64,
+    /// Connections refused because there were too many.
+    pub connections_refused: AtomicU64,
+    /// Connections open now.
+    pub connections_open: AtomicU64,
+    /// Connections closed because the client did not read its replies.
+    pub unread_closed: AtomicU64,
+    /// Connections closed in the middle of a reply because the rest could not be read.
+    pub replies_truncated: AtomicU64,
+    /// Reads that found a value.
+    pub hits: AtomicU64,
+    /// Reads that found no value.
+    pub misses: AtomicU64,
+    /// Commands that do not exist, by name.
+    unknown: Mutex<BTreeMap<String, u64>>,
+    /// The counters that `INFO` shows, as they were at the last reset by a client.
+    reset: Mutex<Baseline>,
+    /// Passwords that were wrong.
+    pub failed_logins: AtomicU64,
+    /// Passwords that were not checked, soon after a wrong one from the same address.
+    pub refused_logins: AtomicU64,
+    /// Latencies of each command at each level; the last place is for commands without a level.
+    seconds: Box<[[Latencies; LEVELS]; CommandKind::COUNT]>,
+}
+
+/// Earlier values of the counters.
+#[derive(Debug, Default)]
+struct Baseline {
+    /// By the place of the counter in [`RespStats`].
+    counters: Vec<u64>,
+    commands: Vec<(u64, u64)>,
+}
+
+/// All levels, and one place for commands without a level, which are those about the connection.
+const LEVELS: usize = Level::EVERY.len() + 1;
+
+/// Commands that ran together: how many of each, by level.
+#[derive(Debug, Default)]
+pub(super) struct Tally(SmallVec<[(CommandKind, Option<Level>, u64); TALLIED_INLINE]>);
+
+impl Tally {
+    /// Counts one command.
+    #[inline]
+    pub(super) fn add(&mut self, kind: CommandKind, level: Option<Level>) {
+        // The last one is the most likely match.
+        let same = |(k, l, _): &&mut (CommandKind, Option<Level>, u64)| (*k, *l) == (kind, level);
+        match self.0.iter_mut().rev().find(same) {
+            Some((.., count)) => *count += 1,
+            None => self.0.push((kind, level, 1)),
+        }
+    }
+
+    /// How many of each.
+    pub(super) fn counts(&self) -> &[(CommandKind, Option<Level>, u64)] {
+        &self.0
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.0.clear();
+    }
+}
+
+/// A pipeline rarely has more kinds.
+const TALLIED_INLINE: usize = 4;
+
+impl Default for RespStats {
+    fn default() -> Self {
+        Self {
+            answered: [const { AtomicU64::new(0) }; CommandKind::COUNT],
+            failed: [const { AtomicU64::new(0) }; CommandKind::COUNT],
+            refused: AtomicU64::new(0),
+            protocol_errors: AtomicU64::new(0),
+            connections_accepted: AtomicU64::new(0),
+            connections_refused: AtomicU64::new(0),
+            connections_open: AtomicU64::new(0),
+            unread_closed: AtomicU64::new(0),
+            replies_truncated: AtomicU64::new(0),
+            hits: AtomicU64::new(0),
+            misses: AtomicU64::new(0),
+            unknown: Mutex::default(),
+            reset: Mutex::default(),
+            failed_logins: AtomicU64::new(0),
+            refused_logins: AtomicU64::new(0),
+            seconds: Box::new(std::array::from_fn(|_| {
+                std::array::from_fn(|_| Latencies::default())
+            })),
+        }
+    }
+}
+
+impl RespStats {
+    /// Counts one command that has run.
+    pub fn count(&self, kind: CommandKind, is_ok: bool) {
+        let counters = if is_ok { &self.answered } else { &self.failed };
+        counters[kind as usize].fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Counts a login that failed.
+    pub(super) fn count_login(&self, login: Login) {
+        let counter = match login {
+            Login::Wrong => &self.failed_logins,
+            Login::Refused => &self.refused_logins,
+            Login::Right | Login::NotRequired { .. } => return,
+        };
+        counter.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Resets the counters that `INFO` shows. Metrics are never reset.
+    pub(super) fn reset(&self) {
+        let now = Baseline {
+            counters: self
+                .shown()
+                .iter()
+                .map(|c| c.load(Ordering::Relaxed))
+                .collect(),
+            commands: CommandKind::ALL.iter().map(|kind| self.of(*kind)).collect(),
+        };
+        *lock(&self.reset) = now;
+    }
+
+    /// A counter that `INFO` shows, since it was reset.
+    pub(super) fn since_reset(&self, counter: &AtomicU64) -> u64 {
+        let place = self
+            .shown()
+            .iter()
+            .position(|shown| std::ptr::eq(*shown, counter));
+        let baseline = lock(&self.reset);
+        let before = place.and_then(|place| baseline.counters.get(place));
+        let before = before.copied().unwrap_or(0);
+        counter.load(Ordering::Relaxed).saturating_sub(before)
+    }
+
+    /// How many commands of a kind were answered and failed since the reset.
+    pub(super) fn of_since_reset(&self, kind: CommandKind) -> (u64, u64) {
+        let baseline = lock(&self.reset);
+        let before = baseline.commands.get(kind as usize);
+        let before = before.copied().unwrap_or_default();
+        let now = self.of(kind);
+        (
+            now.0.saturating_sub(before.0),
+            now.1.saturating_sub(before.1),
+        )
+    }
+
+    /// All commands since the reset.
+    pub(super) fn commands_since_reset(&self) -> u64 {
+        let of = CommandKind::ALL
+            .iter()
+            .map(|kind| self.of_since_reset(*kind));
+        of.map(|(answered, failed)| answered + failed).sum()
+    }
+
+    const fn shown(&self) -> [&AtomicU64; 4] {
+        [
+            &self.connections_accepted,
+            &self.connections_refused,
+            &self.hits,
+            &self.misses,
+        ]
+    }
+
+    /// The latencies, of the commands and levels that have been used.
+    #[must_use]
+    pub fn histograms(&self) -> HistogramFamily {
+        let levels = Level::EVERY.into_iter().map(Some).chain([None]);
+        let all = levels.flat_map(|level| CommandKind::ALL.map(|kind| (kind, level)));
+        let series = all.filter_map(|(kind, level)| {
+            let latencies = self.seconds(kind, level);
+            let counts = latencies.counts();
+            let level = level.map_or("none", Level::name);
+            counts
+                .iter()
+                .any(|count| *count > 0)
+                .then(|| HistogramSeries {
+                    labels: vec![("command", kind.name()), ("level", level)],
+                    counts: counts.to_vec(),
+                    sum_us: latencies.sum_us(),
+                })
+        });
+        HistogramFamily {
+            name: "request_seconds",
+            help: "Latency of commands, in seconds; pipelined commands that ran together count with their total",
+            bounds_us: &BOUNDS_US,
+            series: series.collect(),
+        }
+    }
+
+    /// The metrics of the server, without the latencies.
+    #[must_use]
+    pub fn metrics(&self) -> Vec<Metric> {
+        let open = self.connections_open.load(Ordering::Relaxed);
+        let of = Metric::counter;
+        let mut rows = vec![
+            Metric::gauge("connections_open", "RESP connections open now", open),
+            of("read_hits", "Reads that found a value", &self.hits),
+            of("read_misses", "Reads that found no value", &self.misses),
+            of("failed_logins", "Wrong passwords", &self.failed_logins),
+            of(
+                "refused_logins",
+                "Passwords refused unchecked, soon after a wrong one",
+                &self.refused_logins,
+            ),
+            of(
+                "protocol_errors",
+                "Clients closed because of protocol errors",
+                &self.protocol_errors,
+            ),
+            of(
+                "refused_commands",
+                "Commands unknown or misused",
+                &self.refused,
+            ),
+            of(
+                "connections_accepted",
+                "Clients accepted",
+                &self.connections_accepted,
+            ),
+            of(
+                "connections_refused",
+                "Clients refused because there were too many",
+                &self.connections_refused,
+            ),
+            of(
+                "unread_closed",
+                "Clients closed because they did not read their replies",
+                &self.unread_closed,
+            ),
+            of(
+                "replies_truncated",
+                "Clients closed in the middle of a reply",
+                &self.replies_truncated,
+            ),
+        ];
+        let commands = |name, help, counted, command: &str| {
+            let row = Metric::count(name, help, counted);
+            row.of("command", command)
+        };
+        for kind in CommandKind::ALL {
+            let (answered, failed) = self.of(kind);
+            for (outcome, counted) in [("ok", answered), ("error", failed)] {
+                if counted > 0 {
+                    let row = commands("requests", "Commands that have run", counted, kind.name());
+                    rows.push(row.of("outcome", outcome));
+                }
+            }
+        }
+        let help = "Commands that do not exist, by name";
+        let unknown = self.unknown().into_iter();
+        rows.extend(
+            unknown.map(|(name, counted)| commands("unknown_commands", help, counted, &name)),
+        );
+        rows
+    }
+
+    /// Records the latency of commands that ran together: each counts with the total time.
+    pub(super) fn took(&self, took: Duration, tally: &Tally) {
+        for &(kind, level, count) in tally.counts() {
+            self.seconds[kind as usize][place(level)].record(took, count);
+        }
+    }
+
+    /// How long the commands of a kind took at a level.
+    #[must_use]
+    pub fn seconds(&self, kind: CommandKind, level: Option<Level>) -> &Latencies {
+        &self.seconds[kind as usize][place(level)]
+    }
+
+    /// Counts a command that does not exist. Clients can send any name, so the number of names, their length and their
+    /// characters are limited.
+    pub fn count_unknown(&self, name: &str) {
+        let is_letter = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.');
+        let is_name =
+            !name.is_empty() && name.len() <= NAME_BYTES_MAX && name.chars().all(is_letter);
+        let mut unknown = lock(&self.unknown);
+        let name = name.to_ascii_lowercase();
+        let has_room = unknown.len() < NAMES_MAX || unknown.contains_key(&name);
+        let name = if is_name && has_room {
+            name
+        } else {
+            OTHER.to_owned()
+        };
+        *unknown.entry(name).or_default() += 1;
+    }
+
+    /// How often clients have sent each command that does not exist.
+    #[must_use]
+    pub fn unknown(&self) -> BTreeMap<String, u64> {
+        lock(&self.unknown).clone()
+    }
+
+    /// How many commands of a kind have succeeded and failed.
+    #[must_use]
+    pub fn of(&self, kind: CommandKind) -> (u64, u64) {
+        let load = |counters: &[AtomicU64]| counters[kind as usize].load(Ordering::Relaxed);
+        (load(&self.answered), load(&self.failed))
+    }
+
+    /// How many commands have run in total.
+    #[must_use]
+    pub fn commands(&self) -> u64 {
+        let all = self.answered.iter().chain(&self.failed);
+        all.map(|counter| counter.load(Ordering::Relaxed)).sum()
+    }
+}
+
+/// No command of Redis has a longer name.
+const NAME_BYTES_MAX: usize = 24;
+const NAMES_MAX: usize = 64;
+/// Counts invalid names, and all further ones when there are [`NAMES_MAX`].
+const OTHER: &str = "(other)";
+
+const fn place(level: Option<Level>) -> usize {
+    match level {
+        Some(level) => level as usize,
+        None => LEVELS - 1,
+    }
+}
+
+/// A histogram of durations: counts below each of [`BOUNDS_US`], and above all of them.
+#[derive(Debug)]
+pub struct Latencies {
+    buckets: [AtomicU64; BOUNDS_US.len() + 1],
+    sum_us: AtomicU64,
+}
+
+impl Default for Latencies {
+    fn default() -> Self {
+        Self {
+            buckets: [const { AtomicU64::new(0) }; BOUNDS_US.len() + 1],
+            sum_us: AtomicU64::new(0),
+        }
+    }
+}
+
+impl Latencies {
+    /// Counts `requests` that took `each`.
+    pub fn record(&self, each: Duration, requests: u64) {
+        let us = u64::try_from(each.as_micros()).unwrap_or(u64::MAX);
+        let bucket = BOUNDS_US.partition_point(|&bound| bound < us);
+        self.buckets[bucket].fetch_add(requests, Ordering::Relaxed);
+        self.sum_us
+            .fetch_add(us.saturating_mul(requests), Ordering::Relaxed);
+    }
+
+    /// The counts, bucket by bucket, not cumulated; the last one has no upper bound.
+    #[must_use]
+    pub fn counts(&self) -> [u64; BOUNDS_US.len() + 1] {
+        std::array::from_fn(|bucket| self.buckets[bucket].load(Ordering::Relaxed))
+    }
+
+    /// All durations together, in microseconds.
+    #[must_use]
+    pub fn sum_us(&self) -> u64 {
+        self.sum_us.load(Ordering::Relaxed)
+    }
+}
+
+/// Upper bounds of the buckets in microseconds: from a local read to the usual timeouts of clients.
+pub const BOUNDS_US: [u64; 16] = [
+    50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000,
+    1_000_000, 2_500_000, 5_000_000,
+];
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unknown_names_are_counted_and_bounded() {
+        let stats = RespStats::default();
+        stats.count_unknown("FooBar");
+        stats.count_unknown("foobar");
+        stats.count_unknown("pass word");
+        stats.count_unknown(&"x".repeat(100));
+        (0..1_000).for_each(|number| stats.count_unknown(&format!("c{number}")));
+        let unknown = stats.unknown();
+        assert_eq!((unknown["foobar"], unknown.len()), (2, NAMES_MAX));
+        assert_eq!(unknown.values().sum::<u64>(), 1_004);
+        assert!(unknown[OTHER] > 900);
+    }
+
+    #[test]
+    fn bounds_are_inclusive_as_prometheus_has_them() {
+        let latencies = Latencies::default();
+        latencies.record(Duration::from_micros(50), 3);
+        latencies.record(Duration::from_micros(51), 1);
+        latencies.record(Duration::from_secs(60), 1);
+        let counts = latencies.counts();
+        assert_eq!((counts[0], counts[1], counts[BOUNDS_US.len()]), (3, 1, 1));
+        assert_eq!(latencies.sum_us(), 3 * 50 + 51 + 60_000_000);
+    }
+}

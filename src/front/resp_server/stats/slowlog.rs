@@ -1,0 +1,174 @@
+//! The slow log: requests that were slow or failed.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::command::{Reply, SlowLogQuery};
+use crate::model::{Millis, lock};
+
+/// One entry. Field names are part of the JSON output of `quorate slowlog`: do not change them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SlowEntry {
+    /// Grows by one with each entry.
+    pub id: u64,
+    /// When it was complete, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// How long it took, together with the commands that were pipelined with it.
+    pub took_us: u64,
+    /// The commands, as `get x 3, set`.
+    pub commands: String,
+    /// The level of the first of them that has one.
+    pub level: Option<String>,
+    /// The client's name or address.
+    pub client: String,
+    /// The partition of the key, of a single command or of the one that failed.
+    pub partition: Option<u16>,
+    /// The key, if `slowlog_keys` allows it.
+    pub key: Option<String>,
+    /// The home nodes of the partition, with a note if one was unreachable at the time.
+    pub homes: Vec<String>,
+    /// The error that the client received, if it failed.
+    pub error: Option<String>,
+}
+
+/// The last entries.
+#[derive(Debug, Default)]
+pub(crate) struct SlowLog(Mutex<Kept>);
+
+#[derive(Debug, Default)]
+struct Kept {
+    entries: VecDeque<SlowEntry>,
+    next_id: u64,
+    /// The current second, and the number of failures in it.
+    second: (u64, u32),
+}
+
+impl SlowLog {
+    /// The reply to `SLOWLOG`. An entry has: id, time, microseconds, the words of the command, the client and its name.
+    pub(crate) fn answer(&self, query: SlowLogQuery) -> Reply {
+        let bulk = |text: String| Reply::Bulk(text.into());
+        match query {
+            SlowLogQuery::Get(count) => {
+                let entries = self.newest(count.unwrap_or(usize::MAX));
+                let entries = entries.into_iter().map(|entry| {
+                    let words = [Some(entry.commands), entry.key, entry.error];
+                    Reply::Array(vec![
+                        Reply::integer(entry.id),
+                        Reply::integer(entry.at_ms / 1_000),
+                        Reply::integer(entry.took_us),
+                        Reply::Array(words.into_iter().flatten().map(bulk).collect()),
+                        bulk(entry.client),
+                        bulk(String::new()),
+                    ])
+                });
+                Reply::Array(entries.collect())
+            }
+            SlowLogQuery::Len => Reply::integer(self.len()),
+            SlowLogQuery::Reset => {
+                self.clear();
+                Reply::Ok
+            }
+        }
+    }
+
+    /// Whether to record a failure now: a few per second are enough, even if all requests fail.
+    pub(super) fn wants_failure(&self, now: Millis) -> bool {
+        let mut kept = self.lock();
+        let second = now.0 / 1_000;
+        if kept.second.0 != second {
+            kept.second = (second, 0);
+        }
+        kept.second.1 += 1;
+        kept.second.1 <= FAILURES_A_SECOND_MAX
+    }
+
+    pub(crate) fn push(&self, mut entry: SlowEntry) {
+        let mut kept = self.lock();
+        entry.id = kept.next_id;
+        kept.next_id += 1;
+        if kept.entries.len() == ENTRIES_MAX {
+            kept.entries.pop_front();
+        }
+        kept.entries.push_back(entry);
+    }
+
+    /// The newest entries, the newest first.
+    pub(crate) fn newest(&self, count: usize) -> Vec<SlowEntry> {
+        self.lock()
+            .entries
+            .iter()
+            .rev()
+            .take(count)
+            .cloned()
+            .collect()
+    }
+
+    /// How many there are.
+    pub(crate) fn len(&self) -> usize {
+        self.lock().entries.len()
+    }
+
+    pub(crate) fn clear(&self) -> usize {
+        let mut kept = self.lock();
+        let count = kept.entries.len();
+        kept.entries.clear();
+        count
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Kept> {
+        // std Mutex: never held across an await.
+        lock(&self.0)
+    }
+}
+
+/// Which slow requests are recorded, and how.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SlowRules {
+    /// Requests that take longer are recorded.
+    pub threshold: Duration,
+    /// Whether their keys are recorded.
+    pub with_keys: bool,
+}
+
+impl Default for SlowRules {
+    fn default() -> Self {
+        Self {
+            threshold: Duration::from_millis(100),
+            with_keys: false,
+        }
+    }
+}
+
+const ENTRIES_MAX: usize = 1_000;
+/// The longest part of a key that is recorded. An entry also has the names of all commands and of at most sixteen home
+/// nodes.
+pub(super) const KEY_BYTES_SHOWN: usize = 512;
+const ENTRY_BYTES_MAX: usize = 8 * 1024;
+/// Memory limit of all entries.
+pub const SLOW_LOG_BYTES_MAX: usize = ENTRIES_MAX * ENTRY_BYTES_MAX;
+const FAILURES_A_SECOND_MAX: u32 = 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_last_thousand_are_stored_and_few_failures_per_second() {
+        let log = SlowLog::default();
+        (0..1_500).for_each(|_| log.push(SlowEntry::default()));
+        let newest = log.newest(usize::MAX);
+        assert_eq!((newest.len(), newest[0].id), (ENTRIES_MAX, 1_499));
+        assert_eq!((log.newest(2)[1].id, log.len()), (1_498, ENTRIES_MAX));
+        assert_eq!(log.clear(), ENTRIES_MAX);
+        log.push(SlowEntry::default());
+        assert_eq!(log.newest(5)[0].id, 1_500);
+        let wanted = |second: u64| {
+            let all = (0..100).filter(|_| log.wants_failure(Millis(second * 1_000)));
+            all.count()
+        };
+        assert_eq!((wanted(1), wanted(2)), (20, 20));
+    }
+}

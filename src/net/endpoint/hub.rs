@@ -1,0 +1,122 @@
+//! The state that the tasks of an endpoint share: its socket, its peers, and the trusted
+//! certificates.
+
+use std::net::SocketAddr;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
+
+use tokio::sync::{Notify, Semaphore, mpsc};
+
+use super::dial::DialBook;
+use super::peers::{Link, Peers};
+use super::refusals::Refusals;
+use super::versions::ConnectedVersions;
+use crate::env::Env;
+use crate::model::{NodeId, counters, lock, read_lock};
+use crate::net::gossip::GossipMessage;
+use crate::net::lane::Frames;
+use crate::net::quic::tls::peer_chain;
+use crate::net::transport::{AdminService, PeerService};
+use crate::net::trust::Credentials;
+
+counters! {
+    /// The counters of the endpoint.
+    pub struct NetStats {
+        refused_connections = "peer_connections_refused", "Connections refused";
+        malformed_frames = "peer_malformed_frames", "Connections closed because of a malformed frame";
+        busy_calls = "peer_busy_calls", "Calls refused because the queue to the peer was full";
+        sent_gossip = "gossip_sent", "Gossip messages sent";
+        received_gossip = "gossip_received", "Gossip messages received";
+        dropped_gossip = "gossip_dropped", "Gossip messages dropped: no connection, or a full queue";
+    }
+}
+
+/// The state that the tasks of an endpoint share.
+#[derive(Debug)]
+pub(crate) struct Hub {
+    pub(crate) quic: quinn::Endpoint,
+    /// The endpoint of second connections.
+    pub(crate) background: quinn::Endpoint,
+    /// Its port. To ask the endpoint would wait for a thread with a low priority.
+    pub(crate) background_port: Option<u16>,
+    /// Second connections that peers have dialled, and connections of native clients.
+    pub(crate) served: Mutex<Vec<Arc<Link>>>,
+    /// The addresses of connections that wait because another one has their name.
+    pub(crate) namesakes: Mutex<Vec<SocketAddr>>,
+    pub(super) self_id: NodeId,
+    /// A random number, which distinguishes this node from another one with its name.
+    pub(crate) process: u64,
+    pub(crate) cluster: String,
+    pub(crate) trust: RwLock<Trust>,
+    /// Receive and send buffer, in bytes, as granted by the kernel.
+    pub(crate) socket_buffers: (usize, usize),
+    pub(crate) env: Env,
+    pub(crate) peers: Peers,
+    pub(crate) versions: ConnectedVersions,
+    pub(super) dials: Mutex<DialBook>,
+    /// There is a new address to dial.
+    pub(super) new_address: Notify,
+    /// Taken away when the endpoint is closed, because the services refer to it.
+    pub(crate) services: Mutex<Services>,
+    /// The free places for native clients.
+    pub(super) clients: Semaphore,
+    pub(super) gossip_in: mpsc::Sender<GossipMessage>,
+    pub(super) gossip_out: Mutex<Option<mpsc::Receiver<GossipMessage>>>,
+    pub(crate) stats: NetStats,
+    pub(crate) refusals: Refusals,
+    pub(crate) frame_bytes_max: usize,
+    pub(crate) frames: Arc<Frames>,
+    /// The same for native clients.
+    pub(super) client_frames: Arc<Frames>,
+}
+
+/// What serves the frames that arrive.
+#[derive(Debug, Default)]
+pub(crate) struct Services {
+    pub(crate) peers: Option<Arc<dyn PeerService>>,
+    pub(super) clients: Option<Arc<dyn PeerService>>,
+    pub(super) admins: Option<Arc<dyn AdminService>>,
+}
+
+/// This node's certificate and the trusted ones: always replaced together.
+#[derive(Debug)]
+pub(crate) struct Trust {
+    pub(crate) credentials: Credentials,
+    pub(crate) dialling: quinn::ClientConfig,
+    /// The same for second connections.
+    pub(super) dialling_second: quinn::ClientConfig,
+    /// Incremented with each new certificate of this node.
+    pub(crate) generation: u64,
+}
+
+impl Hub {
+    pub(super) fn deliver_gossip(&self, message: GossipMessage) {
+        self.stats.received_gossip.fetch_add(1, Ordering::Relaxed);
+        if self.gossip_in.try_send(message).is_err() {
+            self.stats.dropped_gossip.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    pub(crate) fn admin(&self) -> Option<Arc<dyn AdminService>> {
+        lock(&self.services).admins.clone()
+    }
+
+    pub(crate) fn credentials(&self) -> Credentials {
+        self.trust().credentials.clone()
+    }
+
+    pub(crate) fn trust(&self) -> RwLockReadGuard<'_, Trust> {
+        // std RwLock: never held across an await.
+        read_lock(&self.trust)
+    }
+
+    /// Checks whether the peer of an open connection would still be accepted.
+    pub(crate) fn verify(&self, connection: &quinn::Connection) -> Result<(), rustls::Error> {
+        let (chain, now) = (peer_chain(connection), self.env.clock.wall());
+        self.credentials().still_trusts(&chain, now)
+    }
+
+    pub(super) fn is_trusted(&self, connection: &quinn::Connection) -> bool {
+        self.verify(connection).is_ok()
+    }
+}

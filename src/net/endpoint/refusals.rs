@@ -1,0 +1,216 @@
+//! Recently refused connections, for diagnosis.
+
+use std::collections::VecDeque;
+use std::net::SocketAddr;
+use std::sync::Mutex;
+
+use quinn::{ConnectionError, TransportErrorCode};
+
+use super::peers::CloseCode;
+use crate::model::{Millis, lock};
+use crate::net::quic::tls::AdmitError;
+use crate::net::trust::verifier::{OTHER_AUTHORITY, Refused};
+use crate::net::trust::{Identity, SCHEME};
+
+/// A refused connection and the reason.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RefusedConnection {
+    /// The other end.
+    pub with: SocketAddr,
+    /// Its identity, if it showed the certificate of a member of any cluster.
+    pub who: Option<Identity>,
+    /// The reason, as text.
+    pub reason: String,
+    /// Whether the reason is a certificate from an authority that the refusing side does not trust.
+    pub is_of_other_authority: bool,
+    /// When it last happened for this reason.
+    pub at: Millis,
+}
+
+/// Why a connection is refused: the text, and the facts in it that a diagnosis needs.
+#[derive(Debug)]
+pub(crate) struct RefusalReason {
+    pub(crate) text: String,
+    who: Option<Identity>,
+    is_of_other_authority: bool,
+}
+
+impl RefusalReason {
+    /// A reason that names no certificate.
+    pub(crate) fn plain(text: impl Into<String>) -> Self {
+        Self {
+            text: text.into(),
+            who: None,
+            is_of_other_authority: false,
+        }
+    }
+
+    /// A reason of which there is only a text: a peer has sent it, or QUIC reports a failed handshake.
+    pub(crate) fn parse(text: &str) -> Self {
+        let text = printable(text);
+        Self {
+            who: named_in(&text),
+            is_of_other_authority: text.contains(OTHER_AUTHORITY),
+            text,
+        }
+    }
+}
+
+impl From<AdmitError> for RefusalReason {
+    fn from(error: AdmitError) -> Self {
+        let plain = Self::plain(error.to_string());
+        let who = match error {
+            AdmitError::Protocol { .. } => None,
+            AdmitError::Cluster { identity, .. }
+            | AdmitError::NotANode { identity }
+            | AdmitError::NotAClient { identity }
+            | AdmitError::NotAnAdmin { identity } => Some(identity),
+        };
+        Self { who, ..plain }
+    }
+}
+
+impl From<rustls::Error> for RefusalReason {
+    fn from(error: rustls::Error) -> Self {
+        let refused = Refused::inside(&error);
+        Self {
+            text: error.to_string(),
+            who: refused.and_then(|refused| refused.who.clone()),
+            is_of_other_authority: refused.is_some_and(|refused| refused.is_of_other_authority),
+        }
+    }
+}
+
+/// The last refusals, without duplicates.
+#[derive(Debug, Default)]
+pub(crate) struct Refusals(Mutex<VecDeque<RefusedConnection>>);
+
+impl Refusals {
+    /// Records a refused connection. The reason may contain text sent by an untrusted peer.
+    pub(crate) fn note(&self, with: SocketAddr, reason: &RefusalReason, at: Millis) {
+        let text = printable(&reason.text);
+        let mut all = lock(&self.0);
+        // Only the IP address is compared: the port of a dialling peer changes with each attempt.
+        all.retain(|known| known.with.ip() != with.ip() || known.reason != text);
+        if all.len() == REFUSALS_MAX {
+            all.pop_front();
+        }
+        all.push_back(RefusedConnection {
+            with,
+            who: reason.who.clone(),
+            is_of_other_authority: reason.is_of_other_authority,
+            reason: text,
+            at,
+        });
+    }
+
+    /// Forgets the refusals of an address from which a node is connected now. The port counts too: a machine may run
+    /// several nodes.
+    pub(crate) fn forget(&self, with: SocketAddr) {
+        lock(&self.0).retain(|known| known.with != with);
+    }
+
+    pub(crate) fn all(&self) -> Vec<RefusedConnection> {
+        let all = lock(&self.0);
+        all.iter().cloned().collect()
+    }
+}
+
+/// Whether a handshake has failed because one side refused the other. A peer also gives up a handshake that takes too
+/// long, as when this node starts or is paused.
+pub(super) fn is_refusal(error: &ConnectionError) -> bool {
+    match error {
+        ConnectionError::TransportError(_) | ConnectionError::VersionMismatch => true,
+        ConnectionError::ConnectionClosed(close) => {
+            close.error_code != TransportErrorCode::APPLICATION_ERROR
+                && close.error_code != TransportErrorCode::NO_ERROR
+        }
+        ConnectionError::ApplicationClosed(close) => {
+            close.error_code == CloseCode::NotAdmitted.into()
+        }
+        ConnectionError::Reset
+        | ConnectionError::TimedOut
+        | ConnectionError::LocallyClosed
+        | ConnectionError::CidsExhausted => false,
+    }
+}
+
+/// Safe to print on a terminal, and not too long.
+fn printable(text: &str) -> String {
+    let visible = |c: char| if c.is_control() { ' ' } else { c };
+    text.chars().take(REASON_CHARS_MAX).map(visible).collect()
+}
+
+/// The first identity in a text.
+fn named_in(reason: &str) -> Option<Identity> {
+    let mut words = reason.split_ascii_whitespace();
+    words.find(|word| word.starts_with(SCHEME))?.parse().ok()
+}
+
+/// A few different refusals are enough to see what is wrong.
+const REFUSALS_MAX: usize = 16;
+const REASON_CHARS_MAX: usize = 300;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_is_kept_once_and_fit_for_a_terminal() {
+        let refusals = Refusals::default();
+        let from = |port: u16| SocketAddr::from(([10, 0, 0, 1], port));
+        refusals.note(from(1), &RefusalReason::plain("\x1b[2Jgone"), Millis(1));
+        refusals.note(from(2), &RefusalReason::plain("\x1b[2Jgone"), Millis(2));
+        let all = refusals.all();
+        assert_eq!((all.len(), all[0].reason.as_str()), (1, " [2Jgone"));
+        assert_eq!((all[0].with, all[0].at), (from(2), Millis(2)));
+        for n in 0..100 {
+            let reason = RefusalReason::plain(format!("{n}{}", "x".repeat(1_000)));
+            refusals.note(from(3), &reason, Millis(n));
+        }
+        let all = refusals.all();
+        assert_eq!((all.len(), &all[0].who), (REFUSALS_MAX, &None));
+        assert_eq!(all[0].reason.len(), REASON_CHARS_MAX);
+    }
+
+    #[test]
+    fn who_has_a_name_is_known_by_it() {
+        let refusals = Refusals::default();
+        let from = SocketAddr::from(([10, 0, 0, 1], 1));
+        let reason = "the certificate of quorate://blue/node/b is refused: expired";
+        refusals.note(from, &RefusalReason::parse(reason), Millis(1));
+        let who = refusals.all()[0].who.as_ref().map(ToString::to_string);
+        assert_eq!(who.as_deref(), Some("quorate://blue/node/b"));
+    }
+
+    #[test]
+    fn own_errors_give_the_same_facts_as_their_text() {
+        let identity = "quorate://blue/client/app".parse().unwrap();
+        let not_a_node = RefusalReason::from(AdmitError::NotANode { identity });
+        let unknown = rustls::CertificateError::UnknownIssuer.into();
+        let foreign = RefusalReason::from(Refused::of_chain(&vec![0].into(), &unknown));
+        assert!(not_a_node.who.is_some() && foreign.is_of_other_authority);
+        for typed in [not_a_node, foreign] {
+            let parsed = RefusalReason::parse(&typed.text);
+            assert_eq!(parsed.who, typed.who);
+            assert_eq!(parsed.is_of_other_authority, typed.is_of_other_authority);
+        }
+    }
+
+    #[test]
+    fn an_abandoned_handshake_is_no_refusal() {
+        let closed = |error_code| {
+            ConnectionError::ConnectionClosed(quinn::ConnectionClose {
+                error_code,
+                frame_type: None,
+                reason: bytes::Bytes::new(),
+            })
+        };
+        assert!(!is_refusal(&closed(TransportErrorCode::APPLICATION_ERROR)));
+        assert!(!is_refusal(&ConnectionError::TimedOut));
+        let alert = rustls::AlertDescription::HandshakeFailure;
+        assert!(is_refusal(&closed(TransportErrorCode::crypto(
+            alert.into()
+        ))));
+    }
+}

@@ -1,0 +1,76 @@
+//! The oldest wire version on the connections to peers.
+//!
+//! Gossip takes a moment to show that a node has come back with an earlier program. Its connection shows it at once.
+
+use std::sync::{Arc, Mutex};
+
+use crate::model::{NodeTag, lock};
+use crate::net::transport::PeerService;
+use crate::wire::WIRE_VERSION;
+
+/// Reports the oldest wire version of the open connections to the service for peers.
+#[derive(Debug, Default)]
+pub(crate) struct ConnectedVersions(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    /// One for each connection with an earlier version than this node's.
+    older: Vec<(NodeTag, u32)>,
+    /// These get no requests, so their versions do not matter.
+    of_other_rings: Vec<NodeTag>,
+    service: Option<Arc<dyn PeerService>>,
+}
+
+/// A connection is counted until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Counted<'a> {
+    versions: &'a ConnectedVersions,
+    connection: (NodeTag, u32),
+}
+
+impl ConnectedVersions {
+    /// Sets which service gets the reports.
+    pub(super) fn report_to(&self, service: Option<Arc<dyn PeerService>>) {
+        self.change(|state| state.service = service);
+    }
+
+    /// Counts a connection that is not used yet. When this returns, the service knows its version.
+    #[must_use]
+    pub(crate) fn count(&self, peer: NodeTag, wire_version: u32) -> Option<Counted<'_>> {
+        (wire_version < WIRE_VERSION).then(|| {
+            let connection = (peer, wire_version);
+            self.change(|state| state.older.push(connection));
+            Counted {
+                versions: self,
+                connection,
+            }
+        })
+    }
+
+    /// Sets which peers belong to other rings.
+    pub(crate) fn on_other_rings(&self, peers: &[NodeTag]) {
+        self.change(|state| peers.clone_into(&mut state.of_other_rings));
+    }
+
+    fn change(&self, change: impl FnOnce(&mut State)) {
+        let mut state = lock(&self.0);
+        change(&mut state);
+        let older = state.older.iter();
+        let of_ring = older.filter(|(peer, _)| !state.of_other_rings.contains(peer));
+        let oldest = of_ring.fold(WIRE_VERSION, |oldest, (_, of)| oldest.min(*of));
+        // Reported while the lock is held, so that an older state never replaces a newer one.
+        if let Some(service) = &state.service {
+            service.on_oldest_connection(oldest);
+        }
+    }
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.versions.change(|state| {
+            if let Some(at) = state.older.iter().position(|of| *of == self.connection) {
+                state.older.swap_remove(at);
+            }
+        });
+    }
+}

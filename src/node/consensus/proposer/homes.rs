@@ -1,0 +1,371 @@
+//! Requests of a proposer to the home nodes of a key.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde_bytes::Bytes as ByteSlice;
+use smallvec::SmallVec;
+use tokio::time::Instant;
+
+use super::answer::{HomeReply, home_reply};
+use super::outbox::Outbox;
+use super::reply_queue::{ReplyQueue, Waiting};
+use crate::env::Now;
+use crate::model::{Body, Database, HashedKey, NodeTag, RecordRef, Stamp, Version};
+use crate::net::LARGE_BYTES;
+use crate::node::consensus::parts::Parts;
+use crate::node::peers::joint::voters;
+use crate::node::replica::own::{NO_VALUE, OwnReply, OwnRequest, SlowOperation};
+use crate::node::replica::serve::{CallerRing, accept_answer};
+use crate::protocol::{JointVoters, Proposed, Voters};
+use crate::ring::View;
+use crate::wire::{Operation, WireProposal, to_wire};
+
+/// The home nodes of a key.
+pub(crate) struct Homes<'a> {
+    parts: &'a Arc<Parts>,
+    outbox: &'a Outbox,
+    key: HashedKey<'a>,
+    homes: SmallVec<[NodeTag; 3]>,
+    voters: JointVoters,
+    /// The ring in which these are the homes.
+    ring: u64,
+    /// See [`UpdatePlan::is_ordered`](crate::protocol::UpdatePlan::is_ordered).
+    pub(crate) is_ordered: bool,
+    /// The time of the present step. It is read once for all keys that are decided together.
+    pub(crate) now: Now,
+}
+
+impl<'a> Homes<'a> {
+    pub(crate) fn new(
+        parts: &'a Arc<Parts>,
+        outbox: &'a Outbox,
+        view: &View,
+        key: HashedKey<'a>,
+        now: Now,
+    ) -> Self {
+        Self {
+            now,
+            parts,
+            outbox,
+            homes: SmallVec::from_slice(view.writers(key.partition)),
+            voters: voters(view, key.partition),
+            key,
+            ring: view.version(),
+            is_ordered: parts.replica.is_ordered(),
+        }
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.homes.len()
+    }
+
+    /// The home with this number has not voted, and probably will not for a while.
+    pub(super) fn on_no_vote(&self, home: usize) {
+        if let Some(&tag) = self.homes.get(home).filter(|_| !self.is_own(home)) {
+            self.parts.hedging.on_no_vote(tag, self.now.monotonic);
+        }
+    }
+
+    /// The home with this number has not synced yet.
+    pub(super) fn on_syncing(&self, home: usize) {
+        if let Some(&tag) = self.homes.get(home) {
+            self.parts.hedging.on_syncing(tag, self.now.monotonic);
+        }
+    }
+
+    /// The database of the key.
+    pub(crate) fn database(&self) -> Database {
+        Database::split(self.key.bytes).0
+    }
+
+    pub(crate) const fn voters(&self) -> JointVoters {
+        self.voters
+    }
+
+    /// A majority that is likely to reply soon, with this node if it is a home, and after how long it counts as slow.
+    /// `None`: all homes have to be asked.
+    pub(super) fn fastest(&self, view: &View, need: u8) -> Option<(Voters, Duration)> {
+        if self.voters.others.is_some() || usize::from(need) >= self.homes.len() {
+            return None;
+        }
+        let is_reachable = |home: &NodeTag| view.member(*home).is_some_and(|of| of.reachable);
+        let peers = self.peers(Voters::EVERYONE).map(|(_, tag)| tag);
+        let count = usize::from(need) - usize::from(self.own().is_some());
+        let (peers, slow_after) =
+            self.parts
+                .hedging
+                .fastest(peers.filter(is_reachable), count, self.now.monotonic)?;
+        let is_asked = |home| self.is_own(home) || peers.contains(&self.homes[home]);
+        Some((Voters::those(self.homes.len(), is_asked), slow_after))
+    }
+
+    /// Asks these homes to promise a ballot. Returns the reply of this node's own copy, if it is one of them.
+    pub(super) fn send_prepare(
+        &self,
+        asked: Voters,
+        ballot: Version,
+        deadline: Instant,
+        queue: &ReplyQueue,
+    ) -> Option<HomeReply> {
+        let key = ByteSlice::new(self.key.bytes);
+        let prepare = if self.is_ordered {
+            Operation::Prepare
+        } else {
+            Operation::Promise
+        };
+        let request = prepare(key, to_wire(ballot), self.ring);
+        let to = self.waiting_for(asked, ballot, queue);
+        self.outbox.send(to, &request, &NO_VALUE, deadline);
+        self.own().filter(|home| asked.contains(*home))?;
+        self.serve(&request, &NO_VALUE, ballot, queue)
+    }
+
+    /// Runs an operation, with the value in it, on this node's own copy if it is a home. Returns the reply, unless that
+    /// comes later through `queue`.
+    fn serve(
+        &self,
+        operation: &Operation<'_>,
+        value: &Bytes,
+        ballot: Version,
+        queue: &ReplyQueue,
+    ) -> Option<HomeReply> {
+        let home = self.own()?;
+        let request = OwnRequest {
+            operation,
+            value,
+            // These operations carry their own ring version.
+            ring: &CallerRing::default(),
+            now: self.now,
+        };
+        let served = self.parts.service.serve_own(request, |answer, _| {
+            home_reply(home, ballot, answer, |record| record.to_record())
+        });
+        match served {
+            OwnReply::Now(reply) => Some(reply),
+            OwnReply::Collection { record, .. } => Some(HomeReply::Fetched {
+                home,
+                ballot,
+                record: Some(record),
+            }),
+            OwnReply::Later(operation) => {
+                self.finish_own(operation, self.waiting(home, ballot, queue));
+                None
+            }
+        }
+    }
+
+    fn finish_own(&self, operation: SlowOperation, waiting: Waiting) {
+        let (parts, tasks) = (Arc::clone(self.parts), self.parts.env.tasks.clone());
+        let (home, ballot) = (waiting.home, waiting.ballot);
+        // The number of these tasks is bounded: one per update of a large value in progress.
+        self.parts.env.tasks.spawn(async move {
+            let finished = operation.finish(&parts.service, &parts.env.tasks, move |answer, _| {
+                let keep = |value: &[u8]| tasks.free_aside(value.to_vec());
+                home_reply(home, ballot, answer, |record| record.to_record_with(keep))
+            });
+            match finished.await {
+                Some(reply) => waiting.queue.push(reply),
+                None => waiting.fail(),
+            }
+        });
+    }
+
+    /// Fetches the large value that a home has promised with.
+    pub(super) fn fetch(
+        &self,
+        home: usize,
+        ballot: Version,
+        deadline: Instant,
+        queue: &ReplyQueue,
+    ) {
+        let Some(&tag) = self.homes.get(home) else {
+            return;
+        };
+        let read = Operation::ReadLarge(ByteSlice::new(self.key.bytes));
+        if !self.is_own(home) {
+            let waiting = self.waiting(home, ballot, queue);
+            Outbox::send_alone(self.parts, tag, &read, deadline, waiting);
+        } else if let Some(reply) = self.serve(&read, &NO_VALUE, ballot, queue) {
+            queue.push(reply);
+        }
+    }
+
+    /// Sends a result to the other homes, to be accepted. If it is long, they get only what has changed.
+    pub(super) fn send_accept(
+        &self,
+        proposed: &Proposed,
+        lineage: &[u8],
+        deadline: Instant,
+        queue: &ReplyQueue,
+    ) {
+        let to = self.waiting_for(Voters::EVERYONE, proposed.record.version, queue);
+        if let Some((base, change)) = &proposed.change {
+            let record = RecordRef {
+                value: Some(change),
+                ..proposed.record.header()
+            };
+            let proposal = WireProposal::new(record, lineage, proposed.next).on(proposed.base);
+            let key = ByteSlice::new(self.key.bytes);
+            let accept = Operation::AcceptChange(key, proposal, *base, self.ring);
+            for (tag, waiting) in to {
+                Outbox::send_alone(self.parts, tag, &accept, deadline, waiting);
+            }
+            return;
+        }
+        let (accept, value) = self.accept(proposed, lineage);
+        self.outbox.send(to, &accept, value, deadline);
+    }
+
+    /// Sends the whole result to a home that does not hold the state that was changed.
+    pub(super) fn send_whole(
+        &self,
+        home: usize,
+        proposed: &Proposed,
+        deadline: Instant,
+        queue: &ReplyQueue,
+    ) {
+        let lineage = proposed.lineage.encode();
+        let (accept, _) = self.accept(proposed, &lineage);
+        if let Some(&tag) = self.homes.get(home) {
+            let waiting = self.waiting(home, proposed.record.version, queue);
+            Outbox::send_alone(self.parts, tag, &accept, deadline, waiting);
+        }
+    }
+
+    fn waiting(&self, home: usize, ballot: Version, queue: &ReplyQueue) -> Waiting {
+        Waiting {
+            home,
+            ballot,
+            queue: queue.clone(),
+        }
+    }
+
+    /// The same for this node's own copy. Returns its reply, unless that comes later.
+    pub(super) fn accept_here(
+        &self,
+        proposed: &Proposed,
+        lineage: &[u8],
+        queue: &ReplyQueue,
+    ) -> Option<HomeReply> {
+        let (home, ballot) = (self.own()?, proposed.record.version);
+        if let Body::Large(large) = &proposed.record.body {
+            let service = &self.parts.service;
+            let wall = self.now.wall;
+            let accepted = service.accept_collection(self.key, proposed, large, self.ring, wall);
+            return Some(home_reply(
+                home,
+                ballot,
+                accept_answer(accepted),
+                |record| record.to_record(),
+            ));
+        }
+        let (accept, value) = self.accept(proposed, lineage);
+        self.serve(&accept, value, ballot, queue)
+    }
+
+    /// The operation that sends a result, and the value in it.
+    fn accept<'b>(
+        &'b self,
+        proposed: &'b Proposed,
+        lineage: &'b [u8],
+    ) -> (Operation<'b>, &'b Bytes) {
+        let record = RecordRef::from(&proposed.record);
+        let proposal = WireProposal::new(record, lineage, proposed.next).on(proposed.base);
+        let value = proposed.record.whole().unwrap_or(&NO_VALUE);
+        let key = ByteSlice::new(self.key.bytes);
+        (Operation::Accept(key, proposal, self.ring), value)
+    }
+
+    /// Informs the homes that were asked for a ballot that it will not be used.
+    pub(crate) fn release(&self, asked: Voters, ballot: Version) {
+        let key = ByteSlice::new(self.key.bytes);
+        let release = Operation::Release(key, to_wire(ballot));
+        let to = self.peers(asked).map(|(_, tag)| tag);
+        self.outbox.send_along(to, &release, self.parts);
+        // For the others too the key was used. They would evict a lock that clients keep trying to get.
+        let others = self.peers(asked.others()).map(|(_, tag)| tag);
+        self.outbox
+            .send_along(others, &Operation::Summary(key), self.parts);
+        self.parts.replica.release(self.key, ballot);
+    }
+
+    /// Informs the homes that the result of this ballot is decided.
+    pub(super) fn announce(&self, ballot: Version) {
+        if self.parts.replica.is_ordered() {
+            let decided = Operation::Decided(ByteSlice::new(self.key.bytes), to_wire(ballot));
+            let to = self.peers(Voters::EVERYONE).map(|(_, tag)| tag);
+            self.outbox.send_along(to, &decided, self.parts);
+        }
+        self.parts.replica.on_decided(self.key, ballot);
+    }
+
+    pub(crate) const fn ring(&self) -> u64 {
+        self.ring
+    }
+
+    /// Whether a majority may hold this state. Not if this node is a home and holds a different one.
+    pub(super) fn may_be_held(&self, stamp: Option<Stamp>) -> bool {
+        self.own().is_none() || self.held() == stamp
+    }
+
+    /// What this node's copy holds.
+    pub(crate) fn held(&self) -> Option<Stamp> {
+        self.parts.replica.summary(self.key).map(|held| held.stamp)
+    }
+
+    /// This node's number among the homes, if it is one. If the ring has changed since, it refuses like any other home:
+    /// without a reply, the round would wait for it.
+    fn own(&self) -> Option<usize> {
+        let own = self.parts.self_tag;
+        self.homes.iter().position(|&home| home == own)
+    }
+
+    /// Whether this home is this node itself.
+    pub(crate) fn is_own(&self, home: usize) -> bool {
+        self.homes.get(home) == Some(&self.parts.self_tag)
+    }
+
+    /// The numbers and tags of these homes, without this node.
+    pub(super) fn peers(&self, of: Voters) -> impl Iterator<Item = (usize, NodeTag)> {
+        let homes = self.homes.iter().copied().enumerate();
+        homes.filter(move |(home, tag)| of.contains(*home) && *tag != self.parts.self_tag)
+    }
+
+    /// The same, with where their replies go.
+    fn waiting_for(
+        &self,
+        of: Voters,
+        ballot: Version,
+        queue: &ReplyQueue,
+    ) -> impl Iterator<Item = (NodeTag, Waiting)> {
+        self.peers(of)
+            .map(move |(home, tag)| (tag, self.waiting(home, ballot, queue)))
+    }
+}
+
+/// Whether a result has a large value, which must be copied on a background thread.
+pub(super) fn is_large(proposed: &Proposed) -> bool {
+    let record = &proposed.record;
+    !matches!(record.body, Body::Large(_)) && record.value_bytes() >= LARGE_BYTES
+}
+
+/// The length of the value that this node holds of a key; 0 if no value in the store is long enough to matter.
+pub(crate) fn held_bytes(parts: &Parts, key: &[u8]) -> usize {
+    if parts.replica.longest() < SHORT_BYTES {
+        return 0;
+    }
+    let hash = parts.hasher.hash(key);
+    let partition = parts.view.borrow().params().partitions.of(hash);
+    let held = parts.replica.summary(HashedKey {
+        bytes: key,
+        hash,
+        partition,
+    });
+    let bytes = held.and_then(|held| held.value_bytes).unwrap_or(0);
+    usize::try_from(bytes).unwrap_or(usize::MAX)
+}
+
+/// Below this length, updates need no turn among the large ones, even if many are applied together.
+const SHORT_BYTES: u64 = (LARGE_BYTES / 128) as u64;

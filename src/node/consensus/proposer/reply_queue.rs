@@ -1,0 +1,105 @@
+//! The queue of replies that a proposer receives from home nodes.
+
+use std::collections::VecDeque;
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use tokio::sync::Notify;
+use tokio::time::{Instant, timeout_at};
+
+use super::answer::{HomeReply, failed, home_reply};
+use crate::model::{RecordRef, Version, lock};
+use crate::net::Response;
+use crate::wire::FrameError;
+
+/// Received replies. Clones share them. Bounded by the number of requests, as each gets one reply.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ReplyQueue(Arc<Inner>);
+
+#[derive(Debug, Default)]
+struct Inner {
+    replies: Mutex<VecDeque<HomeReply>>,
+    wake: Notify,
+}
+
+impl ReplyQueue {
+    /// A queue with room for so many replies.
+    pub(crate) fn with_capacity(replies: usize) -> Self {
+        Self(Arc::new(Inner {
+            replies: Mutex::new(VecDeque::with_capacity(replies)),
+            wake: Notify::new(),
+        }))
+    }
+
+    pub(crate) fn push(&self, reply: HomeReply) {
+        let mut replies = self.replies();
+        replies.push_back(reply);
+        // The proposer waits only while there is none.
+        let is_first = replies.len() == 1;
+        drop(replies);
+        if is_first {
+            self.0.wake.notify_one();
+        }
+    }
+
+    /// The next reply; `None` if there was none until this time.
+    pub(crate) async fn next(&self, until: Instant) -> Option<HomeReply> {
+        loop {
+            let reply = self.replies().pop_front();
+            if reply.is_some() {
+                return reply;
+            }
+            timeout_at(until, self.0.wake.notified()).await.ok()?;
+        }
+    }
+
+    /// Moves all replies that have arrived into `arrived`, which must be empty. Waits for one until this time.
+    pub(super) async fn take_all(&self, arrived: &mut VecDeque<HomeReply>, until: Instant) {
+        loop {
+            std::mem::swap(&mut *self.replies(), arrived);
+            if !arrived.is_empty() || timeout_at(until, self.0.wake.notified()).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    fn replies(&self) -> MutexGuard<'_, VecDeque<HomeReply>> {
+        // std Mutex: never held across an await.
+        lock(&self.0.replies)
+    }
+}
+
+/// Where the reply of a home to one request is to go.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Waiting {
+    pub(crate) home: usize,
+    pub(crate) ballot: Version,
+    pub(crate) queue: ReplyQueue,
+}
+
+impl Waiting {
+    /// Reports that there is no reply.
+    pub(crate) fn fail(&self) {
+        let reply = failed(self.home, self.ballot, None);
+        self.queue.push(reply);
+    }
+
+    /// Reads the next answer of a response.
+    pub(crate) fn read(&self, response: &mut Response<'_>) -> Result<(), FrameError> {
+        match self.answer(response) {
+            Ok(reply) => {
+                self.queue.push(reply);
+                Ok(())
+            }
+            Err(error) => {
+                self.fail();
+                Err(error)
+            }
+        }
+    }
+
+    fn answer(&self, response: &mut Response<'_>) -> Result<HomeReply, FrameError> {
+        let answer = response.answers.read()?;
+        let keep = |record: RecordRef<'_>| response.keep(record);
+        Ok(home_reply(self.home, self.ballot, answer, keep))
+    }
+}

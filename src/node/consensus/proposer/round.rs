@@ -1,0 +1,76 @@
+//! The state of a proposer while it applies updates of one key.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::homes::Homes;
+use super::large::LargePromises;
+use super::reply_queue::ReplyQueue;
+use crate::node::consensus::budget::Budget;
+
+/// Updates of one key in progress.
+pub(crate) struct Round<'a> {
+    pub(crate) key: &'a Bytes,
+    pub(crate) homes: Homes<'a>,
+    /// How many homes are a majority.
+    pub(crate) need: u8,
+    pub(crate) budget: Budget,
+    /// More updates are waiting, or were a moment ago.
+    pub(super) is_busy: bool,
+    /// All updates are of this node's clients.
+    pub(crate) is_own: bool,
+    /// Replies of homes.
+    pub(crate) replies: ReplyQueue,
+    /// Until when to wait for replies to the current request.
+    pub(crate) end: Instant,
+    /// No refusal shortens the wait below this: a value needs the time for its way.
+    pub(super) earliest_end: Instant,
+    /// Promises whose large value is still on its way.
+    pub(crate) large: LargePromises,
+    /// How many homes have accepted the current result.
+    pub(crate) acknowledged: u8,
+    pub(super) first_acknowledged: Option<Instant>,
+    /// The result is large and was not given to this node's own copy yet.
+    pub(super) own_waits: bool,
+}
+
+impl Round<'_> {
+    /// A request starts that sends this many bytes to each home.
+    pub(super) fn begin_request(&mut self, bytes: usize) {
+        let now = self.homes.now.monotonic;
+        self.budget.on_move(bytes);
+        self.end = self.budget.round_end(now, bytes);
+        self.earliest_end = now;
+        self.large.clear();
+        self.acknowledged = 0;
+        self.first_acknowledged = None;
+        self.own_waits = false;
+    }
+
+    /// A value of this length is fetched for the current request.
+    pub(crate) fn extend(&mut self, bytes: usize) {
+        let now = self.homes.now.monotonic;
+        self.budget.on_move(bytes);
+        self.end = self.end.max(self.budget.round_end(now, bytes));
+        self.earliest_end = self.end;
+    }
+
+    /// Waits only until then for replies to the current request, unless a large value is on its way.
+    pub(super) fn end_soon(&mut self, end: Instant) {
+        if self.large.is_empty() {
+            self.end = self.end.min(end.max(self.earliest_end));
+        }
+    }
+
+    /// A home has accepted the current result. Returns whether the first acknowledgement is so old
+    /// that its home may have lost its data since and may vote again. Then the homes must be asked
+    /// again what they hold.
+    pub(super) fn on_acknowledged(&mut self, timeout: Duration) -> bool {
+        let now = self.homes.now.monotonic;
+        let first = *self.first_acknowledged.get_or_insert(now);
+        self.acknowledged = self.acknowledged.saturating_add(1);
+        now.saturating_duration_since(first) > timeout
+    }
+}

@@ -1,0 +1,706 @@
+//! One request of a batch: its state machine and its outcome.
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+use tokio::time::Instant;
+
+use crate::model::{
+    Body, Expiry, HashedKey, Kind, Level, Millis, NodeTag, PartitionId, Record, Stamp, Summary,
+    Version, majority,
+};
+use crate::node::coordinator::{Action, Inner, Outcome, Request, RequestError};
+use crate::node::handoff::Owed;
+use crate::node::peers::joint::{other_homes, voters};
+use crate::protocol::{
+    JointVoters, OtherHomes, QuorumNotMet, ReadOp, ReadPlan, StandIn, StandIns, Voters, Want,
+    WriteOp, WritePlan,
+};
+use crate::ring::{Member, MemberState, View};
+
+/// One request in progress.
+pub(crate) struct Item {
+    pub(crate) key: Bytes,
+    pub(crate) partition: PartitionId,
+    /// Only replicas in the coordinator's own zone count.
+    pub(super) is_local_only: bool,
+    /// A replica refused the state that the others hold, because of an update in progress.
+    pub(super) is_contended: bool,
+    /// The read was stopped, to be repeated later.
+    pub(crate) deferred: Option<Deferred>,
+    /// A home was not connected, or has another ring: a retry in a moment may succeed.
+    pub(crate) is_to_retry: bool,
+    wanted: Wanted,
+    pub(crate) operation: Op,
+}
+
+/// How the requests of a batch are run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// In one order with the updates of their keys, if their levels ask for a majority.
+    Ordered,
+    /// The newest version wins. This needs no majority of the homes.
+    Unordered,
+    /// Like `Ordered`, and each record that is read is to be copied.
+    Copying,
+}
+
+/// What is left to do for a request after its batch.
+#[derive(Debug)]
+pub(crate) enum FollowUp {
+    /// Repeat it as an update. A write was sent with this version.
+    Update(Request, Option<Version>),
+    /// Repeat it in [`Mode::Unordered`].
+    Unordered(Request),
+    /// It is a write that has the outcome of the one that replaces it, so many places later.
+    Replaced(usize),
+    /// Write the record that was read.
+    Copy(Request),
+}
+
+/// Why a read is repeated later.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Deferred {
+    /// Its value did not fit.
+    NoRoom,
+    /// Its value is large: the read must be admitted first, and gets more time.
+    Large { bytes: usize },
+}
+
+/// The consistency that a request asks for.
+#[derive(Debug, Clone, Copy)]
+struct Wanted {
+    level: Level,
+    is_sloppy: bool,
+}
+
+/// A request to retry, and what its earlier attempts have left behind.
+pub(crate) struct RetriedRequest {
+    pub(crate) request: Request,
+    /// `None` for a first attempt.
+    earlier: Option<Box<Earlier>>,
+}
+
+struct Earlier {
+    write: Option<WriteOp>,
+    before: Option<(Stamp, Option<Millis>)>,
+}
+
+impl From<Request> for RetriedRequest {
+    fn from(request: Request) -> Self {
+        Self {
+            request,
+            earlier: None,
+        }
+    }
+}
+
+pub(crate) enum Op {
+    Read(ReadOp),
+    Write { op: WriteOp, payload: Payload },
+    Expire(ExpireOp),
+}
+
+/// What a write stores.
+pub(crate) struct Payload {
+    /// `None`: a tombstone.
+    pub(crate) value: Option<Bytes>,
+    pub(crate) expires_at: Option<Millis>,
+    /// Of a record that is copied.
+    pub(super) expiry_version: Option<Version>,
+    /// The version of a delta of a mergeable value never changes.
+    pub(crate) kind: Kind,
+}
+
+/// A change of expiry: each replica applies it to its own record and replies with the result. From
+/// then on it is like a read with a quorum of w: replicas that hold an older state are repaired.
+pub(crate) struct ExpireOp {
+    pub(crate) read: ReadOp,
+    pub(crate) plan: ReadPlan,
+    pub(crate) expiry: Expiry,
+    /// The newest value's expiry before the change.
+    pub(crate) before: Option<(Stamp, Option<Millis>)>,
+    pub(super) restamps_left: u8,
+}
+
+/// What a batch was started with.
+pub(crate) struct Start<'a> {
+    pub(crate) mode: Mode,
+    pub(crate) shared: &'a Inner,
+    pub(crate) view: &'a View,
+    /// The wall clock, and the monotonic one.
+    pub(crate) wall: Millis,
+    pub(crate) moment: Instant,
+    /// The cluster's clock.
+    pub(crate) now: Millis,
+    /// Which nodes hold hints, and for which homes.
+    pub(crate) owed: &'a Owed,
+}
+
+impl Item {
+    pub(crate) fn new(start: &Start<'_>, again: RetriedRequest) -> Self {
+        let RetriedRequest { request, earlier } = again;
+        let Some(Earlier { write, before }) = earlier.as_deref() else {
+            return Self::of(start, request);
+        };
+        let mut item = Self::of(start, request);
+        match (&mut item.operation, write) {
+            (Op::Write { op, .. }, Some(write)) => op.follow(write),
+            (Op::Expire(op), _) => op.before = *before,
+            _ => {}
+        }
+        item
+    }
+
+    fn of(start: &Start<'_>, request: Request) -> Self {
+        let Start {
+            shared,
+            view,
+            wall,
+            now,
+            owed,
+            ..
+        } = *start;
+        let Request {
+            key,
+            action,
+            level,
+            is_sloppy,
+        } = request;
+        let HashedKey { partition, .. } = shared.hashed(view, &key);
+        let is_to_be_sloppy = is_sloppy && level != Level::Linearizable;
+        let homes = Homes {
+            is_sloppy: is_to_be_sloppy,
+            is_ordered: start.mode != Mode::Unordered && shared.replica.is_ordered(),
+            owed: owed_homes(owed, view.homes(partition)),
+            ..Homes::of(shared, view, partition)
+        };
+        let read = |need, want| homes.read(level, need, want, now);
+        let quorum = shared.config.quorum;
+        let reads = level.read(quorum, homes.in_zone()).count;
+        let writes = level.write(quorum, homes.in_zone()).count;
+        let version = || Version {
+            hlc: shared.clock.tick(wall),
+            node: shared.replica.writer(shared.writer),
+        };
+        let write = |value, expires_at| {
+            let payload = Payload {
+                value,
+                expires_at,
+                kind: Kind::String,
+                expiry_version: None,
+            };
+            let op = homes.first_write(level, writes, version(), &payload);
+            Op::Write { op, payload }
+        };
+        let operation = match action {
+            Action::Get => Op::Read(read(reads, Want::Record)),
+            Action::Summary => Op::Read(read(reads, Want::Summary)),
+            Action::Set { value, expires_at } => write(Some(value), expires_at),
+            Action::Delete => write(None, None),
+            Action::Merge(record) => homes.copy(level, writes, &record),
+            // Updates have a queue of their own and never get here.
+            Action::Update(_) => Op::Read(read(reads, Want::Summary)),
+            Action::Expire { at } => {
+                let plan = homes.read_plan(level, writes, Want::Summary, now);
+                let version = version();
+                Op::Expire(ExpireOp::new(&homes, plan, Expiry { version, at }))
+            }
+        };
+        // More homes may be known in a moment.
+        let is_to_retry = homes.count() < usize::from(reads.max(writes))
+            && shared.hedging.on_unreachable(shared.self_tag, start.moment);
+        Self {
+            key,
+            partition,
+            is_local_only: level == Level::LocalQuorum && homes.in_zone() > 0,
+            // While the homes change, only an update reaches all of them.
+            is_contended: homes.others.is_some() && matches!(operation, Op::Expire(_)),
+            deferred: None,
+            is_to_retry,
+            wanted: Wanted { level, is_sloppy },
+            operation,
+        }
+    }
+
+    /// The read, as it was requested.
+    pub(super) fn read_request(&self) -> Request {
+        let is_summary = matches!(&self.operation, Op::Read(op) if !op.wants_record());
+        self.request(match is_summary {
+            true => Action::Summary,
+            false => Action::Get,
+        })
+    }
+
+    /// Whether it reads a value and has no outcome yet.
+    pub(super) fn may_be_deferred(&self) -> bool {
+        matches!(&self.operation, Op::Read(op) if op.wants_record() && op.outcome().is_none())
+    }
+
+    /// The stand-in with this replica number, if it is not a home.
+    pub(super) fn stand_in(&self, replica: usize) -> Option<StandIn> {
+        match &self.operation {
+            Op::Read(op) | Op::Expire(ExpireOp { read: op, .. }) => op.stand_in(replica),
+            Op::Write { op, .. } => op.stand_in(replica),
+        }
+    }
+
+    /// Whether its quorum included stand-ins.
+    pub(crate) const fn was_sloppy(&self) -> bool {
+        match &self.operation {
+            Op::Read(op) | Op::Expire(ExpireOp { read: op, .. }) => op.was_sloppy(),
+            Op::Write { op, .. } => op.was_sloppy(),
+        }
+    }
+
+    /// The read in it, also that of a change of expiry.
+    pub(crate) const fn read(&self) -> Option<&ReadOp> {
+        match &self.operation {
+            Op::Read(op) | Op::Expire(ExpireOp { read: op, .. }) => Some(op),
+            Op::Write { .. } => None,
+        }
+    }
+
+    /// The length of the newest value that a read has seen so far.
+    pub(super) fn newest_bytes(&self) -> usize {
+        let newest = self.read().and_then(ReadOp::newest);
+        let bytes = newest.and_then(|held| held.value_bytes).unwrap_or(0);
+        usize::try_from(bytes).unwrap_or(usize::MAX)
+    }
+
+    pub(super) const fn read_mut(&mut self) -> Option<&mut ReadOp> {
+        match &mut self.operation {
+            Op::Read(op) | Op::Expire(ExpireOp { read: op, .. }) => Some(op),
+            Op::Write { .. } => None,
+        }
+    }
+
+    pub(super) const fn has_failed(&self) -> bool {
+        match &self.operation {
+            Op::Read(op) | Op::Expire(ExpireOp { read: op, .. }) => {
+                matches!(op.outcome(), Some(Err(_)))
+            }
+            Op::Write { op, .. } => matches!(op.outcome(), Some(Err(_))),
+        }
+    }
+
+    /// Whether it has stopped competing with other writes of its key.
+    fn has_backed_off(&self) -> bool {
+        match &self.operation {
+            Op::Read(_) => false,
+            Op::Write { op, .. } => op.is_contended(),
+            Op::Expire(op) => op.restamps_left == 0,
+        }
+    }
+
+    /// The request, to be retried; `None` if that is of no use.
+    pub(crate) fn again(&self) -> Option<RetriedRequest> {
+        if !self.has_failed() || !(self.is_to_retry || self.has_backed_off()) {
+            return None;
+        }
+        let (action, earlier) = match &self.operation {
+            Op::Read(op) if op.wants_record() => (Action::Get, None),
+            Op::Read(_) => (Action::Summary, None),
+            Op::Write { op, .. } if op.is_undecided() => return None,
+            Op::Write { op, payload } if op.is_decided() => {
+                (Action::Merge(Box::new(payload.record(op.version()))), None)
+            }
+            Op::Write { op, payload } => {
+                let action = if payload.kind.is_mergeable() {
+                    Action::Merge(Box::new(payload.record(op.version())))
+                } else {
+                    payload.action()
+                };
+                let write = Some(op.clone());
+                let before = None;
+                (action, Some(Earlier { write, before }))
+            }
+            Op::Expire(op) => {
+                let (write, before) = (None, op.before);
+                let action = Action::Expire { at: op.expiry.at };
+                (action, Some(Earlier { write, before }))
+            }
+        };
+        Some(RetriedRequest {
+            request: self.request(action),
+            earlier: earlier.map(Box::new),
+        })
+    }
+
+    /// Whether it is an update that must not be sent to the homes one by one.
+    pub(super) const fn is_left_to_update(&self) -> bool {
+        self.is_contended && matches!(self.operation, Op::Expire(_))
+    }
+
+    /// What is left to do after this outcome. An update follows a write that the homes have not decided, a read that a write in
+    /// progress has prevented, and a change of expiry while the homes change. Not a read at level `one`, where nothing is
+    /// repaired before the reply.
+    pub(super) fn follow_up(&self, outcome: &Outcome) -> Option<FollowUp> {
+        let is_prevented = *outcome == Outcome::Failed(RequestError::Contended);
+        match &self.operation {
+            Op::Read(_) if is_prevented => (self.wanted.level != Level::One || self.is_unclear())
+                .then(|| FollowUp::Update(self.read_request(), None)),
+            Op::Read(op) => {
+                let record = op.answered().filter(|_| !self.has_failed())?;
+                Some(FollowUp::Copy(
+                    self.request(Action::Merge(Box::new(record.clone()))),
+                ))
+            }
+            Op::Expire(op) => is_prevented
+                .then(|| FollowUp::Update(self.request(Action::Expire { at: op.expiry.at }), None)),
+            Op::Write { op, payload }
+                if op.is_refused() && op.lacks_majority() && !self.is_to_retry =>
+            {
+                Some(FollowUp::Unordered(self.request(payload.action())))
+            }
+            Op::Write { op, payload } => (op.is_refused()
+                || (op.is_undecided() && self.is_to_retry))
+                .then(|| FollowUp::Update(self.request(payload.action()), Some(op.version()))),
+        }
+    }
+
+    /// Whether only an update can find out what the client wants to know. It waits for the end of a transaction that has locked
+    /// the key, and finds out when a hash expires whose fields expire, too.
+    fn is_unclear(&self) -> bool {
+        let (held, has_value) = match &self.operation {
+            Op::Read(op) => (op.outcome(), op.wants_record()),
+            Op::Expire(ExpireOp { read: op, .. }) => (op.outcome(), false),
+            Op::Write { .. } => (None, false),
+        };
+        matches!(held, Some(Ok(Some(held))) if !held.kind.is_clear(has_value))
+    }
+
+    fn request(&self, action: Action) -> Request {
+        Request {
+            key: self.key.clone(),
+            action,
+            level: self.wanted.level,
+            is_sloppy: self.wanted.is_sloppy,
+        }
+    }
+
+    /// Whether an update has prevented the read, so that it is retried as one.
+    pub(super) fn is_prevented(&self) -> bool {
+        let is_read_prevented = match &self.operation {
+            Op::Read(read) | Op::Expire(ExpireOp { read, .. }) => read.is_contended(),
+            Op::Write { .. } => false,
+        };
+        self.is_contended || is_read_prevented
+    }
+
+    /// The result for the client. Every item has an outcome once the batch has finished waiting.
+    /// `now` decides what has expired.
+    pub(crate) fn outcome(&self, now: Millis) -> Outcome {
+        if self.is_unclear() {
+            return Outcome::Failed(RequestError::Contended);
+        }
+        let live = |held: &Option<Summary>| held.filter(|summary| summary.is_live(now));
+        match &self.operation {
+            Op::Read(op) => match op.outcome() {
+                Some(Ok(held)) if op.wants_record() => {
+                    let record = live(held).and_then(|_| op.answered());
+                    match record.map(|record| (&record.body, record.kind)) {
+                        Some((Body::Value(value), Kind::String)) => {
+                            Outcome::Value(Some(value.clone()))
+                        }
+                        Some((Body::Value(value), kind)) => {
+                            Outcome::Collection(kind, value.clone())
+                        }
+                        Some((Body::Large(large), _)) => Outcome::Large(large.clone()),
+                        Some((Body::Tombstone, _)) | None => Outcome::Value(None),
+                    }
+                }
+                Some(Ok(held)) => Outcome::Summary(live(held)),
+                Some(Err(_)) if self.is_prevented() => Outcome::Failed(RequestError::Contended),
+                Some(Err(error)) => Outcome::Failed(RequestError::Read(*error)),
+                None => unanswered(),
+            },
+            Op::Write { op, payload } => match op.outcome() {
+                Some(Ok(prior)) if payload.value.is_none() => Outcome::Deleted(prior.live),
+                Some(Ok(_)) => Outcome::Written,
+                Some(Err(error)) => Outcome::Failed(RequestError::Write(*error)),
+                None => unanswered(),
+            },
+            Op::Expire(op) => match op.read.outcome() {
+                Some(Ok(held)) => Outcome::Expiry {
+                    existed: live(held).is_some(),
+                    had_end: op.before.is_some_and(|(_, at)| at.is_some()),
+                },
+                Some(Err(_)) if self.is_prevented() => Outcome::Failed(RequestError::Contended),
+                Some(Err(error)) => Outcome::Failed(RequestError::Write(*error)),
+                None => unanswered(),
+            },
+        }
+    }
+}
+
+impl Payload {
+    fn action(&self) -> Action {
+        let expires_at = self.expires_at;
+        self.value
+            .clone()
+            .map_or(Action::Delete, |value| Action::Set { value, expires_at })
+    }
+
+    fn record(&self, version: Version) -> Record {
+        Record {
+            version,
+            expiry: Expiry {
+                version: self.expiry_version.unwrap_or(version),
+                at: self.expires_at,
+            },
+            body: self.value.clone().map_or(Body::Tombstone, Body::Value),
+            kind: self.kind,
+            covers: false,
+        }
+    }
+
+    fn of(record: &Record) -> Self {
+        Self {
+            value: record.whole().cloned(),
+            expires_at: record.expiry.at,
+            kind: record.kind,
+            expiry_version: Some(record.expiry.version).filter(|_| !record.kind.is_mergeable()),
+        }
+    }
+}
+
+impl ExpireOp {
+    fn new(homes: &Homes<'_>, plan: ReadPlan, expiry: Expiry) -> Self {
+        let plan = ReadPlan {
+            // All homes must receive the change.
+            voters: Voters::EVERYONE,
+            frugal: false,
+            is_ordered: false,
+            stand_ins: match homes.is_sloppy {
+                true => StandIns::ForEachFailure,
+                false => StandIns::Never,
+            },
+            ..plan
+        };
+        Self {
+            read: ReadOp::new(homes.count(), plan),
+            plan,
+            expiry,
+            before: None,
+            restamps_left: RESTAMPS_MAX,
+        }
+    }
+
+    /// Everything written up to this version was flushed; see [`ReadOp::on_flush`].
+    pub(super) fn on_flush(&mut self, up_to: Version) {
+        self.read.on_flush(up_to);
+        self.before = self.before.filter(|(stamp, _)| stamp.value > up_to);
+    }
+
+    pub(super) fn note_before(&mut self, held: Option<Summary>, before: Option<Millis>) {
+        let Some(stamp) = held.map(|summary| summary.stamp) else {
+            return;
+        };
+        if self.before.is_none_or(|(newest, _)| newest < stamp) {
+            self.before = Some((stamp, before));
+        }
+    }
+}
+
+/// The home nodes of a key, as a coordinator sees them.
+struct Homes<'a> {
+    homes: &'a [NodeTag],
+    /// Whether each is in the coordinator's own zone.
+    near: SmallVec<[bool; 3]>,
+    /// The coordinator's own number, if it is one of them.
+    own: Option<usize>,
+    is_sloppy: bool,
+    is_ordered: bool,
+    owed: Voters,
+    /// While the homes change: those on both sides.
+    others: Option<BothSides>,
+}
+
+/// The homes of a key on both sides of a change of the ring.
+struct BothSides {
+    /// Which of them need a quorum, and whether each is in the coordinator's own zone.
+    voters: JointVoters,
+    near: SmallVec<[bool; 6]>,
+    of_reads: OtherHomes,
+    /// Those that leave the ring and cannot be reached.
+    removed: Voters,
+}
+
+impl<'a> Homes<'a> {
+    fn of(shared: &Inner, view: &'a View, partition: PartitionId) -> Self {
+        let homes = view.homes(partition);
+        let zone = |tag| view.member(tag).map(|member| member.zone.as_str());
+        let own_zone = zone(shared.self_tag);
+        let is_all_near = own_zone.is_some() && !view.has_zones();
+        let is_near = |&home: &NodeTag| is_all_near || zone(home) == own_zone;
+        Self {
+            homes,
+            near: homes.iter().map(is_near).collect(),
+            own: homes.iter().position(|&home| home == shared.self_tag),
+            is_ordered: false,
+            is_sloppy: false,
+            owed: Voters::NOBODY,
+            others: view.others(partition).map(|_| {
+                let writers = view.writers(partition);
+                let is_removed = |of: &Member| of.state == MemberState::Leaving && !of.reachable;
+                BothSides {
+                    voters: voters(view, partition),
+                    near: writers.iter().map(is_near).collect(),
+                    of_reads: other_homes(view, partition),
+                    removed: Voters::those(writers.len(), |home| {
+                        view.member(writers[home]).is_some_and(is_removed)
+                    }),
+                }
+            }),
+        }
+    }
+
+    const fn count(&self) -> usize {
+        self.homes.len()
+    }
+
+    fn in_zone(&self) -> u8 {
+        let near = self.near.iter().filter(|&&near| near).count();
+        u8::try_from(near).unwrap_or(u8::MAX)
+    }
+
+    fn voters(&self, level: Level) -> Voters {
+        if level == Level::LocalQuorum && self.in_zone() > 0 {
+            Voters::those(self.count(), |home| self.near[home])
+        } else {
+            Voters::EVERYONE
+        }
+    }
+
+    fn read(&self, level: Level, need: u8, want: Want, now: Millis) -> ReadOp {
+        let others = match (level, &self.others) {
+            (Level::One | Level::LocalQuorum, _) | (_, None) => OtherHomes::NONE,
+            (Level::Quorum | Level::All | Level::Linearizable, Some(others)) => others.of_reads,
+        };
+        let plan = self.read_plan(level, need, want, now);
+        ReadOp::new(self.count(), ReadPlan { others, ..plan })
+    }
+
+    /// Whether a request that needs so many replies takes part in the order of the key's writes.
+    fn orders(&self, level: Level, need: u8) -> bool {
+        let are_all_voters = level != Level::LocalQuorum
+            || self.in_zone() == 0
+            || usize::from(self.in_zone()) == self.count();
+        self.is_ordered
+            && are_all_voters
+            && (majority(self.count())..=self.count()).contains(&usize::from(need))
+    }
+
+    /// The write of a client.
+    fn first_write(&self, level: Level, need: u8, version: Version, payload: &Payload) -> WriteOp {
+        if payload.value.is_none() || !self.orders(level, need) {
+            return self.write(level, need, version);
+        }
+        let node = version.node.of_writes_sent_once();
+        self.write(level, need, Version { node, ..version })
+            .sent_once()
+    }
+
+    /// The write of a record that has its version already.
+    fn copy(&self, level: Level, need: u8, record: &Record) -> Op {
+        let op = self.write(level, need, record.version);
+        Op::Write {
+            op: if record.kind.is_mergeable() {
+                op
+            } else {
+                op.decided()
+            },
+            payload: Payload::of(record),
+        }
+    }
+
+    fn write(&self, level: Level, need: u8, version: Version) -> WriteOp {
+        let voters = match &self.others {
+            None => self.voters(level).into(),
+            Some(both) => both.voters_at(level),
+        };
+        let plan = WritePlan {
+            need,
+            voters,
+            is_sloppy: self.is_sloppy,
+        };
+        let Some(both) = &self.others else {
+            return WriteOp::new(self.count(), plan, version);
+        };
+        let mut op = WriteOp::new(both.near.len(), plan, version);
+        op.give_up_on(both.removed);
+        op
+    }
+
+    fn read_plan(&self, level: Level, need: u8, want: Want, now: Millis) -> ReadPlan {
+        ReadPlan {
+            need,
+            voters: self.voters(level),
+            strict: level == Level::Linearizable,
+            is_ordered: self.orders(level, need),
+            frugal: level == Level::One,
+            want,
+            // Prefer the local copy, then one in the same zone.
+            first: self
+                .own
+                .or_else(|| self.near.iter().position(|&near| near))
+                .unwrap_or(0),
+            stand_ins: match self.is_sloppy {
+                true => StandIns::WhereNeeded,
+                false => StandIns::Never,
+            },
+            owed: self.owed,
+            now,
+            others: OtherHomes::NONE,
+        }
+    }
+}
+
+impl BothSides {
+    /// Which of them must acknowledge a write. `local_quorum` needs those of its zone that reads ask.
+    fn voters_at(&self, level: Level) -> JointVoters {
+        let is_near = |home: usize| self.near[home] && self.voters.homes.contains(home);
+        let near = Voters::those(self.near.len(), is_near);
+        match level {
+            Level::LocalQuorum if near != Voters::NOBODY => near.into(),
+            _ => self.voters,
+        }
+    }
+}
+
+/// How many acknowledgements a write needs beyond a majority of the homes. `None`: it needs no majority, so it is not ordered.
+pub(crate) fn beyond_majority(shared: &Inner, view: &View, request: &Request) -> Option<usize> {
+    let partition = shared.hashed(view, &request.key).partition;
+    let homes = Homes {
+        is_ordered: shared.replica.is_ordered(),
+        ..Homes::of(shared, view, partition)
+    };
+    let need = request
+        .level
+        .write(shared.config.quorum, homes.in_zone())
+        .count;
+    homes
+        .orders(request.level, need)
+        .then(|| usize::from(need) - majority(homes.count()))
+}
+
+fn owed_homes(owed: &Owed, homes: &[NodeTag]) -> Voters {
+    if owed.is_empty() {
+        return Voters::NOBODY;
+    }
+    Voters::those(homes.len(), |home| !owed.holders(homes[home]).is_empty())
+}
+
+/// Never reached: the deadline gives an outcome to every item that has none.
+fn unanswered() -> Outcome {
+    debug_assert!(false, "an item without an outcome");
+    let none = QuorumNotMet {
+        need: 0,
+        got: 0,
+        refusal: None,
+    };
+    Outcome::Failed(RequestError::Write(none))
+}
+
+/// See `VERSIONS_MAX` of [`WriteOp`].
+const RESTAMPS_MAX: u8 = 32;

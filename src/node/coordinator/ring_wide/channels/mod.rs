@@ -1,0 +1,173 @@
+//! Pub/sub across the ring: messages reach the clients of all nodes, and queries count them all.
+
+mod notifications;
+mod queries;
+
+use bytes::Bytes;
+use serde_bytes::Bytes as ByteSlice;
+use tokio::sync::mpsc;
+use tokio::time::timeout_at;
+
+use crate::command::CHANNEL_BYTES_MAX;
+use crate::model::{ChannelKind, NodeTag, Published};
+use crate::net::{Operations, Response};
+use crate::node::coordinator::Coordinator;
+use crate::node::peers::call::Collector;
+use crate::node::pubsub::Audience;
+use crate::wire::{Answer, FrameError, FrameReader, Operation, encode};
+
+/// Names of channels that clients of one node are subscribed to, in order.
+#[derive(Debug, Default)]
+pub struct ChannelNames {
+    /// The names.
+    pub names: Vec<Bytes>,
+    /// The name after which the next ones begin, if there are more.
+    pub next: Option<Bytes>,
+}
+
+impl Coordinator {
+    /// Sends a message to the other reachable members. Returns how many of their clients received it.
+    pub async fn publish(&self, kind: ChannelKind, channel: &Bytes, message: &Bytes) -> u64 {
+        let mut operations = self.operations();
+        operations.push_sharing(&delivery(kind, channel, message), message);
+        let received = self.call_members(&operations, |response| {
+            Ok(match response.answers.read()? {
+                Answer::Delivered(clients) => u64::from(clients),
+                _ => 0,
+            })
+        });
+        received.await.iter().sum()
+    }
+
+    /// Sends each message to the other reachable members of its audience, and waits until all were delivered.
+    pub async fn publish_all(&self, messages: &[(Audience, Published)]) {
+        let (inner, view) = (&self.0, self.view());
+        let deadline = inner.env.clock.monotonic() + inner.config.timeout;
+        let frames = view.members().len() * messages.len().div_ceil(MESSAGES_A_FRAME);
+        let (collector, mut replies) = Collector::new(frames.max(1), |_: &mut Response<'_>| Ok(()));
+        for member in view.members() {
+            if !member.reachable || member.tag == inner.self_tag {
+                continue;
+            }
+            let own = messages.iter().filter(|(audience, _)| match audience {
+                Audience::Ring => true,
+                Audience::Own => false,
+                Audience::NonHomes(partition) => !view.homes(*partition).contains(&member.tag),
+            });
+            let own: Vec<_> = own
+                .filter(|(_, message)| message.channel.len() <= CHANNEL_BYTES_MAX)
+                .collect();
+            for some in own.chunks(MESSAGES_A_FRAME) {
+                let mut operations = self.operations();
+                for (_, message) in some {
+                    operations.push(&delivery(message.kind, &message.channel, &message.text));
+                }
+                collector.call(&inner.transport, member.tag, &operations, deadline);
+            }
+        }
+        drop(collector);
+        while let Ok(Some(_delivered)) = timeout_at(deadline, replies.recv()).await {}
+    }
+
+    /// Sends these messages to the other reachable members. Each receiver yields the members that have delivered some.
+    pub(crate) fn send_all(&self, messages: &[Published]) -> Vec<mpsc::Receiver<(NodeTag, ())>> {
+        let (inner, view) = (&self.0, self.view());
+        let has_readers = |message: &&Published| message.channel.len() <= CHANNEL_BYTES_MAX;
+        let sent = messages.chunks(MESSAGES_A_FRAME).map(|some| {
+            let mut operations = self.operations();
+            for message in some.iter().filter(has_readers) {
+                operations.push(&delivery(message.kind, &message.channel, &message.text));
+            }
+            inner.call_all(&view, &operations, |_: &mut Response<'_>| Ok(()))
+        });
+        sent.collect()
+    }
+
+    /// The names of channels that match a pattern, from each of the other reachable members, after this name.
+    pub async fn channel_names(
+        &self,
+        kind: ChannelKind,
+        pattern: &[u8],
+        after: Option<&Bytes>,
+    ) -> Vec<ChannelNames> {
+        let mut operations = self.operations();
+        let after = after.map(|after| ByteSlice::new(after));
+        operations.push(&Operation::Channels(kind, ByteSlice::new(pattern), after));
+        self.call_members(&operations, |response| {
+            Ok(match response.answers.read()? {
+                Answer::Channels(names, next) => {
+                    let names: Vec<&ByteSlice> = FrameReader::new(names).read()?;
+                    let copied = |name: &&ByteSlice| Bytes::copy_from_slice(name);
+                    ChannelNames {
+                        names: names.iter().map(copied).collect(),
+                        next: next.as_ref().map(copied),
+                    }
+                }
+                _ => ChannelNames::default(),
+            })
+        })
+        .await
+    }
+
+    /// How many clients of the other reachable members are subscribed to each of these channels.
+    pub async fn subscribers(&self, kind: ChannelKind, names: &[&[u8]]) -> Vec<u64> {
+        let mut sums = vec![0; names.len()];
+        if names.is_empty() {
+            return sums;
+        }
+        // Longer names have no subscribers. They would make the frame too long, which closes the connection.
+        let is_contacted = |name: &&[u8]| name.len() <= CHANNEL_BYTES_MAX;
+        let mut encoded = Vec::new();
+        let wanted = names.iter().copied().filter(is_contacted);
+        let wanted: Vec<&ByteSlice> = wanted.map(ByteSlice::new).collect();
+        encode(&wanted, &mut encoded);
+        let mut operations = self.operations();
+        operations.push(&Operation::Subscribers(kind, ByteSlice::new(&encoded)));
+        let counted = self.call_members(&operations, |response| {
+            Ok(match response.answers.read()? {
+                Answer::Subscribers(counts) => FrameReader::new(counts).read::<Vec<u32>>()?,
+                _ => Vec::new(),
+            })
+        });
+        for counts in counted.await {
+            let asked = sums.iter_mut().zip(names);
+            let asked = asked.filter(|(_, name)| is_contacted(name));
+            for ((sum, _), count) in asked.zip(counts) {
+                *sum += u64::from(count);
+            }
+        }
+        sums
+    }
+
+    fn operations(&self) -> Operations {
+        Operations::new(self.0.replica.frame_context(self.0.env.clock.wall()))
+    }
+
+    /// Asks the other reachable members. Returns the answers that arrive in time.
+    async fn call_members<T: Send + 'static>(
+        &self,
+        operations: &Operations,
+        read: impl Fn(&mut Response<'_>) -> Result<T, FrameError> + Send + Sync + 'static,
+    ) -> Vec<T> {
+        let inner = &self.0;
+        let mut replies = inner.call_all(&self.view(), operations, read);
+        let deadline = inner.env.clock.monotonic() + inner.config.timeout;
+        let mut answers = Vec::new();
+        while let Ok(Some((_, answer))) = timeout_at(deadline, replies.recv()).await {
+            answers.push(answer);
+        }
+        answers
+    }
+}
+
+/// The operation that delivers a message.
+fn delivery<'a>(kind: ChannelKind, channel: &'a Bytes, text: &'a Bytes) -> Operation<'a> {
+    let (to, text) = (ByteSlice::new(channel), ByteSlice::new(text));
+    match kind {
+        ChannelKind::Shard => Operation::PublishSharded(to, text),
+        ChannelKind::Channel | ChannelKind::Pattern => Operation::Publish(to, text),
+    }
+}
+
+/// A node with very many patterns needs about a millisecond for each message.
+const MESSAGES_A_FRAME: usize = 8;

@@ -1,0 +1,123 @@
+//! Notes the keyspace events of requests on single keys. Nothing here runs while no client wants them.
+
+use bytes::Bytes;
+
+use crate::command::{Change, ExpiryArg, KeyEvent, Reply, SetIf, StringUpdate, Update};
+use crate::model::Millis;
+use crate::node::consensus::UpdateError;
+use crate::node::coordinator::batch::item::beyond_majority;
+use crate::node::coordinator::{Action, Coordinator, Outcome, Request, RequestError};
+use crate::protocol::QuorumNotMet;
+use crate::wire::{ORDER_SINCE, Refusal};
+
+impl Coordinator {
+    /// Whether a client of any node wants the events of commands.
+    #[must_use]
+    pub fn is_notifying(&self) -> bool {
+        self.0.channels.key_events().follows_commands()
+    }
+
+    /// Notes the events of a request, and removes them from its outcome.
+    pub(in crate::node::coordinator) fn note_events(
+        &self,
+        key: &[u8],
+        action: Action,
+        outcome: &mut Outcome,
+    ) {
+        for event in take_events(action, outcome, self.0.env.clock.wall()) {
+            self.0.channels.key_events().note(event, key);
+        }
+    }
+
+    /// Makes the homes report the events of a request, if they can. Returns what [`Self::note_events`] needs.
+    pub(in crate::node::coordinator) fn ask_for_events(
+        &self,
+        request: &mut Request,
+    ) -> (Bytes, Action) {
+        let key = request.key.clone();
+        let can_report = self.oldest_peer() >= ORDER_SINCE && !self.is_mergeable(&key);
+        let reports_new = can_report && self.reports_new(request);
+        match &mut request.action {
+            Action::Update(change) if can_report => {
+                for update in change.updates_mut() {
+                    *update = Update::Reporting(Box::new(update.clone()));
+                }
+            }
+            Action::Set { value, expires_at } if reports_new => {
+                let expiry =
+                    expires_at.map(|at| ExpiryArg::At(at.0.try_into().unwrap_or(i64::MAX)));
+                let set = StringUpdate::Set(SetIf::plain(value.clone(), expiry));
+                let change = Change::Update(Update::Reporting(Box::new(set.into())));
+                return (
+                    key,
+                    std::mem::replace(&mut request.action, Action::Update(change)),
+                );
+            }
+            _ => {}
+        }
+        (key, request.action.clone())
+    }
+
+    /// Whether a `SET` must be an update, because only that knows whether the key is new. A write that needs
+    /// stand-ins, or more than a majority of the homes, goes without that event.
+    fn reports_new(&self, request: &Request) -> bool {
+        self.0.channels.key_events().wants(KeyEvent::New) && {
+            let reach = self.0.updater.reach(&request.key);
+            let more = beyond_majority(&self.0, &self.view(), request);
+            reach.got >= reach.need && more.is_none_or(|more| more == 0)
+        }
+    }
+}
+
+/// The events of an action. Its outcome becomes what it would have been without notifications.
+fn take_events(action: Action, outcome: &mut Outcome, now: Millis) -> Vec<KeyEvent> {
+    use KeyEvent as E;
+    let of_update = |update: &Update, reply: &mut Reply| match update {
+        Update::Reporting(_) => reply.take_events(),
+        update => update.events_of_reply(reply, now),
+    };
+    match (action, &mut *outcome) {
+        (_, Outcome::Value(None) | Outcome::Summary(None)) => vec![E::KeyMiss],
+        (_, Outcome::Deleted(true)) => vec![E::Del],
+        (
+            Action::Set {
+                expires_at: None, ..
+            },
+            Outcome::Written,
+        ) => vec![E::Set],
+        (Action::Set { .. }, Outcome::Written) => vec![E::Set, E::Expire],
+        (Action::Set { .. }, Outcome::Updated(reply)) => {
+            let events = reply.take_events();
+            *outcome = if *reply == Reply::Ok {
+                Outcome::Written
+            } else {
+                Outcome::Failed(TOO_BIG)
+            };
+            events
+        }
+        (Action::Expire { at: Some(_) }, Outcome::Expiry { existed: true, .. }) => vec![E::Expire],
+        (
+            Action::Expire { at: None },
+            Outcome::Expiry {
+                existed: true,
+                had_end: true,
+            },
+        ) => vec![E::Persist],
+        (Action::Update(Change::Update(update)), Outcome::Updated(reply)) => {
+            of_update(&update, reply)
+        }
+        (Action::Update(mut change), Outcome::Updated(Reply::Array(replies))) => {
+            let both = change.updates_mut().iter().zip(replies);
+            both.flat_map(|(update, reply)| of_update(update, reply))
+                .collect()
+        }
+        _ => Vec::new(),
+    }
+}
+
+/// The only reason for which a home replies to an unconditional `SET` with an error.
+const TOO_BIG: RequestError = RequestError::Update(UpdateError::NotApplied(QuorumNotMet {
+    need: 1,
+    got: 0,
+    refusal: Some(Refusal::TooBig),
+}));

@@ -1,0 +1,401 @@
+//! Operations on whole databases: flush and count.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use crate::env::Now;
+use crate::model::{
+    Database, DatabaseSet, HlcTime, Millis, NodeTag, PartitionId, Version, lock, majority,
+};
+use crate::net::{Operations, Response};
+use crate::node::coordinator::retries::Retries;
+use crate::node::coordinator::{Coordinator, Inner, RequestError};
+use crate::node::peers::call::Collector;
+use crate::node::replica::holds::HOLD;
+use crate::protocol::QuorumNotMet;
+use crate::ring::View;
+use crate::wire::{Answer, FrameError, FrameReader, HoldWords, Operation, Refusal, to_wire};
+
+/// The last counts of databases, reused for requests that follow soon.
+#[derive(Debug, Default)]
+pub(crate) struct Counted(Mutex<BTreeMap<Database, (Instant, u64)>>);
+
+/// A flush whose version is decided.
+struct Flush {
+    databases: DatabaseSet,
+    up_to: Version,
+    /// Under which the homes hold the databases for it.
+    number: HoldWords,
+}
+
+impl Coordinator {
+    /// Flushes everything in these databases that was acknowledged before now, whichever node's
+    /// clock its version is from.
+    ///
+    /// There are two rounds, and in each a majority of the home nodes of every partition must reply. In the first round
+    /// the homes report the newest time that their clocks have seen, and stop promising ballots until the second one.
+    /// The flush gets a version above all of these. So it covers everything that was acknowledged, and everything that
+    /// an update in progress may still derive from that, because one of these homes promised its ballot before. A home
+    /// that restarted without its data does not know what its clock had seen. It counts only if all homes have replied:
+    /// then no acknowledged write is unknown to all of them.
+    pub async fn flush(&self, databases: &[Database]) -> Result<(), RequestError> {
+        let inner = &self.0;
+        if let Some(ahead_ms) = inner.replica.refused_ahead_ms() {
+            return Err(RequestError::ClockRefused(ahead_ms));
+        }
+        let databases: DatabaseSet = databases.iter().copied().collect();
+        inner.forget_counts();
+        if self.local().is_some() {
+            let stamp = || inner.stamp(inner.env.clock.wall());
+            inner.replica.flush_alone(databases, stamp);
+            let is_kept = inner.handoff.keep_flushes().await;
+            let failed = || NotFlushed::refused(Refusal::HintsFailed);
+            return match is_kept {
+                true => Ok(()),
+                false => Err(RequestError::Write(failed().why)),
+            };
+        }
+        let mut retries = Retries::new(inner);
+        let deadline = retries.deadline();
+        loop {
+            let begun = inner.env.clock.monotonic();
+            let flushed = inner.flush_once(databases, deadline).await;
+            inner.forget_counts();
+            // If a home was slow and its hold expired, another attempt may succeed.
+            let is_worth_it = inner.env.clock.monotonic() + (HOLD / 2) < deadline;
+            match flushed {
+                Ok(()) => return Ok(()),
+                Err(NotFlushed { is_late: true, .. }) if is_worth_it => {
+                    sleep_until(begun + PAUSE).await;
+                }
+                // Home nodes may be about to connect, as after a pause of this node.
+                Err(_) if retries.wait().await => {}
+                Err(NotFlushed { why, .. }) => return Err(RequestError::Write(why)),
+            }
+        }
+    }
+
+    /// How many live values a database has in the whole ring, each counted once. The count of a
+    /// large database is reused for a second.
+    pub async fn count(&self, database: Database) -> Result<u64, RequestError> {
+        let inner = &self.0;
+        let mut retries = Retries::new(inner);
+        loop {
+            let now = inner.env.clock.monotonic();
+            if let Some(count) = inner.counted(database, now) {
+                return Ok(count);
+            }
+            match self.count_now(database).await {
+                // Homes may get connected in a moment.
+                Err(_) if retries.wait().await => {}
+                counted => return counted,
+            }
+        }
+    }
+
+    async fn count_now(&self, database: Database) -> Result<u64, RequestError> {
+        let inner = &self.0;
+        let mut known = inner.replica.encoded_flushes();
+        let mut all = inner.count_all(database).await?;
+        // A node that did not know of a flush may have counted flushed values. It knows now, so count again.
+        for _ in 0..RECOUNTS_MAX {
+            let before = std::mem::replace(&mut known, inner.replica.encoded_flushes());
+            if before == known {
+                break;
+            }
+            all = inner.count_all(database).await?;
+        }
+        inner.note_count(database, all);
+        Ok(all)
+    }
+}
+
+impl Inner {
+    /// One attempt to flush: see [`Coordinator::flush`].
+    async fn flush_once(
+        &self,
+        databases: DatabaseSet,
+        deadline: Instant,
+    ) -> Result<(), NotFlushed> {
+        let clock = &self.env.clock;
+        let view = Arc::clone(&self.view.borrow());
+        let sequence = self.flushes_begun.fetch_add(1, Ordering::Relaxed);
+        let number: HoldWords = (self.writer.0, sequence);
+        let mut operations = Operations::new(self.replica.frame_context(clock.wall()));
+        operations.push(&Operation::Hold(databases.bits(), number));
+        let mut held = Held::new();
+        let complete = self.replica.complete_bits();
+        if let Ok(newest) = self.replica.hold(databases, number, clock.now()) {
+            self.pass(newest, self.self_tag, complete, &mut held);
+        }
+        let mut replies = self.call_all(&view, &operations, |response| {
+            Ok(match response.answers.read()? {
+                Answer::Held(newest, complete) => Some((newest, complete.to_vec())),
+                _ => None,
+            })
+        });
+        let round_end = (clock.monotonic() + HOLD).min(deadline);
+        let mut lacking = self.lacking(&view, &held);
+        while lacking.is_some()
+            && let Ok(Some((node, answer))) = timeout_at(round_end, replies.recv()).await
+        {
+            if let Some((newest, complete)) = answer {
+                self.pass(newest, node, complete, &mut held);
+                lacking = self.lacking(&view, &held);
+            }
+        }
+        if let Some((need, got)) = lacking {
+            let is_late = round_end < deadline && !replies.is_closed();
+            self.release(&view, number, clock.now());
+            return Err(NotFlushed::new(need, got, is_late));
+        }
+        let up_to = self.stamp(clock.wall());
+        if !self.replica.may_keep(up_to, clock.monotonic()) {
+            // No other node would accept this version, and here it would hide acknowledged writes.
+            self.release(&view, number, clock.now());
+            return Err(NotFlushed::refused(Refusal::ClockDrift));
+        }
+        let flush = Flush {
+            databases,
+            up_to,
+            number,
+        };
+        self.flush_up_to(&view, flush, &held, deadline).await
+    }
+
+    /// Flushes databases that these nodes hold for it.
+    async fn flush_up_to(
+        &self,
+        view: &View,
+        Flush {
+            databases,
+            up_to,
+            number,
+        }: Flush,
+        held: &Held,
+        deadline: Instant,
+    ) -> Result<(), NotFlushed> {
+        let clock = &self.env.clock;
+        let mut operations = Operations::new(self.replica.frame_context(clock.wall()));
+        operations.push(&Operation::Flush(databases.bits(), to_wire(up_to), number));
+        // Count only nodes that reported their clock in the first round.
+        let mut flushed = Held::new();
+        let note = |node: NodeTag, flushed: &mut Held| {
+            flushed.extend(held.get(&node).map(|complete| (node, complete.clone())));
+        };
+        let own = self
+            .replica
+            .flush_held(databases, up_to, number, clock.now());
+        let is_kept = self.handoff.keep_flushes();
+        let replica = Arc::clone(&self.replica);
+        let mut replies = self.call_all(view, &operations, move |response| {
+            let is_done = matches!(response.answers.read()?, Answer::Flushed);
+            if is_done {
+                replica.share_flush(databases, up_to);
+            }
+            Ok(is_done)
+        });
+        if own.is_ok() && timeout_at(deadline, is_kept).await == Ok(true) {
+            note(self.self_tag, &mut flushed);
+        }
+        let mut lacking = self.lacking(view, &flushed);
+        let mut round_end = deadline;
+        while let Ok(Some((node, is_done))) = timeout_at(round_end, replies.recv()).await {
+            if is_done {
+                note(node, &mut flushed);
+            }
+            let was_lacking = lacking.is_some();
+            lacking = self.lacking(view, &flushed);
+            if was_lacking && lacking.is_none() {
+                // Wait a little for the other homes as well: a read at level `one` asks only one of them.
+                round_end = (clock.monotonic() + STRAGGLERS).min(deadline);
+            }
+        }
+        lacking.map_or(Ok(()), |(need, got)| Err(NotFlushed::new(need, got, true)))
+    }
+
+    /// Cancels the flush with this number, so that updates can continue.
+    fn release(&self, view: &View, number: HoldWords, now: Now) {
+        let none = DatabaseSet::default();
+        let mut operations = Operations::new(self.replica.frame_context(now.wall));
+        let nothing = to_wire(Version::default());
+        operations.push(&Operation::Flush(none.bits(), nothing, number));
+        let _late = self
+            .replica
+            .flush_held(none, Version::default(), number, now);
+        // Where it does not arrive, the hold expires soon.
+        drop(self.call_all(view, &operations, |response| {
+            response.answers.read::<Answer<'_>>().map(|_| ())
+        }));
+    }
+
+    /// Notes that a node holds databases for a flush, and moves this node's clock past its own. A
+    /// node whose clock is too far ahead is ignored.
+    fn pass(&self, newest: HlcTime, node: NodeTag, complete: Vec<u8>, held: &mut Held) {
+        if self.clock.observe(newest, self.env.clock.wall()).is_ok() {
+            held.insert(node, complete);
+        }
+    }
+
+    /// The first partition with too few replies: how many it needs, and how many there are. It
+    /// needs a majority of its homes, and so many that every read and every acknowledged write has
+    /// one of them in its quorum. Only complete homes count, unless all homes have replied.
+    fn lacking(&self, view: &View, nodes: &Held) -> Option<(usize, usize)> {
+        let quorum = self.config.quorum;
+        let fewest = usize::from(quorum.r().min(quorum.w()));
+        let need = |homes: usize| majority(homes).max((homes + 1).saturating_sub(fewest));
+        let mut partitions = view.params().partitions.all();
+        partitions.find_map(|partition| {
+            let homes = view.homes(partition);
+            let answered = |homes: &[NodeTag]| {
+                let answered = homes.iter().filter_map(|home| nodes.get(home));
+                answered.fold((0, 0), |(all, complete), bits| {
+                    (all + 1, complete + usize::from(has_bit(bits, partition)))
+                })
+            };
+            let (all, complete) = answered(homes);
+            let got = if all == homes.len() { all } else { complete };
+            let of_homes = (need(homes.len()), got);
+            // While the homes change, those on the other side must know of the flush too, whatever they hold.
+            let others = view.others(partition);
+            let others = others.map(|others| (need(others.len()), answered(others).0));
+            let mut counts = [of_homes].into_iter().chain(others);
+            counts.find(|(need, got)| got < need)
+        })
+    }
+
+    fn stamp(&self, wall: Millis) -> Version {
+        Version {
+            hlc: self.clock.tick(wall),
+            node: self.replica.writer(self.writer),
+        }
+    }
+
+    /// Counts the live values of a database in the whole ring, each once.
+    async fn count_all(&self, database: Database) -> Result<u64, RequestError> {
+        let view = Arc::clone(&self.view.borrow());
+        let wall = self.env.clock.wall();
+        let mut operations = Operations::new(self.replica.frame_context(wall));
+        operations.push(&Operation::Count(
+            u8::try_from(database.number()).unwrap_or(0),
+        ));
+        let mut replies = self.call_all(&view, &operations, |response| {
+            let Answer::Counts(counts) = response.answers.read()? else {
+                return Ok(None);
+            };
+            let mut reader = FrameReader::new(counts);
+            let mut of: BTreeMap<PartitionId, u32> = BTreeMap::new();
+            // To the end of the reply.
+            while let Ok((partition, count)) = reader.read() {
+                of.insert(partition, count);
+            }
+            Ok(Some(of))
+        });
+        let own = self.replica.count_live(database, wall).await.into_iter();
+        let own = own.filter(|(partition, _)| self.replica.is_complete(*partition));
+        let mut of_nodes = BTreeMap::from([(self.self_tag, own.collect::<BTreeMap<_, _>>())]);
+        let deadline = self.env.clock.monotonic() + self.config.timeout;
+        while let Ok(Some((node, counts))) = timeout_at(deadline, replies.recv()).await {
+            of_nodes.extend(counts.map(|counts| (node, counts)));
+        }
+        let mut all = 0;
+        for partition in view.params().partitions.all() {
+            let of_home = |home: &NodeTag| of_nodes.get(home)?.get(&partition).copied();
+            let count = view.homes(partition).iter().find_map(of_home);
+            all += u64::from(count.ok_or(RequestError::Read(QuorumNotMet {
+                need: 1,
+                got: 0,
+                refusal: None,
+            }))?);
+        }
+        Ok(all)
+    }
+
+    /// Sends a request to every other reachable member. Returns their replies, until all have
+    /// replied or the deadline has passed.
+    pub(super) fn call_all<T: Send + 'static>(
+        &self,
+        view: &View,
+        operations: &Operations,
+        read: impl Fn(&mut Response<'_>) -> Result<T, FrameError> + Send + Sync + 'static,
+    ) -> mpsc::Receiver<(NodeTag, T)> {
+        let deadline = self.env.clock.monotonic() + self.config.timeout;
+        let (collector, replies) = Collector::new(view.members().len(), read);
+        let others = view.members().iter();
+        for member in others.filter(|member| member.reachable && member.tag != self.self_tag) {
+            collector.call(&self.transport, member.tag, operations, deadline);
+        }
+        replies
+    }
+
+    fn counted(&self, database: Database, now: Instant) -> Option<u64> {
+        let counted = lock(&self.counted.0);
+        let (at, count) = counted.get(&database)?;
+        (now < *at + COUNTED_FOR).then_some(*count)
+    }
+
+    fn note_count(&self, database: Database, count: u64) {
+        let now = self.env.clock.monotonic();
+        let mut counted = lock(&self.counted.0);
+        if count >= LARGE {
+            counted.insert(database, (now, count));
+        }
+    }
+
+    fn forget_counts(&self) {
+        let mut counted = lock(&self.counted.0);
+        counted.clear();
+    }
+}
+
+/// The nodes that hold databases for a flush, with one bit per partition: whether it is complete there.
+type Held = BTreeMap<NodeTag, Vec<u8>>;
+
+fn has_bit(bits: &[u8], partition: PartitionId) -> bool {
+    let place = usize::from(partition.0);
+    let byte = bits.get(place / 8);
+    byte.is_some_and(|byte| byte >> (place % 8) & 1 == 1)
+}
+
+/// Why a flush was not confirmed.
+struct NotFlushed {
+    why: QuorumNotMet,
+    /// A home was slow: another attempt may succeed.
+    is_late: bool,
+}
+
+impl NotFlushed {
+    fn new(need: usize, got: usize, is_late: bool) -> Self {
+        let why = QuorumNotMet {
+            need: u8::try_from(need).unwrap_or(u8::MAX),
+            got: u8::try_from(got).unwrap_or(u8::MAX),
+            refusal: None,
+        };
+        Self { why, is_late }
+    }
+
+    fn refused(refusal: Refusal) -> Self {
+        let why = QuorumNotMet {
+            need: 1,
+            got: 0,
+            refusal: Some(refusal),
+        };
+        let is_late = false;
+        Self { why, is_late }
+    }
+}
+
+/// Smaller databases are counted quickly, so their counts are not reused.
+const LARGE: u64 = 100_000;
+/// It is rare that a flush becomes known during a count, and very rare that it happens twice.
+const RECOUNTS_MAX: usize = 2;
+/// Between attempts to flush.
+const PAUSE: Duration = Duration::from_millis(50);
+/// How long a slow node may delay a flush that the others have acknowledged.
+const STRAGGLERS: Duration = Duration::from_millis(100);
+const COUNTED_FOR: Duration = Duration::from_secs(1);

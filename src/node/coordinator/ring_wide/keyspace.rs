@@ -1,0 +1,296 @@
+//! Lists all keys of the ring, one page at a time.
+//!
+//! Keys are listed in the order of their hashes, and a cursor is a hash. So it is valid on every
+//! node, even if nodes join, leave or fail between two pages. A key that exists from the first page
+//! to the last is returned; one that is created or deleted meanwhile may be.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde_bytes::Bytes as ByteSlice;
+use tokio::time::{Instant, timeout_at};
+
+use crate::command::Cursor;
+use crate::model::{Database, NodeTag, PartitionId, Summary, Version};
+use crate::net::{Lane, Operations, Response};
+use crate::node::coordinator::retries::Retries;
+use crate::node::coordinator::{Coordinator, Inner, RequestError};
+use crate::node::peers::call::{Collector, call};
+use crate::node::replica::key_pages::{KeysWanted, key_pages};
+use crate::protocol::{FoundKey, HomeKeys, KeysPage, KeysReplies};
+use crate::ring::View;
+use crate::wire::{Answer, FrameError, FrameReader, Operation};
+
+/// A page of keys, and the next cursor.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct KeyPage {
+    /// Live keys.
+    pub keys: Vec<FoundKey>,
+    /// The cursor of the next page; 0: this was the last one.
+    pub next: u64,
+}
+
+impl Coordinator {
+    /// Lists keys from a cursor on; 0 is the beginning. For every partition r home nodes must
+    /// reply, and of each key the newest version counts.
+    ///
+    /// A page ends with `count` keys, or once the homes have sent `PAGE_RECEIVED_BYTES_MAX` bytes of
+    /// keys and tombstones. So it may be empty without being the last.
+    ///
+    /// # Errors
+    /// When fewer than r homes of a partition reply.
+    pub async fn keys(&self, cursor: u64, count: usize) -> Result<KeyPage, RequestError> {
+        let inner = &self.0;
+        if let Some(ahead_ms) = inner.replica.refused_ahead_ms() {
+            return Err(RequestError::ClockRefused(ahead_ms));
+        }
+        let mut page = KeyPage {
+            keys: Vec::new(),
+            next: cursor,
+        };
+        let mut received_bytes = 0;
+        let mut width = WIDTH_MIN;
+        let limit = count.clamp(LIMIT_MIN, LIMIT_MAX);
+        let mut retries = Retries::new(inner);
+        loop {
+            let view = Arc::clone(&inner.view.borrow());
+            let partitions = from(&view, page.next, width);
+            let taken = inner
+                .take_keys(&view, &partitions, limit, &mut page, &mut received_bytes)
+                .await;
+            match taken {
+                Ok(next) => page.next = next,
+                // Homes may get connected in a moment.
+                Err(_) if retries.wait().await => continue,
+                Err(error) => return Err(error),
+            }
+            let is_full = page.keys.len() >= count || received_bytes >= PAGE_RECEIVED_BYTES_MAX;
+            if page.next == 0 || is_full {
+                // The first homes may have replied before a flush that the last ones know of.
+                page.keys.retain(|found| {
+                    let flushed = inner.replica.flush_of(&found.key);
+                    flushed.is_none_or(|up_to| found.version > up_to)
+                });
+                return Ok(page);
+            }
+            // Continue with as many partitions as fitted into a reply. If all of them did, they
+            // hold few keys: request more at once.
+            let ring = view.params().partitions;
+            let reached = ring.of(page.next).0 - partitions.first().map_or(0, |first| first.0);
+            width = match usize::from(reached) {
+                reached if reached < partitions.len() => reached.max(1),
+                _ => (width * 4).min(WIDTH_MAX),
+            };
+        }
+    }
+}
+
+impl Coordinator {
+    /// Lists keys like [`Self::keys`], with the short cursors that clients get.
+    ///
+    /// # Errors
+    /// When fewer than r homes of a partition reply.
+    pub async fn scan(&self, cursor: u64, count: usize) -> Result<KeyPage, RequestError> {
+        let start = Cursor::of_client(cursor, u64::BITS);
+        let mut page = self.keys(start.first_hash(), count).await?;
+        // A page must not end at the position where it began.
+        while page.next != 0 && Cursor::of_hash(page.next) == start {
+            let more = self.keys(page.next, count).await?;
+            page.keys.extend(more.keys);
+            page.next = more.next;
+        }
+        if page.next != 0 {
+            let next = Cursor::of_hash(page.next);
+            page.keys
+                .retain(|found| self.0.hasher.hash(&found.key) < next.first_hash());
+            page.next = next.0;
+        }
+        Ok(page)
+    }
+
+    /// Pages of the keys that one other node holds, as background work. `None`: it has not replied before `deadline`.
+    pub async fn keys_of(
+        &self,
+        home: NodeTag,
+        wanted: Vec<KeysWanted>,
+        deadline: Instant,
+    ) -> Option<HomeKeys> {
+        let (inner, now) = (&self.0, self.0.env.clock.now());
+        if now.monotonic >= deadline {
+            return None;
+        }
+        let mut operations = Operations::new(inner.replica.frame_context(now.wall));
+        for page in wanted {
+            let limit = u32::try_from(page.limit).unwrap_or(u32::MAX);
+            operations.push(&Operation::Keys(page.partition, page.after, limit));
+        }
+        let reply = call(
+            &inner.transport,
+            home,
+            Lane::Bulk,
+            &operations,
+            deadline,
+            read_pages,
+        );
+        reply.ok()?.await.ok()
+    }
+
+    /// Up to which version a database was flushed, as far as this node knows.
+    #[must_use]
+    pub fn flushed(&self, database: Database) -> Version {
+        self.0.replica.flushes().of(database)
+    }
+}
+
+/// This many partitions, from that of a hash on.
+fn from(view: &View, hash: u64, width: usize) -> Vec<PartitionId> {
+    let partitions = view.params().partitions;
+    let first = partitions.of(hash);
+    let wanted = partitions.all().skip(usize::from(first.0)).take(width);
+    wanted.collect()
+}
+
+impl Inner {
+    /// Adds the live keys of some partitions to a page, from its cursor on. Returns the next cursor.
+    async fn take_keys(
+        &self,
+        view: &View,
+        partitions: &[PartitionId],
+        limit: usize,
+        page: &mut KeyPage,
+        received_bytes: &mut usize,
+    ) -> Result<u64, RequestError> {
+        let replies = self.request_keys(view, partitions, page.next, limit).await;
+        *received_bytes += replies.bytes();
+        let now = self.replica.now(self.env.clock.wall()).millis();
+        let count = view.params().partitions.count();
+        for (place, &partition) in partitions.iter().enumerate() {
+            // Homes leave out partitions that do not fit into a reply, but never the first.
+            match replies.check(partition) {
+                Err(_) if place > 0 => return Ok(first_hash(u32::from(partition.0), count)),
+                enough => enough.map_err(RequestError::Read)?,
+            }
+            let merged = replies.merge(partition, now, |key| self.hasher.hash(key));
+            page.keys.extend(merged.keys);
+            if let Some(until) = merged.until {
+                return Ok(until.saturating_add(1));
+            }
+        }
+        // Partitions come in order, and there is one at least: that of the cursor.
+        let next = partitions
+            .last()
+            .map_or(count, |last| u32::from(last.0) + 1);
+        if next >= count {
+            return Ok(0);
+        }
+        Ok(first_hash(next, count))
+    }
+
+    /// Requests the keys of partitions from their homes, until r homes of each have replied or no
+    /// further reply can come.
+    async fn request_keys(
+        &self,
+        view: &View,
+        partitions: &[PartitionId],
+        cursor: u64,
+        limit: usize,
+    ) -> KeysReplies {
+        let mut wanted: BTreeMap<NodeTag, Vec<PartitionId>> = BTreeMap::new();
+        for &partition in partitions {
+            for &home in view.homes(partition) {
+                wanted.entry(home).or_default().push(partition);
+            }
+        }
+        let deadline = self.env.clock.monotonic() + self.config.timeout;
+        let (collector, mut replies) = Collector::new(wanted.len(), read_pages);
+        let mut collected = KeysReplies::new(partitions, self.config.quorum.r());
+        let after = |partition| after(view, partition, cursor);
+        for (&home, partitions) in &wanted {
+            if home == self.self_tag {
+                continue;
+            }
+            let mut operations = Operations::new(self.replica.frame_context(self.env.clock.wall()));
+            let limit = u32::try_from(limit).unwrap_or(u32::MAX);
+            partitions.iter().for_each(|&partition| {
+                operations.push(&Operation::Keys(partition, after(partition), limit));
+            });
+            collector.call(&self.transport, home, &operations, deadline);
+        }
+        drop(collector);
+        if let Some(partitions) = wanted.get(&self.self_tag) {
+            let own = |&partition: &PartitionId| KeysWanted {
+                partition,
+                after: after(partition),
+                limit,
+            };
+            let own: Vec<KeysWanted> = partitions.iter().map(own).collect();
+            let pages = key_pages(&self.replica, &own).await;
+            let is_complete = |&partition: &PartitionId| self.replica.is_complete(partition);
+            let is_complete = partitions.iter().take(pages.len()).all(is_complete);
+            collected.on_reply(partitions, HomeKeys { is_complete, pages });
+        }
+        while !collected.is_enough() {
+            match timeout_at(deadline, replies.recv()).await {
+                Ok(Some((home, replies))) => {
+                    let partitions = wanted.get(&home).map_or(&[][..], Vec::as_slice);
+                    collected.on_reply(partitions, replies);
+                }
+                Ok(None) | Err(_) => break,
+            }
+        }
+        // Some homes may have replied before they knew of a flush that other homes have reported since.
+        collected.leave_out(|key, stamp| self.replica.is_flushed(key, stamp));
+        collected
+    }
+}
+
+/// After which hash to start in a partition, for a cursor.
+fn after(view: &View, partition: PartitionId, cursor: u64) -> Option<u64> {
+    let is_first = view.params().partitions.of(cursor) == partition;
+    if is_first {
+        cursor.checked_sub(1)
+    } else {
+        None
+    }
+}
+
+/// The lowest hash of a partition: of those `h` with `h * count >> 64 == number`.
+fn first_hash(number: u32, count: u32) -> u64 {
+    // Counts are powers of two.
+    u64::from(number) << (u64::BITS - count.trailing_zeros())
+}
+
+/// Reads the keys that a home holds in some partitions.
+fn read_pages(response: &mut Response<'_>) -> Result<HomeKeys, FrameError> {
+    let mut pages = Vec::new();
+    for _ in 0..response.count {
+        let Answer::Keys(count, entries, next) = response.answers.read()? else {
+            // Not a valid reply: those after it are ignored too.
+            break;
+        };
+        let mut reader = FrameReader::new(entries);
+        let mut page = KeysPage {
+            entries: Vec::new(),
+            next,
+        };
+        for _ in 0..count {
+            let (key, held): (&ByteSlice, Summary) = reader.read()?;
+            page.entries.push((Bytes::copy_from_slice(key), held));
+        }
+        pages.push(page);
+    }
+    Ok(HomeKeys {
+        is_complete: response.is_complete,
+        pages,
+    })
+}
+
+/// How many partitions the first request is for, and the largest one.
+const WIDTH_MIN: usize = 4;
+const WIDTH_MAX: usize = 512;
+/// How many bytes the homes may send for one page before it ends: some ten thousand short keys.
+pub const PAGE_RECEIVED_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// Keys of a partition in one reply.
+const LIMIT_MIN: usize = 10;
+const LIMIT_MAX: usize = 1_000;

@@ -1,0 +1,84 @@
+//! Requests to one peer or to several at once, and their responses.
+
+use std::sync::Arc;
+
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
+
+use crate::model::NodeTag;
+use crate::net::{CallError, Lane, Operations, Response, Transport};
+use crate::wire::FrameError;
+
+/// Sends operations to a peer. The future resolves to the response as decoded by `read`, at `deadline` at
+/// the latest. The request is sent even if the future is never polled.
+///
+/// # Errors
+/// When the operations cannot be sent now. Later errors are returned by the future. A malformed response
+/// closes the connection.
+pub(crate) fn call<T, F>(
+    transport: &Arc<dyn Transport>,
+    to: NodeTag,
+    lane: Lane,
+    operations: &Operations,
+    deadline: Instant,
+    read: F,
+) -> Result<impl Future<Output = Result<T, CallError>> + Send + use<T, F>, CallError>
+where
+    T: Send + 'static,
+    F: FnOnce(&mut Response<'_>) -> Result<T, FrameError> + Send + 'static,
+{
+    let (reply, replied) = oneshot::channel();
+    let on_response = move |response: Result<Response<'_>, CallError>| {
+        let read = match response {
+            Ok(mut response) => Ok(read(&mut response)?),
+            Err(error) => Err(error),
+        };
+        // An error means that the caller no longer waits.
+        drop(reply.send(read));
+        Ok(())
+    };
+    transport.call(to, lane, operations, deadline, Box::new(on_response))?;
+    Ok(async move { replied.await.unwrap_or(Err(CallError::ConnectionLost)) })
+}
+
+/// Collects the responses of several peers as they arrive.
+pub(crate) struct Collector<T> {
+    read: Arc<Read<T>>,
+    replies: mpsc::Sender<(NodeTag, T)>,
+}
+
+type Read<T> = dyn Fn(&mut Response<'_>) -> Result<T, FrameError> + Send + Sync;
+
+impl<T: Send + 'static> Collector<T> {
+    /// For at most `peers` peers. `read` decodes a response. Once the collector is dropped, the receiver
+    /// ends as soon as all peers have replied or failed.
+    pub(crate) fn new(
+        peers: usize,
+        read: impl Fn(&mut Response<'_>) -> Result<T, FrameError> + Send + Sync + 'static,
+    ) -> (Self, mpsc::Receiver<(NodeTag, T)>) {
+        let (replies, replied) = mpsc::channel(peers.max(1));
+        let read = Arc::new(read);
+        (Self { read, replies }, replied)
+    }
+
+    /// Sends operations to a peer. If it cannot be reached, there is no reply from it.
+    pub(crate) fn call(
+        &self,
+        transport: &Arc<dyn Transport>,
+        to: NodeTag,
+        operations: &Operations,
+        deadline: Instant,
+    ) {
+        let (read, replies) = (Arc::clone(&self.read), self.replies.clone());
+        let on_response = move |response: Result<Response<'_>, CallError>| {
+            if let Ok(mut response) = response {
+                let read = read(&mut response)?;
+                // An error means that the caller had enough replies already.
+                drop(replies.try_send((to, read)));
+            }
+            Ok(())
+        };
+        let lane = Lane::Foreground;
+        let _sent = transport.call(to, lane, operations, deadline, Box::new(on_response));
+    }
+}

@@ -1,0 +1,70 @@
+//! Every response carries the flushes (`FLUSHDB`, `FLUSHALL`) that the replica knows of. The caller merges
+//! them before it evaluates the answers.
+//!
+//! A flush is acknowledged when a majority of each key's home nodes knows of it. So every quorum of
+//! answers includes a home that knows of it, and old records from a home that missed it are ignored.
+
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use crate::env::Clock;
+use crate::model::NodeTag;
+use crate::net::{CallError, Lane, Operations, ReplySink, Response, Transport};
+use crate::node::replica::Replica;
+use crate::wire::FrameError;
+
+/// A transport that merges the flushes of each response into the local replica.
+#[derive(Debug)]
+pub(crate) struct FlushExchange {
+    transport: Arc<dyn Transport>,
+    known: Arc<Known>,
+}
+
+/// The replica into which flushes are merged.
+#[derive(Debug)]
+struct Known {
+    replica: Arc<Replica>,
+    clock: Arc<dyn Clock>,
+}
+
+impl FlushExchange {
+    /// Wraps a transport.
+    pub(crate) fn over(
+        transport: Arc<dyn Transport>,
+        replica: &Arc<Replica>,
+        clock: &Arc<dyn Clock>,
+    ) -> Arc<dyn Transport> {
+        let known = Arc::new(Known {
+            replica: Arc::clone(replica),
+            clock: Arc::clone(clock),
+        });
+        Arc::new(Self { transport, known })
+    }
+}
+
+impl Transport for FlushExchange {
+    fn call(
+        &self,
+        to: NodeTag,
+        lane: Lane,
+        operations: &Operations,
+        deadline: Instant,
+        sink: Box<dyn ReplySink>,
+    ) -> Result<(), CallError> {
+        let known = Arc::clone(&self.known);
+        let merge = move |reply: Result<Response<'_>, CallError>| -> Result<(), FrameError> {
+            let Known { replica, clock } = &*known;
+            if let Ok(response) = &reply
+                && let Err(malformed) = replica.merge_flushes(response.flushes, || clock.wall())
+            {
+                // The caller sees a lost connection; the error ends the connection to the malfunctioning peer.
+                sink.on_reply(Err(CallError::ConnectionLost))?;
+                return Err(malformed.into());
+            }
+            sink.on_reply(reply)
+        };
+        self.transport
+            .call(to, lane, operations, deadline, Box::new(merge))
+    }
+}

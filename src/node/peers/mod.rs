@@ -1,0 +1,8 @@
+//! Calls to other nodes: whom to ask, how fast, and how long to wait.
+
+pub(crate) mod call;
+pub(crate) mod flush_exchange;
+pub(crate) mod hedging;
+pub(crate) mod joint;
+pub(crate) mod pace;
+pub(crate) mod ring_wait;

@@ -1,0 +1,733 @@
+//! The acceptor of `CASPaxos` updates: promises a ballot, and accepts a state under one.
+
+pub(crate) mod lineages;
+pub(crate) mod promises;
+pub(crate) mod reservations;
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use self::promises::oldest;
+use super::{Applied, Arriving, Group, Packed, ReadyRecord, Store};
+use crate::model::{
+    HashedKey, HlcTime, Kind, LineageScope, Millis, RecordRef, Stamp, Summary, Version,
+};
+
+/// The result of a request to promise a ballot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Promised<T> {
+    /// Nothing older than the ballot will be accepted from now on. Contains what is held now.
+    Promised(T),
+    /// Something at least as new is held, was promised, or may have been forgotten.
+    Refused {
+        /// What a ballot must exceed.
+        by: Version,
+    },
+    /// The limit for the number of promises is reached.
+    Full,
+}
+
+/// The record that a home holds when it promises a ballot.
+#[derive(Debug, Clone, Copy)]
+pub enum PromisedRecord<'a> {
+    /// With its value.
+    Whole(RecordRef<'a>),
+    /// Its value is a large collection.
+    Large(Summary),
+}
+
+/// Up to which versions a home that promises a ballot knows nothing of a key.
+#[derive(Debug, Clone, Copy)]
+pub struct Floors {
+    /// See [`Store::floor`].
+    pub forgotten: Version,
+    /// See [`Store::eviction_floor`].
+    pub evicted: Version,
+    /// Which results the lineage covers.
+    pub scope: LineageScope,
+}
+
+/// The result of a request to accept a state under a ballot.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Accepted {
+    /// It is what the store holds now.
+    Accepted {
+        /// Whether the ballot of the updates that will probably follow is promised.
+        is_next_promised: bool,
+    },
+    /// Something newer is held, was promised, or may have been forgotten.
+    Refused {
+        /// What a ballot must exceed.
+        by: Version,
+    },
+}
+
+/// A record that results from updates.
+#[derive(Debug, Clone, Copy)]
+pub struct Proposal<'a> {
+    /// The record; its version is the ballot.
+    pub record: RecordRef<'a>,
+    /// The updates in it.
+    pub lineage: &'a [u8],
+    /// The state that must be held for it to be accepted, if the ballot was promised with that state.
+    pub base: Option<Stamp>,
+    /// The ballot of the updates that will probably follow: promised together with the record.
+    pub next: Option<Version>,
+}
+
+impl Store {
+    /// Promises to accept nothing older than `ballot` for a key. Passes the record that is held, the lineage
+    /// of the last result and the floors to `show`, which runs under the partition's lock and must be short.
+    pub fn promise<T>(
+        &self,
+        key: HashedKey<'_>,
+        ballot: Version,
+        now: HlcTime,
+        show: impl FnOnce(Option<PromisedRecord<'_>>, Option<&[u8]>, Floors) -> T,
+    ) -> Promised<T> {
+        let mut group = self.group_mut(key.partition);
+        let group = &mut *group;
+        let held = self.stamp_in(group, key);
+        let forgotten = self.floor_in(group, key, held);
+        let floor = forgotten.max(oldest(now.millis()));
+        if ballot <= floor {
+            return Promised::Refused { by: floor };
+        }
+        if let Some(by) = group.promises.of(key.hash).filter(|by| *by > ballot) {
+            return Promised::Refused { by };
+        }
+        if let Some(by) = held.map(|stamp| stamp.newest()).filter(|by| *by >= ballot) {
+            if by.is_sent_once() {
+                // Holds off further writes, which could otherwise outrun every ballot of this proposer.
+                group.promises.promise(key.hash, ballot, now.millis());
+            }
+            return Promised::Refused { by };
+        }
+        if !group.promises.promise(key.hash, ballot, now.millis()) {
+            return Promised::Full;
+        }
+        let found = self.use_in(group, key);
+        let (lineage, scope) = group.lineage(key, held, forgotten);
+        let evicted = group.eviction_floor(key.partition);
+        let evicted = self.exempt.floor(key.bytes, evicted);
+        let record = found.map(|packed| match packed.entries() {
+            Some(_) => PromisedRecord::Large(packed.summary()),
+            None => PromisedRecord::Whole(packed.record()),
+        });
+        Promised::Promised(show(
+            record,
+            lineage,
+            Floors {
+                forgotten,
+                evicted,
+                scope,
+            },
+        ))
+    }
+
+    /// A promised ballot was not used, and will not be.
+    pub fn release(&self, key: HashedKey<'_>, ballot: Version) {
+        self.group_mut(key.partition)
+            .promises
+            .release(key.hash, ballot);
+    }
+
+    /// The result of this ballot is decided.
+    pub fn on_decided(&self, key: HashedKey<'_>, ballot: Version) {
+        let mut group = self.group_mut(key.partition);
+        if self
+            .stamp_in(&group, key)
+            .is_some_and(|held| held.value >= ballot)
+        {
+            group.promises.reservations.on_decided(key.hash, ballot);
+        }
+    }
+
+    /// Applies a write that is not decided yet. Unlike [`Store::apply`], it is refused while an update of the key is in
+    /// progress or a transaction has locked it, however new the write is.
+    pub fn apply_once(
+        &self,
+        key: HashedKey<'_>,
+        record: RecordRef<'_>,
+        ready: Option<ReadyRecord>,
+        now: Millis,
+    ) -> Applied {
+        let mut group = self.group_mut(key.partition);
+        if let Some(by) = self.flushes.passed_by(key.bytes, record.stamp()) {
+            return Applied::Superseded { by };
+        }
+        let open = group.promises.open(key.hash);
+        // A lock counts as a collection.
+        if open.is_some() || self.may_have_collections() {
+            let held = self.find_in(&group, key).map(Packed::summary);
+            let lock = held.filter(|held| held.kind == Kind::Locked);
+            if let Some(ballot) = open.max(lock.map(|lock| lock.stamp.value))
+                && held.is_none_or(|held| held.stamp < record.stamp())
+            {
+                return Applied::Promised { ballot };
+            }
+        }
+        let arriving = Arriving {
+            ready,
+            ..Arriving::new(record)
+        };
+        self.apply_in(&mut group, key, arriving, now)
+    }
+
+    /// Whether a transaction has locked some key lately.
+    #[must_use]
+    pub fn may_have_locks(&self) -> bool {
+        self.has_locked.load(Ordering::Relaxed)
+    }
+
+    /// Applies a record if it replaces the one with this stamp; returns whether it did.
+    pub fn replace(
+        &self,
+        key: HashedKey<'_>,
+        held: Option<Stamp>,
+        record: RecordRef<'_>,
+        ready: Option<ReadyRecord>,
+        now: Millis,
+    ) -> bool {
+        // If a flush covers the old record meanwhile, the new one must be older than that flush too.
+        let _no_flush = self.flushes.hold_off();
+        let mut group = self.group_mut(key.partition);
+        let group = &mut *group;
+        let is_same = self.stamp_in(group, key) == held;
+        is_same
+            && matches!(
+                self.apply_in(
+                    group,
+                    key,
+                    Arriving {
+                        ready,
+                        ..Arriving::new(record)
+                    },
+                    now
+                ),
+                Applied::Applied { .. }
+            )
+    }
+
+    /// The newest ballot of a key about which nothing is known: updates up to then may have been
+    /// forgotten.
+    #[must_use]
+    pub fn floor(&self, key: HashedKey<'_>) -> Version {
+        let group = self.group_mut(key.partition);
+        self.floor_in(&group, key, self.stamp_in(&group, key))
+    }
+
+    fn stamp_in(&self, group: &Group, key: HashedKey<'_>) -> Option<Stamp> {
+        self.find_in(group, key).map(|packed| packed.stamp())
+    }
+
+    fn floor_in(&self, group: &Group, key: HashedKey<'_>, held: Option<Stamp>) -> Version {
+        let flushed = self.flushes.of(key.bytes).unwrap_or_default();
+        let floor = group.promises.floor().max(flushed);
+        // A record that is held keeps out older ballots. An evicted one must still do so.
+        match held {
+            Some(_) => floor,
+            None => floor.max(group.eviction_floor(key.partition)),
+        }
+    }
+
+    /// In the group of a partition, ballots up to this one are no longer promised or accepted.
+    pub fn raise_floor(&self, partition: crate::model::PartitionId, floor: Version) {
+        let promises = &mut self.group_mut(partition).promises;
+        promises.forget(floor);
+        promises.lineages.on_partition_copied(partition, floor.hlc);
+    }
+
+    /// Drops all promises as if they had never been made. No real node does this: tests must notice it.
+    #[cfg(feature = "testing")]
+    pub fn forget_promises(&self) {
+        for mut group in self.groups.iter_mut() {
+            group.promises = promises::Promises::default();
+        }
+    }
+
+    /// Accepts a record under the ballot that is its version, if nothing newer was promised. Accepting
+    /// the same one twice is harmless.
+    pub fn accept(&self, key: HashedKey<'_>, proposal: Proposal<'_>, now: HlcTime) -> Accepted {
+        self.accept_ready(key, proposal, None, now)
+    }
+
+    /// Stores the result of an update without a vote on it. The lineage is kept: once this node votes, it may be the only
+    /// one that has the result.
+    pub fn store_unvoted(
+        &self,
+        key: HashedKey<'_>,
+        proposal: Proposal<'_>,
+        ready: Option<ReadyRecord>,
+        now: Millis,
+    ) {
+        let Proposal {
+            record, lineage, ..
+        } = proposal;
+        let until = lineage_end(record, ready.is_some(), now);
+        let applied = match ready {
+            Some(ready) => self.apply_ready(key, record, ready, now),
+            None => self.apply(key, record, now),
+        };
+        let mut group = self.group_mut(key.partition);
+        let held = self.stamp_in(&group, key);
+        // A newer one may have come meanwhile, whose lineage must stay.
+        if matches!(applied, Applied::Applied { .. })
+            && held.is_some_and(|held| held.value == record.version)
+        {
+            let lineages = &mut group.promises.lineages;
+            lineages.insert(key.hash, record.version, lineage, now, until);
+        }
+    }
+
+    /// Like [`Self::accept`], for a large record that may be packed already: it is not copied.
+    pub fn accept_ready(
+        &self,
+        key: HashedKey<'_>,
+        proposal: Proposal<'_>,
+        ready: Option<ReadyRecord>,
+        now: HlcTime,
+    ) -> Accepted {
+        let Proposal {
+            record,
+            lineage,
+            base,
+            next,
+        } = proposal;
+        let ballot = record.version;
+        let until = lineage_end(record, ready.is_some(), now.millis());
+        let mut group = self.group_mut(key.partition);
+        let group = &mut *group;
+        // Its updates have begun by now, whether or not this home accepts their result.
+        group.promises.reservations.close(key.hash, ballot);
+        let held = self.stamp_in(group, key);
+        let floor = self.floor_in(group, key, held).max(oldest(now.millis()));
+        if ballot <= floor {
+            return Accepted::Refused { by: floor };
+        }
+        if let Some(by) = held.map(|stamp| stamp.newest()).filter(|by| *by > ballot) {
+            return Accepted::Refused { by };
+        }
+        if let Some(held) = held.filter(|stamp| stamp.value == ballot) {
+            // It may have come by a plain repair, without its lineage. Then a retry of one of its updates could not find
+            // out that it was applied.
+            let lineages = &mut group.promises.lineages;
+            if lineages.get(key.hash, ballot).is_none() {
+                lineages.insert(key.hash, ballot, lineage, now.millis(), until);
+            }
+            let promise = |next| group.promise_again(key.hash, held, next, now.millis());
+            return Accepted::Accepted {
+                is_next_promised: next.is_some_and(promise),
+            };
+        }
+        if base.is_some() && base != held {
+            // There was a flush or a change of expiry in between: the record does not result from what
+            // is held now.
+            let by = held.map_or(floor, |stamp| stamp.newest().max(floor));
+            return Accepted::Refused { by };
+        }
+        let arriving = Arriving {
+            ready,
+            ..Arriving::new(record)
+        };
+        match self.apply_in(group, key, arriving, now.millis()) {
+            Applied::Applied { .. } => {}
+            Applied::Superseded { by } => {
+                let by = by.stamp.unwrap_or_default().newest();
+                return Accepted::Refused { by };
+            }
+            Applied::Promised { ballot: by } => return Accepted::Refused { by },
+        }
+        let now = now.millis();
+        group
+            .promises
+            .lineages
+            .insert(key.hash, ballot, lineage, now, until);
+        let mut promise = |next| group.promises.reserve(key.hash, next, now);
+        Accepted::Accepted {
+            is_next_promised: next.is_some_and(&mut promise),
+        }
+    }
+}
+
+/// Until when the lineage of a result is kept. `is_packed`: its large value is not in `record`.
+fn lineage_end(record: RecordRef<'_>, is_packed: bool, now: Millis) -> Millis {
+    match is_packed || record.value_bytes() >= LONG_VALUE_BYTES {
+        true => now.saturating_add(LONG_LINEAGE_TIME),
+        false => now.saturating_add(LINEAGE_TIME),
+    }
+}
+
+impl Group {
+    /// The lineage of the last result that was accepted for a key. If no record is held, none was newer than `forgotten`.
+    fn lineage(
+        &self,
+        key: HashedKey<'_>,
+        held: Option<Stamp>,
+        forgotten: Version,
+    ) -> (Option<&[u8]>, LineageScope) {
+        let lineages = &self.promises.lineages;
+        let latest = lineages.latest(key.hash);
+        let known = latest.filter(|(_, encoded)| !encoded.is_empty());
+        let missed = match held.map(|held| held.value) {
+            Some(version) if !version.is_plain() => version,
+            version => version
+                .unwrap_or(forgotten)
+                .min(lineages.horizon(key.partition)),
+        };
+        let scope = LineageScope {
+            ballot: known.map(|(ballot, _)| ballot),
+            newest: latest.map_or(missed, |(ballot, _)| ballot.max(missed)),
+            is_reserved: self.promises.reservations.of(key.hash).is_some(),
+        };
+        (known.map(|(_, encoded)| encoded), scope)
+    }
+
+    /// The result of an update was copied to this home without its lineage. That must stay known after a plain write.
+    pub(super) fn on_copied(&mut self, key_hash: u64, ballot: Version, now: Millis) {
+        let lineages = &mut self.promises.lineages;
+        if ballot <= oldest(now) {
+            lineages.on_missed(ballot);
+        } else if lineages
+            .latest(key_hash)
+            .is_none_or(|(last, _)| last < ballot)
+        {
+            lineages.insert(key_hash, ballot, &[], now, now.saturating_add(LINEAGE_TIME));
+        }
+    }
+
+    /// Whether the next ballot is promised with a state that was held already.
+    fn promise_again(&mut self, key_hash: u64, held: Stamp, next: Version, now: Millis) -> bool {
+        let promises = &mut self.promises;
+        match promises.of(key_hash) {
+            Some(promise) if promise >= next => promise == next,
+            _ => held.newest() < next && promises.reserve(key_hash, next, now),
+        }
+    }
+}
+
+/// Several times as long as updates are retried with the default timeout. It is checked once in a digest epoch, so
+/// nothing is left of an update after ten seconds.
+const LINEAGE_TIME: Duration = Duration::from_secs(5);
+/// Updates of long values have more time.
+const LONG_LINEAGE_TIME: Duration = Duration::from_secs(20);
+const LONG_VALUE_BYTES: usize = 64 * 1024;
+
+#[cfg(test)]
+mod tests {
+    use super::promises::BALLOT_AGE_MS_MAX;
+    use bytes::Bytes;
+
+    use super::super::{ExpiryChange, Limits};
+    use super::*;
+    use crate::model::{Expiry, KeyHasher, NodeTag, PartitionId, Record};
+
+    const KEY: HashedKey<'static> = HashedKey {
+        bytes: b"k",
+        hash: 7,
+        partition: PartitionId(0),
+    };
+
+    fn store() -> Store {
+        let limits = Limits {
+            partitions: 16,
+            tombstone_age: Duration::from_secs(600),
+        };
+        Store::new(KeyHasher::new("test"), limits)
+    }
+
+    /// A version this many ticks after the tenth second.
+    fn version(ticks: u64) -> Version {
+        Version {
+            hlc: HlcTime(now().0 + ticks),
+            node: NodeTag(1),
+        }
+    }
+
+    fn now() -> HlcTime {
+        HlcTime::from_millis(Millis(10_000))
+    }
+
+    fn record(ticks: u64, text: &'static str) -> Record {
+        Record::value(version(ticks), None, Bytes::from_static(text.as_bytes()))
+    }
+
+    fn promise(store: &Store, ticks: u64) -> Promised<(bool, bool)> {
+        store.promise(KEY, version(ticks), now(), |record, lineage, _| {
+            (record.is_some(), lineage.is_some())
+        })
+    }
+
+    fn accept(store: &Store, ticks: u64, next: Option<u64>) -> Accepted {
+        let record = record(ticks, "v");
+        let proposal = Proposal {
+            record: (&record).into(),
+            lineage: b"how",
+            base: None,
+            next: next.map(version),
+        };
+        store.accept(KEY, proposal, now())
+    }
+
+    fn preempted(by: u64) -> Promised<(bool, bool)> {
+        Promised::Refused { by: version(by) }
+    }
+
+    const ACCEPTED: Accepted = Accepted::Accepted {
+        is_next_promised: false,
+    };
+
+    #[test]
+    fn nothing_older_than_a_promise_is_accepted() {
+        let store = store();
+        assert_eq!(promise(&store, 5), Promised::Promised((false, false)));
+        assert_eq!(promise(&store, 4), preempted(5));
+        let ballot = version(5);
+        let older = record(4, "plain");
+        let taken = store.apply(KEY, (&older).into(), now().millis());
+        assert_eq!(taken, Applied::Promised { ballot });
+        assert_eq!(accept(&store, 4, None), Accepted::Refused { by: ballot });
+        let expiry = Expiry {
+            version: version(4),
+            at: None,
+        };
+        let by = Stamp::fresh(ballot);
+        let changed = store.change_expiry(KEY, expiry, now().millis());
+        assert_eq!(changed, ExpiryChange::Superseded { by });
+        assert_eq!(accept(&store, 5, None), ACCEPTED);
+        // A second time, as if a message arrived twice.
+        assert_eq!(accept(&store, 5, None), ACCEPTED);
+        assert_eq!(promise(&store, 5), preempted(5));
+        assert_eq!(promise(&store, 6), Promised::Promised((true, true)));
+        assert_eq!(accept(&store, 5, None), ACCEPTED, "it is held already");
+    }
+
+    #[test]
+    fn a_newer_write_is_applied_and_replaces_the_promise() {
+        let store = store();
+        promise(&store, 5);
+        let newer = record(6, "plain");
+        let taken = store.apply(KEY, (&newer).into(), now().millis());
+        assert!(matches!(taken, Applied::Applied { .. }));
+        let by = version(6);
+        assert_eq!(accept(&store, 5, None), Accepted::Refused { by });
+        // The lineage of a plain write is not known.
+        assert_eq!(promise(&store, 7), Promised::Promised((true, false)));
+    }
+
+    #[test]
+    fn the_next_ballot_is_promised_too() {
+        let store = store();
+        promise(&store, 5);
+        let is_next_promised = true;
+        let both = Accepted::Accepted { is_next_promised };
+        assert_eq!(accept(&store, 5, Some(6)), both);
+        assert_eq!(accept(&store, 5, Some(6)), both);
+        assert_eq!(promise(&store, 6), Promised::Promised((true, true)));
+        assert_eq!(accept(&store, 6, None), ACCEPTED);
+    }
+
+    #[test]
+    fn ballots_up_to_the_floor_or_too_old_are_refused() {
+        let store = store();
+        store.raise_floor(PartitionId(3), version(5));
+        assert_eq!(promise(&store, 5), preempted(5));
+        assert_eq!(
+            accept(&store, 5, None),
+            Accepted::Refused { by: version(5) }
+        );
+        assert_eq!(accept(&store, 6, None), ACCEPTED);
+        // A copy of a record that is held elsewhere is not a vote.
+        let older = record(4, "copy");
+        let other = HashedKey {
+            bytes: b"other",
+            hash: 8,
+            ..KEY
+        };
+        let taken = store.apply(other, (&older).into(), now().millis());
+        assert!(matches!(taken, Applied::Applied { .. }));
+        let later = HlcTime::from_millis(Millis(10_001 + BALLOT_AGE_MS_MAX));
+        let late = store.promise(other, version(9), later, |_, _, _| ());
+        assert!(matches!(late, Promised::Refused { by } if by > version(9)));
+    }
+
+    #[test]
+    fn a_full_table_drops_old_promises_and_refuses_new_ones() {
+        let store = store();
+        let key = |hash| HashedKey { hash, ..KEY };
+        let all = |from: u64| {
+            (from..).take_while(|hash| {
+                let promised = store.promise(key(*hash), version(1), now(), |_, _, _| ());
+                promised == Promised::Promised(())
+            })
+        };
+        let stored = all(100).count();
+        assert!(stored >= 1_000, "{stored}");
+        let promised = store.promise(key(1), version(1), now(), |_, _, _| ());
+        assert_eq!(promised, Promised::Full);
+        // Half a minute later these can no longer be used.
+        let later = HlcTime::from_millis(Millis(41_000));
+        let ballot = Version {
+            hlc: later,
+            ..version(1)
+        };
+        let promised = store.promise(key(1), ballot, later, |_, _, _| ());
+        assert_eq!(promised, Promised::Promised(()));
+        assert_eq!(store.floor(KEY), version(1));
+        // The sweeper does the same, even if there is room.
+        store.roll(0, crate::model::Epoch(9), Millis(80_000));
+        assert_eq!(store.floor(KEY), ballot);
+    }
+
+    #[test]
+    fn promises_that_are_not_used_leave_room_for_others() {
+        let store = store();
+        let key = |hash| HashedKey { hash, ..KEY };
+        for hash in 100..5_000 {
+            let promised = store.promise(key(hash), version(1), now(), |_, _, _| ());
+            assert_eq!(promised, Promised::Promised(()), "{hash}");
+            store.release(key(hash), version(1));
+        }
+        assert_eq!(store.floor(KEY), Version::default());
+    }
+
+    #[test]
+    fn an_earlier_promise_outlives_a_later_unused_one() {
+        let store = store();
+        let expect = |ticks| {
+            let older = record(ticks - 1, "plain");
+            let taken = store.apply(KEY, (&older).into(), now().millis());
+            let ballot = version(ticks);
+            assert_eq!(taken, Applied::Promised { ballot });
+        };
+        promise(&store, 5);
+        promise(&store, 7);
+        store.release(KEY, version(7));
+        expect(5);
+        promise(&store, 7);
+        promise(&store, 9);
+        // Of three promises, the one in the middle is no longer known.
+        store.release(KEY, version(9));
+        expect(9);
+        // One that is older, and one that was never promised.
+        store.release(KEY, version(7));
+        store.release(KEY, version(8));
+        expect(9);
+    }
+
+    #[test]
+    fn promises_too_old_to_be_used_make_room() {
+        let store = store();
+        let key = |hash| HashedKey { hash, ..KEY };
+        for hash in 100..1_124 {
+            store.promise(key(hash), version(1), now(), |_, _, _| ());
+        }
+        let later = HlcTime::from_millis(Millis(10_000 + BALLOT_AGE_MS_MAX + 1));
+        let ballot = Version {
+            hlc: later,
+            ..version(1)
+        };
+        let promised = store.promise(key(1), ballot, later, |_, _, _| ());
+        assert_eq!(promised, Promised::Promised(()));
+        // No newer ballot is refused because of it.
+        assert_eq!(store.floor(KEY), version(1));
+    }
+
+    #[test]
+    fn a_state_that_was_repaired_first_still_gets_its_lineage_and_the_next_promise() {
+        let store = store();
+        promise(&store, 5);
+        let repaired = record(5, "v");
+        let taken = store.apply(KEY, (&repaired).into(), now().millis());
+        assert!(matches!(taken, Applied::Applied { .. }));
+        let is_next_promised = true;
+        let both = Accepted::Accepted { is_next_promised };
+        assert_eq!(accept(&store, 5, Some(6)), both);
+        // Nor does a later repair remove it.
+        store.apply(KEY, (&repaired).into(), now().millis());
+        assert_eq!(promise(&store, 6), Promised::Promised((true, true)));
+    }
+
+    #[test]
+    fn a_state_whose_base_is_no_longer_held_is_refused() {
+        let store = store();
+        let base = Stamp::fresh(version(5));
+        let updated = record(7, "made");
+        let propose = || {
+            let proposal = Proposal {
+                record: (&updated).into(),
+                lineage: b"how",
+                base: Some(base),
+                next: None,
+            };
+            store.accept(KEY, proposal, now())
+        };
+        assert!(
+            matches!(propose(), Accepted::Refused { .. }),
+            "nothing is held"
+        );
+        accept(&store, 5, Some(7));
+        let expiry = Expiry {
+            version: version(7),
+            at: Some(Millis(99_000)),
+        };
+        store.change_expiry(KEY, expiry, now().millis());
+        assert_eq!(propose(), Accepted::Refused { by: version(7) });
+    }
+
+    #[test]
+    fn the_bytes_of_lineages_are_limited() {
+        let store = store();
+        let key = |hash| HashedKey { hash, ..KEY };
+        let lineage = vec![7; 2_000];
+        for hash in 0..1_000 {
+            let bytes = hash.to_string();
+            let updated = record(1, "v");
+            let proposal = Proposal {
+                record: (&updated).into(),
+                lineage: &lineage,
+                base: None,
+                next: None,
+            };
+            let key = HashedKey {
+                bytes: bytes.as_bytes(),
+                ..key(hash)
+            };
+            store.accept(key, proposal, now());
+        }
+        let stored = |hash: &u64| {
+            let bytes = hash.to_string();
+            let key = HashedKey {
+                bytes: bytes.as_bytes(),
+                ..key(*hash)
+            };
+            let promised = store.promise(key, version(2), now(), |_, lineage, _| lineage.is_some());
+            promised == Promised::Promised(true)
+        };
+        let stored = (0..1_000).filter(stored).count();
+        assert!((10..=70).contains(&stored), "{stored}");
+    }
+
+    #[test]
+    fn nothing_is_left_of_an_update_after_some_seconds() {
+        let store = store();
+        promise(&store, 5);
+        accept(&store, 5, None);
+        let bytes_at = |at| {
+            store.roll(0, crate::model::Epoch::of(Millis(at)), Millis(at));
+            store.group_mut(KEY.partition).promises.bytes()
+        };
+        assert!(bytes_at(14_000) > 0);
+        assert_eq!(bytes_at(15_000), 0);
+    }
+
+    #[test]
+    fn a_record_is_replaced_only_if_it_is_unchanged() {
+        let store = store();
+        let (first, second) = (record(1, "a"), record(2, "b"));
+        let now = now().millis();
+        assert!(store.replace(KEY, None, (&first).into(), None, now));
+        assert!(!store.replace(KEY, None, (&second).into(), None, now));
+        assert!(store.replace(KEY, Some(first.stamp()), (&second).into(), None, now));
+    }
+}
