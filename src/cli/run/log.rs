@@ -21,6 +21,7 @@ use tracing_subscriber::layer::{Context as LayerContext, Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, fmt, reload};
 
+use super::log_targets::with_moved;
 use crate::config::LogFormat;
 use crate::env::{Clock, SystemClock, Tasks};
 use crate::model::lock;
@@ -113,7 +114,7 @@ impl Log {
 /// Parses a filter like `warn,quorate::node=debug`: levels, for everything or for one target. The
 /// configuration has checked it already.
 fn parse(filter: &str) -> anyhow::Result<Targets> {
-    let parsed = filter.parse::<Targets>();
+    let parsed = filter.parse().map(|targets| with_moved(&targets));
     parsed.with_context(|| format!("log = \"{filter}\""))
 }
 

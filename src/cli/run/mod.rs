@@ -1,6 +1,7 @@
 //! `quorate run`: one node in the foreground, as systemd and containers expect it.
 
 mod log;
+mod log_targets;
 mod notify;
 mod takeover;
 
