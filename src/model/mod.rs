@@ -3,6 +3,7 @@
 //! All of them are plain values. This module does not use rings, sockets, clocks or threads.
 
 mod account;
+mod backoff;
 mod channel;
 mod collection;
 mod database;
@@ -27,6 +28,7 @@ mod transaction;
 mod usage;
 
 pub use account::{MemoryAccount, MemoryUse};
+pub use backoff::Backoff;
 pub use channel::{ChannelKind, Published};
 pub use collection::{
     Collected, Collection, Damaged, Elements, Entries, FieldExpiries, Fields, Form,

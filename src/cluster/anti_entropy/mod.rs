@@ -51,7 +51,7 @@ pub use self::status::{PeerRepair, RepairReport};
 use crate::digest::DigestSet;
 use crate::env::{Env, trim_memory};
 use crate::model::{
-    Digest, Epoch, KeyHasher, Metric, NodeTag, PartitionId, Quorum, counters, lock,
+    Backoff, Digest, Epoch, KeyHasher, Metric, NodeTag, PartitionId, Quorum, counters, lock,
 };
 use crate::net::Transport;
 use crate::node::handoff::Owed;
@@ -585,8 +585,7 @@ impl AntiEntropy {
             Err(why) => {
                 debug!(%why, "a repair session failed");
                 progress.failures = progress.failures.saturating_add(1);
-                let pause = PAUSE_MIN * 2_u32.saturating_pow(progress.failures.min(8));
-                progress.not_before = Some(now + pause.min(PAUSE_MAX));
+                progress.not_before = Some(now + BACKOFF.after(progress.failures));
                 progress.last_error = Some(why.to_string());
                 let failed = partitions as u64;
                 self.stats.failed.fetch_add(failed, Ordering::Relaxed);
@@ -675,5 +674,4 @@ const FORGET_PAUSE_MAX: Duration = Duration::from_millis(20);
 const TRIM_BYTES: u64 = 8 * 1024 * 1024;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const JITTER_MAX: Duration = Duration::from_millis(500);
-const PAUSE_MIN: Duration = Duration::from_millis(250);
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+const BACKOFF: Backoff = Backoff::millis(250, 30_000);

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::keeper::RingKeeper;
 use crate::command::{Change, Copied, Limit, Reply};
 use crate::env::Env;
-use crate::model::{Database, Flushes, Hlc, Kind, NodeTag, Record, RecordRef, Version};
+use crate::model::{Backoff, Database, Flushes, Hlc, Kind, NodeTag, Record, RecordRef, Version};
 use crate::net::{CallError, Lane, Operations, Response, Transport};
 use crate::node::consensus::proposer::answer::{HomeReply, failed, home_reply};
 use crate::node::consensus::proposer::reply_queue::{ReplyQueue, Waiting};
@@ -247,9 +247,7 @@ impl Proposing {
 
 /// How long a round waits for votes. A vote waits for a disk, and that of a slow one must count at last.
 fn round_max(failures: u32) -> Duration {
-    FIRST_ROUND_MAX
-        .saturating_mul(2_u32.saturating_pow(failures))
-        .min(LAST_ROUND_MAX)
+    Backoff::new(FIRST_ROUND_MAX, LAST_ROUND_MAX).after(failures)
 }
 
 const FIRST_ROUND_MAX: Duration = Duration::from_secs(1);

@@ -50,7 +50,7 @@ use self::received_pages::{Copied, PageOutcome, Storing};
 use self::record_pages::RecordPage;
 use self::transfers::{CopyRounds, LONG_BYTES, PagePatience, Transfers};
 use crate::env::Env;
-use crate::model::{HlcTime, KeyHasher, NodeTag, PartitionId, majority_u8};
+use crate::model::{Backoff, HlcTime, KeyHasher, NodeTag, PartitionId, majority_u8};
 use crate::net::{CallError, Lane, Operations, Response, Transport, time_budget};
 use crate::node::peers::call::call;
 use crate::node::peers::flush_exchange::FlushExchange;
@@ -233,7 +233,7 @@ impl SyncTask {
     pub async fn run(mut self) {
         self.transport = FlushExchange::over(self.transport, &self.replica, &self.env.clock);
         let mut progress = Progress::default();
-        let mut pause = PAUSE_MIN;
+        let mut backoff = BACKOFF;
         let mut view = self.view.clone();
         // Follow the ring while waiting: this node must know at once which partitions it is no longer a home of.
         let begins_at = match sources_needed(self.n) {
@@ -263,7 +263,7 @@ impl SyncTask {
                 info!("sync complete: this node's partitions are up to date");
             }
             if progress.homes.is_empty() {
-                pause = PAUSE_MIN;
+                backoff = BACKOFF;
                 tokio::select! {
                     biased;
                     changed = self.view.changed() => if changed.is_err() { return },
@@ -271,8 +271,11 @@ impl SyncTask {
                 }
             } else if progress.homes.len() == before {
                 // A source is unreachable. Try again soon, with a growing pause.
-                if timeout(pause, self.view.changed()).await.is_err() {
-                    pause = (pause * 2).min(PAUSE_MAX);
+                if timeout(backoff.after(0), self.view.changed())
+                    .await
+                    .is_err()
+                {
+                    backoff.take();
                 }
             }
         }
@@ -528,8 +531,7 @@ fn read_pages(response: &mut Response<'_>) -> Result<Pages, FrameError> {
 
 /// After this time, nothing is expected any more from a node that is being removed.
 const LOST_AFTER: Duration = Duration::from_secs(30);
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(2);
+const BACKOFF: Backoff = Backoff::millis(100, 2_000);
 
 #[cfg(test)]
 mod tests {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::model::NodeTag;
+use crate::model::{Backoff, NodeTag};
 use crate::net::{CallError, LARGE_BYTES, time_budget};
 use crate::node::peers::pace::Pace;
 
@@ -167,8 +167,7 @@ pub(crate) struct PagePatience {
 impl PagePatience {
     pub(crate) fn time(&self, source: NodeTag, value_bytes_max: usize) -> Duration {
         let doublings = self.doublings.get(&source).copied().unwrap_or(0);
-        let time = PAGES_TIME.saturating_mul(2_u32.saturating_pow(doublings));
-        time.min(time_budget(PAGES_TIME, value_bytes_max))
+        Backoff::new(PAGES_TIME, time_budget(PAGES_TIME, value_bytes_max)).after(doublings)
     }
 
     /// A request has ended: with so many bytes, or with an error.

@@ -30,7 +30,7 @@ use tokio::time::{Instant, sleep};
 use tracing::debug;
 
 use crate::env::{Clock, Env};
-use crate::model::{Epoch, NodeTag, PartitionId, Version};
+use crate::model::{Backoff, Epoch, NodeTag, PartitionId, Version};
 use crate::net::{CallError, Lane, Operations, Response, Transport};
 use crate::node::peers::call::call;
 use crate::node::pubsub::{Channels, KeyEvent};
@@ -63,7 +63,7 @@ impl Evictor {
             sending: Arc::new(Semaphore::new(SENDING_MAX)),
             retrying: Arc::new(Semaphore::new(RETRYING_MAX)),
         };
-        let mut pause = PAUSE_MIN;
+        let mut backoff = BACKOFF;
         loop {
             self.replica.full().await;
             let is_only_home = self.view.borrow().members().len() == 1;
@@ -82,10 +82,9 @@ impl Evictor {
             self.replica.set_no_victims(has_no_victims);
             if has_no_victims {
                 // All records must stay, or are still being copied.
-                sleep(pause).await;
-                pause = (pause * 2).min(PAUSE_MAX);
+                sleep(backoff.take()).await;
             } else {
-                pause = PAUSE_MIN;
+                backoff = BACKOFF;
             }
         }
     }
@@ -316,8 +315,7 @@ const WORK_MAX: Duration = Duration::from_millis(1);
 /// Timers round it up to their next millisecond.
 const REST: Duration = Duration::from_micros(100);
 /// Between two searches of all groups that find nothing. One takes about a tenth of a second of processor time.
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(5);
+const BACKOFF: Backoff = Backoff::millis(100, 5_000);
 const CALL_MAX: Duration = Duration::from_secs(1);
 /// With their timeouts they take four seconds, a digest epoch. Repair begins after digests have differed in two.
 const RETRIES_MAX: u32 = 3;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::env::SeededRng;
-use crate::model::NodeId;
+use crate::model::{Backoff, NodeId};
 
 /// Addresses to connect to, with their backoff.
 #[derive(Debug)]
@@ -110,7 +110,7 @@ impl DialBook {
             entry.not_before = now + BACKOFF_MIN;
             return;
         }
-        let backoff = BACKOFF_MIN.saturating_mul(1 << entry.failures.min(BACKOFF_DOUBLINGS_MAX));
+        let backoff = Backoff::new(BACKOFF_MIN, BACKOFF_MAX).after(entry.failures);
         entry.failures = entry.failures.saturating_add(1);
         // Half of it is jitter: nodes that lost their connections at the same time do not all
         // redial at the same time.
@@ -123,7 +123,7 @@ const ENTRIES_MAX: usize = 4_096;
 const UNDER_WAY_MAX: usize = 64;
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 /// 100 ms doubled three times is 0.8 s: a node that comes back is connected within two seconds.
-const BACKOFF_DOUBLINGS_MAX: u32 = 3;
+const BACKOFF_MAX: Duration = Duration::from_millis(800);
 
 #[cfg(test)]
 mod tests {

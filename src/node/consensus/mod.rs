@@ -44,7 +44,7 @@ pub(crate) use self::steps::Unlocked;
 use super::peers::hedging::late_after;
 use super::peers::ring_wait::wait_for_ring;
 use crate::command::{Change, Reply, StepReply};
-use crate::model::{HlcTime, KeyLock, NodeTag, lock};
+use crate::model::{Backoff, HlcTime, KeyLock, NodeTag, lock};
 use crate::node::replica::writer_after;
 use crate::protocol::{QuorumNotMet, UpdateId, Updated, Updates};
 use crate::wire::Refusal;
@@ -442,7 +442,7 @@ impl Updater {
     /// Sends changes to one home after the other, until one has applied them.
     async fn carry_out(&self, key: &Bytes, mut attempt: Attempt) -> Result<Results, UpdateError> {
         let parts = &self.0.parts;
-        let (mut tried, mut pause, mut cut_off_at) = (Vec::new(), PAUSE_MIN, None);
+        let (mut tried, mut backoff, mut cut_off_at) = (Vec::new(), BACKOFF, None);
         let mut unanswered = Vec::new();
         loop {
             let now = parts.env.clock.monotonic();
@@ -474,8 +474,7 @@ impl Updater {
                 // All homes were tried. Meanwhile the membership may change, or a home may complete its sync.
                 tried.clear();
                 attempt.refused_for_good = 0;
-                wait_for_ring(&parts.view, (now + pause).min(deadline)).await;
-                pause = (pause * 2).min(PAUSE_MAX);
+                wait_for_ring(&parts.view, (now + backoff.take()).min(deadline)).await;
                 continue;
             };
             let is_own = home == parts.self_tag;
@@ -696,8 +695,7 @@ const PATIENCE: u32 = 2;
 const PATIENCE_MIN: Duration = Duration::from_millis(200);
 /// For this long fewer homes than a majority may appear reachable: gossip may be wrong for a moment.
 const CUT_OFF_FOR: Duration = Duration::from_millis(100);
-const PAUSE_MIN: Duration = Duration::from_millis(10);
-const PAUSE_MAX: Duration = Duration::from_millis(100);
+const BACKOFF: Backoff = Backoff::millis(10, 100);
 
 #[cfg(test)]
 mod tests;

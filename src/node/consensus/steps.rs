@@ -11,7 +11,7 @@ use super::proposer::batch::{KEYS_TOGETHER_MAX, Tried};
 use super::proposer::routes::Route;
 use super::{UpdateError, Updater};
 use crate::command::{Change, Reply, Step, StepReply, Write};
-use crate::model::{NodeTag, TransactionId};
+use crate::model::{Backoff, NodeTag, TransactionId};
 use crate::protocol::Updated;
 use crate::wire::Refusal;
 
@@ -127,7 +127,7 @@ impl Updater {
     /// Carries out a step. While its result is unknown, it is repeated, which does no harm.
     pub(crate) async fn step(&self, key: Bytes, step: Step, until: Instant) -> Stepped {
         let env = &self.0.parts.env;
-        let mut pause = PAUSE_MIN;
+        let mut backoff = BACKOFF;
         loop {
             let attempt = self.step_attempt(&key, step.clone());
             let result = match Box::pin(self.carry_out(&key, attempt)).await {
@@ -141,11 +141,11 @@ impl Updater {
                 Err(_) => false,
             };
             let now = env.clock.monotonic();
+            let pause = backoff.take();
             if is_final || now + pause >= until {
                 return result;
             }
             sleep_until(now + pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
         }
     }
 
@@ -158,5 +158,4 @@ impl Updater {
     }
 }
 
-const PAUSE_MIN: Duration = Duration::from_micros(500);
-const PAUSE_MAX: Duration = Duration::from_millis(50);
+const BACKOFF: Backoff = Backoff::new(Duration::from_micros(500), Duration::from_millis(50));

@@ -14,13 +14,14 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::Inner;
+use crate::model::Backoff;
 use crate::node::peers::ring_wait::wait_for_ring;
 
 /// The retries of one request or batch, until its deadline.
 pub(super) struct Retries<'a> {
     inner: &'a Inner,
     deadline: Instant,
-    pause: Duration,
+    backoff: Backoff,
 }
 
 impl<'a> Retries<'a> {
@@ -34,7 +35,7 @@ impl<'a> Retries<'a> {
         Self {
             inner,
             deadline: now + timeout,
-            pause: PAUSE_MIN,
+            backoff: BACKOFF,
         }
     }
 
@@ -63,15 +64,13 @@ impl<'a> Retries<'a> {
     /// Waits before the next attempt. Returns `false` if there is no time left.
     pub(super) async fn pause(&mut self) -> bool {
         let now = self.inner.env.clock.monotonic();
-        if now + self.pause >= self.deadline {
+        if now + self.backoff.after(0) >= self.deadline {
             return false;
         }
-        wait_for_ring(&self.inner.view, now + self.pause).await;
-        self.pause = (self.pause * 2).min(PAUSE_MAX);
+        wait_for_ring(&self.inner.view, now + self.backoff.take()).await;
         true
     }
 }
 
-const PAUSE_MIN: Duration = Duration::from_millis(5);
 /// A handshake with a peer takes some milliseconds.
-const PAUSE_MAX: Duration = Duration::from_millis(80);
+const BACKOFF: Backoff = Backoff::millis(5, 80);

@@ -25,7 +25,7 @@ use tracing::{debug, info};
 
 use super::Handoff;
 use crate::env::Env;
-use crate::model::{KeyHasher, Millis, NodeTag, PartitionId, RecordRef, Stamp};
+use crate::model::{Backoff, KeyHasher, Millis, NodeTag, PartitionId, RecordRef, Stamp};
 use crate::net::{CallError, FrameContext, Lane, Operations, Response, Transport};
 use crate::node::peers::call::call;
 use crate::node::peers::flush_exchange::FlushExchange;
@@ -241,7 +241,9 @@ impl Replay {
                 info!(home = %self.name(home), hints = progress.replayed, "replayed all hints");
             }
             Err(why) => {
-                let pause = backoff(progress.failures, self.env.rng.fraction());
+                let pause = BACKOFF
+                    .after(progress.failures)
+                    .mul_f64(1.0 - self.env.rng.fraction() / 2.0);
                 debug!(home = %self.name(home), %why, ?pause, "cannot replay hints");
                 progress.failures += 1;
                 progress.last_error = Some(why.to_string());
@@ -641,12 +643,6 @@ fn key_and_stamp(hint: &(bytes::Bytes, Missed)) -> (&[u8], Stamp) {
     (key, missed.stamp())
 }
 
-/// Exponential backoff from 0.1 s to 10 s, reduced by a random part of up to half.
-fn backoff(failures: u32, fraction: f64) -> Duration {
-    let pause = PAUSE_MIN * 2_u32.saturating_pow(failures.min(10));
-    pause.min(PAUSE_MAX).mul_f64(1.0 - fraction / 2.0)
-}
-
 /// A home's reply to one hint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Ack {
@@ -712,8 +708,7 @@ const PAUSE_FACTOR: u32 = 6;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const EXPIRE_INTERVAL: Duration = Duration::from_secs(10);
 const ABSENT_MIN: Duration = Duration::from_secs(10);
-const PAUSE_MIN: Duration = Duration::from_millis(100);
-const PAUSE_MAX: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff = Backoff::millis(100, 10_000);
 
 #[cfg(test)]
 mod tests {

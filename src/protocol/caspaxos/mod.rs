@@ -65,7 +65,7 @@ use self::newest::{is_doubtful, lacks_lineage, newest};
 use self::votes::{Vote, awaited, is_refused, none};
 
 use super::quorum::{QuorumNotMet, Replicas, Voters, replica_bit};
-use crate::model::{Flushes, HlcTime, Millis, Record, Stamp, Version};
+use crate::model::{Backoff, Flushes, HlcTime, Millis, Record, Stamp, Version};
 use crate::wire::Refusal;
 
 /// What the driver has to do.
@@ -733,10 +733,10 @@ impl UpdateOp {
         self.ring_waits += u32::from(waits_for_ring);
         let doublings = match waits_for_ring {
             true => 1,
-            false => (self.rounds - self.ring_waits).min(DOUBLINGS_MAX),
+            false => self.rounds - self.ring_waits,
         };
         self.past = self.past.max(self.ballot);
-        let pause = pause * 2_u32.pow(doublings);
+        let pause = Backoff::new(pause, PAUSE_MAX).after(doublings);
         UpdateAction::Retry {
             past: self.past.max(reserved.unwrap_or_default()),
             pause,
@@ -779,7 +779,7 @@ impl UpdateOp {
 
 /// Doubled with each round, so that competing proposers get out of step.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
-const DOUBLINGS_MAX: u32 = 5;
+const PAUSE_MAX: Duration = Duration::from_millis(32);
 /// After so many rounds, a state is used without its lineage.
 const LINEAGE_ROUNDS_MAX: u32 = 8;
 /// About a tenth of a second. A home that takes longer is not about to follow.

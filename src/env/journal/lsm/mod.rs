@@ -30,7 +30,7 @@ use super::{
     Restore,
 };
 use crate::env::{Clock, DiskError, SystemClock};
-use crate::model::{MemoryLimit, MemoryPart, MemoryShare, lock};
+use crate::model::{Backoff, MemoryLimit, MemoryPart, MemoryShare, lock};
 
 /// A journal in a directory; see the module documentation.
 #[derive(Debug)]
@@ -83,7 +83,7 @@ struct Worker {
     written_bytes: usize,
     /// When to reopen the database after a failure, and how long to wait before the next attempt.
     retry_at: Instant,
-    retry_after: Duration,
+    retry_after: Backoff,
 }
 
 struct Tree {
@@ -239,7 +239,7 @@ impl Worker {
             gather_until: SystemClock.monotonic(),
             written_bytes: 0,
             retry_at: SystemClock.monotonic(),
-            retry_after: RETRY_MIN,
+            retry_after: BACKOFF,
         }
     }
 
@@ -440,7 +440,7 @@ impl Worker {
         };
         let outcome = match result {
             Ok(()) => {
-                self.retry_after = RETRY_MIN;
+                self.retry_after = BACKOFF;
                 let since = self
                     .unsynced_since
                     .unwrap_or_else(|| SystemClock.monotonic());
@@ -490,8 +490,7 @@ impl Worker {
         if now < self.retry_at {
             return;
         }
-        self.retry_at = now + self.retry_after;
-        self.retry_after = (self.retry_after * 2).min(RETRY_MAX);
+        self.retry_at = now + self.retry_after.take();
         let opened = match open(&self.dir) {
             Err(OpenError::Damaged(why)) => {
                 // The user of the journal has all entries in memory and writes them again.
@@ -745,8 +744,7 @@ pub const JOURNAL_BYTES_MAX: u64 = CACHE_BYTES + 2 * MEMTABLE_BYTES;
 /// With the sync itself, still less than the 25 ms after which a coordinator asks another stand-in.
 const GATHER_MAX: Duration = Duration::from_millis(15);
 const SYNC_INTERVAL: Duration = Duration::from_millis(200);
-const RETRY_MIN: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_secs(10);
+const BACKOFF: Backoff = Backoff::millis(1_000, 10_000);
 
 #[cfg(test)]
 mod tests;
