@@ -176,7 +176,7 @@ mod tests {
         };
         let joined = Joined::start(&settings, &env, &own, Arc::default(), None).await;
         let Joined { node, endpoint, .. } = &joined.unwrap();
-        let oldest = || node.status.replica.oldest_peer();
+        let oldest = || node.status.replica.versions.oldest();
         assert_eq!(oldest(), WIRE_VERSION);
         let earlier = quinn::ClientConfig::new(quic_client(&other, &[PEER_ALPN]).unwrap());
         let socket = quinn::Endpoint::client(any_port).unwrap();

@@ -31,7 +31,7 @@ use crate::cluster::membership::{Directory, Load};
 use crate::cluster::status::{Mismatch, NodeStatus};
 use crate::cluster::sync::transfers::Transfers;
 use crate::cluster::sync::{SyncTask, head_start};
-use crate::cluster::workers::clock_probe::{self, ClockProbe};
+use crate::cluster::workers::clock_probe::ClockProbe;
 use crate::cluster::workers::evictor::Evictor;
 use crate::cluster::workers::notifier::Notifier;
 use crate::cluster::workers::sweeper::sweep;
@@ -39,10 +39,11 @@ use crate::config::Settings;
 use crate::env::{Clock, DiskError, Env};
 use crate::front::peer_server::PeerServer;
 use crate::front::peer_server::client_server::{self, ClientServer};
-use crate::model::{Epoch, Hlc, KeyHasher, MemoryLimit, NodeId, NodeTag};
+use crate::model::{Epoch, Hlc, KeyHasher, MemoryLimit, NodeId};
 use crate::net::{CertificateEnd, Transport};
 use crate::node::clock::agreed_clock::AgreedClock;
-use crate::node::coordinator::{self, Coordinator};
+use crate::node::context::NodeContext;
+use crate::node::coordinator::Coordinator;
 use crate::node::handoff::replay::Replay;
 use crate::node::handoff::{Handoff, Owed};
 use crate::node::pubsub::{Channels, EventClasses, KeyEvent};
@@ -171,14 +172,19 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
         ..machine
     };
     let held = Held::open(settings, &env, doors.memory, doors.memory_limit)?;
-    let service = held.service(settings, &env, &*doors.directory);
+    let service = Arc::new(held.service(settings, &env, &*doors.directory));
+    let writer = settings.node.writer_tag(doors.directory.incarnation());
     let plan = Plan {
         settings,
-        self_tag: service.self_tag,
-        hasher: service.hasher,
-        service: Arc::new(service),
-        env,
-        transport: doors.transport,
+        node: NodeContext::new(
+            Arc::clone(&service),
+            writer,
+            settings.quorum(),
+            settings.request_timeout,
+            env,
+            doors.transport,
+        ),
+        service,
         directory: doors.directory,
         channels: Arc::new(Channels::new(held.replica.memory())),
         held,
@@ -186,29 +192,7 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
         epoch: watch::Sender::default(),
         transfers: Arc::new(Transfers::new(settings.transfer_bytes_per_s.0)),
     };
-    let status = NodeStatus {
-        self_id: settings.node.clone(),
-        started_at: plan.env.clock.wall(),
-        env: plan.env.clone(),
-        membership: Arc::clone(&plan.directory),
-        coordinator: plan.coordinator(),
-        store: Arc::clone(&plan.held.store),
-        handoff: Arc::clone(&plan.held.handoff),
-        anti_entropy: plan.anti_entropy(),
-        hasher: plan.hasher,
-        replica: Arc::clone(&plan.held.replica),
-        clocks: plan.clock_probe(agreed),
-        settings: parts::shared_settings(settings),
-        certificate_until: doors.certificate_until,
-        is_stopping: Arc::default(),
-        compared: Arc::default(),
-        has_started: watch::Sender::default(),
-        change_timer: Arc::default(),
-        change_watch: Arc::default(),
-        sync_progress: Arc::default(),
-        transfers: Arc::clone(&plan.transfers),
-    };
-    status.set_compared(settings.compared());
+    let status = plan.status(agreed, doors.certificate_until);
     let channels = Arc::clone(&plan.channels);
     let peer_server = peer_server(&status, Arc::clone(&plan.service), Arc::clone(&channels));
     let sync = plan.sync(Arc::clone(&peer_server));
@@ -217,7 +201,7 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
         client_server: Arc::new(ClientServer::new(client_server::Parts {
             status: status.clone(),
             peer_server: Arc::clone(&peer_server),
-            transport: Arc::clone(&plan.transport),
+            transport: Arc::clone(&plan.node.transport),
             owed: plan.owed.subscribe(),
             settings: client_settings.subscribe(),
         })),
@@ -238,11 +222,8 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
 
 /// What the parts of a node share while they are created.
 struct Plan<'a> {
+    node: NodeContext,
     settings: &'a Settings,
-    self_tag: NodeTag,
-    hasher: KeyHasher,
-    env: Env,
-    transport: Arc<dyn Transport>,
     directory: Arc<dyn Directory>,
     held: Held,
     service: Arc<ReplicaService>,
@@ -253,47 +234,51 @@ struct Plan<'a> {
 }
 
 impl Plan<'_> {
-    fn coordinator(&self) -> Coordinator {
-        let incarnation = self.directory.incarnation();
-        Coordinator::new(coordinator::Parts {
-            config: coordinator::Config {
-                quorum: self.settings.quorum(),
-                timeout: self.settings.request_timeout,
-            },
-            service: Arc::clone(&self.service),
-            writer: self.settings.node.writer_tag(incarnation),
-            env: self.env.clone(),
-            clock: Arc::clone(&self.held.clock),
-            transport: Arc::clone(&self.transport),
-            owed: self.owed.subscribe(),
-            channels: Arc::clone(&self.channels),
-        })
+    fn status(
+        &self,
+        agreed: Arc<AgreedClock>,
+        certificate_until: watch::Receiver<Option<CertificateEnd>>,
+    ) -> NodeStatus {
+        let settings = self.settings;
+        let status = NodeStatus {
+            self_id: settings.node.clone(),
+            started_at: self.node.env.clock.wall(),
+            env: self.node.env.clone(),
+            membership: Arc::clone(&self.directory),
+            coordinator: Coordinator::new(
+                self.node.clone(),
+                self.owed.subscribe(),
+                Arc::clone(&self.channels),
+            ),
+            store: Arc::clone(&self.held.store),
+            handoff: Arc::clone(&self.held.handoff),
+            anti_entropy: self.anti_entropy(),
+            hasher: self.node.hasher,
+            replica: Arc::clone(&self.held.replica),
+            clocks: ClockProbe::new(self.node.clone(), Arc::clone(&self.held.replica), agreed),
+            settings: parts::shared_settings(settings),
+            certificate_until,
+            is_stopping: Arc::default(),
+            compared: Arc::default(),
+            has_started: watch::Sender::default(),
+            change_timer: Arc::default(),
+            change_watch: Arc::default(),
+            sync_progress: Arc::default(),
+            transfers: Arc::clone(&self.transfers),
+        };
+        status.set_compared(settings.compared());
+        status
     }
 
     fn anti_entropy(&self) -> Arc<AntiEntropy> {
         AntiEntropy::new(anti_entropy::Parts {
             config: parts::anti_entropy_config(self.settings),
-            self_tag: self.self_tag,
-            env: self.env.clone(),
-            view: self.directory.view(),
+            node: self.node.clone(),
             replica: Arc::clone(&self.held.replica),
             store: Arc::clone(&self.held.store),
-            hasher: self.hasher,
-            transport: Arc::clone(&self.transport),
             gossip: Arc::clone(&self.directory) as Arc<dyn DigestGossip>,
             owed: self.owed.subscribe(),
             epoch: self.epoch.subscribe(),
-        })
-    }
-
-    fn clock_probe(&self, agreed: Arc<AgreedClock>) -> Arc<ClockProbe> {
-        ClockProbe::new(clock_probe::Parts {
-            self_tag: self.self_tag,
-            env: self.env.clone(),
-            view: self.directory.view(),
-            transport: Arc::clone(&self.transport),
-            replica: Arc::clone(&self.held.replica),
-            agreed,
         })
     }
 
@@ -304,27 +289,20 @@ impl Plan<'_> {
             self.directory.is_first_start(),
         );
         SyncTask {
-            self_tag: self.self_tag,
             n: self.settings.quorum().n(),
             w: self.settings.quorum().w(),
-            env: self.env.clone(),
-            view: self.directory.view(),
+            node: self.node.clone(),
             replica: Arc::clone(&self.held.replica),
-            hasher: self.hasher,
-            transport: Arc::clone(&self.transport),
             transfers: Arc::clone(&self.transfers),
             frames_served: Box::new(move || peer_server.frames_served()),
-            begins_at: self.env.clock.monotonic() + head_start,
+            begins_at: self.node.env.clock.monotonic() + head_start,
         }
     }
 
     fn evictor(&self) -> Evictor {
         Evictor {
-            self_tag: self.self_tag,
-            env: self.env.clone(),
-            view: self.directory.view(),
+            node: self.node.clone(),
             replica: Arc::clone(&self.held.replica),
-            transport: Arc::clone(&self.transport),
             channels: Arc::clone(&self.channels),
         }
     }
@@ -336,28 +314,20 @@ impl Plan<'_> {
         keeper.set_on_gain(Box::new(move |partitions| replica.begin(partitions)));
         Some(RingChanges::new(driver::Parts {
             self_id: self.settings.node.clone(),
-            writer: self.settings.node.writer_tag(self.directory.incarnation()),
-            quorum: self.settings.quorum(),
             remove_after: self.settings.auto_remove_after(),
             gossip_interval: self.settings.gossip_interval,
-            env: self.env.clone(),
+            node: self.node.clone(),
             directory: Arc::clone(&self.directory),
             service: Arc::clone(&self.service),
-            clock: Arc::clone(&self.held.clock),
-            transport: Arc::clone(&self.transport),
             keeper,
         }))
     }
 
     fn replay(&self) -> Replay {
         Replay {
-            self_tag: self.self_tag,
-            env: self.env.clone(),
-            view: self.directory.view(),
+            node: self.node.clone(),
             handoff: Arc::clone(&self.held.handoff),
             service: Arc::clone(&self.service),
-            hasher: self.hasher,
-            transport: Arc::clone(&self.transport),
         }
     }
 }
@@ -402,9 +372,7 @@ impl Node {
     fn notifier(&self) -> Notifier {
         let status = &self.status;
         Notifier {
-            self_tag: status.self_id.tag(),
-            env: status.env.clone(),
-            view: status.membership.view(),
+            node: status.coordinator.node().clone(),
             store: Arc::clone(&status.store),
             replica: Arc::clone(&status.replica),
             channels: Arc::clone(&self.channels),
@@ -503,7 +471,7 @@ async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>, channels: A
         follow_settings(&status, &loads, &mut mismatches);
         let published = loads.iter().map(|(id, load)| (id.tag(), load.wire_version));
         let oldest = versions.on_gossip(&view, published);
-        status.replica.set_oldest_peer(oldest);
+        status.replica.versions.set_oldest_peer(oldest);
         let place = view
             .members()
             .iter()
@@ -563,7 +531,6 @@ fn follow_settings(
 
 /// The data of a node.
 struct Held {
-    clock: Arc<Hlc>,
     store: Arc<Store>,
     replica: Arc<Replica>,
     handoff: Arc<Handoff>,
@@ -589,7 +556,12 @@ impl Held {
             partitions,
             view,
             ring_since: Mutex::default(),
-            merging: Merging::new(parts::conflicts(settings), writer, partitions, ring_id),
+            merging: Arc::new(Merging::new(
+                parts::conflicts(settings),
+                writer,
+                partitions,
+                ring_id,
+            )),
         }
     }
 
@@ -617,7 +589,7 @@ impl Held {
         };
         let replica = Arc::new(Replica::new(
             Arc::clone(&store),
-            Arc::clone(&clock),
+            clock,
             usize::try_from(settings.max_value_bytes.0)?,
             limit,
             sync_state,
@@ -630,7 +602,6 @@ impl Held {
             Arc::clone(&replica),
         )?;
         Ok(Self {
-            clock,
             store,
             replica,
             handoff,

@@ -117,7 +117,7 @@ impl Service {
             membership,
             endpoint,
             until,
-        } = Joined::start(settings, env, &credentials, memory, ring).await?;
+        } = Box::pin(Joined::start(settings, env, &credentials, memory, ring)).await?;
         env.tasks.spawn(trim_after_growth(env.tasks.clone()));
         env.tasks.spawn(measure_memory(node.status.clone()));
         env.tasks.spawn(node.status.clone().finish_start());
@@ -387,11 +387,15 @@ pub(super) async fn leave(status: &NodeStatus, wait_max: Duration) {
         // It was drained. The other nodes must send it requests again to get its data.
         status.drain(false).await;
     }
-    if let Err(why) = status.change_ring(RingRequest::Leave(None)).await {
+    if let Err(why) = status
+        .ring_admin()
+        .change_ring(RingRequest::Leave(None))
+        .await
+    {
         return warn!(%why, "this node stays in the ring (on_shutdown)");
     }
     let mut view = status.membership.view();
-    let quorum = status.coordinator.config().quorum;
+    let quorum = status.coordinator.node().quorum;
     let has_left = |view: &View| view.member(status.self_id.tag()).is_none();
     // Of nodes that are stopped together, some must stay.
     let is_needed = |view: &View| {

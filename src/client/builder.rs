@@ -1,9 +1,8 @@
 //! Connects a client, and assembles it from the parts of a node that holds no data.
 
-use std::io;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::timeout;
@@ -14,16 +13,15 @@ use super::near::NearCache;
 use super::requests::IN_FLIGHT_MAX;
 use super::routes::Routes;
 use super::topology::{Nodes, Topology};
-use crate::env::{Clock, Durability, Env, NoDisk, SeededRng, SystemClock, Tasks};
+use crate::env::{Clock, Env, NoDisk, SeededRng, SystemClock, Tasks};
 use crate::model::{Hlc, KeyHasher, NodeTag};
 use crate::net::{ClientEndpoint, CredentialFiles, Credentials, Dialler, Role, TlsError};
-use crate::node::coordinator::{self, Coordinator};
-use crate::node::handoff::{self, Handoff};
+use crate::node::clock::NodeClock;
+use crate::node::context::NodeContext;
+use crate::node::coordinator::Coordinator;
+use crate::node::flushes::KnownFlushes;
 use crate::node::pubsub::Channels;
-use crate::node::replica::serve::ReplicaService;
-use crate::node::replica::{Merging, Replica, SyncState};
-use crate::protocol::{ClientSettings, HintLimits};
-use crate::store::{Limits, Store};
+use crate::node::replica::Merging;
 use crate::text::{HostPort, QUIC_PORT};
 use crate::wire::WIRE_VERSION;
 
@@ -208,41 +206,43 @@ async fn assemble(
         return Err(ConnectError::Version);
     }
     let hasher = KeyHasher::new(&settings.cluster);
-    let clock = Arc::new(Hlc::new(settings.drift_max));
-    let (replica, handoff) = without_data(&settings, &env, &clock)?;
-    replica.note_clock(seed.clock, env.clock.wall());
+    let clock = Arc::new(NodeClock::new(Arc::new(Hlc::new(settings.drift_max))));
+    let versions = Arc::default();
+    clock.note(seed.clock, env.clock.wall());
     let near = (near_bytes_max > 0).then(|| Arc::new(NearCache::new(hasher, near_bytes_max)));
-    let topology = Topology::follow(nodes, seed, Arc::clone(&replica), near.clone());
+    let topology = Topology::follow(nodes, seed, Arc::clone(&versions), near.clone());
     // Many processes may have the same certificate, so its name cannot be the writer ID.
     let writer = NodeTag(env.rng.next_u64());
     let ring_id = Arc::clone(&topology.ring_id);
     let ring_id = Box::new(move || ring_id.load(Ordering::Relaxed));
-    let coordinator = Coordinator::new(coordinator::Parts {
-        config: coordinator::Config {
-            quorum: settings.quorum,
-            timeout: settings.timeout,
-        },
-        channels: Arc::new(Channels::new(replica.memory())),
-        service: Arc::new(ReplicaService {
-            self_tag: writer,
-            replica,
-            handoff,
-            clock: Arc::clone(&env.clock),
-            hasher,
-            partitions: settings.partitions,
-            view: topology.view.subscribe(),
-            ring_since: Mutex::default(),
-            merging: Merging::new(settings.conflicts, writer, settings.partitions, ring_id),
-        }),
+    let node = NodeContext {
+        self_tag: writer,
         writer,
+        quorum: settings.quorum,
+        timeout: settings.timeout,
         env: env.clone(),
-        clock,
+        view: topology.view.subscribe(),
         transport: Arc::new(Routes {
             transport: dialler,
             reach: topology.reach.subscribe(),
         }),
-        owed: topology.owed.subscribe(),
-    });
+        hasher,
+        flushes: Arc::new(KnownFlushes::new(Arc::default(), Arc::clone(&clock))),
+        clock,
+        versions,
+        hedging: Arc::default(),
+        merging: Arc::new(Merging::new(
+            settings.conflicts,
+            writer,
+            settings.partitions,
+            ring_id,
+        )),
+        memory: Arc::default(),
+        value_bytes_max: settings.value_bytes_max,
+        service: None,
+    };
+    let channels = Arc::new(Channels::new(&node.memory));
+    let coordinator = Coordinator::new(node, topology.owed.subscribe(), channels);
     let mut reach = topology.reach.subscribe();
     drop(
         timeout(
@@ -259,41 +259,6 @@ async fn assemble(
         near,
         in_flight_max,
     ))
-}
-
-/// A client is in no preference list, so its replica only keeps the flushes and clocks that it learns of.
-fn without_data(
-    settings: &ClientSettings,
-    env: &Env,
-    clock: &Arc<Hlc>,
-) -> io::Result<(Arc<Replica>, Arc<Handoff>)> {
-    let limits = Limits {
-        partitions: settings.partitions.count(),
-        tombstone_age: Duration::ZERO,
-    };
-    let replica = Arc::new(Replica::new(
-        Arc::new(Store::new(KeyHasher::new(&settings.cluster), limits)),
-        Arc::clone(clock),
-        settings.value_bytes_max,
-        Arc::default(),
-        SyncState::syncing(settings.partitions),
-    ));
-    let no_hints = handoff::Config {
-        limits: HintLimits {
-            bytes_max: 0,
-            window: Duration::ZERO,
-        },
-        durability: Durability::Written,
-        w: 1,
-        replay_bytes_per_s: 1,
-    };
-    let handoff = Handoff::open(
-        no_hints,
-        &*env.disk,
-        Arc::clone(&env.clock),
-        Arc::clone(&replica),
-    );
-    Ok((replica, handoff.map_err(io::Error::other)?))
 }
 
 /// The default of `quic_listen`.

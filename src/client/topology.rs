@@ -25,7 +25,7 @@ use crate::net::{CallError, Dialler, Lane, Operations, Response, Transport};
 use crate::node::clock::agreed_clock::AgreedClock;
 use crate::node::handoff::Owed;
 use crate::node::peers::call::call;
-use crate::node::replica::Replica;
+use crate::node::peers::versions::WireVersions;
 use crate::protocol::{ClientSettings, Description};
 use crate::ring::{RingParams, View, epoch_of};
 use crate::wire::{Answer, FrameError, LogPosition, Operation, WIRE_VERSION};
@@ -51,7 +51,7 @@ pub(super) struct Described {
 #[derive(Debug)]
 pub(super) struct Topology {
     nodes: Nodes,
-    replica: Arc<Replica>,
+    versions: Arc<WireVersions>,
     near: Option<Arc<NearCache>>,
     known: Mutex<Known>,
     pub(super) view: watch::Sender<Arc<View>>,
@@ -158,13 +158,13 @@ impl Topology {
     pub(super) fn follow(
         nodes: Nodes,
         seed: Described,
-        replica: Arc<Replica>,
+        versions: Arc<WireVersions>,
         near: Option<Arc<NearCache>>,
     ) -> Arc<Self> {
         let settings = seed.description.settings.clone();
         let topology = Arc::new(Self {
             nodes,
-            replica,
+            versions,
             near,
             known: Mutex::default(),
             view: watch::Sender::new(Arc::new(View::new(params(&settings), Vec::new()))),
@@ -274,7 +274,7 @@ impl Topology {
             .collect();
         self.owed.send_replace(Arc::new(Owed::new(hints)));
         let versions = descriptions().map(|description| description.oldest_peer);
-        self.replica
+        self.versions
             .set_oldest_peer(versions.fold(WIRE_VERSION, u32::min));
         self.reach.send_replace(reach);
         let view = Arc::new(view);

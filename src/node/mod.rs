@@ -2,9 +2,11 @@
 
 pub mod clock;
 pub mod consensus;
+pub mod context;
 pub mod coordinator;
+pub mod flushes;
 pub mod handoff;
-pub(crate) mod peers;
+pub mod peers;
 pub mod pubsub;
 pub mod replica;
 pub mod transactions;

@@ -17,7 +17,7 @@ use crate::model::{
 
 /// The last flush of each database.
 #[derive(Debug, Default)]
-pub(super) struct HeldFlushes {
+pub struct HeldFlushes {
     /// Most stores have no flush, which is checked first.
     is_any: AtomicBool,
     state: RwLock<State>,
@@ -45,7 +45,7 @@ impl State {
 impl HeldFlushes {
     /// The version that a value of this key must exceed; older values are ignored.
     #[inline]
-    pub(super) fn of(&self, key: &[u8]) -> Option<Version> {
+    pub fn of(&self, key: &[u8]) -> Option<Version> {
         if !self.is_any.load(Ordering::Acquire) {
             return None;
         }
@@ -55,7 +55,7 @@ impl HeldFlushes {
     /// Whether a flush covers the record that is held for this key. Only the version of its value
     /// matters: a later change of expiry does not save an older value from a flush.
     #[inline]
-    pub(super) fn covers(&self, key: &[u8], stamp: Stamp) -> bool {
+    pub fn covers(&self, key: &[u8], stamp: Stamp) -> bool {
         self.of(key).is_some_and(|by| stamp.value <= by)
     }
 
@@ -64,6 +64,60 @@ impl HeldFlushes {
     pub(super) fn passed_by(&self, key: &[u8], stamp: Stamp) -> Option<Prior> {
         let by = self.of(key)?;
         (stamp.value <= by).then(|| Prior::of(by))
+    }
+
+    /// Flushes everything in a database up to this version; returns whether this changed anything.
+    pub fn flush(&self, database: Database, up_to: Version) -> bool {
+        self.flush_all([database].into_iter().collect(), || up_to)
+    }
+
+    /// Flushes everything in some databases up to the version that `stamp` returns. `stamp` is called
+    /// while no [`Store::replace`] is in progress, so its version exceeds what those have written.
+    /// Returns whether this changed anything.
+    pub fn flush_all(&self, databases: DatabaseSet, stamp: impl FnOnce() -> Version) -> bool {
+        let _order = write_lock(&self.order);
+        let up_to = stamp();
+        let mut state = self.state_mut();
+        let mut is_news = false;
+        for database in databases.iter() {
+            is_news |= state.of.raise(database, up_to);
+        }
+        if is_news {
+            state.encode();
+            self.is_any.store(true, Ordering::Release);
+        }
+        is_news
+    }
+
+    /// Another node has applied this flush too: it stays valid if a later one, by a wrong clock, is
+    /// forgotten.
+    pub fn share(&self, database: Database, up_to: Version) {
+        let mut state = self.state_mut();
+        if state.of.of(database) >= up_to {
+            state.shared.raise(database, up_to);
+        }
+    }
+
+    /// The last flush of each database that another node has applied too.
+    #[must_use]
+    pub fn shared(&self) -> Flushes {
+        self.state().shared
+    }
+
+    /// The version of the last flush of each database.
+    #[must_use]
+    pub fn all(&self) -> Flushes {
+        self.state().of
+    }
+
+    /// The same, encoded; `None`: there was none.
+    #[must_use]
+    #[inline]
+    pub fn encoded(&self) -> Option<Bytes> {
+        if !self.is_any.load(Ordering::Acquire) {
+            return None;
+        }
+        self.state().encoded.clone()
     }
 
     /// While this is held, no flush gets its version.
@@ -81,44 +135,6 @@ impl HeldFlushes {
 }
 
 impl Store {
-    /// Flushes everything in a database up to this version; returns whether this changed anything.
-    pub fn flush(&self, database: Database, up_to: Version) -> bool {
-        self.flush_all([database].into_iter().collect(), || up_to)
-    }
-
-    /// Flushes everything in some databases up to the version that `stamp` returns. `stamp` is called
-    /// while no [`Store::replace`] is in progress, so its version exceeds what those have written.
-    /// Returns whether this changed anything.
-    pub fn flush_all(&self, databases: DatabaseSet, stamp: impl FnOnce() -> Version) -> bool {
-        let _order = write_lock(&self.flushes.order);
-        let up_to = stamp();
-        let mut state = self.flushes.state_mut();
-        let mut is_news = false;
-        for database in databases.iter() {
-            is_news |= state.of.raise(database, up_to);
-        }
-        if is_news {
-            state.encode();
-            self.flushes.is_any.store(true, Ordering::Release);
-        }
-        is_news
-    }
-
-    /// Another node has applied this flush too: it stays valid if a later one, by a wrong clock, is
-    /// forgotten.
-    pub fn share_flush(&self, database: Database, up_to: Version) {
-        let mut state = self.flushes.state_mut();
-        if state.of.of(database) >= up_to {
-            state.shared.raise(database, up_to);
-        }
-    }
-
-    /// The last flush of each database that another node has applied too.
-    #[must_use]
-    pub fn shared_flushes(&self) -> Flushes {
-        self.flushes.state().shared
-    }
-
     /// Forgets everything in a group with a later version than this, which no other node has. Returns
     /// the partitions that have lost records that way; promises are dropped in all of them.
     pub fn forget_after(&self, number: u16, last: Version) -> Vec<PartitionId> {
@@ -156,35 +172,6 @@ impl Store {
         lost.sort_unstable();
         lost.dedup();
         lost
-    }
-
-    /// The version of the last flush of each database.
-    #[must_use]
-    pub fn flushes(&self) -> Flushes {
-        self.flushes.state().of
-    }
-
-    /// The same, encoded; `None`: there was none.
-    #[must_use]
-    #[inline]
-    pub fn encoded_flushes(&self) -> Option<Bytes> {
-        if !self.flushes.is_any.load(Ordering::Acquire) {
-            return None;
-        }
-        self.flushes.state().encoded.clone()
-    }
-
-    /// The newest flush of the database of this key.
-    #[must_use]
-    #[inline]
-    pub fn flush_of(&self, key: &[u8]) -> Option<Version> {
-        self.flushes.of(key)
-    }
-
-    /// Whether a state of this key was flushed.
-    #[must_use]
-    pub fn is_flushed(&self, key: &[u8], stamp: Stamp) -> bool {
-        self.flushes.covers(key, stamp)
     }
 
     /// Frees the flushed records of a group. Returns how many there were.
@@ -287,19 +274,19 @@ mod tests {
         // Other nodes have applied the first flush, but not the second one.
         put(b"flushed", 3);
         for hlc in [4, 400] {
-            store.flush(Database::default(), version(hlc));
+            store.flushes.flush(Database::default(), version(hlc));
             if hlc == 4 {
-                store.share_flush(Database::default(), version(hlc));
+                store.flushes.share(Database::default(), version(hlc));
             }
         }
-        store.share_flush(Database::default(), version(900));
+        store.flushes.share(Database::default(), version(900));
         assert_eq!(
             store.forget_after(0, version(9)),
             [key(b"future").partition]
         );
         assert!(store.summary(key(b"sane"), Millis(1)).is_some());
         assert!(store.summary(key(b"future"), Millis(1)).is_none());
-        assert_eq!(store.flush_of(b"any"), Some(version(4)));
+        assert_eq!(store.flushes.of(b"any"), Some(version(4)));
         assert!(store.summary(key(b"flushed"), Millis(1)).is_none());
         assert_eq!((store.free_flushed(0), store.keys()), (1, 1));
         let prior = Prior::default();
@@ -331,8 +318,8 @@ mod tests {
         let (mine, other) = (&b"mine"[..], &b"\xfe\x01other"[..]);
         put(mine, 5);
         put(other, 5);
-        assert!(store.flush(Database::default(), version(7)));
-        assert!(!store.flush(Database::default(), version(6)));
+        assert!(store.flushes.flush(Database::default(), version(7)));
+        assert!(!store.flushes.flush(Database::default(), version(6)));
         assert!(!is_there(mine) && is_there(other));
         let by = Prior::of(version(7));
         assert_eq!(put(mine, 6), Applied::Superseded { by });
@@ -349,8 +336,8 @@ mod tests {
         let prior = Prior::default();
         assert_eq!(put(mine, 8), Applied::Applied { prior });
         assert!(is_there(mine));
-        store.flush(one, version(9));
-        store.flush(Database::default(), version(9));
+        store.flushes.flush(one, version(9));
+        store.flushes.flush(Database::default(), version(9));
         assert_eq!(store.free_flushed(0), 2);
         let digests = Store::partitions_of(0).map(|partition| store.present(partition));
         assert!(
@@ -386,12 +373,12 @@ mod tests {
         assert_eq!(changed.stamp().newest(), version(150));
         // A store that knows the flush does not apply the value, and does not keep it.
         let knows = Store::new(hasher, limits);
-        knows.flush(Database::default(), version(60));
+        knows.flushes.flush(Database::default(), version(60));
         let by = Prior::of(version(60));
         let taken = knows.apply(key, (&changed).into(), now);
         assert_eq!(taken, Applied::Superseded { by });
-        missed.flush(Database::default(), version(60));
-        assert!(missed.is_flushed(key.bytes, changed.stamp()));
+        missed.flushes.flush(Database::default(), version(60));
+        assert!(missed.flushes.covers(key.bytes, changed.stamp()));
         assert_eq!(missed.summary(key, now), None);
         // One more change of expiry does not restore it.
         let later = Expiry {

@@ -27,6 +27,7 @@ mod uses;
 
 use std::hash::BuildHasherDefault;
 use std::ops::DerefMut;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -34,7 +35,7 @@ use dashmap::DashMap;
 use digests::{DigestShare, Digests, GROUP};
 use evict::{Estimate, EvictionStats, Evictions, Exempt, Followed};
 use expired::ExpiryWatch;
-use flush::HeldFlushes;
+pub use flush::HeldFlushes;
 use hashbrown::HashTable;
 use hashbrown::hash_table::Entry;
 use packed::Packed;
@@ -68,7 +69,8 @@ pub struct Store {
     hasher: KeyHasher,
     limits: Limits,
     groups: DashMap<u16, Group, BuildHasherDefault<Spread>>,
-    flushes: HeldFlushes,
+    /// The last flush of each database.
+    pub flushes: Arc<HeldFlushes>,
     /// The newest digest epoch that any group was advanced to.
     epoch: AtomicU64,
     keys: AtomicU64,
@@ -125,7 +127,7 @@ impl Store {
             hasher,
             limits,
             groups: DashMap::default(),
-            flushes: HeldFlushes::default(),
+            flushes: Arc::default(),
             epoch: AtomicU64::new(0),
             keys: AtomicU64::new(0),
             tombstones: AtomicU64::new(0),

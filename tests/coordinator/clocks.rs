@@ -20,24 +20,13 @@ fn probe_by(ring: &Ring, node: usize, agreed: &Arc<AgreedClock>) -> Arc<ClockPro
     let Node {
         tag,
         replica,
-        view,
-        tasks,
-        disk,
+        coordinator,
         ..
     } = &ring.nodes[node];
-    ClockProbe::new(clock_probe::Parts {
-        self_tag: *tag,
-        env: Env {
-            clock: Arc::clone(agreed) as Arc<dyn Clock>,
-            rng: SeededRng::from_seed(2),
-            tasks: tasks.clone(),
-            disk: Arc::clone(disk) as Arc<dyn Disk>,
-        },
-        view: view.subscribe(),
-        transport: Arc::new(ring.network.transport(*tag)),
-        replica: Arc::clone(replica),
-        agreed: Arc::clone(agreed),
-    })
+    let mut node = coordinator.node().clone();
+    node.env.clock = Arc::clone(agreed) as Arc<dyn Clock>;
+    node.transport = Arc::new(ring.network.transport(*tag));
+    ClockProbe::new(node, Arc::clone(replica), Arc::clone(agreed))
 }
 
 fn set_clock(ring: &Ring, node: usize, offset_ms: i64) {
@@ -73,7 +62,7 @@ async fn no_acknowledged_write_is_lost_when_several_clocks_were_wrong() {
         if wrong == 3 {
             // All nodes continue to work.
             for node in [0, 1, 2, 0] {
-                assert!(ring.nodes[node].replica.refused_ahead_ms().is_none());
+                assert!(ring.nodes[node].replica.clock.refused_ahead_ms().is_none());
                 assert_eq!(ring.set(node, "7").await, Outcome::Written, "{node}");
                 assert!(!matches!(incr(&ring, node).await, Outcome::Failed(_)));
             }
@@ -113,7 +102,7 @@ async fn updates_go_on_after_the_clock_of_their_node_was_dropped() {
     set_clock(&ring, 0, 0);
     probe.probe_all().await;
     let node = &ring.nodes[0];
-    assert!(node.replica.clock_ahead(node.clock.wall()).is_none());
+    assert!(node.replica.clock.ahead(node.clock.wall()).is_none());
     let outcome = incr(&ring, 0).await;
     assert!(!matches!(outcome, Outcome::Failed(_)), "{outcome:?}");
 }
@@ -172,7 +161,11 @@ async fn an_acknowledged_flush_stays_when_a_later_one_from_a_wrong_clock_is_drop
         settle().await;
         ring.isolate(2);
         let database = Database::default();
-        let flushed = ring.nodes[through].coordinator.flush(&[database]).await;
+        let flushed = ring.nodes[through]
+            .coordinator
+            .databases()
+            .flush(&[database])
+            .await;
         assert!(flushed.is_ok(), "{flushed:?}");
         set_clock(&ring, 0, AHEAD_MS);
         let node = &ring.nodes[0];
@@ -180,7 +173,10 @@ async fn an_acknowledged_flush_stays_when_a_later_one_from_a_wrong_clock_is_drop
             hlc: HlcTime::from_millis(node.clock.wall()),
             node: NodeTag(9),
         };
-        let flushed = node.replica.flush(database, wrong, node.clock.wall());
+        let flushed = node
+            .replica
+            .flushes
+            .flush(database, wrong, node.clock.wall());
         assert_eq!(flushed, Ok(true));
         set_clock(&ring, 0, 0);
         assert!(node.replica.drop_clock(node.clock.wall()));

@@ -86,7 +86,12 @@ async fn a_page_of_keys_is_limited_by_the_keys_scanned_not_by_the_keys_found() {
     }
     let (mut cursor, mut pages, mut found) = (0, 0, Vec::new());
     loop {
-        let page = ring.nodes[1].coordinator.keys(cursor, 1_000).await.unwrap();
+        let page = ring.nodes[1]
+            .coordinator
+            .keyspace()
+            .keys(cursor, 1_000)
+            .await
+            .unwrap();
         pages += 1;
         found.extend(page.keys.into_iter().map(|found| found.key));
         cursor = page.next;
@@ -103,7 +108,7 @@ async fn a_page_of_keys_is_limited_by_the_keys_scanned_not_by_the_keys_found() {
 async fn a_node_whose_clock_is_refused_does_not_coordinate_and_returns_an_error() {
     let ring = Ring::new(3, 2, 2);
     let replica = &ring.nodes[0].replica;
-    assert!(replica.set_refused(Some(60_000)));
+    assert!(replica.clock.set_refused(Some(60_000)));
     let Outcome::Failed(error) = ring.set(0, "v").await else {
         panic!("it must not be written");
     };
@@ -111,7 +116,7 @@ async fn a_node_whose_clock_is_refused_does_not_coordinate_and_returns_an_error(
         error.to_string().contains("clock is 60000 ms ahead"),
         "{error}"
     );
-    assert!(replica.set_refused(None));
+    assert!(replica.clock.set_refused(None));
     assert_eq!(ring.set(0, "v").await, Outcome::Written);
 }
 
@@ -131,15 +136,15 @@ async fn dropping_a_wrong_clock_removes_the_versions_that_it_created() {
     // Its clock is an hour ahead for a moment, and then correct again.
     let ahead = i64::try_from(hour).unwrap();
     node.clock.offset_ms.store(ahead, Ordering::Relaxed);
-    let before = node.replica.writer(NodeTag(7));
+    let before = node.replica.clock.writer(NodeTag(7));
     assert!(matches!(ring.set(0, "wrong").await, Outcome::Failed(_)));
     node.clock.offset_ms.store(0, Ordering::Relaxed);
-    assert!(node.replica.clock_ahead(node.clock.wall()).is_some());
+    assert!(node.replica.clock.ahead(node.clock.wall()).is_some());
     assert!(matches!(ring.set(0, "refused").await, Outcome::Failed(_)));
     assert!(node.replica.drop_clock(node.clock.wall()));
-    assert!(node.replica.clock_ahead(node.clock.wall()).is_none());
+    assert!(node.replica.clock.ahead(node.clock.wall()).is_none());
     assert_ne!(
-        node.replica.writer(NodeTag(7)),
+        node.replica.clock.writer(NodeTag(7)),
         before,
         "no version is used twice"
     );

@@ -198,7 +198,7 @@ impl Door {
         tokio::select! {
             biased;
             () = self.tasks.stopped() => false,
-            flushed = self.coordinator.flush(&databases) => flushed.is_ok(),
+            flushed = self.coordinator.databases().flush(&databases) => flushed.is_ok(),
         }
     }
 }
@@ -708,7 +708,7 @@ impl Cluster {
             || node
                 .running
                 .as_ref()
-                .is_some_and(|running| running.node.status.replica.clock_ahead(wall).is_some())
+                .is_some_and(|running| running.node.status.replica.clock.ahead(wall).is_some())
     }
 
     pub(crate) fn tag(&self, number: usize) -> NodeTag {

@@ -139,7 +139,7 @@ impl Cluster {
                 view.phase(),
                 self.wants_to_stay(number),
                 status.readiness(),
-                status.stuck_change(),
+                status.ring_admin().stuck_change(),
             )
         };
         (0..self.nodes.len()).map(line).collect()

@@ -144,7 +144,7 @@ async fn make(cluster: &mut Cluster, members: &mut Vec<usize>, event: Event, nod
 /// Repeats a request until it is accepted: a node is removed only once it is seen as down.
 async fn request(cluster: &Cluster, request: RingRequest) {
     let (status, deadline) = (cluster.status(0).unwrap(), now() + SETTLED_MAX);
-    while let Err(why) = status.change_ring(request.clone()).await {
+    while let Err(why) = status.ring_admin().change_ring(request.clone()).await {
         assert!(now() < deadline, "{request:?}: {why}");
         sleep(POLL).await;
     }

@@ -50,10 +50,11 @@ impl AntiEntropy {
             let keys = replica.take_late_writes();
             // Meanwhile the other homes get the write too, and it is retried if too few of them took it.
             sleep(LATE_WRITES_PAUSE).await;
-            let view = Arc::clone(&self.parts.view.borrow());
+            let view = Arc::clone(&self.parts.node.view.borrow());
             let is_missing = |key: &Vec<u8>| {
                 let key = self.hashed(key, &view);
-                view.homes(key.partition).contains(&self.parts.self_tag)
+                view.homes(key.partition)
+                    .contains(&self.parts.node.self_tag)
                     && replica.is_complete(key.partition)
                     && replica.summary(key).is_none()
             };
@@ -67,7 +68,7 @@ impl AntiEntropy {
     }
 
     fn hashed<'a>(&self, bytes: &'a [u8], view: &View) -> HashedKey<'a> {
-        let hash = self.parts.hasher.hash(bytes);
+        let hash = self.parts.node.hasher.hash(bytes);
         let partition = view.params().partitions.of(hash);
         HashedKey {
             bytes,
@@ -78,7 +79,7 @@ impl AntiEntropy {
 
     /// Decides what becomes of these keys. Returns how many replicas were changed.
     pub(super) async fn settle_evicted(&self, keys: &[Vec<u8>]) -> u64 {
-        let view = Arc::clone(&self.parts.view.borrow());
+        let view = Arc::clone(&self.parts.node.view.borrow());
         let mut changed = 0;
         for keys in keys.chunks(KEYS_A_CALL) {
             let doubtful = self.query(keys, &view).await;
@@ -96,10 +97,13 @@ impl AntiEntropy {
             let partition = key.partition;
             let homes = view.homes(partition);
             let is_own = |home: NodeTag| {
-                home == self.parts.self_tag && self.parts.replica.is_complete(partition)
+                home == self.parts.node.self_tag && self.parts.replica.is_complete(partition)
             };
             let own_state = |home: &NodeTag| is_own(*home).then(|| self.own_state(key));
-            for &home in homes.iter().filter(|&&home| home != self.parts.self_tag) {
+            for &home in homes
+                .iter()
+                .filter(|&&home| home != self.parts.node.self_tag)
+            {
                 let request = Operation::Summary(ByteSlice::new(key.bytes));
                 frames.push(self, home, &request, number);
             }
@@ -153,7 +157,11 @@ impl AntiEntropy {
 
     /// Drops a key at all homes. Returns whether this node held it.
     fn drop_all(&self, of: &Doubtful<'_>, up_to: Version, number: usize, to: &mut Frames) -> u64 {
-        let now = self.parts.replica.now(self.parts.env.clock.wall());
+        let now = self
+            .parts
+            .replica
+            .clock
+            .read(self.parts.node.env.clock.wall());
         let epoch = Epoch::of(now.millis());
         let key = Store::key_in_group(of.key.hash).to_le_bytes();
         let drop = Operation::Evict(WireEviction {
@@ -165,7 +173,11 @@ impl AntiEntropy {
             all_but: None,
             is_filter: false,
         });
-        for &home in of.homes.iter().filter(|&&home| home != self.parts.self_tag) {
+        for &home in of
+            .homes
+            .iter()
+            .filter(|&&home| home != self.parts.node.self_tag)
+        {
             to.push(self, home, &drop, number);
         }
         u64::from(self.parts.store.evict_key(of.key, up_to, epoch))
@@ -181,7 +193,7 @@ impl AntiEntropy {
             .max();
         if barred
             .iter()
-            .any(|&home| of.homes[home] == self.parts.self_tag)
+            .any(|&home| of.homes[home] == self.parts.node.self_tag)
         {
             let is_newest =
                 |state: &Option<HomeState>| state.is_some_and(|state| state.held == newest);
@@ -209,9 +221,9 @@ impl AntiEntropy {
         let own = of
             .homes
             .iter()
-            .position(|&home| home == self.parts.self_tag);
+            .position(|&home| home == self.parts.node.self_tag);
         let floor = own.and_then(|own| of.states[own]).unwrap_or_default().floor;
-        let wall = self.parts.env.clock.wall();
+        let wall = self.parts.node.env.clock.wall();
         let mut records = FrameReader::new(records);
         let mut restored = 0;
         for _ in 0..count {
@@ -231,13 +243,13 @@ impl AntiEntropy {
     /// Sends all frames, and collects the answers: each with its home and the number of its key. Then it pauses for as
     /// long as the rate limit requires.
     pub(super) async fn send(&self, frames: Frames) -> Vec<(NodeTag, usize, EvictionReply)> {
-        let begun = self.parts.env.clock.monotonic();
+        let begun = self.parts.node.env.clock.monotonic();
         let deadline = begun + CALL_MAX;
         let (mut calls, mut bytes) = (Vec::new(), 0);
         for (home, (operations, numbers)) in frames.0 {
             bytes += operations.bytes();
             if let Ok(reply) = call(
-                &self.parts.transport,
+                &self.parts.node.transport,
                 home,
                 Lane::Bulk,
                 &operations,
@@ -271,10 +283,10 @@ impl Frames {
         operation: &Operation<'_>,
         number: usize,
     ) {
-        let wall = || of.parts.env.clock.wall();
+        let wall = || of.parts.node.env.clock.wall();
         let new = || {
             (
-                Operations::new(of.parts.replica.frame_context(wall())),
+                Operations::new(of.parts.replica.flushes.frame_context(wall())),
                 Vec::new(),
             )
         };

@@ -40,7 +40,7 @@ impl AntiEntropy {
     }
 
     async fn check_group(&self, group: u16) {
-        let view = Arc::clone(&self.parts.view.borrow());
+        let view = Arc::clone(&self.parts.node.view.borrow());
         let partitions = self.without_digests(group, &view);
         if partitions.is_empty() {
             return;
@@ -48,6 +48,7 @@ impl AntiEntropy {
         let store = Arc::clone(&self.parts.store);
         let search = self
             .parts
+            .node
             .env
             .tasks
             .offload(move || store.lasting(&partitions));
@@ -74,7 +75,7 @@ impl AntiEntropy {
         let agreement = lock(&self.agreement);
         let is_due = |partition: &PartitionId| {
             u32::from(partition.0) < view.params().partitions.count()
-                && agreement.lacks_digest(self.parts.self_tag, *partition, view)
+                && agreement.lacks_digest(self.parts.node.self_tag, *partition, view)
         };
         Store::partitions_of(group).filter(is_due).collect()
     }
@@ -83,8 +84,8 @@ impl AntiEntropy {
         // Before the query too: a hint that is replayed meanwhile may arrive after its home has replied.
         let owed = Arc::clone(&self.parts.owed.borrow());
         let queried = self.query(keys, view).await;
-        let is_stable =
-            view.phase() == Phase::Stable && self.parts.view.borrow().version() == view.version();
+        let is_stable = view.phase() == Phase::Stable
+            && self.parts.node.view.borrow().version() == view.version();
         let mut frames = Frames::default();
         for (number, of) in queried.iter().enumerate() {
             let Some(stamp) = self.send_to_stale(of, number, &mut frames) else {
@@ -115,11 +116,11 @@ impl AntiEntropy {
     /// Adds this node's record to the frames of the homes that need it. Returns its stamp.
     fn send_to_stale(&self, of: &Doubtful<'_>, number: usize, to: &mut Frames) -> Option<Stamp> {
         let own = self.own_state(of.key).held?;
-        let now = self.parts.env.clock.wall();
+        let now = self.parts.node.env.clock.wall();
         let is_stale = |state: &HomeState| state.held.is_none_or(|held| held < own);
         let homes = of.homes.iter().zip(&of.states);
         let stale = homes.filter_map(|(home, state)| Some((*home, state.filter(is_stale)?)));
-        for (home, state) in stale.filter(|(home, _)| *home != self.parts.self_tag) {
+        for (home, state) in stale.filter(|(home, _)| *home != self.parts.node.self_tag) {
             self.parts.replica.read(of.key, |record| {
                 // A home that holds nothing needs no tombstone, and may just have purged it.
                 let is_needed = |record: &RecordRef<'_>| {

@@ -49,13 +49,10 @@ pub use self::responder::Responder;
 use self::session::SessionError;
 pub use self::status::{PeerRepair, RepairReport};
 use crate::digest::DigestSet;
-use crate::env::{Env, trim_memory};
-use crate::model::{
-    Backoff, Digest, Epoch, KeyHasher, Metric, NodeTag, PartitionId, Quorum, counters, lock,
-};
-use crate::net::Transport;
+use crate::env::trim_memory;
+use crate::model::{Backoff, Digest, Epoch, Metric, NodeTag, PartitionId, Quorum, counters, lock};
+use crate::node::context::NodeContext;
 use crate::node::handoff::Owed;
-use crate::node::peers::flush_exchange::FlushExchange;
 use crate::node::peers::pace::Pace;
 use crate::node::replica::Replica;
 use crate::protocol::Agreement;
@@ -96,22 +93,14 @@ pub trait DigestGossip: Debug + Send + Sync + 'static {
 /// The parts that the tasks of one node need.
 #[derive(Debug, Clone)]
 pub struct Parts {
+    /// The node.
+    pub node: NodeContext,
     /// Settings.
     pub config: Config,
-    /// This node.
-    pub self_tag: NodeTag,
-    /// The clock, random numbers and tasks.
-    pub env: Env,
-    /// The ring, as it changes.
-    pub view: watch::Receiver<Arc<View>>,
     /// The local replica, which is repaired.
     pub replica: Arc<Replica>,
     /// Its records, for access by group and hash.
     pub store: Arc<Store>,
-    /// The hash function of the cluster.
-    pub hasher: KeyHasher,
-    /// Calls to peers.
-    pub transport: Arc<dyn Transport>,
     /// Exchanges digests with peers.
     pub gossip: Arc<dyn DigestGossip>,
     /// Which nodes hold hints for which homes.
@@ -185,9 +174,8 @@ counters! {
 impl AntiEntropy {
     /// Creates the anti-entropy of a node. It does nothing until [`Self::start`].
     #[must_use]
-    pub fn new(parts: Parts) -> Arc<Self> {
-        let transport = FlushExchange::over(parts.transport, &parts.replica, &parts.env.clock);
-        let parts = Parts { transport, ..parts };
+    pub fn new(mut parts: Parts) -> Arc<Self> {
+        parts.node = parts.node.exchanging_flushes();
         Arc::new(Self {
             pace: Pace::new(parts.config.bytes_per_s),
             parts,
@@ -207,7 +195,7 @@ impl AntiEntropy {
 
     /// Starts its tasks; they end with those of the environment.
     pub fn start(self: &Arc<Self>) {
-        let tasks = &self.parts.env.tasks;
+        let tasks = &self.parts.node.env.tasks;
         tasks.spawn(Arc::clone(self).watch());
         tasks.spawn(Arc::clone(self).repair());
         tasks.spawn(Arc::clone(self).check_key_by_key());
@@ -217,8 +205,8 @@ impl AntiEntropy {
     /// Compares partitions with peers now, whatever their digests say: one partition or all, with one peer or
     /// with all other homes. Returns the number of sessions.
     pub fn want(&self, partition: Option<PartitionId>, peer: Option<NodeTag>) -> usize {
-        let view = Arc::clone(&self.parts.view.borrow());
-        let own = self.parts.self_tag;
+        let view = Arc::clone(&self.parts.node.view.borrow());
+        let own = self.parts.node.self_tag;
         let mut queue = VecDeque::new();
         for one in view.params().partitions.all() {
             let homes = view.homes(one);
@@ -293,7 +281,7 @@ impl AntiEntropy {
     #[must_use]
     pub fn differing(&self) -> usize {
         let agreement = lock(&self.agreement);
-        let view = self.parts.view.borrow();
+        let view = self.parts.node.view.borrow();
         let members = view.members().iter();
         members
             .map(|member| agreement.with(member.tag).differing)
@@ -310,7 +298,7 @@ impl AntiEntropy {
                 return;
             }
             let is_new = changed.is_ok();
-            let view = Arc::clone(&self.parts.view.borrow());
+            let view = Arc::clone(&self.parts.node.view.borrow());
             if is_new {
                 let epoch = *epoch.borrow_and_update();
                 if epoch.0.is_multiple_of(self.epochs()) {
@@ -336,8 +324,11 @@ impl AntiEntropy {
 
     fn publish(&self, epoch: Epoch, view: &View) {
         // Then its digests would differ for good. An empty set shows that it is up, and its age of tombstones.
-        let is_alone = self.parts.replica.evicts_alone(self.parts.env.clock.wall());
-        let own = self.parts.self_tag;
+        let is_alone = self
+            .parts
+            .replica
+            .evicts_alone(self.parts.node.env.clock.wall());
+        let own = self.parts.node.self_tag;
         let partitions = view.params().partitions.all();
         let held =
             partitions.filter(|&partition| !is_alone && view.homes(partition).contains(&own));
@@ -356,8 +347,8 @@ impl AntiEntropy {
         for (peer, digest_set) in self.parts.gossip.received() {
             agreement.on_peer(peer, &digest_set);
         }
-        if agreement.compare(self.parts.self_tag, view) {
-            let due = agreement.due(self.parts.self_tag, view);
+        if agreement.compare(self.parts.node.self_tag, view) {
+            let due = agreement.due(self.parts.node.self_tag, view);
             let has_due = !due.is_empty();
             *lock(&self.due) = due;
             if has_due {
@@ -375,7 +366,7 @@ impl AntiEntropy {
         let Parts {
             store,
             owed,
-            self_tag,
+            node: NodeContext { self_tag, .. },
             ..
         } = &self.parts;
         let owed = Arc::clone(&owed.borrow());
@@ -401,7 +392,7 @@ impl AntiEntropy {
             let store = Arc::clone(store);
             let purge = move || store.purge(&partitions);
             // An error: the node is stopping.
-            purged += self.parts.env.tasks.offload(purge).await.unwrap_or(0);
+            purged += self.parts.node.env.tasks.offload(purge).await.unwrap_or(0);
         }
         if purged > 0 {
             self.stats.purged.fetch_add(purged, Ordering::Relaxed);
@@ -413,7 +404,7 @@ impl AntiEntropy {
     /// copied it by then. If this node became a home again, its old data could bring back keys whose tombstones
     /// are purged.
     async fn forget(self: &Arc<Self>, view: &View, left: &mut BTreeMap<PartitionId, Left>) {
-        let now = self.parts.env.clock.monotonic();
+        let now = self.parts.node.env.clock.monotonic();
         // Long enough for the view to settle, and much shorter than the age of tombstones.
         let after = (self.parts.config.tombstone_age / 4).min(LEFT_MAX);
         let is_decided = view.epoch().is_some();
@@ -424,7 +415,7 @@ impl AntiEntropy {
         let mut due = Vec::new();
         for partition in view.params().partitions.all() {
             let homes = view.writers(partition);
-            if homes.contains(&self.parts.self_tag) {
+            if homes.contains(&self.parts.node.self_tag) {
                 left.remove(&partition);
                 continue;
             }
@@ -449,7 +440,11 @@ impl AntiEntropy {
                 due.push(partition);
             }
         }
-        let Parts { env, store, .. } = &self.parts;
+        let Parts {
+            node: NodeContext { env, .. },
+            store,
+            ..
+        } = &self.parts;
         let mut held = store.bytes();
         for of_group in due.chunk_by(|a, b| Store::group(*a) == Store::group(*b)) {
             let begun = env.clock.monotonic();
@@ -479,10 +474,10 @@ impl AntiEntropy {
         let Parts {
             store,
             replica,
-            self_tag,
+            node: NodeContext { self_tag, .. },
             ..
         } = &self.parts;
-        let view = Arc::clone(&self.parts.view.borrow());
+        let view = Arc::clone(&self.parts.node.view.borrow());
         // Meanwhile this node may have become a home of some of them.
         let is_left = |partition: &&PartitionId| !view.writers(**partition).contains(self_tag);
         let partitions: Vec<PartitionId> = partitions.iter().filter(is_left).copied().collect();
@@ -491,7 +486,7 @@ impl AntiEntropy {
             replica.set_no_source(partition);
         }
         let cleared = store.clear(&partitions);
-        let view = Arc::clone(&self.parts.view.borrow());
+        let view = Arc::clone(&self.parts.node.view.borrow());
         for partition in partitions {
             if view.writers(partition).contains(self_tag) {
                 // It has just become a home again, and may have accepted writes.
@@ -509,7 +504,7 @@ impl AntiEntropy {
         let Parts {
             store,
             replica,
-            env,
+            node: NodeContext { env, .. },
             ..
         } = &self.parts;
         let groups = store.groups();
@@ -546,13 +541,13 @@ impl AntiEntropy {
             };
             if was_idle && !is_wanted {
                 // So that not all nodes begin at once.
-                sleep(JITTER_MAX.mul_f64(self.parts.env.rng.fraction())).await;
+                sleep(JITTER_MAX.mul_f64(self.parts.node.env.rng.fraction())).await;
             }
             was_idle = false;
-            let begun = self.parts.env.clock.monotonic();
+            let begun = self.parts.node.env.clock.monotonic();
             let result = self.reconcile(peer, &partitions).await;
-            let now = self.parts.env.clock.monotonic();
-            let epoch = Epoch::of(self.parts.env.clock.wall());
+            let now = self.parts.node.env.clock.monotonic();
+            let epoch = Epoch::of(self.parts.node.env.clock.wall());
             let mut agreement = lock(&self.agreement);
             for partition in &partitions {
                 agreement.on_session_end(peer, *partition, epoch);
@@ -595,8 +590,8 @@ impl AntiEntropy {
 
     /// The next batch: the peer, the partitions, and whether an administrator requested it. It counts as begun.
     fn next(&self) -> Option<(NodeTag, Vec<PartitionId>, bool)> {
-        let view = Arc::clone(&self.parts.view.borrow());
-        let now = self.parts.env.clock.monotonic();
+        let view = Arc::clone(&self.parts.node.view.borrow());
+        let now = self.parts.node.env.clock.monotonic();
         let mut agreement = lock(&self.agreement);
         let mut due = lock(&self.due);
         let mut wanted = lock(&self.wanted);

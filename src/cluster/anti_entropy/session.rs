@@ -130,7 +130,7 @@ impl AntiEntropy {
     }
 
     fn begin(&self, partition: PartitionId, states: States, of_late: u32) -> Session {
-        let rng = &self.parts.env.rng;
+        let rng = &self.parts.node.env.rng;
         let key = SessionKey(rng.next_u64(), rng.next_u64());
         let items = states.into_iter().map(|(key, state)| Item { key, state });
         Session {
@@ -245,7 +245,7 @@ impl AntiEntropy {
         let store = &self.parts.store;
         if way == Way::Push {
             let mut stamps = Vec::new();
-            let wall = self.parts.env.clock.wall();
+            let wall = self.parts.node.env.clock.wall();
             store.find(partition, hash, |key, record| {
                 if self.parts.replica.is_in_progress(record, wall) {
                     return;
@@ -274,14 +274,14 @@ impl AntiEntropy {
         records: &[u8],
         evicted: &mut Vec<Vec<u8>>,
     ) -> Result<u64, SessionError> {
-        let wall = self.parts.env.clock.wall();
-        let partitions = self.parts.view.borrow().params().partitions;
+        let wall = self.parts.node.env.clock.wall();
+        let partitions = self.parts.node.view.borrow().params().partitions;
         let mut reader = FrameReader::new(records);
         let mut taken = 0;
         for _ in 0..count {
             let (key, record): (&ByteSlice, WireRecord<'_>) = reader.read()?;
             check_key(key).map_err(FrameError::from)?;
-            let hash = self.parts.hasher.hash(key);
+            let hash = self.parts.node.hasher.hash(key);
             let key = HashedKey {
                 bytes: key,
                 hash,
@@ -307,8 +307,8 @@ impl AntiEntropy {
     }
 
     fn operations(&self) -> Operations {
-        let wall = self.parts.env.clock.wall();
-        Operations::new(self.parts.replica.frame_context(wall))
+        let wall = self.parts.node.env.clock.wall();
+        self.parts.node.frame(wall)
     }
 
     /// Sends operations to a peer, and then pauses for as long as the rate limit requires.
@@ -318,11 +318,11 @@ impl AntiEntropy {
         operations: &Operations,
         kind: Kind,
     ) -> Result<Vec<Got>, SessionError> {
-        let clock = &self.parts.env.clock;
+        let clock = &self.parts.node.env.clock;
         let begun = clock.monotonic();
         let deadline = begun + CALL_MAX;
         let replied = call(
-            &self.parts.transport,
+            &self.parts.node.transport,
             peer,
             Lane::Bulk,
             operations,

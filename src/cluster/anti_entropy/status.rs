@@ -95,9 +95,9 @@ impl AntiEntropy {
     /// How far this node agrees with its peers.
     #[must_use]
     pub fn report(&self, self_id: &str) -> RepairReport {
-        let view = self.parts.view.borrow().clone();
-        let own = self.parts.self_tag;
-        let now = self.parts.env.clock.wall();
+        let view = self.parts.node.view.borrow().clone();
+        let own = self.parts.node.self_tag;
+        let now = self.parts.node.env.clock.wall();
         let mut shared = std::collections::BTreeMap::new();
         for partition in view.params().partitions.all() {
             let homes = view.homes(partition);

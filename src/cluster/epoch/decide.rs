@@ -8,12 +8,11 @@ use tokio::time::{Instant, sleep};
 
 use super::keeper::RingKeeper;
 use crate::command::{Change, Copied, Limit, Reply};
-use crate::env::Env;
-use crate::model::{Backoff, Database, Flushes, Hlc, Kind, NodeTag, Record, RecordRef, Version};
-use crate::net::{CallError, Lane, Operations, Response, Transport};
+use crate::model::{Backoff, Database, Flushes, Kind, NodeTag, Record, RecordRef, Version};
+use crate::net::{CallError, Lane, Response};
 use crate::node::consensus::proposer::answer::{HomeReply, failed, home_reply};
 use crate::node::consensus::proposer::reply_queue::{ReplyQueue, Waiting};
-use crate::node::replica::Replica;
+use crate::node::context::NodeContext;
 use crate::protocol::{
     JointVoters, UpdateAction, UpdateId, UpdateOp, UpdatePlan, Updated, Updates,
 };
@@ -22,13 +21,7 @@ use crate::wire::{Operation, WireProposal, to_wire};
 /// What a proposer of an epoch needs from its node.
 #[derive(Debug, Clone)]
 pub(crate) struct Proposing {
-    pub(crate) self_tag: NodeTag,
-    /// The writer ID in its ballots.
-    pub(crate) writer: NodeTag,
-    pub(crate) env: Env,
-    pub(crate) clock: Arc<Hlc>,
-    pub(crate) replica: Arc<Replica>,
-    pub(crate) transport: Arc<dyn Transport>,
+    pub(crate) node: NodeContext,
     pub(crate) keeper: Arc<RingKeeper>,
 }
 
@@ -63,7 +56,7 @@ impl Proposing {
         value: Bytes,
         failures: u32,
     ) -> Option<Bytes> {
-        let clock = &self.env.clock;
+        let clock = &self.node.env.clock;
         let deadline = clock.monotonic() + DECIDE_MAX;
         let round = round_max(failures);
         let plan = UpdatePlan {
@@ -82,16 +75,16 @@ impl Proposing {
         };
         let replies = ReplyQueue::default();
         loop {
-            let now = || self.clock.read(clock.wall()).millis();
+            let now = || self.node.clock.read(clock.wall()).millis();
             action = match action {
                 UpdateAction::Finished => break,
                 UpdateAction::Retry { .. } if clock.monotonic() >= deadline => op.on_deadline(),
                 UpdateAction::Retry { past, pause } => {
-                    sleep(pause.mul_f64(1.0 + self.env.rng.fraction())).await;
-                    self.clock.observe(past.hlc, clock.wall()).ok()?;
+                    sleep(pause.mul_f64(1.0 + self.node.env.rng.fraction())).await;
+                    self.node.clock.hlc.observe(past.hlc, clock.wall()).ok()?;
                     let ballot = self.ballot();
                     // No other voter would promise it, and this node's promise would keep out all later ballots.
-                    if !self.replica.may_keep(ballot, clock.monotonic()) {
+                    if !self.node.clock.may_keep(ballot, clock.monotonic()) {
                         return None;
                     }
                     op.begin(ballot, now())
@@ -141,8 +134,8 @@ impl Proposing {
             // No flush is as new.
             from: (0, self.ballot()),
         };
-        let coordinator = self.replica.writer(self.writer);
-        let begun = self.clock.tick(self.env.clock.wall());
+        let coordinator = self.node.clock.writer(self.node.writer);
+        let begun = self.node.clock.tick(self.node.env.clock.wall());
         Updates {
             id: UpdateId {
                 coordinator,
@@ -158,8 +151,8 @@ impl Proposing {
 
     fn ballot(&self) -> Version {
         Version {
-            hlc: self.clock.tick(self.env.clock.wall()),
-            node: self.replica.writer(self.writer).of_updates(),
+            hlc: self.node.clock.tick(self.node.env.clock.wall()),
+            node: self.node.clock.writer(self.node.writer).of_updates(),
         }
     }
 
@@ -170,14 +163,14 @@ impl Proposing {
         replies: &ReplyQueue,
         round: Duration,
     ) {
-        let (ballot, wall) = (request.ballot, self.env.clock.wall());
-        let deadline = self.env.clock.monotonic() + round;
+        let (ballot, wall) = (request.ballot, self.node.env.clock.wall());
+        let deadline = self.node.env.clock.monotonic() + round;
         for (home, &to) in voters
             .iter()
             .enumerate()
-            .filter(|(_, to)| **to != self.self_tag)
+            .filter(|(_, to)| **to != self.node.self_tag)
         {
-            let mut operations = Operations::new(self.replica.frame_context(wall));
+            let mut operations = self.node.frame(wall);
             operations.push(&request.operation());
             let waiting = Waiting {
                 home,
@@ -194,6 +187,7 @@ impl Proposing {
             };
             let sink = Box::new(on_response);
             if self
+                .node
                 .transport
                 .call(to, Lane::Bulk, &operations, deadline, sink)
                 .is_err()
@@ -201,7 +195,7 @@ impl Proposing {
                 unsent.fail();
             }
         }
-        let Some(own) = voters.iter().position(|&to| to == self.self_tag) else {
+        let Some(own) = voters.iter().position(|&to| to == self.node.self_tag) else {
             return;
         };
         // The vote waits for the disk.
@@ -211,12 +205,12 @@ impl Proposing {
                 home_reply(own, ballot, answer, |record| record.to_record())
             })
         };
-        let voted = self.env.tasks.offload(vote).await;
+        let voted = self.node.env.tasks.offload(vote).await;
         replies.push(voted.unwrap_or_else(|_ended| failed(own, ballot, None)));
     }
 
     async fn wait(&self, op: &mut UpdateOp, replies: &ReplyQueue, round: Duration) -> UpdateAction {
-        let end: Instant = self.env.clock.monotonic() + round;
+        let end: Instant = self.node.env.clock.monotonic() + round;
         loop {
             let next = match replies.next(end).await {
                 Some(HomeReply::Promised {
@@ -265,11 +259,11 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::env::{Clock, Disk, MemoryDisk, SeededRng, SystemClock, Tasks};
-    use crate::model::{HlcTime, KeyHasher, Millis, NodeId, lock};
+    use crate::env::{Clock, Disk, Env, MemoryDisk, SeededRng, SystemClock, Tasks};
+    use crate::model::{Hlc, HlcTime, KeyHasher, Millis, NodeId, lock};
     use crate::net::{LateResponse, MemoryNetwork, PeerService};
-    use crate::node::replica::SyncState;
-    use crate::ring::{MemberState, Partitions, RingMember, RingRecord, Role};
+    use crate::node::replica::{Replica, SyncState};
+    use crate::ring::{MemberState, Partitions, RingMember, RingParams, RingRecord, Role, View};
     use crate::store::{Limits, Store};
     use crate::wire::{FrameError, FrameReader, ResponseHeader, encode, finish_frame, start_frame};
 
@@ -299,7 +293,7 @@ mod tests {
         let (cluster, ids) = Cluster::of(0, 1, false);
         let node = cluster.node(&ids[0]);
         for _attempt in 0..20 {
-            let voters = [node.self_tag];
+            let voters = [node.node.self_tag];
             let decided = node.decide(1, &voters, 1, Bytes::from("first"), 0).await;
             assert_eq!(decided, Some(Bytes::from("first")));
         }
@@ -325,13 +319,14 @@ mod tests {
     async fn a_node_whose_clock_is_far_ahead_does_not_propose() {
         let (cluster, ids) = Cluster::of(0, 1, false);
         let (node, value) = (cluster.node(&ids[0]), Bytes::from("first"));
-        let (voters, clock) = ([node.self_tag], &node.env.clock);
+        let (voters, clock) = ([node.node.self_tag], &node.node.env.clock);
         let note_peer = |wall| {
             let theirs = HlcTime::from_millis(wall);
-            node.replica
-                .note_peer_clock(NodeTag(1), theirs, clock.monotonic());
+            node.node
+                .clock
+                .note_peer(NodeTag(1), theirs, clock.monotonic());
         };
-        let stored = || node.env.disk.read("ring").unwrap();
+        let stored = || node.node.env.disk.read("ring").unwrap();
         let before = stored();
         note_peer(Millis(clock.wall().0 - 60_000));
         assert_eq!(node.decide(1, &voters, 1, value.clone(), 0).await, None);
@@ -371,7 +366,7 @@ mod tests {
             while (lock(&cluster.decided).len() as u64) < EPOCHS {
                 cluster.pause(400).await;
                 let id = cluster.any_node();
-                let mut disk = cluster.node(&id).env.disk;
+                let mut disk = cluster.node(&id).node.env.disk;
                 // One at a time: without a majority that has its votes, no epoch can follow.
                 let newest = lock(&cluster.decided)
                     .values()
@@ -423,32 +418,39 @@ mod tests {
             };
             let store = Arc::new(Store::new(KeyHasher::new("test"), limits));
             let state = SyncState::complete(Partitions::new(1).unwrap());
-            let node = Proposing {
-                self_tag: id.tag(),
-                writer: id.writer_tag(self.rng.next_u64()),
-                replica: Arc::new(Replica::new(
-                    store,
-                    Arc::clone(&clock),
-                    1 << 20,
-                    Arc::default(),
-                    state,
-                )),
-                clock,
-                transport: Arc::new(self.network.transport(id.tag())),
-                keeper: RingKeeper::open(id.clone(), Arc::clone(&disk), &self.rng).unwrap(),
-                env: Env {
-                    clock: Arc::new(VirtualClock(self.begun)),
-                    rng: self.rng.clone(),
-                    tasks: self.tasks.child(),
-                    disk,
-                },
+            let replica = Arc::new(Replica::new(store, clock, 1 << 20, Arc::default(), state));
+            let writer = id.writer_tag(self.rng.next_u64());
+            let keeper = RingKeeper::open(id.clone(), Arc::clone(&disk), &self.rng).unwrap();
+            let env = Env {
+                clock: Arc::new(VirtualClock(self.begun)),
+                rng: self.rng.clone(),
+                tasks: self.tasks.child(),
+                disk,
             };
+            let params = RingParams {
+                cluster: "test".to_owned(),
+                partitions: Partitions::new(1).unwrap(),
+                n: 3,
+            };
+            let (_, view) = tokio::sync::watch::channel(Arc::new(View::new(params, Vec::new())));
+            let mut node = NodeContext::for_tests(
+                id.tag(),
+                &replica,
+                view,
+                env,
+                Arc::new(self.network.transport(id.tag())),
+            );
+            node.writer = writer;
+            let node = Proposing { node, keeper };
             if let Some(previous) = lock(&self.nodes).insert(id.clone(), node.clone()) {
-                previous.env.tasks.stop();
+                previous.node.env.tasks.stop();
             }
             let voter = Voter(Arc::clone(self), id.clone());
             self.network.connect(id.tag(), Arc::new(voter));
-            node.env.tasks.spawn(Arc::clone(self).propose(node.clone()));
+            node.node
+                .env
+                .tasks
+                .spawn(Arc::clone(self).propose(node.clone()));
         }
 
         /// Proposes one epoch after the other, each with a value that no other proposer has.
@@ -494,7 +496,10 @@ mod tests {
             let mut keeper = self.node(id).keeper;
             if self.forgets_promises && matches!(operation, Operation::RingPromise(..)) {
                 // A copy of the keeper makes the promise.
-                let (copy, file) = (MemoryDisk::default(), self.node(id).env.disk.read("ring"));
+                let (copy, file) = (
+                    MemoryDisk::default(),
+                    self.node(id).node.env.disk.read("ring"),
+                );
                 copy.write("ring", &file.unwrap().unwrap()).unwrap();
                 keeper = RingKeeper::open(id.clone(), Arc::new(copy), &self.rng).unwrap();
             }

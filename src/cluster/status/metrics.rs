@@ -14,7 +14,7 @@ impl NodeStatus {
         let syncing = self.syncing_partitions() as u64;
         let incompatible = self.membership.incompatible_peers().len() as u64;
         let refused_gossip = self.membership.refused_messages();
-        let drift = self.replica.drift_refusals();
+        let drift = self.replica.clock.drift_refusals();
         let (gauge, count) = (Metric::gauge, Metric::count);
         let mut rows = vec![
             gauge(
@@ -75,7 +75,7 @@ impl NodeStatus {
         // A change can go on while members are down.
         let now = self.env.clock.monotonic();
         let is_stuck = match view.phase() {
-            Phase::Stable => self.stuck_change().is_some(),
+            Phase::Stable => self.ring_admin().stuck_change().is_some(),
             Phase::Copying | Phase::Switching => self.change_timer.has_stalled(view.version(), now),
         };
         [

@@ -9,6 +9,7 @@ use super::NodeStatus;
 use crate::cluster::change::outlook::waiting_joins;
 use crate::cluster::membership::BirthWait;
 use crate::model::ClockDrift;
+use crate::node::replica::Voting;
 use crate::ring::{Member, MemberState, Role, View};
 
 /// Why a node cannot serve requests for all keys.
@@ -65,6 +66,16 @@ impl NodeStatus {
         self.has_started.send_replace(true);
     }
 
+    /// Whether this node is a voter on updates in every partition that is complete.
+    fn has_votes(&self) -> bool {
+        let voting = Voting {
+            now: self.env.clock.now(),
+            is_other: false,
+        };
+        let mut partitions = self.coordinator.view().params().partitions.all();
+        partitions.all(|p| !self.replica.is_complete(p) || self.replica.votes(p, voting))
+    }
+
     /// A node that is not ready serves all the same if the other homes have quorums without it.
     fn serves(&self) -> bool {
         if !matches!(
@@ -87,7 +98,7 @@ impl NodeStatus {
             .filter(votes)
             .map(|member| member.tag)
             .collect();
-        let quorum = self.coordinator.config().quorum;
+        let quorum = self.coordinator.node().quorum;
         let need = usize::from(quorum.r().max(quorum.majority_of_n()));
         view.params().partitions.all().all(|partition| {
             view.homes(partition)
@@ -106,10 +117,10 @@ impl NodeStatus {
         if self.is_stopping.load(Ordering::Relaxed) {
             return Err(NotReady::Stopping);
         }
-        if let Some(ahead_ms) = self.replica.refused_ahead_ms() {
+        if let Some(ahead_ms) = self.replica.clock.refused_ahead_ms() {
             return Err(NotReady::ClockRefused { ahead_ms });
         }
-        if let Some(drift) = self.replica.clock_ahead(self.env.clock.wall()) {
+        if let Some(drift) = self.replica.clock.ahead(self.env.clock.wall()) {
             return Err(NotReady::ClockWrong(drift));
         }
         if let Some(why) = self.birth_wait() {
@@ -119,7 +130,7 @@ impl NodeStatus {
             return Err(NotReady::Forming);
         }
         let view = self.coordinator.view();
-        let quorum = self.coordinator.config().quorum;
+        let quorum = self.coordinator.node().quorum;
         let need = usize::from(quorum.r().max(quorum.w()));
         let members = view.members().iter();
         let reachable = members.filter(|m| m.reachable && view.homes_held(m.tag) > 0);

@@ -42,18 +42,16 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tracing::{debug, info, warn};
 
 use self::received_pages::{Copied, PageOutcome, Storing};
 use self::record_pages::RecordPage;
 use self::transfers::{CopyRounds, LONG_BYTES, PagePatience, Transfers};
-use crate::env::Env;
-use crate::model::{Backoff, HlcTime, KeyHasher, NodeTag, PartitionId, majority_u8};
-use crate::net::{CallError, Lane, Operations, Response, Transport, time_budget};
+use crate::model::{Backoff, HlcTime, NodeTag, PartitionId, majority_u8};
+use crate::net::{CallError, Lane, Response, time_budget};
+use crate::node::context::NodeContext;
 use crate::node::peers::call::call;
-use crate::node::peers::flush_exchange::FlushExchange;
 use crate::node::replica::Replica;
 use crate::ring::{Member, MemberState, Phase, Role, View};
 use crate::store::Store;
@@ -61,22 +59,14 @@ use crate::wire::{FrameError, Operation};
 
 /// The task that keeps the partitions of one node complete.
 pub struct SyncTask {
-    /// This node.
-    pub self_tag: NodeTag,
+    /// The node.
+    pub node: NodeContext,
     /// The number of copies of each key.
     pub n: u8,
     /// How many of them acknowledge a write.
     pub w: u8,
-    /// The clock and the tasks.
-    pub env: Env,
-    /// The ring, as it changes.
-    pub view: watch::Receiver<Arc<View>>,
     /// The replica to complete.
     pub replica: Arc<Replica>,
-    /// The hash function of the cluster.
-    pub hasher: KeyHasher,
-    /// Calls to peers.
-    pub transport: Arc<dyn Transport>,
     /// How fast it copies.
     pub transfers: Arc<Transfers>,
     /// Returns how many frames of peers this node has answered. If that grows fast, copying gives way to them.
@@ -89,7 +79,7 @@ pub struct SyncTask {
 impl fmt::Debug for SyncTask {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("SyncTask")
-            .field("self_tag", &self.self_tag)
+            .field("self_tag", &self.node.self_tag)
             .finish_non_exhaustive()
     }
 }
@@ -231,17 +221,17 @@ fn sources_needed(n: u8) -> usize {
 impl SyncTask {
     /// Copies missing data, now and whenever the homes change, for as long as the environment's tasks run.
     pub async fn run(mut self) {
-        self.transport = FlushExchange::over(self.transport, &self.replica, &self.env.clock);
+        self.node = self.node.exchanging_flushes();
         let mut progress = Progress::default();
         let mut backoff = BACKOFF;
-        let mut view = self.view.clone();
+        let mut view = self.node.view.clone();
         // Follow the ring while waiting: this node must know at once which partitions it is no longer a home of.
         let begins_at = match sources_needed(self.n) {
             // Nobody to copy from.
-            0 => self.env.clock.monotonic(),
+            0 => self.node.env.clock.monotonic(),
             _ => self.begins_at,
         };
-        let mut ring = self.view.borrow().version();
+        let mut ring = self.node.view.borrow().version();
         while timeout_at(begins_at, view.changed())
             .await
             .is_ok_and(|changed| changed.is_ok())
@@ -253,7 +243,7 @@ impl SyncTask {
             }
         }
         loop {
-            let view = Arc::clone(&self.view.borrow_and_update());
+            let view = Arc::clone(&self.node.view.borrow_and_update());
             self.follow(&view, &mut progress);
             let before = progress.homes.len();
             if before > 0 && !self.waits_for_room() {
@@ -266,12 +256,12 @@ impl SyncTask {
                 backoff = BACKOFF;
                 tokio::select! {
                     biased;
-                    changed = self.view.changed() => if changed.is_err() { return },
+                    changed = self.node.view.changed() => if changed.is_err() { return },
                     () = self.replica.lost() => {}
                 }
             } else if progress.homes.len() == before {
                 // A source is unreachable. Try again soon, with a growing pause.
-                if timeout(backoff.after(0), self.view.changed())
+                if timeout(backoff.after(0), self.node.view.changed())
                     .await
                     .is_err()
                 {
@@ -299,12 +289,12 @@ impl SyncTask {
         progress.ring = view.version();
         let members = view.members().iter();
         let holders = members.filter(|member| {
-            member.reachable && member.tag != self.self_tag && view.homes_held(member.tag) > 0
+            member.reachable && member.tag != self.node.self_tag && view.homes_held(member.tag) > 0
         });
         progress.holders = holders.map(|member| member.tag).collect();
         let with_data = view.members().iter().filter(|of| of.role == Role::Member);
         let is_agreed = view.epoch().is_some() && with_data.count() > 1;
-        let now = self.env.clock.monotonic();
+        let now = self.node.env.clock.monotonic();
         let is_leaving =
             |member: &&Member| member.state == MemberState::Leaving && !member.reachable;
         let before = std::mem::take(&mut progress.leaving);
@@ -323,7 +313,7 @@ impl SyncTask {
         let followed = progress.followed.replace(view.clone());
         for partition in view.params().partitions.all() {
             let homes = view.writers(partition);
-            if !homes.contains(&self.self_tag) {
+            if !homes.contains(&self.node.self_tag) {
                 let stays = followed
                     .as_ref()
                     .is_some_and(|of| of.writers(partition) == homes);
@@ -336,7 +326,7 @@ impl SyncTask {
             }
             // While the homes change, those that reads ask hold everything.
             let others = view.homes(partition).iter().copied();
-            let others = others.filter(|&home| home != self.self_tag);
+            let others = others.filter(|&home| home != self.node.self_tag);
             let is_lost = |home: &NodeTag| lost_nodes.contains(home);
             let (lost, others): (BTreeSet<_>, BTreeSet<_>) = others.partition(is_lost);
             let copying = progress.homes.entry(partition).or_default();
@@ -350,10 +340,10 @@ impl SyncTask {
             }
             copying.lost = lost.len();
             copying.is_agreed = is_agreed;
-            let replaced = view.replaced_by(partition, self.self_tag);
+            let replaced = view.replaced_by(partition, self.node.self_tag);
             copying.replaced = replaced.filter(|home| progress.holders.contains(home));
             copying.is_next =
-                view.is_other(partition, self.self_tag) && view.phase() == Phase::Copying;
+                view.is_other(partition, self.node.self_tag) && view.phase() == Phase::Copying;
         }
         self.conclude(progress, progress.homes.keys().copied().collect());
     }
@@ -364,7 +354,7 @@ impl SyncTask {
             if let Some(copying) = progress.homes.get(&partition)
                 && copying.is_done(self.n, self.w, &progress.holders)
                 // During one round a change may have been aborted, and the next one may have cleared the partition.
-                && self.replica.set_copied(partition, copying.begun, self.env.clock.wall())
+                && self.replica.set_copied(partition, copying.begun, self.node.env.clock.wall())
             {
                 if !copying.others.is_empty() && copying.complete.is_empty() {
                     debug!(partition = partition.0, "no other home was complete either");
@@ -377,7 +367,7 @@ impl SyncTask {
 
     /// Requests pages of several partitions from every source in rounds, until all is copied or there is no more progress.
     async fn copy(&self, progress: &mut Progress) {
-        let clock = &self.env.clock;
+        let clock = &self.node.env.clock;
         let mut rounds = CopyRounds::new((self.frames_served)(), clock.monotonic());
         let sources = progress.sources();
         let (mut received, mut took) = (0, Duration::ZERO);
@@ -399,7 +389,8 @@ impl SyncTask {
                         .note(home, reply.as_ref().map(Pages::bytes));
                     if let Ok(pages) = reply {
                         self.replica
-                            .note_peer_clock(home, pages.clock, clock.monotonic());
+                            .clock
+                            .note_peer(home, pages.clock, clock.monotonic());
                         rounds.on_response(home, pages.pages.len(), pages.bytes());
                         bytes += pages.bytes();
                         has_moved |= self.take(progress, home, partitions, pages).await;
@@ -425,16 +416,16 @@ impl SyncTask {
         partitions: &[PartitionId],
         progress: &Progress,
     ) -> Result<impl Future<Output = Result<Pages, CallError>> + use<>, CallError> {
-        let mut operations = Operations::new(self.replica.frame_context(self.env.clock.wall()));
+        let mut operations = self.node.frame(self.node.env.clock.wall());
         for partition in partitions {
             let at = progress.homes.get(partition).and_then(|c| c.at.get(&home));
             let after = at.and_then(|copied| copied.after);
             operations.push(&Operation::Scan(*partition, after, progress.ring));
         }
         let time = progress.patience.time(home, self.replica.value_bytes_max());
-        let deadline = self.env.clock.monotonic() + time;
+        let deadline = self.node.env.clock.monotonic() + time;
         call(
-            &self.transport,
+            &self.node.transport,
             home,
             Lane::Bulk,
             &operations,
@@ -454,11 +445,11 @@ impl SyncTask {
         let is_long = pages.bytes() >= LONG_BYTES;
         let storing = Storing {
             replica: Arc::clone(&self.replica),
-            hasher: self.hasher,
-            partitions: self.view.borrow().params().partitions,
+            hasher: self.node.hasher,
+            partitions: self.node.view.borrow().params().partitions,
             clock: pages.clock,
             is_complete: pages.is_complete,
-            wall: self.env.clock.wall(),
+            wall: self.node.env.clock.wall(),
         };
         let received = partitions
             .iter()
@@ -475,9 +466,9 @@ impl SyncTask {
             }))
         };
         let stored = match is_long {
-            true => self.env.tasks.offload_background(store).await,
+            true => self.node.env.tasks.offload_background(store).await,
             // On a busy machine, to wait for a background thread would take far longer than the work.
-            false => self.env.tasks.offload(store).await,
+            false => self.node.env.tasks.offload(store).await,
         };
         let mut has_moved = false;
         // An error: the node is stopping.
@@ -535,9 +526,13 @@ const BACKOFF: Backoff = Backoff::millis(100, 2_000);
 
 #[cfg(test)]
 mod tests {
+    use tokio::sync::watch;
+
     use super::*;
-    use crate::env::{Clock, MemoryDisk, SeededRng, SystemClock, Tasks};
-    use crate::model::{EvictionTurn, Expiry, HashedKey, Hlc, Kind, Millis, RecordRef, Version};
+    use crate::env::{Clock, Env, MemoryDisk, SeededRng, SystemClock, Tasks};
+    use crate::model::{
+        EvictionTurn, Expiry, HashedKey, Hlc, KeyHasher, Kind, Millis, RecordRef, Version,
+    };
     use crate::net::MemoryNetwork;
     use crate::node::replica::{EvictionTurns, SyncState, Written};
     use crate::ring::{Member, Partitions, RingParams};
@@ -563,20 +558,27 @@ mod tests {
             SyncState::complete(partitions),
         );
         let network = MemoryNetwork::new(tasks.clone(), Duration::ZERO);
+        let env = Env {
+            clock: Arc::new(SystemClock),
+            rng: SeededRng::from_seed(1),
+            tasks,
+            disk: Arc::new(MemoryDisk::default()),
+        };
+        let (replica, ring) = (
+            Arc::new(replica),
+            watch::Sender::new(Arc::new(view.clone())).subscribe(),
+        );
         SyncTask {
-            self_tag,
+            node: NodeContext::for_tests(
+                self_tag,
+                &replica,
+                ring,
+                env,
+                Arc::new(network.transport(self_tag)),
+            ),
             n: view.params().n,
             w: view.params().n,
-            env: Env {
-                clock: Arc::new(SystemClock),
-                rng: SeededRng::from_seed(1),
-                tasks,
-                disk: Arc::new(MemoryDisk::default()),
-            },
-            view: watch::Sender::new(Arc::new(view.clone())).subscribe(),
-            replica: Arc::new(replica),
-            hasher,
-            transport: Arc::new(network.transport(self_tag)),
+            replica,
             transfers: Arc::new(Transfers::new(u64::MAX)),
             frames_served: Box::new(|| 0),
             begins_at: SystemClock.monotonic(),
@@ -726,7 +728,7 @@ mod tests {
         replica.set_eviction_turns(EvictionTurns(turns), Millis(0));
         let key = |bytes: &'static [u8]| HashedKey {
             bytes,
-            hash: sync.hasher.hash(bytes),
+            hash: sync.node.hasher.hash(bytes),
             partition: PartitionId(0),
         };
         let record = |ms| {

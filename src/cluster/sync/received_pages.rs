@@ -74,7 +74,8 @@ impl Storing {
         let is_empty = page.count == 0;
         if self
             .replica
-            .observe(Stamp::fresh(floor), self.wall)
+            .clock
+            .admit(Stamp::fresh(floor), self.wall)
             .is_err()
         {
             // A floor from a wrong clock would keep out all writes.
@@ -141,7 +142,7 @@ impl Storing {
                 Ok(Written::Applied(_)) => {}
                 Ok(Written::Superseded(by)) => {
                     let held = by.stamp.unwrap_or_default().newest();
-                    has_all &= self.replica.is_acceptable(held, self.clock);
+                    has_all &= self.replica.clock.is_acceptable(held, self.clock);
                 }
                 // An update of this key is in progress: the page is requested again.
                 Ok(Written::Promised(_)) => has_all = false,

@@ -10,26 +10,21 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
-use crate::env::Env;
 use crate::model::{HlcTime, Millis, NodeTag, lock};
-use crate::net::{CallError, Lane, Operations, Response, Transport};
+use crate::net::{CallError, Lane, Response};
 use crate::node::clock::agreed_clock::AgreedClock;
 use crate::node::clock::clock_verdict::{ClockOffset, Verdict, is_most};
+use crate::node::context::NodeContext;
 use crate::node::peers::call::call;
 use crate::node::replica::Replica;
-use crate::ring::View;
 use crate::wire::{Answer, Operation};
 
 /// Requests the clocks of the peers and acts on them.
 pub struct ClockProbe {
-    self_tag: NodeTag,
-    env: Env,
-    view: watch::Receiver<Arc<View>>,
-    transport: Arc<dyn Transport>,
+    node: NodeContext,
     replica: Arc<Replica>,
     agreed: Arc<AgreedClock>,
     readings: Mutex<BTreeMap<NodeTag, Reading>>,
@@ -63,40 +58,12 @@ impl Reading {
     }
 }
 
-/// The parts that a probe needs.
-#[derive(Debug)]
-pub struct Parts {
-    /// This node.
-    pub self_tag: NodeTag,
-    /// The environment, whose clock is `agreed`.
-    pub env: Env,
-    /// The ring, as it changes.
-    pub view: watch::Receiver<Arc<View>>,
-    /// Calls to peers.
-    pub transport: Arc<dyn Transport>,
-    /// This node's replica: its hybrid clock is checked.
-    pub replica: Arc<Replica>,
-    /// The clock that is corrected.
-    pub agreed: Arc<AgreedClock>,
-}
-
 impl ClockProbe {
     /// A probe without any readings yet.
     #[must_use]
-    pub fn new(parts: Parts) -> Arc<Self> {
-        let Parts {
-            self_tag,
-            env,
-            view,
-            transport,
-            replica,
-            agreed,
-        } = parts;
+    pub fn new(node: NodeContext, replica: Arc<Replica>, agreed: Arc<AgreedClock>) -> Arc<Self> {
         Arc::new(Self {
-            self_tag,
-            env,
-            view,
-            transport,
+            node,
             replica,
             agreed,
             readings: Mutex::default(),
@@ -107,8 +74,8 @@ impl ClockProbe {
     /// Probes all peers periodically for as long as the environment's tasks run, and at once when the ring
     /// changes or the machine's clock is stepped.
     pub async fn run(self: Arc<Self>) {
-        let mut view = self.view.clone();
-        let mut requested = self.env.clock.monotonic();
+        let mut view = self.node.view.clone();
+        let mut requested = self.node.env.clock.monotonic();
         self.probe_all().await;
         let mut difference = self.correction_ms();
         loop {
@@ -124,7 +91,7 @@ impl ClockProbe {
             };
             let is_stepped = self.correction_ms().abs_diff(difference) > STEP_MS;
             if changed.is_ok() || is_stepped || requested.elapsed() >= interval {
-                requested = self.env.clock.monotonic();
+                requested = self.node.env.clock.monotonic();
                 self.probe_all().await;
                 difference = self.correction_ms();
             }
@@ -133,15 +100,18 @@ impl ClockProbe {
 
     /// How far the agreed clock is ahead of the machine's.
     fn correction_ms(&self) -> i64 {
-        let (agreed, machine) = (self.env.clock.wall().0, self.env.clock.machine_wall().0);
+        let (agreed, machine) = (
+            self.node.env.clock.wall().0,
+            self.node.env.clock.machine_wall().0,
+        );
         i64::try_from(i128::from(agreed) - i128::from(machine)).unwrap_or(i64::MAX)
     }
 
     /// Probes all reachable peers, forgets the readings of the others, and acts on the result.
     pub async fn probe_all(&self) {
-        let view = Arc::clone(&self.view.borrow());
+        let view = Arc::clone(&self.node.view.borrow());
         let members = view.members().iter();
-        let peers = members.filter(|member| member.reachable && member.tag != self.self_tag);
+        let peers = members.filter(|member| member.reachable && member.tag != self.node.self_tag);
         let peers: Vec<NodeTag> = peers.map(|member| member.tag).collect();
         self.readings().retain(|peer, _| peers.contains(peer));
         let calls: Vec<_> = peers
@@ -164,8 +134,8 @@ impl ClockProbe {
     /// Acts on the peers' clocks: corrects this node's agreed clock, resets its hybrid clock, or stops it from
     /// coordinating requests.
     fn judge(&self, members: usize) {
-        let drift_max = self.replica.clock_drift_max_ms();
-        let machine = self.env.clock.machine_wall();
+        let drift_max = self.replica.clock.drift_max_ms();
+        let machine = self.node.env.clock.machine_wall();
         let verdict = |own_ahead| {
             let offsets = self.known_by(machine).into_values();
             Verdict::of(offsets, own_ahead, drift_max, members)
@@ -175,16 +145,16 @@ impl ClockProbe {
                 .agree_on(Millis(machine.0.saturating_add_signed(correction_ms)));
         }
         let is_refused = || {
-            let wall = self.env.clock.wall();
-            let ahead = self.replica.now(wall).millis().0;
+            let wall = self.node.env.clock.wall();
+            let ahead = self.replica.clock.read(wall).millis().0;
             let ahead = i128::from(ahead) - i128::from(machine.0);
             let ahead = i64::try_from(ahead).unwrap_or(i64::MAX);
-            (verdict(ahead), self.replica.clock_ahead(wall))
+            (verdict(ahead), self.replica.clock.ahead(wall))
         };
         let (mut present, ahead) = is_refused();
         let may_drop = present.is_refused() && self.has_nobody_followed(drift_max, members);
         if let Some(drift) = ahead.filter(|_| may_drop)
-            && self.replica.drop_clock(self.env.clock.wall())
+            && self.replica.drop_clock(self.node.env.clock.wall())
         {
             warn!(%drift, "hybrid clock reset to the wall clock, because most nodes refused it");
             present = is_refused().0;
@@ -195,7 +165,7 @@ impl ClockProbe {
             let behind = behind.min().unwrap_or(0).min(0).unsigned_abs();
             behind.max(1)
         });
-        if self.replica.set_refused(ahead_ms) {
+        if self.replica.clock.set_refused(ahead_ms) {
             match ahead_ms {
                 Some(ahead_ms) => warn!(
                     ahead_ms,
@@ -226,12 +196,12 @@ impl ClockProbe {
     /// The known clock offsets, by peer.
     #[must_use]
     pub fn known(&self) -> BTreeMap<NodeTag, ClockOffset> {
-        self.known_by(self.env.clock.machine_wall())
+        self.known_by(self.node.env.clock.machine_wall())
     }
 
     /// The known clock offsets relative to `wall`.
     fn known_by(&self, wall: Millis) -> BTreeMap<NodeTag, ClockOffset> {
-        let now = self.env.clock.monotonic();
+        let now = self.node.env.clock.monotonic();
         let readings = self.readings();
         let offsets = readings.iter();
         offsets
@@ -243,13 +213,13 @@ impl ClockProbe {
         &self,
         peer: NodeTag,
     ) -> Option<impl Future<Output = Result<Option<Reading>, CallError>> + use<>> {
-        let clock = &self.env.clock;
-        let mut operations = Operations::new(self.replica.frame_context(clock.wall()));
+        let clock = &self.node.env.clock;
+        let mut operations = self.node.frame(clock.wall());
         operations.push(&Operation::Clock);
         let requested = clock.monotonic();
         let (clock, replica) = (Arc::clone(clock), Arc::clone(&self.replica));
         let read = move |response: &mut Response<'_>| {
-            replica.note_clock(response.clock, clock.wall());
+            replica.clock.note(response.clock, clock.wall());
             let now = clock.monotonic();
             Ok(match response.answers.read()? {
                 Answer::Clock(machine, agreed) => Some(Reading::new(
@@ -263,7 +233,7 @@ impl ClockProbe {
             })
         };
         call(
-            &self.transport,
+            &self.node.transport,
             peer,
             Lane::Foreground,
             &operations,

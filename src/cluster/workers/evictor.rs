@@ -25,33 +25,27 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde_bytes::Bytes as ByteSlice;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep};
 use tracing::debug;
 
-use crate::env::{Clock, Env};
+use crate::env::Clock;
 use crate::model::{Backoff, Epoch, NodeTag, PartitionId, Version};
 use crate::net::{CallError, Lane, Operations, Response, Transport};
+use crate::node::context::NodeContext;
 use crate::node::peers::call::call;
 use crate::node::pubsub::{Channels, KeyEvent};
 use crate::node::replica::{Evicted, Replica};
-use crate::ring::View;
 use crate::store::{EvictedRecords, EvictionCheck, KeyFilter};
 use crate::wire::{Answer, Operation, WireEviction, to_wire};
 
 /// The task that evicts records of one node.
 #[derive(Debug)]
 pub struct Evictor {
-    /// This node.
-    pub self_tag: NodeTag,
-    /// The clock and the tasks.
-    pub env: Env,
-    /// The ring, as it changes.
-    pub view: watch::Receiver<Arc<View>>,
+    /// The node.
+    pub node: NodeContext,
     /// The records.
     pub replica: Arc<Replica>,
-    /// Calls to peers.
-    pub transport: Arc<dyn Transport>,
     /// Knows who subscribes to notifications of evicted keys.
     pub channels: Arc<Channels>,
 }
@@ -66,11 +60,11 @@ impl Evictor {
         let mut backoff = BACKOFF;
         loop {
             self.replica.full().await;
-            let is_only_home = self.view.borrow().members().len() == 1;
+            let is_only_home = self.node.view.borrow().members().len() == 1;
             self.replica.set_only_home(is_only_home);
-            let (mut fruitless, mut rested) = (0, self.env.clock.monotonic());
+            let (mut fruitless, mut rested) = (0, self.node.env.clock.monotonic());
             while self.replica.is_full() && fruitless < self.replica.eviction_turns() {
-                match self.replica.evict(self.env.clock.wall()) {
+                match self.replica.evict(self.node.env.clock.wall()) {
                     0 => fruitless += 1,
                     _ => fruitless = 0,
                 }
@@ -92,7 +86,7 @@ impl Evictor {
     /// Requests come first. Unless the limit is exceeded, so do other threads and processes: a thread that never sleeps
     /// keeps its processor for several milliseconds.
     async fn give_way(&self, rested: &mut Instant) {
-        let clock = &self.env.clock;
+        let clock = &self.node.env.clock;
         if clock.monotonic() < *rested + WORK_MAX || !self.replica.has_room(1) {
             return tokio::task::yield_now().await;
         }
@@ -111,11 +105,11 @@ impl Evictor {
 
     /// Sends an eviction to the other homes of the records.
     fn send(&self, evicted: &Evicted, permits: &Permits) {
-        let view = Arc::clone(&self.view.borrow());
+        let view = Arc::clone(&self.node.view.borrow());
         let mut of_homes: BTreeMap<NodeTag, EvictionCheck> = BTreeMap::new();
         for &(partition, key) in &evicted.records.keys {
             let homes = view.writers(partition).iter();
-            for &home in homes.filter(|&&home| home != self.self_tag) {
+            for &home in homes.filter(|&&home| home != self.node.self_tag) {
                 of_homes.entry(home).or_default().add(partition, key);
             }
         }
@@ -125,9 +119,9 @@ impl Evictor {
             group: evicted.group,
             epoch: evicted.epoch,
             up_to: evicted.records.up_to,
-            clock: Arc::clone(&self.env.clock),
+            clock: Arc::clone(&self.node.env.clock),
             replica: Arc::clone(&self.replica),
-            transport: Arc::clone(&self.transport),
+            transport: Arc::clone(&self.node.transport),
             retrying: Arc::clone(&permits.retrying),
         };
         for (home, check) in of_homes {
@@ -138,7 +132,7 @@ impl Evictor {
             let keys = encoded.entry(check.partitions);
             let keys = keys.or_insert_with(|| Keys::new(&evicted.records, check));
             let (message, keys) = (message.clone(), keys.clone());
-            self.env.tasks.spawn(async move {
+            self.node.env.tasks.spawn(async move {
                 message.deliver(home, keys).await;
                 drop(permit);
             });
@@ -273,7 +267,7 @@ impl Message {
             all_but: short.map(|_| (check.partitions, check.count, check.sum)),
             is_filter: matches!(short, Some(Short::Filter(_))),
         });
-        let mut operations = Operations::new(self.replica.frame_context(now.wall));
+        let mut operations = Operations::new(self.replica.flushes.frame_context(now.wall));
         operations.push(&operation);
         self.replica.count_eviction_bytes(operations.bytes());
         let replica = Arc::clone(&self.replica);

@@ -6,11 +6,10 @@
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::sleep;
 
-use crate::env::Env;
 use crate::model::{HashedKey, Level, Millis, NodeTag, PartitionId, lock};
+use crate::node::context::NodeContext;
 use crate::node::coordinator::{Action, Coordinator, Outcome, Request};
 use crate::node::pubsub::{Audience, Channels, KeyEvent};
 use crate::node::replica::Replica;
@@ -21,12 +20,8 @@ use crate::wire::ORDER_SINCE;
 /// The tasks that send the notifications of one node.
 #[derive(Debug)]
 pub struct Notifier {
-    /// This node.
-    pub self_tag: NodeTag,
-    /// The clock.
-    pub env: Env,
-    /// The ring, as it changes.
-    pub view: watch::Receiver<Arc<View>>,
+    /// The node.
+    pub node: NodeContext,
     /// The records.
     pub store: Arc<Store>,
     /// Knows the clock of the cluster.
@@ -42,21 +37,21 @@ impl Notifier {
     pub async fn send(self: Arc<Self>) {
         loop {
             let messages = self.channels.key_events().next().await;
-            let now = self.env.clock.monotonic();
+            let now = self.node.env.clock.monotonic();
             for (_, message) in &messages {
                 self.channels
                     .publish(message.kind, &message.channel, &message.text, now);
                 // With very many patterns, each message takes about a millisecond.
                 tokio::task::yield_now().await;
             }
-            self.coordinator.publish_all(&messages).await;
+            self.coordinator.broadcast().publish_all(&messages).await;
         }
     }
 
     /// Finds keys that have expired, for as long as the environment's tasks run.
     pub async fn find_expired(self: Arc<Self>) {
         let events = self.channels.key_events();
-        let recent = Arc::new(Mutex::new(Arc::clone(&self.view.borrow())));
+        let recent = Arc::new(Mutex::new(Arc::clone(&self.node.view.borrow())));
         self.store.observe_expiries(Box::new(Overwrites {
             notifier: Arc::downgrade(&self),
             view: Arc::clone(&recent),
@@ -64,7 +59,7 @@ impl Notifier {
         let mut after = self.now();
         loop {
             sleep(EVERY).await;
-            let view = Arc::clone(&self.view.borrow());
+            let view = Arc::clone(&self.node.view.borrow());
             *lock(&recent) = Arc::clone(&view);
             let now = Millis(self.now().0.saturating_sub(LAG_MS)).max(after);
             if events.wants(KeyEvent::Expired) {
@@ -83,23 +78,23 @@ impl Notifier {
     }
 
     fn now(&self) -> Millis {
-        self.replica.now(self.env.clock.wall()).millis()
+        self.replica.clock.read(self.node.env.clock.wall()).millis()
     }
 
     /// Whom this node tells that a key of a partition has expired.
     fn audience(&self, view: &View, partition: PartitionId) -> Option<Audience> {
         let is_there = |home: NodeTag| {
-            home == self.self_tag || view.member(home).is_some_and(|member| member.reachable)
+            home == self.node.self_tag || view.member(home).is_some_and(|member| member.reachable)
         };
         let homes = view.homes(partition);
-        let is_first = homes.iter().find(|&&home| is_there(home)) == Some(&self.self_tag);
-        if self.replica.oldest_peer() < ORDER_SINCE {
+        let is_first = homes.iter().find(|&&home| is_there(home)) == Some(&self.node.self_tag);
+        if self.replica.versions.oldest() < ORDER_SINCE {
             // Older nodes leave it all to the first home.
             is_first.then_some(Audience::Ring)
         } else if is_first {
             Some(Audience::NonHomes(partition))
         } else {
-            homes.contains(&self.self_tag).then_some(Audience::Own)
+            homes.contains(&self.node.self_tag).then_some(Audience::Own)
         }
     }
 

@@ -358,7 +358,7 @@ async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
         AdminRequest::RingStatus => return AdminReply::RingStatus(status.ring()),
         AdminRequest::RingStaleness => {
             let coordinator = &status.coordinator;
-            let report = coordinator.staleness().report(coordinator.config().quorum);
+            let report = coordinator.staleness().report(coordinator.node().quorum);
             return AdminReply::RingStaleness(report);
         }
         AdminRequest::Hints => return AdminReply::Hints(status.hints()),
@@ -377,10 +377,12 @@ async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
             return AdminReply::RepairCount(status.anti_entropy.cancel_wanted());
         }
         AdminRequest::Ring(request) => {
-            let changed = status.change_ring(request).await;
+            let changed = status.ring_admin().change_ring(request).await;
             return or_error(changed, |()| AdminReply::RingRequested);
         }
-        AdminRequest::RingLoss(names) => return AdminReply::RingLoss(status.ring_loss(&names)),
+        AdminRequest::RingLoss(names) => {
+            return AdminReply::RingLoss(status.ring_admin().ring_loss(&names));
+        }
         AdminRequest::ValueLimit => {
             return AdminReply::ValueLimit(desk.resp.value_bytes_max() as u64);
         }
@@ -388,7 +390,7 @@ async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
         AdminRequest::Addresses => return AdminReply::Addresses(desk.addresses.clone()),
         AdminRequest::TakeOver => return AdminReply::Error(TAKE_OVER_HERE.to_owned()),
         AdminRequest::RingPlan(request) => {
-            let planned = status.plan_ring(request).await;
+            let planned = status.ring_admin().plan_ring(request).await;
             return or_error(planned, AdminReply::RingPlan);
         }
         AdminRequest::RingOwners { key } => {
@@ -419,7 +421,7 @@ async fn on_drain(is_stopping: bool, keeps_quorums: bool, status: &NodeStatus) -
         && keeps_quorums
         && let Err(why) = check_drain(
             &coordinator.view(),
-            coordinator.config().quorum,
+            coordinator.node().quorum,
             &status.self_id,
         )
     {

@@ -152,7 +152,7 @@ impl Parts {
             phase: view.phase(),
             members: view.members().to_vec(),
             hints: self.owed.borrow().pairs().collect(),
-            oldest_peer: status.replica.oldest_peer(),
+            oldest_peer: status.replica.versions.oldest(),
             oldest_client: WIRE_VERSION_OLDEST,
             is_stopping: status.is_stopping.load(Ordering::Relaxed),
         }
@@ -164,14 +164,14 @@ impl Parts {
         let header = ResponseHeader {
             id,
             count: 1,
-            clock: replica.now(self.status.env.clock.wall()),
+            clock: replica.clock.read(self.status.env.clock.wall()),
             flushes: None,
             is_complete: false,
         };
         let mut out = Vec::new();
         let frame = ResponseFrame::start(&header, &mut out);
         encode(answer, &mut out);
-        frame.finish(false, replica.encoded_flushes().as_deref(), &mut out);
+        frame.finish(false, replica.flushes.encoded().as_deref(), &mut out);
         out
     }
 }

@@ -39,7 +39,7 @@ impl PeerServer {
             .service
             .replica
             .flush_held(databases, up_to, number, now);
-        self.service.replica.share_flush(databases, up_to);
+        self.service.replica.flushes.share(databases, up_to);
         let stored = self.service.handoff.keep_flushes();
         header.is_complete = false;
         let replica = Arc::clone(&self.service.replica);

@@ -379,7 +379,7 @@ impl PeerServer {
                     ..Stamp::default()
                 };
                 let wall = service.clock.wall();
-                match service.replica.observe(ballot, wall) {
+                match service.replica.clock.admit(ballot, wall) {
                     Ok(()) => keeper.vote(&operation, |voted| encode(&voted, &mut answer)),
                     Err(refusal) => encode(&Answer::Refused(refusal), &mut answer),
                 }
@@ -483,7 +483,7 @@ impl PeerServer {
             let read = tasks.offload(read).await.ok().flatten();
             let RecordPages { pages, is_complete } = read.unwrap_or_default();
             header.is_complete = is_complete;
-            header.clock = replica.now(clock.wall());
+            header.clock = replica.clock.read(clock.wall());
             let mut out = Vec::new();
             let response = ResponseFrame::start(&header, &mut out);
             for page in &pages {
@@ -580,13 +580,15 @@ impl PeerServer {
         let count = request.count;
         let (now, replica) = (self.service.clock.now(), &self.service.replica);
         let wall = now.wall;
-        replica.note_clock(request.clock, wall);
+        replica.clock.note(request.clock, wall);
         // Before any operation runs: a caller that knows of a flush must not see the values that it removed.
-        replica.merge_flushes(request.flushes.map(|flushes| &flushes[..]), || wall)?;
+        replica
+            .flushes
+            .merge(request.flushes.map(|flushes| &flushes[..]), || wall)?;
         let header = ResponseHeader {
             id: request.id,
             count,
-            clock: replica.now(wall),
+            clock: replica.clock.read(wall),
             flushes: None,
             is_complete: true,
         };
@@ -675,7 +677,10 @@ impl PeerService for PeerServer {
     }
 
     fn on_oldest_connection(&self, wire_version: u32) {
-        self.service.replica.set_oldest_connection(wire_version);
+        self.service
+            .replica
+            .versions
+            .set_oldest_connection(wire_version);
     }
 }
 
@@ -739,7 +744,7 @@ enum Late {
 /// Completes a response with all flushes that this node knows of now. That includes every flush that its answers
 /// reflect, even one that arrived while they were written.
 fn finish(frame: ResponseFrame, replica: &Replica, is_complete: bool, out: &mut Vec<u8>) {
-    let flushes = replica.encoded_flushes();
+    let flushes = replica.flushes.encoded();
     frame.finish(is_complete, flushes.as_deref(), out);
 }
 

@@ -32,7 +32,7 @@ impl Updater {
         end: Instant,
         unanswered: &mut Unanswered,
     ) -> CallOutcome {
-        let parts = &self.0.parts;
+        let node = &self.0.node;
         let Some(operations) = self.update_request(key, attempt).await else {
             return CallOutcome::Unreached;
         };
@@ -41,19 +41,19 @@ impl Updater {
             LARGE_BYTES.. => Lane::Large,
             _ => Lane::Foreground,
         };
-        let (replica, clock) = (Arc::clone(&parts.replica), Arc::clone(&parts.env.clock));
+        let (hybrid, clock) = (Arc::clone(&node.clock), Arc::clone(&node.env.clock));
         let read = move |response: &mut Response<'_>| {
-            replica.note_clock(response.clock, clock.wall());
+            hybrid.note(response.clock, clock.wall());
             read_updated(response)
         };
-        let sent = parts.env.clock.monotonic();
-        let deadline = attempt.started + attempt.time(parts.timeout);
-        let called = call(&parts.transport, home, lane, &operations, deadline, read);
+        let sent = node.env.clock.monotonic();
+        let deadline = attempt.started + attempt.time(node.timeout);
+        let called = call(&node.transport, home, lane, &operations, deadline, read);
         let Ok(replied) = called else {
             return CallOutcome::Unreached;
         };
         if lane == Lane::Foreground {
-            parts.hedging.on_sent(home, sent);
+            node.hedging.on_sent(home, sent);
         }
         let mut reply = Box::pin(replied);
         let replied = if attempt.has_script() {
@@ -69,7 +69,7 @@ impl Updater {
         };
         match replied {
             Err(CallError::ConnectionLost | CallError::TimedOut) => return CallOutcome::Silent,
-            Ok(_) | Err(_) => parts.hedging.on_sign(home),
+            Ok(_) | Err(_) => node.hedging.on_sign(home),
         }
         self.outcome_of(replied).await
     }
@@ -102,17 +102,17 @@ impl Updater {
         end: Instant,
         reply: impl Future<Output = T>,
     ) -> Option<T> {
-        let parts = &self.0.parts;
+        let node = &self.0.node;
         let mut reply = pin!(reply);
-        let mut next = parts.env.clock.monotonic() + SILENCE_MIN;
+        let mut next = node.env.clock.monotonic() + SILENCE_MIN;
         loop {
             if let Ok(reply) = timeout_at(next.min(end), reply.as_mut()).await {
                 return Some(reply);
             }
-            let now = parts.env.clock.monotonic();
+            let now = node.env.clock.monotonic();
             // If this node itself has stalled, replies may be waiting in its socket.
             let is_on_time = now < next + SILENCE_CHECK;
-            if now >= end || (is_on_time && parts.hedging.silent(now).contains(&home)) {
+            if now >= end || (is_on_time && node.hedging.silent(now).contains(&home)) {
                 return None;
             }
             next = now + SILENCE_CHECK;
@@ -127,16 +127,16 @@ impl Updater {
         end: Instant,
         reply: impl Future<Output = T>,
     ) -> Option<T> {
-        let parts = &self.0.parts;
+        let node = &self.0.node;
         let silence = async {
             loop {
                 tokio::time::sleep(SILENCE_MIN).await;
-                let now = parts.env.clock.now();
-                let mut operations = Operations::new(parts.replica.frame_context(now.wall));
+                let now = node.env.clock.now();
+                let mut operations = node.frame(now.wall);
                 operations.push(&Operation::Summary(ByteSlice::new(PROBED_KEY)));
-                let deadline = now.monotonic + absent_after(parts.timeout);
+                let deadline = now.monotonic + absent_after(node.timeout);
                 let called = call(
-                    &parts.transport,
+                    &node.transport,
                     home,
                     Lane::Foreground,
                     &operations,
@@ -147,7 +147,7 @@ impl Updater {
                 if !matches!(timeout_at(deadline, answered).await, Ok(Ok(()))) {
                     return;
                 }
-                parts.hedging.on_sign(home);
+                node.hedging.on_sign(home);
             }
         };
         tokio::select! {
@@ -160,7 +160,7 @@ impl Updater {
     /// Decodes long replies on a background thread: all fields of a large hash take milliseconds.
     async fn read(&self, updated: Bytes) -> CallOutcome {
         let read = move || FrameReader::new(&updated).read::<Updated>();
-        match self.0.parts.env.tasks.offload(read).await {
+        match self.0.node.env.tasks.offload(read).await {
             Ok(Ok(updated)) => CallOutcome::HomeReply(updated),
             // The home runs another version, or this node is stopping: the same as no answer.
             Ok(Err(_)) | Err(_) => CallOutcome::HomeReply(Updated::Unknown),
@@ -169,9 +169,9 @@ impl Updater {
 
     /// The request to a home. `None`: this node is stopping.
     async fn update_request(&self, key: &Bytes, attempt: &Attempt) -> Option<Operations> {
-        let parts = &self.0.parts;
+        let node = &self.0.node;
         let mut all = attempt.updates.changes.clone();
-        if !parts.replica.is_ordered() {
+        if !node.versions.is_ordered() {
             // A node may have been rolled back since they were queued.
             all = all.into_iter().map(Change::without_order).collect();
         }
@@ -182,10 +182,10 @@ impl Updater {
         };
         let changes = match attempt.sent_bytes {
             // This takes milliseconds. Large updates are subject to admission control, so there are few.
-            LARGE_BYTES.. => parts.env.tasks.offload(encode_all).await.ok()?,
+            LARGE_BYTES.. => node.env.tasks.offload(encode_all).await.ok()?,
             _ => encode_all(),
         };
-        let mut operations = Operations::new(parts.replica.frame_context(parts.env.clock.wall()));
+        let mut operations = node.frame(node.env.clock.wall());
         let Updates {
             id, begun, is_open, ..
         } = attempt.updates;

@@ -93,8 +93,8 @@ impl Updater {
         lock: KeyLock,
         waited: &mut LockWait,
     ) -> Waited {
-        let parts = &self.0.parts;
-        let now = parts.env.clock.monotonic();
+        let node = &self.0.node;
+        let now = node.env.clock.monotonic();
         let end = *waited.since.get_or_insert(now) + self.lock_wait_max();
         waited.holder.take_if(|holder| holder.id != lock.id);
         let holder = waited.holder.get_or_insert(Holder {
@@ -112,9 +112,14 @@ impl Updater {
             held_for / 4
         };
         let pause = pause.clamp(PAUSE_MIN, PAUSE_MAX);
-        let pause = pause.mul_f64(0.5 + parts.env.rng.fraction());
-        let key_hash = keys.first().map_or(0, |key| parts.hasher.hash(key));
-        let unlocked = parts.replica.unlocks.next(key_hash);
+        let pause = pause.mul_f64(0.5 + node.env.rng.fraction());
+        let key_hash = keys.first().map_or(0, |key| node.hasher.hash(key));
+        let unlocked = async {
+            match node.replica() {
+                Some(replica) => replica.unlocks.next(key_hash).await,
+                None => std::future::pending().await,
+            }
+        };
         let is_woken = timeout(pause, unlocked).await.is_ok();
         let patience = if is_woken {
             INSPECT_AFTER
@@ -125,24 +130,24 @@ impl Updater {
             let inquiry = holder
                 .inquiry
                 .get_or_insert_with(|| self.0.inquiries.about(lock.id));
-            let until = now + parts.timeout;
+            let until = now + node.timeout;
             match self.inquire(lock, inquiry, held_for, until).await {
                 Status::Unknown => {}
                 Status::Leased { is_blocked } => {
-                    holder.alive_at = parts.env.clock.monotonic();
+                    holder.alive_at = node.env.clock.monotonic();
                     if is_blocked && now < end {
                         return Waited::HolderBlocked;
                     }
                 }
                 Status::Ended(writes) => {
                     if self.unlock_for(keys, lock.id, &writes).await {
-                        holder.alive_at = parts.env.clock.monotonic();
+                        holder.alive_at = node.env.clock.monotonic();
                     }
                 }
             }
         }
         // By the time at which the lock was seen: during a slow inquiry it may have been removed.
-        if now >= end.min(holder.alive_at + parts.timeout) {
+        if now >= end.min(holder.alive_at + node.timeout) {
             return Waited::TimedOut;
         }
         Waited::Retry
@@ -155,7 +160,7 @@ impl Updater {
 
     /// The longest wait for transactions that make progress.
     pub(in crate::node) fn lock_wait_max(&self) -> Duration {
-        self.0.parts.timeout * TIMEOUTS_WAITED_MAX
+        self.0.node.timeout * TIMEOUTS_WAITED_MAX
     }
 
     /// Unlocks a key if the transaction that has locked it is decided. If its coordinator seems to be gone, it is aborted
@@ -172,19 +177,18 @@ impl Updater {
     /// Renews the lease of this node's transaction for one timeout, without waiting for the result. `is_blocked`: it waits
     /// for a younger one.
     pub(in crate::node) fn renew_lease(&self, id: TransactionId, is_blocked: bool) {
-        let parts = &self.0.parts;
-        let now = parts.clock.read(parts.env.clock.wall()).millis();
-        let expires_at = Some(now.saturating_add(parts.timeout));
+        let node = &self.0.node;
+        let now = node.clock.read(node.env.clock.wall()).millis();
+        let expires_at = Some(now.saturating_add(node.timeout));
         let renewal = Change::Set(lease_value(id, is_blocked), expires_at);
         drop(self.submit(&lease_key(id), renewal));
     }
 
     fn is_locked_here(&self, key: &Bytes) -> bool {
-        let parts = &self.0.parts;
-        let key = self.0.proposer.hashed(key, &parts.view.borrow());
-        parts
-            .replica
-            .summary(key)
+        let node = &self.0.node;
+        let key = self.0.proposer.hashed(key, &node.view.borrow());
+        node.replica()
+            .and_then(|replica| replica.summary(key))
             .is_some_and(|held| held.kind == Kind::Locked)
     }
 
@@ -196,7 +200,7 @@ impl Updater {
         held_for: Duration,
         until: Instant,
     ) -> Status {
-        let clock = &self.0.parts.env.clock;
+        let clock = &self.0.node.env.clock;
         let asked_at = clock.monotonic();
         let Ok(mut latest) = timeout_at(until, inquiry.lock()).await else {
             return Status::Unknown;
@@ -220,7 +224,7 @@ impl Updater {
     /// `None`: the transaction has no lease, or it cannot be read.
     async fn read_lease(&self, id: TransactionId) -> Option<Status> {
         let pending = self.submit(&lease_key(id), Change::Read).ok()?;
-        let read = timeout(self.0.parts.timeout / 2, pending).await;
+        let read = timeout(self.0.node.timeout / 2, pending).await;
         let Ok(Ok(Ok(Reply::Seen(Some((value, ..)), _)))) = read else {
             return None;
         };
@@ -250,9 +254,9 @@ impl Updater {
 
     /// Whether a transaction is so old that it needs a lease.
     fn is_overdue(&self, lock: KeyLock) -> bool {
-        let parts = &self.0.parts;
-        let now = parts.clock.read(parts.env.clock.wall()).millis();
-        now > lock.begun.millis().saturating_add(parts.timeout / 2)
+        let node = &self.0.node;
+        let now = node.clock.read(node.env.clock.wall()).millis();
+        now > lock.begun.millis().saturating_add(node.timeout / 2)
     }
 
     /// Reads what a committed transaction has written. If its coordinator seems to be gone, all these keys are unlocked in the
@@ -262,7 +266,7 @@ impl Updater {
         let Ok(Ok(Reply::Seen(Some((decision, ..)), _))) = read.await else {
             return None;
         };
-        let tasks = &self.0.parts.env.tasks;
+        let tasks = &self.0.node.env.tasks;
         let decode = move || committed_writes(&decision, lock.id.number);
         let writes = tasks.offload(decode).await.ok()??;
         let status = Status::Ended(Arc::new(writes.iter().cloned().collect()));

@@ -14,7 +14,6 @@ mod budget;
 
 mod forward;
 mod holders;
-mod parts;
 pub(crate) mod proposer;
 mod reach;
 mod references;
@@ -33,7 +32,6 @@ use tokio::time::Instant;
 
 use self::attempt::{Attempt, CallOutcome, Judged, Results, applied, lost};
 pub(in crate::node) use self::holders::{INQUIRE_AFTER, LockWait, Waited};
-pub(crate) use self::parts::Parts;
 use self::proposer::BEGUN_BEHIND;
 use self::proposer::batch::{KEYS_TOGETHER_MAX, Tried};
 pub use self::proposer::large::UPDATED_BYTES_MAX;
@@ -45,7 +43,8 @@ use super::peers::hedging::late_after;
 use super::peers::ring_wait::wait_for_ring;
 use crate::command::{Change, Reply, StepReply};
 use crate::model::{Backoff, HlcTime, KeyLock, NodeTag, lock};
-use crate::node::replica::writer_after;
+use crate::node::clock::writer_after;
+use crate::node::context::NodeContext;
 use crate::protocol::{QuorumNotMet, UpdateId, Updated, Updates};
 use crate::wire::Refusal;
 
@@ -100,7 +99,7 @@ pub enum UpdateError {
 pub struct Updater(Arc<Inner>);
 
 struct Inner {
-    parts: Arc<Parts>,
+    node: Arc<NodeContext>,
     proposer: Proposer,
     keys: Mutex<HashMap<Bytes, VecDeque<Pending>>>,
     /// Keys whose updates are to be decided together.
@@ -126,12 +125,11 @@ type ReplyTo = oneshot::Sender<Result<Reply, UpdateError>>;
 pub type PendingUpdate = oneshot::Receiver<Result<Reply, UpdateError>>;
 
 impl Updater {
-    pub(crate) fn new(parts: Parts) -> Self {
-        let parts = Arc::new(parts);
+    pub(crate) fn new(node: Arc<NodeContext>) -> Self {
         Self(Arc::new(Inner {
-            proposer: Proposer::new(Arc::clone(&parts)),
-            last_change: LastChange::follow(parts.view.clone(), &parts.env),
-            parts,
+            proposer: Proposer::new(Arc::clone(&node)),
+            last_change: LastChange::follow(node.view.clone(), &node.env),
+            node,
             keys: Mutex::default(),
             fresh: Mutex::default(),
 
@@ -160,7 +158,7 @@ impl Updater {
         key: &Bytes,
         change: Change,
     ) -> Result<PendingUpdate, UpdateError> {
-        if change.wire_version() > self.0.parts.replica.oldest_peer() {
+        if change.wire_version() > self.0.node.versions.oldest() {
             // The home that decides could not read it.
             return Err(UpdateError::NotApplied(QuorumNotMet {
                 need: 1,
@@ -189,14 +187,14 @@ impl Updater {
 
     /// Checks that the writes of a key have an order.
     pub(crate) fn check_key(&self, key: &[u8]) -> Result<(), UpdateError> {
-        let kind = self.0.parts.service.merging.conflicts.kind_of(key);
+        let kind = self.0.node.merging.conflicts.kind_of(key);
         kind.map_or(Ok(()), |_| Err(UpdateError::Mergeable))
     }
 
     /// Starts to process the queue of a key.
     fn start(&self, key: Bytes) {
-        let (this, tasks) = (self.clone(), &self.0.parts.env.tasks);
-        let now = self.0.parts.env.clock.monotonic();
+        let (this, tasks) = (self.clone(), &self.0.node.env.tasks);
+        let now = self.0.node.env.clock.monotonic();
         if self.0.proposer.route(&key, now) != Route::Together || self.0.proposer.is_active(&key) {
             tasks.spawn(Box::pin(async move { this.work(key, None).await }));
             return;
@@ -219,7 +217,7 @@ impl Updater {
         if !rest.is_empty() {
             let this = self.clone();
             let decide = Box::pin(async move { this.decide_together().await });
-            self.0.parts.env.tasks.spawn(decide);
+            self.0.node.env.tasks.spawn(decide);
         }
         std::mem::replace(&mut *fresh, rest)
     }
@@ -286,7 +284,7 @@ impl Updater {
     /// Has the first home decide these updates, and then processes the rest of the queue in the same way.
     fn decide_alone(&self, key: Bytes, attempt: Attempt, reply_to: Vec<ReplyTo>) {
         let this = self.clone();
-        self.0.parts.env.tasks.spawn(Box::pin(async move {
+        self.0.node.env.tasks.spawn(Box::pin(async move {
             let lock = this.carry_out_and_deliver(&key, attempt, reply_to).await;
             this.work(key, lock).await;
         }));
@@ -307,7 +305,7 @@ impl Updater {
     fn go_on_unlocked(&self, key: Bytes, lock: KeyLock) {
         let this = self.clone();
         let work = Box::pin(async move { this.work(key, Some(lock)).await });
-        self.0.parts.env.tasks.spawn(work);
+        self.0.node.env.tasks.spawn(work);
     }
 
     /// Processes a key's queue until it is empty. `lock`: a transaction has locked the key.
@@ -417,7 +415,7 @@ impl Updater {
             proposed: Vec::new(),
             changes,
         };
-        self.attempt_of(key, updates, self.0.parts.env.clock.monotonic())
+        self.attempt_of(key, updates, self.0.node.env.clock.monotonic())
     }
 
     /// An attempt that began at this time to apply these updates.
@@ -441,12 +439,12 @@ impl Updater {
 
     /// Sends changes to one home after the other, until one has applied them.
     async fn carry_out(&self, key: &Bytes, mut attempt: Attempt) -> Result<Results, UpdateError> {
-        let parts = &self.0.parts;
+        let node = &self.0.node;
         let (mut tried, mut backoff, mut cut_off_at) = (Vec::new(), BACKOFF, None);
         let mut unanswered = Vec::new();
         loop {
-            let now = parts.env.clock.monotonic();
-            let deadline = attempt.started + attempt.time(parts.timeout);
+            let now = node.env.clock.monotonic();
+            let deadline = attempt.started + attempt.time(node.timeout);
             if now >= deadline {
                 return Err(attempt.last_error());
             }
@@ -460,7 +458,7 @@ impl Updater {
             }
             let home = match cut_off_at {
                 None if tried.is_empty() && attempt.updates.has_unrecorded_replies() => {
-                    Some(parts.self_tag)
+                    Some(node.self_tag)
                 }
                 None => self.first_home(key, &tried, attempt.is_own_first),
                 // No other home could reach a majority either.
@@ -474,10 +472,10 @@ impl Updater {
                 // All homes were tried. Meanwhile the membership may change, or a home may complete its sync.
                 tried.clear();
                 attempt.refused_for_good = 0;
-                wait_for_ring(&parts.view, (now + backoff.take()).min(deadline)).await;
+                wait_for_ring(&node.view, (now + backoff.take()).min(deadline)).await;
                 continue;
             };
-            let is_own = home == parts.self_tag;
+            let is_own = home == node.self_tag;
             // A script may take long.
             let is_patient = is_own || attempt.has_script();
             let end = if is_patient {
@@ -498,7 +496,7 @@ impl Updater {
                 let late = self.late_replies(std::mem::take(&mut unanswered));
                 outcome = late.await.unwrap_or(outcome);
             }
-            let value_bytes_max = parts.replica.value_bytes_max();
+            let value_bytes_max = node.value_bytes_max;
             match attempt.judge(outcome, value_bytes_max, || self.renewed()) {
                 Judged::Over(result) => return result,
                 Judged::SameAgain => _ = tried.pop(),
@@ -510,15 +508,15 @@ impl Updater {
     /// The first reachable home that was not tried yet. Homes that answered recently are preferred.
     /// `is_own_first`: this node comes first, if it is a home.
     fn first_home(&self, key: &Bytes, tried: &[NodeTag], is_own_first: bool) -> Option<NodeTag> {
-        let parts = &self.0.parts;
-        let view = Arc::clone(&parts.view.borrow());
-        let partition = view.params().partitions.of(parts.hasher.hash(key));
-        let now = parts.env.clock.monotonic();
-        let silent = parts.hedging.silent(now);
+        let node = &self.0.node;
+        let view = Arc::clone(&node.view.borrow());
+        let partition = view.params().partitions.of(node.hasher.hash(key));
+        let now = node.env.clock.monotonic();
+        let silent = node.hedging.silent(now);
         let avoided = self.avoided();
         let is_avoided = |home: NodeTag| {
             let is_late = avoided.get(&home).is_some_and(|until| *until > now);
-            match home == parts.self_tag {
+            match home == node.self_tag {
                 // The others avoid it for as long.
                 true => !self.0.proposer.is_willing(now),
                 false => is_late || silent.contains(&home),
@@ -526,17 +524,17 @@ impl Updater {
         };
         // Updates that were sent to a home that is down may have been applied, for all that is known afterwards.
         let is_absent = |home: NodeTag| {
-            silent.contains(&home) && parts.hedging.is_absent(home, now, parts.timeout)
+            silent.contains(&home) && node.hedging.is_absent(home, now, node.timeout)
         };
         let can_be_asked = |&&home: &&NodeTag| {
             (tried.is_empty() || !is_absent(home))
                 && !tried.contains(&home)
-                && may_propose(parts, &view, home)
+                && may_propose(node, &view, home)
         };
         let homes = view.homes(partition).iter();
         let mut homes: Vec<NodeTag> = homes.filter(can_be_asked).copied().collect();
         // The sort is stable: otherwise the order of the preference list is kept.
-        homes.sort_by_key(|&home| (is_own_first && home != parts.self_tag, is_avoided(home)));
+        homes.sort_by_key(|&home| (is_own_first && home != node.self_tag, is_avoided(home)));
         homes.first().copied()
     }
 
@@ -547,21 +545,21 @@ impl Updater {
 
     /// How many homes of a key can be reached, and how many an update needs.
     pub(crate) fn reach(&self, key: &Bytes) -> QuorumNotMet {
-        let parts = &self.0.parts;
-        reach(&parts.view.borrow(), parts.hasher.hash(key), parts.self_tag)
+        let node = &self.0.node;
+        reach(&node.view.borrow(), node.hasher.hash(key), node.self_tag)
     }
 
     /// Until when to wait for a home before the next one is tried. Large values get more time.
     fn patience(&self, home: NodeTag, now: Instant, attempt: &Attempt) -> Instant {
-        let slow = self.0.parts.hedging.slow_after([home].into_iter());
+        let slow = self.0.node.hedging.slow_after([home].into_iter());
         // A home that is silent is given up earlier. One that is only busy would compete with the next one.
-        let least = PATIENCE_MIN.min(self.0.parts.timeout / 5);
+        let least = PATIENCE_MIN.min(self.0.node.timeout / 5);
         now + attempt.time(least.max(PATIENCE * late_after(slow)))
     }
 
     /// Prefers other homes for a while, if this one has failed. `end`: until when it had to reply.
     fn avoid(&self, home: NodeTag, outcome: &CallOutcome, end: Instant) {
-        let now = self.0.parts.env.clock.monotonic();
+        let now = self.0.node.env.clock.monotonic();
         if let Some(time) = Attempt::avoided_for(outcome, now >= end) {
             self.avoided().insert(home, now + time);
         }
@@ -579,25 +577,25 @@ impl Updater {
 
     /// The deadline of an attempt by the hybrid clock, which may have jumped to that of a faster node since it began.
     fn until(&self, attempt: &Attempt) -> HlcTime {
-        let parts = &self.0.parts;
-        let now = parts.env.clock.now();
-        let deadline = attempt.started + attempt.time(parts.timeout);
+        let node = &self.0.node;
+        let now = node.env.clock.now();
+        let deadline = attempt.started + attempt.time(node.timeout);
         let left = deadline.saturating_duration_since(now.monotonic);
-        HlcTime::from_millis(parts.clock.read(now.wall).millis().saturating_add(left))
+        HlcTime::from_millis(node.clock.read(now.wall).millis().saturating_add(left))
     }
 
     /// The ID and the start time of updates of a key.
     fn begin(&self, key: &[u8]) -> (UpdateId, HlcTime) {
-        let parts = &self.0.parts;
+        let node = &self.0.node;
         let mut before = self.begun();
-        let now = parts.clock.tick(parts.env.clock.wall());
+        let now = node.clock.tick(node.env.clock.wall());
         // In wire version 12, nothing is known of updates that began before the last plain write. Nor is it after a flush.
-        let behind = if parts.replica.is_ordered() {
+        let behind = if node.versions.is_ordered() {
             BEGUN_BEHIND
         } else {
             0
         };
-        let flushed = parts.replica.flush_of(key).unwrap_or_default().hlc;
+        let flushed = node.flushes.of(key).unwrap_or_default().hlc;
         let earliest = now
             .0
             .saturating_sub(behind)
@@ -605,7 +603,7 @@ impl Updater {
         let begun = before.begin_at(now.min(HlcTime(earliest)));
         let id = UpdateId {
             // Under one coordinator ID, start times never decrease as sequence numbers grow.
-            coordinator: writer_after(parts.writer, before.clock_drops),
+            coordinator: writer_after(node.writer, before.clock_drops),
             sequence: self.0.sequence.fetch_add(1, Ordering::Relaxed),
         };
         (id, begun)
@@ -613,16 +611,16 @@ impl Updater {
 
     /// A new start time, later than everything this node has seen, for updates that were refused as too old.
     fn renewed(&self) -> HlcTime {
-        let parts = &self.0.parts;
+        let node = &self.0.node;
         let mut before = self.begun();
-        before.begin_at(parts.clock.tick(parts.env.clock.wall()))
+        before.begin_at(node.clock.tick(node.env.clock.wall()))
     }
 
     /// The latest start time. It is forgotten when the clock is reset.
     fn begun(&self) -> MutexGuard<'_, Begun> {
         // std Mutex: never held across an await.
         let mut begun = lock(&self.0.begun);
-        let clock_drops = self.0.parts.replica.clock_drops();
+        let clock_drops = self.0.node.clock.resets();
         if begun.clock_drops != clock_drops {
             *begun = Begun {
                 clock_drops,

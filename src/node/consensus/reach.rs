@@ -10,9 +10,9 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::parts::Parts;
 use crate::env::Env;
 use crate::model::{NodeTag, lock, majority};
+use crate::node::context::NodeContext;
 use crate::protocol::QuorumNotMet;
 use crate::ring::View;
 
@@ -63,21 +63,21 @@ pub(super) fn reach(view: &View, key_hash: u64, self_tag: NodeTag) -> QuorumNotM
 }
 
 /// Whether another home comes before this node when nodes choose which one applies the updates of a key.
-pub(super) fn is_preferred_elsewhere(parts: &Parts, key_hash: u64) -> bool {
-    let view = Arc::clone(&parts.view.borrow());
-    let now = parts.env.clock.monotonic();
-    let silent = parts.hedging.silent(now);
+pub(super) fn is_preferred_elsewhere(node: &NodeContext, key_hash: u64) -> bool {
+    let view = Arc::clone(&node.view.borrow());
+    let now = node.env.clock.monotonic();
+    let silent = node.hedging.silent(now);
     let homes = view.homes(view.params().partitions.of(key_hash)).iter();
-    let mut before = homes.take_while(|home| **home != parts.self_tag);
-    before.any(|&home| may_propose(parts, &view, home) && !silent.contains(&home))
+    let mut before = homes.take_while(|home| **home != node.self_tag);
+    before.any(|&home| may_propose(node, &view, home) && !silent.contains(&home))
 }
 
 /// Whether this node would send updates to a home.
 ///
 /// Nodes learn from gossip that a home stops or is back, but some hundred milliseconds apart. Two homes would
 /// propose meanwhile, and preempt each other. So a home refuses updates at these times, and all nodes learn it at once.
-pub(super) fn may_propose(parts: &Parts, view: &View, home: NodeTag) -> bool {
-    home == parts.self_tag || view.member(home).is_some_and(|member| member.reachable)
+pub(super) fn may_propose(node: &NodeContext, view: &View, home: NodeTag) -> bool {
+    home == node.self_tag || view.member(home).is_some_and(|member| member.reachable)
 }
 
 fn votes_needed(homes: usize) -> u8 {

@@ -7,11 +7,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep};
 
-use super::parts::Parts;
 use super::{UpdateError, Updater};
 use crate::command::{Change, Reply, State, Step};
 use crate::model::{HashedKey, KeyLock, LARGE_COLLECTION_BYTES, Record, Version};
 use crate::net::LARGE_BYTES;
+use crate::node::context::NodeContext;
 
 impl Updater {
     /// The step that locks a key whose value is needed. Its reply is for [`Self::state_of`].
@@ -73,7 +73,7 @@ impl Updater {
                 }
             };
         }
-        let is_kept = self.0.parts.replica.is_ordered();
+        let is_kept = self.0.node.versions.is_ordered();
         Ok(State::of_reply(&reply, None).map(|state| state.keeping_content(is_kept)))
     }
 
@@ -81,19 +81,20 @@ impl Updater {
     /// would have to copy a long value.
     #[must_use]
     pub fn own_state(&self, key: &Bytes) -> Option<State> {
-        let parts = &self.0.parts;
-        let key = hashed(parts, key);
-        if !parts
+        let node = &self.0.node;
+        let key = hashed(node, key);
+        if !node
             .view
             .borrow()
             .homes(key.partition)
-            .contains(&parts.self_tag)
+            .contains(&node.self_tag)
         {
             return None;
         }
-        let record = match parts.replica.collection(key) {
+        let record = match node.replica().and_then(|replica| replica.collection(key)) {
             Some(shared) => Some(shared),
-            None => parts.replica.read(key, |held| {
+            None if node.service.is_none() => None,
+            None => node.replica()?.read(key, |held| {
                 let is_short = held.is_none_or(|held| held.value_bytes() < LARGE_BYTES);
                 is_short.then(|| held.map(|held| held.to_record()))
             })?,
@@ -102,48 +103,48 @@ impl Updater {
     }
 
     fn has_large_copy(&self, key: &Bytes) -> bool {
-        self.0.parts.replica.is_ordered()
+        self.0.node.versions.is_ordered()
             && self.0.proposer.held_bytes(key) >= LARGE_COLLECTION_BYTES
     }
 
     /// This node's record of a key, if it has this content version. A copy that is behind gets a moment to catch up: the
     /// majority that has accepted the last write need not include it.
     async fn own_copy(&self, key: &Bytes, version: Option<Version>) -> Option<Record> {
-        let parts = &self.0.parts;
-        let own = hashed(parts, key);
-        let mut held = parts.replica.summary(own)?;
+        let node = &self.0.node;
+        let own = hashed(node, key);
+        let mut held = node.replica()?.summary(own)?;
         for _ in 0..PAUSES_MAX {
             if held.stamp.content() >= version {
                 break;
             }
             sleep(PAUSE).await;
-            held = parts.replica.summary(own)?;
+            held = node.replica()?.summary(own)?;
         }
         if held.stamp.content() != version {
             return None;
         }
-        if let Some(shared) = parts.replica.collection(own) {
+        if let Some(shared) = node.replica()?.collection(own) {
             return Some(shared);
         }
-        let (shared, key) = (Arc::clone(parts), key.clone());
+        let (shared, key) = (Arc::clone(node), key.clone());
         let copy = move || {
             let key = hashed(&shared, &key);
-            shared.replica.read(key, |held| Some(held?.to_record()))
+            shared.replica()?.read(key, |held| Some(held?.to_record()))
         };
         if held.value_bytes < Some(LARGE_BYTES as u64) {
             copy()
         } else {
-            parts.env.tasks.offload(copy).await.ok()?
+            node.env.tasks.offload(copy).await.ok()?
         }
     }
 }
 
-fn hashed<'a>(parts: &Parts, key: &'a [u8]) -> HashedKey<'a> {
-    let hash = parts.hasher.hash(key);
+fn hashed<'a>(node: &NodeContext, key: &'a [u8]) -> HashedKey<'a> {
+    let hash = node.hasher.hash(key);
     HashedKey {
         bytes: key,
         hash,
-        partition: parts.view.borrow().params().partitions.of(hash),
+        partition: node.view.borrow().params().partitions.of(hash),
     }
 }
 

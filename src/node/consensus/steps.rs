@@ -35,12 +35,12 @@ impl Updater {
         id: TransactionId,
         writes: &[(Bytes, Write)],
     ) -> Unlocked {
-        let (parts, mut unlocked) = (&self.0.parts, Unlocked::All);
+        let (node, mut unlocked) = (&self.0.node, Unlocked::All);
         for round in writes.chunks(KEYS_TOGETHER_MAX) {
             let steps = round
                 .iter()
                 .map(|(key, write)| (key.clone(), Step::Unlock(id, write.clone())));
-            let until = parts.env.clock.monotonic() + parts.timeout;
+            let until = node.env.clock.monotonic() + node.timeout;
             let replies = self.steps(steps.collect(), until).await;
             if replies.iter().all(Result::is_err) {
                 // This node is probably cut off, and each further round would take a timeout.
@@ -59,10 +59,10 @@ impl Updater {
 
     /// Whether this node is the first home of a key, which usually proposes its steps.
     pub(in crate::node) fn is_first_home(&self, key: &[u8]) -> bool {
-        let parts = &self.0.parts;
-        let view = parts.view.borrow();
-        let partition = view.params().partitions.of(parts.hasher.hash(key));
-        view.homes(partition).first() == Some(&parts.self_tag)
+        let node = &self.0.node;
+        let view = node.view.borrow();
+        let partition = view.params().partitions.of(node.hasher.hash(key));
+        view.homes(partition).first() == Some(&node.self_tag)
     }
 
     /// Carries out steps, each on a key of its own, all at the same time. Returns the replies in the same order.
@@ -71,7 +71,7 @@ impl Updater {
         steps: Vec<(Bytes, Step)>,
         until: Instant,
     ) -> Vec<Stepped> {
-        let now = self.0.parts.env.clock.monotonic();
+        let now = self.0.node.env.clock.monotonic();
         // Without a reply, the node is stopping.
         let mut results = vec![Err(UpdateError::Uncertain); steps.len()];
         let (mut batch, mut places, mut aside) = (Vec::new(), Vec::new(), Vec::new());
@@ -118,7 +118,7 @@ impl Updater {
     fn step_aside(&self, key: Bytes, step: Step, until: Instant) -> oneshot::Receiver<Stepped> {
         let (reply_to, reply) = oneshot::channel();
         let this = self.clone();
-        self.0.parts.env.tasks.spawn(Box::pin(async move {
+        self.0.node.env.tasks.spawn(Box::pin(async move {
             let _gone = reply_to.send(this.step(key, step, until).await);
         }));
         reply
@@ -126,7 +126,7 @@ impl Updater {
 
     /// Carries out a step. While its result is unknown, it is repeated, which does no harm.
     pub(crate) async fn step(&self, key: Bytes, step: Step, until: Instant) -> Stepped {
-        let env = &self.0.parts.env;
+        let env = &self.0.node.env;
         let mut backoff = BACKOFF;
         loop {
             let attempt = self.step_attempt(&key, step.clone());

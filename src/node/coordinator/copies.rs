@@ -19,7 +19,7 @@ impl Coordinator {
             return;
         }
         let may_have_missed = |request: &&Request| {
-            let homes = view.homes(self.0.hashed(view, &request.key).partition);
+            let homes = view.homes(self.0.node.hashed(view, &request.key).partition);
             let missing = homes.iter().filter(|home| !owed.holders(**home).is_empty());
             missing.count() >= majority(homes.len())
         };
@@ -47,7 +47,7 @@ impl Coordinator {
         write: &Request,
         is_required: bool,
     ) -> Result<bool, RequestError> {
-        let mut retries = Retries::new(&self.0);
+        let mut retries = Retries::new(&self.0.node);
         let copy = loop {
             let (reads, mut ran) = (vec![read(write, Action::Get)], Ran::new(1));
             Batch::run(&self.0, reads.clone(), Mode::Copying, usize::MAX, &mut ran).await;
@@ -80,7 +80,7 @@ impl Coordinator {
     }
 
     fn too_few_copies(&self, write: &Request) -> RequestError {
-        let quorum = self.0.config.quorum;
+        let quorum = self.0.node.quorum;
         RequestError::Write(QuorumNotMet {
             need: write.level.write(quorum, 0).count,
             got: quorum.n() / 2 + 1,

@@ -12,7 +12,7 @@ use crate::model::{
     Body, Database, Expiry, HashedKey, Kind, LargeCollection, Millis, Record, RecordRef, Summary,
     Version,
 };
-use crate::node::replica::Written;
+use crate::node::replica::{Replica, Written};
 use crate::ring::View;
 use crate::store::{ExpiryChange, PrefetchedHashes};
 use crate::wire::Refusal;
@@ -21,6 +21,7 @@ use crate::wire::Refusal;
 #[derive(Debug)]
 pub struct Local<'a> {
     inner: &'a Inner,
+    replica: &'a Replica,
     view: Arc<View>,
     wall: Millis,
     database: Database,
@@ -43,16 +44,12 @@ impl<'a> From<&'a [u8]> for LocalKey<'a> {
 
 impl<'a> Local<'a> {
     pub(super) fn new(inner: &'a Inner) -> Option<Self> {
-        let view = Arc::clone(&inner.view.borrow());
-        // With one copy all consistency levels are the same.
-        let is_alone = inner.config.quorum.n() == 1
-            && inner.service.merging.conflicts.keyspaces.is_empty()
-            && matches!(view.members(), [member] if member.tag == inner.self_tag)
-            && !view.waits_for_ring();
-        is_alone.then(|| Self {
+        let view = Arc::clone(&inner.node.view.borrow());
+        Some(Self {
             inner,
+            replica: &inner.node.alone_in(&view)?.replica,
             view,
-            wall: inner.env.clock.wall(),
+            wall: inner.node.env.clock.wall(),
             database: Database::default(),
         })
     }
@@ -65,7 +62,7 @@ impl<'a> Local<'a> {
     /// Whether a command of so many bytes must take the usual path, which slows writes near the memory limit.
     #[must_use]
     pub fn is_slowed(&self, bytes: usize) -> bool {
-        Admission::is_slowed(bytes, &self.inner.replica)
+        Admission::is_slowed(bytes, self.replica)
     }
 
     /// See [`Store::prefetch`](crate::store::Store::prefetch).
@@ -74,11 +71,11 @@ impl<'a> Local<'a> {
     #[expect(single_use_lifetimes, reason = "it cannot be elided in `impl Trait`")]
     pub fn prefetch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> PrefetchedHashes {
         let keys = keys.map(|key| self.database.key(key));
-        self.inner.replica.prefetch(keys)
+        self.replica.prefetch(keys)
     }
 
     fn hashed<'k>(&self, bytes: &'k [u8], known: Option<u64>) -> HashedKey<'k> {
-        let hasher = &self.inner.hasher;
+        let hasher = &self.inner.node.hasher;
         debug_assert!(known.is_none_or(|hash| hash == hasher.hash(bytes)));
         let hash = known.unwrap_or_else(|| hasher.hash(bytes));
         HashedKey {
@@ -93,7 +90,7 @@ impl<'a> Local<'a> {
         let bytes = self.database.key(key.name);
         let key = self.hashed(&bytes, key.hash);
         let now = self.now();
-        self.inner.replica.read(key, |record| {
+        self.replica.read(key, |record| {
             let live = record.filter(|record| !record.is_expired(now));
             read(live.and_then(|record| Some((record.value?, record.kind))))
         })
@@ -103,8 +100,8 @@ impl<'a> Local<'a> {
     #[must_use]
     pub fn collection(&self, key: &[u8]) -> Option<LargeCollection> {
         let key = self.database.key(key);
-        let key = self.inner.hashed(&self.view, &key);
-        let record = self.inner.replica.collection(key)?;
+        let key = self.inner.node.hashed(&self.view, &key);
+        let record = self.replica.collection(key)?;
         match record.body {
             Body::Large(large) if record.expiry.at.is_none_or(|at| at > self.now()) => Some(*large),
             _ => None,
@@ -115,15 +112,15 @@ impl<'a> Local<'a> {
     #[must_use]
     pub fn summary(&self, key: &[u8]) -> Option<Summary> {
         let key = self.database.key(key);
-        let key = self.inner.hashed(&self.view, &key);
-        let (summary, _floor) = self.inner.replica.summary_with_floor(key);
+        let key = self.inner.node.hashed(&self.view, &key);
+        let (summary, _floor) = self.replica.summary_with_floor(key);
         summary.filter(|summary| summary.is_live(self.now()))
     }
 
     /// Whether a transaction has locked some key lately.
     #[must_use]
     pub fn may_have_locks(&self) -> bool {
-        self.inner.replica.may_have_locks()
+        self.replica.may_have_locks()
     }
 
     /// Writes a value, or deletes it (`None`). Returns whether there was a live value. `None`: it `may_wait`, and has to for a
@@ -138,7 +135,7 @@ impl<'a> Local<'a> {
         let bytes = self.database.key(key.name);
         let key = self.hashed(&bytes, key.hash);
         let is_live = |held: Summary| held.is_live(self.now());
-        if value.is_none() && !self.inner.replica.summary(key).is_some_and(is_live) {
+        if value.is_none() && !self.replica.summary(key).is_some_and(is_live) {
             // No other copy needs a tombstone, and `WATCH` would take one for a change.
             return Ok(Some(false));
         }
@@ -155,7 +152,7 @@ impl<'a> Local<'a> {
                 kind: Kind::String,
                 covers: false,
             };
-            let replica = &self.inner.replica;
+            let replica = self.replica;
             let written = if may_wait {
                 replica.write_once(key, record, None, self.wall)
             } else {
@@ -175,8 +172,8 @@ impl<'a> Local<'a> {
     /// Updates a key and returns the reply. `None`: it may take long, and nothing was done.
     pub fn update(&self, key: &[u8], update: &Update) -> Option<Result<Reply, Refusal>> {
         let key = self.database.key(key);
-        let key = self.inner.hashed(&self.view, &key);
-        let replica = &self.inner.replica;
+        let key = self.inner.node.hashed(&self.view, &key);
+        let replica = self.replica;
         loop {
             let read = || {
                 replica.read(key, |record| {
@@ -199,7 +196,7 @@ impl<'a> Local<'a> {
             let context = Context {
                 now: self.now(),
                 database: self.database,
-                value_bytes_max: replica.result_bytes_max(),
+                value_bytes_max: self.inner.node.result_bytes_max(),
                 seed: self.random(),
                 limit: &Limit::at_once(),
             };
@@ -232,7 +229,7 @@ impl<'a> Local<'a> {
         let stamp = held.map(Record::stamp);
         self.pass(stamp.unwrap_or_default().newest())?;
         let record = state.record(self.stamp());
-        let replica = &self.inner.replica;
+        let replica = self.replica;
         replica.replace(key, stamp, &record, self.wall)
     }
 
@@ -243,13 +240,13 @@ impl<'a> Local<'a> {
         at: Option<Millis>,
     ) -> Result<(Option<Summary>, Option<Millis>), Refusal> {
         let key = self.database.key(key);
-        let key = self.inner.hashed(&self.view, &key);
+        let key = self.inner.node.hashed(&self.view, &key);
         loop {
             let expiry = Expiry {
                 version: self.stamp(),
                 at,
             };
-            match self.inner.replica.change_expiry(key, expiry, self.wall)? {
+            match self.replica.change_expiry(key, expiry, self.wall)? {
                 ExpiryChange::Done {
                     now_held,
                     expired_at_before,
@@ -264,23 +261,24 @@ impl<'a> Local<'a> {
     /// The seed for a command that needs random numbers. It changes with each write, and each millisecond.
     #[must_use]
     pub fn random(&self) -> u64 {
-        self.inner.clock.read(self.wall).0
+        self.inner.node.clock.read(self.wall).0
     }
 
     fn stamp(&self) -> Version {
         Version {
-            hlc: self.inner.clock.tick(self.wall),
-            node: self.inner.replica.writer(self.inner.writer),
+            hlc: self.inner.node.clock.tick(self.wall),
+            node: self.inner.node.clock.writer(self.inner.node.writer),
         }
     }
 
     fn now(&self) -> Millis {
-        self.inner.clock.read(self.wall).millis()
+        self.inner.node.clock.read(self.wall).millis()
     }
 
     fn pass(&self, version: Version) -> Result<(), Refusal> {
-        let clock = &self.inner.clock;
+        let clock = &self.inner.node.clock;
         clock
+            .hlc
             .observe(version.hlc, self.wall)
             .map_err(|_drift| Refusal::ClockDrift)
     }

@@ -62,7 +62,7 @@ impl Coordinator {
                 class => class,
             };
             Access {
-                key_hash: self.0.hasher.hash(&request.key),
+                key_hash: self.0.node.hasher.hash(&request.key),
                 class,
                 kind: WriteKind::of(&request.action),
             }

@@ -43,7 +43,7 @@ struct Submitted {
 impl Coordinator {
     /// Runs requests that are not atomic updates. Reads of large values are deferred.
     pub(super) async fn run_plain(&self, requests: Vec<Request>, room: usize, ran: &mut Ran) {
-        let begun = self.0.env.clock.monotonic();
+        let begun = self.0.node.env.clock.monotonic();
         if requests.iter().any(depends_on_value) {
             // Boxed: its state is larger than that of a batch.
             return Box::pin(self.run_with_deletes(requests, room, ran, begun)).await;
@@ -81,7 +81,7 @@ impl Coordinator {
         let admitted = self
             .0
             .admission
-            .admit_small(count, 0, self.0.config.timeout)
+            .admit_small(count, 0, self.0.node.timeout)
             .await;
         if admitted.is_err() {
             ran.prevented.drain(..count);
@@ -130,7 +130,7 @@ impl Coordinator {
 
     async fn run_as_updates(&self, ran: &mut Ran, begun: Instant) -> Remainder {
         let (view, mut left, mut updates) = (self.view(), Remainder::default(), Vec::new());
-        let is_all_well = view.is_whole() && self.0.hedging.silent(begun).is_empty();
+        let is_all_well = view.is_whole() && self.0.node.hedging.silent(begun).is_empty();
         for (place, next) in std::mem::take(&mut ran.prevented) {
             match next {
                 FollowUp::Update(request, _)
@@ -244,12 +244,14 @@ impl Coordinator {
 
     fn submit_plain(&self, update: &AsUpdate, may_give_up: bool) -> Submitted {
         let AsUpdate { request, tried, .. } = update;
-        let may_give_up =
-            may_give_up && request.level != Level::Linearizable && self.0.replica.is_ordered();
+        let may_give_up = may_give_up
+            && request.level != Level::Linearizable
+            && self.0.node.versions.is_ordered();
         let until = may_give_up.then(|| {
-            let (now, patience) = (self.0.env.clock.now(), self.patience(request));
+            let (now, patience) = (self.0.node.env.clock.now(), self.patience(request));
             let end = self
                 .0
+                .node
                 .clock
                 .read(now.wall)
                 .millis()
@@ -257,7 +259,7 @@ impl Coordinator {
             (now.monotonic + patience, HlcTime::from_millis(end))
         });
         let mut change = self.change_of(request);
-        if !is_read(request) && self.0.replica.is_ordered() {
+        if !is_read(request) && self.0.node.versions.is_ordered() {
             let (tried, until) = (*tried, until.map(|(_, until)| until));
             change = Change::Plain(Box::new(PlainWrite {
                 change,
@@ -277,7 +279,7 @@ impl Coordinator {
         update: &AsUpdate,
         mut submitted: Submitted,
     ) -> Option<Result<Reply, UpdateError>> {
-        let (request, clock) = (&update.request, &self.0.env.clock);
+        let (request, clock) = (&update.request, &self.0.node.env.clock);
         loop {
             let may_give_up = submitted.until.is_some();
             match self.wait_for_majority(update, submitted).await? {
@@ -286,14 +288,14 @@ impl Coordinator {
                 // It changes nothing, so it can be repeated.
                 Err(UpdateError::Uncertain | UpdateError::AnswerLost)
                     if is_read(request)
-                        && clock.monotonic() < update.begun + self.0.config.timeout =>
+                        && clock.monotonic() < update.begun + self.0.node.timeout =>
                 {
                     sleep(CHECK_EVERY).await;
                 }
                 // The acknowledgement of a `SET` is lost.
                 Err(UpdateError::Uncertain | UpdateError::AnswerLost)
                     if update.tried.is_some()
-                        && clock.monotonic() < update.begun + self.0.config.timeout =>
+                        && clock.monotonic() < update.begun + self.0.node.timeout =>
                 {
                     self.0.stats.split_writes.fetch_add(1, Ordering::Relaxed);
                     sleep(CHECK_EVERY).await;
@@ -325,17 +327,19 @@ impl Coordinator {
             return Some(reply.await.unwrap_or(Err(UpdateError::Uncertain)));
         };
         let deadline =
-            update.begun + time_budget(self.0.config.timeout, update.request.action.bytes());
-        let mut before = self.0.env.clock.monotonic();
+            update.begun + time_budget(self.0.node.timeout, update.request.action.bytes());
+        let mut before = self.0.node.env.clock.monotonic();
         loop {
             if let Ok(replied) = timeout_at(next, &mut reply).await {
                 return Some(replied.unwrap_or(Err(UpdateError::Uncertain)));
             }
-            let now = self.0.env.clock.now();
+            let now = self.0.node.env.clock.now();
             let presence = Presence::of(&self.0, &self.view(), &update.request);
             // If this node itself has stalled, replies may be waiting in its socket.
             if !presence.has_voters() && now.monotonic < next.max(before) + CHECK_EVERY {
-                if presence.has_sloppy_quorum() && self.0.clock.observe(until, now.wall).is_ok() {
+                if presence.has_sloppy_quorum()
+                    && self.0.node.clock.hlc.observe(until, now.wall).is_ok()
+                {
                     return None;
                 }
                 if now.monotonic >= deadline {
@@ -355,7 +359,7 @@ impl Coordinator {
 
     /// How long an update is tried at least.
     fn patience(&self, request: &Request) -> Duration {
-        time_budget(absent_after(self.0.config.timeout), request.action.bytes())
+        time_budget(absent_after(self.0.node.timeout), request.action.bytes())
     }
 
     /// The error of a request whose update has failed. `before`: what its batch has returned.
@@ -418,7 +422,7 @@ impl Coordinator {
     pub(super) fn change_of(&self, request: &Request) -> Change {
         if matches!(request.action, Action::Get) {
             self.0.updater.read_change(&request.key)
-        } else if matches!(request.action, Action::Summary) && self.0.replica.is_ordered() {
+        } else if matches!(request.action, Action::Summary) && self.0.node.versions.is_ordered() {
             Change::ReadUpTo(0, None)
         } else {
             change(request.action.clone()).0
@@ -436,7 +440,7 @@ impl Coordinator {
     }
 
     async fn omitted_value(&self, key: &Bytes, reply: Reply) -> Outcome {
-        let until = self.0.env.clock.monotonic() + self.0.config.timeout;
+        let until = self.0.node.env.clock.monotonic() + self.0.node.timeout;
         let Ok(Some(state)) = self.0.updater.state_of(key, reply, None, until).await else {
             return Outcome::Failed(RequestError::Contended);
         };

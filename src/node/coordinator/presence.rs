@@ -21,22 +21,26 @@ pub(super) struct Presence {
 impl Presence {
     pub(super) fn of(shared: &Inner, view: &View, request: &Request) -> Self {
         let (partition, now) = (
-            shared.hashed(view, &request.key).partition,
-            shared.env.clock.now(),
+            shared.node.hashed(view, &request.key).partition,
+            shared.node.env.clock.now(),
         );
         let answers = |node: &NodeTag| {
-            *node == shared.self_tag
+            *node == shared.node.self_tag
                 || (view.member(*node).is_some_and(|member| member.reachable)
                     && !shared
+                        .node
                         .hedging
-                        .is_absent(*node, now.monotonic, shared.config.timeout))
+                        .is_absent(*node, now.monotonic, shared.node.timeout))
         };
         let votes = |node: &NodeTag| {
-            if *node != shared.self_tag {
-                return answers(node) && !shared.hedging.is_syncing(*node, now.monotonic);
+            if *node != shared.node.self_tag {
+                return answers(node) && !shared.node.hedging.is_syncing(*node, now.monotonic);
             }
             let is_other = view.is_other(partition, *node);
-            shared.replica.votes(partition, Voting { now, is_other })
+            shared
+                .node
+                .replica()
+                .is_some_and(|replica| replica.votes(partition, Voting { now, is_other }))
         };
         let homes = view.homes(partition);
         let fewest = |is_so: &dyn Fn(&NodeTag) -> bool| {

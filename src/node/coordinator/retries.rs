@@ -13,27 +13,27 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use super::Inner;
 use crate::model::Backoff;
+use crate::node::context::NodeContext;
 use crate::node::peers::ring_wait::wait_for_ring;
 
 /// The retries of one request or batch, until its deadline.
 pub(super) struct Retries<'a> {
-    inner: &'a Inner,
+    node: &'a NodeContext,
     deadline: Instant,
     backoff: Backoff,
 }
 
 impl<'a> Retries<'a> {
     /// From now on, with the timeout of a request.
-    pub(super) fn new(inner: &'a Inner) -> Self {
-        Self::within(inner, inner.env.clock.monotonic(), inner.config.timeout)
+    pub(super) fn new(node: &'a NodeContext) -> Self {
+        Self::within(node, node.env.clock.monotonic(), node.timeout)
     }
 
     /// From `now` on, with this timeout.
-    pub(super) fn within(inner: &'a Inner, now: Instant, timeout: Duration) -> Self {
+    pub(super) fn within(node: &'a NodeContext, now: Instant, timeout: Duration) -> Self {
         Self {
-            inner,
+            node,
             deadline: now + timeout,
             backoff: BACKOFF,
         }
@@ -47,27 +47,27 @@ impl<'a> Retries<'a> {
     /// Waits before the next attempt. Returns `false` if there should be none: too few homes have been connected for
     /// too long, or there is no time left. Call it after an attempt that lacked connected homes.
     pub(super) async fn wait(&mut self) -> bool {
-        let now = self.inner.env.clock.monotonic();
-        let is_news = self.inner.hedging.on_unreachable(self.inner.self_tag, now);
+        let now = self.node.env.clock.monotonic();
+        let is_news = self.node.hedging.on_unreachable(self.node.self_tag, now);
         is_news && self.pause().await
     }
 
     /// Like [`Self::pause`], after an attempt in the ring of this version. Mostly this node gets to know the next ring before
     /// the refusals of its homes arrive. Then there is nothing to wait for.
     pub(super) async fn pause_in(&mut self, ring: u64) -> bool {
-        if self.inner.view.borrow().version() != ring {
-            return self.inner.env.clock.monotonic() < self.deadline;
+        if self.node.view.borrow().version() != ring {
+            return self.node.env.clock.monotonic() < self.deadline;
         }
         self.pause().await
     }
 
     /// Waits before the next attempt. Returns `false` if there is no time left.
     pub(super) async fn pause(&mut self) -> bool {
-        let now = self.inner.env.clock.monotonic();
+        let now = self.node.env.clock.monotonic();
         if now + self.backoff.after(0) >= self.deadline {
             return false;
         }
-        wait_for_ring(&self.inner.view, now + self.backoff.take()).await;
+        wait_for_ring(&self.node.view, now + self.backoff.take()).await;
         true
     }
 }

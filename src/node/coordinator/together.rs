@@ -38,7 +38,7 @@ impl Coordinator {
             self.work(together)
         };
         self.0.transactions.check_read(held)?;
-        let (admission, timeout) = (&self.0.admission, self.0.config.timeout);
+        let (admission, timeout) = (&self.0.admission, self.0.node.timeout);
         self.0.wait_for_memory(work.bytes).await;
         let small = admission.admit_small_updates(turns(uses), work.bytes, timeout);
         let Ok(_small) = small.await else {
@@ -63,7 +63,7 @@ impl Coordinator {
         let admitted =
             self.0
                 .admission
-                .admit_small_updates(turns(keys.len()), 0, self.0.config.timeout);
+                .admit_small_updates(turns(keys.len()), 0, self.0.node.timeout);
         let Ok(_admitted) = admitted.await else {
             return Err(RequestError::Overloaded);
         };
@@ -157,7 +157,7 @@ impl Coordinator {
             self.0.channels.key_events().note(event, &key);
         }
         let messages = std::mem::take(&mut lock(&work.notes).messages);
-        let now = self.0.env.clock.monotonic();
+        let now = self.0.node.env.clock.monotonic();
         for message in &messages {
             self.0
                 .channels
@@ -165,7 +165,7 @@ impl Coordinator {
             // With very many patterns, each message takes about a millisecond.
             tokio::task::yield_now().await;
         }
-        drop(self.send_all(&messages));
+        drop(self.broadcast().send_all(&messages));
     }
 
     /// The keys of a database that match a pattern, if one transaction can use all of them.
@@ -176,7 +176,7 @@ impl Coordinator {
     ) -> Result<Vec<Bytes>, RequestError> {
         let (mut found, mut cursor, mut steps) = (Vec::new(), 0, 0);
         loop {
-            let page = self.keys(cursor, FEW_KEYS).await?;
+            let page = self.keyspace().keys(cursor, FEW_KEYS).await?;
             for key in page.keys {
                 let (own, rest) = Database::split(&key.key);
                 if own == database && pattern.matches_counted(rest, &mut steps) {

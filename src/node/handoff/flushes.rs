@@ -34,7 +34,7 @@ impl Handoff {
     /// Drops hints that were invalidated by flushes since the last call.
     pub(super) fn drop_flushed(&self) {
         let order = lock(&self.order);
-        let known = self.replica.flushes();
+        let known = self.replica.flushes.all();
         let mut dropped = lock(&self.dropped);
         if *dropped == known {
             return;
@@ -67,7 +67,7 @@ impl Handoff {
     /// The journal entries for the flushes.
     pub(super) fn flushes_entry(&self) -> Changes {
         let mut changes = Changes::default();
-        let (all, shared) = (self.replica.flushes(), self.replica.shared_flushes());
+        let (all, shared) = (self.replica.flushes.all(), self.replica.flushes.shared());
         for (key, flushes) in [(KEY, all), (SHARED_KEY, shared)] {
             match flushes.encode_each() {
                 Some(flushes) => changes.puts.push((key.to_vec(), flushes.to_vec())),

@@ -70,10 +70,10 @@ impl Handoff {
         let (replica, wall) = (&self.replica, self.clock.wall());
         let of_others = shared
             .iter()
-            .map(|(d, up_to)| replica.flush_shared(d, up_to, wall));
+            .map(|(d, up_to)| replica.flushes.flush_shared(d, up_to, wall));
         let own = flushed
             .iter()
-            .map(|(d, up_to)| replica.flush(d, up_to, wall));
+            .map(|(d, up_to)| replica.flushes.flush(d, up_to, wall));
         for refusal in of_others.chain(own).filter_map(Result::err) {
             warn!(%refusal, "ignored a flush found on disk: it is too far ahead of this node's clock");
         }

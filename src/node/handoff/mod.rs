@@ -260,7 +260,7 @@ impl Handoff {
                     return HintReply::Refused(refusal);
                 }
                 // The home would reply the same.
-                let flush = self.replica.flush_of(key);
+                let flush = self.replica.flushes.of(key);
                 if let Some(flush) = flush.filter(|flush| record.version <= *flush) {
                     return HintReply::Written(Written::Superseded(Prior::of(flush)));
                 }
@@ -272,17 +272,17 @@ impl Handoff {
             }
             MissedRef::Expiry(missed) => {
                 let stamp = Stamp::fresh(missed.expiry.version);
-                if let Err(refusal) = self.replica.observe(stamp, wall) {
+                if let Err(refusal) = self.replica.clock.admit(stamp, wall) {
                     return HintReply::Refused(refusal);
                 }
-                let is_flushed = |version| self.replica.is_flushed(key, Stamp::fresh(version));
+                let is_flushed = |version| self.replica.flushes.covers(key, Stamp::fresh(version));
                 let done = |held: Option<&Record>| {
                     HintReply::Expiry(ExpiryChange::Done {
                         now_held: summary(held.filter(|held| !is_flushed(held.version))),
                         expired_at_before: None,
                     })
                 };
-                let flush = self.replica.flush_of(key);
+                let flush = self.replica.flushes.of(key);
                 if flush.is_some_and(|flush| missed.is_flushed(flush)) {
                     return done(queues.read(key));
                 }

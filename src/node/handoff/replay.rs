@@ -19,16 +19,14 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde_bytes::Bytes as ByteSlice;
 use thiserror::Error;
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{debug, info};
 
 use super::Handoff;
-use crate::env::Env;
-use crate::model::{Backoff, KeyHasher, Millis, NodeTag, PartitionId, RecordRef, Stamp};
-use crate::net::{CallError, FrameContext, Lane, Operations, Response, Transport};
+use crate::model::{Backoff, Millis, NodeTag, PartitionId, RecordRef, Stamp};
+use crate::net::{CallError, FrameContext, Lane, Operations, Response};
+use crate::node::context::NodeContext;
 use crate::node::peers::call::call;
-use crate::node::peers::flush_exchange::FlushExchange;
 use crate::node::replica::serve::{CallerRing, Context, ReplicaService};
 use crate::protocol::Missed;
 use crate::ring::{Member, MemberState, Phase, View};
@@ -37,20 +35,12 @@ use crate::wire::{Answer, FrameError, Operation, Refusal, to_wire};
 /// The replay task of one node.
 #[derive(Debug, Clone)]
 pub struct Replay {
-    /// This node.
-    pub self_tag: NodeTag,
-    /// The clock, random numbers and tasks.
-    pub env: Env,
-    /// The ring, as it changes.
-    pub view: watch::Receiver<Arc<View>>,
+    /// The node.
+    pub node: NodeContext,
     /// The hints.
     pub handoff: Arc<Handoff>,
     /// This node's own replica, for hints whose home it is now.
     pub service: Arc<ReplicaService>,
-    /// The hash function of the cluster.
-    pub hasher: KeyHasher,
-    /// Calls to peers.
-    pub transport: Arc<dyn Transport>,
 }
 
 /// Why a replay is interrupted. It is retried after a pause.
@@ -88,15 +78,15 @@ impl Replay {
     /// Replays hints for as long as the environment's tasks run.
     pub async fn run(mut self) {
         self.handoff.loaded().await;
-        let replica = &self.handoff.replica;
-        self.transport = FlushExchange::over(self.transport, replica, &self.env.clock);
-        let mut expire_at = self.env.clock.monotonic();
+        self.node = self.node.exchanging_flushes();
+        let mut expire_at = self.node.env.clock.monotonic();
         let mut generation = 0;
         loop {
-            let now = self.env.clock.monotonic();
+            let now = self.node.env.clock.monotonic();
             if now >= expire_at {
-                let wall = self.env.clock.wall();
-                self.handoff.expire(self.handoff.replica.now(wall).millis());
+                let wall = self.node.env.clock.wall();
+                self.handoff
+                    .expire(self.handoff.replica.clock.read(wall).millis());
                 expire_at = now + EXPIRE_INTERVAL;
             }
             self.handoff.drop_flushed();
@@ -105,10 +95,13 @@ impl Replay {
                 generation = health.generation;
                 self.handoff.rewrite();
             }
-            let view = Arc::clone(&self.view.borrow());
+            let view = Arc::clone(&self.node.view.borrow());
             for home in self.due(&view, now) {
                 let this = self.clone();
-                self.env.tasks.spawn(async move { this.replay(home).await });
+                self.node
+                    .env
+                    .tasks
+                    .spawn(async move { this.replay(home).await });
             }
             if self.handoff.count() == 0 {
                 drop(timeout(EXPIRE_INTERVAL, self.handoff.wake.notified()).await);
@@ -162,7 +155,7 @@ impl Replay {
 
     /// Whether a home is down and stays in the ring, while this node leaves it.
     fn is_bypassed(&self, view: &View, home: NodeTag) -> bool {
-        let (own, home) = (view.member(self.self_tag), view.member(home));
+        let (own, home) = (view.member(self.node.self_tag), view.member(home));
         own.is_some_and(|own| own.state == MemberState::Leaving)
             && home.is_some_and(|home| !home.reachable)
             && !is_removed(home)
@@ -171,7 +164,7 @@ impl Replay {
     /// Replays hints to one home until there are none left or an attempt fails.
     async fn replay(&self, home: NodeTag) {
         let pace = &self.handoff.pace;
-        let is_bypassed = || self.is_bypassed(&self.view.borrow(), home);
+        let is_bypassed = || self.is_bypassed(&self.node.view.borrow(), home);
         let was_bypassed = is_bypassed();
         let theirs = match was_bypassed {
             true => None,
@@ -185,27 +178,27 @@ impl Replay {
             if was_bypassed != is_bypassed() {
                 break Err(ReplayError::RingChanged);
             }
-            let is_moved = was_bypassed || is_removed(self.view.borrow().member(home));
+            let is_moved = was_bypassed || is_removed(self.node.view.borrow().member(home));
             let batch = if is_moved { MOVED_BYTES } else { BATCH_BYTES };
             let hints = self.handoff.queues().oldest(home, batch);
             if hints.is_empty() {
                 break Ok(());
             }
-            let begun = self.env.clock.monotonic();
+            let begun = self.node.env.clock.monotonic();
             if is_moved {
                 match self.readdress(home, &hints, &mut recipients).await {
                     0 if was_bypassed => break Err(ReplayError::HomesDown),
                     0 => break Err(ReplayError::RefusedHere),
                     count => readdressed += count,
                 }
-                let now = self.env.clock.monotonic();
+                let now = self.node.env.clock.monotonic();
                 let pause = now.saturating_duration_since(begun) * PAUSE_FACTOR;
                 let pause = pause.clamp(MOVE_PAUSE_MIN, MOVE_PAUSE_MAX);
                 sleep_until(pace.take(0, now).max(now + pause)).await;
                 continue;
             }
             let result = self.send_batch(home, &hints).await;
-            let now = self.env.clock.monotonic();
+            let now = self.node.env.clock.monotonic();
             let took = now.saturating_duration_since(begun);
             match result {
                 Ok((count, bytes)) => {
@@ -233,7 +226,7 @@ impl Replay {
         let is_stranded = readdressed == 0 && matches!(result, Err(ReplayError::HomesDown));
         let since = progress
             .stranded_since
-            .unwrap_or_else(|| self.env.clock.monotonic());
+            .unwrap_or_else(|| self.node.env.clock.monotonic());
         progress.stranded_since = is_stranded.then_some(since);
         match result {
             Ok(()) => {
@@ -243,11 +236,11 @@ impl Replay {
             Err(why) => {
                 let pause = BACKOFF
                     .after(progress.failures)
-                    .mul_f64(1.0 - self.env.rng.fraction() / 2.0);
+                    .mul_f64(1.0 - self.node.env.rng.fraction() / 2.0);
                 debug!(home = %self.name(home), %why, ?pause, "cannot replay hints");
                 progress.failures += 1;
                 progress.last_error = Some(why.to_string());
-                progress.next = Some(self.env.clock.monotonic() + pause);
+                progress.next = Some(self.node.env.clock.monotonic() + pause);
             }
         }
     }
@@ -255,16 +248,21 @@ impl Replay {
     /// Whether this node's clock is far behind that of a home. If this machine was suspended, its hints may be far too old.
     /// The clock is corrected soon, and then they are dropped.
     fn is_behind(&self, theirs: Millis) -> bool {
-        let now = self.handoff.replica.now(self.env.clock.wall()).millis();
+        let now = self
+            .handoff
+            .replica
+            .clock
+            .read(self.node.env.clock.wall())
+            .millis();
         theirs > now.saturating_add(AHEAD_MAX)
     }
 
     /// The clock that a home has agreed on with others; `None`: it does not reply.
     async fn clock_of(&self, home: NodeTag) -> Option<Millis> {
-        let wall = self.env.clock.wall();
-        let mut operations = Operations::new(self.handoff.replica.frame_context(wall));
+        let wall = self.node.env.clock.wall();
+        let mut operations = self.node.frame(wall);
         operations.push(&Operation::Clock);
-        let deadline = self.env.clock.monotonic() + CALL_MAX;
+        let deadline = self.node.env.clock.monotonic() + CALL_MAX;
         let read = |response: &mut Response<'_>| {
             Ok(match response.answers.read()? {
                 Answer::Clock(_, agreed) => Some(agreed),
@@ -272,7 +270,7 @@ impl Replay {
             })
         };
         let replied = call(
-            &self.transport,
+            &self.node.transport,
             home,
             Lane::Bulk,
             &operations,
@@ -289,8 +287,8 @@ impl Replay {
         home: NodeTag,
         hints: &[(bytes::Bytes, Missed)],
     ) -> Result<(u64, u64), ReplayError> {
-        let wall = self.env.clock.wall();
-        let now = self.handoff.replica.now(wall);
+        let wall = self.node.env.clock.wall();
+        let now = self.handoff.replica.clock.read(wall);
         let is_over = |(_, missed): &&(bytes::Bytes, Missed)| missed.is_over(now.millis());
         let (over, hints): (Vec<_>, Vec<_>) = hints.iter().partition(is_over);
         let ended: Vec<_> = over.iter().map(|hint| key_and_stamp(hint)).collect();
@@ -302,7 +300,7 @@ impl Replay {
         if hints.is_empty() {
             return Ok((0, 0));
         }
-        let epoch = self.view.borrow().epoch();
+        let epoch = self.node.view.borrow().epoch();
         let sent = hints.iter().map(|(key, missed)| (key, missed));
         let (replied, bytes) = self.send(home, epoch, sent)?;
         self.settle(home, &hints, &replied.await?, bytes)
@@ -324,7 +322,11 @@ impl Replay {
         let mut operations = Operations::new(FrameContext {
             // If the home has lost the partition in a later epoch, it refuses: see `share`.
             ring: epoch,
-            ..self.handoff.replica.frame_context(self.env.clock.wall())
+            ..self
+                .handoff
+                .replica
+                .flushes
+                .frame_context(self.node.env.clock.wall())
         });
         let mut counts = Vec::new();
         for (key, missed) in hints {
@@ -332,10 +334,10 @@ impl Replay {
             operations_of(key, missed).for_each(|operation| operations.push(&operation));
             counts.push(operations.count() - before);
         }
-        let deadline = self.env.clock.monotonic() + CALL_MAX;
+        let deadline = self.node.env.clock.monotonic() + CALL_MAX;
         let read = move |response: &mut Response<'_>| read_acks(response, &counts);
         let replied = call(
-            &self.transport,
+            &self.node.transport,
             home,
             Lane::Bulk,
             &operations,
@@ -393,11 +395,11 @@ impl Replay {
         hints: &[&(bytes::Bytes, Missed)],
         taken: &[(&'a [u8], Stamp)],
     ) -> HintSet<'a> {
-        let view = Arc::clone(&self.view.borrow());
+        let view = Arc::clone(&self.node.view.borrow());
         let is_former = |partition| !view.writers(partition).contains(&home);
         let taken: HintSet<'a> = taken.iter().copied().collect();
         let is_shared = |hint: &&(bytes::Bytes, Missed)| {
-            let partition = view.params().partitions.of(self.hasher.hash(&hint.0));
+            let partition = view.params().partitions.of(self.node.hasher.hash(&hint.0));
             (view.others(partition).is_some() || is_former(partition))
                 && taken.contains(&key_and_stamp(hint))
         };
@@ -437,15 +439,18 @@ impl Replay {
         hints: &[(bytes::Bytes, Missed)],
         recipients: &mut Recipients,
     ) -> usize {
-        let view = Arc::clone(&self.view.borrow());
+        let view = Arc::clone(&self.node.view.borrow());
         // Otherwise hints would go back and forth between two homes that are removed together.
         let stays = |_, home| home != removed && !is_removed(view.member(home));
         let is_up =
-            |home| home != self.self_tag && view.member(home).is_some_and(|of| of.reachable);
+            |home| home != self.node.self_tag && view.member(home).is_some_and(|of| of.reachable);
         let movable: Vec<_>;
         let (moved, done) = if self.is_bypassed(&view, removed) {
             let can_move = |(key, _): &&(bytes::Bytes, Missed)| {
-                let next = next_homes(&view, view.params().partitions.of(self.hasher.hash(key)));
+                let next = next_homes(
+                    &view,
+                    view.params().partitions.of(self.node.hasher.hash(key)),
+                );
                 // With fewer, the hint may be one of the last copies. It stays here, and is replayed if this node still runs.
                 2 * next.iter().filter(|home| is_up(**home)).count() >= next.len().max(1)
             };
@@ -462,7 +467,7 @@ impl Replay {
             left.for_each(|(key, _)| queues.postpone(removed, key));
         }
         let moved = self.deliver(&view, moved, recipients).await;
-        if self.view.borrow().version() != view.version() {
+        if self.node.view.borrow().version() != view.version() {
             // A new home may have copied the partition before they arrived. They stay, and go to the homes of that ring.
             return done.len();
         }
@@ -488,7 +493,12 @@ impl Replay {
         hints: Vec<Addressed<'a>>,
         recipients: &mut Recipients,
     ) -> Vec<Addressed<'a>> {
-        let now = self.handoff.replica.now(self.env.clock.wall()).millis();
+        let now = self
+            .handoff
+            .replica
+            .clock
+            .read(self.node.env.clock.wall())
+            .millis();
         let mut of_homes: BTreeMap<NodeTag, Vec<Addressed<'a>>> = BTreeMap::new();
         let mut left = Vec::new();
         for hint @ (home, ..) in hints.into_iter().filter(|hint| !hint.2.is_over(now)) {
@@ -539,7 +549,9 @@ impl Replay {
         stats.replayed.fetch_add(taken as u64, Ordering::Relaxed);
         stats.replayed_bytes.fetch_add(bytes, Ordering::Relaxed);
         // `replay` waits for it.
-        self.handoff.pace.take(bytes, self.env.clock.monotonic());
+        self.handoff
+            .pace
+            .take(bytes, self.node.env.clock.monotonic());
         Some(acks)
     }
 
@@ -555,10 +567,10 @@ impl Replay {
         for hint in hints {
             let (key, missed) = hint;
             let (mut is_done, mut homes) = (true, Vec::new());
-            let partition = view.params().partitions.of(self.hasher.hash(key));
+            let partition = view.params().partitions.of(self.node.hasher.hash(key));
             let writers = view.writers(partition).iter().copied();
             for home in writers.filter(|home| is_wanted(partition, *home)) {
-                if home == self.self_tag {
+                if home == self.node.self_tag {
                     is_done &= self.apply(key, missed) != Ack::Later;
                 } else {
                     homes.push((home, key, missed));
@@ -576,7 +588,7 @@ impl Replay {
     /// Delivers a hint to this node's own replica.
     fn apply(&self, key: &[u8], missed: &Missed) -> Ack {
         let context = Context {
-            now: self.env.clock.now(),
+            now: self.node.env.clock.now(),
             ring: &CallerRing::default(),
             room: 0,
             is_own: false,
@@ -602,7 +614,7 @@ impl Replay {
     }
 
     fn name(&self, home: NodeTag) -> String {
-        let view = self.view.borrow();
+        let view = self.node.view.borrow();
         let member = view.member(home);
         member.map_or_else(
             || format!("{:016x}", home.0),

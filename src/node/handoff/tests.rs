@@ -11,6 +11,7 @@ use crate::env::{
 };
 use crate::model::{Conflicts, Database, Expiry, Hlc, HlcTime, KeyHasher, Version};
 use crate::net::{LateResponse, MemoryNetwork, PeerService};
+use crate::node::context::NodeContext;
 use crate::node::replica::serve::ReplicaService;
 use crate::node::replica::{Merging, SyncState};
 use crate::ring::{Member, MemberState, Partitions, Phase, RingParams};
@@ -194,9 +195,12 @@ async fn flushes_are_known_and_flushed_hints_are_gone_after_a_restart() {
     keep(&handoff, b"before", &record(5, 10)).await;
     keep(&handoff, b"after", &record(20, 10)).await;
     let database = Database::default();
-    let flushed = |handoff: &Handoff| handoff.replica.flushes().of(database);
+    let flushed = |handoff: &Handoff| handoff.replica.flushes.all().of(database);
     assert_eq!(
-        handoff.replica.flush(database, version(10), Millis(0)),
+        handoff
+            .replica
+            .flushes
+            .flush(database, version(10), Millis(0)),
         Ok(true)
     );
     assert!(handoff.keep_flushes().await);
@@ -205,7 +209,10 @@ async fn flushes_are_known_and_flushed_hints_are_gone_after_a_restart() {
     assert_eq!(flushed(&again), version(10));
     assert_eq!((again.count(), again.summary(b"before")), (1, None));
     // A node that learns of a flush from a peer drops the hints as well.
-    let later = again.replica.flush(database, version(30), Millis(0));
+    let later = again
+        .replica
+        .flushes
+        .flush(database, version(30), Millis(0));
     assert_eq!(later, Ok(true));
     again.drop_flushed();
     assert_eq!(again.count(), 0);
@@ -220,6 +227,7 @@ async fn a_shared_flush_is_known_after_a_restart_although_a_later_one_is_refused
     let database = Database::default();
     let shared = handoff
         .replica
+        .flushes
         .flush_shared(database, version(10), Millis(0));
     assert_eq!(shared, Ok(true));
     // A flush from a clock that was far ahead at the time.
@@ -230,9 +238,12 @@ async fn a_shared_flush_is_known_after_a_restart_although_a_later_one_is_refused
         hlc: HlcTime::from_millis(wall),
         ..version(0)
     };
-    assert_eq!(handoff.replica.flush(database, wrong, wall), Ok(true));
+    assert_eq!(
+        handoff.replica.flushes.flush(database, wrong, wall),
+        Ok(true)
+    );
     assert!(handoff.keep_flushes().await);
-    let flushed = open(&disk).replica.flushes().of(database);
+    let flushed = open(&disk).replica.flushes.all().of(database);
     assert_eq!(flushed, version(10));
 }
 
@@ -242,6 +253,7 @@ async fn a_flush_is_not_acknowledged_if_it_cannot_be_written_to_disk() {
     let handoff = open(&disk);
     let flushed = handoff
         .replica
+        .flushes
         .flush(Database::default(), version(10), Millis(0));
     assert_eq!(flushed, Ok(true));
     for switch in [&disk.fails, &disk.is_busy] {
@@ -256,7 +268,10 @@ async fn a_flush_is_not_acknowledged_if_it_cannot_be_written_to_disk() {
 async fn a_stand_in_stores_no_hint_from_before_a_flush_that_it_knows_of() {
     let handoff = open(&MemoryDisk::default());
     let flush = version(10);
-    let flushed = handoff.replica.flush(Database::default(), flush, Millis(0));
+    let flushed = handoff
+        .replica
+        .flushes
+        .flush(Database::default(), flush, Millis(0));
     assert_eq!(flushed, Ok(true));
     let superseded = HintReply::Written(Written::Superseded(Prior::of(flush)));
     assert_eq!(keep(&handoff, b"a", &record(5, 10)).await, superseded);
@@ -309,21 +324,29 @@ fn replay_of(
         partitions,
         view: view.clone(),
         ring_since: Mutex::default(),
-        merging: Merging::new(Conflicts::default(), self_tag, partitions, Box::new(|| 0)),
+        merging: Arc::new(Merging::new(
+            Conflicts::default(),
+            self_tag,
+            partitions,
+            Box::new(|| 0),
+        )),
+    };
+    let env = Env {
+        clock: Arc::new(SystemClock),
+        rng: SeededRng::from_seed(1),
+        tasks,
+        disk: Arc::new(MemoryDisk::default()),
     };
     replay::Replay {
+        node: NodeContext::for_tests(
+            self_tag,
+            &handoff.replica,
+            view,
+            env,
+            Arc::new(network.transport(self_tag)),
+        ),
         service: Arc::new(service),
-        self_tag,
-        env: Env {
-            clock: Arc::new(SystemClock),
-            rng: SeededRng::from_seed(1),
-            tasks,
-            disk: Arc::new(MemoryDisk::default()),
-        },
-        view,
         handoff: Arc::clone(handoff),
-        hasher: KeyHasher::new("test"),
-        transport: Arc::new(network.transport(self_tag)),
     }
 }
 
@@ -370,7 +393,7 @@ async fn a_hint_for_a_former_home_goes_to_the_present_ones_too() {
     let members = ["a", "b", "c", "d"].map(|name| Member::new(name.parse().unwrap()));
     let handoff = open(&MemoryDisk::default());
     let replay = replay_of(&handoff, HOME, Phase::Stable, members.to_vec());
-    let view = Arc::clone(&replay.view.borrow());
+    let view = Arc::clone(&replay.node.view.borrow());
     let homes = view.homes(crate::model::PartitionId(0));
     let former = members.iter().find(|of| !homes.contains(&of.tag)).unwrap();
     let hint = (Bytes::from("k"), Missed::Write(record(5, 9)));
@@ -424,14 +447,14 @@ async fn a_replay_carries_the_epoch_of_its_sender() {
     let home = Member::new("a".parse().unwrap());
     let handoff = open(&MemoryDisk::default());
     let mut replay = replay_of(&handoff, HOME, Phase::Stable, vec![home.clone()]);
-    let network = MemoryNetwork::new(replay.env.tasks.clone(), Duration::ZERO);
+    let network = MemoryNetwork::new(replay.node.env.tasks.clone(), Duration::ZERO);
     let log = Arc::new(EpochLog::default());
     network.connect(home.tag, Arc::<EpochLog>::clone(&log));
-    replay.transport = Arc::new(network.transport(HOME));
+    replay.node.transport = Arc::new(network.transport(HOME));
     let hints = [(Bytes::from("k"), Missed::Write(record(5, 9)))];
     assert!(replay.send_batch(home.tag, &hints).await.is_err());
     assert_eq!(*lock(&log.0), [Some(1)]);
-    replay.env.tasks.stop();
+    replay.node.env.tasks.stop();
 }
 
 /// A home with this clock that acknowledges every write, and counts them.
@@ -475,8 +498,8 @@ async fn the_hints_for_a_removed_node_are_stored_again_only_for_homes_that_do_no
     let members = ["willing", "ahead", "down"].map(|name| Member::new(name.parse().unwrap()));
     let tags = members.each_ref().map(|member| member.tag);
     let mut replay = replay_of(&handoff, NodeTag(1), Phase::Stable, members.to_vec());
-    let network = MemoryNetwork::new(replay.env.tasks.clone(), Duration::ZERO);
-    replay.transport = Arc::new(network.transport(NodeTag(1)));
+    let network = MemoryNetwork::new(replay.node.env.tasks.clone(), Duration::ZERO);
+    replay.node.transport = Arc::new(network.transport(NodeTag(1)));
     // Replies reach only nodes that are connected.
     network.connect(NodeTag(1), Arc::new(EpochLog::default()));
     let homes = [0, 3_600].map(|ahead_s| {
@@ -498,7 +521,7 @@ async fn the_hints_for_a_removed_node_are_stored_again_only_for_homes_that_do_no
         [false, true, true]
     );
     assert!(!stored.contains_key(&HOME));
-    replay.env.tasks.stop();
+    replay.node.env.tasks.stop();
 }
 
 #[tokio::test]
@@ -541,7 +564,7 @@ async fn the_hints_for_a_removed_node_are_readdressed_in_small_batches() {
     let members = ["a", "b"].map(|name| Member::new(name.parse().unwrap()));
     let homes = members.each_ref().map(|member| member.tag);
     let replay = replay_of(&handoff, NodeTag(1), Phase::Stable, members.to_vec());
-    let tasks = replay.env.tasks.clone();
+    let tasks = replay.node.env.tasks.clone();
     tasks.spawn(replay.run());
     let moved = |handoff: &Handoff| {
         let summaries = handoff.summaries();
@@ -568,7 +591,10 @@ async fn what_is_stored_while_the_journal_is_read_does_not_replace_what_it_has()
     let disk = BadDisk::default();
     let [first, second] = [0, 1].map(|number| Database::try_from(number).unwrap());
     let flush = async |handoff: &Handoff, database| {
-        let flushed = handoff.replica.flush(database, version(1), Millis(0));
+        let flushed = handoff
+            .replica
+            .flushes
+            .flush(database, version(1), Millis(0));
         assert_eq!(flushed, Ok(true));
         assert!(handoff.keep_flushes().await);
     };
@@ -596,7 +622,7 @@ async fn what_is_stored_while_the_journal_is_read_does_not_replace_what_it_has()
         assert_eq!(held(b"newer on disk"), Some(version(5)));
         assert_eq!(held(b"older on disk"), Some(version(6)));
         assert_eq!(held(b"only on disk"), Some(version(5)));
-        let flushes = handoff.replica.flushes();
+        let flushes = handoff.replica.flushes.all();
         assert_eq!([first, second].map(|of| flushes.of(of)), [version(1); 2]);
     }
 }

@@ -11,20 +11,19 @@ use tokio::time::Instant;
 use crate::env::Clock;
 use crate::model::NodeTag;
 use crate::net::{CallError, Lane, Operations, ReplySink, Response, Transport};
-use crate::node::replica::Replica;
+use crate::node::flushes::KnownFlushes;
 use crate::wire::FrameError;
 
-/// A transport that merges the flushes of each response into the local replica.
+/// A transport that merges the flushes of each response into the known ones.
 #[derive(Debug)]
 pub(crate) struct FlushExchange {
     transport: Arc<dyn Transport>,
     known: Arc<Known>,
 }
 
-/// The replica into which flushes are merged.
 #[derive(Debug)]
 struct Known {
-    replica: Arc<Replica>,
+    flushes: Arc<KnownFlushes>,
     clock: Arc<dyn Clock>,
 }
 
@@ -32,11 +31,11 @@ impl FlushExchange {
     /// Wraps a transport.
     pub(crate) fn over(
         transport: Arc<dyn Transport>,
-        replica: &Arc<Replica>,
+        flushes: &Arc<KnownFlushes>,
         clock: &Arc<dyn Clock>,
     ) -> Arc<dyn Transport> {
         let known = Arc::new(Known {
-            replica: Arc::clone(replica),
+            flushes: Arc::clone(flushes),
             clock: Arc::clone(clock),
         });
         Arc::new(Self { transport, known })
@@ -54,9 +53,9 @@ impl Transport for FlushExchange {
     ) -> Result<(), CallError> {
         let known = Arc::clone(&self.known);
         let merge = move |reply: Result<Response<'_>, CallError>| -> Result<(), FrameError> {
-            let Known { replica, clock } = &*known;
+            let Known { flushes, clock } = &*known;
             if let Ok(response) = &reply
-                && let Err(malformed) = replica.merge_flushes(response.flushes, || clock.wall())
+                && let Err(malformed) = flushes.merge(response.flushes, || clock.wall())
             {
                 // The caller sees a lost connection; the error ends the connection to the malfunctioning peer.
                 sink.on_reply(Err(CallError::ConnectionLost))?;

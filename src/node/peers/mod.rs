@@ -6,3 +6,4 @@ pub(crate) mod hedging;
 pub(crate) mod joint;
 pub(crate) mod pace;
 pub(crate) mod ring_wait;
+pub mod versions;

@@ -92,7 +92,8 @@ impl ReplicaService {
             Operation::HintedReadLarge(bytes) => {
                 // Not copied: a hint shares its value.
                 let found = self.handoff.read(bytes, |record| record.cloned());
-                let is_flushed = |record: &Record| self.replica.is_flushed(bytes, record.stamp());
+                let is_flushed =
+                    |record: &Record| self.replica.flushes.covers(bytes, record.stamp());
                 LargeOperation::HintedRead(found.filter(|record| !is_flushed(record)))
             }
             Operation::Write(bytes, written) => {

@@ -12,6 +12,7 @@ use crate::model::{
     RecordRef, Stamp, Version, lock,
 };
 use crate::net::LARGE_BYTES;
+use crate::node::clock::NodeClock;
 use crate::protocol::{ContextKey, Issuer, reduce};
 use crate::ring::Partitions;
 use crate::store::Merge;
@@ -106,22 +107,26 @@ impl Merging {
     /// If they would be too far ahead of the clock.
     pub fn issue(
         &self,
-        replica: &Replica,
+        clock: &NodeClock,
+        replica: Option<&Replica>,
         key_hash: u64,
         wanted: DotsWanted,
         wall: Millis,
     ) -> Result<DotRange, Refusal> {
         // std Mutex: never held across an await. The clock is read under it, so that ranges never overlap.
         let mut issuer = lock(&self.issuer);
-        let node = replica.writer(self.writer);
-        let pass = |hlc| replica.observe(Stamp::fresh(Version { hlc, node }), wall);
+        let node = clock.writer(self.writer);
+        let pass = |hlc| clock.admit(Stamp::fresh(Version { hlc, node }), wall);
         pass(wanted.after)?;
-        let hlc = replica.clock.tick(wall);
+        let hlc = clock.tick(wall);
         let range = issuer.issue(key_hash, wanted, Version { hlc, node });
-        let limit = replica.memory.bytes().unwrap_or(u64::MAX) / ISSUER_PART;
+        let limit = replica
+            .and_then(|replica| replica.memory.bytes())
+            .unwrap_or(u64::MAX)
+            / ISSUER_PART;
         let bytes_max = usize::try_from(limit).unwrap_or(usize::MAX);
         issuer.prune(bytes_max.max(ISSUER_BYTES_MIN), wall, |hash| {
-            replica.store.has_hash(self.partitions.of(hash), hash)
+            replica.is_some_and(|replica| replica.store.has_hash(self.partitions.of(hash), hash))
         });
         pass(range.last.time).map(|()| range)
     }
@@ -149,7 +154,7 @@ impl Replica {
             bytes_max: self.value_bytes_max,
             confirmed_at,
         };
-        let merged = self.store.merge(key, merge, self.now(wall).millis());
+        let merged = self.store.merge(key, merge, self.clock.read(wall).millis());
         merged.map(written).ok_or(Refusal::TooBig)
     }
 

@@ -1,7 +1,6 @@
 //! This home's part in the order of a key's writes: its votes on updates, and on plain writes that are sent once.
 
 use serde_bytes::Bytes as ByteSlice;
-use tokio::time::Instant;
 
 use super::serve::{Caller, Context, ReplicaService, proposed, write_answer};
 use super::{Replica, Voting, Written};
@@ -9,23 +8,9 @@ use crate::env::Now;
 use crate::model::{HashedKey, Millis, RecordRef, Summary, Version};
 use crate::net::LARGE_BYTES;
 use crate::store::{Accepted, Floors, Promised, PromisedRecord, ReadyRecord};
-use crate::wire::{
-    Answer, ORDER_SINCE, Operation, Refusal, WireLineage, WireProposal, from_wire, to_wire,
-};
+use crate::wire::{Answer, Operation, Refusal, WireLineage, WireProposal, from_wire, to_wire};
 
 impl Replica {
-    /// Whether all nodes put plain writes and updates in one order.
-    #[must_use]
-    pub fn is_ordered(&self) -> bool {
-        self.oldest_peer() >= ORDER_SINCE
-    }
-
-    /// Whether the time after a start is over in which it votes on no update.
-    #[must_use]
-    pub fn has_begun_voting(&self, now: Instant) -> bool {
-        self.sync_state.votes_from.is_none_or(|from| now >= from)
-    }
-
     /// See [`Store::apply_once`](crate::store::Store::apply_once).
     pub fn write_once(
         &self,
@@ -41,7 +26,7 @@ impl Replica {
         self.check_room(key, record, 0, wall)?;
         let applied = self
             .store
-            .apply_once(key, record, ready, self.now(wall).millis());
+            .apply_once(key, record, ready, self.clock.read(wall).millis());
         Ok(self.written(key, record.version, applied, wall))
     }
 
@@ -63,7 +48,7 @@ impl Replica {
             && !record.kind.is_mergeable()
             && record
                 .version
-                .may_be_in_progress(self.now(wall).millis(), IN_PROGRESS_MS_MAX)
+                .may_be_in_progress(self.clock.read(wall).millis(), IN_PROGRESS_MS_MAX)
     }
 }
 

@@ -146,7 +146,7 @@ impl Replica {
         *lock(&self.room.turns) = Arc::clone(&turns);
         // Until now, any key may have been evicted, by this node or by the one that it copies its records from.
         let until = Version {
-            hlc: self.now(wall),
+            hlc: self.clock.read(wall),
             node: NodeTag(u64::MAX),
         };
         let mut history = lock(&self.room.former_turns);
@@ -249,7 +249,7 @@ impl Replica {
             EvictionPolicy::Volatile if has_end => turns.of(key),
             EvictionPolicy::Volatile | EvictionPolicy::None => EvictionTurn::Never,
         };
-        let now = self.now(wall).millis();
+        let now = self.clock.read(wall).millis();
         let records = self.store.evict(group, now, turn_of);
         let (bytes, cost) = (records.bytes, TURN_COST + records.examined);
         if bytes > 0 {
@@ -314,7 +314,7 @@ impl Replica {
         }
         // No record here is newer than the clock, and no floor may be.
         let now = Version {
-            hlc: self.now(wall),
+            hlc: self.clock.read(wall),
             node: NodeTag(u64::MAX),
         };
         let eviction = &Eviction {
@@ -463,7 +463,7 @@ impl Replica {
         is_held: impl Fn(u64) -> bool,
         wall: Millis,
     ) {
-        let epoch = Epoch::of(self.now(wall).millis());
+        let epoch = Epoch::of(self.clock.read(wall).millis());
         let turns = Arc::clone(&lock(&self.room.turns));
         let stays = |key: &[u8], hash| turns.of(key) == EvictionTurn::Never || is_held(hash);
         self.store.merge_floor(partition, floor, stays, epoch);
@@ -533,7 +533,7 @@ impl Replica {
             return Ok(());
         }
         let is_repair =
-            record.version.hlc.millis().saturating_add(REPAIR_AGE) < self.now(wall).millis();
+            record.version.hlc.millis().saturating_add(REPAIR_AGE) < self.clock.read(wall).millis();
         let is_deletion = record.value.is_none();
         // Tombstones are purged only if all homes hold them, so one that another home has taken is never refused.
         if is_deletion && (held.is_some() || is_repair) {

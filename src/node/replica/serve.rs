@@ -20,8 +20,8 @@ use crate::store::{
     Accepted, Eviction, EvictionCheck, ExpiryChange, KeyFilter, PrefetchedHashes, Proposal,
 };
 use crate::wire::{
-    Answer, Operation, Refusal, StateWanted, WireEviction, WireExpiry, WireProposal, WireVersion,
-    from_wire, to_wire,
+    Answer, DotsWanted, Operation, Refusal, StateWanted, WireEviction, WireExpiry, WireProposal,
+    WireVersion, from_wire, to_wire,
 };
 
 /// A pattern for the operations that are not about one key.
@@ -86,7 +86,7 @@ pub struct ReplicaService {
     /// The version of the ring for which it was last asked for its progress, and when that began.
     pub ring_since: Mutex<(u64, Millis)>,
     /// What mergeable values need.
-    pub merging: Merging,
+    pub merging: Arc<Merging>,
 }
 
 /// The context of an operation.
@@ -244,10 +244,7 @@ impl ReplicaService {
             }
             Operation::State(_, wanted) if context.room > 0 => self.read_state(key, wanted, reply),
             Operation::Usage(_) => reply(Answer::Usage(self.replica.usage(key)), true),
-            Operation::Issue(_, wanted) => {
-                let issued = self.merging.issue(&self.replica, key.hash, wanted, wall);
-                reply(issued.map_or_else(Answer::Refused, Answer::Issued), true)
-            }
+            Operation::Issue(_, wanted) => reply(self.issue(key, wanted, wall), true),
             Operation::Release(_, ballot) => {
                 self.replica.release(key, from_wire(ballot));
                 reply(Answer::Released, true)
@@ -265,6 +262,14 @@ impl ReplicaService {
     ) -> Answer<'static> {
         let checked = self.check(record.version, context.is_own);
         write_answer(checked.and_then(|()| self.replica.write(key, record, context.now.wall)))
+    }
+
+    fn issue(&self, key: HashedKey<'_>, wanted: DotsWanted, wall: Millis) -> Answer<'static> {
+        let replica = &*self.replica;
+        let issued = self
+            .merging
+            .issue(&replica.clock, Some(replica), key.hash, wanted, wall);
+        issued.map_or_else(Answer::Refused, Answer::Issued)
     }
 
     fn read_summary<T>(&self, key: HashedKey<'_>, reply: impl FnOnce(Answer<'_>, bool) -> T) -> T {
@@ -514,7 +519,7 @@ impl ReplicaService {
     ) -> T {
         self.handoff.read(key, |record| {
             let record = record.map(RecordRef::from);
-            read(record.filter(|record| !self.replica.is_flushed(key, record.stamp())))
+            read(record.filter(|record| !self.replica.flushes.covers(key, record.stamp())))
         })
     }
 
@@ -591,7 +596,7 @@ impl ReplicaService {
 
     /// Refuses a version that this node itself created and no other node would accept.
     pub(super) fn check(&self, version: Version, is_own: bool) -> Result<(), Refusal> {
-        if is_own && !self.replica.may_keep(version, self.clock.monotonic()) {
+        if is_own && !self.replica.clock.may_keep(version, self.clock.monotonic()) {
             return Err(Refusal::ClockDrift);
         }
         Ok(())

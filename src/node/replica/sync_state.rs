@@ -1,14 +1,16 @@
 //! For which partitions this node holds everything that it ever acknowledged.
 
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::Replica;
 use crate::env::Now;
-use crate::model::{PartitionId, lock};
+use crate::model::{Millis, NodeTag, PartitionId, Version, lock};
 use crate::ring::Partitions;
+use crate::store::Store;
 
 /// For which partitions a replica is complete, that is, holds everything that it ever acknowledged.
 ///
@@ -65,6 +67,140 @@ impl SyncState {
 
     pub(super) fn of(&self, partition: PartitionId) -> Option<&AtomicBool> {
         self.is_complete.get(usize::from(partition.0))
+    }
+}
+
+impl Replica {
+    /// Whether it holds everything that it ever acknowledged in this partition.
+    #[must_use]
+    pub fn is_complete(&self, partition: PartitionId) -> bool {
+        let flag = self.sync_state.of(partition);
+        flag.is_some_and(|is_complete| is_complete.load(Ordering::Acquire))
+    }
+
+    /// The same for all partitions, one bit each from the lowest one on, in the wire format.
+    #[must_use]
+    pub fn complete_bits(&self) -> Vec<u8> {
+        let bit = |is_complete: &AtomicBool| u8::from(is_complete.load(Ordering::Acquire));
+        let byte = |some: &[AtomicBool]| some.iter().rev().fold(0, |bits, is| bits << 1 | bit(is));
+        self.sync_state.is_complete.chunks(8).map(byte).collect()
+    }
+
+    /// Marks a partition as complete or incomplete. Promises from before the sync are unknown, so
+    /// their ballots are no longer accepted.
+    pub fn set_complete(&self, partition: PartitionId, is_complete: bool, wall: Millis) {
+        if let Some(flag) = self.sync_state.of(partition) {
+            if is_complete {
+                let floor = Version {
+                    hlc: self.clock.read(wall),
+                    node: NodeTag(u64::MAX),
+                };
+                self.store.raise_floor(partition, floor);
+            }
+            flag.store(is_complete, Ordering::Release);
+            self.set_no_source(partition);
+        }
+    }
+
+    /// This node is not a home of a partition in the ring of this version. `stays`: the previous
+    /// ring had the same homes, so a sync source in that ring stays one in this ring.
+    pub fn set_former(&self, partition: PartitionId, ring: u64, stays: bool) {
+        let place = usize::from(partition.0);
+        if let (Some(is_complete), Some(former_in)) = (
+            self.sync_state.is_complete.get(place),
+            self.sync_state.former_in.get(place),
+        ) {
+            if is_complete.load(Ordering::Acquire) {
+                // Set first, so that the node is a sync source all the time.
+                former_in.store(ring, Ordering::Release);
+                is_complete.store(false, Ordering::Release);
+            } else if former_in.load(Ordering::Acquire) != 0 {
+                former_in.store(if stays { ring } else { 0 }, Ordering::Release);
+            }
+        }
+    }
+
+    /// This node can no longer be a sync source of a partition of which it is not a home.
+    pub fn set_no_source(&self, partition: PartitionId) {
+        if let Some(former_in) = self.sync_state.former_in.get(usize::from(partition.0)) {
+            former_in.store(0, Ordering::Release);
+        }
+    }
+
+    /// Whether other nodes can sync a partition from this one: it is a complete home, or was one
+    /// until the ring of this version replaced it. The homes of later rings may have accepted
+    /// writes that it has never seen.
+    #[must_use]
+    pub fn is_source(&self, partition: PartitionId, ring: u64) -> bool {
+        let former_in = self.sync_state.former_in.get(usize::from(partition.0));
+        let former_in = former_in.map_or(0, |ring| ring.load(Ordering::Acquire));
+        self.is_complete(partition) || (former_in != 0 && former_in == ring)
+    }
+
+    /// Sets whether some partition that this node is a home of is not complete.
+    pub fn set_copying(&self, is_copying: bool) {
+        self.store.set_copying(is_copying);
+    }
+
+    /// This node becomes a home of these partitions, in their order. What it still holds from an earlier time as their home
+    /// may have been deleted since.
+    pub fn begin(&self, partitions: &[PartitionId]) {
+        let restart = |&partition: &PartitionId| self.restart_copy(partition);
+        for of_group in partitions.chunk_by(|a, b| Store::group(*a) == Store::group(*b)) {
+            of_group.iter().for_each(restart);
+            self.store.clear(of_group);
+            // What was copied meanwhile may have been cleared too.
+            of_group.iter().for_each(restart);
+        }
+    }
+
+    /// Marks a partition as incomplete, so that a copy which is in progress does not complete it.
+    fn restart_copy(&self, partition: PartitionId) {
+        if let Some(mut begun) = self.sync_state.begun(partition) {
+            *begun += 1;
+            self.set_complete(partition, false, Millis(0));
+        }
+    }
+
+    /// A number that [`Self::begin`] and [`Self::set_lost`] change for a partition: what was copied before does not count.
+    #[must_use]
+    pub fn begun(&self, partition: PartitionId) -> u64 {
+        self.sync_state.begun(partition).map_or(0, |begun| *begun)
+    }
+
+    /// Marks a partition as complete, unless [`Self::begun`] has changed since its copy began. Returns whether it did.
+    pub fn set_copied(&self, partition: PartitionId, begun: u64, wall: Millis) -> bool {
+        let present = self.sync_state.begun(partition);
+        let is_same = present.as_deref() == Some(&begun);
+        if is_same {
+            self.set_complete(partition, true, wall);
+        }
+        is_same
+    }
+
+    /// Records of a partition were lost: it must be synced again.
+    pub fn set_lost(&self, partition: PartitionId) {
+        self.restart_copy(partition);
+        self.lost.notify_one();
+    }
+
+    /// Resolves when records are lost, or have been lost since the last call.
+    pub async fn lost(&self) {
+        self.lost.notified().await;
+    }
+
+    /// Whether this copy votes on updates of a partition: it is complete, or its state is not used, and proposers with
+    /// promises that it has forgotten have given up.
+    #[must_use]
+    pub fn votes(&self, partition: PartitionId, voting: Voting) -> bool {
+        let has_state = voting.is_other || self.is_complete(partition);
+        has_state && self.has_waited(voting.now.monotonic)
+    }
+
+    /// Whether it started so long ago that it may vote.
+    #[must_use]
+    pub fn has_waited(&self, now: Instant) -> bool {
+        self.sync_state.votes_from.is_none_or(|from| from <= now)
     }
 }
 

@@ -9,7 +9,7 @@ use tokio::time::{sleep, timeout};
 
 use super::locks::LockSet;
 use super::slots::Slot;
-use super::{PAUSE, Parts, SHORT_BYTES, Setback, Transactions, not_applied};
+use super::{PAUSE, SHORT_BYTES, Setback, Transactions, not_applied};
 use crate::command::{Reply, Step, StepReply, Write};
 use crate::model::TransactionId;
 use crate::node::consensus::{Unlocked, UpdateError};
@@ -19,12 +19,7 @@ use crate::wire::Refusal;
 impl Transactions {
     /// Waits for a free decision record that can be written. One whose updates this node proposes saves a round trip.
     pub(super) async fn slot(&self) -> Result<Slot, UpdateError> {
-        let Parts {
-            updater,
-            env,
-            writer,
-            ..
-        } = &self.0.parts;
+        let (updater, env, writer) = (&self.0.updater, &self.0.node.env, &self.0.node.writer);
         let key = |slot| {
             let id = TransactionId {
                 coordinator: *writer,
@@ -61,7 +56,7 @@ impl Transactions {
         id: TransactionId,
         slot: Slot,
     ) -> Result<bool, Setback> {
-        let Parts { updater, env, .. } = &self.0.parts;
+        let (updater, env) = (&self.0.updater, &self.0.node.env);
         let (keys, states) = (Vec::from_iter(locks.held.into_keys()), locks.states);
         let changed = keys.iter().filter_map(|key| states.of(key));
         let bytes: usize = changed.map(|state| state.held_bytes() + WRITE_BYTES).sum();
@@ -106,7 +101,7 @@ impl Transactions {
     /// Unlocks keys without changing them.
     pub(super) async fn release(&self, keys: Vec<Bytes>, id: TransactionId) -> Unlocked {
         let writes = Vec::from_iter(keys.into_iter().map(|key| (key, Write::Nothing)));
-        self.0.parts.updater.unlock(id, &writes).await
+        self.0.updater.unlock(id, &writes).await
     }
 
     /// Writes the decision record, which takes at most `bytes`. `Ok`: the attempt is committed.
@@ -116,13 +111,8 @@ impl Transactions {
         writes: Vec<(Bytes, Write)>,
         bytes: usize,
     ) -> Result<(), Setback> {
-        let Parts {
-            updater,
-            env,
-            replica,
-            ..
-        } = &self.0.parts;
-        let bytes_max = replica.result_bytes_max();
+        let (updater, env) = (&self.0.updater, &self.0.node.env);
+        let bytes_max = self.0.node.result_bytes_max();
         if bytes > bytes_max {
             return Err(Setback::TooLarge(Ok(Reply::Error(format!(
                 "TOOBIG the transaction writes {bytes} bytes where at most {bytes_max} (max_value_bytes, or limited by \
@@ -130,7 +120,9 @@ impl Transactions {
             )))));
         }
         let value_bytes = writes.iter().map(|(_, write)| write.bytes()).sum();
-        if !replica.make_room(value_bytes, env.clock.wall()) {
+        if let Some(replica) = self.0.node.replica()
+            && !replica.make_room(value_bytes, env.clock.wall())
+        {
             return Err(Setback::TooLarge(Err(UpdateError::NotApplied(
                 QuorumNotMet {
                     need: 1,
@@ -162,12 +154,7 @@ impl Transactions {
         slot: Slot,
         mut unlocked: Unlocked,
     ) {
-        let Parts {
-            updater,
-            env,
-            timeout,
-            ..
-        } = &self.0.parts;
+        let (updater, env, timeout) = (&self.0.updater, &self.0.node.env, &self.0.node.timeout);
         let end = env.clock.monotonic() + FINISH_MAX;
         while unlocked == Unlocked::Unknown {
             if env.clock.monotonic() >= end {

@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use tokio::time::Instant;
 
 use super::work::Work;
-use super::{Parts, SHORT_BYTES, Transactions};
+use super::{SHORT_BYTES, Transactions};
 use crate::command::{Context, Limit, Reply, State, States, apply_all_in};
 use crate::model::{Database, Millis, lock};
 use crate::node::consensus::UpdateError;
@@ -29,7 +29,7 @@ impl Transactions {
         all: &States,
         until: Instant,
     ) -> Result<Effect, UpdateError> {
-        let now = self.0.parts.updater.expiry_time();
+        let now = self.0.updater.expiry_time();
         let mut states = Box::new(all.part(work.keys.keys().cloned(), now));
         lock(&work.notes).host.begin();
         let replied;
@@ -61,8 +61,8 @@ impl Transactions {
         now: Millis,
         until: Instant,
     ) -> Result<(Box<States>, Result<Vec<Reply>, Reply>), UpdateError> {
-        let Parts { env, replica, .. } = &self.0.parts;
-        let (seed, value_bytes_max) = (work.seed, replica.result_bytes_max());
+        let env = &self.0.node.env;
+        let (seed, value_bytes_max) = (work.seed, self.0.node.result_bytes_max());
         let held = work.keys.keys().filter_map(|key| states.of(key));
         let longest = held.map(State::held_bytes).max().unwrap_or(0);
         let is_slow = work.is_slow || longest.saturating_mul(work.uses) > SHORT_BYTES;

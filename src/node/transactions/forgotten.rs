@@ -10,16 +10,19 @@ use crate::model::Millis;
 impl Transactions {
     /// Looks for old locks in this node's records, for as long as the tasks of the node run.
     pub(super) async fn unlock_forgotten(self) {
-        let parts = &self.0.parts;
+        let node = &self.0.node;
         loop {
             // Not all nodes at the same time.
-            sleep(EVERY.mul_f64(0.5 + parts.env.rng.fraction())).await;
-            for group in 0..parts.replica.groups_with_locks() {
-                let now = parts.clock.read(parts.env.clock.wall()).millis();
+            sleep(EVERY.mul_f64(0.5 + node.env.rng.fraction())).await;
+            let Some(replica) = node.replica() else {
+                continue;
+            };
+            for group in 0..replica.groups_with_locks() {
+                let now = node.clock.read(node.env.clock.wall()).millis();
                 let before = Millis(now.0.saturating_sub(AGE_MS));
-                for (key, lock) in parts.replica.locked(group, before) {
-                    let until = parts.env.clock.monotonic() + parts.timeout;
-                    parts.updater.settle(&key, lock, until).await;
+                for (key, lock) in replica.locked(group, before) {
+                    let until = node.env.clock.monotonic() + node.timeout;
+                    self.0.updater.settle(&key, lock, until).await;
                 }
                 sleep(PAUSE).await;
             }

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use super::evaluation::Effect;
 use super::locks::{Lease, LockSet};
 use super::queues::{QueueId, Ticket};
-use super::{PAUSE, Parts, SHORT_BYTES, Setback, Transactions};
+use super::{PAUSE, SHORT_BYTES, Setback, Transactions};
 use crate::command::Reply;
 use crate::model::{HlcTime, KeyLock, TransactionId};
 use crate::node::consensus::UpdateError;
@@ -53,7 +53,7 @@ impl CommitGroup<'_> {
         };
         inner.queues.fill(self.queue, &mut self.tickets, keys_max);
         loop {
-            let now = inner.parts.env.clock.monotonic();
+            let now = inner.node.env.clock.monotonic();
             self.fail(UpdateError::Overloaded, |ticket| now >= ticket.until);
             if self.tickets.is_empty() {
                 return;
@@ -77,7 +77,7 @@ impl CommitGroup<'_> {
                 inner.stats.repeated.fetch_add(1, Ordering::Relaxed);
                 self.conflicts += 1;
                 let pause_max = PAUSE * self.conflicts.min(PAUSES_MAX);
-                sleep(pause_max.mul_f64(inner.parts.env.rng.fraction())).await;
+                sleep(pause_max.mul_f64(inner.node.env.rng.fraction())).await;
             }
             Setback::Deadlock(key) => {
                 inner.stats.repeated.fetch_add(1, Ordering::Relaxed);
@@ -112,14 +112,13 @@ impl CommitGroup<'_> {
     /// Locks, evaluates, commits and unlocks. Returns the reply of each transaction that is still in the group.
     async fn attempt(&mut self) -> Result<Vec<Reply>, Setback> {
         let transactions = self.transactions;
-        let Parts {
-            updater,
-            env,
-            clock,
-            writer,
-            timeout,
-            ..
-        } = &transactions.0.parts;
+        let (updater, env, clock, writer, timeout) = (
+            &transactions.0.updater,
+            &transactions.0.node.env,
+            &transactions.0.node.clock,
+            &transactions.0.node.writer,
+            &transactions.0.node.timeout,
+        );
         let slot = transactions.slot().await.map_err(Setback::Failed)?;
         let id = TransactionId {
             coordinator: *writer,
@@ -174,8 +173,8 @@ impl CommitGroup<'_> {
                     .fill(self.queue, &mut self.tickets, OPEN_KEYS_MAX);
             }
         }
-        let clock = &inner.parts.env.clock;
-        let end = clock.monotonic() + inner.parts.timeout / EVALUATIONS_PER_TIMEOUT;
+        let clock = &inner.node.env.clock;
+        let end = clock.monotonic() + inner.node.timeout / EVALUATIONS_PER_TIMEOUT;
         let (mut replies, mut bytes) = (Vec::with_capacity(self.tickets.len()), 0);
         while replies.len() < self.tickets.len() {
             let reply = self.evaluate(replies.len(), locks).await?;

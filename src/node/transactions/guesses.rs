@@ -42,7 +42,7 @@ impl Guesses {
     /// `None` ends the run.
     fn state(&mut self, key: &Bytes) -> Option<State> {
         self.keys_left = self.keys_left.checked_sub(1)?;
-        let own = self.transactions.0.parts.updater.own_state(key);
+        let own = self.transactions.0.updater.own_state(key);
         let state = own.or_else(|| self.read_remote(key));
         if state.is_none() {
             self.assumptions_left = self.assumptions_left.checked_sub(1)?;
@@ -59,14 +59,14 @@ impl Guesses {
         if !self.reads_remote {
             return None;
         }
-        let parts = &self.transactions.0.parts;
-        let (updater, key) = (parts.updater.clone(), key.clone());
+        let node = &self.transactions.0.node;
+        let (updater, key) = (self.transactions.0.updater.clone(), key.clone());
         let read = async move { updater.submit(&key, Change::Read).ok()?.await.ok()?.ok() };
         State::of_reply(
-            &parts
+            &node
                 .env
                 .tasks
-                .block_on(read, parts.timeout / READS_PER_TIMEOUT)??,
+                .block_on(read, node.timeout / READS_PER_TIMEOUT)??,
             None,
         )
     }

@@ -125,7 +125,7 @@ impl<'a> LockSet<'a> {
     /// locked again to get it.
     pub(super) fn want(&mut self, work: &Work) {
         let inner = &self.transactions.0;
-        let now = inner.parts.env.clock.monotonic();
+        let now = inner.node.env.clock.monotonic();
         for (key, &need) in &work.keys {
             let is_written = self.states.of(key).is_some_and(State::is_changed);
             if is_written || self.held.get(key) >= Some(&need) {
@@ -133,7 +133,7 @@ impl<'a> LockSet<'a> {
             }
             let wanted = self.wanted.entry(key.clone()).or_insert_with(|| WantedKey {
                 need,
-                is_hot: inner.hot_keys.contains(inner.parts.hasher.hash(key), now),
+                is_hot: inner.hot_keys.contains(inner.node.hasher.hash(key), now),
                 holder: None,
             });
             wanted.need = wanted.need.max(need);
@@ -168,7 +168,7 @@ impl<'a> LockSet<'a> {
 
     /// Whether a database of the keys was flushed since the attempt began: some of the values may be from before that.
     pub(super) fn was_flushed(&self) -> bool {
-        let flushes = self.transactions.0.parts.replica.flushes();
+        let flushes = self.transactions.0.node.flushes.all();
         let mut flushed = self
             .held
             .keys()
@@ -190,7 +190,7 @@ impl<'a> LockSet<'a> {
         if left > 0 {
             return left;
         }
-        let is_calm = inner.hot_keys.is_empty(inner.parts.env.clock.monotonic());
+        let is_calm = inner.hot_keys.is_empty(inner.node.env.clock.monotonic());
         let count = if is_calm {
             KEYS_AT_ONCE
         } else {
@@ -204,7 +204,7 @@ impl<'a> LockSet<'a> {
     /// Locks those of these keys that are free.
     async fn try_lock(&mut self, mut keys: &[(Bytes, Need)]) -> Result<(), Setback> {
         let (transactions, lock) = (self.transactions, self.lease.lock);
-        let updater = &transactions.0.parts.updater;
+        let updater = &transactions.0.updater;
         while let Some(round) = transactions.next_round(&mut keys) {
             let steps = Vec::from_iter(round.iter().map(|(key, need)| {
                 let step = if transactions.omits_value(*need) {
@@ -266,11 +266,11 @@ impl<'a> LockSet<'a> {
     }
 
     async fn wait_for(&mut self, key: Bytes, holder: KeyLock) -> Result<(), Setback> {
-        let parts = &self.transactions.0.parts;
+        let node = &self.transactions.0.node;
         if !self.transactions.is_upgraded() && self.held.keys().next_back() > Some(&key) {
             return Err(Setback::Conflict);
         }
-        let now = parts.env.clock.monotonic();
+        let now = node.env.clock.monotonic();
         self.window_keys = WINDOW_KEYS_MIN;
         for (key, _) in self
             .wanted
@@ -281,7 +281,7 @@ impl<'a> LockSet<'a> {
             self.transactions
                 .0
                 .hot_keys
-                .on_wait(parts.hasher.hash(key), now);
+                .on_wait(node.hasher.hash(key), now);
         }
         self.blocker.take_if(|(lock, _)| *lock != holder);
         let (_, since) = *self.blocker.get_or_insert((holder, now));
@@ -294,7 +294,9 @@ impl<'a> LockSet<'a> {
             .iter()
             .filter(|(_, of)| of.holder == Some(holder));
         let keys = Vec::from_iter(of_holder.map(|(key, _)| key.clone()));
-        match parts
+        match self
+            .transactions
+            .0
             .updater
             .wait_for_holder(&keys, holder, &mut self.wait)
             .await

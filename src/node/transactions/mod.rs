@@ -74,21 +74,9 @@ pub use self::work::{SLICE_COMMANDS, WatchedKey};
 use super::consensus::{UPDATED_BYTES_MAX, UpdateError, Updater};
 use super::replica::Replica;
 use crate::command::Reply;
-use crate::env::Env;
-use crate::model::{Hlc, KeyHasher, MemoryPart, MemoryShare, Metric, NodeTag, counters};
+use crate::model::{MemoryPart, MemoryShare, Metric, counters};
+use crate::node::context::NodeContext;
 use crate::wire::ORDER_SINCE;
-
-/// What transactions need from their node.
-pub(crate) struct Parts {
-    pub(crate) updater: Updater,
-    pub(crate) env: Env,
-    pub(crate) clock: Arc<Hlc>,
-    pub(crate) hasher: KeyHasher,
-    pub(crate) replica: Arc<Replica>,
-    /// The tag of this node, which differs between two starts.
-    pub(crate) writer: NodeTag,
-    pub(crate) timeout: Duration,
-}
 
 counters! {
     /// What is counted about transactions.
@@ -106,7 +94,8 @@ counters! {
 pub struct Transactions(Arc<Inner>);
 
 struct Inner {
-    parts: Parts,
+    node: Arc<NodeContext>,
+    updater: Updater,
     queues: Queues,
     slots: Arc<Slots>,
     hot_keys: HotKeys,
@@ -129,17 +118,18 @@ enum Setback {
 }
 
 impl Transactions {
-    pub(crate) fn new(parts: Parts) -> Self {
+    pub(crate) fn new(node: Arc<NodeContext>, updater: Updater) -> Self {
         let this = Self(Arc::new(Inner {
-            queues: Queues::new(parts.hasher),
-            parts,
+            queues: Queues::new(node.hasher),
+            node,
+            updater,
             slots: Arc::default(),
             hot_keys: HotKeys::default(),
             last: AtomicU64::new(0),
             stats: TransactionStats::default(),
         }));
         let unlocking = this.clone().unlock_forgotten();
-        this.0.parts.env.tasks.spawn(Box::pin(unlocking));
+        this.0.node.env.tasks.spawn(Box::pin(unlocking));
         this
     }
 
@@ -161,7 +151,7 @@ impl Transactions {
     /// # Errors
     /// If it was not committed, or this is not known.
     pub(crate) async fn run(&self, mut work: Work) -> Result<Reply, UpdateError> {
-        let Parts { updater, env, .. } = &self.0.parts;
+        let (updater, env) = (&self.0.updater, &self.0.node.env);
         let until = env.clock.monotonic() + updater.lock_wait_max();
         self.check(&work)?;
         if work.is_read {
@@ -181,7 +171,7 @@ impl Transactions {
     /// Each queue has a task of its own: if a client disconnects, its transaction must not stay half done.
     fn enqueue(&self, ticket: Ticket) {
         if let Some(queue) = self.0.queues.push(ticket) {
-            self.0.parts.env.tasks.spawn(self.clone().serve(queue));
+            self.0.node.env.tasks.spawn(self.clone().serve(queue));
         }
     }
 
@@ -191,13 +181,13 @@ impl Transactions {
             return Err(UpdateError::TooManyKeys(KEYS_MAX));
         }
         let mut keys = work.keys.keys();
-        keys.try_for_each(|key| self.0.parts.updater.check_key(key))
+        keys.try_for_each(|key| self.0.updater.check_key(key))
     }
 
     /// Checks that a transaction may have values of so many bytes in memory.
     pub(super) fn check_read(&self, bytes: usize) -> Result<(), UpdateError> {
         // A command with a source and a target always fits.
-        let bytes_min = 2 * self.0.parts.replica.value_bytes_max();
+        let bytes_min = 2 * self.0.node.value_bytes_max;
         let bytes_max = self.memory_share().max(bytes_min);
         if bytes > bytes_max {
             return Err(UpdateError::TooManyBytes(bytes_max));
@@ -207,24 +197,25 @@ impl Transactions {
 
     /// How many values are read before their lengths are checked: few if there are long ones.
     fn values_at_once(&self) -> usize {
-        let longest = usize::try_from(self.0.parts.replica.longest()).unwrap_or(usize::MAX);
+        let longest = usize::try_from(self.0.node.replica().map_or(0, Replica::longest))
+            .unwrap_or(usize::MAX);
         (self.memory_share() / longest.max(1)).clamp(LONG_AT_ONCE, KEYS_AT_ONCE)
     }
 
     /// The bytes of this node's memory that are meant for updates.
     fn memory_share(&self) -> usize {
-        let memory = self.0.parts.replica.memory();
+        let memory = &self.0.node.memory;
         MemoryPart::new(memory, MemoryShare::Updates, UPDATED_BYTES_MAX).bytes()
     }
 
     /// Whether all nodes respect leases, and can leave values out of their replies.
     fn is_upgraded(&self) -> bool {
-        self.0.parts.replica.oldest_peer() >= ORDER_SINCE
+        self.0.node.versions.oldest() >= ORDER_SINCE
     }
 
     /// The deadline of a step that begins now.
     fn step_deadline(&self) -> Instant {
-        self.0.parts.env.clock.monotonic() + self.0.parts.timeout
+        self.0.node.env.clock.monotonic() + self.0.node.timeout
     }
 }
 

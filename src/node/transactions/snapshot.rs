@@ -115,7 +115,7 @@ impl Transactions {
         if let Some(summary) = reply.omitted().filter(|_| need == Need::Version) {
             return Ok(State::without_value(&summary));
         }
-        let updater = &self.0.parts.updater;
+        let updater = &self.0.updater;
         let state = updater
             .state_of(key, reply, lock, self.step_deadline())
             .await;
@@ -124,14 +124,14 @@ impl Transactions {
 
     /// Reads keys at the same time. A read whose reply is lost is repeated.
     async fn read_round(&self, keys: &[(Bytes, Need)]) -> Result<Vec<Reply>, UpdateError> {
-        let (parts, until) = (&self.0.parts, self.step_deadline());
+        let (node, until) = (&self.0.node, self.step_deadline());
         let submit = |(key, need): &(Bytes, Need)| {
             let change = if self.omits_value(*need) {
                 Change::ReadUpTo(0, None)
             } else {
-                parts.updater.read_change(key)
+                self.0.updater.read_change(key)
             };
-            parts.updater.submit(key, change)
+            self.0.updater.submit(key, change)
         };
         let submitted = Vec::from_iter(keys.iter().map(submit));
         let mut replies = Vec::with_capacity(keys.len());
@@ -139,7 +139,7 @@ impl Transactions {
             replies.push(loop {
                 match pending?.await.unwrap_or(Err(UpdateError::Unanswered)) {
                     Err(UpdateError::Uncertain | UpdateError::AnswerLost)
-                        if parts.env.clock.monotonic() < until =>
+                        if node.env.clock.monotonic() < until =>
                     {
                         sleep(PAUSE).await;
                         pending = submit(key);

@@ -51,7 +51,7 @@ impl RingChanges {
 
     /// Gets the epoch from a node whose requests are for a later one. Any request for the present epoch makes it send that.
     pub(super) async fn fetch_missed(&self) {
-        let (keeper, transport) = (&self.proposing.keeper, &self.proposing.transport);
+        let (keeper, transport) = (&self.proposing.keeper, &self.proposing.node.transport);
         let mut later = keeper.gaps().ahead();
         while later.changed().await.is_ok() {
             sleep(SPREAD_USUAL).await;
@@ -59,10 +59,10 @@ impl RingChanges {
             let Some(own) = keeper.record().filter(|own| own.epoch < ahead.epoch) else {
                 continue;
             };
-            let now = self.proposing.env.clock.now();
+            let now = self.proposing.node.env.clock.now();
             let mut operations = Operations::new(FrameContext {
                 ring: Some(own.epoch),
-                ..self.proposing.replica.frame_context(now.wall)
+                ..self.proposing.node.flushes.frame_context(now.wall)
             });
             operations.push(&Operation::Clock);
             let (lane, deadline) = (Lane::Foreground, now.monotonic + PROGRESS_MAX);

@@ -29,9 +29,9 @@ use super::requests::{RingDesk, RingRequest};
 use crate::cluster::epoch::decide::Proposing;
 use crate::cluster::epoch::keeper::RingKeeper;
 use crate::cluster::membership::{Birth, BirthWait, Candidate, Directory, Seeds};
-use crate::env::Env;
-use crate::model::{Hlc, NodeId, NodeTag, Quorum, majority};
-use crate::net::{Lane, Operations, Transport};
+use crate::model::{NodeId, NodeTag, Quorum, majority};
+use crate::net::Lane;
+use crate::node::context::NodeContext;
 use crate::node::peers::call::call;
 use crate::node::replica::serve::ReplicaService;
 use crate::protocol::RingProgress;
@@ -41,26 +41,18 @@ use crate::wire::{Answer, Operation};
 /// What the task needs from its node.
 #[derive(Debug)]
 pub struct Parts {
+    /// The node.
+    pub node: NodeContext,
     /// This node.
     pub self_id: NodeId,
-    /// The writer ID of this start.
-    pub writer: NodeTag,
-    /// How many copies there are, and how many of them requests need.
-    pub quorum: Quorum,
     /// A member that cannot be reached for this long is removed; `None`: it never is.
     pub remove_after: Option<Duration>,
     /// How often nodes gossip.
     pub gossip_interval: Duration,
-    /// The clock, random numbers and tasks.
-    pub env: Env,
     /// What is known of other nodes.
     pub directory: Arc<dyn Directory>,
     /// The replica, for its progress.
     pub service: Arc<ReplicaService>,
-    /// The hybrid clock.
-    pub clock: Arc<Hlc>,
-    /// Calls to peers.
-    pub transport: Arc<dyn Transport>,
     /// Where epochs and votes are stored.
     pub keeper: Arc<RingKeeper>,
 }
@@ -99,17 +91,12 @@ impl RingChanges {
     #[must_use]
     pub fn new(parts: Parts) -> Self {
         Self {
+            quorum: parts.node.quorum,
             proposing: Proposing {
-                self_tag: parts.self_id.tag(),
-                writer: parts.writer,
-                env: parts.env,
-                clock: parts.clock,
-                replica: Arc::clone(&parts.service.replica),
-                transport: parts.transport,
+                node: parts.node,
                 keeper: parts.keeper,
             },
             self_id: parts.self_id,
-            quorum: parts.quorum,
             remove_after: parts.remove_after,
             lag_max: LAG_MAX.max(parts.gossip_interval * 7),
             view: parts.directory.view(),
@@ -227,7 +214,7 @@ impl RingChanges {
         let senders = u64::try_from(nodes.len()).unwrap_or(u64::MAX);
         nodes.retain(|node| lagging.get(&node.entry.id).is_some_and(has_missed));
         // In a large ring, a few senders are enough.
-        if !nodes.is_empty() && self.proposing.env.rng.next_u64() % senders < SENDERS {
+        if !nodes.is_empty() && self.proposing.node.env.rng.next_u64() % senders < SENDERS {
             // Gossip may be outdated, and the epoch of a large ring is long. So they are asked first.
             let mut seen = Seen::default();
             self.request_progress(&nodes, None, &mut seen).await;
@@ -273,25 +260,20 @@ impl RingChanges {
         record: Option<&RingRecord>,
         seen: &mut Seen,
     ) {
-        let Proposing {
-            env,
-            replica,
-            transport,
-            keeper,
-            ..
-        } = &self.proposing;
+        let (NodeContext { env, transport, .. }, keeper) =
+            (&self.proposing.node, &self.proposing.keeper);
         let encoded = record.map(RingRecord::to_bytes);
         let epoch = record.map_or(0, |record| record.epoch);
         let deadline = env.clock.monotonic() + PROGRESS_MAX;
         let mut calls = Vec::new();
         for node in nodes.iter().filter(|node| node.is_reachable) {
             let tag = node.entry.id.tag();
-            if tag == self.proposing.self_tag {
+            if tag == self.proposing.node.self_tag {
                 continue;
             }
             let is_behind = seen.progress.get(&tag).is_none_or(|of| of.epoch < epoch);
             let news = encoded.as_deref().filter(|_| is_behind).map(ByteSlice::new);
-            let mut operations = Operations::new(replica.frame_context(env.clock.wall()));
+            let mut operations = self.proposing.node.frame(env.clock.wall());
             operations.push(&Operation::Ring(news));
             // Requests wait until nodes act by the same epoch, so it does not travel with background work.
             let lane = news.map_or(Lane::Bulk, |_| Lane::Foreground);
@@ -311,7 +293,7 @@ impl RingChanges {
             }
         }
         let own = self.service.ring_progress(keeper.disk_id());
-        seen.progress = BTreeMap::from([(self.proposing.self_tag, own)]);
+        seen.progress = BTreeMap::from([(self.proposing.node.self_tag, own)]);
         for (tag, reply) in calls {
             // Each ends at the deadline at the latest.
             if let Ok(Some(progress)) = reply.await {
@@ -370,7 +352,7 @@ impl RingChanges {
                 Electorate { voters, need }
             }
         };
-        let ring = self.proposing.env.rng.next_u64();
+        let ring = self.proposing.node.env.rng.next_u64();
         Some((RingRecord::first(ring, members), electorate))
     }
 
@@ -463,7 +445,7 @@ impl RingChanges {
             );
             seen.failures = seen.failures.saturating_add(1);
             // Another node may be proposing as well.
-            let pause = PAUSE.mul_f64(1.0 + self.proposing.env.rng.fraction());
+            let pause = PAUSE.mul_f64(1.0 + self.proposing.node.env.rng.fraction());
             return sleep(pause).await;
         };
         seen.failures = 0;
@@ -472,6 +454,7 @@ impl RingChanges {
         let own = decided.clone();
         let received = self
             .proposing
+            .node
             .env
             .tasks
             .offload(move || keeper.receive(own));
@@ -485,7 +468,7 @@ impl RingChanges {
     }
 
     fn now(&self) -> Instant {
-        self.proposing.env.clock.monotonic()
+        self.proposing.node.env.clock.monotonic()
     }
 }
 

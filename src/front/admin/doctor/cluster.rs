@@ -124,7 +124,7 @@ impl Doctor {
 
     pub(super) fn quorums(&self) -> Option<Finding> {
         let view = self.status.coordinator.view();
-        let quorum = self.status.coordinator.config().quorum;
+        let quorum = self.status.coordinator.node().quorum;
         // Keys have no homes yet. The check of the ring says why.
         (!view.waits_for_ring()).then(|| copies(&view, quorum))
     }
@@ -162,7 +162,11 @@ impl Doctor {
         }
         // It may compute a placement, which takes 20 ms in a large ring.
         let status = self.status.clone();
-        let stuck = self.status.env.tasks.offload(move || status.stuck_change());
+        let stuck = self
+            .status
+            .env
+            .tasks
+            .offload(move || status.ring_admin().stuck_change());
         if let Ok(Some(stuck)) = stuck.await {
             return vec![Finding::problem(CHECK, stuck.why, stuck.advice)];
         }
@@ -222,13 +226,13 @@ impl Doctor {
         let mut worst = 0;
         let mut findings = Vec::new();
         let wall = self.status.env.clock.wall();
-        if let Some(drift) = self.status.replica.clock_ahead(wall) {
+        if let Some(drift) = self.status.replica.clock.ahead(wall) {
             let found = format!("the hybrid clock of this node: {drift}");
             let advice = "its writes are refused until it can compare clocks with most other nodes: \
                           then it resets its own; check the system clock of each machine";
             findings.push(Finding::problem(CHECK, found, advice));
         }
-        if let Some(ahead) = self.status.replica.refused_ahead_ms() {
+        if let Some(ahead) = self.status.replica.clock.refused_ahead_ms() {
             let found = format!(
                 "the clock of this node is {} ahead, and most nodes refuse its writes: it coordinates \
                  no requests",

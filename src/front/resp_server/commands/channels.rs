@@ -30,6 +30,9 @@ pub(super) async fn publish(
     let channel = Bytes::copy_from_slice(channel);
     let now = shared.env.clock.monotonic();
     let own = shared.channels.publish(kind, &channel, &message, now);
-    let others = shared.coordinator.publish(kind, &channel, &message);
+    let others = shared
+        .coordinator
+        .broadcast()
+        .publish(kind, &channel, &message);
     number(own as u64 + others.await)
 }

@@ -250,7 +250,7 @@ fn keyspace(shared: &Shared, text: &mut String) {
 
 fn quorate(shared: &Shared, text: &mut String) {
     let view = shared.coordinator.view();
-    let config = shared.coordinator.config();
+    let config = shared.coordinator.node();
     let facts = shared.facts.local();
     let counted = shared.coordinator.stats();
     line!(text, "quorate_version:{}", env!("CARGO_PKG_VERSION"));

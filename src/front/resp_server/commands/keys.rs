@@ -104,7 +104,7 @@ struct Of<'a> {
 async fn page(of: Of<'_>, cursor: u64, count: usize) -> Result<(Vec<FoundKey>, u64), KeysError> {
     // The semaphore is never closed.
     let _turn = of.listings.pages.acquire().await;
-    let page = of.coordinator.scan(cursor, count).await?;
+    let page = of.coordinator.keyspace().scan(cursor, count).await?;
     let keys = page.keys.into_iter().filter_map(|found| {
         let (database, rest) = Database::split(&found.key);
         let key = (database == of.database).then(|| found.key.slice_ref(rest))?;

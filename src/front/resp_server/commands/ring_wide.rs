@@ -16,7 +16,7 @@ impl Executor<'_> {
         let reply = match command {
             RingCommand::Keys(query) => return self.keys(&query).await,
             RingCommand::DatabaseSize => {
-                let count = shared.coordinator.count(database).await;
+                let count = shared.coordinator.databases().count(database).await;
                 count.map_or_else(|error| Reply::Error(self.retry().error(error)), number)
             }
             RingCommand::Flush { is_all } => flush(is_all, database, shared).await,
@@ -64,7 +64,7 @@ async fn flush(is_all: bool, database: Database, shared: &Shared) -> Reply {
         true => Database::all().collect(),
         false => vec![database],
     };
-    let flushed = shared.coordinator.flush(&databases).await;
+    let flushed = shared.coordinator.databases().flush(&databases).await;
     flushed.map_or_else(failure, |()| Reply::Ok)
 }
 

@@ -60,7 +60,7 @@ impl Executor<'_> {
             ),
             // Every write was acknowledged by w replicas before its reply was sent.
             C::Wait => {
-                let w = shared.coordinator.config().quorum.w();
+                let w = shared.coordinator.node().quorum.w();
                 self.reply().integer(i64::from(w) - 1);
             }
             C::Help(lines) => {

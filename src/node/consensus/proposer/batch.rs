@@ -90,21 +90,23 @@ impl Proposer {
         batch: Vec<(Bytes, Updates)>,
         report: impl FnMut(usize, Tried) + Send,
     ) {
-        let (parts, count) = (self.parts().0, batch.len());
+        let (node, count) = (self.parts().0, batch.len());
         let (keys, all_updates): (Vec<Bytes>, Vec<Updates>) = batch.into_iter().unzip();
         let mut batch = Batch {
             items: Vec::with_capacity(count),
             ballots: Vec::with_capacity(count),
             left: 0,
             replies: ReplyQueue::with_capacity(count),
-            view: Arc::clone(&parts.view.borrow()),
-            now: parts.env.clock.now(),
+            view: Arc::clone(&node.view.borrow()),
+            now: node.env.clock.now(),
             slow_at: None,
             report,
         };
         for (place, (key, updates)) in keys.iter().zip(all_updates).enumerate() {
-            if place % PREFETCH_KEYS == 0 {
-                parts.replica.prefetch_for_votes(keys[place..].iter());
+            if place % PREFETCH_KEYS == 0
+                && let Some(replica) = node.replica()
+            {
+                replica.prefetch_for_votes(keys[place..].iter());
             }
             if let Err(updates) = self.begin_together(place, key, updates, &mut batch) {
                 let left = Tried::Left {
@@ -122,7 +124,7 @@ impl Proposer {
                 return;
             };
             batch.replies.take_all(&mut arrived, end).await;
-            batch.now = parts.env.clock.now();
+            batch.now = node.env.clock.now();
             match arrived.is_empty() {
                 true => self.on_slow_together(end, &mut batch),
                 false => self.on_replies_together(&mut arrived, &mut batch),
@@ -144,7 +146,9 @@ impl Proposer {
                 let items =
                     promises.filter_map(|reply| batch.items[batch.number_of(reply)?].as_ref());
                 let keys = items.map(|item| item.round.key);
-                self.parts().0.replica.prefetch_for_votes(keys);
+                if let Some(replica) = self.parts().0.replica() {
+                    replica.prefetch_for_votes(keys);
+                }
             }
             let Some(reply) = arrived.pop_front() else {
                 return;
@@ -191,11 +195,11 @@ impl Proposer {
         updates: Updates,
         batch: &mut Batch<'a, impl FnMut(usize, Tried)>,
     ) -> Result<(), Updates> {
-        let (parts, outbox) = self.parts();
+        let (node, outbox) = self.parts();
         let (view, now, replies) = (&batch.view, batch.now, &batch.replies);
         let begun = now.monotonic;
         let hashed = self.hashed(key, view);
-        let reach = reach(view, hashed.hash, parts.self_tag);
+        let reach = reach(view, hashed.hash, node.self_tag);
         if reach.got < reach.need {
             return Err(updates);
         }
@@ -206,14 +210,14 @@ impl Proposer {
         let Ok(ballot) = self.stamp_past(past, now) else {
             return Err(updates);
         };
-        let homes = Homes::new(parts, outbox, view, hashed, now);
+        let homes = Homes::new(node, outbox, view, hashed, now);
         let fastest = homes.fastest(view, reach.need);
         let mut op = UpdateOp::new(self.plan(&homes, reach.need), vec![updates]);
         let mut round = Round {
             key,
             homes,
             need: reach.need,
-            budget: Budget::new(begun, parts.timeout.min(TIMEOUT_MAX)),
+            budget: Budget::new(begun, node.timeout.min(TIMEOUT_MAX)),
             is_busy: false,
             is_own: true,
             replies: replies.clone(),

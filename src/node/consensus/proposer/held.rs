@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::Proposer;
 use super::round::Round;
 use crate::model::{HlcTime, Millis, NodeTag, Version};
-use crate::node::replica::writer_after;
+use crate::node::clock::writer_after;
 use crate::protocol::{HeldPromise, UpdateAction, UpdateOp, Voters};
 
 impl Proposer {
@@ -22,10 +22,10 @@ impl Proposer {
         if !round.homes.is_ordered || (!round.is_busy && !is_waited_for()) {
             return None;
         }
-        let parts = &self.0.parts;
-        let clock_drops = parts.replica.clock_drops();
+        let node = &self.0.node;
+        let clock_drops = node.clock.resets();
         // The clock has passed the present ballot. After this tick, all further ballots exceed the reserved one.
-        let now = parts.clock.tick(parts.env.clock.wall());
+        let now = node.clock.tick(node.env.clock.wall());
         let hlc = HlcTime(
             now.0
                 .saturating_sub(RESERVED_BEHIND)
@@ -33,7 +33,7 @@ impl Proposer {
         );
         Some(Version {
             hlc,
-            node: NodeTag(!writer_after(parts.writer, clock_drops).0).of_updates(),
+            node: NodeTag(!writer_after(node.writer, clock_drops).0).of_updates(),
         })
     }
 
@@ -61,22 +61,22 @@ impl Proposer {
     /// must still hold the same state. After a plain write, homes would refuse a result based on
     /// the earlier state, and it would be unknown whether some had accepted it.
     fn is_usable(&self, held_promise: &HeldPromise, round: &Round<'_>) -> bool {
-        let parts = &self.0.parts;
+        let node = &self.0.node;
         if !round.homes.may_be_held(held_promise.stamp()) {
             return false;
         }
-        let flushed = parts.replica.flush_of(round.key);
+        let flushed = node.flushes.of(round.key);
         if flushed.is_some_and(|up_to| held_promise.is_flushed(up_to)) {
             return false;
         }
-        let now = parts.clock.read(parts.env.clock.wall()).millis();
+        let now = node.clock.read(node.env.clock.wall()).millis();
         let ballot = held_promise.ballot();
         let age_ms = now.0.saturating_sub(ballot.hlc.millis().0);
-        let wall = parts.env.clock.wall();
-        let is_acceptable = parts.clock.check(ballot.hlc, wall).is_ok()
-            && parts.replica.may_keep(ballot, parts.env.clock.monotonic());
+        let wall = node.env.clock.wall();
+        let is_acceptable = node.clock.hlc.check(ballot.hlc, wall).is_ok()
+            && node.clock.may_keep(ballot, node.env.clock.monotonic());
         // The update is evaluated without a request to other homes, whose clocks may already be past the expiry.
-        let drift_max_ms = parts.replica.clock_drift_max_ms().unsigned_abs();
+        let drift_max_ms = node.clock.drift_max_ms().unsigned_abs();
         let clocks_apart_ms = drift_max_ms.saturating_mul(2);
         let may_have_expired = held_promise
             .expires_at()

@@ -14,7 +14,7 @@ use super::reply_queue::{ReplyQueue, Waiting};
 use crate::env::Now;
 use crate::model::{Body, Database, HashedKey, NodeTag, RecordRef, Stamp, Version};
 use crate::net::LARGE_BYTES;
-use crate::node::consensus::parts::Parts;
+use crate::node::context::NodeContext;
 use crate::node::peers::joint::voters;
 use crate::node::replica::own::{NO_VALUE, OwnReply, OwnRequest, SlowOperation};
 use crate::node::replica::serve::{CallerRing, accept_answer};
@@ -24,7 +24,7 @@ use crate::wire::{Operation, WireProposal, to_wire};
 
 /// The home nodes of a key.
 pub(crate) struct Homes<'a> {
-    parts: &'a Arc<Parts>,
+    node: &'a Arc<NodeContext>,
     outbox: &'a Outbox,
     key: HashedKey<'a>,
     homes: SmallVec<[NodeTag; 3]>,
@@ -39,7 +39,7 @@ pub(crate) struct Homes<'a> {
 
 impl<'a> Homes<'a> {
     pub(crate) fn new(
-        parts: &'a Arc<Parts>,
+        node: &'a Arc<NodeContext>,
         outbox: &'a Outbox,
         view: &View,
         key: HashedKey<'a>,
@@ -47,13 +47,13 @@ impl<'a> Homes<'a> {
     ) -> Self {
         Self {
             now,
-            parts,
+            node,
             outbox,
             homes: SmallVec::from_slice(view.writers(key.partition)),
             voters: voters(view, key.partition),
             key,
             ring: view.version(),
-            is_ordered: parts.replica.is_ordered(),
+            is_ordered: node.versions.is_ordered(),
         }
     }
 
@@ -64,14 +64,14 @@ impl<'a> Homes<'a> {
     /// The home with this number has not voted, and probably will not for a while.
     pub(super) fn on_no_vote(&self, home: usize) {
         if let Some(&tag) = self.homes.get(home).filter(|_| !self.is_own(home)) {
-            self.parts.hedging.on_no_vote(tag, self.now.monotonic);
+            self.node.hedging.on_no_vote(tag, self.now.monotonic);
         }
     }
 
     /// The home with this number has not synced yet.
     pub(super) fn on_syncing(&self, home: usize) {
         if let Some(&tag) = self.homes.get(home) {
-            self.parts.hedging.on_syncing(tag, self.now.monotonic);
+            self.node.hedging.on_syncing(tag, self.now.monotonic);
         }
     }
 
@@ -94,7 +94,7 @@ impl<'a> Homes<'a> {
         let peers = self.peers(Voters::EVERYONE).map(|(_, tag)| tag);
         let count = usize::from(need) - usize::from(self.own().is_some());
         let (peers, slow_after) =
-            self.parts
+            self.node
                 .hedging
                 .fastest(peers.filter(is_reachable), count, self.now.monotonic)?;
         let is_asked = |home| self.is_own(home) || peers.contains(&self.homes[home]);
@@ -139,7 +139,7 @@ impl<'a> Homes<'a> {
             ring: &CallerRing::default(),
             now: self.now,
         };
-        let served = self.parts.service.serve_own(request, |answer, _| {
+        let served = self.node.service.as_ref()?.serve_own(request, |answer, _| {
             home_reply(home, ballot, answer, |record| record.to_record())
         });
         match served {
@@ -157,11 +157,12 @@ impl<'a> Homes<'a> {
     }
 
     fn finish_own(&self, operation: SlowOperation, waiting: Waiting) {
-        let (parts, tasks) = (Arc::clone(self.parts), self.parts.env.tasks.clone());
+        let (node, tasks) = (Arc::clone(self.node), self.node.env.tasks.clone());
         let (home, ballot) = (waiting.home, waiting.ballot);
         // The number of these tasks is bounded: one per update of a large value in progress.
-        self.parts.env.tasks.spawn(async move {
-            let finished = operation.finish(&parts.service, &parts.env.tasks, move |answer, _| {
+        self.node.env.tasks.spawn(async move {
+            let Some(service) = &node.service else { return };
+            let finished = operation.finish(service, &node.env.tasks, move |answer, _| {
                 let keep = |value: &[u8]| tasks.free_aside(value.to_vec());
                 home_reply(home, ballot, answer, |record| record.to_record_with(keep))
             });
@@ -186,7 +187,7 @@ impl<'a> Homes<'a> {
         let read = Operation::ReadLarge(ByteSlice::new(self.key.bytes));
         if !self.is_own(home) {
             let waiting = self.waiting(home, ballot, queue);
-            Outbox::send_alone(self.parts, tag, &read, deadline, waiting);
+            Outbox::send_alone(self.node, tag, &read, deadline, waiting);
         } else if let Some(reply) = self.serve(&read, &NO_VALUE, ballot, queue) {
             queue.push(reply);
         }
@@ -210,7 +211,7 @@ impl<'a> Homes<'a> {
             let key = ByteSlice::new(self.key.bytes);
             let accept = Operation::AcceptChange(key, proposal, *base, self.ring);
             for (tag, waiting) in to {
-                Outbox::send_alone(self.parts, tag, &accept, deadline, waiting);
+                Outbox::send_alone(self.node, tag, &accept, deadline, waiting);
             }
             return;
         }
@@ -230,7 +231,7 @@ impl<'a> Homes<'a> {
         let (accept, _) = self.accept(proposed, &lineage);
         if let Some(&tag) = self.homes.get(home) {
             let waiting = self.waiting(home, proposed.record.version, queue);
-            Outbox::send_alone(self.parts, tag, &accept, deadline, waiting);
+            Outbox::send_alone(self.node, tag, &accept, deadline, waiting);
         }
     }
 
@@ -251,7 +252,7 @@ impl<'a> Homes<'a> {
     ) -> Option<HomeReply> {
         let (home, ballot) = (self.own()?, proposed.record.version);
         if let Body::Large(large) = &proposed.record.body {
-            let service = &self.parts.service;
+            let service = self.node.service.as_ref()?;
             let wall = self.now.wall;
             let accepted = service.accept_collection(self.key, proposed, large, self.ring, wall);
             return Some(home_reply(
@@ -283,22 +284,26 @@ impl<'a> Homes<'a> {
         let key = ByteSlice::new(self.key.bytes);
         let release = Operation::Release(key, to_wire(ballot));
         let to = self.peers(asked).map(|(_, tag)| tag);
-        self.outbox.send_along(to, &release, self.parts);
+        self.outbox.send_along(to, &release, self.node);
         // For the others too the key was used. They would evict a lock that clients keep trying to get.
         let others = self.peers(asked.others()).map(|(_, tag)| tag);
         self.outbox
-            .send_along(others, &Operation::Summary(key), self.parts);
-        self.parts.replica.release(self.key, ballot);
+            .send_along(others, &Operation::Summary(key), self.node);
+        if let Some(replica) = self.node.replica() {
+            replica.release(self.key, ballot);
+        }
     }
 
     /// Informs the homes that the result of this ballot is decided.
     pub(super) fn announce(&self, ballot: Version) {
-        if self.parts.replica.is_ordered() {
+        if self.node.versions.is_ordered() {
             let decided = Operation::Decided(ByteSlice::new(self.key.bytes), to_wire(ballot));
             let to = self.peers(Voters::EVERYONE).map(|(_, tag)| tag);
-            self.outbox.send_along(to, &decided, self.parts);
+            self.outbox.send_along(to, &decided, self.node);
         }
-        self.parts.replica.on_decided(self.key, ballot);
+        if let Some(replica) = self.node.replica() {
+            replica.on_decided(self.key, ballot);
+        }
     }
 
     pub(crate) const fn ring(&self) -> u64 {
@@ -312,25 +317,28 @@ impl<'a> Homes<'a> {
 
     /// What this node's copy holds.
     pub(crate) fn held(&self) -> Option<Stamp> {
-        self.parts.replica.summary(self.key).map(|held| held.stamp)
+        self.node
+            .replica()?
+            .summary(self.key)
+            .map(|held| held.stamp)
     }
 
     /// This node's number among the homes, if it is one. If the ring has changed since, it refuses like any other home:
     /// without a reply, the round would wait for it.
     fn own(&self) -> Option<usize> {
-        let own = self.parts.self_tag;
+        let own = self.node.self_tag;
         self.homes.iter().position(|&home| home == own)
     }
 
     /// Whether this home is this node itself.
     pub(crate) fn is_own(&self, home: usize) -> bool {
-        self.homes.get(home) == Some(&self.parts.self_tag)
+        self.homes.get(home) == Some(&self.node.self_tag)
     }
 
     /// The numbers and tags of these homes, without this node.
     pub(super) fn peers(&self, of: Voters) -> impl Iterator<Item = (usize, NodeTag)> {
         let homes = self.homes.iter().copied().enumerate();
-        homes.filter(move |(home, tag)| of.contains(*home) && *tag != self.parts.self_tag)
+        homes.filter(move |(home, tag)| of.contains(*home) && *tag != self.node.self_tag)
     }
 
     /// The same, with where their replies go.
@@ -352,17 +360,15 @@ pub(super) fn is_large(proposed: &Proposed) -> bool {
 }
 
 /// The length of the value that this node holds of a key; 0 if no value in the store is long enough to matter.
-pub(crate) fn held_bytes(parts: &Parts, key: &[u8]) -> usize {
-    if parts.replica.longest() < SHORT_BYTES {
+pub(crate) fn held_bytes(node: &NodeContext, key: &[u8]) -> usize {
+    let Some(replica) = node
+        .replica()
+        .filter(|replica| replica.longest() >= SHORT_BYTES)
+    else {
         return 0;
-    }
-    let hash = parts.hasher.hash(key);
-    let partition = parts.view.borrow().params().partitions.of(hash);
-    let held = parts.replica.summary(HashedKey {
-        bytes: key,
-        hash,
-        partition,
-    });
+    };
+    let key = node.hashed(&node.view.borrow(), key);
+    let held = replica.summary(key);
     let bytes = held.and_then(|held| held.value_bytes).unwrap_or(0);
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }

@@ -34,11 +34,11 @@ use self::rivals::{Retry, Rival};
 use self::round::Round;
 use self::routes::Routes;
 use super::budget::Budget;
-use super::parts::Parts;
 use super::reach::reach;
 use crate::command::Limit;
 use crate::env::{ComputeError, Now};
 use crate::model::{HashedKey, HlcTime, Record, Version, counters, lock};
+use crate::node::context::NodeContext;
 use crate::protocol::{
     Evaluated, HeldPromise, Promise, Proposed, UpdateAction, UpdateOp, UpdatePlan, Updated,
     Updates, Voters,
@@ -51,7 +51,7 @@ use crate::wire::Refusal;
 pub struct Proposer(Arc<Inner>);
 
 struct Inner {
-    parts: Arc<Parts>,
+    node: Arc<NodeContext>,
     outbox: Arc<Outbox>,
     keys: Mutex<HashMap<Bytes, Queue>>,
     routes: Mutex<Routes>,
@@ -76,13 +76,13 @@ struct Waiting {
 }
 
 impl Proposer {
-    pub(crate) fn new(parts: Arc<Parts>) -> Self {
+    pub(crate) fn new(node: Arc<NodeContext>) -> Self {
         let outbox = Arc::<Outbox>::default();
-        let sending = Arc::clone(&outbox).run(Arc::clone(&parts));
-        parts.env.tasks.spawn(sending);
-        let large = LargeTurns::new(parts.replica.memory());
+        let sending = Arc::clone(&outbox).run(Arc::clone(&node));
+        node.env.tasks.spawn(sending);
+        let large = LargeTurns::new(&node.memory);
         Self(Arc::new(Inner {
-            parts,
+            node,
             outbox,
             keys: Mutex::default(),
             routes: Mutex::default(),
@@ -101,7 +101,7 @@ impl Proposer {
     /// The length of the value that this node holds of a key; 0 if no value in the store is long enough to matter.
     #[must_use]
     pub fn held_bytes(&self, key: &Bytes) -> usize {
-        held_bytes(&self.0.parts, key)
+        held_bytes(&self.0.node, key)
     }
 
     /// Whether it applies updates of this key now, or expects more.
@@ -140,7 +140,7 @@ impl Proposer {
         keys.insert(key.clone(), queue);
         drop(keys);
         let this = self.clone();
-        let tasks = &self.0.parts.env.tasks;
+        let tasks = &self.0.node.env.tasks;
         // Boxed: its state takes kilobytes, which would be copied while the task is spawned.
         tasks.spawn(Box::pin(async move { this.work(key, wake).await }));
         Ok(reply)
@@ -177,31 +177,31 @@ impl Proposer {
         }
     }
 
-    pub(super) fn parts(&self) -> (&Arc<Parts>, &Outbox) {
-        (&self.0.parts, &self.0.outbox)
+    pub(super) fn parts(&self) -> (&Arc<NodeContext>, &Outbox) {
+        (&self.0.node, &self.0.outbox)
     }
 
     /// Sends all requests to peers that wait to be sent.
     pub(super) fn flush(&self) {
-        self.0.outbox.flush(&self.0.parts);
+        self.0.outbox.flush(&self.0.node);
     }
 
     /// Sends the releases of unused promises now, so that they reach the homes before the plain writes that follow.
     pub(in crate::node) fn flush_notices(&self) {
-        self.0.outbox.flush_notices(&self.0.parts);
+        self.0.outbox.flush_notices(&self.0.node);
     }
 
     /// Informs the homes that a ballot they promised in advance will not be used.
     fn release(&self, key: &Bytes, held_promise: &HeldPromise) {
-        let parts = &self.0.parts;
-        let view = Arc::clone(&parts.view.borrow());
-        let (key, now) = (self.hashed(key, &view), parts.env.clock.now());
-        let homes = Homes::new(parts, &self.0.outbox, &view, key, now);
+        let node = &self.0.node;
+        let view = Arc::clone(&node.view.borrow());
+        let (key, now) = (self.hashed(key, &view), node.env.clock.now());
+        let homes = Homes::new(node, &self.0.outbox, &view, key, now);
         homes.release(Voters::EVERYONE, held_promise.ballot());
     }
 
     pub(super) fn hashed<'a>(&self, key: &'a Bytes, view: &View) -> HashedKey<'a> {
-        let hash = self.0.parts.hasher.hash(key);
+        let hash = self.0.node.hasher.hash(key);
         HashedKey {
             bytes: key,
             hash,
@@ -235,9 +235,9 @@ impl Proposer {
         held_promise: Option<HeldPromise>,
         was_busy: bool,
     ) -> Option<HeldPromise> {
-        let parts = &self.0.parts;
+        let node = &self.0.node;
         let _turn = self.0.large.take(self.held_bytes(key)).await;
-        let now = parts.clock.read(parts.env.clock.wall());
+        let now = node.clock.read(node.env.clock.wall());
         let mut timely = Vec::with_capacity(batch.len());
         for waiting in batch {
             let refusal = match self.observe_moment(waiting.updates.begun) {
@@ -254,9 +254,9 @@ impl Proposer {
         if timely.is_empty() {
             return held_promise;
         }
-        let view = Arc::clone(&parts.view.borrow());
+        let view = Arc::clone(&node.view.borrow());
         let hashed = self.hashed(key, &view);
-        let reach = reach(&view, hashed.hash, parts.self_tag);
+        let reach = reach(&view, hashed.hash, node.self_tag);
         if reach.got < reach.need {
             // No majority is reachable: the callers get a reply at once, nothing was started.
             for waiting in timely {
@@ -264,14 +264,14 @@ impl Proposer {
             }
             return held_promise;
         }
-        let homes = Homes::new(parts, &self.0.outbox, &view, hashed, parts.env.clock.now());
+        let homes = Homes::new(node, &self.0.outbox, &view, hashed, node.env.clock.now());
         let begun = homes.now.monotonic;
         let plan = self.plan(&homes, reach.need);
         let (updates, senders): (Vec<_>, Vec<_>) = timely
             .into_iter()
             .map(|waiting| (waiting.updates, waiting.reply_to))
             .unzip();
-        let own = parts.replica.writer(parts.writer);
+        let own = node.clock.writer(node.writer);
         let is_own = updates
             .iter()
             .all(|of| of.id.coordinator.of_plain_writes() == own);
@@ -279,7 +279,7 @@ impl Proposer {
             key,
             homes,
             need: reach.need,
-            budget: Budget::new(begun, parts.timeout),
+            budget: Budget::new(begun, node.timeout),
             is_busy: was_busy || senders.len() > 1,
             is_own,
             replies: ReplyQueue::default(),
@@ -312,7 +312,7 @@ impl Proposer {
             need,
             voters: homes.voters(),
             database: homes.database(),
-            value_bytes_max: self.0.parts.replica.result_bytes_max(),
+            value_bytes_max: self.0.node.result_bytes_max(),
             ring: homes.ring(),
             is_ordered: homes.is_ordered,
         }
@@ -320,14 +320,14 @@ impl Proposer {
 
     /// Continues with the present homes, if the ring has changed since the last round.
     fn follow_ring<'a>(&'a self, op: &mut UpdateOp, round: &mut Round<'a>) {
-        let parts = &self.0.parts;
-        let view = Arc::clone(&parts.view.borrow());
+        let node = &self.0.node;
+        let view = Arc::clone(&node.view.borrow());
         if view.version() != round.homes.ring()
-            || parts.replica.is_ordered() != round.homes.is_ordered
+            || node.versions.is_ordered() != round.homes.is_ordered
         {
             let key = self.hashed(round.key, &view);
-            round.need = reach(&view, key.hash, parts.self_tag).need;
-            round.homes = Homes::new(parts, &self.0.outbox, &view, key, round.homes.now);
+            round.need = reach(&view, key.hash, node.self_tag).need;
+            round.homes = Homes::new(node, &self.0.outbox, &view, key, round.homes.now);
             op.on_other_homes(self.plan(&round.homes, round.need));
         }
     }
@@ -339,7 +339,7 @@ impl Proposer {
         round: &mut Round<'a>,
         held_promise: Option<HeldPromise>,
     ) {
-        let clock = &self.0.parts.env.clock;
+        let clock = &self.0.node.env.clock;
         let mut action = self.first_action(op, round, held_promise);
         let (mut is_first, mut rival) = (true, Rival::default());
         loop {
@@ -431,12 +431,12 @@ impl Proposer {
     /// for slow work, so that requests for other keys do not wait for a script of this one.
     async fn evaluate(&self, op: &mut UpdateOp, round: &Round<'_>) -> UpdateAction {
         // Read after the homes have promised, so that it includes every flush acknowledged before the ballot.
-        let flushes = self.0.parts.replica.flushes();
+        let flushes = self.0.node.flushes.all();
         let Some(evaluation) = op.evaluation(self.now(), flushes) else {
             return op.on_deadline();
         };
         let evaluated = if evaluation.is_slow() {
-            let env = &self.0.parts.env;
+            let env = &self.0.node.env;
             let work = Box::pin(env.compute_update(move |limit| evaluation.run(limit)));
             match timeout_at(round.budget.deadline(), work).await {
                 Ok(Ok(evaluated)) => evaluated,
@@ -459,7 +459,7 @@ impl Proposer {
         op: &mut UpdateOp,
         round: &Round<'_>,
     ) -> Option<UpdateAction> {
-        let flushes = self.0.parts.replica.flushes();
+        let flushes = self.0.node.flushes.all();
         let evaluation = op.evaluation(self.now(), flushes)?;
         if evaluation.is_slow() {
             return Some(op.on_deadline());
@@ -478,8 +478,9 @@ impl Proposer {
     ) -> UpdateAction {
         // Checked before anything is proposed: then it is certain that nothing was changed.
         let wall = round.homes.now.wall;
-        let replica = &self.0.parts.replica;
-        if !replica.make_room(evaluated.growth(), wall) {
+        if let Some(replica) = self.0.node.replica()
+            && !replica.make_room(evaluated.growth(), wall)
+        {
             return op.on_refused(match replica.memory().is_too_big(evaluated.growth()) {
                 true => Refusal::ExceedsMemory,
                 false => Refusal::OutOfMemory,
@@ -493,7 +494,7 @@ impl Proposer {
     async fn wait_for_reply(&self, op: &mut UpdateOp, round: &mut Round<'_>) -> UpdateAction {
         loop {
             let reply = round.replies.next(round.end).await;
-            round.homes.now = self.0.parts.env.clock.now();
+            round.homes.now = self.0.node.env.clock.now();
             let action = match reply {
                 Some(answer) => self.on_reply(op, answer, round),
                 None if round.end >= round.budget.deadline() => Some(op.on_deadline()),
@@ -532,14 +533,14 @@ impl Proposer {
         answer: HomeReply,
         round: &mut Round<'_>,
     ) -> Option<UpdateAction> {
-        let parts = &self.0.parts;
+        let node = &self.0.node;
         match answer {
             HomeReply::Promised {
                 home,
                 ballot,
                 mut promise,
             } => {
-                if let Some(up_to) = parts.replica.flush_of(round.key) {
+                if let Some(up_to) = node.flushes.of(round.key) {
                     promise.on_flush(up_to);
                     op.on_flush(up_to);
                 }
@@ -565,7 +566,7 @@ impl Proposer {
                 ballot,
                 is_next_promised,
             } => {
-                if ballot == op.ballot() && round.on_acknowledged(parts.timeout) {
+                if ballot == op.ballot() && round.on_acknowledged(node.timeout) {
                     return op.on_slow();
                 }
                 let action = op.on_accepted(home, ballot, is_next_promised);
@@ -634,7 +635,7 @@ impl Proposer {
         if ballot != op.ballot() || !op.is_preparing() {
             return None;
         }
-        let flushed = self.0.parts.replica.flush_of(round.key);
+        let flushed = self.0.node.flushes.of(round.key);
         if let Some(up_to) = flushed.filter(|up_to| promise.stamp.value <= *up_to) {
             let mut lineage = promise.lineage;
             lineage.on_flush(up_to, true);
@@ -733,30 +734,30 @@ impl Proposer {
     }
 
     pub(crate) fn now(&self) -> crate::model::Millis {
-        let parts = &self.0.parts;
-        parts.clock.read(parts.env.clock.wall()).millis()
+        let node = &self.0.node;
+        node.clock.read(node.env.clock.wall()).millis()
     }
 
     pub(super) fn stamp_past(&self, past: Version, now: Now) -> Result<Version, Refusal> {
-        let parts = &self.0.parts;
+        let node = &self.0.node;
         self.observe_moment(past.hlc)?;
         let ballot = Version {
-            hlc: parts.clock.tick(now.wall),
-            node: parts.replica.writer(parts.writer).of_updates(),
+            hlc: node.clock.tick(now.wall),
+            node: node.clock.writer(node.writer).of_updates(),
         };
         // No other home would promise it, and in this node's copy it would block other proposers.
-        if !parts.replica.may_keep(ballot, now.monotonic) {
+        if !node.clock.may_keep(ballot, now.monotonic) {
             return Err(Refusal::ClockDrift);
         }
         Ok(ballot)
     }
 
     fn observe_moment(&self, moment: HlcTime) -> Result<(), Refusal> {
-        let parts = &self.0.parts;
-        if parts.clock.has_passed(moment) {
+        let node = &self.0.node;
+        if node.clock.hlc.has_passed(moment) {
             return Ok(());
         }
-        let seen = parts.clock.observe(moment, parts.env.clock.wall());
+        let seen = node.clock.hlc.observe(moment, node.env.clock.wall());
         seen.map_err(|_drift| Refusal::ClockDrift)
     }
 

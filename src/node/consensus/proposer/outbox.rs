@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use super::reply_queue::Waiting;
 use crate::model::{NodeTag, RecordRef, lock};
 use crate::net::{CallError, LARGE_BYTES, Lane, Operations, ReplySink, Response};
-use crate::node::consensus::parts::Parts;
+use crate::node::context::NodeContext;
 use crate::wire::{FrameError, Operation, encode};
 
 /// Requests that wait to be sent.
@@ -57,7 +57,7 @@ impl Outbox {
 
     /// Sends a request whose reply is large, in a frame of its own.
     pub(super) fn send_alone(
-        parts: &Arc<Parts>,
+        node: &Arc<NodeContext>,
         to: NodeTag,
         operation: &Operation<'_>,
         deadline: Instant,
@@ -70,7 +70,7 @@ impl Outbox {
             deadline,
             waiting: vec![waiting],
         };
-        send(parts, to, batch, Lane::Large);
+        send(node, to, batch, Lane::Large);
     }
 
     /// Sends a request whose reply is not needed, along with the next frame. A frame is sent for
@@ -79,9 +79,9 @@ impl Outbox {
         &self,
         to: impl Iterator<Item = NodeTag>,
         operation: &Operation<'_>,
-        parts: &Parts,
+        node: &NodeContext,
     ) {
-        let deadline = parts.env.clock.monotonic() + parts.timeout;
+        let deadline = node.env.clock.monotonic() + node.timeout;
         let to = to.map(|peer| (peer, Waiting::default()));
         if self.batches().add(to, operation, &Bytes::new(), deadline) >= ALONG_MAX {
             self.wake.notify_one();
@@ -92,14 +92,14 @@ impl Outbox {
     }
 
     /// Sends all batches now, if [`Self::send_along`] has added to them.
-    pub(super) fn flush_notices(&self, parts: &Arc<Parts>) {
+    pub(super) fn flush_notices(&self, node: &Arc<NodeContext>) {
         if self.has_notices.load(Ordering::Acquire) {
-            self.flush(parts);
+            self.flush(node);
         }
     }
 
     /// Sends the batches, for as long as the tasks of the node run.
-    pub(crate) async fn run(self: Arc<Self>, parts: Arc<Parts>) {
+    pub(crate) async fn run(self: Arc<Self>, node: Arc<NodeContext>) {
         loop {
             tokio::select! {
                 biased;
@@ -110,12 +110,12 @@ impl Outbox {
             }
             // Lets other proposers that are ready add their requests to these frames first.
             tokio::task::yield_now().await;
-            self.flush(&parts);
+            self.flush(&node);
         }
     }
 
     /// Sends all batches now.
-    pub(super) fn flush(&self, parts: &Arc<Parts>) {
+    pub(super) fn flush(&self, node: &Arc<NodeContext>) {
         self.has_notices.store(false, Ordering::Release);
         let batches = std::mem::take(&mut self.batches().of_peers);
         for (to, batches) in batches {
@@ -124,7 +124,7 @@ impl Outbox {
                     LARGE_BYTES.. => Lane::Large,
                     _ => Lane::Foreground,
                 };
-                send(parts, to, batch, lane);
+                send(node, to, batch, lane);
             }
         }
     }
@@ -211,31 +211,31 @@ const OVERHEAD_BYTES: usize = 128;
 const ALONG_MAX: usize = 32;
 const ALONG_WAIT_MAX: Duration = Duration::from_millis(1);
 
-fn send(parts: &Arc<Parts>, to: NodeTag, batch: PeerBatch, lane: Lane) {
+fn send(node: &Arc<NodeContext>, to: NodeTag, batch: PeerBatch, lane: Lane) {
     let PeerBatch {
         mut operations,
         deadline,
         waiting,
     } = batch;
-    let env = &parts.env;
-    operations.set_context(parts.replica.frame_context(env.clock.wall()));
+    let env = &node.env;
+    operations.set_context(node.flushes.frame_context(env.clock.wall()));
     let sent = env.clock.monotonic();
     // The time that a large value takes says nothing about the latency of the peer.
     let is_timed = lane == Lane::Foreground;
     if is_timed {
-        parts.hedging.on_sent(to, sent);
+        node.hedging.on_sent(to, sent);
     }
     // The call takes ownership of the sink: keep what is needed if the call is refused.
     let waiting = Arc::new(waiting);
     let refused = Arc::clone(&waiting);
     let sink = Box::new(BatchSink {
-        parts: Arc::clone(parts),
+        node: Arc::clone(node),
         to,
         sent,
         is_timed,
         waiting,
     });
-    if parts
+    if node
         .transport
         .call(to, lane, &operations, deadline, sink)
         .is_err()
@@ -245,7 +245,7 @@ fn send(parts: &Arc<Parts>, to: NodeTag, batch: PeerBatch, lane: Lane) {
 }
 
 struct BatchSink {
-    parts: Arc<Parts>,
+    node: Arc<NodeContext>,
     to: NodeTag,
     sent: Instant,
     /// Whether its duration counts as a sample of the peer's latency.
@@ -256,7 +256,7 @@ struct BatchSink {
 impl ReplySink for BatchSink {
     fn on_reply(self: Box<Self>, reply: Result<Response<'_>, CallError>) -> Result<(), FrameError> {
         let Self {
-            parts,
+            node,
             to,
             sent,
             is_timed,
@@ -266,14 +266,14 @@ impl ReplySink for BatchSink {
             waiting.iter().for_each(Waiting::fail);
             return Ok(());
         };
-        let clock = &parts.env.clock;
+        let clock = &node.env.clock;
         let now = clock.monotonic();
         if is_timed {
             let took = now.saturating_duration_since(sent);
-            parts.hedging.on_answer(to, took);
+            node.hedging.on_answer(to, took);
         }
-        parts.replica.note_peer_clock(to, response.clock, now);
-        parts.replica.note_clock(response.clock, clock.wall());
+        node.clock.note_peer(to, response.clock, now);
+        node.clock.note(response.clock, clock.wall());
         let mut malformed = Ok(());
         for waiting in waiting.iter() {
             // After a malformed answer it is unknown where the next one begins.

@@ -11,8 +11,8 @@ use super::round::Round;
 use super::routes::Route;
 use crate::model::{HlcTime, Stamp, Version, lock};
 use crate::node::consensus::budget::ROUNDS;
-use crate::node::consensus::parts::Parts;
 use crate::node::consensus::reach::is_preferred_elsewhere;
+use crate::node::context::NodeContext;
 use crate::node::peers::hedging::late_after;
 use crate::node::peers::ring_wait::wait_for_ring;
 use crate::protocol::{UpdateOp, Voters};
@@ -27,20 +27,24 @@ impl Proposer {
     /// gossip informs the others at different times, and they would not agree on the first home meanwhile.
     #[must_use]
     pub fn is_willing(&self, now: Instant) -> bool {
-        self.0.parts.replica.has_waited(now) && !self.0.is_stopping.load(Ordering::Relaxed)
+        self.0
+            .node
+            .replica()
+            .is_none_or(|replica| replica.has_waited(now))
+            && !self.0.is_stopping.load(Ordering::Relaxed)
     }
 
     /// Which node is to propose the updates of a key that begin now.
     pub(in crate::node::consensus) fn route(&self, key: &[u8], now: Instant) -> Route {
-        let key_hash = self.0.parts.hasher.hash(key);
+        let key_hash = self.0.node.hasher.hash(key);
         // std Mutex: never held across an await.
         lock(&self.0.routes).on_update(key_hash, now)
     }
 
     /// Another proposer has preempted updates of this node's clients.
     pub(crate) fn on_preempted(&self, key: &[u8]) {
-        let (parts, stats) = (&self.0.parts, &self.0.stats);
-        let (key_hash, now) = (parts.hasher.hash(key), parts.env.clock.monotonic());
+        let (node, stats) = (&self.0.node, &self.0.stats);
+        let (key_hash, now) = (node.hasher.hash(key), node.env.clock.monotonic());
         let is_handed_over = lock(&self.0.routes).on_preempted(key_hash, now);
         stats.preemptions.fetch_add(1, Ordering::Relaxed);
         stats
@@ -50,12 +54,12 @@ impl Proposer {
 
     /// Whether another home should apply these updates: it keeps preempting this node, and could do so until the deadline.
     pub(super) fn leaves_to_others(&self, op: &UpdateOp, round: &Round<'_>) -> bool {
-        let parts = &self.0.parts;
+        let node = &self.0.node;
         round.is_own
             && op.is_preempted()
             && !op.has_unrecorded_replies()
             && op.rounds() >= PREEMPTED_MAX
-            && is_preferred_elsewhere(parts, parts.hasher.hash(round.key))
+            && is_preferred_elsewhere(node, node.hasher.hash(round.key))
     }
 
     /// A home that is down must not hold up a round that needs all others: after a refusal, or for a lineage that a
@@ -65,12 +69,12 @@ impl Proposer {
         if !(is_refused || op.waits_for_lineage()) || op.proposal().is_some_and(is_large) {
             return;
         }
-        let Parts {
+        let NodeContext {
             env,
             hedging,
             timeout,
             ..
-        } = &*self.0.parts;
+        } = &*self.0.node;
         let now = env.clock.monotonic();
         let rest = round.homes.peers(op.awaited()).map(|(_, tag)| tag);
         round.end_soon(if !is_refused {
@@ -87,13 +91,13 @@ impl Proposer {
     /// Waits for about this time, randomly varied because other proposers may be retrying as well. A change of the
     /// ring ends the pause, also one that came during the round.
     async fn pause(&self, about: Duration, round: &Round<'_>) {
-        if about.is_zero() || self.0.parts.view.borrow().version() != round.homes.ring() {
+        if about.is_zero() || self.0.node.view.borrow().version() != round.homes.ring() {
             return;
         }
-        let env = &self.0.parts.env;
+        let env = &self.0.node.env;
         let pause = about.mul_f64(0.5 + env.rng.fraction());
         let until = (env.clock.monotonic() + pause).min(round.budget.deadline());
-        wait_for_ring(&self.0.parts.view, until).await;
+        wait_for_ring(&self.0.node.view, until).await;
     }
 
     /// Pauses before another round. Returns what its ballot must exceed.
@@ -109,9 +113,9 @@ impl Proposer {
         rival: &mut Rival,
     ) -> Version {
         let Retry { past, pause } = retry;
-        let parts = &self.0.parts;
+        let node = &self.0.node;
         let has_won = op.is_preempted() && rival.has_won(round.homes.held(), op.ballot());
-        let is_reserved = op.is_preempted() && past.hlc.millis() > parts.env.clock.wall();
+        let is_reserved = op.is_preempted() && past.hlc.millis() > node.env.clock.wall();
         let pause = match has_won {
             true => pause.min(PAUSE_AFTER_LOSS),
             false => pause,
@@ -122,11 +126,11 @@ impl Proposer {
         }
         // Above what the rival will have reserved when the request reaches the homes.
         let peers = round.homes.peers(Voters::EVERYONE).map(|(_, tag)| tag);
-        let on_the_way = parts.hedging.slow_after(peers);
+        let on_the_way = node.hedging.slow_after(peers);
         let ahead = RESERVED_AHEAD + on_the_way.clamp(ON_THE_WAY_MIN, ON_THE_WAY_MAX);
-        let wall = parts.env.clock.wall();
+        let wall = node.env.clock.wall();
         let hlc = HlcTime::from_millis(wall.saturating_add(ahead));
-        match parts.clock.check(hlc, wall) {
+        match node.clock.hlc.check(hlc, wall) {
             Ok(()) => past.max(Version { hlc, ..past }),
             Err(_too_far_ahead) => past,
         }

@@ -47,7 +47,7 @@ impl Batch {
                 state.room.keep(bytes);
             }
         }
-        let flushed = self.shared.replica.flush_of(&state.items[item].key);
+        let flushed = self.shared.node.flushes.of(&state.items[item].key);
         let Some(op) = state.items[item].read_mut() else {
             return;
         };
@@ -109,7 +109,7 @@ impl Batch {
             replica,
             purpose,
         } = expected;
-        let flushed = self.shared.replica.flush_of(&state.items[item].key);
+        let flushed = self.shared.node.flushes.of(&state.items[item].key);
         let Op::Expire(op) = &mut state.items[item].operation else {
             return;
         };
@@ -176,7 +176,7 @@ impl Batch {
         let may_restamp =
             matches!(&state.items[item].operation, Op::Write { op, .. } if op.may_restamp());
         let is_overtaken = is_superseded && may_restamp && has_later_write(&state.items, item);
-        let flushed = self.shared.replica.flush_of(&state.items[item].key);
+        let flushed = self.shared.node.flushes.of(&state.items[item].key);
         let Op::Write { op, payload } = &mut state.items[item].operation else {
             return;
         };
@@ -190,7 +190,7 @@ impl Batch {
             && sample.item == item
             && matches!(reply, ReplicaReply::Written(_))
         {
-            sample.on_arrival(replica, self.shared.env.clock.monotonic());
+            sample.on_arrival(replica, self.shared.node.env.clock.monotonic());
         }
         let mut actions = Vec::new();
         let reply = match flushed {

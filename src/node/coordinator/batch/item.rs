@@ -166,21 +166,21 @@ impl Item {
             level,
             is_sloppy,
         } = request;
-        let HashedKey { partition, .. } = shared.hashed(view, &key);
+        let HashedKey { partition, .. } = shared.node.hashed(view, &key);
         let is_to_be_sloppy = is_sloppy && level != Level::Linearizable;
         let homes = Homes {
             is_sloppy: is_to_be_sloppy,
-            is_ordered: start.mode != Mode::Unordered && shared.replica.is_ordered(),
+            is_ordered: start.mode != Mode::Unordered && shared.node.versions.is_ordered(),
             owed: owed_homes(owed, view.homes(partition)),
             ..Homes::of(shared, view, partition)
         };
         let read = |need, want| homes.read(level, need, want, now);
-        let quorum = shared.config.quorum;
+        let quorum = shared.node.quorum;
         let reads = level.read(quorum, homes.in_zone()).count;
         let writes = level.write(quorum, homes.in_zone()).count;
         let version = || Version {
-            hlc: shared.clock.tick(wall),
-            node: shared.replica.writer(shared.writer),
+            hlc: shared.node.clock.tick(wall),
+            node: shared.node.clock.writer(shared.node.writer),
         };
         let write = |value, expires_at| {
             let payload = Payload {
@@ -208,7 +208,10 @@ impl Item {
         };
         // More homes may be known in a moment.
         let is_to_retry = homes.count() < usize::from(reads.max(writes))
-            && shared.hedging.on_unreachable(shared.self_tag, start.moment);
+            && shared
+                .node
+                .hedging
+                .on_unreachable(shared.node.self_tag, start.moment);
         Self {
             key,
             partition,
@@ -530,13 +533,13 @@ impl<'a> Homes<'a> {
     fn of(shared: &Inner, view: &'a View, partition: PartitionId) -> Self {
         let homes = view.homes(partition);
         let zone = |tag| view.member(tag).map(|member| member.zone.as_str());
-        let own_zone = zone(shared.self_tag);
+        let own_zone = zone(shared.node.self_tag);
         let is_all_near = own_zone.is_some() && !view.has_zones();
         let is_near = |&home: &NodeTag| is_all_near || zone(home) == own_zone;
         Self {
             homes,
             near: homes.iter().map(is_near).collect(),
-            own: homes.iter().position(|&home| home == shared.self_tag),
+            own: homes.iter().position(|&home| home == shared.node.self_tag),
             is_ordered: false,
             is_sloppy: false,
             owed: Voters::NOBODY,
@@ -670,14 +673,14 @@ impl BothSides {
 
 /// How many acknowledgements a write needs beyond a majority of the homes. `None`: it needs no majority, so it is not ordered.
 pub(crate) fn beyond_majority(shared: &Inner, view: &View, request: &Request) -> Option<usize> {
-    let partition = shared.hashed(view, &request.key).partition;
+    let partition = shared.node.hashed(view, &request.key).partition;
     let homes = Homes {
-        is_ordered: shared.replica.is_ordered(),
+        is_ordered: shared.node.versions.is_ordered(),
         ..Homes::of(shared, view, partition)
     };
     let need = request
         .level
-        .write(shared.config.quorum, homes.in_zone())
+        .write(shared.node.quorum, homes.in_zone())
         .count;
     homes
         .orders(request.level, need)

@@ -118,7 +118,7 @@ impl Batch {
         };
         let admission = &shared.admission;
         shared.wait_for_memory(bytes).await;
-        let small = admission.admit_small(requests.len(), bytes, shared.config.timeout);
+        let small = admission.admit_small(requests.len(), bytes, shared.node.timeout);
         let Ok(_small) = small.await else {
             return refuse(requests.len(), ran);
         };
@@ -153,7 +153,7 @@ impl Batch {
             bytes,
             takes_large,
         } = turn;
-        let Ok(admitted) = shared.admission.admit(bytes, shared.config.timeout).await else {
+        let Ok(admitted) = shared.admission.admit(bytes, shared.node.timeout).await else {
             return refuse(requests.len(), ran);
         };
         if requests.len() == 1 && room >= LARGE_BYTES {
@@ -161,10 +161,10 @@ impl Batch {
             room = usize::MAX;
         }
         // The timeout starts after the admission.
-        let timeout = time_budget(shared.config.timeout, bytes);
+        let timeout = time_budget(shared.node.timeout, bytes);
         let first = ran.outcomes.len();
-        let mut now = shared.env.clock.now();
-        let mut retries = Retries::within(shared, now.monotonic, timeout);
+        let mut now = shared.node.env.clock.now();
+        let mut retries = Retries::within(&shared.node, now.monotonic, timeout);
         let mut places: SmallVec<[usize; 2]> = (first..first + requests.len()).collect();
         let mut first_try = Some(requests.into_iter().map(RetriedRequest::from));
         let mut requests: Vec<RetriedRequest> = Vec::new();
@@ -212,7 +212,7 @@ impl Batch {
             if !is_again {
                 break;
             }
-            now = shared.env.clock.now();
+            now = shared.node.env.clock.now();
             places = tried.again.keys().map(|&number| places[number]).collect();
             requests = tried.again.into_values().collect();
         }
@@ -226,16 +226,16 @@ impl Batch {
     ) -> Tried {
         let Budget { now, deadline, .. } = budget;
         let owed = Arc::clone(&shared.owed.borrow());
-        let view = Arc::clone(&shared.view.borrow());
+        let view = Arc::clone(&shared.node.view.borrow());
         let unanswered = requests.len();
-        shared.hedging.earn(unanswered);
+        shared.node.hedging.earn(unanswered);
         let start = Start {
             mode: budget.mode,
             shared,
             view: &view,
             wall: now.wall,
             moment: now.monotonic,
-            now: shared.clock.read(now.wall).millis(),
+            now: shared.node.clock.read(now.wall).millis(),
             owed: &owed,
         };
         let items: Vec<Item> = requests.map(|request| Item::new(&start, request)).collect();
@@ -262,7 +262,7 @@ impl Batch {
         batch.wait(deadline).await;
         let mut state = batch.lock();
         // Later than the clock of any replica when it replied.
-        let now = shared.clock.read(state.now.wall).millis();
+        let now = shared.node.clock.read(state.now.wall).millis();
         let is_sloppy_write = |item: &&Item| {
             matches!(item.operation, Op::Write { .. } | Op::Expire(_)) && item.was_sloppy()
         };
@@ -318,7 +318,7 @@ impl Batch {
                 break;
             }
             // Operations on this node and encoding took some time, which must not be attributed to the peers.
-            state.now = self.shared.env.clock.now();
+            state.now = self.shared.node.env.clock.now();
             for batch in batches {
                 self.send(&mut state, batch, deadline);
             }
@@ -341,14 +341,14 @@ impl Batch {
         } = batch;
         operations.set_context(FrameContext {
             ring: Some(self.view.version()),
-            ..self.shared.replica.frame_context(state.now.wall)
+            ..self.shared.node.flushes.frame_context(state.now.wall)
         });
         // Work after the reply to the client has a timeout of its own.
         let deadline = match state.unanswered {
             0 => state.now.monotonic + self.timeout,
             _ => deadline,
         };
-        let transport = &self.shared.transport;
+        let transport = &self.shared.node.transport;
         let sink = CallSink {
             batch: Arc::clone(self),
             to,
@@ -358,7 +358,7 @@ impl Batch {
             expected,
         };
         if sink.is_timed {
-            self.shared.hedging.on_sent(to, sink.sent);
+            self.shared.node.hedging.on_sent(to, sink.sent);
         }
         // The call takes ownership of the sink: keep what is needed if the call is refused.
         let refused = sink.expected.clone();
@@ -374,8 +374,8 @@ impl Batch {
 
     /// Whether a peer without a connection is likely to have one within the timeout of a request.
     fn is_missed_for_a_moment(&self, peer: NodeTag) -> bool {
-        let now = self.shared.env.clock.monotonic();
-        self.shared.hedging.on_unreachable(peer, now)
+        let now = self.shared.node.env.clock.monotonic();
+        self.shared.node.hedging.on_unreachable(peer, now)
     }
 
     fn on_finished(&self, state: &mut State, item: usize) {
@@ -413,12 +413,13 @@ impl Batch {
     fn observe(&self, held: Option<Summary>) -> Result<(), Refusal> {
         let Some(summary) = held else { return Ok(()) };
         let seen = summary.stamp.newest().hlc;
-        let clock = &self.shared.clock;
-        if clock.has_passed(seen) {
+        let clock = &self.shared.node.clock;
+        if clock.hlc.has_passed(seen) {
             // This is the usual case, and reading the wall clock costs more than all the rest.
             return Ok(());
         }
         clock
+            .hlc
             .observe(seen, self.now())
             .map_err(|_drift| Refusal::ClockDrift)
     }
@@ -447,7 +448,12 @@ impl Batch {
 
     fn is_sane(&self, held: Prior) -> bool {
         let newest = held.stamp.unwrap_or_default().newest();
-        self.shared.clock.check(newest.hlc, self.now()).is_ok()
+        self.shared
+            .node
+            .clock
+            .hlc
+            .check(newest.hlc, self.now())
+            .is_ok()
     }
 
     fn homes(&self, partition: PartitionId) -> &[NodeTag] {
@@ -465,11 +471,11 @@ impl Batch {
     }
 
     fn is_self(&self, home: NodeTag) -> bool {
-        home == self.shared.self_tag
+        home == self.shared.node.self_tag
     }
 
     fn now(&self) -> Millis {
-        self.shared.env.clock.wall()
+        self.shared.node.env.clock.wall()
     }
 
     fn lock(&self) -> std::sync::MutexGuard<'_, State> {
@@ -526,11 +532,11 @@ impl ReplySink for CallSink {
             is_timed,
             expected,
         } = *self;
-        let now = batch.shared.env.clock.now();
+        let now = batch.shared.node.env.clock.now();
         let deadline = now.monotonic + batch.timeout;
         if is_timed && reply.is_ok() {
             let took = now.monotonic.saturating_duration_since(sent);
-            batch.shared.hedging.on_answer(to, took);
+            batch.shared.node.hedging.on_answer(to, took);
         }
         let mut malformed = Ok(());
         let is_to_retry =
@@ -541,9 +547,9 @@ impl ReplySink for CallSink {
             }
             let mut response = reply.ok();
             if let Some(response) = &response {
-                let replica = &batch.shared.replica;
-                replica.note_peer_clock(to, response.clock, now.monotonic);
-                replica.note_clock(response.clock, now.wall);
+                let clock = &batch.shared.node.clock;
+                clock.note_peer(to, response.clock, now.monotonic);
+                clock.note(response.clock, now.wall);
             }
             for expected in expected {
                 // After a malformed answer it is unknown where the next one begins.
@@ -639,7 +645,7 @@ fn count_failure(shared: &Inner, is_read: bool) {
 
 /// Nodes that are unreachable, or have not replied to recent requests.
 fn down(shared: &Inner, view: &View, now: Instant) -> SmallVec<[NodeTag; 2]> {
-    let mut down = shared.hedging.silent(now);
+    let mut down = shared.node.hedging.silent(now);
     if !view.is_whole() {
         let members = view.members().iter();
         let unreachable = members.filter(|member| !member.reachable);

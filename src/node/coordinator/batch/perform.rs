@@ -107,7 +107,7 @@ impl Batch {
             return false;
         };
         let is_flushed = || {
-            let flushed = self.shared.replica.flush_of(&item.key);
+            let flushed = self.shared.node.flushes.of(&item.key);
             flushed.is_some_and(|up_to| op.version() <= up_to)
         };
         op.outcome().is_some() && (past.hlc.millis() <= self.now() || is_flushed())
@@ -168,13 +168,14 @@ impl Batch {
 
     pub(super) fn stamp_past(&self, past: Version) -> Result<Version, Refusal> {
         let now = self.now();
-        let clock = &self.shared.clock;
+        let clock = &self.shared.node.clock;
         clock
+            .hlc
             .observe(past.hlc, now)
             .map_err(|_drift| Refusal::ClockDrift)?;
         Ok(Version {
             hlc: clock.tick(now),
-            node: self.shared.replica.writer(self.shared.writer),
+            node: self.shared.node.clock.writer(self.shared.node.writer),
         })
     }
 }

@@ -23,9 +23,13 @@ impl Batch {
         for number in 0..state.items.len() {
             if number % PREFETCH_KEYS == 0 && number + 1 < state.items.len() {
                 let next = state.items[number..].iter().take(PREFETCH_KEYS);
-                let own =
-                    next.filter(|item| self.homes(item.partition).contains(&self.shared.self_tag));
-                self.shared.replica.prefetch(own.map(|item| &item.key));
+                let own = next.filter(|item| {
+                    self.homes(item.partition)
+                        .contains(&self.shared.node.self_tag)
+                });
+                if let Some(replica) = self.shared.node.replica() {
+                    replica.prefetch(own.map(|item| &item.key));
+                }
             }
             self.start(state, number);
         }
@@ -92,17 +96,22 @@ impl Batch {
         room: &mut super::Room,
         now: Now,
     ) -> Option<ReplicaReply> {
-        if request.to != self.shared.self_tag {
+        let node = &self.shared.node;
+        let Some(service) = node
+            .service
+            .as_ref()
+            .filter(|_| request.to == node.self_tag)
+        else {
             outbox.push(request);
             return None;
-        }
+        };
         let own = OwnRequest {
             operation: &request.operation,
             value: request.value,
-            ring: &CallerRing::of(Some(self.view.version()), &self.shared.view),
+            ring: &CallerRing::of(Some(self.view.version()), &self.shared.node.view),
             now,
         };
-        let served = self.shared.service.serve_own(own, |answer, is_complete| {
+        let served = service.serve_own(own, |answer, is_complete| {
             ReplicaReply::of(answer, is_complete, |record| {
                 // Checked before the record is copied.
                 room.fits(record.value_bytes()).then(|| record.to_record())
@@ -131,7 +140,10 @@ impl Batch {
         let all = join_all(own.into_iter().map(|(operation, expected)| {
             let batch = Arc::clone(self);
             async move {
-                let (service, env) = (&batch.shared.service, &batch.shared.env);
+                let (Some(service), env) = (&batch.shared.node.service, &batch.shared.node.env)
+                else {
+                    return;
+                };
                 let tasks = env.tasks.clone();
                 let finished = operation.finish(service, &env.tasks, move |answer, is_complete| {
                     let keep = |value: &[u8]| tasks.free_aside(value.to_vec());
@@ -143,7 +155,7 @@ impl Batch {
                 });
             }
         }));
-        self.shared.env.tasks.spawn(async { drop(all.await) });
+        self.shared.node.env.tasks.spawn(async { drop(all.await) });
     }
 
     pub(super) fn send_read(&self, state: &mut State, item: usize, replica: usize, whole: bool) {
@@ -191,7 +203,7 @@ impl Batch {
             replica,
             purpose: Purpose::Written(version),
         };
-        let quorum = self.shared.config.quorum;
+        let quorum = self.shared.node.quorum;
         let record = RecordRef {
             version,
             expiry: Expiry {
@@ -209,7 +221,7 @@ impl Batch {
             is_urgent: stood_in_for.is_none() || op.outcome().is_none(),
             operation: match stood_in_for {
                 Some(home) => Operation::Hint(home, key, record.into()),
-                None if op.is_undecided() && self.shared.replica.is_ordered() => {
+                None if op.is_undecided() && self.shared.node.versions.is_ordered() => {
                     Operation::WriteOnce(key, record.into())
                 }
                 None => Operation::Write(key, record.into()),

@@ -75,8 +75,8 @@ impl Batch {
             if !self.is_reachable(tag) {
                 let is_known = self.view.member(tag).is_none_or(|member| !member.reachable);
                 self.on_late_home(state, item, home, is_known);
-                let (now, timeout) = (state.now.monotonic, self.shared.config.timeout);
-                if is_known || self.shared.hedging.is_absent(tag, now, timeout) {
+                let (now, timeout) = (state.now.monotonic, self.shared.node.timeout);
+                if is_known || self.shared.node.hedging.is_absent(tag, now, timeout) {
                     self.on_absent(state, item, home);
                 }
             }
@@ -178,7 +178,7 @@ impl Batch {
 
     fn is_near(&self, tag: NodeTag) -> bool {
         let zone = |tag| self.view.member(tag).map(|member| &member.zone);
-        zone(tag) == zone(self.shared.self_tag)
+        zone(tag) == zone(self.shared.node.self_tag)
     }
 }
 

@@ -18,28 +18,32 @@ impl Batch {
             state.now.monotonic
         };
         // A large value takes a while to transfer, even to a healthy peer.
-        let transfer = self.timeout.saturating_sub(self.shared.config.timeout) / 2;
+        let transfer = self.timeout.saturating_sub(self.shared.node.timeout) / 2;
         let mut slow_after = self.slow_after();
         if self.takes_large {
             // A second transfer of the same value would only slow down the first.
             slow_after += transfer;
         }
-        let late_after = transfer + late_after(slow_after).min(self.shared.config.timeout / 4);
+        let late_after = transfer + late_after(slow_after).min(self.shared.node.timeout / 4);
         if self.answered_by((begun + slow_after).min(deadline)).await {
             return;
         }
-        self.with_state(self.shared.env.clock.now(), deadline, |batch, state| {
-            (0..state.items.len()).for_each(|item| batch.on_slow(state, item));
-        });
+        self.with_state(
+            self.shared.node.env.clock.now(),
+            deadline,
+            |batch, state| {
+                (0..state.items.len()).for_each(|item| batch.on_slow(state, item));
+            },
+        );
         let mut late = begun + late_after.max(slow_after);
         // Time in which this node itself has stalled does not count: replies may be waiting in its socket.
         let mut patience =
-            (transfer + absent_after(self.shared.config.timeout)).saturating_sub(late - begun);
+            (transfer + absent_after(self.shared.node.timeout)).saturating_sub(late - begun);
         while late < deadline {
             if self.answered_by(late).await {
                 return;
             }
-            let now = self.shared.env.clock.now();
+            let now = self.shared.node.env.clock.now();
             self.with_state(now, deadline, |batch, state| {
                 (0..state.items.len())
                     .for_each(|item| batch.on_late(state, item, patience.is_zero()));
@@ -52,9 +56,13 @@ impl Batch {
             (late, patience) = (now.monotonic + pause, patience.saturating_sub(pause));
         }
         if !self.answered_by(deadline).await {
-            self.with_state(self.shared.env.clock.now(), deadline, |batch, state| {
-                (0..state.items.len()).for_each(|item| batch.on_deadline(state, item));
-            });
+            self.with_state(
+                self.shared.node.env.clock.now(),
+                deadline,
+                |batch, state| {
+                    (0..state.items.len()).for_each(|item| batch.on_deadline(state, item));
+                },
+            );
         }
     }
 
@@ -78,7 +86,7 @@ impl Batch {
                 })
             })
         };
-        let hedging = &self.shared.hedging;
+        let hedging = &self.shared.node.hedging;
         let of_records = hedging.known_slow_after(asked(false));
         of_records.unwrap_or_else(|| hedging.slow_after(asked(true)))
     }
@@ -87,11 +95,11 @@ impl Batch {
         let mut actions = Vec::new();
         if let Op::Read(op) = &mut state.items[item].operation
             && op.outcome().is_none()
-            && self.shared.hedging.take()
+            && self.shared.node.hedging.take()
         {
             op.on_slow(&mut actions);
             if actions.is_empty() {
-                self.shared.hedging.give_back();
+                self.shared.node.hedging.give_back();
             }
         }
         count(&self.shared.stats.hedged_reads, actions.len());

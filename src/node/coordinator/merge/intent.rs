@@ -147,7 +147,7 @@ impl Intent {
                 Outcome::Updated(question.answer(plain(state).into(), now.millis(), now.0))
             }
             Goal::Siblings => {
-                let context = self.inner.service.merging.context_key(&self.key);
+                let context = self.inner.node.merging.context_key(&self.key);
                 let newest_first = state.entries().iter().rev();
                 let values = newest_first.map(|(_, value)| Reply::Bulk(value.clone()));
                 Outcome::Updated(Reply::Array(vec![
@@ -165,13 +165,13 @@ impl Goal {
         let counted = |edit| Self::Edit(edit, |result, _| Outcome::Updated(Reply::Integer(result)));
         let confirmed = |edit| Self::Edit(edit, |_, _| Outcome::Updated(Reply::Ok));
         let open = |context: &[u8]| {
-            let context = inner.service.merging.context_key(key).open(context);
+            let context = inner.node.merging.context_key(key).open(context);
             context.ok_or(MergeError::Context)
         };
         Ok(match (kind, update) {
             (Kind::Siblings, Update::Siblings(SiblingsUpdate::Get)) => Self::Siblings,
             (Kind::Siblings, Update::Siblings(SiblingsUpdate::Put(context, value, expiry))) => {
-                let expires_at = expiry.map(|expiry| expiry.moment(inner.env.clock.wall()));
+                let expires_at = expiry.map(|expiry| expiry.moment(inner.node.env.clock.wall()));
                 confirmed(Edit::Put(open(&context)?, value, expires_at))
             }
             (Kind::Siblings, Update::Siblings(SiblingsUpdate::Remove(context))) => {

@@ -16,7 +16,7 @@ use super::batch::Batch;
 use super::batch::item::{Deferred, Mode};
 use super::{Action, Coordinator, Inner, Outcome, Ran, Request, RequestError};
 use crate::model::{DotRange, HlcTime, Kind, Level, NodeTag, Record};
-use crate::net::{LARGE_BYTES, Lane, Operations, Response};
+use crate::net::{LARGE_BYTES, Lane, Response};
 use crate::node::consensus::UpdateError;
 use crate::node::peers::call::call;
 use crate::node::peers::hedging::late_after;
@@ -62,13 +62,13 @@ impl Coordinator {
     #[inline]
     #[must_use]
     pub fn is_mergeable(&self, key: &[u8]) -> bool {
-        self.0.service.merging.conflicts.kind_of(key).is_some()
+        self.0.node.merging.conflicts.kind_of(key).is_some()
     }
 
     /// The rules and the state for mergeable values.
     #[must_use]
     pub fn merging(&self) -> &Merging {
-        &self.0.service.merging
+        &self.0.node.merging
     }
 
     /// Runs a request as nodes without a rule for its key do. As an update, it is in one order with their writes.
@@ -86,7 +86,7 @@ impl Coordinator {
     /// The random number that the ring drew when it was created. It authenticates contexts.
     #[must_use]
     pub fn ring_id(&self) -> u64 {
-        self.0.service.merging.ring_id()
+        self.0.node.merging.ring_id()
     }
 
     /// Runs requests for different mergeable values. Large ones are deferred, unless `large` is their length.
@@ -96,7 +96,7 @@ impl Coordinator {
         large: Option<usize>,
         ran: &mut Ran,
     ) {
-        let conflicts = &self.0.service.merging.conflicts;
+        let conflicts = &self.0.node.merging.conflicts;
         let runs = requests.iter().map(|request| {
             let is_strict = request.level == Level::Linearizable;
             let merger = Merger {
@@ -164,15 +164,15 @@ impl Merger<'_> {
     async fn prepare(&self, action: Action) -> Result<Prepared, Stopped> {
         let Self { inner, kind, .. } = *self;
         let limits = EditLimits {
-            siblings_max: inner.service.merging.conflicts.siblings_max,
-            bytes_max: inner.replica.value_bytes_max() / MERGED_GROWTH_MAX,
+            siblings_max: inner.node.merging.conflicts.siblings_max,
+            bytes_max: inner.node.value_bytes_max / MERGED_GROWTH_MAX,
         };
         let bytes = action.bytes();
         limits.check(bytes.saturating_sub(LARGE_BYTES))?;
         if bytes >= LONG_COMMAND_BYTES && self.large.is_none() {
             return Err(Stopped::Large(bytes.max(LARGE_BYTES)));
         }
-        let (admission, timeout) = (&inner.admission, inner.config.timeout);
+        let (admission, timeout) = (&inner.admission, inner.node.timeout);
         let small = admission
             .admit_small(1, self.large.unwrap_or(bytes), timeout)
             .await;
@@ -193,10 +193,10 @@ impl Merger<'_> {
                 }
                 stopped => stopped,
             })?;
-        let flushed = inner.replica.flush_of(self.key).unwrap_or_default().hlc;
-        let now = inner.clock.tick(inner.env.clock.wall());
+        let flushed = inner.node.flushes.of(self.key).unwrap_or_default().hlc;
+        let now = inner.node.clock.tick(inner.node.env.clock.wall());
         if read.has_other_type(flushed, now.millis())
-            || (read.is_absent() && inner.service.merging.is_disputed(self.key))
+            || (read.is_absent() && inner.node.merging.is_disputed(self.key))
         {
             return Err(Stopped::Ordinary);
         }
@@ -223,23 +223,29 @@ impl Merger<'_> {
     /// Gets dots from a home, so that the value has few actors. If that does not reply soon, this node issues them.
     async fn issue(&self, home: Option<NodeTag>, wanted: DotsWanted) -> Result<DotRange, Stopped> {
         let inner = self.inner;
-        if let Some(home) = home.filter(|home| *home != inner.self_tag)
+        if let Some(home) = home.filter(|home| *home != inner.node.self_tag)
             && let Some(range) = self.issue_at(home, wanted).await
         {
             return Ok(range);
         }
-        let (key_hash, wall) = (inner.hasher.hash(self.key), inner.env.clock.wall());
-        let issued = inner
-            .service
-            .merging
-            .issue(&inner.replica, key_hash, wanted, wall);
+        let (key_hash, wall) = (
+            inner.node.hasher.hash(self.key),
+            inner.node.env.clock.wall(),
+        );
+        let issued = inner.node.merging.issue(
+            &inner.node.clock,
+            inner.node.replica(),
+            key_hash,
+            wanted,
+            wall,
+        );
         issued.map_err(refused)
     }
 
     async fn issue_at(&self, home: NodeTag, wanted: DotsWanted) -> Option<DotRange> {
         let inner = self.inner;
-        let now = inner.env.clock.now();
-        let mut operations = Operations::new(inner.replica.frame_context(now.wall));
+        let now = inner.node.env.clock.now();
+        let mut operations = inner.node.frame(now.wall);
         operations.push(&Operation::Issue(ByteSlice::new(self.key), wanted));
         let read = |response: &mut Response<'_>| {
             Ok(match response.answers.read()? {
@@ -247,10 +253,10 @@ impl Merger<'_> {
                 _ => None,
             })
         };
-        let slow = inner.hedging.slow_after([home].into_iter());
+        let slow = inner.node.hedging.slow_after([home].into_iter());
         let deadline = now.monotonic + ISSUE_PATIENCE * late_after(slow);
         let reply = call(
-            &inner.transport,
+            &inner.node.transport,
             home,
             Lane::Foreground,
             &operations,
@@ -286,12 +292,17 @@ impl Merger<'_> {
         if self.large.is_none() {
             return Ok(work());
         }
-        let done = self.inner.env.tasks.compute(work).await;
+        let done = self.inner.node.env.tasks.compute(work).await;
         done.or(Err(RequestError::Overloaded))
     }
 
     fn observe(&self, time: HlcTime) -> Result<(), Refusal> {
-        let observed = self.inner.clock.observe(time, self.inner.env.clock.wall());
+        let observed = self
+            .inner
+            .node
+            .clock
+            .hlc
+            .observe(time, self.inner.node.env.clock.wall());
         observed.or(Err(Refusal::ClockDrift))
     }
 }

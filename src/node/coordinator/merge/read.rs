@@ -72,8 +72,8 @@ impl Merger<'_> {
         part: StatePart<'_>,
     ) -> Result<(MergeRead, Option<NodeTag>), Stopped> {
         let (inner, stats) = (self.inner, &self.inner.stats);
-        let timeout = time_budget(inner.config.timeout, self.large.unwrap_or(0));
-        let mut retries = Retries::within(inner, inner.env.clock.monotonic(), timeout);
+        let timeout = time_budget(inner.node.timeout, self.large.unwrap_or(0));
+        let mut retries = Retries::within(&inner.node, inner.node.env.clock.monotonic(), timeout);
         loop {
             let mut reading = Reading::new(self, part, retries.deadline());
             let read = reading.run().await?;
@@ -103,17 +103,17 @@ impl Merger<'_> {
 impl<'a> Reading<'a> {
     fn new(merger: &'a Merger<'a>, part: StatePart<'a>, deadline: Instant) -> Self {
         let inner = merger.inner;
-        let view = Arc::clone(&inner.view.borrow());
-        let partition = inner.hashed(&view, merger.key).partition;
+        let view = Arc::clone(&inner.node.view.borrow());
+        let partition = inner.node.hashed(&view, merger.key).partition;
         let zone = |tag| view.member(tag).map(|member| &member.zone);
-        let is_near = |home: NodeTag| zone(home) == zone(inner.self_tag);
+        let is_near = |home: NodeTag| zone(home) == zone(inner.node.self_tag);
         let mut homes = view.homes(partition).to_vec();
         let near = homes.iter().filter(|home| is_near(**home)).count();
         let need = merger
             .level
-            .read(inner.config.quorum, u8::try_from(near).unwrap_or(u8::MAX));
+            .read(inner.node.quorum, u8::try_from(near).unwrap_or(u8::MAX));
         homes.retain(|home| !need.local_only || is_near(*home));
-        homes.sort_by_key(|home| *home != inner.self_tag);
+        homes.sort_by_key(|home| *home != inner.node.self_tag);
         Self {
             merger,
             view,
@@ -135,11 +135,11 @@ impl<'a> Reading<'a> {
     async fn run(&mut self) -> Result<MergeRead, Stopped> {
         let inner = self.merger.inner;
         let mut read = MergeRead::new(self.merger.kind, self.need);
-        let slow = inner.hedging.slow_after(self.homes.iter().copied());
-        let late = late_after(slow).min(inner.config.timeout / 4);
+        let slow = inner.node.hedging.slow_after(self.homes.iter().copied());
+        let late = late_after(slow).min(inner.node.timeout / 4);
         let patience = time_budget(late, self.merger.large.unwrap_or(0));
-        if self.need == 1 && self.homes.first() == Some(&inner.self_tag) {
-            self.request(inner.self_tag);
+        if self.need == 1 && self.homes.first() == Some(&inner.node.self_tag) {
+            self.request(inner.node.self_tag);
         }
         while !read.is_complete() {
             if self.awaited.is_empty() && !self.request_more(&read) {
@@ -150,7 +150,9 @@ impl<'a> Reading<'a> {
                     break;
                 }
             }
-            let late = self.deadline.min(inner.env.clock.monotonic() + patience);
+            let late = self
+                .deadline
+                .min(inner.node.env.clock.monotonic() + patience);
             match timeout_at(late, self.calls.next()).await {
                 Ok(Some((from, received))) => read = self.on_received(read, from, received).await?,
                 Err(_) if late < self.deadline => self.awaited.clear(),
@@ -170,8 +172,8 @@ impl<'a> Reading<'a> {
         let mut homes = self.homes.iter();
         let is_late = homes.any(|home| is_up(home) && !self.replied.contains(home));
         // A write must be left enough time.
-        let now = self.merger.inner.env.clock.monotonic();
-        is_late && now + self.merger.inner.config.timeout / 2 < self.deadline
+        let now = self.merger.inner.node.env.clock.monotonic();
+        is_late && now + self.merger.inner.node.timeout / 2 < self.deadline
     }
 
     /// Asks the homes, or else further stand-ins. Returns whether there were any.
@@ -200,7 +202,7 @@ impl<'a> Reading<'a> {
 
     fn is_up(&self, tag: NodeTag) -> bool {
         let member = self.view.member(tag);
-        tag == self.merger.inner.self_tag || member.is_some_and(|member| member.reachable)
+        tag == self.merger.inner.node.self_tag || member.is_some_and(|member| member.reachable)
     }
 
     fn request(&mut self, to: NodeTag) {
@@ -210,7 +212,7 @@ impl<'a> Reading<'a> {
             takes_large: self.merger.large.is_some(),
         };
         let operation = Operation::State(ByteSlice::new(self.merger.key), wanted);
-        let received = match to == self.merger.inner.self_tag {
+        let received = match to == self.merger.inner.node.self_tag {
             true => self.serve_here(&operation),
             false => self.ask_peer(to, &operation),
         };
@@ -227,17 +229,20 @@ impl<'a> Reading<'a> {
         let request = OwnRequest {
             operation,
             value: &NO_VALUE,
-            ring: &CallerRing::of(Some(self.view.version()), &inner.view),
-            now: inner.env.clock.now(),
+            ring: &CallerRing::of(Some(self.view.version()), &inner.node.view),
+            now: inner.node.env.clock.now(),
         };
         let keep = |answer: Answer<'_>, is_complete| {
             Received::of(answer, is_complete, Bytes::copy_from_slice)
         };
-        let served = inner.service.serve_own(request, keep);
+        let Some(service) = inner.node.service.clone() else {
+            return Box::pin(async { Received::Unreachable });
+        };
+        let served = service.serve_own(request, keep);
         Box::pin(async move {
             let received = match served {
                 OwnReply::Now(received) => Some(received),
-                OwnReply::Later(slow) => slow.finish(&inner.service, &inner.env.tasks, keep).await,
+                OwnReply::Later(slow) => slow.finish(&service, &inner.node.env.tasks, keep).await,
                 OwnReply::Collection { .. } => None,
             };
             received.unwrap_or(Received::Failed(Some(Refusal::Busy)))
@@ -248,20 +253,31 @@ impl<'a> Reading<'a> {
         let inner = self.merger.inner;
         let mut operations = Operations::new(FrameContext {
             ring: Some(self.view.version()),
-            ..inner.replica.frame_context(inner.env.clock.wall())
+            ..inner
+                .node
+                .flushes
+                .frame_context(inner.node.env.clock.wall())
         });
         operations.push(operation);
         let shared = Arc::clone(inner);
         let read = move |response: &mut Response<'_>| {
             shared
-                .replica
-                .note_clock(response.clock, shared.env.clock.wall());
+                .node
+                .clock
+                .note(response.clock, shared.node.env.clock.wall());
             let answer = response.answers.read()?;
             let keep = |state: &[u8]| response.frame.slice_ref(state);
             Ok(Received::of(answer, response.is_complete, keep))
         };
         let lane = self.merger.large.map_or(Lane::Foreground, |_| Lane::Large);
-        let called = call(&inner.transport, to, lane, &operations, self.deadline, read);
+        let called = call(
+            &inner.node.transport,
+            to,
+            lane,
+            &operations,
+            self.deadline,
+            read,
+        );
         Box::pin(async move {
             match async { called?.await }.await {
                 Ok(received) => received,
@@ -298,8 +314,9 @@ impl<'a> Reading<'a> {
             }
             Received::Unreachable => {
                 self.is_to_retry |= inner
+                    .node
                     .hedging
-                    .on_unreachable(from, inner.env.clock.monotonic());
+                    .on_unreachable(from, inner.node.env.clock.monotonic());
                 return Ok(read);
             }
         };

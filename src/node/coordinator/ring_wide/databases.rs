@@ -1,29 +1,32 @@
 //! Operations on whole databases: flush and count.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::env::Now;
 use crate::model::{
     Database, DatabaseSet, HlcTime, Millis, NodeTag, PartitionId, Version, lock, majority,
 };
-use crate::net::{Operations, Response};
+use crate::node::context::NodeContext;
+use crate::node::coordinator::RequestError;
 use crate::node::coordinator::retries::Retries;
-use crate::node::coordinator::{Coordinator, Inner, RequestError};
-use crate::node::peers::call::Collector;
 use crate::node::replica::holds::HOLD;
 use crate::protocol::QuorumNotMet;
 use crate::ring::View;
-use crate::wire::{Answer, FrameError, FrameReader, HoldWords, Operation, Refusal, to_wire};
+use crate::wire::{Answer, FrameReader, HoldWords, Operation, Refusal, to_wire};
 
-/// The last counts of databases, reused for requests that follow soon.
-#[derive(Debug, Default)]
-pub(crate) struct Counted(Mutex<BTreeMap<Database, (Instant, u64)>>);
+/// The operations on whole databases.
+#[derive(Debug)]
+pub struct Databases {
+    node: Arc<NodeContext>,
+    /// The last counts, reused for requests that follow soon.
+    counted: Mutex<BTreeMap<Database, (Instant, u64)>>,
+    flushes_begun: AtomicU64,
+}
 
 /// A flush whose version is decided.
 struct Flush {
@@ -33,7 +36,15 @@ struct Flush {
     number: HoldWords,
 }
 
-impl Coordinator {
+impl Databases {
+    pub(crate) fn new(node: Arc<NodeContext>) -> Self {
+        Self {
+            node,
+            counted: Mutex::default(),
+            flushes_begun: AtomicU64::new(0),
+        }
+    }
+
     /// Flushes everything in these databases that was acknowledged before now, whichever node's
     /// clock its version is from.
     ///
@@ -44,30 +55,30 @@ impl Coordinator {
     /// that restarted without its data does not know what its clock had seen. It counts only if all homes have replied:
     /// then no acknowledged write is unknown to all of them.
     pub async fn flush(&self, databases: &[Database]) -> Result<(), RequestError> {
-        let inner = &self.0;
-        if let Some(ahead_ms) = inner.replica.refused_ahead_ms() {
+        if let Some(ahead_ms) = self.node.clock.refused_ahead_ms() {
             return Err(RequestError::ClockRefused(ahead_ms));
         }
         let databases: DatabaseSet = databases.iter().copied().collect();
-        inner.forget_counts();
-        if self.local().is_some() {
-            let stamp = || inner.stamp(inner.env.clock.wall());
-            inner.replica.flush_alone(databases, stamp);
-            let is_kept = inner.handoff.keep_flushes().await;
+        self.forget_counts();
+        let alone = self.node.alone_in(&self.node.view.borrow());
+        if let Some(service) = alone {
+            let stamp = || self.stamp(self.node.env.clock.wall());
+            self.node.flushes.flush_alone(databases, stamp);
+            let is_kept = service.handoff.keep_flushes().await;
             let failed = || NotFlushed::refused(Refusal::HintsFailed);
             return match is_kept {
                 true => Ok(()),
                 false => Err(RequestError::Write(failed().why)),
             };
         }
-        let mut retries = Retries::new(inner);
+        let mut retries = Retries::new(&self.node);
         let deadline = retries.deadline();
         loop {
-            let begun = inner.env.clock.monotonic();
-            let flushed = inner.flush_once(databases, deadline).await;
-            inner.forget_counts();
+            let begun = self.node.env.clock.monotonic();
+            let flushed = self.flush_once(databases, deadline).await;
+            self.forget_counts();
             // If a home was slow and its hold expired, another attempt may succeed.
-            let is_worth_it = inner.env.clock.monotonic() + (HOLD / 2) < deadline;
+            let is_worth_it = self.node.env.clock.monotonic() + (HOLD / 2) < deadline;
             match flushed {
                 Ok(()) => return Ok(()),
                 Err(NotFlushed { is_late: true, .. }) if is_worth_it => {
@@ -83,11 +94,10 @@ impl Coordinator {
     /// How many live values a database has in the whole ring, each counted once. The count of a
     /// large database is reused for a second.
     pub async fn count(&self, database: Database) -> Result<u64, RequestError> {
-        let inner = &self.0;
-        let mut retries = Retries::new(inner);
+        let mut retries = Retries::new(&self.node);
         loop {
-            let now = inner.env.clock.monotonic();
-            if let Some(count) = inner.counted(database, now) {
+            let now = self.node.env.clock.monotonic();
+            if let Some(count) = self.counted(database, now) {
                 return Ok(count);
             }
             match self.count_now(database).await {
@@ -99,41 +109,40 @@ impl Coordinator {
     }
 
     async fn count_now(&self, database: Database) -> Result<u64, RequestError> {
-        let inner = &self.0;
-        let mut known = inner.replica.encoded_flushes();
-        let mut all = inner.count_all(database).await?;
+        let mut known = self.node.flushes.encoded();
+        let mut all = self.count_all(database).await?;
         // A node that did not know of a flush may have counted flushed values. It knows now, so count again.
         for _ in 0..RECOUNTS_MAX {
-            let before = std::mem::replace(&mut known, inner.replica.encoded_flushes());
+            let before = std::mem::replace(&mut known, self.node.flushes.encoded());
             if before == known {
                 break;
             }
-            all = inner.count_all(database).await?;
+            all = self.count_all(database).await?;
         }
-        inner.note_count(database, all);
+        self.note_count(database, all);
         Ok(all)
     }
-}
 
-impl Inner {
-    /// One attempt to flush: see [`Coordinator::flush`].
+    /// One attempt to flush: see [`Self::flush`].
     async fn flush_once(
         &self,
         databases: DatabaseSet,
         deadline: Instant,
     ) -> Result<(), NotFlushed> {
-        let clock = &self.env.clock;
-        let view = Arc::clone(&self.view.borrow());
+        let clock = &self.node.env.clock;
+        let view = Arc::clone(&self.node.view.borrow());
         let sequence = self.flushes_begun.fetch_add(1, Ordering::Relaxed);
-        let number: HoldWords = (self.writer.0, sequence);
-        let mut operations = Operations::new(self.replica.frame_context(clock.wall()));
+        let number: HoldWords = (self.node.writer.0, sequence);
+        let mut operations = self.node.frame(clock.wall());
         operations.push(&Operation::Hold(databases.bits(), number));
         let mut held = Held::new();
-        let complete = self.replica.complete_bits();
-        if let Ok(newest) = self.replica.hold(databases, number, clock.now()) {
-            self.pass(newest, self.self_tag, complete, &mut held);
+        if let Some(replica) = self.node.replica() {
+            let complete = replica.complete_bits();
+            if let Ok(newest) = replica.hold(databases, number, clock.now()) {
+                self.pass(newest, self.node.self_tag, complete, &mut held);
+            }
         }
-        let mut replies = self.call_all(&view, &operations, |response| {
+        let mut replies = self.node.call_all(&view, &operations, |response| {
             Ok(match response.answers.read()? {
                 Answer::Held(newest, complete) => Some((newest, complete.to_vec())),
                 _ => None,
@@ -155,7 +164,7 @@ impl Inner {
             return Err(NotFlushed::new(need, got, is_late));
         }
         let up_to = self.stamp(clock.wall());
-        if !self.replica.may_keep(up_to, clock.monotonic()) {
+        if !self.node.clock.may_keep(up_to, clock.monotonic()) {
             // No other node would accept this version, and here it would hide acknowledged writes.
             self.release(&view, number, clock.now());
             return Err(NotFlushed::refused(Refusal::ClockDrift));
@@ -180,28 +189,34 @@ impl Inner {
         held: &Held,
         deadline: Instant,
     ) -> Result<(), NotFlushed> {
-        let clock = &self.env.clock;
-        let mut operations = Operations::new(self.replica.frame_context(clock.wall()));
+        let clock = &self.node.env.clock;
+        let mut operations = self.node.frame(clock.wall());
         operations.push(&Operation::Flush(databases.bits(), to_wire(up_to), number));
         // Count only nodes that reported their clock in the first round.
         let mut flushed = Held::new();
         let note = |node: NodeTag, flushed: &mut Held| {
             flushed.extend(held.get(&node).map(|complete| (node, complete.clone())));
         };
-        let own = self
-            .replica
-            .flush_held(databases, up_to, number, clock.now());
-        let is_kept = self.handoff.keep_flushes();
-        let replica = Arc::clone(&self.replica);
-        let mut replies = self.call_all(view, &operations, move |response| {
+        let own = self.node.service.as_ref().map(|service| {
+            (
+                service
+                    .replica
+                    .flush_held(databases, up_to, number, clock.now()),
+                service.handoff.keep_flushes(),
+            )
+        });
+        let flushes = Arc::clone(&self.node.flushes);
+        let mut replies = self.node.call_all(view, &operations, move |response| {
             let is_done = matches!(response.answers.read()?, Answer::Flushed);
             if is_done {
-                replica.share_flush(databases, up_to);
+                flushes.share(databases, up_to);
             }
             Ok(is_done)
         });
-        if own.is_ok() && timeout_at(deadline, is_kept).await == Ok(true) {
-            note(self.self_tag, &mut flushed);
+        if let Some((Ok(()), is_kept)) = own
+            && timeout_at(deadline, is_kept).await == Ok(true)
+        {
+            note(self.node.self_tag, &mut flushed);
         }
         let mut lacking = self.lacking(view, &flushed);
         let mut round_end = deadline;
@@ -222,14 +237,14 @@ impl Inner {
     /// Cancels the flush with this number, so that updates can continue.
     fn release(&self, view: &View, number: HoldWords, now: Now) {
         let none = DatabaseSet::default();
-        let mut operations = Operations::new(self.replica.frame_context(now.wall));
+        let mut operations = self.node.frame(now.wall);
         let nothing = to_wire(Version::default());
         operations.push(&Operation::Flush(none.bits(), nothing, number));
-        let _late = self
-            .replica
-            .flush_held(none, Version::default(), number, now);
+        if let Some(replica) = self.node.replica() {
+            let _late = replica.flush_held(none, Version::default(), number, now);
+        }
         // Where it does not arrive, the hold expires soon.
-        drop(self.call_all(view, &operations, |response| {
+        drop(self.node.call_all(view, &operations, |response| {
             response.answers.read::<Answer<'_>>().map(|_| ())
         }));
     }
@@ -237,7 +252,13 @@ impl Inner {
     /// Notes that a node holds databases for a flush, and moves this node's clock past its own. A
     /// node whose clock is too far ahead is ignored.
     fn pass(&self, newest: HlcTime, node: NodeTag, complete: Vec<u8>, held: &mut Held) {
-        if self.clock.observe(newest, self.env.clock.wall()).is_ok() {
+        if self
+            .node
+            .clock
+            .hlc
+            .observe(newest, self.node.env.clock.wall())
+            .is_ok()
+        {
             held.insert(node, complete);
         }
     }
@@ -246,7 +267,7 @@ impl Inner {
     /// needs a majority of its homes, and so many that every read and every acknowledged write has
     /// one of them in its quorum. Only complete homes count, unless all homes have replied.
     fn lacking(&self, view: &View, nodes: &Held) -> Option<(usize, usize)> {
-        let quorum = self.config.quorum;
+        let quorum = self.node.quorum;
         let fewest = usize::from(quorum.r().min(quorum.w()));
         let need = |homes: usize| majority(homes).max((homes + 1).saturating_sub(fewest));
         let mut partitions = view.params().partitions.all();
@@ -271,20 +292,20 @@ impl Inner {
 
     fn stamp(&self, wall: Millis) -> Version {
         Version {
-            hlc: self.clock.tick(wall),
-            node: self.replica.writer(self.writer),
+            hlc: self.node.clock.tick(wall),
+            node: self.node.clock.writer(self.node.writer),
         }
     }
 
     /// Counts the live values of a database in the whole ring, each once.
     async fn count_all(&self, database: Database) -> Result<u64, RequestError> {
-        let view = Arc::clone(&self.view.borrow());
-        let wall = self.env.clock.wall();
-        let mut operations = Operations::new(self.replica.frame_context(wall));
+        let view = Arc::clone(&self.node.view.borrow());
+        let wall = self.node.env.clock.wall();
+        let mut operations = self.node.frame(wall);
         operations.push(&Operation::Count(
             u8::try_from(database.number()).unwrap_or(0),
         ));
-        let mut replies = self.call_all(&view, &operations, |response| {
+        let mut replies = self.node.call_all(&view, &operations, |response| {
             let Answer::Counts(counts) = response.answers.read()? else {
                 return Ok(None);
             };
@@ -296,10 +317,16 @@ impl Inner {
             }
             Ok(Some(of))
         });
-        let own = self.replica.count_live(database, wall).await.into_iter();
-        let own = own.filter(|(partition, _)| self.replica.is_complete(*partition));
-        let mut of_nodes = BTreeMap::from([(self.self_tag, own.collect::<BTreeMap<_, _>>())]);
-        let deadline = self.env.clock.monotonic() + self.config.timeout;
+        let mut of_nodes = BTreeMap::<_, BTreeMap<_, _>>::new();
+        if let Some(replica) = self.node.replica() {
+            let own = replica.count_live(database, wall).await.into_iter();
+            of_nodes.insert(
+                self.node.self_tag,
+                own.filter(|(partition, _)| replica.is_complete(*partition))
+                    .collect(),
+            );
+        }
+        let deadline = self.node.env.clock.monotonic() + self.node.timeout;
         while let Ok(Some((node, counts))) = timeout_at(deadline, replies.recv()).await {
             of_nodes.extend(counts.map(|counts| (node, counts)));
         }
@@ -316,39 +343,22 @@ impl Inner {
         Ok(all)
     }
 
-    /// Sends a request to every other reachable member. Returns their replies, until all have
-    /// replied or the deadline has passed.
-    pub(super) fn call_all<T: Send + 'static>(
-        &self,
-        view: &View,
-        operations: &Operations,
-        read: impl Fn(&mut Response<'_>) -> Result<T, FrameError> + Send + Sync + 'static,
-    ) -> mpsc::Receiver<(NodeTag, T)> {
-        let deadline = self.env.clock.monotonic() + self.config.timeout;
-        let (collector, replies) = Collector::new(view.members().len(), read);
-        let others = view.members().iter();
-        for member in others.filter(|member| member.reachable && member.tag != self.self_tag) {
-            collector.call(&self.transport, member.tag, operations, deadline);
-        }
-        replies
-    }
-
     fn counted(&self, database: Database, now: Instant) -> Option<u64> {
-        let counted = lock(&self.counted.0);
+        let counted = lock(&self.counted);
         let (at, count) = counted.get(&database)?;
         (now < *at + COUNTED_FOR).then_some(*count)
     }
 
     fn note_count(&self, database: Database, count: u64) {
-        let now = self.env.clock.monotonic();
-        let mut counted = lock(&self.counted.0);
+        let now = self.node.env.clock.monotonic();
+        let mut counted = lock(&self.counted);
         if count >= LARGE {
             counted.insert(database, (now, count));
         }
     }
 
     fn forget_counts(&self) {
-        let mut counted = lock(&self.counted.0);
+        let mut counted = lock(&self.counted);
         counted.clear();
     }
 }

@@ -12,10 +12,11 @@ use serde_bytes::Bytes as ByteSlice;
 use tokio::time::{Instant, timeout_at};
 
 use crate::command::Cursor;
-use crate::model::{Database, NodeTag, PartitionId, Summary, Version};
-use crate::net::{Lane, Operations, Response};
+use crate::model::{NodeTag, PartitionId, Summary};
+use crate::net::{Lane, Response};
+use crate::node::context::NodeContext;
+use crate::node::coordinator::RequestError;
 use crate::node::coordinator::retries::Retries;
-use crate::node::coordinator::{Coordinator, Inner, RequestError};
 use crate::node::peers::call::{Collector, call};
 use crate::node::replica::key_pages::{KeysWanted, key_pages};
 use crate::protocol::{FoundKey, HomeKeys, KeysPage, KeysReplies};
@@ -31,7 +32,13 @@ pub struct KeyPage {
     pub next: u64,
 }
 
-impl Coordinator {
+/// The keys of the whole ring.
+#[derive(Debug, Clone, Copy)]
+pub struct Keyspace<'a> {
+    pub(crate) node: &'a NodeContext,
+}
+
+impl Keyspace<'_> {
     /// Lists keys from a cursor on; 0 is the beginning. For every partition r home nodes must
     /// reply, and of each key the newest version counts.
     ///
@@ -40,9 +47,8 @@ impl Coordinator {
     ///
     /// # Errors
     /// When fewer than r homes of a partition reply.
-    pub async fn keys(&self, cursor: u64, count: usize) -> Result<KeyPage, RequestError> {
-        let inner = &self.0;
-        if let Some(ahead_ms) = inner.replica.refused_ahead_ms() {
+    pub async fn keys(self, cursor: u64, count: usize) -> Result<KeyPage, RequestError> {
+        if let Some(ahead_ms) = self.node.clock.refused_ahead_ms() {
             return Err(RequestError::ClockRefused(ahead_ms));
         }
         let mut page = KeyPage {
@@ -52,11 +58,11 @@ impl Coordinator {
         let mut received_bytes = 0;
         let mut width = WIDTH_MIN;
         let limit = count.clamp(LIMIT_MIN, LIMIT_MAX);
-        let mut retries = Retries::new(inner);
+        let mut retries = Retries::new(self.node);
         loop {
-            let view = Arc::clone(&inner.view.borrow());
+            let view = Arc::clone(&self.node.view.borrow());
             let partitions = from(&view, page.next, width);
-            let taken = inner
+            let taken = self
                 .take_keys(&view, &partitions, limit, &mut page, &mut received_bytes)
                 .await;
             match taken {
@@ -69,7 +75,7 @@ impl Coordinator {
             if page.next == 0 || is_full {
                 // The first homes may have replied before a flush that the last ones know of.
                 page.keys.retain(|found| {
-                    let flushed = inner.replica.flush_of(&found.key);
+                    let flushed = self.node.flushes.of(&found.key);
                     flushed.is_none_or(|up_to| found.version > up_to)
                 });
                 return Ok(page);
@@ -84,14 +90,12 @@ impl Coordinator {
             };
         }
     }
-}
 
-impl Coordinator {
     /// Lists keys like [`Self::keys`], with the short cursors that clients get.
     ///
     /// # Errors
     /// When fewer than r homes of a partition reply.
-    pub async fn scan(&self, cursor: u64, count: usize) -> Result<KeyPage, RequestError> {
+    pub async fn scan(self, cursor: u64, count: usize) -> Result<KeyPage, RequestError> {
         let start = Cursor::of_client(cursor, u64::BITS);
         let mut page = self.keys(start.first_hash(), count).await?;
         // A page must not end at the position where it began.
@@ -103,7 +107,7 @@ impl Coordinator {
         if page.next != 0 {
             let next = Cursor::of_hash(page.next);
             page.keys
-                .retain(|found| self.0.hasher.hash(&found.key) < next.first_hash());
+                .retain(|found| self.node.hasher.hash(&found.key) < next.first_hash());
             page.next = next.0;
         }
         Ok(page)
@@ -111,22 +115,22 @@ impl Coordinator {
 
     /// Pages of the keys that one other node holds, as background work. `None`: it has not replied before `deadline`.
     pub async fn keys_of(
-        &self,
+        self,
         home: NodeTag,
         wanted: Vec<KeysWanted>,
         deadline: Instant,
     ) -> Option<HomeKeys> {
-        let (inner, now) = (&self.0, self.0.env.clock.now());
+        let now = self.node.env.clock.now();
         if now.monotonic >= deadline {
             return None;
         }
-        let mut operations = Operations::new(inner.replica.frame_context(now.wall));
+        let mut operations = self.node.frame(now.wall);
         for page in wanted {
             let limit = u32::try_from(page.limit).unwrap_or(u32::MAX);
             operations.push(&Operation::Keys(page.partition, page.after, limit));
         }
         let reply = call(
-            &inner.transport,
+            &self.node.transport,
             home,
             Lane::Bulk,
             &operations,
@@ -134,12 +138,6 @@ impl Coordinator {
             read_pages,
         );
         reply.ok()?.await.ok()
-    }
-
-    /// Up to which version a database was flushed, as far as this node knows.
-    #[must_use]
-    pub fn flushed(&self, database: Database) -> Version {
-        self.0.replica.flushes().of(database)
     }
 }
 
@@ -151,10 +149,10 @@ fn from(view: &View, hash: u64, width: usize) -> Vec<PartitionId> {
     wanted.collect()
 }
 
-impl Inner {
+impl Keyspace<'_> {
     /// Adds the live keys of some partitions to a page, from its cursor on. Returns the next cursor.
     async fn take_keys(
-        &self,
+        self,
         view: &View,
         partitions: &[PartitionId],
         limit: usize,
@@ -163,7 +161,7 @@ impl Inner {
     ) -> Result<u64, RequestError> {
         let replies = self.request_keys(view, partitions, page.next, limit).await;
         *received_bytes += replies.bytes();
-        let now = self.replica.now(self.env.clock.wall()).millis();
+        let now = self.node.clock.read(self.node.env.clock.wall()).millis();
         let count = view.params().partitions.count();
         for (place, &partition) in partitions.iter().enumerate() {
             // Homes leave out partitions that do not fit into a reply, but never the first.
@@ -171,7 +169,7 @@ impl Inner {
                 Err(_) if place > 0 => return Ok(first_hash(u32::from(partition.0), count)),
                 enough => enough.map_err(RequestError::Read)?,
             }
-            let merged = replies.merge(partition, now, |key| self.hasher.hash(key));
+            let merged = replies.merge(partition, now, |key| self.node.hasher.hash(key));
             page.keys.extend(merged.keys);
             if let Some(until) = merged.until {
                 return Ok(until.saturating_add(1));
@@ -190,7 +188,7 @@ impl Inner {
     /// Requests the keys of partitions from their homes, until r homes of each have replied or no
     /// further reply can come.
     async fn request_keys(
-        &self,
+        self,
         view: &View,
         partitions: &[PartitionId],
         cursor: u64,
@@ -202,31 +200,33 @@ impl Inner {
                 wanted.entry(home).or_default().push(partition);
             }
         }
-        let deadline = self.env.clock.monotonic() + self.config.timeout;
+        let deadline = self.node.env.clock.monotonic() + self.node.timeout;
         let (collector, mut replies) = Collector::new(wanted.len(), read_pages);
-        let mut collected = KeysReplies::new(partitions, self.config.quorum.r());
+        let mut collected = KeysReplies::new(partitions, self.node.quorum.r());
         let after = |partition| after(view, partition, cursor);
         for (&home, partitions) in &wanted {
-            if home == self.self_tag {
+            if home == self.node.self_tag {
                 continue;
             }
-            let mut operations = Operations::new(self.replica.frame_context(self.env.clock.wall()));
+            let mut operations = self.node.frame(self.node.env.clock.wall());
             let limit = u32::try_from(limit).unwrap_or(u32::MAX);
             partitions.iter().for_each(|&partition| {
                 operations.push(&Operation::Keys(partition, after(partition), limit));
             });
-            collector.call(&self.transport, home, &operations, deadline);
+            collector.call(&self.node.transport, home, &operations, deadline);
         }
         drop(collector);
-        if let Some(partitions) = wanted.get(&self.self_tag) {
+        if let Some(partitions) = wanted.get(&self.node.self_tag)
+            && let Some(replica) = self.node.replica()
+        {
             let own = |&partition: &PartitionId| KeysWanted {
                 partition,
                 after: after(partition),
                 limit,
             };
             let own: Vec<KeysWanted> = partitions.iter().map(own).collect();
-            let pages = key_pages(&self.replica, &own).await;
-            let is_complete = |&partition: &PartitionId| self.replica.is_complete(partition);
+            let pages = key_pages(replica, &own).await;
+            let is_complete = |&partition: &PartitionId| replica.is_complete(partition);
             let is_complete = partitions.iter().take(pages.len()).all(is_complete);
             collected.on_reply(partitions, HomeKeys { is_complete, pages });
         }
@@ -240,7 +240,7 @@ impl Inner {
             }
         }
         // Some homes may have replied before they knew of a flush that other homes have reported since.
-        collected.leave_out(|key, stamp| self.replica.is_flushed(key, stamp));
+        collected.leave_out(|key, stamp| self.node.flushes.covers(key, stamp));
         collected
     }
 }

@@ -6,7 +6,6 @@ use serde_bytes::Bytes as ByteSlice;
 use tokio::time::timeout_at;
 
 use crate::model::{KeyUsage, majority};
-use crate::net::Operations;
 use crate::node::coordinator::Coordinator;
 use crate::node::peers::call::Collector;
 use crate::node::peers::hedging::late_after;
@@ -20,39 +19,42 @@ impl Coordinator {
     /// `None`: the key has no value, or too few homes have answered. A read tells these apart.
     pub async fn usage(&self, key: &[u8]) -> Option<KeyUsage> {
         let inner = &self.0;
-        let (view, now) = (Arc::clone(&inner.view.borrow()), inner.env.clock.now());
-        let hashed = inner.hashed(&view, key);
+        let (view, now) = (
+            Arc::clone(&inner.node.view.borrow()),
+            inner.node.env.clock.now(),
+        );
+        let hashed = inner.node.hashed(&view, key);
         let homes = view.homes(hashed.partition);
-        let mut operations = Operations::new(inner.replica.frame_context(now.wall));
+        let mut operations = inner.node.frame(now.wall);
         let operation = Operation::Usage(ByteSlice::new(key));
         operations.push(&operation);
         let (collector, mut replies) = Collector::new(homes.len(), |response| {
             Ok(usage_in(&response.answers.read()?))
         });
-        let deadline = now.monotonic + inner.config.timeout;
+        let deadline = now.monotonic + inner.node.timeout;
         let mut found = Vec::new();
         for &home in homes {
-            if home == inner.self_tag {
+            if home == inner.node.self_tag
+                && let Some(service) = &inner.node.service
+            {
                 let request = OwnRequest {
                     operation: &operation,
                     value: &NO_VALUE,
-                    ring: &CallerRing::of(Some(view.version()), &inner.view),
+                    ring: &CallerRing::of(Some(view.version()), &inner.node.view),
                     now,
                 };
-                let served = inner
-                    .service
-                    .serve_own(request, |answer, _| usage_in(&answer));
+                let served = service.serve_own(request, |answer, _| usage_in(&answer));
                 if let OwnReply::Now(usage) = served {
                     found.extend(usage);
                 }
             } else {
-                collector.call(&inner.transport, home, &operations, deadline);
+                collector.call(&inner.node.transport, home, &operations, deadline);
             }
         }
         drop(collector);
         let need = majority(homes.len());
-        let late = now.monotonic + late_after(inner.hedging.slow_after(homes.iter().copied()));
-        for replied in usize::from(homes.contains(&inner.self_tag))..homes.len() {
+        let late = now.monotonic + late_after(inner.node.hedging.slow_after(homes.iter().copied()));
+        for replied in usize::from(homes.contains(&inner.node.self_tag))..homes.len() {
             let until = if replied < need { deadline } else { late };
             match timeout_at(until, replies.recv()).await {
                 Ok(Some((_, usage))) => found.extend(usage),

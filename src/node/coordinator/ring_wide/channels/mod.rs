@@ -5,13 +5,14 @@ mod queries;
 
 use bytes::Bytes;
 use serde_bytes::Bytes as ByteSlice;
+use std::sync::Arc;
 use tokio::sync::mpsc;
 use tokio::time::timeout_at;
 
 use crate::command::CHANNEL_BYTES_MAX;
 use crate::model::{ChannelKind, NodeTag, Published};
 use crate::net::{Operations, Response};
-use crate::node::coordinator::Coordinator;
+use crate::node::context::NodeContext;
 use crate::node::peers::call::Collector;
 use crate::node::pubsub::Audience;
 use crate::wire::{Answer, FrameError, FrameReader, Operation, encode};
@@ -25,9 +26,15 @@ pub struct ChannelNames {
     pub next: Option<Bytes>,
 }
 
-impl Coordinator {
+/// The subscribers on the other members.
+#[derive(Debug, Clone, Copy)]
+pub struct Broadcast<'a> {
+    pub(crate) node: &'a NodeContext,
+}
+
+impl Broadcast<'_> {
     /// Sends a message to the other reachable members. Returns how many of their clients received it.
-    pub async fn publish(&self, kind: ChannelKind, channel: &Bytes, message: &Bytes) -> u64 {
+    pub async fn publish(self, kind: ChannelKind, channel: &Bytes, message: &Bytes) -> u64 {
         let mut operations = self.operations();
         operations.push_sharing(&delivery(kind, channel, message), message);
         let received = self.call_members(&operations, |response| {
@@ -40,13 +47,13 @@ impl Coordinator {
     }
 
     /// Sends each message to the other reachable members of its audience, and waits until all were delivered.
-    pub async fn publish_all(&self, messages: &[(Audience, Published)]) {
-        let (inner, view) = (&self.0, self.view());
-        let deadline = inner.env.clock.monotonic() + inner.config.timeout;
+    pub async fn publish_all(self, messages: &[(Audience, Published)]) {
+        let view = Arc::clone(&self.node.view.borrow());
+        let deadline = self.node.env.clock.monotonic() + self.node.timeout;
         let frames = view.members().len() * messages.len().div_ceil(MESSAGES_A_FRAME);
         let (collector, mut replies) = Collector::new(frames.max(1), |_: &mut Response<'_>| Ok(()));
         for member in view.members() {
-            if !member.reachable || member.tag == inner.self_tag {
+            if !member.reachable || member.tag == self.node.self_tag {
                 continue;
             }
             let own = messages.iter().filter(|(audience, _)| match audience {
@@ -62,7 +69,7 @@ impl Coordinator {
                 for (_, message) in some {
                     operations.push(&delivery(message.kind, &message.channel, &message.text));
                 }
-                collector.call(&inner.transport, member.tag, &operations, deadline);
+                collector.call(&self.node.transport, member.tag, &operations, deadline);
             }
         }
         drop(collector);
@@ -70,22 +77,23 @@ impl Coordinator {
     }
 
     /// Sends these messages to the other reachable members. Each receiver yields the members that have delivered some.
-    pub(crate) fn send_all(&self, messages: &[Published]) -> Vec<mpsc::Receiver<(NodeTag, ())>> {
-        let (inner, view) = (&self.0, self.view());
+    pub(crate) fn send_all(self, messages: &[Published]) -> Vec<mpsc::Receiver<(NodeTag, ())>> {
+        let view = Arc::clone(&self.node.view.borrow());
         let has_readers = |message: &&Published| message.channel.len() <= CHANNEL_BYTES_MAX;
         let sent = messages.chunks(MESSAGES_A_FRAME).map(|some| {
             let mut operations = self.operations();
             for message in some.iter().filter(has_readers) {
                 operations.push(&delivery(message.kind, &message.channel, &message.text));
             }
-            inner.call_all(&view, &operations, |_: &mut Response<'_>| Ok(()))
+            self.node
+                .call_all(&view, &operations, |_: &mut Response<'_>| Ok(()))
         });
         sent.collect()
     }
 
     /// The names of channels that match a pattern, from each of the other reachable members, after this name.
     pub async fn channel_names(
-        &self,
+        self,
         kind: ChannelKind,
         pattern: &[u8],
         after: Option<&Bytes>,
@@ -110,7 +118,7 @@ impl Coordinator {
     }
 
     /// How many clients of the other reachable members are subscribed to each of these channels.
-    pub async fn subscribers(&self, kind: ChannelKind, names: &[&[u8]]) -> Vec<u64> {
+    pub async fn subscribers(self, kind: ChannelKind, names: &[&[u8]]) -> Vec<u64> {
         let mut sums = vec![0; names.len()];
         if names.is_empty() {
             return sums;
@@ -139,19 +147,19 @@ impl Coordinator {
         sums
     }
 
-    fn operations(&self) -> Operations {
-        Operations::new(self.0.replica.frame_context(self.0.env.clock.wall()))
+    fn operations(self) -> Operations {
+        self.node.frame(self.node.env.clock.wall())
     }
 
     /// Asks the other reachable members. Returns the answers that arrive in time.
     async fn call_members<T: Send + 'static>(
-        &self,
+        self,
         operations: &Operations,
         read: impl Fn(&mut Response<'_>) -> Result<T, FrameError> + Send + Sync + 'static,
     ) -> Vec<T> {
-        let inner = &self.0;
-        let mut replies = inner.call_all(&self.view(), operations, read);
-        let deadline = inner.env.clock.monotonic() + inner.config.timeout;
+        let view = Arc::clone(&self.node.view.borrow());
+        let mut replies = self.node.call_all(&view, operations, read);
+        let deadline = self.node.env.clock.monotonic() + self.node.timeout;
         let mut answers = Vec::new();
         while let Ok(Some((_, answer))) = timeout_at(deadline, replies.recv()).await {
             answers.push(answer);

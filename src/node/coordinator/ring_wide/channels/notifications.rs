@@ -24,7 +24,7 @@ impl Coordinator {
         action: Action,
         outcome: &mut Outcome,
     ) {
-        for event in take_events(action, outcome, self.0.env.clock.wall()) {
+        for event in take_events(action, outcome, self.0.node.env.clock.wall()) {
             self.0.channels.key_events().note(event, key);
         }
     }

@@ -36,7 +36,7 @@ impl Coordinator {
             ChannelQuery::Subscribers(kind, names) => {
                 let mut counted = Vec::with_capacity(2 * names.len());
                 for some in Vec::from_iter(names.iter()).chunks(NAMES_PER_FRAME) {
-                    let others = self.subscribers(kind, some).await;
+                    let others = self.broadcast().subscribers(kind, some).await;
                     for (name, others) in some.iter().zip(others) {
                         let own = self.0.channels.count(kind, name) as u64;
                         counted.extend([Reply::bulk(name), Reply::integer(own + others)]);
@@ -55,7 +55,7 @@ impl Coordinator {
         if let Ok(Command::Ring(_, RingCommand::Channels(query))) = Command::parse(request.args()) {
             return Ok(self.channels(query).await);
         }
-        self.count(*database).await.map(Reply::integer)
+        self.databases().count(*database).await.map(Reply::integer)
     }
 }
 
@@ -74,7 +74,9 @@ async fn names(
             .0
             .channels
             .names(kind, &compiled, after.as_deref(), &mut own.names);
-        let others = coordinator.channel_names(kind, pattern, after.as_ref());
+        let others = coordinator
+            .broadcast()
+            .channel_names(kind, pattern, after.as_ref());
         let mut lists = others.await;
         lists.push(own);
         // All nodes continue after the same name. What some have listed beyond it is listed again.

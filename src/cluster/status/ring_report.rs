@@ -1,0 +1,297 @@
+//! The ring as a node sees it, for `quorate ring status` and the ring page.
+
+use super::NodeStatus;
+use crate::cluster::change::outcome::EndedChange;
+use crate::cluster::change::outlook::waiting_joins;
+use crate::cluster::change::progress::RingChange;
+use crate::cluster::membership::{Absence, IncompatiblePeer};
+use crate::model::NodeId;
+use crate::net::{days_left, utc_text};
+use crate::ring::{MemberState, View};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::atomic::Ordering;
+
+/// The ring as one node sees it. This is the JSON of `quorate ring status`: its names must stay stable.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct RingStatus {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The node that reports this.
+    #[serde(rename = "self")]
+    pub self_id: String,
+    /// How many partitions the cluster has.
+    pub partitions: u32,
+    /// The number of copies of each key.
+    pub n: u8,
+    /// Replies a read needs.
+    pub r: u8,
+    /// Acknowledgements a write needs.
+    pub w: u8,
+    /// Equal on all nodes that agree on the placement of keys.
+    pub ring_version: String,
+    /// How many epochs the ring has had; 0 until the first one is decided.
+    #[serde(default)]
+    pub ring_epoch: u64,
+    /// The change of the ring in progress; `null` if there is none.
+    #[serde(default)]
+    pub change: Option<RingChange>,
+    /// The last change that has ended; `null` if this node has seen none end since its start.
+    #[serde(default)]
+    pub last_change: Option<EndedChange>,
+    /// How much more than its share the fullest member holds.
+    pub balance: f64,
+    /// All nodes, by name.
+    pub nodes: Vec<NodeRow>,
+    /// Whether the reporting node is ready, as in `/readyz`.
+    #[serde(default)]
+    pub ready: bool,
+    /// Nodes of the cluster that are kept out of the ring.
+    #[serde(default)]
+    pub refused: Vec<RefusedRow>,
+    /// Nodes whose join has not begun yet.
+    #[serde(default)]
+    pub waiting: Vec<String>,
+}
+
+/// One node of a [`RingStatus`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct NodeRow {
+    /// Its name.
+    pub id: String,
+    /// Its zone.
+    pub zone: String,
+    /// Its role.
+    pub role: String,
+    /// Whether it serves, and if not, why.
+    pub state: NodeState,
+    /// How long it has been unreachable, in seconds; `null` unless it is down.
+    #[serde(default)]
+    pub down_s: Option<u64>,
+    /// Whether the reporting node can reach it.
+    pub reachable: bool,
+    /// The address for its peers.
+    pub quic: String,
+    /// The address for its clients.
+    pub resp: String,
+    /// Values it holds: exact for the reporting node, as last gossiped for the others.
+    pub keys: u64,
+    /// Bytes of records it holds.
+    pub bytes: u64,
+    /// Bytes of memory that its process uses.
+    #[serde(default)]
+    pub memory: u64,
+    /// The limit for that; `null` if there is none.
+    #[serde(default)]
+    pub max_memory: Option<u64>,
+    /// Partitions that it is yet to copy in the present change of the ring.
+    #[serde(default)]
+    pub moving: u64,
+    /// How many partitions it is a home node of.
+    pub partitions: usize,
+    /// Hints it holds for others.
+    pub hints_held: u64,
+    /// How long it has been up, in seconds; `null` if it is down or has never published it.
+    pub uptime_s: Option<u64>,
+    /// The version of its software.
+    pub version: String,
+    /// The part of all copies of all keys that belongs on this node: 0 to 1.
+    #[serde(default)]
+    pub share: f64,
+    /// When its certificate expires, as `2026-11-20T22:26:00Z`; `null` if it has never published it.
+    #[serde(default)]
+    pub certificate_until: Option<String>,
+    /// Whole days until then; negative once it has expired.
+    #[serde(default)]
+    pub certificate_days: Option<i64>,
+    /// The node that will take its place; `null` if there is none, or it has done so.
+    #[serde(default)]
+    pub replaced_by: Option<String>,
+    /// Whether it was requested to leave, also if that has not begun yet; `null` from earlier versions.
+    #[serde(default)]
+    pub leaves: Option<bool>,
+    /// Whether its certificate is overdue for renewal.
+    #[serde(default)]
+    pub certificate_due: bool,
+}
+
+/// The state of a node.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum NodeState {
+    /// It serves requests.
+    Up,
+    /// It serves requests, but has not yet copied all data that it may lack.
+    Syncing,
+    /// It has announced that it is about to stop: peers send it no more requests.
+    Draining,
+    /// It has stopped after such an announcement.
+    Stopped,
+    /// It is unreachable.
+    Down,
+}
+
+impl fmt::Display for NodeState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Up => "up",
+            Self::Syncing => "syncing",
+            Self::Draining => "draining",
+            Self::Stopped => "stopped",
+            Self::Down => "down",
+        })
+    }
+}
+
+/// A node that is kept out of the ring because of its parameters, or because it belongs to another ring.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RefusedRow {
+    /// Its name.
+    pub id: String,
+    /// Its parameters.
+    pub theirs: String,
+    /// The parameters of the reporting node.
+    pub ours: String,
+    /// Whether it belongs to another ring: then `theirs` and `ours` are the IDs of the rings.
+    #[serde(default)]
+    pub other_ring: bool,
+}
+
+impl RingStatus {
+    /// The ring as this node sees it.
+    #[must_use]
+    pub fn of(status: &NodeStatus) -> Self {
+        let view = status.coordinator.view();
+        let loads = status.membership.loads();
+        let absences = status.membership.absences();
+        let leaving = leaving(status);
+        let node = status.coordinator.node();
+        let (now, monotonic) = (status.env.clock.wall(), status.env.clock.monotonic());
+        let copies = view.members().iter().map(|m| view.homes_held(m.tag)).sum();
+        let nodes = view.members().iter().map(|member| {
+            let load = match member.id == status.self_id {
+                true => Some(status.load()),
+                false => loads.get(&member.id).cloned(),
+            };
+            let started_at = load.as_ref().map(|load| load.started_at);
+            let load = load.unwrap_or_default();
+            let absence = absences.get(&member.id);
+            let state = match member.id == status.self_id {
+                true => own_state(status),
+                false => state_of(member.reachable, absence, load.is_syncing),
+            };
+            let silent = absence.map(|absence| monotonic.saturating_duration_since(absence.since));
+            let answers = !matches!(state, NodeState::Stopped | NodeState::Down);
+            NodeRow {
+                id: member.id.to_string(),
+                zone: member.zone.clone(),
+                role: member.role.to_string(),
+                state,
+                down_s: (state == NodeState::Down).then(|| silent.unwrap_or_default().as_secs()),
+                reachable: member.reachable,
+                quic: member.quic.to_string(),
+                resp: member.resp.clone(),
+                keys: load.keys,
+                bytes: load.bytes,
+                memory: load.memory,
+                max_memory: load.max_memory,
+                moving: load.missing,
+                partitions: view.homes_held(member.tag),
+                hints_held: load.hints_held,
+                uptime_s: started_at
+                    .filter(|_| answers)
+                    .map(|started| now.0.saturating_sub(started.0) / 1_000),
+                certificate_due: load.certificate_end().is_some_and(|end| now > end.due),
+                version: load.version,
+                share: share(view.homes_held(member.tag), copies),
+                certificate_until: load.certificate_until.map(utc_text),
+                certificate_days: load.certificate_until.map(|end| days_left(end, now)),
+                replaced_by: leaving.get(&member.id).cloned().flatten(),
+                leaves: Some(leaving.contains_key(&member.id)),
+            }
+        });
+        let stored = status.stored(&view, &loads);
+        let left = status.change_timer.note(view.version(), stored, monotonic);
+        let has_stalled = status.change_timer.has_stalled(view.version(), monotonic);
+        Self {
+            cluster: view.params().cluster.clone(),
+            self_id: status.self_id.to_string(),
+            partitions: view.params().partitions.count(),
+            n: view.params().n,
+            r: node.quorum.r(),
+            w: node.quorum.w(),
+            ring_version: format!("{:016x}", view.version()),
+            ring_epoch: view.epoch().unwrap_or(0),
+            change: RingChange::of(&view, stored, left).map(|of| of.with_stalled(has_stalled)),
+            last_change: status.last_change(),
+            balance: view.balance(),
+            nodes: nodes.collect(),
+            ready: status.readiness().is_ok(),
+            refused: refused(status),
+            waiting: waiting_to_join(status, &view),
+        }
+    }
+}
+
+fn waiting_to_join(status: &NodeStatus, view: &View) -> Vec<String> {
+    let nodes = status.membership.candidates();
+    waiting_joins(view, &nodes)
+        .map(|node| node.entry.id.to_string())
+        .collect()
+}
+
+/// The nodes that shall leave, and the names of those that take their places.
+fn leaving(status: &NodeStatus) -> BTreeMap<NodeId, Option<String>> {
+    let nodes = status.membership.candidates().into_iter();
+    let leaving = nodes
+        .map(|node| node.entry)
+        .filter(|node| node.state == MemberState::Left);
+    leaving
+        .map(|node| (node.id, node.successor.map(|new| new.to_string())))
+        .collect()
+}
+
+fn refused(status: &NodeStatus) -> Vec<RefusedRow> {
+    let refused = status.membership.incompatible_peers().into_iter();
+    let row = |peer: IncompatiblePeer| RefusedRow {
+        id: peer.id.to_string(),
+        theirs: peer.theirs,
+        ours: peer.ours,
+        other_ring: peer.is_of_other_ring,
+    };
+    refused.map(row).collect()
+}
+
+fn own_state(status: &NodeStatus) -> NodeState {
+    if status.is_stopping.load(Ordering::Relaxed) {
+        NodeState::Draining
+    } else if status.syncing_partitions() > 0 || status.is_forming() {
+        NodeState::Syncing
+    } else {
+        NodeState::Up
+    }
+}
+
+/// The state of another node.
+fn state_of(is_reachable: bool, absence: Option<&Absence>, is_syncing: bool) -> NodeState {
+    match absence {
+        _ if is_reachable && is_syncing => NodeState::Syncing,
+        _ if is_reachable => NodeState::Up,
+        Some(absence) if absence.is_stopping && absence.is_connected => NodeState::Draining,
+        Some(absence) if absence.is_stopping => NodeState::Stopped,
+        Some(_) | None => NodeState::Down,
+    }
+}
+
+fn share(held: usize, copies: usize) -> f64 {
+    if copies == 0 {
+        return 0.0;
+    }
+    #[expect(
+        clippy::cast_precision_loss,
+        reason = "at most 16 copies of 32,768 partitions"
+    )]
+    let share = held as f64 / copies as f64;
+    share
+}

@@ -1,0 +1,179 @@
+//! What all parts of a node share.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+
+use super::clock::NodeClock;
+use super::flushes::KnownFlushes;
+use super::peers::call::Collector;
+use super::peers::flush_exchange::FlushExchange;
+use super::peers::hedging::Hedging;
+use super::peers::versions::WireVersions;
+use super::replica::serve::ReplicaService;
+use super::replica::{Merging, Replica};
+use crate::env::Env;
+use crate::model::{HashedKey, KeyHasher, MemoryLimit, Millis, NodeTag, Quorum};
+use crate::net::{Operations, Response, Transport};
+use crate::ring::View;
+use crate::wire::FrameError;
+
+/// A node or a native client: who it is, what it knows of the cluster, and how it reaches the others.
+#[derive(Debug, Clone)]
+pub struct NodeContext {
+    /// Its identity in the ring.
+    pub self_tag: NodeTag,
+    /// The writer ID in its versions. Unlike `self_tag` it differs between two starts of a node, so that no version is used
+    /// twice even if the wall clock is set back between them.
+    pub writer: NodeTag,
+    /// The number of copies, of replies that a read needs, and of acknowledgements that a write needs.
+    pub quorum: Quorum,
+    /// The timeout of a small request. For large ones see [`crate::net::time_budget`].
+    pub timeout: Duration,
+    /// The machine's clock, tasks, randomness and disk.
+    pub env: Env,
+    /// The ring, as it changes.
+    pub view: watch::Receiver<Arc<View>>,
+    /// Calls to peers.
+    pub transport: Arc<dyn Transport>,
+    pub(crate) hasher: KeyHasher,
+    pub(crate) clock: Arc<NodeClock>,
+    pub(crate) versions: Arc<WireVersions>,
+    pub(crate) flushes: Arc<KnownFlushes>,
+    pub(crate) hedging: Arc<Hedging>,
+    pub(crate) merging: Arc<Merging>,
+    pub(crate) memory: Arc<MemoryLimit>,
+    pub(crate) value_bytes_max: usize,
+    /// Its own records and hints. A native client has none, and is in no preference list.
+    pub(crate) service: Option<Arc<ReplicaService>>,
+}
+
+impl NodeContext {
+    /// The context of a node with these records and hints.
+    #[must_use]
+    pub fn new(
+        service: Arc<ReplicaService>,
+        writer: NodeTag,
+        quorum: Quorum,
+        timeout: Duration,
+        env: Env,
+        transport: Arc<dyn Transport>,
+    ) -> Self {
+        let replica = &service.replica;
+        Self {
+            self_tag: service.self_tag,
+            writer,
+            quorum,
+            timeout,
+            env,
+            view: service.view.clone(),
+            transport,
+            hasher: service.hasher,
+            clock: Arc::clone(&replica.clock),
+            versions: Arc::clone(&replica.versions),
+            flushes: Arc::clone(&replica.flushes),
+            hedging: Arc::default(),
+            merging: Arc::clone(&service.merging),
+            memory: Arc::clone(replica.memory()),
+            value_bytes_max: replica.value_bytes_max(),
+            service: Some(service),
+        }
+    }
+
+    /// For work that evaluates the records of peers: each response first adds the flushes that its sender knows.
+    pub(crate) fn exchanging_flushes(self) -> Self {
+        Self {
+            transport: FlushExchange::over(self.transport, &self.flushes, &self.env.clock),
+            ..self
+        }
+    }
+
+    pub(crate) fn replica(&self) -> Option<&Replica> {
+        self.service.as_ref().map(|service| &*service.replica)
+    }
+
+    /// The service of a node that is alone in its ring. With one copy, all consistency levels are the same.
+    pub(crate) fn alone_in(&self, view: &View) -> Option<&ReplicaService> {
+        let is_alone = self.quorum.n() == 1
+            && self.merging.conflicts.keyspaces.is_empty()
+            && matches!(view.members(), [member] if member.tag == self.self_tag)
+            && !view.waits_for_ring();
+        self.service.as_deref().filter(|_| is_alone)
+    }
+
+    /// Begins a frame to a peer.
+    pub(crate) fn frame(&self, wall: Millis) -> Operations {
+        Operations::new(self.flushes.frame_context(wall))
+    }
+
+    /// The maximum length of the result of an update, in bytes: see [`MemoryLimit::longest_value`].
+    #[must_use]
+    pub fn result_bytes_max(&self) -> usize {
+        self.memory.longest_value(self.value_bytes_max)
+    }
+
+    pub(crate) fn hashed<'a>(&self, view: &View, bytes: &'a [u8]) -> HashedKey<'a> {
+        let hash = self.hasher.hash(bytes);
+        HashedKey {
+            bytes,
+            hash,
+            partition: view.params().partitions.of(hash),
+        }
+    }
+
+    /// Sends a request to every other reachable member. Returns their replies, until all have
+    /// replied or the deadline has passed.
+    pub(super) fn call_all<T: Send + 'static>(
+        &self,
+        view: &View,
+        operations: &Operations,
+        read: impl Fn(&mut Response<'_>) -> Result<T, FrameError> + Send + Sync + 'static,
+    ) -> mpsc::Receiver<(NodeTag, T)> {
+        let deadline = self.env.clock.monotonic() + self.timeout;
+        let (collector, replies) = Collector::new(view.members().len(), read);
+        let others = view.members().iter();
+        for member in others.filter(|member| member.reachable && member.tag != self.self_tag) {
+            collector.call(&self.transport, member.tag, operations, deadline);
+        }
+        replies
+    }
+}
+
+#[cfg(test)]
+impl NodeContext {
+    /// A node with this replica and no hints.
+    pub(crate) fn for_tests(
+        self_tag: NodeTag,
+        replica: &Arc<Replica>,
+        view: watch::Receiver<Arc<View>>,
+        env: Env,
+        transport: Arc<dyn Transport>,
+    ) -> Self {
+        let params = view.borrow().params().clone();
+        let merging = Merging::new(
+            crate::model::Conflicts::default(),
+            self_tag,
+            params.partitions,
+            Box::new(|| 0),
+        );
+        Self {
+            self_tag,
+            writer: self_tag,
+            quorum: Quorum::new(params.n, params.n, params.n).unwrap(),
+            timeout: Duration::from_secs(1),
+            env,
+            view,
+            transport,
+            hasher: KeyHasher::new(&params.cluster),
+            clock: Arc::clone(&replica.clock),
+            versions: Arc::clone(&replica.versions),
+            flushes: Arc::clone(&replica.flushes),
+            hedging: Arc::default(),
+            merging: Arc::new(merging),
+            memory: Arc::default(),
+            value_bytes_max: replica.value_bytes_max(),
+            service: None,
+        }
+    }
+}

@@ -1,0 +1,219 @@
+//! Requests and their outcomes, and how they map to updates and their replies.
+
+use bytes::Bytes;
+use thiserror::Error;
+
+use crate::command::{Change, Held, Reply, State};
+use crate::model::{Kind, LargeCollection, Level, Millis, Record, Stamp, Summary};
+use crate::node::consensus::UpdateError;
+use crate::protocol::{MergeError, QuorumNotMet};
+
+/// One operation on one key, as a protocol server passes it on.
+#[derive(Debug, Clone)]
+pub struct Request {
+    /// The key.
+    pub key: Bytes,
+    /// What to do.
+    pub action: Action,
+    /// Its consistency level.
+    pub level: Level,
+    /// Whether stand-ins may replace unavailable home nodes (sloppy quorum); never at level `linearizable`.
+    pub is_sloppy: bool,
+}
+
+/// What to do with a key.
+#[derive(Debug, Clone)]
+pub enum Action {
+    /// Read the value.
+    Get,
+    /// Read everything but the value.
+    Summary,
+    /// Write a value.
+    Set {
+        /// The value.
+        value: Bytes,
+        /// When it expires.
+        expires_at: Option<Millis>,
+    },
+    /// Delete.
+    Delete,
+    /// Change when the value expires; `None`: never.
+    Expire {
+        /// The new expiry.
+        at: Option<Millis>,
+    },
+    /// Update it atomically.
+    Update(Change),
+    /// Send a delta of a mergeable value, or a record that is decided. The coordinator makes this of other actions.
+    Merge(Box<Record>),
+}
+
+impl Action {
+    /// About how many bytes of it are sent to each home.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        match self {
+            Self::Set { value, .. } => value.len(),
+            Self::Update(change) => change.bytes(),
+            Self::Merge(record) => record.value_bytes(),
+            Self::Get | Self::Summary | Self::Delete | Self::Expire { .. } => 0,
+        }
+    }
+}
+
+/// The outcome of a [`Request`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Outcome {
+    /// Of `Get`: the value, if there is one.
+    Value(Option<Bytes>),
+    /// Of `Get`: the value, which is a collection of this type.
+    Collection(Kind, Bytes),
+    /// Of `Get`: the value, which is a large collection.
+    Large(Box<LargeCollection>),
+    /// Of `Summary`: a live value's summary, if there is one.
+    Summary(Option<Summary>),
+    /// Of `Set`.
+    Written,
+    /// Of `Delete`: whether there was a live value.
+    Deleted(bool),
+    /// Of `Expire`.
+    Expiry {
+        /// Whether there was a live value.
+        existed: bool,
+        /// Whether it had an expiry before.
+        had_end: bool,
+    },
+    /// Of `Update`.
+    Updated(Reply),
+    /// Of any.
+    Failed(RequestError),
+}
+
+impl Outcome {
+    /// The value that a read has found; `None`: there is none.
+    #[must_use]
+    pub fn found(self) -> Option<State> {
+        let (value, kind) = match self {
+            Self::Value(value) => (value?, Kind::String),
+            Self::Collection(kind, value) => (value, kind),
+            Self::Large(large) => return Some(State::from(*large)),
+            Self::Summary(_)
+            | Self::Written
+            | Self::Deleted(_)
+            | Self::Expiry { .. }
+            | Self::Updated(_)
+            | Self::Failed(_) => return None,
+        };
+        let held = Held {
+            value,
+            kind,
+            expires_at: None,
+        };
+        Some(Some(held).into())
+    }
+}
+
+/// Why a request failed. The server translates it to the error codes of its protocol.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
+pub enum RequestError {
+    /// Too few replicas replied to a read.
+    #[error("{} of {} replies needed to read{}", .0.got, .0.need, why(*.0))]
+    Read(QuorumNotMet),
+    /// An update, or a linearizable write, has failed.
+    #[error("{0}")]
+    Update(#[from] UpdateError),
+    /// A concurrent update prevented the read, which is then retried in another way.
+    #[error("too few home nodes agreed on the key while it was being written")]
+    Contended,
+    /// Too many requests are waiting already, or too many bytes of large ones.
+    #[error("too many requests are waiting; nothing was changed")]
+    Overloaded,
+    /// Too few replicas acknowledged a write.
+    #[error(
+        "{} of {} acknowledgements needed to write{}; the write may still take effect",
+        .0.got, .0.need, why(*.0)
+    )]
+    Write(QuorumNotMet),
+    /// Most peers refuse this node's writes, because its clock is this many milliseconds ahead.
+    #[error(
+        "this node's clock is {0} ms ahead of that of most other nodes, which refuse its writes: use \
+         another node, and correct the clock of this one (max_clock_drift)"
+    )]
+    ClockRefused(u64),
+    /// The request does not fit a mergeable value.
+    #[error(transparent)]
+    Merge(#[from] MergeError),
+}
+
+/// Whether a request needs consensus: every atomic update, and every change at level
+/// `linearizable`.
+pub(super) fn is_update(request: &Request) -> bool {
+    match request.action {
+        Action::Update(_) => true,
+        Action::Set { .. } | Action::Delete | Action::Expire { .. } => {
+            request.level == Level::Linearizable
+        }
+        Action::Get | Action::Summary | Action::Merge(_) => false,
+    }
+}
+
+/// How the reply to an update becomes an outcome.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum OutcomeShape {
+    Update,
+    Write,
+    Delete,
+    Expire,
+    Get,
+    Summary,
+}
+
+pub(super) fn change(action: Action) -> (Change, OutcomeShape) {
+    match action {
+        Action::Get => (Change::Read, OutcomeShape::Get),
+        // A delta never becomes an update.
+        Action::Summary | Action::Merge(_) => (Change::Read, OutcomeShape::Summary),
+        Action::Set { value, expires_at } => (Change::Set(value, expires_at), OutcomeShape::Write),
+        Action::Delete => (Change::Delete, OutcomeShape::Delete),
+        Action::Expire { at } => (Change::Expire(at), OutcomeShape::Expire),
+        Action::Update(change) => (change, OutcomeShape::Update),
+    }
+}
+
+impl OutcomeShape {
+    pub(super) fn outcome(self, reply: Result<Reply, UpdateError>) -> Outcome {
+        let reply = match reply {
+            Ok(reply) => reply,
+            Err(error) => return Outcome::Failed(RequestError::Update(error)),
+        };
+        match (self, reply) {
+            (Self::Write, Reply::Ok) => Outcome::Written,
+            (Self::Delete, Reply::Integer(count)) => Outcome::Deleted(count > 0),
+            (Self::Expire, Reply::Array(replies)) => Outcome::Expiry {
+                existed: replies.first() == Some(&Reply::Integer(1)),
+                had_end: replies.get(1) == Some(&Reply::Integer(1)),
+            },
+            (Self::Get, Reply::Seen(None, _)) => Outcome::Value(None),
+            (Self::Get, Reply::Seen(Some((value, Kind::String, _)), _)) => {
+                Outcome::Value(Some(value))
+            }
+            (Self::Get, Reply::Seen(Some((value, kind, _)), _)) => Outcome::Collection(kind, value),
+            (Self::Summary, Reply::Seen(seen, version)) => {
+                Outcome::Summary(seen.map(|(value, kind, expires_at)| Summary {
+                    stamp: Stamp::fresh(version.unwrap_or_default()),
+                    expires_at,
+                    value_bytes: Some(value.len() as u64),
+                    kind,
+                }))
+            }
+            (_, reply) => Outcome::Updated(reply),
+        }
+    }
+}
+
+fn why(error: QuorumNotMet) -> String {
+    match error.refusal {
+        Some(refusal) => format!(" ({refusal})"),
+        None => String::new(),
+    }
+}

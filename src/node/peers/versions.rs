@@ -1,0 +1,47 @@
+//! Which version of the wire format all nodes can read.
+
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use crate::wire::{ORDER_SINCE, WIRE_VERSION};
+
+/// The oldest versions among the other nodes.
+#[derive(Debug)]
+pub struct WireVersions {
+    oldest_peer: AtomicU32,
+    oldest_connection: AtomicU32,
+}
+
+impl Default for WireVersions {
+    fn default() -> Self {
+        Self {
+            oldest_peer: WIRE_VERSION.into(),
+            oldest_connection: WIRE_VERSION.into(),
+        }
+    }
+}
+
+impl WireVersions {
+    /// The least version of the messages of all nodes. Until all of them are upgraded, some values cannot be written.
+    #[must_use]
+    pub fn oldest(&self) -> u32 {
+        let published = self.oldest_peer.load(Ordering::Relaxed);
+        published.min(self.oldest_connection.load(Ordering::Relaxed))
+    }
+
+    /// Sets the least version that was negotiated on the open connections to peers.
+    pub fn set_oldest_connection(&self, wire_version: u32) {
+        self.oldest_connection
+            .store(wire_version, Ordering::Relaxed);
+    }
+
+    /// Sets what the other nodes have published.
+    pub fn set_oldest_peer(&self, wire_version: u32) {
+        self.oldest_peer.store(wire_version, Ordering::Relaxed);
+    }
+
+    /// Whether all nodes put plain writes and updates in one order.
+    #[must_use]
+    pub fn is_ordered(&self) -> bool {
+        self.oldest() >= ORDER_SINCE
+    }
+}
