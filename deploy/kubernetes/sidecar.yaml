@@ -46,7 +46,7 @@ metadata:
   labels: {app.kubernetes.io/name: app}
 spec:
   serviceName: quorate
-  # To go below two, scale to two first: see "Kubernetes" in deploy/README.md.
+  # To go below two, scale to two first: see "Kubernetes" in docs/install.md.
   replicas: 3
   # Starts all pods at the same time, because nodes become ready only when a quorum is running. Rolling
   # updates still replace one pod at a time. Each waits until the previous node is ready, which means that

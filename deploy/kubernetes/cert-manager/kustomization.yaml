@@ -5,7 +5,7 @@
 #
 #   kubectl kustomize --load-restrictor LoadRestrictionsNone deploy/kubernetes/cert-manager | kubectl apply -f -
 #
-# certs/README.md describes what a certificate must contain.
+# docs/certificates.md describes what a certificate must contain.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
