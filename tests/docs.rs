@@ -1,0 +1,242 @@
+//! The links of the manual lead somewhere, and its references are complete.
+//!
+//! Metrics need a running node, so the process tests check `docs/metrics.md`.
+
+#![cfg(test)]
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use quorate::command::{Command, ServerCommand, commands};
+use quorate::resp::KeptRequest;
+
+#[test]
+fn relative_links_and_anchors_exist() {
+    let mut links = Vec::new();
+    for page in files(root()).iter().filter(|file| is_markdown(file)) {
+        for target in link_targets(&read(page)) {
+            links.push((page.clone(), target));
+        }
+    }
+    assert_all("broken links", links, |(page, target)| {
+        if target.starts_with('#') {
+            exists(root(), &format!("{}{target}", page.display()))
+        } else {
+            target.contains(':') || exists(page.parent().unwrap(), target)
+        }
+    });
+}
+
+#[test]
+fn pages_named_in_sources_exist() {
+    let is_separator = |c: char| !c.is_alphanumeric() && !"/.-_#".contains(c);
+    let mut named = Vec::new();
+    for file in ["src", "deploy"]
+        .iter()
+        .flat_map(|dir| files(&root().join(dir)))
+    {
+        for word in read(&file).split(is_separator) {
+            let path = word.trim_matches(['.', '/']);
+            if path.starts_with("docs/") && path.contains(".md") {
+                named.push((file.clone(), path.to_owned()));
+            }
+        }
+    }
+    assert_all("missing pages", named, |(_, path)| exists(root(), path));
+}
+
+#[test]
+fn both_indexes_list_every_page() {
+    let (readme, index) = (read("README.md"), read("docs/README.md"));
+    let pages = files(&root().join("docs"));
+    assert_all(
+        "not in both indexes",
+        pages.iter().filter(|file| is_markdown(file)),
+        |page| {
+            let name = page.file_name().unwrap().to_str().unwrap();
+            name == "README.md"
+                || (readme.contains(&format!("(docs/{name})"))
+                    && index.contains(&format!("({name})")))
+        },
+    );
+}
+
+#[test]
+fn every_setting_is_listed_with_its_default() {
+    let (page, defaults) = (read("docs/settings.md"), quorate(&["config", "default"]));
+    let lines = defaults.lines().filter(|line| !line.starts_with('#'));
+    let settings = lines.filter_map(|line| line.split_once(" = "));
+    let rows = settings.map(|(name, default)| match default.trim_matches('"') {
+        "" | "[]" => format!("| `{name}` | empty |"),
+        value => format!("| `{name}` | `{value}` |"),
+    });
+    assert_all("not in docs/settings.md", rows, |row| page.contains(row));
+}
+
+#[test]
+fn every_redis_command_is_listed() {
+    let table = command_table();
+    let names = commands().map(|facts| format!("`{}`", facts.name.to_uppercase()));
+    assert_all("not in docs/commands.md", names, |name| {
+        table.contains(name)
+    });
+}
+
+#[test]
+fn every_redis_subcommand_is_listed() {
+    let table = command_table();
+    let pairs =
+        commands().flat_map(|facts| redis_subcommands(facts.name).map(|sub| (facts.name, sub)));
+    assert_all("not in docs/commands.md", pairs, |(name, subcommand)| {
+        // The subcommands stand between the name of their command and the next name.
+        let name = format!("`{}`", name.to_uppercase());
+        let lists = table
+            .split(&name)
+            .skip(1)
+            .filter_map(|rest| rest.split('`').next());
+        let mut words = lists.flat_map(|list| list.split([' ', ',', '(', ')']));
+        words.any(|word| word == *subcommand)
+    });
+}
+
+#[test]
+fn every_subcommand_of_the_program_is_listed() {
+    let page = read("docs/cli.md");
+    assert_all("not in docs/cli.md", program_subcommands(&[]), |words| {
+        page.contains(&format!("\nquorate {words} "))
+    });
+}
+
+#[test]
+fn every_alert_is_listed() {
+    let (page, rules) = (read("docs/monitoring.md"), read("deploy/alerts.yaml"));
+    let alerts = rules
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("- alert: "));
+    assert_all("not in docs/monitoring.md", alerts, |alert| {
+        page.contains(&format!("| `{alert}` |"))
+    });
+}
+
+/// Reports all items that fail. Having no items is a failure too: their source was not understood.
+fn assert_all<T: std::fmt::Debug>(
+    problem: &str,
+    items: impl IntoIterator<Item = T>,
+    passes: impl Fn(&T) -> bool,
+) {
+    let (passed, failed): (Vec<_>, Vec<_>) = items.into_iter().partition(passes);
+    assert!(failed.is_empty(), "{problem}: {failed:#?}");
+    assert!(!passed.is_empty(), "found nothing to check");
+}
+
+/// The first table of the page. The text below it also names commands that are not supported.
+fn command_table() -> String {
+    let page = read("docs/commands.md");
+    let table = page.split("\n\n").find(|block| block.starts_with('|'));
+    table.unwrap().to_owned()
+}
+
+/// The subcommands in the reply to `NAME HELP`, except `HELP` itself.
+fn redis_subcommands(name: &'static str) -> impl Iterator<Item = &'static str> {
+    let request = KeptRequest::of_words(&[name, "help"]);
+    let lines = match Command::parse(request.args()) {
+        Ok(Command::Server(_, ServerCommand::Help(lines))) => lines,
+        _ => &[],
+    };
+    let words = lines
+        .iter()
+        .skip(1)
+        .filter_map(|line| line.split(' ').next());
+    words.filter(|word| word.starts_with(char::is_uppercase) && *word != "HELP")
+}
+
+/// All subcommands below `parent`, such as `ring` and `ring status`.
+fn program_subcommands(parent: &[&str]) -> Vec<String> {
+    let help = quorate(&[parent, &["--help"]].concat());
+    let section = help.lines().skip_while(|line| *line != "Commands:").skip(1);
+    let names = section.map_while(|line| line.strip_prefix("  ")?.split(' ').next());
+    let mut found = Vec::new();
+    for name in names.filter(|name| !matches!(*name, "" | "help")) {
+        let words = [parent, &[name]].concat();
+        found.push(words.join(" "));
+        found.extend(program_subcommands(&words));
+    }
+    found
+}
+
+fn quorate(args: &[&str]) -> String {
+    let mut program = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"));
+    let output = program.args(args).output().unwrap();
+    assert!(output.status.success(), "{args:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Whether `path` or `path#anchor` exists, relative to `dir`.
+fn exists(dir: &Path, target: &str) -> bool {
+    let Some((path, wanted)) = target.rsplit_once('#') else {
+        return dir.join(target).exists();
+    };
+    let text = fs::read_to_string(dir.join(path)).unwrap_or_default();
+    prose(&text).any(|line| line.starts_with('#') && anchor(line) == wanted)
+}
+
+/// The anchor that GitHub and rustdoc give a heading.
+fn anchor(heading: &str) -> String {
+    let mut anchor = heading.trim_start_matches('#').trim().to_lowercase();
+    anchor.retain(|c| c.is_alphanumeric() || " -_".contains(c));
+    anchor.replace(' ', "-")
+}
+
+/// The targets of inline links and of link definitions.
+fn link_targets(text: &str) -> Vec<String> {
+    let mut targets = Vec::new();
+    for line in prose(text) {
+        let inline = line
+            .split("](")
+            .skip(1)
+            .filter_map(|rest| rest.split(')').next());
+        let defined = line
+            .strip_prefix('[')
+            .and_then(|rest| rest.split_once(']')?.1.strip_prefix(": "));
+        targets.extend(inline.chain(defined).map(str::to_owned));
+    }
+    targets
+}
+
+/// The lines outside code blocks.
+fn prose(text: &str) -> impl Iterator<Item = &str> {
+    text.split("```").step_by(2).flat_map(str::lines)
+}
+
+/// The files below `dir`, without hidden and generated ones. A source archive has no Git index to ask.
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(dir).unwrap().map(Result::unwrap) {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if name.starts_with('.')
+            || matches!(name.as_str(), "target" | "node_modules" | "quorate-dev")
+        {
+            continue;
+        }
+        if entry.file_type().unwrap().is_dir() {
+            found.extend(files(&entry.path()));
+        } else {
+            found.push(entry.path());
+        }
+    }
+    found
+}
+
+fn is_markdown(file: &Path) -> bool {
+    file.extension().is_some_and(|extension| extension == "md")
+}
+
+fn read(path: impl AsRef<Path>) -> String {
+    let path = root().join(path);
+    let bytes = fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+fn root() -> &'static Path {
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+}
