@@ -6,6 +6,7 @@
 #[cfg(feature = "server")]
 mod allocator;
 mod background;
+mod byte_limits;
 mod clock;
 mod disk;
 mod journal;
@@ -29,6 +30,7 @@ mod when_woken;
 #[cfg(feature = "server")]
 pub use allocator::{Allocator, reuse_freed_blocks};
 pub use background::{become_background, give_way, hurry_background};
+pub use byte_limits::{BudgetShare, ByteBudget, BytePermit, ByteSemaphore};
 pub use clock::{Clock, Now, SystemClock};
 pub use disk::{Disk, DiskError};
 #[cfg(any(test, feature = "testing"))]

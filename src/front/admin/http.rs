@@ -18,13 +18,13 @@ use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use thiserror::Error;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tracing::{debug, warn};
 
 use super::metrics::{Metrics, TextFormat};
 use crate::cluster::status::{NodeStatus, RingStatus};
-use crate::env::{Env, Listeners, Tasks};
+use crate::env::{BytePermit, ByteSemaphore, Env, Listeners, Tasks};
 use crate::front::listen::places::{Place, Places, Source};
 use crate::model::lock;
 use crate::net::listen_advice;
@@ -62,7 +62,7 @@ pub async fn serve(
         shown,
         tasks: env.tasks.clone(),
         turn: Semaphore::new(1),
-        unsent: Arc::new(Semaphore::new(PAGES_KIB_MAX as usize)),
+        unsent: ByteSemaphore::fixed(UNSENT_BYTES_MAX),
     });
     let answer: Answer = Arc::new(move |request| answer(request, &desk));
     let tasks = env.tasks.clone();
@@ -79,8 +79,8 @@ struct Desk {
     tasks: Tasks,
     /// Pages that take long to write are written one at a time.
     turn: Semaphore,
-    /// Limits the memory of pages that clients have not read yet, in KiB.
-    unsent: Arc<Semaphore>,
+    /// Limits the memory of pages that clients have not read yet.
+    unsent: ByteSemaphore,
 }
 
 /// A page that takes long to write.
@@ -93,7 +93,7 @@ struct Page {
 /// The text of a page. It counts towards `Desk::unsent` until it is sent.
 struct Unsent {
     text: String,
-    _room: Option<OwnedSemaphorePermit>,
+    _room: BytePermit,
 }
 
 impl AsRef<[u8]> for Unsent {
@@ -182,13 +182,10 @@ fn answer(request: &Request<Incoming>, desk: &Arc<Desk>) -> Answering {
 }
 
 /// Responds with a page; waits first while too many other pages are unread.
-async fn send(page: Page, unsent: &Arc<Semaphore>) -> Response<Full<Bytes>> {
-    let kib = u32::try_from(page.text.len().div_ceil(1024)).unwrap_or(u32::MAX);
-    let room = Arc::clone(unsent).acquire_many_owned(kib.min(PAGES_KIB_MAX));
+async fn send(page: Page, unsent: &ByteSemaphore) -> Response<Full<Bytes>> {
     let text = Unsent {
+        _room: unsent.acquire(page.text.len()).await,
         text: page.text,
-        // The semaphore is never closed.
-        _room: room.await.ok(),
     };
     respond(page.status, page.kind, Bytes::from_owner(text))
 }
@@ -315,10 +312,9 @@ const CONNECTIONS_MAX: usize = 128;
 /// Twice the minimum of hyper; the headers of any probe fit.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;
 /// The page of a ring with a thousand nodes is smaller than one MiB.
-const PAGES_KIB_MAX: u32 = 8 * 1024;
+const UNSENT_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Memory limit of all HTTP connections, including the page that is being written.
-pub const HTTP_BYTES_MAX: usize =
-    CONNECTIONS_MAX * 2 * REQUEST_BYTES_MAX + 2 * PAGES_KIB_MAX as usize * 1024;
+pub const HTTP_BYTES_MAX: usize = CONNECTIONS_MAX * 2 * REQUEST_BYTES_MAX + 2 * UNSENT_BYTES_MAX;
 /// Enough for health probes, a scraper and some browsers.
 const CONNECTIONS_OF_SOURCE_MAX: usize = 64;
 /// Clients send their request as soon as they are connected.
@@ -335,11 +331,11 @@ mod tests {
     /// Each client that did not read its page used to hold one in memory.
     #[tokio::test(start_paused = true)]
     async fn a_page_waits_while_others_do_not_read_theirs() {
-        let unsent = Arc::new(Semaphore::new(PAGES_KIB_MAX as usize));
+        let unsent = ByteSemaphore::fixed(UNSENT_BYTES_MAX);
         let page = || Page {
             status: StatusCode::OK,
             kind: TEXT,
-            text: "x".repeat(PAGES_KIB_MAX as usize * 600),
+            text: "x".repeat(UNSENT_BYTES_MAX / 5 * 3),
         };
         let first = send(page(), &unsent).await;
         let mut second = Box::pin(send(page(), &unsent));

@@ -4,35 +4,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::{Late, PeerServer, finish};
-use crate::model::{MemoryLimit, MemoryPart, MemoryShare, Millis};
+use crate::env::BytePermit;
+use crate::model::Millis;
 use crate::net::{LARGE_BYTES, LateResponse};
 use crate::node::replica::large::LargeOperation;
 use crate::node::replica::serve::{Caller, CallerRing};
 use crate::wire::{Answer, Operation, Refusal, ResponseFrame, ResponseHeader, encode};
-
-/// Limits the large values in transfer, received and sent together.
-pub(super) struct Turns {
-    units: Arc<Semaphore>,
-    limit: MemoryPart,
-}
-
-impl Turns {
-    /// A part of this limit.
-    pub(super) fn new(limit: &Arc<MemoryLimit>) -> Self {
-        Self {
-            units: Arc::new(Semaphore::new(UNITS)),
-            limit: MemoryPart::new(limit, MemoryShare::Transfers, TAKING_BYTES_MAX),
-        }
-    }
-
-    fn take(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        let units = self.limit.permits(bytes, UNITS);
-        Arc::clone(&self.units).try_acquire_many_owned(units).ok()
-    }
-}
 
 impl PeerServer {
     /// Runs the only operation of a frame, or refuses it if too many bytes are in transfer already.
@@ -50,7 +29,7 @@ impl PeerServer {
             Err(refusal) => return Late::Refused(refusal),
         };
         let bytes = self.service.bytes_moved(&operation);
-        match self.turns.take(bytes) {
+        match self.in_transfer.try_acquire(bytes) {
             Some(turn) => Late::Response(self.aside(operation, turn, bytes, header, wall)),
             None => Late::Refused(Refusal::Busy),
         }
@@ -60,7 +39,7 @@ impl PeerServer {
     fn aside(
         &self,
         operation: LargeOperation,
-        turn: OwnedSemaphorePermit,
+        turn: BytePermit,
         bytes: usize,
         header: ResponseHeader<'static>,
         wall: Millis,
@@ -104,4 +83,3 @@ impl PeerServer {
 /// Large records in transfer, received from all peers and sent to them together. Operations beyond that are refused with
 /// `Busy`.
 pub const TAKING_BYTES_MAX: usize = 256 * 1024 * 1024;
-const UNITS: usize = TAKING_BYTES_MAX / 1024;

@@ -16,15 +16,14 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 
 pub use self::large::TAKING_BYTES_MAX;
-use self::large::Turns;
 use self::load::FrameLoad;
 use crate::cluster::anti_entropy::Responder;
 use crate::cluster::epoch::keeper::ring_ballot;
 use crate::cluster::membership::Directory;
 use crate::cluster::sync::record_pages::{PageReader, RecordPages};
 use crate::command::{Change, Reply};
-use crate::env::Tasks;
-use crate::model::{ChannelKind, Database, DatabaseSet, Millis, NodeTag, Stamp};
+use crate::env::{ByteSemaphore, Tasks};
+use crate::model::{ChannelKind, Database, DatabaseSet, MemoryShare, Millis, NodeTag, Stamp};
 use crate::net::{LARGE_BYTES, LateResponse, PeerService};
 use crate::node::consensus::Proposer;
 use crate::node::pubsub::Channels;
@@ -46,7 +45,8 @@ pub struct PeerServer {
     directory: Arc<dyn Directory>,
     proposer: OnceLock<Proposer>,
     channels: OnceLock<Arc<Channels>>,
-    turns: Turns,
+    /// Limits the large values in transfer, received and sent together.
+    in_transfer: ByteSemaphore,
     page_reader: Arc<PageReader>,
     load: Arc<FrameLoad>,
     tasks: Tasks,
@@ -61,14 +61,18 @@ impl PeerServer {
         directory: Arc<dyn Directory>,
         tasks: Tasks,
     ) -> Self {
-        let turns = Turns::new(service.replica.memory());
+        let in_transfer = ByteSemaphore::new(
+            service.replica.memory(),
+            MemoryShare::Transfers,
+            TAKING_BYTES_MAX,
+        );
         Self {
             service,
             responder,
             directory,
             proposer: OnceLock::new(),
             channels: OnceLock::new(),
-            turns,
+            in_transfer,
             page_reader: Arc::default(),
             load: Arc::default(),
             tasks,

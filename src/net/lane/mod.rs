@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quinn::{RecvStream, SendStream};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 
@@ -26,7 +26,7 @@ use super::announced::wait_for_eviction;
 use super::transport::{
     CallError, LARGE_BYTES, Operations, PeerService, ReplySink, Response, time_budget,
 };
-use crate::env::give_way;
+use crate::env::{BytePermit, ByteSemaphore, give_way};
 use crate::model::{Announced, MemoryLimit, MemoryPart, MemoryShare, NodeTag, lock};
 use crate::store::PREFETCH_KEYS;
 use crate::wire::{
@@ -50,9 +50,8 @@ pub(super) struct Frames {
     queued: [AtomicUsize; 2],
     /// The limit for each of the two. Large frames share their values with the requests, which have a limit of their own.
     queued_max: MemoryPart,
-    received_max: MemoryPart,
-    /// The free memory for large frames that are being received.
-    received: Arc<Semaphore>,
+    /// The memory for large frames that are being received.
+    received: ByteSemaphore,
     /// Limits the large responses that are being made or sent.
     answering: Arc<Semaphore>,
     /// How many of them one lane may have.
@@ -65,7 +64,7 @@ pub(super) struct Frames {
 #[derive(Debug)]
 struct Receiving {
     frames: Arc<Frames>,
-    room: Option<(OwnedSemaphorePermit, Option<Announced>)>,
+    room: Option<(BytePermit, Option<Announced>)>,
     /// Ends when the frame that has the room is overdue.
     overdue: Option<Pin<Box<Sleep>>>,
     /// The empty buffer of an earlier frame: see [`Receiving::recycle`].
@@ -318,8 +317,7 @@ impl Frames {
         Self {
             queued: Default::default(),
             queued_max: MemoryPart::new(limit, MemoryShare::Queues, QUEUES_BYTES_MAX),
-            received_max: MemoryPart::new(limit, MemoryShare::Received, RECEIVED_BYTES_MAX),
-            received: Arc::new(Semaphore::new(RECEIVED_KIB_MAX as usize)),
+            received: ByteSemaphore::new(limit, MemoryShare::Received, RECEIVED_BYTES_MAX),
             answering: Arc::new(Semaphore::new(Semaphore::MAX_PERMITS)),
             answers_of_lane: BULK_AT_ONCE,
             transfer_max: None,
@@ -352,10 +350,7 @@ impl Frames {
 
     /// The memory that they use.
     pub(super) fn bytes(&self) -> usize {
-        let free = self.received.available_permits();
-        let taken = (RECEIVED_KIB_MAX as usize).saturating_sub(free);
-        self.queued().iter().sum::<usize>()
-            + self.received_max.bytes() / RECEIVED_KIB_MAX as usize * taken
+        self.queued().iter().sum::<usize>() + self.received.bytes()
     }
 
     /// Updates the total after the queue of a lane has changed.
@@ -416,13 +411,9 @@ impl Receiving {
         if bytes < LARGE_BYTES || self.room.is_some() {
             return;
         }
-        let limit = &self.frames.received_max;
-        let permits = limit.permits(bytes, RECEIVED_KIB_MAX as usize);
-        let received = Arc::clone(&self.frames.received);
-        // The semaphore is never closed.
-        let room = received.acquire_many_owned(permits);
-        let Ok(room) = room.await else { return };
-        let (_, announced) = self.room.insert((room, limit.whole().announce(bytes)));
+        let room = self.frames.received.acquire(bytes).await;
+        let memory = self.frames.queued_max.whole();
+        let (_, announced) = self.room.insert((room, memory.announce(bytes)));
         self.overdue = self.frames.transfer_max.map(|time| Box::pin(sleep(time)));
         wait_for_eviction(announced.as_ref()).await;
     }
@@ -713,10 +704,9 @@ const HEADER_BYTES_MAX: usize = 64 + crate::model::Flushes::BYTES_MAX;
 const QUEUE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// The same for all peers together, not counting one frame each: four peers that do not read do not block the others.
 pub const QUEUES_BYTES_MAX: usize = 4 * QUEUE_BYTES_MAX;
-const RECEIVED_KIB_MAX: u32 = 128 * 1024;
 /// The memory for large frames that are being received, for all peers together. Small frames use less than
 /// [`LARGE_BYTES`] per lane.
-pub const RECEIVED_BYTES_MAX: usize = RECEIVED_KIB_MAX as usize * 1024;
+pub const RECEIVED_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// How many calls may wait for a response on one lane.
 const WAITING_MAX: usize = 65_536;
 /// A new buffer has the size of the last one, up to this limit.

@@ -19,17 +19,16 @@
 //! queue of a lane limits what waits for one peer (64 MiB), and its flow control window limits what is in
 //! flight to that peer. The peer server limits what a node accepts from its peers at once.
 
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use thiserror::Error;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::backlog::Backlog;
-use crate::env::{Clock, Tasks, pool_threads, trim_memory};
-use crate::model::{MemoryLimit, MemoryPart, MemoryShare, lock};
+use crate::env::{ByteBudget, BytePermit, ByteSemaphore, Clock, Tasks, pool_threads, trim_memory};
+use crate::model::{MemoryLimit, MemoryShare, lock};
 use crate::net::{LARGE_BYTES, time_budget};
 use crate::node::peers::pace::Pace;
 use crate::node::replica::Replica;
@@ -37,10 +36,8 @@ use crate::node::replica::Replica;
 /// Admits large requests in order of arrival.
 #[derive(Debug)]
 pub(crate) struct Admission {
-    /// Together they stand for `limit`. The semaphore is fair: a request does not overtake a larger one.
-    units: Arc<Semaphore>,
-    limit: MemoryPart,
-    waiting_bytes: Arc<AtomicUsize>,
+    under_way: ByteSemaphore,
+    waiting: Arc<ByteBudget>,
     small: Turns,
     small_updates: Turns,
     memory: Arc<MemoryLimit>,
@@ -120,7 +117,7 @@ impl Drop for Queued<'_> {
 /// The permit of requests, held until all clones are dropped.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Admitted {
-    _units: Option<Arc<OwnedSemaphorePermit>>,
+    _permit: Option<Arc<BytePermit>>,
 }
 
 /// Too much is waiting already, or the request has waited for too long. Nothing was done for it.
@@ -132,9 +129,8 @@ impl Admission {
     /// Requests may use a part of this limit.
     pub(crate) fn new(limit: &Arc<MemoryLimit>, clock: &Arc<dyn Clock>) -> Self {
         Self {
-            units: Arc::new(Semaphore::new(UNITS)),
-            limit: MemoryPart::new(limit, MemoryShare::Requests, UNDER_WAY_BYTES_MAX),
-            waiting_bytes: Arc::default(),
+            under_way: ByteSemaphore::new(limit, MemoryShare::Requests, UNDER_WAY_BYTES_MAX),
+            waiting: Arc::new(ByteBudget::fixed(WAITING_BYTES_MAX)),
             small: Turns::new(REQUESTS_PER_PROCESSOR),
             small_updates: Turns::new(UPDATES_PER_PROCESSOR),
             memory: Arc::clone(limit),
@@ -229,48 +225,22 @@ impl Admission {
         if bytes < LARGE_BYTES {
             return Ok(Admitted::default());
         }
-        // A request above the limit takes all permits.
-        let units = self.limit.permits(bytes, UNITS);
-        let turn = Arc::clone(&self.units).acquire_many_owned(units);
-        let _waiting = Waiting::enter(&self.waiting_bytes, bytes)?;
-        match timeout(Self::wait_max(request_timeout, bytes), turn).await {
-            Ok(Ok(units)) => Ok(Admitted {
-                _units: Some(Arc::new(units)),
-            }),
-            // The semaphore is never closed.
-            Ok(Err(_)) | Err(_) => Err(Overloaded),
-        }
+        // A single request may always wait, whatever its size. Otherwise it could never be admitted.
+        let waiting_max = self.waiting.limit().max(bytes);
+        let _waiting = self
+            .waiting
+            .take_within(bytes, waiting_max)
+            .ok_or(Overloaded)?;
+        let wait_max = Self::wait_max(request_timeout, bytes);
+        let permit = timeout(wait_max, self.under_way.acquire(bytes)).await;
+        Ok(Admitted {
+            _permit: Some(Arc::new(permit.or(Err(Overloaded))?)),
+        })
     }
 
     /// The longest time that a request waits for its turn.
     fn wait_max(request_timeout: Duration, bytes: usize) -> Duration {
         time_budget(request_timeout, bytes).saturating_mul(TURNS_WAITED_MAX)
-    }
-}
-
-/// Counts the bytes of a waiting request until it is dropped.
-struct Waiting {
-    bytes: usize,
-    all: Arc<AtomicUsize>,
-}
-
-impl Waiting {
-    fn enter(all: &Arc<AtomicUsize>, bytes: usize) -> Result<Self, Overloaded> {
-        let more = |waiting: usize| {
-            // A single request may always wait, whatever its size. Otherwise it could never be admitted.
-            let all = waiting.saturating_add(bytes);
-            (waiting == 0 || all <= WAITING_BYTES_MAX).then_some(all)
-        };
-        all.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more)
-            .map_err(|_full| Overloaded)?;
-        let all = Arc::clone(all);
-        Ok(Self { bytes, all })
-    }
-}
-
-impl Drop for Waiting {
-    fn drop(&mut self) {
-        self.all.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 
@@ -284,7 +254,6 @@ const REFUSALS_PER_PROCESSOR_S: u64 = 100;
 const BACK_OFF_MAX: Duration = Duration::from_secs(3);
 /// Two values of the default maximum size: one is prepared while the other is being sent.
 pub const UNDER_WAY_BYTES_MAX: usize = 32 * 1024 * 1024;
-const UNITS: usize = UNDER_WAY_BYTES_MAX / 1024;
 /// 64 clients with values of the default maximum size. These are copies: the data that clients have sent has
 /// a limit of its own.
 pub const WAITING_BYTES_MAX: usize = 1024 * 1024 * 1024;
@@ -403,7 +372,7 @@ mod tests {
         drop(b);
         // These two fit together.
         let _both = (now(c).unwrap().unwrap(), now(d).unwrap().unwrap());
-        assert_eq!(admission.waiting_bytes.load(Ordering::Relaxed), 0);
+        assert_eq!(admission.waiting.bytes(), 0);
     }
 
     #[tokio::test(start_paused = true)]

@@ -8,14 +8,11 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use crate::model::{MemoryPart, lock};
+use crate::env::ByteBudget;
+use crate::model::lock;
 
-/// The messages that wait for clients.
-#[derive(Debug)]
-pub(super) struct Waiting {
-    bytes: AtomicUsize,
-    limit: MemoryPart,
-}
+/// Counts the messages that wait for clients.
+pub(super) type Waiting = ByteBudget;
 
 /// The sending end of a client's queue of messages.
 #[derive(Debug, Clone)]
@@ -92,25 +89,6 @@ impl Room {
         } else {
             Self::Enough
         }
-    }
-}
-
-impl Waiting {
-    pub(super) fn new(limit: MemoryPart) -> Self {
-        Self {
-            bytes: AtomicUsize::new(0),
-            limit,
-        }
-    }
-
-    pub(super) fn bytes(&self) -> usize {
-        self.bytes.load(Ordering::Relaxed)
-    }
-
-    /// Adds a message. Returns how much memory was left before.
-    fn add(&self, bytes: usize) -> Room {
-        let before = self.bytes.fetch_add(bytes, Ordering::Relaxed);
-        Room::of(before, self.limit.bytes())
     }
 }
 
@@ -237,7 +215,7 @@ impl Message {
             text,
             waiting: Arc::clone(waiting),
         };
-        let room = waiting.add(message.bytes());
+        let room = Room::of(waiting.add(message.bytes()), waiting.limit());
         (Arc::new(message), room)
     }
 
@@ -248,9 +226,7 @@ impl Message {
 
 impl Drop for Message {
     fn drop(&mut self) {
-        self.waiting
-            .bytes
-            .fetch_sub(self.bytes(), Ordering::Relaxed);
+        self.waiting.release(self.bytes());
     }
 }
 
@@ -260,7 +236,7 @@ impl Line {
             text,
             waiting: Arc::clone(waiting),
         };
-        let room = waiting.add(line.bytes());
+        let room = Room::of(waiting.add(line.bytes()), waiting.limit());
         (Arc::new(line), room)
     }
 
@@ -271,9 +247,7 @@ impl Line {
 
 impl Drop for Line {
     fn drop(&mut self) {
-        self.waiting
-            .bytes
-            .fetch_sub(self.bytes(), Ordering::Relaxed);
+        self.waiting.release(self.bytes());
     }
 }
 

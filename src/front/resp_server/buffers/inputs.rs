@@ -11,13 +11,15 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
+use crate::env::ByteBudget;
 use crate::front::resp_server::state::clients::{Client, Clients};
 use crate::net::Reservation;
 
 /// Counts the input memory of all clients.
 #[derive(Debug)]
 pub(crate) struct Inputs {
-    held: AtomicUsize,
+    /// Only counts: the limit is a setting, which the callers pass in.
+    held: ByteBudget,
     /// One permit, for the client that gets the next free memory for a large request. The others wait in order of
     /// arrival.
     next: Semaphore,
@@ -39,7 +41,7 @@ pub(crate) struct HeldInput<'a> {
 impl Default for Inputs {
     fn default() -> Self {
         Self {
-            held: AtomicUsize::new(0),
+            held: ByteBudget::fixed(usize::MAX),
             next: Semaphore::new(1),
             served: AtomicUsize::new(0),
         }
@@ -49,7 +51,7 @@ impl Default for Inputs {
 impl Inputs {
     /// Bytes of all clients.
     pub(crate) fn held(&self) -> usize {
-        self.held.load(Ordering::Relaxed)
+        self.held.bytes()
     }
 }
 
@@ -72,10 +74,10 @@ impl<'a> HeldInput<'a> {
         }
         let before = std::mem::replace(&mut self.bytes, bytes);
         self.client.set_input_bytes(bytes);
-        // Wrapping: adding the two's complement subtracts.
-        let change = bytes.wrapping_sub(before);
-        let all = self.inputs.held.fetch_add(change, Ordering::Relaxed);
-        if bytes > before && all.wrapping_add(change) > all_max {
+        let change = bytes.abs_diff(before);
+        if bytes < before {
+            self.inputs.held.release(change);
+        } else if self.inputs.held.add(change) + change > all_max {
             self.clients.close_largest(all_max);
         }
         !self.client.is_over_input()

@@ -17,10 +17,10 @@ use tokio::io::AsyncWrite;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::budget::{BudgetShare, Memory};
+use super::budget::Memory;
 use super::socket::Socket;
 use super::unread::Reserved;
-use crate::env::{Clock, RunsOn};
+use crate::env::{BudgetShare, Clock, RunsOn};
 use crate::front::resp_server::state::clients::Client;
 use crate::net::LARGE_BYTES;
 use crate::resp::{Encoder, Protocol};

@@ -16,14 +16,14 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::coop::poll_proceed;
 use tokio::time::{Sleep, sleep};
 
-use super::budget::{Budget, BudgetShare};
 use super::socket::Socket;
+use crate::env::{BudgetShare, ByteBudget};
 
 /// A stream that reads while a write waits, as far as there is shared memory for it.
 pub(crate) struct ReadAhead<S> {
     stream: S,
     /// `None`: it does not read ahead.
-    memory: Option<Arc<Budget>>,
+    memory: Option<Arc<ByteBudget>>,
     parts: VecDeque<Part>,
     /// When to try again to get memory.
     retry: Option<Pin<Box<Sleep>>>,
@@ -59,7 +59,8 @@ impl<S: Socket> ReadAhead<S> {
                 .map_or(0, |last| last.bytes.capacity() - last.bytes.len());
             let share = match room {
                 0 if self.parts.len() < FIRST_PARTS => memory.take(PART_BYTES),
-                0 => memory.take_spare(PART_BYTES),
+                // A quarter stays free: one client must not slow down the pipelines of all others.
+                0 => memory.take_within(PART_BYTES, memory.limit() / 4 * 3),
                 _ => None,
             };
             let room = if share.is_some() { PART_BYTES } else { room };
@@ -141,7 +142,7 @@ impl<S: Socket> AsyncWrite for ReadAhead<S> {
 }
 
 impl<S: Socket> Socket for ReadAhead<S> {
-    fn read_ahead(&mut self, memory: Option<Arc<Budget>>) {
+    fn read_ahead(&mut self, memory: Option<Arc<ByteBudget>>) {
         self.memory = memory;
     }
 

@@ -7,12 +7,12 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::server::TlsStream;
 
-use super::budget::Budget;
+use crate::env::ByteBudget;
 
 /// The stream of a connection, of any kind.
 pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin + Send + Sync {
     /// Sets the memory for input that arrives while a write waits, if the stream can take any.
-    fn read_ahead(&mut self, _memory: Option<Arc<Budget>>) {}
+    fn read_ahead(&mut self, _memory: Option<Arc<ByteBudget>>) {}
 
     /// Whether it has such input, which another process would not get.
     fn has_read_ahead(&self) -> bool {

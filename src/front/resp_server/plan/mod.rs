@@ -16,12 +16,12 @@ use bytes::Bytes;
 
 use self::shapes::{ValuesMax, Wide};
 use self::step::{KeyStep, LevelsOf, Span, Verb};
-use super::buffers::budget::{Budget, BudgetShare};
 use super::buffers::output::Output;
 use super::executor::replies::Shape;
 use super::executor::retry::Retry;
 use super::stats::counters::Counters;
 use crate::command::{CommandKind, DataCommand, Needs, Update};
+use crate::env::{BudgetShare, ByteBudget};
 use crate::model::{Database, Millis};
 use crate::net::LARGE_BYTES;
 use crate::node::coordinator::{Coordinator, Outcome, Stream, WINDOW_MAX};
@@ -41,7 +41,7 @@ pub(super) struct RunContext<'a> {
 /// Commands that will run together.
 #[derive(Debug)]
 pub(super) struct Plan {
-    memory: Arc<Budget>,
+    memory: Arc<ByteBudget>,
     /// Shared memory, if the plan needs more than every connection may use.
     share: Option<BudgetShare>,
     database: Database,
@@ -84,7 +84,7 @@ enum Planned {
 
 impl Plan {
     /// An empty plan. It takes a part of `memory` if it becomes large.
-    pub(super) fn new(memory: Arc<Budget>) -> Self {
+    pub(super) fn new(memory: Arc<ByteBudget>) -> Self {
         Self {
             memory,
             share: None,
@@ -524,7 +524,6 @@ mod tests {
     use super::*;
     use crate::command::Command;
     use crate::front::resp_server::buffers::budget::PLANS_BYTES_MAX;
-    use crate::model::{MemoryPart, MemoryShare};
     use crate::resp::KeptRequest;
 
     #[test]
@@ -547,11 +546,7 @@ mod tests {
         assert_eq!(Plan::new(budget(0)).window(1_000_000).0, OWN_WINDOW);
     }
 
-    fn budget(bytes_max: usize) -> Arc<Budget> {
-        Budget::new(MemoryPart::new(
-            &Arc::default(),
-            MemoryShare::Plans,
-            bytes_max,
-        ))
+    fn budget(bytes_max: usize) -> Arc<ByteBudget> {
+        Arc::new(ByteBudget::fixed(bytes_max))
     }
 }

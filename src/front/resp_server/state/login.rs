@@ -20,7 +20,7 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::password::{CHECKS_KIB_MAX, PASSWORD_BYTES_MAX, Password};
-use crate::env::Env;
+use crate::env::{ByteSemaphore, Env};
 use crate::front::listen::places::Source;
 use crate::model::lock;
 
@@ -40,8 +40,8 @@ struct Lanes {
     failing: Arc<Semaphore>,
     /// For all others.
     others: Arc<Semaphore>,
-    /// Memory limit for both together, in KiB.
-    memory: Arc<Semaphore>,
+    /// Memory limit for both together.
+    memory: ByteSemaphore,
 }
 
 /// The logins of one source.
@@ -95,7 +95,7 @@ impl Logins {
             checking: Lanes {
                 failing: lane(),
                 others: lane(),
-                memory: Arc::new(Semaphore::new(CHECKS_KIB_MAX as usize)),
+                memory: ByteSemaphore::fixed(CHECKS_KIB_MAX as usize * 1024),
             },
             sources: Mutex::new(LruCache::new(SOURCES_MAX)),
         })
@@ -146,11 +146,8 @@ impl Logins {
         let Ok(place) = Arc::clone(lane).acquire_owned().await else {
             return false;
         };
-        let kib = expected.check_kib().min(CHECKS_KIB_MAX);
-        let memory = Arc::clone(&self.checking.memory).acquire_many_owned(kib);
-        let Ok(memory) = memory.await else {
-            return false;
-        };
+        let bytes = (expected.check_kib() as usize).saturating_mul(1024);
+        let memory = self.checking.memory.acquire(bytes).await;
         let (expected, given) = (expected.clone(), given.to_vec());
         let checked = env.tasks.offload(move || {
             let is_right = expected.verify(&given);
@@ -290,8 +287,7 @@ mod tests {
         assert_eq!(costly.checks_bytes_max(), 100_000 * 1024);
         assert_eq!(Password::parse("x").unwrap().checks_bytes_max(), 0);
         let (logins, env) = (Logins::new().unwrap(), env());
-        let memory = Arc::clone(&logins.checking.memory);
-        let other = memory.acquire_many_owned(1).await.unwrap();
+        let other = logins.checking.memory.acquire(1).await;
         let check = logins.check(attempt(&costly, b"x", [10, 0, 0, 1].into()), &env);
         let mut check = std::pin::pin!(check);
         let waiting = tokio::time::timeout(Duration::from_secs(9), &mut check).await;

@@ -3,43 +3,36 @@
 
 use std::sync::Arc;
 
-use tokio::sync::{Semaphore, SemaphorePermit};
-
-use crate::model::{MemoryLimit, MemoryPart, MemoryShare, Record, Stamp};
+use crate::env::{BytePermit, ByteSemaphore};
+use crate::model::{MemoryLimit, MemoryShare, Record, Stamp};
 use crate::net::LARGE_BYTES;
 use crate::protocol::Lineage;
 
 /// Limits the updates of large values at one time: each holds the old value and the new one.
 #[derive(Debug)]
-pub(crate) struct LargeTurns {
-    units: Semaphore,
-    limit: MemoryPart,
-}
+pub(crate) struct LargeTurns(ByteSemaphore);
 
 impl LargeTurns {
     /// Updates may use a part of this limit.
     pub(crate) fn new(limit: &Arc<MemoryLimit>) -> Self {
-        Self {
-            units: Semaphore::new(UNITS),
-            limit: MemoryPart::new(limit, MemoryShare::Updates, UPDATED_BYTES_MAX),
-        }
+        Self(ByteSemaphore::new(
+            limit,
+            MemoryShare::Updates,
+            UPDATED_BYTES_MAX,
+        ))
     }
 
     /// Waits until a value of this length may be updated. A small one need not wait.
-    pub(crate) async fn take(&self, bytes: usize) -> Option<SemaphorePermit<'_>> {
+    pub(crate) async fn take(&self, bytes: usize) -> Option<BytePermit> {
         if bytes < LARGE_BYTES {
             return None;
         }
-        // A value longer than the limit takes all units.
-        let units = self.limit.permits(bytes, UNITS);
-        // The semaphore is never closed.
-        self.units.acquire_many(units).await.ok()
+        Some(self.0.acquire(bytes).await)
     }
 }
 
 /// The total length of the values that are updated at one time. Twice as much is held in memory.
 pub const UPDATED_BYTES_MAX: usize = 64 * 1024 * 1024;
-const UNITS: usize = UPDATED_BYTES_MAX / 1024;
 
 /// The promise of a home that holds a large value.
 #[derive(Debug)]
