@@ -1,12 +1,13 @@
 //! The commands that do not run as a part of a plan.
 
-pub(crate) mod channels;
+pub(crate) mod client;
 pub(crate) mod command_info;
 pub(crate) mod info;
 pub(crate) mod keys;
 pub(crate) mod memory;
 pub(crate) mod monitor;
 pub(crate) mod ring_wide;
+pub(crate) mod script;
 pub(crate) mod server;
 pub(crate) mod session;
 pub(crate) mod transaction;

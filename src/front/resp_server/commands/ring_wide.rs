@@ -1,62 +1,72 @@
 //! Commands about the whole ring: databases, the names of keys, publishing messages.
 
-use super::channels;
+use bytes::Bytes;
+
 use super::keys::{self, KeysError};
 use crate::command::{KeysQuery, Reply, RingCommand};
 use crate::front::resp_server::Shared;
-use crate::front::resp_server::executor::Executor;
+use crate::front::resp_server::executor::replier::Replier;
 use crate::front::resp_server::executor::replies::number;
-use crate::model::Database;
-use crate::node::coordinator::{RequestError, error_text};
+use crate::front::resp_server::plan::Plan;
+use crate::model::{ChannelKind, Database};
+use crate::node::coordinator::error_text;
 
-impl Executor<'_> {
-    /// Runs a command and replies to it. Returns whether it succeeded.
-    pub(crate) async fn run_ring(&mut self, command: RingCommand<'_>) -> bool {
-        let (shared, database) = (self.shared, self.session.database());
-        let reply = match command {
-            RingCommand::Keys(query) => return self.keys(&query).await,
-            RingCommand::DatabaseSize => {
-                let count = shared.coordinator.databases().count(database).await;
-                count.map_or_else(|error| Reply::Error(self.retry().error(error)), number)
-            }
-            RingCommand::Flush { is_all } => flush(is_all, database, shared).await,
-            RingCommand::Channels(query) => return self.channels(query).await,
-            RingCommand::Publish {
-                kind,
-                channel,
-                message,
-            } => {
-                let message = self.plan.shared(message);
-                channels::publish(kind, channel, message, shared).await
-            }
-        };
-        self.output.release();
-        self.send_reply(&reply).await
-    }
-
-    /// Answers a query about the keys of the ring. Returns whether it succeeded.
-    async fn keys(&mut self, query: &KeysQuery<'_>) -> bool {
-        let database = self.session.database();
-        let shared = self.shared;
-        let mut found = Err(KeysError::Closed);
-        let listing = async {
-            found = keys::answer(
-                query,
-                database,
-                &shared.coordinator,
-                &shared.listings,
-                &shared.env,
-            )
-            .await;
-        };
-        self.output.unless_over(listing).await;
-        if let Err(KeysError::Request(error)) = found {
-            return self.reply_error(&self.retry().error(error));
+/// Runs a command and replies to it. Returns whether it succeeded.
+pub(crate) async fn run(
+    command: RingCommand<'_>,
+    database: Database,
+    plan: &Plan,
+    shared: &Shared,
+    mut out: Replier<'_>,
+) -> bool {
+    let reply = match command {
+        RingCommand::Keys(query) => return list_keys(&query, database, shared, out).await,
+        RingCommand::DatabaseSize => {
+            let count = shared.coordinator.databases().count(database).await;
+            count.map_or_else(|error| Reply::Error(out.retry.error(error)), number)
         }
-        let is_ok = found.is_ok();
-        keys::send(found, &mut self.output, self.session.protocol()).await;
-        is_ok
+        RingCommand::Flush { is_all } => flush(is_all, database, shared).await,
+        RingCommand::Channels(query) => {
+            let answer = shared.coordinator.channels(query);
+            let mut reply = Reply::error("ERR the connection was closed");
+            out.output.unless_over(async { reply = answer.await }).await;
+            return out.send(&reply).await;
+        }
+        RingCommand::Publish {
+            kind,
+            channel,
+            message,
+        } => publish(kind, channel, plan.shared(message), shared).await,
+    };
+    out.output.release();
+    out.send(&reply).await
+}
+
+/// Answers a query about the keys of the ring. Returns whether it succeeded.
+async fn list_keys(
+    query: &KeysQuery<'_>,
+    database: Database,
+    shared: &Shared,
+    mut out: Replier<'_>,
+) -> bool {
+    let mut found = Err(KeysError::Closed);
+    let listing = async {
+        found = keys::answer(
+            query,
+            database,
+            &shared.coordinator,
+            &shared.listings,
+            &shared.env,
+        )
+        .await;
+    };
+    out.output.unless_over(listing).await;
+    if let Err(KeysError::Request(error)) = found {
+        return out.error(&out.retry.error(error));
     }
+    let is_ok = found.is_ok();
+    keys::send(found, out.output, out.protocol).await;
+    is_ok
 }
 
 async fn flush(is_all: bool, database: Database, shared: &Shared) -> Reply {
@@ -65,10 +75,17 @@ async fn flush(is_all: bool, database: Database, shared: &Shared) -> Reply {
         false => vec![database],
     };
     let flushed = shared.coordinator.databases().flush(&databases).await;
-    flushed.map_or_else(failure, |()| Reply::Ok)
+    flushed.map_or_else(|error| Reply::Error(error_text(error)), |()| Reply::Ok)
 }
 
-/// The reply to a request that has failed.
-pub(super) fn failure(error: RequestError) -> Reply {
-    Reply::Error(error_text(error))
+/// Delivers a message to the subscribers of all nodes.
+async fn publish(kind: ChannelKind, channel: &[u8], message: Bytes, shared: &Shared) -> Reply {
+    let channel = Bytes::copy_from_slice(channel);
+    let now = shared.env.clock.monotonic();
+    let own = shared.channels.publish(kind, &channel, &message, now);
+    let others = shared
+        .coordinator
+        .broadcast()
+        .publish(kind, &channel, &message);
+    number(own as u64 + others.await)
 }

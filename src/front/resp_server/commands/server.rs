@@ -3,110 +3,71 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use thiserror::Error;
 use tracing::warn;
 
-use super::{command_info, info};
-use crate::command::{Reply, ScriptQuery, ServerCommand};
+use super::{command_info, info, script};
+use crate::command::{Reply, ServerCommand};
 use crate::env::available_bytes;
-use crate::front::resp_server::executor::{Executor, replies};
+use crate::front::resp_server::executor::replier::Replier;
+use crate::front::resp_server::executor::replies;
 use crate::front::resp_server::{Config, Shared};
 use crate::model::{EvictionPolicy, MEMORY_MIN};
 use crate::node::pubsub::EventClasses;
 use crate::resp::{Args, integer};
 use crate::text::{SizeUnits, parse_duration, parse_eviction, parse_percent, parse_size};
 
-impl Executor<'_> {
-    /// Runs a command and replies to it. Returns whether it succeeded.
-    pub(crate) async fn run_server(&mut self, command: ServerCommand<'_>) -> bool {
-        use ServerCommand as C;
-        let shared = self.shared;
-        match command {
-            C::Command(query) => {
-                command_info::answer(query, &mut self.output, self.session.protocol()).await;
-            }
-            C::Info { sections } => {
-                let wanted: Vec<&[u8]> = sections.iter().collect();
-                self.reply().verbatim(&info::text(shared, &wanted));
-            }
-            C::ConfigGet { patterns } => {
-                let found = info::config(shared, patterns);
-                let mut reply = self.reply();
-                reply.map(found.len());
-                for (name, value) in found {
-                    reply.bulk(name.as_bytes());
-                    reply.bulk(value.as_bytes());
-                }
-            }
-            C::ConfigSet { pairs } => match config_set(pairs, shared) {
-                Ok(()) => self.reply().simple("OK"),
-                Err(error) => return self.reply_error(&error.to_string()),
-            },
-            C::ConfigResetStat => {
-                shared.stats.reset();
-                self.reply().simple("OK");
-            }
-            C::SlowLog(query) => return self.send_reply(&shared.slow.answer(query)).await,
-            C::MemoryStats => return self.send_reply(&shared.memory_stats()).await,
-            C::LatencyEvents => self.reply().array(0),
-            C::LatencyReset => self.reply().integer(0),
-            C::LatencyDoctor => self.reply().verbatim(LATENCY_DOCTOR),
-            C::Script(query) => return self.script(query).await,
-            C::FunctionFlush => self.reply().simple("OK"),
-            C::Time => replies::encode_reply(
-                &Reply::time(shared.env.clock.wall_micros()),
-                &mut self.reply(),
-            ),
-            // Every write was acknowledged by w replicas before its reply was sent.
-            C::Wait => {
-                let w = shared.coordinator.node().quorum.w();
-                self.reply().integer(i64::from(w) - 1);
-            }
-            C::Help(lines) => {
-                let mut reply = self.reply();
-                reply.array(lines.len());
-                lines.iter().for_each(|line| reply.simple(line));
+/// Runs a command and replies to it. Returns whether it succeeded.
+pub(crate) async fn run(command: ServerCommand<'_>, shared: &Shared, mut out: Replier<'_>) -> bool {
+    use ServerCommand as C;
+    match command {
+        C::Command(query) => {
+            command_info::answer(query, out.output, out.protocol).await;
+        }
+        C::Info { sections } => {
+            let wanted: Vec<&[u8]> = sections.iter().collect();
+            out.encoder().verbatim(&info::text(shared, &wanted));
+        }
+        C::ConfigGet { patterns } => {
+            let found = info::config(shared, patterns);
+            let mut reply = out.encoder();
+            reply.map(found.len());
+            for (name, value) in found {
+                reply.bulk(name.as_bytes());
+                reply.bulk(value.as_bytes());
             }
         }
-        true
-    }
-
-    /// Sends a reply that may be long. Returns whether it is not an error.
-    pub(super) async fn send_reply(&mut self, reply: &Reply) -> bool {
-        self.output.hold(reply.bytes());
-        replies::send(reply, &mut self.output, self.session.protocol()).await;
-        self.output.release();
-        !matches!(reply, Reply::Error(_))
-    }
-
-    async fn script(&mut self, query: ScriptQuery<'_>) -> bool {
-        let shared = self.shared;
-        match query {
-            ScriptQuery::Load(source) => {
-                let reply = match self.keep_script(source).await {
-                    Ok(name) => Reply::Bulk(Bytes::from(name)),
-                    Err(error) => error.into(),
-                };
-                self.send_reply(&reply).await
-            }
-            ScriptQuery::Exists(names) => {
-                let mut reply = self.reply();
-                reply.array(names.len());
-                for name in names.iter() {
-                    reply.integer(i64::from(shared.scripts.get(name).is_some()));
-                }
-                true
-            }
-            ScriptQuery::Flush => {
-                shared.scripts.clear();
-                self.reply_simple("OK")
-            }
-            // The writes of a script are applied when it has ended, so it is always safe to kill it.
-            ScriptQuery::Kill if shared.env.tasks.watchdog().kill() => self.reply_simple("OK"),
-            ScriptQuery::Kill => self.reply_error("NOTBUSY No scripts in execution right now."),
+        C::ConfigSet { pairs } => match config_set(pairs, shared) {
+            Ok(()) => out.encoder().simple("OK"),
+            Err(error) => return out.error(&error.to_string()),
+        },
+        C::ConfigResetStat => {
+            shared.stats.reset();
+            out.encoder().simple("OK");
+        }
+        C::SlowLog(query) => return out.send(&shared.slow.answer(query)).await,
+        C::MemoryStats => return out.send(&shared.memory_stats()).await,
+        C::LatencyEvents => out.encoder().array(0),
+        C::LatencyReset => out.encoder().integer(0),
+        C::LatencyDoctor => out.encoder().verbatim(LATENCY_DOCTOR),
+        C::Script(query) => return script::answer(query, shared, out).await,
+        C::FunctionFlush => out.encoder().simple("OK"),
+        C::Time => replies::encode_reply(
+            &Reply::time(shared.env.clock.wall_micros()),
+            &mut out.encoder(),
+        ),
+        // Every write was acknowledged by w replicas before its reply was sent.
+        C::Wait => {
+            let w = shared.coordinator.node().quorum.w();
+            out.encoder().integer(i64::from(w) - 1);
+        }
+        C::Help(lines) => {
+            let mut reply = out.encoder();
+            reply.array(lines.len());
+            lines.iter().for_each(|line| reply.simple(line));
         }
     }
+    true
 }
 
 /// Why `CONFIG SET` changes nothing. The text is the error reply, as in Redis.

@@ -10,12 +10,14 @@ use crate::command::{
     Change, Command, CommandKind, Commands, DataCommand, Joint, Keys, Reply, RingCommand,
     SessionCommand,
 };
+use crate::front::resp_server::Shared;
 use crate::front::resp_server::buffers::output::{BYTES_PER_COMMAND, Closed};
+use crate::front::resp_server::executor::replier::Replier;
 use crate::front::resp_server::executor::retry::Retry;
 use crate::front::resp_server::executor::{Executor, replies};
 use crate::front::resp_server::state::levels::level_of;
 use crate::front::resp_server::state::scripts::NotRun;
-use crate::front::resp_server::state::session::Next;
+use crate::front::resp_server::state::session::{Next, Session};
 use crate::model::{Database, Level};
 use crate::net::LARGE_BYTES;
 use crate::node::consensus::UpdateError;
@@ -66,10 +68,37 @@ enum NotExecuted {
     Failed(RequestError),
 }
 
+/// Remembers the versions of keys, so that a transaction fails if they change.
+pub(super) async fn watch(
+    keys: Keys<'_>,
+    session: &mut Session,
+    shared: &Shared,
+    mut out: Replier<'_>,
+) -> bool {
+    if keys.len() > KEYS_MAX {
+        return out.error(TOO_MANY_WATCHED);
+    }
+    let (coordinator, database) = (&shared.coordinator, session.database());
+    let keys = Vec::from_iter(
+        keys.iter()
+            .map(|key| Bytes::copy_from_slice(&database.key(key))),
+    );
+    match coordinator.watch(keys).await {
+        Ok(watched) => {
+            if watched.into_iter().all(|key| session.watch(key)) {
+                return out.simple("OK");
+            }
+            out.error(TOO_MANY_WATCHED)
+        }
+        Err(error) => out.error(&out.retry.error(error)),
+    }
+}
+
 impl Executor<'_> {
     /// Runs a command on several keys.
     pub(crate) async fn run_joint(&mut self, kind: CommandKind, joint: Joint) {
-        let joint = match self.with_script(joint).await {
+        let Shared { scripts, env, .. } = self.shared;
+        let joint = match scripts.prepare(joint, &env.tasks).await {
             Ok(joint) => joint,
             Err(error) => {
                 self.shared.stats.count(kind, false);
@@ -146,41 +175,6 @@ impl Executor<'_> {
         self.output.release();
     }
 
-    /// Checks the script of a command, and replaces its name with its source.
-    async fn with_script(&self, joint: Joint) -> Result<Joint, NotRun> {
-        let Some(script) = joint.script() else {
-            return Ok(joint);
-        };
-        if script.is_named {
-            let source = self.shared.scripts.get(&script.source);
-            let source = source.ok_or(NotRun::Unknown)?;
-            return Ok(joint.with_source(source));
-        }
-        self.keep_script(&script.source).await?;
-        Ok(joint)
-    }
-
-    /// Remembers the versions of keys, so that a transaction fails if they change.
-    pub(crate) async fn watch(&mut self, keys: Keys<'_>) -> bool {
-        if keys.len() > KEYS_MAX {
-            return self.reply_error(TOO_MANY_WATCHED);
-        }
-        let (coordinator, database) = (&self.shared.coordinator, self.session.database());
-        let keys = Vec::from_iter(
-            keys.iter()
-                .map(|key| Bytes::copy_from_slice(&database.key(key))),
-        );
-        match coordinator.watch(keys).await {
-            Ok(watched) => {
-                if watched.into_iter().all(|key| self.session.watch(key)) {
-                    return self.reply_simple("OK");
-                }
-                self.reply_error(TOO_MANY_WATCHED)
-            }
-            Err(error) => self.reply_error(&self.retry().error(error)),
-        }
-    }
-
     /// Runs the commands of a `MULTI`, to their end even if the client leaves.
     ///
     /// Those on keys are executed together. A command that is about the whole ring, such as `FLUSHDB`, runs between those
@@ -199,7 +193,7 @@ impl Executor<'_> {
                 Grouping::Parts
             }
             Some(why) => {
-                self.reply_error(&format!(
+                self.reply().error(&format!(
                     "ERR a transaction after WATCH is too large: {why}; nothing was changed"
                 ));
                 return Next::Go;
@@ -222,7 +216,7 @@ impl Executor<'_> {
                         continue;
                     }
                     Err(why) if is_first => {
-                        self.send_reply(&why.into_reply(retry)).await;
+                        self.replier().send(&why.into_reply(retry)).await;
                         break;
                     }
                     // The commands before these have run.
@@ -312,6 +306,7 @@ impl Executor<'_> {
             part.requests = reader.remaining();
             return (part, commands);
         }
+        let Shared { scripts, env, .. } = self.shared;
         let (mut uses, mut all_bytes, mut database) = (0, 0, self.session.database());
         while let Some(Received { args, bytes }) = reader.read() {
             match Command::parse(args) {
@@ -326,7 +321,7 @@ impl Executor<'_> {
                         break;
                     }
                     let joint = match command.joint() {
-                        Some(joint) => self.with_script(joint).await,
+                        Some(joint) => scripts.prepare(joint, &env.tasks).await,
                         None => Err(NotRun::Unknown),
                     };
                     part.refused

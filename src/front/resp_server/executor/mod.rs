@@ -2,6 +2,7 @@
 
 pub(crate) mod local;
 pub(crate) mod prefetched;
+pub(crate) mod replier;
 pub(crate) mod replies;
 pub(crate) mod retry;
 
@@ -11,16 +12,16 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tokio::sync::watch;
 use tracing::warn;
 
 use self::local::{RequestFacts, run_local};
 use self::prefetched::Prefetched;
+use self::replier::Replier;
 use self::retry::Retry;
 use super::buffers::output::{BYTES_PER_COMMAND, Closed, Output, Signals};
 use super::buffers::socket::Socket;
-use super::commands::monitor;
+use super::commands::{monitor, ring_wide, script, server};
 use super::plan::shapes::{WORK_OF_OTHERS, Wide, is_never_paused, work_of};
 use super::plan::{Plan, RunContext};
 use super::state::clients::Client;
@@ -33,9 +34,8 @@ use super::stats::counters::Counters;
 use super::stats::slowlog::SlowEntry;
 use super::{Config, Shared};
 use crate::command::{
-    ClientCommand, Command, CommandError, CommandKind, DataCommand, Joint, KeyUpdate, Limit,
-    ObjectQuery, Replies, Reply, Script, SessionCommand, SetUpdate, Update, check_script,
-    script_name,
+    ClientCommand, Command, CommandError, CommandKind, DataCommand, Joint, KeyUpdate, ObjectQuery,
+    Replies, Reply, RingCommand, Script, SessionCommand, SetUpdate, Update,
 };
 use crate::env::Now;
 use crate::model::Millis;
@@ -300,7 +300,7 @@ impl Executor<'_> {
                 self.run_script(kind, key, script, bytes).await;
             }
             Command::Data(kind, DataCommand::NamedScript { key, script }) => {
-                match self.with_source(script) {
+                match self.shared.scripts.resolve(script) {
                     Some(script) => self.run_script(kind, key, script, bytes).await,
                     None => {
                         self.shared.stats.count(kind, false);
@@ -338,7 +338,7 @@ impl Executor<'_> {
                 if !self.begin_alone(kind, WORK_OF_OTHERS).await {
                     return Next::Close;
                 }
-                let is_ok = Box::pin(self.run_server(command)).await;
+                let is_ok = Box::pin(server::run(command, self.shared, self.replier())).await;
                 self.count(kind, is_ok);
             }
             Command::Session(kind, command) => {
@@ -352,6 +352,16 @@ impl Executor<'_> {
             }
         }
         Next::Go
+    }
+
+    async fn run_ring(&mut self, command: RingCommand<'_>) -> bool {
+        let out = Replier {
+            protocol: self.session.protocol(),
+            retry: self.retry(),
+            output: &mut self.output,
+        };
+        let database = self.session.database();
+        ring_wide::run(command, database, &self.plan, self.shared, out).await
     }
 
     /// `OBJECT IDLETIME` and `FREQ`. They do not read the key, which would count as a use.
@@ -369,8 +379,7 @@ impl Executor<'_> {
         } else {
             usage.frequency()
         };
-        self.reply()
-            .integer(i64::try_from(figure).unwrap_or(i64::MAX));
+        self.replier().integer(figure);
         self.count(kind, true);
     }
 
@@ -490,8 +499,9 @@ impl Executor<'_> {
         script: Script,
         bytes: usize,
     ) {
-        let reply = match self.keep_script(&script.source).await {
-            Err(error) => Reply::Error(self.retry().refusal(error.to_string())),
+        let Shared { scripts, env, .. } = self.shared;
+        let reply = match scripts.load(&script.source, &env.tasks).await {
+            Err(error) => Err(error),
             Ok(_) if key.is_some() => {
                 let command = DataCommand::Script { key, script };
                 return self.run_data(kind, command, bytes).await;
@@ -502,41 +512,13 @@ impl Executor<'_> {
             }
             Ok(_) => {
                 self.flush().await;
-                self.run_alone(script).await
+                script::run_keyless(script, self.now, env).await
             }
         };
+        let reply = reply.unwrap_or_else(|why| Reply::Error(self.retry().refusal(why.to_string())));
         self.flush().await;
         self.count(kind, !matches!(reply, Reply::Error(_)));
         replies::send(&reply, &mut self.output, self.session.protocol()).await;
-    }
-
-    /// Runs a script without a key, on a background thread.
-    async fn run_alone(&self, script: Script) -> Reply {
-        let now = self.now;
-        let work = move |limit: &Limit| Update::Script(script).run(now, limit);
-        match self.shared.env.compute_update(work).await {
-            Ok(reply) => reply,
-            Err(error) => Reply::Error(self.retry().refusal(NotRun::Busy(error).to_string())),
-        }
-    }
-
-    /// Checks a script, stores it and returns its name.
-    pub(super) async fn keep_script(&self, source: &[u8]) -> Result<String, NotRun> {
-        let name = script_name(source);
-        if self.shared.scripts.get(name.as_bytes()).is_none() {
-            let source = Bytes::copy_from_slice(source);
-            let compiled = source.clone();
-            let tasks = &self.shared.env.tasks;
-            tasks.compute(move || check_script(&compiled)).await??;
-            self.shared.scripts.keep(&name, &source);
-        }
-        Ok(name)
-    }
-
-    /// Replaces the name of a script with its source; `None`: this node does not know it.
-    fn with_source(&self, script: Script) -> Option<Script> {
-        let source = self.shared.scripts.get(&script.source)?;
-        Some(Script { source, ..script })
     }
 
     /// Decides what to do with a command. A script that is called by its name is queued with its source: this node may
@@ -757,6 +739,19 @@ impl Executor<'_> {
             client: self.session.client().address().to_owned(),
             ..SlowEntry::default()
         });
+    }
+
+    pub(super) fn replier(&mut self) -> Replier<'_> {
+        self.session_and_replier().1
+    }
+
+    pub(super) fn session_and_replier(&mut self) -> (&mut Session, Replier<'_>) {
+        let replier = Replier {
+            protocol: self.session.protocol(),
+            retry: self.retry(),
+            output: &mut self.output,
+        };
+        (&mut self.session, replier)
     }
 
     pub(super) fn reply(&mut self) -> Encoder<'_> {

@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use super::password::{CHECKS_KIB_MAX, PASSWORD_BYTES_MAX, Password};
 use crate::env::{ByteSemaphore, Env};
 use crate::front::listen::places::Source;
-use crate::model::lock;
+use crate::model::{Backoff, lock};
 
 /// Recent logins, and the last correct password.
 pub(crate) struct Logins {
@@ -224,9 +224,7 @@ impl Logins {
             Source::Local => 0,
             Source::Address(_) => before.map_or(0, |failed| failed.times),
         };
-        let wait = DELAY_MIN
-            .saturating_mul(1 << times.min(DOUBLINGS_MAX))
-            .min(DELAY_MAX);
+        let wait = Backoff::new(DELAY_MIN, DELAY_MAX).after(times);
         tries.failed = Some(Failed {
             times: times.saturating_add(1),
             last: now,
@@ -249,8 +247,6 @@ const SOURCES_MAX: usize = 4_096;
 const WRONG_MAX: usize = 8;
 const DELAY_MIN: Duration = Duration::from_millis(250);
 const DELAY_MAX: Duration = Duration::from_secs(8);
-/// 0.25 s doubled so often is 8 s.
-const DOUBLINGS_MAX: u32 = 5;
 const FORGIVEN_AFTER: Duration = Duration::from_secs(600);
 
 #[cfg(test)]

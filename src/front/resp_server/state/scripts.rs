@@ -6,8 +6,8 @@ use bytes::Bytes;
 use hashlink::LruCache;
 use thiserror::Error;
 
-use crate::command::{Reply, ScriptError};
-use crate::env::ComputeError;
+use crate::command::{Joint, Reply, Script, ScriptError, check_script, script_name};
+use crate::env::{ComputeError, Tasks};
 use crate::model::lock;
 
 /// Why a script is not run. The text is the error reply.
@@ -47,8 +47,38 @@ impl Default for Scripts {
 }
 
 impl Scripts {
+    /// Checks a script on a background thread, stores it and returns its name.
+    pub(crate) async fn load(&self, source: &[u8], tasks: &Tasks) -> Result<String, NotRun> {
+        let name = script_name(source);
+        if self.get(name.as_bytes()).is_none() {
+            let compiled = Bytes::copy_from_slice(source);
+            tasks.compute(move || check_script(&compiled)).await??;
+            self.keep(&name, source);
+        }
+        Ok(name)
+    }
+
+    /// Replaces the name of a script with its source; `None`: this node does not know it.
+    pub(crate) fn resolve(&self, script: Script) -> Option<Script> {
+        let source = self.get(&script.source)?;
+        Some(Script { source, ..script })
+    }
+
+    /// Loads the script of a command on several keys, or replaces its name with its source.
+    pub(crate) async fn prepare(&self, joint: Joint, tasks: &Tasks) -> Result<Joint, NotRun> {
+        let Some(script) = joint.script() else {
+            return Ok(joint);
+        };
+        if script.is_named {
+            let source = self.get(&script.source).ok_or(NotRun::Unknown)?;
+            return Ok(joint.with_source(source));
+        }
+        self.load(&script.source, tasks).await?;
+        Ok(joint)
+    }
+
     /// Stores a script under its name.
-    pub(crate) fn keep(&self, name: &str, source: &[u8]) {
+    fn keep(&self, name: &str, source: &[u8]) {
         let mut known = self.known();
         if known.scripts.get(name).is_some() {
             return;

@@ -1,0 +1,44 @@
+//! `SCRIPT`, and scripts that use no key.
+
+use bytes::Bytes;
+
+use crate::command::{Limit, Reply, Script, ScriptQuery, Update};
+use crate::env::Env;
+use crate::front::resp_server::Shared;
+use crate::front::resp_server::executor::replier::Replier;
+use crate::front::resp_server::state::scripts::NotRun;
+use crate::model::Millis;
+
+/// Runs a script without a key, on a background thread.
+pub(crate) async fn run_keyless(script: Script, now: Millis, env: &Env) -> Result<Reply, NotRun> {
+    let work = move |limit: &Limit| Update::Script(script).run(now, limit);
+    Ok(env.compute_update(work).await?)
+}
+
+/// Answers `SCRIPT`. Returns whether it succeeded.
+pub(super) async fn answer(query: ScriptQuery<'_>, shared: &Shared, mut out: Replier<'_>) -> bool {
+    match query {
+        ScriptQuery::Load(source) => {
+            let reply = match shared.scripts.load(source, &shared.env.tasks).await {
+                Ok(name) => Reply::Bulk(Bytes::from(name)),
+                Err(error) => error.into(),
+            };
+            out.send(&reply).await
+        }
+        ScriptQuery::Exists(names) => {
+            let mut reply = out.encoder();
+            reply.array(names.len());
+            for name in names.iter() {
+                reply.integer(i64::from(shared.scripts.get(name).is_some()));
+            }
+            true
+        }
+        ScriptQuery::Flush => {
+            shared.scripts.clear();
+            out.simple("OK")
+        }
+        // The writes of a script are applied when it has ended, so it is always safe to kill it.
+        ScriptQuery::Kill if shared.env.tasks.watchdog().kill() => out.simple("OK"),
+        ScriptQuery::Kill => out.error("NOTBUSY No scripts in execution right now."),
+    }
+}
