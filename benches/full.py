@@ -1,4 +1,4 @@
-"""Measures nodes that are at their memory limit. tests/README.md says what each command shows.
+"""Measures nodes that are at their memory limit. docs/benchmarks.md says what each command shows.
 
 Needs Linux and redis-py. `hit-ratio` also needs zstd, and uses redis-server, valkey-server and PyPI's libcachesim if
 they are there. `hits` needs valgrind.

@@ -1,4 +1,4 @@
-"""Measures Quorate beside Redis and Valkey. tests/README.md says what each command shows.
+"""Measures Quorate beside Redis and Valkey. docs/benchmarks.md says what each command shows.
 
 Needs Linux and redis-py. Uses redis-server and valkey-server if they are there. All servers of a table take turns, and
 each figure is the median of the turns, because the speed of a shared machine changes within seconds.

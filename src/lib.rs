@@ -9,32 +9,7 @@
 //! [`guide::commands`] lists the Redis commands and how they differ from Redis. [`guide::consistency`] says what reads
 //! and writes promise.
 //!
-//! # Glossary
-//!
-//! | word | meaning |
-//! | --- | --- |
-//! | node | one running `quorate` process; it has a name that is unique in the cluster |
-//! | partition | one of the equal slices of the hash space of keys; their number is fixed when a cluster is created |
-//! | preference list | the members of the ring in the order of one partition |
-//! | home node | one of the first n nodes of a preference list: it stores the keys of the partition |
-//! | stand-in | a later node of the list, which takes writes for a home node that is unreachable |
-//! | replica | a home node's copy of a partition or a record |
-//! | coordinator | the node or native client that drives one request; any node can, for any key |
-//! | n, r, w | copies of a key, replies that a read needs, acknowledgements that a write needs |
-//! | level | the consistency of a request: see [`Level`] |
-//! | version | the time of a hybrid logical clock and the node that wrote: a total order on the writes of a key |
-//! | update | an atomic read-modify-write of one key, decided by consensus among its home nodes (`CASPaxos`) |
-//! | proposer, acceptor | the node that drives an update, and each home node that votes on it |
-//! | sibling | one of several concurrent values of a key, in a keyspace that keeps them all |
-//! | hint | a write that is stored for a home node that could not take it, and replayed later |
-//! | read repair | bringing a stale replica up to date because a read saw it |
-//! | digest | a fixed-size summary of what a replica holds of one partition |
-//! | anti-entropy | the background process that compares digests and repairs the partitions that differ |
-//! | tombstone | the mark that a key was deleted at a version |
-//! | eviction floor | the newest version that a replica has evicted from a partition; it takes no older record of a missing key |
-//! | ghost | the hash of a key that was evicted not long ago; if the key is written again, it is kept for longer |
-//! | ring epoch | the number of one agreed table of members; a change of the ring makes the next one |
-//! | syncing, complete | a replica that may lack something that it acknowledged; one that has it all again |
+//! `docs/architecture.md` in the source has the paths of requests and the glossary.
 //!
 //! # Internals
 //!
@@ -65,26 +40,38 @@
 //!
 //! Decisions (is this quorum met, which replica is stale) are made on floors 0 to 3. These modules
 //! receive events and return actions, and use no `async`, clock, randomness or log ("pure"). Modules
-//! that do I/O are thin, and carry the actions out. `tests/tidy.rs` checks this map.
+//! that do I/O carry the actions out. `tests/tidy.rs` checks this map.
 
 pub mod client;
 
-/// The guides for users. Those for operators are `deploy/README.md` and `certs/README.md` in the source.
+/// The guides for users. The rest of the manual is in the source: see `docs/README.md`.
 // The guides link to each other as files. Of two definitions of a link the first counts, so here they lead to modules.
 #[cfg(doc)]
 pub mod guide {
     /// [levels]: crate::guide::consistency#levels
-    /// [siblings]: crate::guide::consistency#mergeable-values
-    /// [errors]: crate::guide
+    /// [mergeable-values]: crate::guide::consistency#mergeable-values
+    /// [atomic-updates]: #atomic-updates
+    /// [transactions]: #transactions
+    /// [scripts]: #scripts
+    /// [errors-that-clients-get]: crate::guide
     ///
-    #[doc = include_str!("command/COMMANDS.md")]
+    #[doc = include_str!("../docs/commands.md")]
+    ///
+    #[doc = include_str!("../docs/transactions.md")]
     pub mod commands {}
 
-    /// [COMMANDS.md]: crate::guide::commands
-    /// [atomic update]: crate::guide::commands#atomic-updates
-    /// [commands on several keys]: crate::guide::commands#differences-from-redis
+    /// [atomic-updates]: crate::guide::commands#atomic-updates
+    /// [transactions]: crate::guide::commands#transactions
+    /// [differences-from-redis]: crate::guide::commands#differences-from-redis
+    /// [stand-ins-and-hints]: #stand-ins-and-hints
+    /// [glossary]: crate::guide
+    /// [recovery]: crate::guide
     ///
-    #[doc = include_str!("protocol/CONSISTENCY.md")]
+    #[doc = include_str!("../docs/consistency.md")]
+    ///
+    #[doc = include_str!("../docs/repair.md")]
+    ///
+    #[doc = include_str!("../docs/mergeable-values.md")]
     pub mod consistency {}
 }
 

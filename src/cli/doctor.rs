@@ -96,7 +96,7 @@ fn without_node_from(config: &Path) -> Vec<Finding> {
         .collect();
     if let Err(error) = check_files(&settings, SystemClock.wall()) {
         let found = format!("{error:#}");
-        let advice = "correct these files; certs/README.md explains how to create them";
+        let advice = "correct these files; docs/certificates.md explains how to create them";
         findings.extend(
             found
                 .lines()

@@ -69,7 +69,7 @@ pub fn get(args: &GetArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     }
     match reply {
         AdminReply::Value(Some(value)) if std::io::stdout().is_terminal() => {
-            writeln!(out, "{}", escaped(&String::from_utf8_lossy(&value)))?
+            writeln!(out, "{}", escaped(&String::from_utf8_lossy(&value)))?;
         }
         // Byte for byte, so that a stored file comes back unchanged.
         AdminReply::Value(Some(value)) => out.write_all(&value)?,

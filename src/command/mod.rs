@@ -6,7 +6,7 @@
 //! on the state that a majority has agreed on, and in transactions and scripts.
 //!
 //! This module does not deal with replicas, connections or clocks: the state, the time and the limits are passed in.
-//! `COMMANDS.md`, in this directory, documents the commands for users, and the differences from Redis.
+//! `docs/commands.md` documents the commands for users, and the differences from Redis.
 
 #![warn(
     clippy::wildcard_enum_match_arm,

@@ -2,7 +2,7 @@
 //!
 //! Replicas are numbered by their position in the preference list. This module does not use names,
 //! sockets, clocks or threads: its driver performs the actions and reports when the deadline passes.
-//! `CONSISTENCY.md`, in this directory, documents for users what follows from it.
+//! `docs/consistency.md` documents for users what follows from it.
 
 mod agreement;
 mod caspaxos;

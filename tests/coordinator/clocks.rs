@@ -1,6 +1,6 @@
 //! Clocks that are wrong for some time.
 
-use quorate::cluster::workers::clock_probe::{self, ClockProbe};
+use quorate::cluster::workers::clock_probe::ClockProbe;
 use quorate::command::Change;
 use quorate::model::{Database, DatabaseSet, HlcTime, Version};
 use quorate::node::clock::agreed_clock::AgreedClock;

@@ -341,7 +341,7 @@ fn config_check_checks_files_and_directories() {
     assert!(output.contains("(--settings-only)"), "{output}");
 }
 
-/// certs/README.md describes what a certificate must contain.
+/// docs/certificates.md describes what a certificate must contain.
 #[test]
 fn certificates_of_other_tools_are_taken() {
     let dir = tempfile::tempdir().unwrap();

@@ -231,7 +231,7 @@ impl World {
         let (at, what) = (self.started.elapsed().as_millis(), format!("{action:?}"));
         let request = Request {
             key: Bytes::from(key.to_owned()),
-            // With stand-ins a read may be stale while a home is down: CONSISTENCY.md documents this.
+            // With stand-ins a read may be stale while a home is down: docs/repair.md documents this.
             is_sloppy: false,
             action,
             level,
@@ -386,7 +386,7 @@ impl World {
         };
         if level == Level::Quorum && door.incomplete_reads() > incomplete {
             // One home node has lost its data and another cannot be reached: the reply may be stale
-            // (CONSISTENCY.md).
+            // (docs/consistency.md).
             self.history().tally.incomplete += 1;
             return;
         }

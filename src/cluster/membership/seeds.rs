@@ -54,7 +54,7 @@ impl Inner {
                     }
                     // The last addresses stay: the name service may be down while the nodes are not.
                     Err(error) if !std::mem::replace(&mut has_warned, true) => {
-                        warn!(name, %error, "cannot resolve a seed")
+                        warn!(name, %error, "cannot resolve a seed");
                     }
                     Err(_) => {}
                 }

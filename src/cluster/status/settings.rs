@@ -64,7 +64,7 @@ impl NodeStatus {
                     node: member.id.clone(),
                     theirs,
                     ours,
-                })
+                });
             };
             for ((key, theirs), (_, ours)) in numbers(load.settings)
                 .into_iter()

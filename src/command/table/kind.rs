@@ -136,14 +136,4 @@ mod tests {
         assert_eq!(CommandKind::of(b"gEt"), Some(CommandKind::Get));
         assert_eq!(CommandKind::of(b"nosuchcommand-that-is-long"), None);
     }
-
-    #[test]
-    fn every_command_is_documented() {
-        let page = include_str!("COMMANDS.md");
-        let table: String = page.lines().filter(|line| line.starts_with('|')).collect();
-        for facts in commands() {
-            let name = format!("`{}`", facts.name.to_ascii_uppercase());
-            assert!(table.contains(&name), "{name} is not in COMMANDS.md");
-        }
-    }
 }

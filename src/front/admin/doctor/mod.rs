@@ -167,7 +167,7 @@ impl Doctor {
             let (whose, advice) = match which {
                 "ca" => (
                     "an authority in ca_file".to_owned(),
-                    "replace the authority in three steps: certs/README.md".to_owned(),
+                    "replace the authority in three steps: docs/certificates.md".to_owned(),
                 ),
                 "resp" => (
                     "the certificate for Redis clients (resp_tls_cert)".to_owned(),
