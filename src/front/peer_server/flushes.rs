@@ -4,11 +4,12 @@ use std::sync::Arc;
 
 use serde_bytes::Bytes as ByteSlice;
 
-use super::{PeerServer, finish};
+use super::PeerServer;
+use super::deferred::DeferredReply;
 use crate::env::Now;
 use crate::model::{DatabaseSet, Millis, Version};
 use crate::net::LateResponse;
-use crate::wire::{Answer, HoldWords, Refusal, ResponseFrame, ResponseHeader, encode};
+use crate::wire::{Answer, HoldWords, Refusal, ResponseHeader, encode};
 
 impl PeerServer {
     /// Prepares databases for a flush: see [`Replica::hold`](crate::node::replica::Replica::hold).
@@ -44,16 +45,14 @@ impl PeerServer {
         header.is_complete = false;
         let replica = Arc::clone(&self.service.replica);
         Box::pin(async move {
-            let mut out = Vec::new();
-            let frame = ResponseFrame::start(&header, &mut out);
+            let mut reply = DeferredReply::new(&header);
             let answer = match flushed {
                 Ok(()) if stored.await => Answer::Flushed,
                 Ok(()) => Answer::Refused(Refusal::HintsFailed),
                 Err(refusal) => Answer::Refused(refusal),
             };
-            encode(&answer, &mut out);
-            finish(frame, &replica, false, &mut out);
-            out
+            reply.push(&answer);
+            reply.finish(&replica, false)
         })
     }
 }

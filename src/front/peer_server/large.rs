@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Late, PeerServer, finish};
+use super::deferred::DeferredReply;
+use super::{Late, PeerServer};
 use crate::env::BytePermit;
 use crate::model::Millis;
 use crate::net::{LARGE_BYTES, LateResponse};
 use crate::node::replica::large::LargeOperation;
 use crate::node::replica::serve::{Caller, CallerRing};
-use crate::wire::{Answer, Operation, Refusal, ResponseFrame, ResponseHeader, encode};
+use crate::wire::{Operation, Refusal, ResponseHeader};
 
 impl PeerServer {
     /// Runs the only operation of a frame, or refuses it if too many bytes are in transfer already.
@@ -56,26 +57,19 @@ impl PeerServer {
                 true => bytes.saturating_add(LARGE_BYTES / 2),
                 false => 0,
             };
-            let mut out = Vec::with_capacity(room);
-            let frame = ResponseFrame::start(&header, &mut out);
+            let mut reply = DeferredReply::with_capacity(&header, room);
             let is_complete =
                 service.serve_large(&operation, Caller::peer(wall), |answer, is_complete| {
-                    encode(&answer, &mut out);
+                    reply.push(&answer);
                     is_complete
                 });
-            finish(frame, &service.replica, is_complete, &mut out);
-            out
+            reply.finish(&service.replica, is_complete)
         };
         let tasks = self.tasks.clone();
         let refused = Arc::clone(&self.service.replica);
         Box::pin(async move {
-            tasks.offload(answer).await.unwrap_or_else(|_ended| {
-                let mut out = Vec::new();
-                let frame = ResponseFrame::start(&header, &mut out);
-                encode(&Answer::Refused(Refusal::Busy), &mut out);
-                finish(frame, &refused, false, &mut out);
-                out
-            })
+            let busy = |_ended| DeferredReply::new(&header).finish(&refused, false);
+            tasks.offload(answer).await.unwrap_or_else(busy)
         })
     }
 }

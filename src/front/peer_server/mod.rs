@@ -2,6 +2,7 @@
 
 mod channels;
 pub mod client_server;
+mod deferred;
 mod flushes;
 mod large;
 mod load;
@@ -15,6 +16,7 @@ use smallvec::SmallVec;
 use tokio::sync::oneshot;
 use tokio::time::sleep;
 
+use self::deferred::DeferredReply;
 pub use self::large::TAKING_BYTES_MAX;
 use self::load::FrameLoad;
 use crate::cluster::anti_entropy::Responder;
@@ -228,11 +230,9 @@ impl PeerServer {
         frame: &Bytes,
         mut header: ResponseHeader<'static>,
     ) -> Result<LateResponse, FrameError> {
-        let mut operations = FrameReader::new(frame);
-        let _header: RequestHeader<'_> = operations.read()?;
         let mut all_pending = Vec::new();
-        for _ in 0..header.count {
-            let Operation::Update(key, updates) = operations.read()? else {
+        for operation in deferred::operations(frame)? {
+            let Operation::Update(key, updates) = operation? else {
                 return Err(FrameError::Mixed);
             };
             all_pending.push(self.submit(key, updates)?);
@@ -243,14 +243,13 @@ impl PeerServer {
         let spare = RESPONSE_VALUES_BYTES_MAX / 2;
         let bytes_max = frame_bytes_max(replica.value_bytes_max()).saturating_sub(spare);
         Ok(Box::pin(async move {
-            let mut out = Vec::new();
-            let frame = ResponseFrame::start(&header, &mut out);
+            let mut reply = DeferredReply::new(&header);
             for pending in all_pending {
                 let updated = match pending {
                     // The node is stopping.
                     Ok(outcome) => outcome.await.unwrap_or(Updated::Unknown),
                     Err(answer) => {
-                        encode(&answer, &mut out);
+                        reply.push(&answer);
                         continue;
                     }
                 };
@@ -259,16 +258,15 @@ impl PeerServer {
                     _ => 0,
                 };
                 let mut outcome = encoded(updated, &tasks).await;
-                if count > 0 && out.len().saturating_add(outcome.len()) > bytes_max {
+                if count > 0 && reply.bytes().saturating_add(outcome.len()) > bytes_max {
                     // A longer frame would close the connection, which other requests share.
                     let count = u32::try_from(count).unwrap_or(u32::MAX);
                     outcome.clear();
                     encode(&Updated::Lost(count), &mut outcome);
                 }
-                encode(&Answer::Updated(ByteSlice::new(&outcome)), &mut out);
+                reply.push(&Answer::Updated(ByteSlice::new(&outcome)));
             }
-            finish(frame, &replica, false, &mut out);
-            out
+            reply.finish(&replica, false)
         }))
     }
 
@@ -277,8 +275,7 @@ impl PeerServer {
         let replica = Arc::clone(&self.service.replica);
         let wall = self.service.clock.wall();
         Box::pin(async move {
-            let mut out = Vec::new();
-            let frame = ResponseFrame::start(&header, &mut out);
+            let mut reply = DeferredReply::new(&header);
             let mut counts = Vec::new();
             if let Ok(database) = Database::try_from(i64::from(database)) {
                 for (partition, count) in replica.count_live(database, wall).await {
@@ -287,9 +284,8 @@ impl PeerServer {
                     }
                 }
             }
-            encode(&Answer::Counts(ByteSlice::new(&counts)), &mut out);
-            finish(frame, &replica, true, &mut out);
-            out
+            reply.push(&Answer::Counts(ByteSlice::new(&counts)));
+            reply.finish(&replica, true)
         })
     }
 
@@ -423,11 +419,9 @@ impl PeerServer {
         ring: &CallerRing,
         mut header: ResponseHeader<'static>,
     ) -> Result<LateResponse, FrameError> {
-        let mut operations = FrameReader::new(frame);
-        let _header: RequestHeader<'_> = operations.read()?;
         let (mut hints, mut is_refused) = (Vec::new(), Vec::new());
-        for _ in 0..header.count {
-            let operation = operations.read()?;
+        for operation in deferred::operations(frame)? {
+            let operation = operation?;
             let hint = new_hint(&operation).ok_or(FrameError::Mixed)?;
             is_refused.push(self.service.refuses_hint(ring, &operation, &hint));
             if is_refused.last() == Some(&false) {
@@ -439,16 +433,14 @@ impl PeerServer {
         header.is_complete = false;
         let replica = Arc::clone(&self.service.replica);
         Ok(Box::pin(async move {
-            let mut out = Vec::new();
-            let frame = ResponseFrame::start(&header, &mut out);
+            let mut reply = DeferredReply::new(&header);
             let mut replies = stored.await.into_iter().peekable();
             for is_refused in is_refused {
                 let stored = replies.next_if(|_| !is_refused).map(hint_answer);
                 let refused = Answer::Refused(Refusal::OtherRing);
-                encode(&stored.unwrap_or(refused), &mut out);
+                reply.push(&stored.unwrap_or(refused));
             }
-            finish(frame, &replica, false, &mut out);
-            out
+            reply.finish(&replica, false)
         }))
     }
 
@@ -459,11 +451,9 @@ impl PeerServer {
         frame: &Bytes,
         mut header: ResponseHeader<'static>,
     ) -> Result<LateResponse, FrameError> {
-        let mut operations = FrameReader::new(frame);
-        let _header: RequestHeader<'_> = operations.read()?;
         let (mut wanted, mut ring) = (Vec::new(), 0);
-        for _ in 0..header.count {
-            let Operation::Scan(partition, after, of_ring) = operations.read()? else {
+        for operation in deferred::operations(frame)? {
+            let Operation::Scan(partition, after, of_ring) = operation? else {
                 return Err(FrameError::Mixed);
             };
             if !wanted.is_empty() && of_ring != ring {
@@ -488,16 +478,11 @@ impl PeerServer {
             let RecordPages { pages, is_complete } = read.unwrap_or_default();
             header.is_complete = is_complete;
             header.clock = replica.clock.read(clock.wall());
-            let mut out = Vec::new();
-            let response = ResponseFrame::start(&header, &mut out);
+            let mut reply = DeferredReply::new(&header);
             for page in &pages {
-                encode(&page.answer(), &mut out);
+                reply.push(&page.answer());
             }
-            let answered = u32::try_from(pages.len()).unwrap_or(u32::MAX);
-            for _ in answered..header.count {
-                encode(&Answer::Refused(Refusal::Busy), &mut out);
-            }
-            finish(response, &replica, is_complete, &mut out);
+            let out = reply.finish(&replica, is_complete);
             sleep(load.pause(begun, clock.monotonic())).await;
             out
         }))
@@ -510,11 +495,9 @@ impl PeerServer {
         frame: &Bytes,
         mut header: ResponseHeader<'static>,
     ) -> Result<LateResponse, FrameError> {
-        let mut operations = FrameReader::new(frame);
-        let _header: RequestHeader<'_> = operations.read()?;
         let mut wanted = Vec::new();
-        for _ in 0..header.count {
-            let Operation::Keys(partition, after, limit) = operations.read()? else {
+        for operation in deferred::operations(frame)? {
+            let Operation::Keys(partition, after, limit) = operation? else {
                 return Err(FrameError::Mixed);
             };
             if wanted.len() < KEYS_WANTED_MAX {
@@ -529,27 +512,18 @@ impl PeerServer {
         let replica = Arc::clone(&self.service.replica);
         Ok(Box::pin(async move {
             let pages = key_pages(&replica, &wanted).await;
-            let mut out = Vec::new();
-            let frame = ResponseFrame::start(&header, &mut out);
+            let mut reply = DeferredReply::new(&header);
             for page in &pages {
                 let mut entries = Vec::new();
                 for (key, held) in &page.entries {
                     encode(&(ByteSlice::new(key), held), &mut entries);
                 }
                 let count = u32::try_from(page.entries.len()).unwrap_or(u32::MAX);
-                encode(
-                    &Answer::Keys(count, ByteSlice::new(&entries), page.next),
-                    &mut out,
-                );
-            }
-            let answered = u32::try_from(pages.len()).unwrap_or(u32::MAX);
-            for _ in answered..header.count {
-                encode(&Answer::Refused(Refusal::Busy), &mut out);
+                reply.push(&Answer::Keys(count, ByteSlice::new(&entries), page.next));
             }
             let is_complete = |wanted: &KeysWanted| replica.is_complete(wanted.partition);
             let is_complete = wanted.iter().take(pages.len()).all(is_complete);
-            finish(frame, &replica, is_complete, &mut out);
-            out
+            reply.finish(&replica, is_complete)
         }))
     }
 }
@@ -632,17 +606,13 @@ impl PeerServer {
             };
             is_complete &= match *operation {
                 Operation::Publish(channel, message) => {
-                    encode(
-                        &self.deliver(ChannelKind::Channel, channel, share(frame, message)),
-                        out,
-                    );
+                    let answer = self.deliver(ChannelKind::Channel, channel, share(frame, message));
+                    encode(&answer, out);
                     true
                 }
                 Operation::PublishSharded(channel, message) => {
-                    encode(
-                        &self.deliver(ChannelKind::Shard, channel, share(frame, message)),
-                        out,
-                    );
+                    let answer = self.deliver(ChannelKind::Shard, channel, share(frame, message));
+                    encode(&answer, out);
                     true
                 }
                 // Each may take a millisecond.
