@@ -144,10 +144,8 @@ fn config_set(pairs: Args<'_>, shared: &Shared) -> Result<(), ConfigSetError> {
         shared.channels.key_events().set(classes);
     }
     if let Some(policy) = policy {
-        shared
-            .facts
-            .memory_limit()
-            .set_ring_policy(policy, shared.env.clock.wall());
+        let limit = shared.facts.memory_limit();
+        limit.set_ring_policy(policy, shared.env.clock.wall());
     }
     if let Some(threshold) = threshold {
         set_slow_threshold(threshold, shared);
