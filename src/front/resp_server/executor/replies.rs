@@ -7,6 +7,7 @@ use crate::command::{Known, MetadataQuery, Part, Reply, Show, Shown, Typed, WRON
 use crate::front::resp_server::buffers::output::Output;
 use crate::front::resp_server::stats::RespStats;
 use crate::model::{Millis, Summary};
+use crate::node::consensus::UpdateError;
 use crate::node::coordinator::{Outcome, RequestError};
 use crate::resp::{Encoder, Protocol};
 
@@ -57,6 +58,15 @@ pub(crate) fn encode(
         Outcome::Updated(_) | plain_outcome!() => None,
     });
     if let Some((_, error)) = failed {
+        // A `SET` becomes an update after some homes may have taken it.
+        let may_be_stored = matches!(
+            (&shape, error),
+            (
+                Shape::Ok,
+                RequestError::Update(UpdateError::Busy | UpdateError::Locked)
+            )
+        );
+        let retry = if may_be_stored { Retry::NEVER } else { retry };
         reply.error(&retry.error(error));
         return failed;
     }
