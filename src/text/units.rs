@@ -106,7 +106,9 @@ pub fn parse_size(text: &str, units: SizeUnits) -> Result<ByteSize, UnitError> {
         [b'k' | b'm' | b'g' | b't', b'b'] if units == SizeUnits::Redis || unit.ends_with('b') => {
             (reader.with_binary(), unit)
         }
-        [b'k' | b'm' | b'g' | b't', rest @ ..] if matches!(rest, b"" | b"b" | b"i" | b"ib") => {
+        [scale, rest @ ..]
+            if b"kmgt".contains(scale) && matches!(rest, b"" | b"b" | b"i" | b"ib") =>
+        {
             (reader, unit)
         }
         _ => return Err(UnitError::UnitUnknown(excerpt(unit), SIZE_UNIT_NAMES)),
