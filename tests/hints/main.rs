@@ -1,8 +1,11 @@
 //! Hints on a real disk, stored by a process that is killed at a random moment.
 //!
-//! `QUORATE_KILL_ROUNDS=1000 cargo test --test hints` runs more rounds.
+//! `QUORATE_TEST_SCALE=25 cargo test --test hints` runs more rounds.
 
 #![cfg(test)]
+
+#[path = "../sim/scale.rs"]
+mod scale;
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
@@ -171,8 +174,7 @@ fn start(round: u64, dir: &Path) -> (Child, impl Iterator<Item = String>, u64, B
 
 #[test]
 fn no_acknowledged_hint_is_lost_to_a_kill() {
-    let rounds = std::env::var("QUORATE_KILL_ROUNDS").ok();
-    let rounds: u64 = rounds.and_then(|text| text.parse().ok()).unwrap_or(40);
+    let rounds = scale::scaled(40);
     let dir = tempfile::tempdir().unwrap();
     let rng = SeededRng::from_seed(9);
     let (mut kept, mut all, mut torn) = (0, 0, 0);

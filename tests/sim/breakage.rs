@@ -283,6 +283,14 @@ impl Breakage {
         serde_json::from_value(name.into()).ok()
     }
 
+    /// The seed of a family that is known to notice it. Each line of the file has a family, a breakage and a seed.
+    pub(crate) fn recorded_seed(self, family: Family) -> Option<u64> {
+        let names = format!("{family:?} {self:?} ");
+        let mut lines = include_str!("breakage_seeds.txt").lines();
+        let seed = lines.find_map(|line| line.strip_prefix(&names))?;
+        Some(seed.parse().expect("a recorded seed is a number"))
+    }
+
     /// Whether the ring changes in the runs that show it.
     pub(crate) const fn is_of_ring(self) -> bool {
         matches!(

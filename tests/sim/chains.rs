@@ -323,6 +323,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow: many operations"]
     fn the_zones_of_chains_agree_with_a_search_over_all_orders() {
         let histories = std::env::var("QUORATE_CHECKER_HISTORIES").ok();
         let histories: u64 = histories.map_or(50_000, |text| text.parse().unwrap());

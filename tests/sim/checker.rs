@@ -422,6 +422,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow: many operations"]
     fn the_zone_test_agrees_with_a_search_over_all_orders() {
         let histories = std::env::var("QUORATE_CHECKER_HISTORIES").ok();
         let histories: u64 = histories.map_or(200_000, |text| text.parse().unwrap());
@@ -442,6 +443,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow: many operations"]
     fn a_million_operations_are_checked_quickly() {
         let operations: Vec<Operation> = (0..1_000_000u64)
             .map(|number| {

@@ -37,6 +37,7 @@ fn a_node_that_is_its_own_seed_keeps_its_keys_when_another_joins() {
 }
 
 #[test]
+#[ignore = "slow without optimisation"]
 fn thirty_nodes_that_start_in_one_second_are_in_the_first_epoch() {
     run_seed(0, async {
         let mut cluster = unstarted(30, plan(), Contacts::new(&[0, 1], &[0, 1, 2]));
@@ -50,6 +51,7 @@ fn thirty_nodes_that_start_in_one_second_are_in_the_first_epoch() {
 }
 
 #[test]
+#[ignore = "slow without optimisation"]
 fn a_split_at_birth_gives_one_ring() {
     run_seed(0, async {
         let mut cluster = unstarted(10, plan(), Contacts::new(&[0, 5], &[0, 8, 9]));

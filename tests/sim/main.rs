@@ -1,7 +1,7 @@
 //! The simulator: whole clusters in virtual time, driven by one seed, and a checker for what their
 //! clients observed.
 //!
-//! `QUORATE_SIM_SEEDS=20000 cargo test --test sim` runs more seeds.
+//! `cargo test` runs a sample. `.ci/run simulator` runs the series of seeds, and `QUORATE_TEST_SCALE` makes them longer.
 
 #![cfg(test)]
 
@@ -31,6 +31,7 @@ mod pages;
 mod races;
 mod ring;
 mod run;
+mod scale;
 mod scenario;
 mod seeds;
 mod stalls;
@@ -46,18 +47,18 @@ use self::changes::Change;
 use self::faults::Fault;
 use self::run::{Report, Setting, run};
 use self::scenario::Variant;
-use self::seeds::Family;
+use self::seeds::{Family, series};
 
 fn variable(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()
 }
 
 #[test]
+#[ignore = "slow: many seeds"]
 fn every_seed_keeps_what_its_level_promises() {
-    let seeds = variable("QUORATE_SIM_SEEDS").unwrap_or(SEEDS);
-    let first = variable("QUORATE_SIM_FIRST").unwrap_or(0);
+    let seeds = series(SEEDS);
     let run = |seed| run(seed, Setting::of(seed, Variant::Usual));
-    let reports = Family::Levels.run_all(first..first + seeds, run);
+    let reports = Family::Levels.run_all(seeds, run);
     let sum = |of: fn(&Report) -> u64| reports.iter().map(of).sum::<u64>();
     let time: Duration = reports.iter().map(|report| report.virtual_time).sum();
     let mut faults: BTreeMap<Fault, u64> = BTreeMap::new();
@@ -120,6 +121,46 @@ fn check_ring_changes(reports: &[Report]) {
     }
 }
 
+/// The sample of the simulator that `cargo test` runs.
+mod sample {
+    use super::{BREAKAGE_SEEDS_MAX, Breakage, Family, is_noticed};
+
+    #[test]
+    fn a_seed_of_levels_passes() {
+        Family::Levels.check(0);
+    }
+
+    #[test]
+    fn a_seed_of_zombies_passes() {
+        Family::Zombies.check(0);
+    }
+
+    #[test]
+    fn a_seed_of_updates_passes() {
+        Family::Updates.check(0);
+    }
+
+    #[test]
+    fn a_seed_of_evictions_passes() {
+        Family::Evictions.check(0);
+    }
+
+    #[test]
+    fn a_seed_of_merging_passes() {
+        Family::Merging.check(0);
+    }
+
+    #[test]
+    fn a_seed_of_races_passes() {
+        Family::Races.check(0);
+    }
+
+    #[test]
+    fn a_breakage_is_noticed() {
+        is_noticed(Family::Levels, Breakage::AckBeforeW, BREAKAGE_SEEDS_MAX);
+    }
+}
+
 #[test]
 fn one_seed() {
     let Some(seed) = variable("QUORATE_SIM_SEED") else {
@@ -140,9 +181,18 @@ fn one_seed() {
     }
 }
 
-/// Runs seeds with a breakage until one fails, and returns that one. It is an error if none of so many does.
+/// Returns a seed that fails with a breakage: the recorded one, or else the first below `seeds`.
+///
+/// Any change to messages or timing gives a seed another run, so a recorded seed that passes is not an error.
 fn is_noticed(family: Family, breakage: Breakage, seeds: u64) -> u64 {
-    let Some((seed, why)) = family.first_to_notice(breakage, 0..seeds) else {
+    let search = || {
+        let (seed, why) = family.first_to_notice(breakage, 0..seeds)?;
+        println!("seed to record: {family:?} {breakage:?} {seed}");
+        Some((seed, why))
+    };
+    let recorded = breakage.recorded_seed(family);
+    let noticed = recorded.and_then(|seed| family.first_to_notice(breakage, seed..seed + 1));
+    let Some((seed, why)) = noticed.or_else(search) else {
         panic!("{breakage:?} was not noticed in {seeds} seeds");
     };
     let why = why.lines().next().unwrap_or_default();
@@ -150,58 +200,58 @@ fn is_noticed(family: Family, breakage: Breakage, seeds: u64) -> u64 {
     seed
 }
 
-/// The first breakage of a list, or all of them if that is wanted. Some are noticed only after hundreds of seeds.
-fn wanted<T>(breakages: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
-    let wants_all = std::env::var_os("QUORATE_SIM_ALL_BREAKAGES").is_some();
-    breakages
-        .into_iter()
-        .take(if wants_all { usize::MAX } else { 1 })
-}
-
 fn are_noticed(family: Family, breakages: impl IntoIterator<Item = Breakage>) {
-    for breakage in wanted(breakages) {
+    for breakage in breakages {
         is_noticed(family, breakage, BREAKAGE_SEEDS_MAX);
     }
 }
 
 #[test]
+#[ignore = "slow: many breakages"]
 fn breakages_of_requests_are_noticed() {
     are_noticed(Family::Levels, Breakage::OF_REQUESTS);
 }
 
 #[test]
+#[ignore = "slow: many breakages"]
 fn breakages_of_ring_changes_are_noticed() {
     are_noticed(Family::Levels, Breakage::OF_RING);
 }
 
 #[test]
+#[ignore = "slow: many breakages"]
 fn breakages_of_repair_are_noticed() {
     are_noticed(Family::Zombies, Breakage::OF_REPAIR);
 }
 
 #[test]
+#[ignore = "slow: many breakages"]
 fn breakages_of_updates_are_noticed() {
     are_noticed(Family::Updates, Breakage::OF_UPDATES);
 }
 
 #[test]
+#[ignore = "slow: many breakages"]
 fn breakages_of_transactions_are_noticed() {
     are_noticed(Family::Transfers, Breakage::OF_TRANSACTIONS);
 }
 
 #[test]
+#[ignore = "slow: many breakages"]
 fn breakages_of_evictions_are_noticed() {
     are_noticed(Family::Evictions, Breakage::OF_EVICTIONS);
 }
 
 #[test]
+#[ignore = "slow: many breakages"]
 fn breakages_of_the_mix_are_noticed() {
     are_noticed(Family::Mixed, Breakage::OF_MIX);
 }
 
 #[test]
+#[ignore = "slow: many breakages"]
 fn breakages_of_the_order_are_noticed() {
-    for breakage in wanted(Breakage::OF_ORDER) {
+    for breakage in Breakage::OF_ORDER {
         let seed = is_noticed(Family::Races, breakage, BREAKAGE_SEEDS_MAX);
         let failure = Family::Races.first_to_fail_control(breakage, seed..seed + 1);
         assert_eq!(failure, None, "it fails without {breakage:?} too");
@@ -209,33 +259,34 @@ fn breakages_of_the_order_are_noticed() {
 }
 
 #[test]
+#[ignore = "slow: many breakages"]
 fn breakages_with_a_scenario_are_noticed() {
-    for (breakage, family) in wanted(Breakage::WITH_SCENARIO) {
+    for (breakage, family) in Breakage::WITH_SCENARIO {
         is_noticed(family, breakage, SCENARIO_SEEDS_MAX);
     }
 }
 
 #[test]
+#[ignore = "slow: many seeds"]
 fn scenarios_pass_without_their_breakages() {
-    let seeds = variable("QUORATE_SIM_CONTROL_SEEDS").unwrap_or(CONTROL_SEEDS);
-    let first = variable("QUORATE_SIM_FIRST").unwrap_or(0);
-    for (breakage, family) in wanted(Breakage::WITH_SCENARIO) {
-        if let Some((seed, why)) = family.first_to_fail_control(breakage, first..first + seeds) {
+    let seeds = series(CONTROL_SEEDS);
+    for (breakage, family) in Breakage::WITH_SCENARIO {
+        if let Some((seed, why)) = family.first_to_fail_control(breakage, seeds.clone()) {
             panic!("seed {seed} of {family:?} with QUORATE_SIM_CONTROL={breakage:?}: {why}");
         }
     }
 }
 
 #[test]
+#[ignore = "slow: many seeds"]
 fn nothing_that_was_deleted_ever_returns() {
-    let seeds = variable("QUORATE_SIM_ZOMBIE_SEEDS").unwrap_or(ZOMBIE_SEEDS);
-    let first = variable("QUORATE_SIM_FIRST").unwrap_or(0);
+    let seeds = series(ZOMBIE_SEEDS);
     let run = |seed| zombies::run(seed, None);
     let mut total = zombies::Tally::default();
-    for tally in Family::Zombies.run_all(first..first + seeds, run) {
+    for tally in Family::Zombies.run_all(seeds.clone(), run) {
         total.add(tally);
     }
-    println!("{seeds} seeds: {total:?}");
+    println!("seeds {seeds:?}: {total:?}");
     assert!(
         total.fixed > 0 && total.purged > 0 && total.evicted > 0,
         "{total:?}"
@@ -243,15 +294,15 @@ fn nothing_that_was_deleted_ever_returns() {
 }
 
 #[test]
+#[ignore = "slow: many seeds"]
 fn updates_are_atomic_whatever_happens() {
-    let seeds = variable("QUORATE_SIM_UPDATE_SEEDS").unwrap_or(UPDATE_SEEDS);
-    let first = variable("QUORATE_SIM_FIRST").unwrap_or(0);
+    let seeds = series(UPDATE_SEEDS);
     let run = |seed| updates::run(seed, Variant::Usual);
     let mut total = updates::Tally::default();
-    for tally in Family::Updates.run_all(first..first + seeds, run) {
+    for tally in Family::Updates.run_all(seeds.clone(), run) {
         total.add(tally);
     }
-    println!("{seeds} seeds: {total:?}");
+    println!("seeds {seeds:?}: {total:?}");
     for fault in Fault::ALL {
         assert!(
             total.faults.contains_key(&fault),
@@ -264,30 +315,30 @@ fn updates_are_atomic_whatever_happens() {
 }
 
 #[test]
+#[ignore = "slow: many seeds"]
 fn transactions_on_several_keys_are_whole_or_not_there() {
-    let seeds = variable("QUORATE_SIM_TRANSFER_SEEDS").unwrap_or(TRANSFER_SEEDS);
-    let first = variable("QUORATE_SIM_FIRST").unwrap_or(0);
+    let seeds = series(TRANSFER_SEEDS);
     let run = |seed| transfers::run(seed, None);
     let mut total = transfers::Tally::default();
-    for tally in Family::Transfers.run_all(first..first + seeds, run) {
+    for tally in Family::Transfers.run_all(seeds.clone(), run) {
         total.add(tally);
     }
-    println!("{seeds} seeds: {total:?}");
+    println!("seeds {seeds:?}: {total:?}");
     let all = total.transfers + total.single + total.uncertain + total.failed;
     assert!(total.transfers > all / 4 && total.audits > 0, "{total:?}");
 }
 
 #[test]
+#[ignore = "slow: many seeds"]
 fn levels_updates_expiry_and_flushes_mix() {
-    let seeds = variable("QUORATE_SIM_MIXED_SEEDS").unwrap_or(MIXED_SEEDS);
-    let first = variable("QUORATE_SIM_FIRST").unwrap_or(0);
+    let seeds = series(MIXED_SEEDS);
     let run = |seed| mixed::run(seed, Variant::Usual);
     let mut total = mixed::Tally::default();
-    for tally in Family::Mixed.run_all(first..first + seeds, run) {
+    for tally in Family::Mixed.run_all(seeds.clone(), run) {
         total.add(tally);
     }
     let hours = total.virtual_time.as_secs_f64() / 3_600.0;
-    println!("{seeds} mixed seeds, {hours:.1} cluster-hours: {total:?}");
+    println!("mixed seeds {seeds:?}, {hours:.1} cluster-hours: {total:?}");
     for work in mixed::Work::ALL {
         assert!(
             total.answered.contains_key(&work),
@@ -301,15 +352,15 @@ fn levels_updates_expiry_and_flushes_mix() {
 }
 
 #[test]
+#[ignore = "slow: many seeds"]
 fn full_nodes_never_return_an_older_value() {
-    let seeds = variable("QUORATE_SIM_EVICTION_SEEDS").unwrap_or(EVICTION_SEEDS);
-    let first = variable("QUORATE_SIM_FIRST").unwrap_or(0);
+    let seeds = series(EVICTION_SEEDS);
     let run = |seed| evictions::run(seed, Variant::Usual);
     let mut total = evictions::Tally::default();
-    for tally in Family::Evictions.run_all(first..first + seeds, run) {
+    for tally in Family::Evictions.run_all(seeds.clone(), run) {
         total.add(tally);
     }
-    println!("{seeds} seeds: {total:?}");
+    println!("seeds {seeds:?}: {total:?}");
     assert!(
         total.hits > 0 && total.misses > 0 && total.reset > 0,
         "{total:?}"
@@ -319,40 +370,42 @@ fn full_nodes_never_return_an_older_value() {
 }
 
 #[test]
+#[ignore = "slow: many seeds"]
 fn merging_loses_no_write_and_brings_none_back() {
-    let seeds = variable("QUORATE_SIM_MERGING_SEEDS").unwrap_or(MERGING_SEEDS);
-    let first = variable("QUORATE_SIM_FIRST").unwrap_or(0);
-    let tallies = Family::Merging.run_all(first..first + seeds, |seed| merging::run(seed, None));
+    let seeds = series(MERGING_SEEDS);
+    let tallies = Family::Merging.run_all(seeds.clone(), |seed| merging::run(seed, None));
     let sum = |of: fn(&merging::Tally) -> u64| tallies.iter().map(of).sum::<u64>();
     let (operations, failed) = (sum(|of| of.operations), sum(|of| of.failed));
     let (checked, evicted) = (sum(|of| of.checked_reads), sum(|of| of.evicted));
     println!(
-        "{seeds} seeds: {operations} operations, {failed} failed, {checked} reads checked, {evicted} evicted"
+        "seeds {seeds:?}: {operations} operations, {failed} failed, {checked} reads checked, {evicted} evicted"
     );
     assert!(failed < operations / 4 && checked > operations / 8 && evicted > 0);
 }
 
 #[test]
+#[ignore = "slow: many breakages"]
 fn breakages_of_merging_are_noticed() {
     are_noticed(Family::Merging, Breakage::OF_MERGING);
 }
 
 #[test]
+#[ignore = "slow: many seeds"]
 fn a_record_altered_in_memory_is_found_and_healed() {
     for seed in 0..20 {
         zombies::damage(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
     }
 }
 
-// With these values the whole test binary takes about a minute on two cores. CI runs more: tests/README.md.
-const SEEDS: u64 = 60;
-const ZOMBIE_SEEDS: u64 = 20;
+// The length of each series at scale 1.
+const SEEDS: u64 = 100;
+const ZOMBIE_SEEDS: u64 = 50;
 const UPDATE_SEEDS: u64 = 10;
 const MIXED_SEEDS: u64 = 10;
 const TRANSFER_SEEDS: u64 = 10;
 const MERGING_SEEDS: u64 = 10;
-const EVICTION_SEEDS: u64 = 10;
-const CONTROL_SEEDS: u64 = 4;
+const EVICTION_SEEDS: u64 = 25;
+const CONTROL_SEEDS: u64 = 1;
 const SEEDS_FOR_ALL_CHANGES: u64 = 300;
 const BREAKAGE_SEEDS_MAX: u64 = 1_000;
 /// At least one seed in ten detects a breakage in its scenario. If none of these does, the scenario must be changed.

@@ -188,6 +188,7 @@ async fn staleness(reader: &Client, writer: &Client, key: &str, value: String) -
 }
 
 #[test]
+#[ignore = "slow without optimisation"]
 fn a_near_cache_is_stale_for_100_ms_and_if_it_is_cut_off_for_2_s() {
     run_seed(0, async {
         let cluster = start(0, 5, plain_plan()).await;
@@ -291,8 +292,9 @@ async fn count(client: Client, key: &str, all: Arc<Mutex<Increments>>, until: In
 }
 
 #[test]
+#[ignore = "slow: many seeds"]
 fn increments_of_clients_are_exact_under_all_faults_and_ring_changes() {
-    for seed in 0..crate::variable("QUORATE_SIM_NATIVE_SEEDS").unwrap_or(10) {
+    for seed in crate::seeds::series(4) {
         println!("seed {seed}");
         run_seed(seed, async move {
             // In every second run other keys are evicted all the time.

@@ -59,6 +59,7 @@ fn a_leave_is_rolled_back_when_a_member_dies_and_goes_on_when_it_is_back() {
 
 /// Regression test: the join never ended, and the removal waited for it.
 #[test]
+#[ignore = "slow without optimisation"]
 fn a_join_that_needs_a_dead_member_waits_for_its_removal() {
     for (nodes, n, r, w) in [(3, 3, 2, 3), (4, 3, 3, 2), (4, 3, 1, 3), (4, 2, 2, 2)] {
         run_seed(0, async move {
@@ -129,6 +130,7 @@ fn two_values_of_one_epoch_are_reported_and_can_be_mended() {
 }
 
 #[test]
+#[ignore = "slow without optimisation"]
 fn a_removal_gets_past_a_change_that_needs_the_dead_member() {
     for (r, is_aborted) in [(1, false), (2, false), (2, true)] {
         run_seed(0, async move {
@@ -155,6 +157,7 @@ fn a_removal_gets_past_a_change_that_needs_the_dead_member() {
 
 /// Regression test: they were gone when the node was stopped.
 #[test]
+#[ignore = "slow without optimisation"]
 fn a_node_that_leaves_passes_on_its_hints_for_a_home_that_is_down() {
     run_seed(0, async {
         let mut cluster = ring_of(5, majority()).await;
@@ -197,6 +200,7 @@ fn a_node_that_leaves_passes_on_its_hints_for_a_home_that_is_down() {
 
 /// Regression test: a hint went back and forth between a home that was down and the others, and the change never ended.
 #[test]
+#[ignore = "slow without optimisation"]
 fn a_leave_ends_although_a_next_home_or_a_removed_one_is_down() {
     for is_removed in [false, true] {
         run_seed(0, async move {

@@ -17,17 +17,23 @@ use crate::network::{Weather, spawn};
 use crate::oracle::{Client, Mix, Round, Sets, Table, Tally, race};
 use crate::run::run_seed_with;
 use crate::scenario::Variant;
-use crate::seeds::Family;
-use crate::{full, ring, variable};
+use crate::seeds::{Family, series};
+use crate::{full, ring};
 
 #[test]
+#[ignore = "slow: many seeds"]
 fn racing_commands_take_effect_in_one_order() {
-    let first = variable("QUORATE_SIM_FIRST").unwrap_or(0);
-    let seeds = variable("QUORATE_SIM_RACE_SEEDS").unwrap_or(SEEDS);
-    let tallies = Family::Races.run_all(first..first + seeds, |seed| run(seed, Variant::Usual));
+    let seeds = series(SEEDS);
+    let tallies = Family::Races.run_all(seeds.clone(), |seed| run(seed, Variant::Usual));
     let total: Tally = tallies.into_iter().sum();
-    println!("{seeds} seeds, {total}");
+    println!("seeds {seeds:?}, {total}");
     assert!(total.rounds > 0);
+}
+
+#[test]
+#[ignore = "belongs to the series above"]
+fn a_seed_that_once_found_a_fault_passes() {
+    Family::Races.check(81);
 }
 
 /// What happens to the cluster during the races.

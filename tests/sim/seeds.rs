@@ -15,6 +15,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use crate::breakage::Breakage;
 use crate::cluster::Membership;
 use crate::run::{self, NOT_CAUGHT_UP, Setting};
+use crate::scale::scaled;
 use crate::scenario::Variant;
 use crate::{evictions, merging, mixed, races, ring, stalls, transfers, updates, zombies};
 
@@ -83,6 +84,13 @@ impl Family {
         };
         on_all_processors(run_next);
         results.into_inner().unwrap()
+    }
+
+    /// Runs one seed, which must pass.
+    pub(crate) fn check(self, seed: u64) {
+        if let Some(why) = self.violation(seed, Variant::Usual) {
+            panic!("seed {seed}: {why}\n{}", self.replay(seed));
+        }
     }
 
     fn run<T: DeserializeOwned>(
@@ -196,6 +204,12 @@ impl Family {
              -- --nocapture"
         )
     }
+}
+
+/// The seeds of a test that runs `count` of them at scale 1.
+pub(crate) fn series(count: u64) -> Range<u64> {
+    let first = crate::variable("QUORATE_SIM_FIRST").unwrap_or(0);
+    first..first + scaled(count)
 }
 
 /// The first seed for which `run` returns something, and what it returned. Seeds run on all processors.

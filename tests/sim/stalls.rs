@@ -19,8 +19,7 @@ use crate::gossip::Contacts;
 use crate::merging::plain_plan;
 use crate::network::{Network, Weather, spawn};
 use crate::run::run_seed;
-use crate::seeds::Family;
-use crate::variable;
+use crate::seeds::{Family, series};
 
 #[derive(Debug, Clone, Copy)]
 enum Event {
@@ -38,10 +37,9 @@ enum Event {
 type Latencies = Arc<Mutex<Vec<Duration>>>;
 
 #[test]
+#[ignore = "slow: many seeds"]
 fn no_change_of_the_ring_fails_or_stalls_a_request() {
-    let first = variable("QUORATE_SIM_FIRST").unwrap_or(0);
-    let seeds = variable("QUORATE_SIM_STALL_SEEDS").unwrap_or(4);
-    let mut lines = Family::Stalls.run_all(first..first + seeds, run).concat();
+    let mut lines = Family::Stalls.run_all(series(2), run).concat();
     lines.sort_unstable();
     println!("{}", lines.join("\n"));
 }

@@ -76,6 +76,7 @@ async fn shop(seed: u64, key: &'static str) -> (usize, usize) {
 }
 
 #[test]
+#[ignore = "slow without optimisation"]
 fn a_cart_with_siblings_loses_no_item_and_one_without_does() {
     for seed in 0..5 {
         let (added, lost) = run_seed(seed, shop(seed, WITH_SIBLINGS));
