@@ -24,7 +24,9 @@ fn main() {
         .filter(|(of, _)| *of == run)
         .map(|(_, what)| what)
         .collect();
-    println!("\nCI runs more seeds, deliberate errors and kills than this: see tests/README.md.");
+    println!(
+        "\n`.ci/run` also runs the slow tests, which are ignored by default: see tests/README.md."
+    );
     if skipped.is_empty() {
         println!("skipped: nothing");
     } else {

@@ -88,6 +88,7 @@ fn seems_down(ring: &Ring, down: usize, to: usize) {
 ///
 /// This holds for equal round trips of up to 14 ms. With 16 ms, or if they vary, an update can still take ten of them or more.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow without optimisation"]
 async fn two_homes_that_both_propose_take_turns() {
     for delay in (1..=7).map(Duration::from_millis) {
         let (ring, [first, second, _]) = ring_with_delay(delay);

@@ -90,6 +90,7 @@ async fn a_key_that_is_written_continuously_can_be_read() {
 
 /// Regression test: a read chased the newest result from home to home, and then waited for its turn among the updates.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow without optimisation"]
 async fn a_linearizable_read_of_a_key_that_is_updated_continuously_takes_few_round_trips() {
     let (delay, jitter) = (Duration::from_millis(1), Duration::from_millis(6));
     let round_trip = 2 * delay + jitter;

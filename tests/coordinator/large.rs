@@ -20,6 +20,7 @@ fn slow_ring() -> Ring {
 
 /// Regression test: the time budget of an update did not depend on the size of the value.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow without optimisation"]
 async fn an_update_of_a_large_value_has_enough_time_through_any_node() {
     const LONG: usize = 12 << 20;
     let ring = slow_ring();

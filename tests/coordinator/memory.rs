@@ -142,6 +142,7 @@ async fn a_key_that_only_one_home_had_memory_for_can_be_read() {
 
 /// It takes time to evict nine tenths of all records. Meanwhile writes are slower, but none is refused.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow without optimisation"]
 async fn writes_go_on_while_a_lowered_limit_is_exceeded() {
     let ring = Ring::new(3, 2, 2);
     let set = |key: usize| {

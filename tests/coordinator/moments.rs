@@ -62,6 +62,7 @@ async fn a_request_fails_at_once_after_seconds_without_connections() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow without optimisation"]
 async fn a_page_of_keys_is_limited_by_the_keys_scanned_not_by_the_keys_found() {
     let ring = Ring::new(3, 2, 2);
     let key = |i: usize| Bytes::from(format!("{i}:{}", "k".repeat(30_000)));

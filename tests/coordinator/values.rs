@@ -218,6 +218,7 @@ fn a_copy_with_other_content_does_not_stand_in_for_an_omitted_value() {
 }
 
 #[test]
+#[ignore = "slow without optimisation"]
 fn commands_and_transactions_cost_what_they_touch() {
     let list = many("RPUSH k", 10_000, "an-element-of-the-list-#");
     let ranking = many("ZADD k", 10_000, "# a-member-of-the-set-#");
@@ -305,6 +306,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(32))]
 
     #[test]
+    #[ignore = "slow without optimisation"]
     fn fields_expire_as_in_a_map(steps in prop::collection::vec((0..5_u8, 0..600_usize, 0..40_u64, any::<bool>()), 1..60)) {
         let mut key = Key::with(&[&many("HSET k", 520, "field-# 0"), &many("HPEXPIRE k 30 FIELDS 300", 300, "field-#")]);
         let mut ends = [[30].repeat(300), [u64::MAX].repeat(220), [0].repeat(80)].concat();

@@ -94,6 +94,7 @@ async fn a_read_that_has_a_value_accepted_again_aborts_no_watch() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow without optimisation"]
 async fn transactions_and_reads_beside_them_send_no_large_collection() {
     let list = many("RPUSH key", 8_000, "an-element-of-the-list-#");
     let ranking = many("ZADD key", 8_000, "# a-member-of-the-set-#");

@@ -28,6 +28,7 @@ mod tests {
     use super::{attack, watch};
 
     #[test]
+    #[ignore = "slow, and needs an optimised build"]
     fn hostile_clients_stop_no_node_and_no_canary_notices_them() {
         // The attackers run in a second process of this program.
         match std::env::var(attack::VARIABLE) {

@@ -376,7 +376,7 @@ impl Watch {
         _ = writeln!(text, "classes at work: {}", classes.join(","));
         _ = writeln!(
             text,
-            "again: QUORATE_HOSTILE_SEED={seed} QUORATE_HOSTILE_ONLY={} cargo test --test hostile",
+            "again: QUORATE_HOSTILE_SEED={seed} QUORATE_HOSTILE_ONLY={} .ci/run hostile",
             classes.join(",")
         );
         text
@@ -404,7 +404,7 @@ impl Attackers {
         let mut child = Command::new("nice")
             .args(["-n", "10"])
             .arg(std::env::current_exe().unwrap())
-            .args(["--nocapture", "--exact"])
+            .args(["--ignored", "--nocapture", "--exact"])
             .arg("tests::hostile_clients_stop_no_node_and_no_canary_notices_them")
             .env(attack::VARIABLE, serde_json::to_string(&orders).unwrap())
             .stdin(Stdio::piped())

@@ -8,23 +8,27 @@ use crate::common::{Cluster, LOAD_TIMEOUT, SCRIPT_TIMEOUT, skipped};
 use crate::replies::Redis;
 
 #[test]
+#[ignore = "slow: real processes"]
 fn the_cache_store_of_rails_and_rack_attack_run_unchanged() {
     let probe = "%w[activesupport rack-attack redis].each { |name| gem name }";
     run(["ruby", "-e", probe], "rails.rb", &[]);
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn sessions_and_scans_of_phpredis_run_unchanged() {
     run(["php", "-r", "new Redis();"], "phpredis.php", &[]);
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn the_tag_adapter_of_symfony_runs_unchanged() {
     let probe = "new Redis(); require 'Symfony/Component/Cache/autoload.php';";
     run(["php", "-r", probe], "symfony.php", &["eviction=volatile"]);
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn django_cacheops_runs_unchanged() {
     let python = concat!(
         env!("CARGO_MANIFEST_DIR"),

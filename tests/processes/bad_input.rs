@@ -91,6 +91,7 @@ fn protocol_errors_are_reported_and_do_not_affect_other_clients() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn exceeded_limits_are_reported_and_the_connection_stays_open() {
     let cluster = Cluster::start(3, &["max_value_bytes=1MiB", LONG_TIMEOUT]);
     let mut connection = cluster.connect(1);
@@ -115,6 +116,7 @@ fn exceeded_limits_are_reported_and_the_connection_stays_open() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_client_that_does_not_finish_its_command_is_disconnected() {
     let cluster = Cluster::start(1, &["unfinished_timeout=200ms"]);
     let mut stream = TcpStream::connect(&cluster.nodes[0].resp).unwrap();
@@ -125,6 +127,7 @@ fn a_client_that_does_not_finish_its_command_is_disconnected() {
 
 /// Limits for clients that have not logged in, and the characters that names may contain.
 #[test]
+#[ignore = "slow: real processes"]
 fn clients_that_have_not_logged_in_have_strict_limits() {
     let dir = tempfile::tempdir().unwrap();
     let password = dir.path().join("password");
@@ -191,6 +194,7 @@ fn clients_that_have_not_logged_in_have_strict_limits() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_connection_above_the_limit_gets_an_error() {
     let cluster = Cluster::start(1, &["connections_max=50"]);
     let addr = &cluster.nodes[0].resp;
@@ -251,6 +255,7 @@ fn set(pairs: &[(&str, &str)]) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_node_that_cannot_start_reports_why() {
     let dir = tempfile::tempdir().unwrap();
     certificates(dir.path(), "blue", &["a"]);
@@ -300,6 +305,7 @@ fn a_node_that_cannot_start_reports_why() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_data_directory_of_another_cluster_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let (blue, green) = (dir.path().join("blue"), dir.path().join("green"));
@@ -328,6 +334,7 @@ fn a_data_directory_of_another_cluster_is_refused() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn nodes_of_another_authority_do_not_enter_the_ring() {
     let cluster = Cluster::start(1, &[]);
     let quic = cluster.ring_status(0)["nodes"][0]["quic"]
@@ -377,6 +384,7 @@ fn http_get(addr: &str, path: &str) -> String {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn monitoring_sees_health_readiness_and_metrics() {
     let cluster = Cluster::start(1, &[]);
     let () = cluster.connect(0).set("k", "v").unwrap();

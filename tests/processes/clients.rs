@@ -38,6 +38,7 @@ fn host_and_port(cluster: &Cluster) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn python_frameworks_run_unchanged() {
     let Some(python) = python() else {
         return skipped(
@@ -54,11 +55,13 @@ fn python_frameworks_run_unchanged() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn node_frameworks_run_unchanged() {
     run_node("frameworks.mjs", "rate-limit-redis", "12 of Node");
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn cache_handlers_of_next_js_run_unchanged() {
     run_node("next/handlers.mjs", "@neshca/cache-handler", "2 of Next.js");
 }

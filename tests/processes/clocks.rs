@@ -12,6 +12,7 @@ use crate::common::{
 /// Regression test: such a node treated live keys as expired. After its clock was corrected, its writes failed until
 /// the true time had reached the wrong one.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_node_works_at_once_after_its_clock_was_corrected() {
     let Some(library) = faketime_library() else {
         return skipped(

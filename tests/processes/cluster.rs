@@ -105,6 +105,7 @@ fn killing_a_node_fails_no_request_and_it_comes_back() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn without_enough_replicas_writes_fail_with_the_reason_and_reads_go_on() {
     let cluster = Cluster::start(3, &["w=3", "request_timeout=2s"]);
     let mut connection = cluster.connect(0);
@@ -127,6 +128,7 @@ fn without_enough_replicas_writes_fail_with_the_reason_and_reads_go_on() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn any_node_serves_keys_of_which_it_is_not_a_home() {
     let cluster = Cluster::start(5, &[]);
     let mut connections: Vec<_> = (0..4).map(|node| cluster.connect(node)).collect();
@@ -148,6 +150,7 @@ fn any_node_serves_keys_of_which_it_is_not_a_home() {
 
 /// A single node hashes the keys of a pipeline ahead of time, once it holds some megabytes.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_pipeline_that_changes_its_database_finds_its_own_keys() {
     let cluster = Cluster::start(1, &[]);
     let mut connection = cluster.connect(0);
@@ -172,6 +175,7 @@ fn a_pipeline_that_changes_its_database_finds_its_own_keys() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn pipelines_and_transactions_keep_the_order_of_each_key() {
     for nodes in [1, 3] {
         let cluster = Cluster::start(nodes, &[]);
@@ -215,6 +219,7 @@ fn pipelines_and_transactions_keep_the_order_of_each_key() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn expiry_is_the_same_for_all_nodes() {
     let cluster = Cluster::start(3, &[]);
     let (mut a, mut b) = (cluster.connect(0), cluster.connect(1));
@@ -244,6 +249,7 @@ fn expiry_is_the_same_for_all_nodes() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn dev_stops_its_nodes_and_exits_successfully() {
     let mut cluster = Cluster::start(3, &[]);
     let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.resp.clone()).collect();
@@ -257,6 +263,7 @@ fn dev_stops_its_nodes_and_exits_successfully() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn the_admin_commands_read_and_write_keys() {
     let cluster = Cluster::start(3, &[]);
     let socket = |node: usize| cluster.nodes[node].socket.to_str().unwrap();

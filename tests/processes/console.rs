@@ -19,6 +19,7 @@ fn await_state(cluster: &Cluster, state: &str) {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn the_status_shows_why_a_node_is_unreachable() {
     let mut cluster = Cluster::start(3, &[]);
     eventually("all is settled", PATIENCE, || cluster.settled());
@@ -60,6 +61,7 @@ fn the_status_shows_why_a_node_is_unreachable() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn watching_the_status_continues_when_the_node_dies() {
     let mut cluster = Cluster::start(1, &[]);
     let dir = tempfile::tempdir().unwrap();
@@ -105,6 +107,7 @@ fn on_terminal(command: &str) -> Option<String> {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn tables_fit_the_terminal_unless_they_are_wide() {
     let cluster = Cluster::start(2, &[]);
     eventually("all is settled", PATIENCE, || cluster.settled());
@@ -134,6 +137,7 @@ fn tables_fit_the_terminal_unless_they_are_wide() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn keys_are_printed_as_they_were_stored() {
     let cluster = Cluster::start(1, &[]);
     let mut connection = cluster.connect(0);
@@ -170,6 +174,7 @@ fn keys_are_printed_as_they_were_stored() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn hint_commands_work_like_repair_commands() {
     let cluster = Cluster::start(2, &[]);
     eventually("all is settled", PATIENCE, || cluster.settled());
@@ -212,6 +217,7 @@ fn run_repair(cluster: &Cluster) -> Child {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_repair_reports_why_it_failed_and_can_be_stopped() {
     let cluster = Cluster::start(3, &["partitions=256"]);
     eventually("all is settled", PATIENCE, || cluster.settled());

@@ -111,6 +111,7 @@ fn nodes_are_added_to_a_running_cluster() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_second_dev_cluster_in_the_same_directory_is_refused() {
     let dev = Dev::start();
     let resp = dev.node(0)["resp"].as_str().unwrap().to_owned();
@@ -142,6 +143,7 @@ fn a_second_dev_cluster_in_the_same_directory_is_refused() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn nodes_that_are_still_running_after_dev_was_killed_are_reported() {
     let mut dev = Dev::start();
     let pids = [dev.pid(0), dev.pid(1)];
@@ -159,6 +161,7 @@ fn nodes_that_are_still_running_after_dev_was_killed_are_reported() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_node_that_ends_is_reported_with_the_command_that_starts_it() {
     let dev = Dev::start();
     let pid = dev.pid(1);
@@ -192,6 +195,7 @@ fn a_node_that_ends_is_reported_with_the_command_that_starts_it() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn wrong_settings_leave_nothing_behind() {
     let dir = tempfile::tempdir().unwrap();
     let refused = Dev::command(dir.path(), free_ports(2), &["--set", "foo=1"])
@@ -204,6 +208,7 @@ fn wrong_settings_leave_nothing_behind() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_directory_with_something_else_in_it_is_left_alone() {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("letter"), "dear").unwrap();
@@ -216,6 +221,7 @@ fn a_directory_with_something_else_in_it_is_left_alone() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn commands_find_the_socket() {
     let mut dev = Dev::start();
     let found = |output: &Output| {
@@ -270,6 +276,7 @@ fn run_with(config: &Path, more: &[&str]) -> (Option<i32>, String) {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn startup_errors_are_reported_once_and_have_different_exit_codes() {
     let cluster = Cluster::start(1, &[]);
     let config = &cluster.nodes[0].config;
@@ -295,6 +302,7 @@ fn startup_errors_are_reported_once_and_have_different_exit_codes() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn config_check_checks_files_and_directories() {
     let cluster = Cluster::start(1, &[]);
     let config = cluster.nodes[0].config.to_str().unwrap().to_owned();
@@ -343,6 +351,7 @@ fn config_check_checks_files_and_directories() {
 
 /// docs/certificates.md describes what a certificate must contain.
 #[test]
+#[ignore = "slow: real processes"]
 fn certificates_of_other_tools_are_taken() {
     let dir = tempfile::tempdir().unwrap();
     let script = r#"set -e

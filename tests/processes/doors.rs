@@ -9,6 +9,7 @@ use redis::Commands;
 use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, QUORATE, eventually, quorate, signal};
 
 #[test]
+#[ignore = "slow: real processes"]
 fn http_on_the_redis_port_runs_nothing() {
     let cluster = Cluster::start(1, &[]);
     for head in [
@@ -50,6 +51,7 @@ fn hints_of_the_longest_keys_are_stored_like_others() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn keys_and_settings_cannot_forge_lines_or_colours() {
     const FORGED: &str = "x\nFAKE\x1b[31m";
     let cluster = Cluster::start(3, &["slowlog_keys=true"]);
@@ -79,6 +81,7 @@ fn keys_and_settings_cannot_forge_lines_or_colours() {
 
 /// The inputs are endless, so a reader without a limit runs into the cap on its memory or processor time.
 #[test]
+#[ignore = "slow: real processes"]
 fn each_reader_stops_at_its_limit_and_names_it() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];

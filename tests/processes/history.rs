@@ -239,11 +239,13 @@ fn holds_under_faults(level: &str, check: Check) {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn linearizable_holds_while_real_nodes_are_killed_stopped_and_have_wrong_clocks() {
     holds_under_faults("linearizable", check_linearizable);
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn quorum_holds_while_real_nodes_are_killed_stopped_and_have_wrong_clocks() {
     holds_under_faults("quorum", check_regular);
 }

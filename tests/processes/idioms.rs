@@ -11,6 +11,7 @@ use redis::{Connection, FromRedisValue, RedisResult, Value};
 use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, SCRIPT_TIMEOUT, signal, suspend};
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_lock_that_is_released_with_del_has_one_holder() {
     let cluster = start();
     let holders = AtomicU64::new(0);
@@ -40,6 +41,7 @@ fn a_lock_that_is_released_with_del_has_one_holder() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn the_last_set_of_a_pipeline_stays() {
     let cluster = start();
     let rounds = in_rounds(connections(&cluster, 3), ROUNDS, |client, _, connection| {
@@ -57,6 +59,7 @@ fn the_last_set_of_a_pipeline_stays() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_rate_limiter_counts_every_request_and_keeps_its_ttl() {
     let cluster = start();
     let rounds = in_rounds(
@@ -85,6 +88,7 @@ fn a_rate_limiter_counts_every_request_and_keeps_its_ttl() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn exactly_one_del_claims_a_token() {
     let cluster = start();
     fill(&cluster, "SET k# 1");
@@ -98,6 +102,7 @@ fn exactly_one_del_claims_a_token() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn increments_beside_a_reset_are_before_it_or_after_it() {
     let cluster = start();
     fill(&cluster, "SET k# 10");
@@ -126,6 +131,7 @@ fn increments_beside_a_reset_are_before_it_or_after_it() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_pop_and_a_del_do_not_both_get_the_last_element() {
     let cluster = start();
     fill(&cluster, "RPUSH k# 1");
@@ -143,6 +149,7 @@ fn a_pop_and_a_del_do_not_both_get_the_last_element() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_missing_key_that_a_transaction_uses_is_not_counted_by_del() {
     let cluster = start();
     let rounds = in_rounds(connections(&cluster, 2), ROUNDS, |client, _, connection| {
@@ -157,12 +164,14 @@ fn a_missing_key_that_a_transaction_uses_is_not_counted_by_del() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn scripts_release_their_locks_when_another_node_is_killed() {
     let cluster = start();
     release_locks_by_script(&cluster, || cluster.kill(2));
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn scripts_release_their_locks_when_another_node_is_paused() {
     let cluster = start();
     release_locks_by_script(&cluster, || suspend(cluster.nodes[2].pid));
@@ -195,6 +204,7 @@ fn release_locks_by_script(cluster: &Cluster, fault: impl Fn()) {
 
 /// A slow machine can only make a key seem to live longer.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_busy_counter_does_not_make_other_keys_expire_early() {
     let cluster = start();
     let are_over: [AtomicBool; 30] = Default::default();

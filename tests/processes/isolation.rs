@@ -70,6 +70,7 @@ fn assert_all_equal(values: &[Option<usize>]) {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn exec_is_aborted_only_by_a_commit() {
     let cluster = settled(3, &[LOAD_TIMEOUT]);
     let transfer = |_, client: &mut Connection| {
@@ -106,6 +107,7 @@ fn exec_is_aborted_only_by_a_commit() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn transactions_on_one_key_commit_in_groups_and_none_fails() {
     let cluster = settled(5, &[LOAD_TIMEOUT]);
     let count = |number, client: &mut Connection| {
@@ -127,6 +129,7 @@ fn transactions_on_one_key_commit_in_groups_and_none_fails() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn overlapping_writes_of_many_keys_neither_mix_nor_deadlock() {
     let cluster = settled(3, &[LOAD_TIMEOUT, "keyspace_levels=[\"l:=linearizable\"]"]);
     let (keys, linearizable) = (names("k", 40), names("l", 8));
@@ -145,6 +148,7 @@ fn overlapping_writes_of_many_keys_neither_mix_nor_deadlock() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn any_number_of_commands_on_one_key_is_atomic() {
     let cluster = settled(3, &[LOAD_TIMEOUT]);
     let mut refill = multi();
@@ -167,6 +171,7 @@ fn any_number_of_commands_on_one_key_is_atomic() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn ten_thousand_keys_change_together_while_others_use_them() {
     let cluster = settled(3, &[LOAD_TIMEOUT]);
     let keys = names("k", 10_000);
@@ -189,6 +194,7 @@ fn ten_thousand_keys_change_together_while_others_use_them() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_transaction_beyond_the_limits_runs_to_its_end_without_its_client() {
     let cluster = settled(3, &[LOAD_TIMEOUT, "max_value_bytes=1MiB"]);
     let mut client = cluster.connect(1);
@@ -219,6 +225,7 @@ fn a_transaction_beyond_the_limits_runs_to_its_end_without_its_client() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn blind_writes_do_not_read_the_old_values() {
     // Together they are larger than a transaction may read.
     let cluster = settled(
@@ -243,6 +250,7 @@ fn blind_writes_do_not_read_the_old_values() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn scripts_find_thousands_of_undeclared_keys_in_few_runs() {
     // With five nodes, the one that runs the script has no copy of many keys.
     let cluster = settled(5, &["request_timeout=6s", "script_timeout=1s"]);
@@ -281,6 +289,7 @@ fn scripts_find_thousands_of_undeclared_keys_in_few_runs() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn scripts_that_derive_keys_from_a_shared_counter_all_finish() {
     let cluster = settled(3, &[LOAD_TIMEOUT, "script_timeout=500ms"]);
     let source = "local id = redis.call('incr', 'a') redis.call('decr', 'b') return redis.call('incr', 'job:' .. id - 1)";

@@ -5,6 +5,7 @@ use crate::common::{Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, eventually}
 /// Regression test: when all homes of a partition were new, the partition stayed empty, and the new nodes reported
 /// it as complete.
 #[test]
+#[ignore = "slow: real processes"]
 fn no_key_is_lost_when_three_nodes_join_three_at_once() {
     let mut cluster = Cluster::start_for_load(3, &[FEW_PARTITIONS, LOAD_TIMEOUT]);
     let mut connection = cluster.connect(0);

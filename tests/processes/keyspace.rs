@@ -25,6 +25,7 @@ fn scan(connection: &mut redis::Connection, options: &[&str]) -> BTreeMap<String
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_scan_returns_every_key_through_any_node_and_when_a_node_dies() {
     let cluster = Cluster::start(3, &[LOAD_TIMEOUT]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
@@ -95,6 +96,7 @@ fn a_scan_returns_every_key_through_any_node_and_when_a_node_dies() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn many_tombstones_and_long_keys_do_not_exceed_the_size_of_a_frame() {
     // The maximum frame is a few megabytes longer than the maximum value.
     let cluster = Cluster::start_for_load(3, &["max_value_bytes=64KiB", LONG_TIMEOUT]);
@@ -122,6 +124,7 @@ fn many_tombstones_and_long_keys_do_not_exceed_the_size_of_a_frame() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_scan_without_a_quorum_fails() {
     let cluster = Cluster::start(3, &["request_timeout=500ms"]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
@@ -156,6 +159,7 @@ fn fill(cluster: &Cluster, database: u8, keys: u64) {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_flush_empties_one_database_on_every_node_even_if_it_was_unreachable() {
     let cluster = Cluster::start(3, &[LOAD_TIMEOUT]);
     fill(&cluster, 0, 1_000);
@@ -204,6 +208,7 @@ fn a_flush_empties_one_database_on_every_node_even_if_it_was_unreachable() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_key_is_idle_until_it_is_read() {
     for nodes in [1, 4] {
         let cluster = Cluster::start(nodes, &[]);

@@ -9,6 +9,7 @@ use crate::common::{Cluster, LONG_TIMEOUT, eventually};
 
 /// Regression test: all writes were started at once, so that each of them missed its deadline.
 #[test]
+#[ignore = "slow: real processes"]
 fn large_values_of_many_clients_are_all_written() {
     let cluster = Cluster::start_for_all_load(3, &[]);
     thread::scope(|scope| {
@@ -33,6 +34,7 @@ fn large_values_of_many_clients_are_all_written() {
 
 /// Regression test: after a restart, the port of the node's last start could be used, where nobody replies.
 #[test]
+#[ignore = "slow: real processes"]
 fn large_values_have_a_connection_of_their_own_also_after_a_restart() {
     let mut cluster = Cluster::start(3, &[LONG_TIMEOUT]);
     let value = vec![b'a'; VALUE_BYTES];
@@ -51,6 +53,7 @@ fn large_values_have_a_connection_of_their_own_also_after_a_restart() {
 /// Regression test: large values were copied on the thread that serves other requests, sent before the replies to
 /// small requests, and had the same short deadline as those.
 #[test]
+#[ignore = "slow: real processes"]
 fn large_values_of_many_clients_are_all_read() {
     let cluster = Cluster::start_for_all_load(3, &[]);
     let value = vec![b'a'; VALUE_BYTES];
@@ -88,6 +91,7 @@ fn large_values_of_many_clients_are_all_read() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn their_threads_have_the_configured_niceness() {
     let cluster = Cluster::start(1, &["background_nice=19"]);
     let has_it = |thread: std::fs::DirEntry| {
@@ -103,6 +107,7 @@ fn their_threads_have_the_configured_niceness() {
 
 /// Regression test: the text was copied on the thread that serves other requests.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_large_text_is_echoed_alone_and_in_a_transaction() {
     let cluster = Cluster::start(1, &[]);
     let mut connection = cluster.connect(0);

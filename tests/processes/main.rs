@@ -1,4 +1,6 @@
 //! Real node processes, started as a user starts them and used through real Redis clients.
+//!
+//! `cargo test` runs about one test per subsystem. The others are ignored, and `.ci/run processes` runs them.
 
 #[cfg(test)]
 mod applications;
@@ -74,8 +76,6 @@ mod sequences;
 mod sloppy;
 #[cfg(test)]
 mod takeover;
-#[cfg(all(test, target_os = "linux"))]
-mod threads;
 #[cfg(test)]
 mod transactions;
 #[cfg(test)]

@@ -11,6 +11,7 @@ use crate::common::{Cluster, LOAD_TIMEOUT, LONG_TIMEOUT, PATIENCE, eventually, s
 
 /// Regression test: after a flush, the resident memory of a node did not shrink.
 #[test]
+#[ignore = "slow: real processes"]
 fn memory_of_flushed_data_is_returned_to_the_system() {
     let cluster = Cluster::start(1, &[]);
     let resident = || cluster.metric(0, "quorate_process_resident_memory_bytes");
@@ -40,6 +41,7 @@ fn memory_of_flushed_data_is_returned_to_the_system() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_full_node_stays_within_its_limit_and_serves_on() {
     let cluster = Cluster::start(1, &["max_memory=128MiB", "eviction=none"]);
     let limit = cluster.metric(0, "quorate_memory_limit_bytes").unwrap();
@@ -96,6 +98,7 @@ fn a_full_node_stays_within_its_limit_and_serves_on() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn full_nodes_evict_the_same_keys_and_take_every_write() {
     let cluster = Cluster::start_for_load(3, &["max_memory=96MiB", LOAD_TIMEOUT]);
     let mut connection = cluster.connect(0);
@@ -152,6 +155,7 @@ fn full_nodes_evict_the_same_keys_and_take_every_write() {
 /// The account of a node's memory explains its resident size, with records of all lengths, with clients that do not
 /// read their replies, and with hints for a node that is down.
 #[test]
+#[ignore = "slow: real processes"]
 fn the_uses_of_memory_add_up_to_the_resident_size() {
     let cluster = Cluster::start_for_load(4, &[LOAD_TIMEOUT]);
     let used = |cluster: &Cluster, kind: &str| {
@@ -215,6 +219,7 @@ fn the_uses_of_memory_add_up_to_the_resident_size() {
 /// Regression test: each read of a long value whose copies differed held one of them in memory, without a limit. A few
 /// hundred clients that read nothing took a node with 256 MiB to 1.3 GiB.
 #[test]
+#[ignore = "slow: real processes"]
 fn clients_that_read_nothing_do_not_take_the_memory_of_a_node() {
     let cluster = Cluster::start_for_load(3, &["max_memory=128MiB"]);
     let limit = cluster.metric(0, "quorate_memory_limit_bytes").unwrap();
@@ -265,6 +270,7 @@ fn clients_that_read_nothing_do_not_take_the_memory_of_a_node() {
 /// Regression test: values of peers were slices of their buffers, and each read kept its value until a silent home had
 /// timed out. An empty node with 256 MiB grew to 400 MiB within a second.
 #[test]
+#[ignore = "slow: real processes"]
 fn values_from_other_homes_do_not_take_the_memory_of_a_node() {
     let cluster = Cluster::start_for_load(4, &["max_memory=128MiB", LOAD_TIMEOUT]);
     let () = cluster.connect(0).set("long", vec![b'v'; 100_000]).unwrap();
@@ -297,6 +303,7 @@ fn values_from_other_homes_do_not_take_the_memory_of_a_node() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_node_that_restarts_with_less_memory_keeps_the_useful_records() {
     let mut cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);
     let mut connection = cluster.connect(0);
@@ -336,6 +343,7 @@ fn a_node_that_restarts_with_less_memory_keeps_the_useful_records() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn deletions_of_missing_keys_do_not_exceed_the_limit() {
     // A single node stores no tombstones for them.
     let cluster = Cluster::start(3, &["max_memory=64MiB", "eviction=none", LONG_TIMEOUT]);
@@ -351,6 +359,7 @@ fn deletions_of_missing_keys_do_not_exceed_the_limit() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn short_commands_do_not_take_much_memory() {
     let cluster = Cluster::start(
         1,
@@ -397,6 +406,7 @@ fn short_commands_do_not_take_much_memory() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_limit_that_is_lowered_to_a_tenth_is_reached_while_writes_go_on() {
     let cluster = Cluster::start_for_load(1, &[]);
     let mut connection = cluster.connect(0);
@@ -449,6 +459,7 @@ fn a_limit_that_is_lowered_to_a_tenth_is_reached_while_writes_go_on() {
 
 /// Regression test: `doctor` found nothing wrong with a node that refused all writes.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_node_that_may_evict_nothing_says_so_until_its_policy_is_changed() {
     let cluster =
         Cluster::start_for_load(1, &["max_memory=96MiB", "eviction=volatile", LOAD_TIMEOUT]);
@@ -510,6 +521,7 @@ fn a_node_that_may_evict_nothing_says_so_until_its_policy_is_changed() {
 
 /// Keys that are requested at random, and of which about half fit.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_full_node_estimates_its_hit_ratio_with_other_limits() {
     let cluster = Cluster::start_for_load(1, &["max_memory=96MiB", LOAD_TIMEOUT]);
     let mut connection = cluster.connect(0);
@@ -533,6 +545,7 @@ fn a_full_node_estimates_its_hit_ratio_with_other_limits() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_limit_above_the_memory_of_the_machine_gives_a_warning() {
     let cluster = Cluster::start(1, &["max_memory=1000000GiB"]);
     let log = cluster.log(0);
@@ -542,6 +555,7 @@ fn a_limit_above_the_memory_of_the_machine_gives_a_warning() {
 
 /// Regression test: the value was read or computed before it was refused, and nearly all keys were evicted for that.
 #[test]
+#[ignore = "slow: real processes"]
 fn nothing_is_evicted_for_a_value_that_is_larger_than_the_limit() {
     let settings = ["max_memory=1GiB", "max_value_bytes=256MiB", LONG_TIMEOUT];
     let cluster = Cluster::start(1, &settings);
@@ -564,6 +578,7 @@ fn nothing_is_evicted_for_a_value_that_is_larger_than_the_limit() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn watched_keys_count_as_unfinished_input() {
     let cluster = Cluster::start(1, &[]);
     let mut connection = cluster.connect(0);

@@ -69,6 +69,7 @@ fn siblings_stay_until_a_write_with_their_context_replaces_them() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn counters_and_sets_reply_like_those_of_redis() {
     for nodes in [1, 4] {
         let cluster = Cluster::start(nodes, &[KEYSPACES, LONG_TIMEOUT]);
@@ -125,6 +126,7 @@ fn counters_and_sets_reply_like_those_of_redis() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn what_nodes_write_without_each_other_is_merged() {
     let cluster = Cluster::start(3, &[KEYSPACES, "resp_level=one"]);
     let on = &mut cluster.connect(0);

@@ -75,6 +75,7 @@ fn until_changed(cluster: &Cluster, members: usize) {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_plan_is_right_to_two_percent_with_values_of_very_different_sizes() {
     // If a busy machine makes a source look down, others are copied from too. Only that is a reason for another attempt.
     let mut attempts = std::iter::repeat_with(planned_and_moved).take(3);

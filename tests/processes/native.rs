@@ -80,6 +80,7 @@ async fn it_shares_all_types_of_values_with_redis_clients() {
 }
 
 #[tokio::test]
+#[ignore = "slow: real processes"]
 async fn it_merges_siblings_and_refuses_bad_requests() {
     let cluster = Cluster::start(4, &[KEYSPACES, "request_timeout=10s"]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
@@ -141,6 +142,7 @@ async fn it_merges_siblings_and_refuses_bad_requests() {
 }
 
 #[tokio::test]
+#[ignore = "slow: real processes"]
 async fn concurrent_callers_compute_once_and_are_bounded() {
     let cluster = Cluster::start(1, &[]);
     let certificates = Certificates::read(cluster.certs(), "client").unwrap();
@@ -174,6 +176,7 @@ async fn concurrent_callers_compute_once_and_are_bounded() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn the_command_line_uses_it_with_the_certificate_of_a_client() {
     let cluster = Cluster::start(3, &[]);
     let (certs, quic) = (cluster.certs(), &cluster.nodes[0].quic);
@@ -248,6 +251,7 @@ async fn refusal(cluster: &Cluster, name: &str, operation: Operation<'_>) -> Str
 }
 
 #[tokio::test]
+#[ignore = "slow: real processes"]
 async fn what_a_client_may_not_do_is_refused_with_a_reason() {
     let cluster = Cluster::start(1, &[]);
     let other = tempfile::tempdir().unwrap();
@@ -362,6 +366,7 @@ impl Seen {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn no_request_fails_when_a_node_dies_stops_joins_leaves_or_is_replaced() {
     // Other tests run at the same time, so that an unoptimised program may take seconds.
     let timeout = std::env::var_os(OTHER).map_or("request_timeout=5s", |_| "request_timeout=1s");

@@ -23,6 +23,7 @@ fn next(messages: &mut PubSub<'_>, within: Duration) -> Option<String> {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn clients_of_any_node_learn_once_what_happens_to_keys() {
     let cluster = Cluster::start(3, &[]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
@@ -87,6 +88,7 @@ fn clients_of_any_node_learn_once_what_happens_to_keys() {
 
 /// As locks of Redisson need it, which wait for a message of the script that unlocks.
 #[test]
+#[ignore = "slow: real processes"]
 fn messages_of_scripts_are_sent_once_and_only_if_the_script_takes_effect() {
     let cluster = Cluster::start(3, &[]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
@@ -183,6 +185,7 @@ impl Observed {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn each_command_has_the_events_that_it_has_in_redis() {
     let Some(redis) = Redis::start() else {
         return skipped("events of commands", "redis-server is not installed");
@@ -250,6 +253,7 @@ fn the_events_of_all_commands_on_keys_are_tested() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn newer_commands_have_events_and_undone_ones_have_none() {
     let cluster = Cluster::start(1, &[LONG_TIMEOUT]);
     let mut ours = Observed::new(cluster.connect(0), cluster.connect(0));
@@ -266,6 +270,7 @@ fn newer_commands_have_events_and_undone_ones_have_none() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_key_that_is_overwritten_after_its_expiry_has_expired_once() {
     // One node is not a home of the key.
     let cluster = Cluster::start(4, &[LONG_TIMEOUT]);

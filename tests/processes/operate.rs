@@ -38,6 +38,7 @@ fn drain_and_undo(cluster: &Cluster, node: usize, clients: &Clients) {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn nodes_are_restarted_in_turn_without_a_failed_request() {
     let mut cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
@@ -86,6 +87,7 @@ fn receive(socket: &UnixDatagram) -> Option<String> {
 
 /// A single node, with a test socket in place of systemd.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_service_manager_is_notified_of_the_state_of_the_node() {
     let cluster = Cluster::start(1, &[]);
     cluster.kill(0);
@@ -174,6 +176,7 @@ fn check_another_n(cluster: &mut Cluster) {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn the_doctor_reports_problems() {
     let mut cluster = Cluster::start(3, &[]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
@@ -265,6 +268,7 @@ fn move_data(cluster: &mut Cluster, node: usize, dir: &Path) {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_member_without_seeds_and_data_does_not_begin_a_second_ring() {
     let mut cluster = Cluster::start(3, &[]);
     let epoch = |cluster: &Cluster, node| cluster.ring_status(node)["ring_epoch"].as_u64();
@@ -281,6 +285,7 @@ fn a_member_without_seeds_and_data_does_not_begin_a_second_ring() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_node_with_a_full_disk_follows_the_ring() {
     let dir = tempfile::tempdir().unwrap();
     let Some(_mounted) = small_disk(dir.path(), "200m") else {
@@ -315,6 +320,7 @@ fn a_node_with_a_full_disk_follows_the_ring() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_full_disk_is_named() {
     let dir = tempfile::tempdir().unwrap();
     // Dropped after the cluster, which uses it.
@@ -331,6 +337,7 @@ fn a_full_disk_is_named() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn settings_change_under_open_connections() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
@@ -402,6 +409,7 @@ fn settings_change_under_open_connections() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn plain_passwords_and_unusable_files_are_reported() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[0];
@@ -464,6 +472,7 @@ fn plain_passwords_and_unusable_files_are_reported() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn why_a_request_failed_can_be_found_out() {
     let cluster = Cluster::start(3, &["w=3", "request_timeout=300ms"]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
@@ -650,6 +659,7 @@ fn the_packaged_configuration_is_the_default_one() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn the_log_is_one_json_object_per_line_on_request() {
     let cluster = Cluster::start(1, &["log_format=json"]);
     let log = cluster.log(0);
@@ -720,6 +730,7 @@ fn every_subcommand_has_examples_and_typos_are_corrected() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn completions_and_manual_pages_are_generated() {
     for shell in ["bash", "zsh", "fish"] {
         let output = quorate(&["completions", shell]);

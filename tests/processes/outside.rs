@@ -22,6 +22,7 @@ int getaddrinfo(const char *name, const char *port, const struct addrinfo *hints
 }"#;
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_node_joins_by_one_name_while_the_lookups_of_others_hang() {
     let mut cluster = Cluster::start(3, &[FEW_PARTITIONS, QUICK_RESTART]);
     let dir = tempfile::tempdir().unwrap();
@@ -45,6 +46,7 @@ fn a_node_joins_by_one_name_while_the_lookups_of_others_hang() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn systemd_gets_ready_when_updates_succeed_and_the_present_time_for_a_stop() {
     let mut cluster = Cluster::start(3, &[FEW_PARTITIONS, QUICK_RESTART]);
     (0..3).for_each(|node| cluster.kill(node));
@@ -85,6 +87,7 @@ fn systemd_gets_ready_when_updates_succeed_and_the_present_time_for_a_stop() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_rule_on_one_node_is_reported_and_resets_nothing() {
     let mut cluster = Cluster::start(3, &[FEW_PARTITIONS, QUICK_RESTART, LOAD_TIMEOUT]);
     cluster.kill(2);
@@ -120,6 +123,7 @@ fn a_rule_on_one_node_is_reported_and_resets_nothing() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn tryagain_is_sent_only_for_what_has_changed_nothing() {
     let cluster = Cluster::start(3, &["resp_tryagain=yes"]);
     (1..3).for_each(|node| cluster.kill(node));
@@ -143,6 +147,7 @@ fn tryagain_is_sent_only_for_what_has_changed_nothing() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn config_set_reads_values_as_the_file_does() {
     let cluster = Cluster::start(1, &[]);
     let client = &mut cluster.connect(0);

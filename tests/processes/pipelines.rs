@@ -33,6 +33,7 @@ fn race(
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_flag_a_queue_entry_or_an_unlock_is_never_seen_before_its_data() {
     let cluster = settled(&[LOAD_TIMEOUT]);
     let has_data = |client: &mut Connection, name: &str, round: Option<u64>| {
@@ -83,6 +84,7 @@ fn a_flag_a_queue_entry_or_an_unlock_is_never_seen_before_its_data() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_script_that_becomes_a_transaction_keeps_its_place() {
     let cluster = settled(&[LOAD_TIMEOUT, "script_timeout=500ms"]);
     let mut client = cluster.connect(0);
@@ -101,6 +103,7 @@ fn a_script_that_becomes_a_transaction_keeps_its_place() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn with_strict_order_all_reads_and_writes_keep_their_place() {
     let cluster = settled(&[LOAD_TIMEOUT, "pipeline_order=strict"]);
     race(
@@ -122,6 +125,7 @@ fn with_strict_order_all_reads_and_writes_keep_their_place() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn reads_of_one_key_never_go_back_in_time() {
     let cluster = settled(&[LOAD_TIMEOUT]);
     race(

@@ -15,6 +15,7 @@ use crate::oracle::{Client, History, Mix, Round, Sets, Table, Tally, race};
 use crate::replies::Redis;
 
 #[test]
+#[ignore = "slow: real processes"]
 fn the_oracle_accepts_what_redis_does() {
     let Some(redis) = Redis::start() else {
         return skipped("races on Redis", "redis-server is not installed");
@@ -32,6 +33,7 @@ fn the_oracle_accepts_what_redis_does() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn races_on_a_healthy_cluster_have_a_serial_order() {
     let cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT, SCRIPT_TIMEOUT]);
     let races = Races::through(&cluster, 3);
@@ -49,6 +51,7 @@ fn races_on_a_healthy_cluster_have_a_serial_order() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn races_have_a_serial_order_when_a_node_is_killed() {
     let cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT, SCRIPT_TIMEOUT]);
     let mut races = Races::through(&cluster, 3);
@@ -62,6 +65,7 @@ fn races_have_a_serial_order_when_a_node_is_killed() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn races_have_a_serial_order_when_a_node_is_paused() {
     let cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT, SCRIPT_TIMEOUT]);
     let races = Races::through(&cluster, 2);

@@ -39,16 +39,19 @@ enum Absence {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_home_that_was_stopped_is_repaired_without_hints_and_reads() {
     is_repaired(Absence::Stopped);
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_home_that_was_killed_is_repaired_without_hints_and_reads() {
     is_repaired(Absence::Killed);
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_home_that_was_emptied_is_repaired_without_hints_and_reads() {
     is_repaired(Absence::KilledAndEmptied);
 }
@@ -137,6 +140,7 @@ fn each_was_repaired_once(before: [u64; 4], after: [u64; 4]) {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn repairs_can_be_watched_and_requested() {
     let cluster = Cluster::start(4, &[FEW_PARTITIONS]);
     let at = |node: usize| socket(&cluster, node);

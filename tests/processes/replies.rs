@@ -179,6 +179,7 @@ fn is_near(command: &[Vec<u8>], expected: &[u8], got: &[u8]) -> bool {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn replies_are_those_of_redis() {
     let Some(redis) = Redis::start() else {
         return skipped(

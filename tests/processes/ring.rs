@@ -78,6 +78,7 @@ impl Mortals {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn the_ring_changes_without_a_failed_request() {
     let mut cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
@@ -144,6 +145,7 @@ fn the_ring_changes_without_a_failed_request() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn nodes_that_vanish_leave_the_ring() {
     let settings = ["on_shutdown=leave", "auto_remove_after=2s"];
     let mut cluster = Cluster::start(4, &settings);
@@ -189,6 +191,7 @@ fn partitions(cluster: &Cluster, seen_by: usize) -> BTreeMap<String, u64> {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_new_node_takes_the_place_of_another_one() {
     let mut cluster = Cluster::start_for_load(4, &[FEW_PARTITIONS, LOAD_TIMEOUT]);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
@@ -223,6 +226,7 @@ fn a_new_node_takes_the_place_of_another_one() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_node_gets_more_data_when_its_weight_grows() {
     let cluster = Cluster::start(4, &[]);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
@@ -239,6 +243,7 @@ fn a_node_gets_more_data_when_its_weight_grows() {
 
 /// Two of three nodes are lost for good.
 #[test]
+#[ignore = "slow: real processes"]
 fn the_rest_of_a_ring_goes_on_by_force() {
     let mut cluster = Cluster::start(3, &[]);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
@@ -279,6 +284,7 @@ fn the_rest_of_a_ring_goes_on_by_force() {
 
 /// Three of five nodes cannot be reached for a while. The other two must not change the ring.
 #[test]
+#[ignore = "slow: real processes"]
 fn the_smaller_side_of_a_split_cannot_change_the_ring() {
     let cluster = Cluster::start(5, &[]);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
@@ -311,6 +317,7 @@ fn the_smaller_side_of_a_split_cannot_change_the_ring() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn impossible_changes_are_refused_with_the_reason() {
     let cluster = Cluster::start(3, &[]);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
@@ -366,6 +373,7 @@ fn impossible_changes_are_refused_with_the_reason() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_slow_join_is_aborted() {
     let mut cluster = Cluster::start_for_load(3, &["transfer_bytes_per_s=1MiB", LOAD_TIMEOUT]);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
@@ -404,6 +412,7 @@ fn a_slow_join_is_aborted() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_cluster_that_was_killed_as_a_whole_has_the_same_ring() {
     let mut cluster = Cluster::start(4, &[]);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
@@ -457,6 +466,7 @@ fn check(cluster: &Cluster, nodes: &[usize]) {
 
 /// Regression test: with fewer than n nodes the join never ended, and with n = 1 it copied nothing.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_ring_grows_from_one_node() {
     for n in ["n=3", "n=1"] {
         let mut cluster = Cluster::start(1, &[n, "r=1", "w=1"]);
@@ -471,6 +481,7 @@ fn a_ring_grows_from_one_node() {
 
 /// Regression test: it served as a ring of its own, and deleted its writes when it joined.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_new_node_serves_no_keys_before_it_knows_the_ring() {
     std::thread::scope(|scope| {
         for n in ["n=1", "n=2"] {
@@ -514,6 +525,7 @@ fn serves_no_keys_without_the_ring(n: &str) {
 
 /// Regression test: `doctor` found the ring in order, and advised to start the nodes that are down.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_node_says_that_it_reaches_none_of_its_seeds() {
     let mut cluster = Cluster::start(1, &["n=1", "r=1", "w=1"]);
     cluster.join_with(1, &[("QUORATE_SEEDS", "127.0.0.1:1")]);
@@ -525,6 +537,7 @@ fn a_node_says_that_it_reaches_none_of_its_seeds() {
 
 /// Regression test: the change never ended, and `--force` was refused.
 #[test]
+#[ignore = "slow: real processes"]
 fn two_lost_nodes_of_five_are_removed_by_force() {
     let cluster = Cluster::start(5, &["w=3", "hint_max_bytes=0"]);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
@@ -542,6 +555,7 @@ fn two_lost_nodes_of_five_are_removed_by_force() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_zone_is_lost_and_removed() {
     let cluster = Cluster::start(5, &[]);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
@@ -573,6 +587,7 @@ fn a_zone_is_lost_and_removed() {
 
 /// Regression test: the ring could never change again, and nothing said so.
 #[test]
+#[ignore = "slow: real processes"]
 fn most_nodes_come_back_without_their_votes() {
     let mut cluster = Cluster::start(3, &["w=3"]);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
@@ -596,6 +611,7 @@ fn most_nodes_come_back_without_their_votes() {
 
 /// Regression test: each ring took the nodes of the other one for new members.
 #[test]
+#[ignore = "slow: real processes"]
 fn two_rings_that_meet_do_not_mix() {
     let mut cluster = Cluster::start(1, &["n=1", "r=1", "w=1"]);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));
@@ -642,6 +658,7 @@ const KEYS: u64 = 5_000;
 
 /// Regression test: the first node by name waited for news of the ring, which only the first node sends.
 #[test]
+#[ignore = "slow: real processes"]
 fn the_first_node_finds_its_ring_again_without_its_data() {
     let mut cluster = Cluster::start(3, &[]);
     eventually("the ring is decided", PATIENCE, || is_decided(&cluster));

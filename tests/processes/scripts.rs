@@ -21,6 +21,7 @@ fn run<T: redis::FromRedisValue>(connection: &mut redis::Connection, source: &st
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn scripts_list_and_count_keys_with_their_own_changes() {
     let cluster = settled();
     let mut connection = cluster.connect(0);
@@ -41,6 +42,7 @@ fn scripts_list_and_count_keys_with_their_own_changes() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn monitor_shows_once_what_scripts_call() {
     let cluster = settled();
     let mut monitor = TcpStream::connect(&cluster.nodes[0].resp).unwrap();
@@ -65,6 +67,7 @@ fn monitor_shows_once_what_scripts_call() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn scripts_publish_to_sharded_channels() {
     let cluster = settled();
     let mut reader = TcpStream::connect(&cluster.nodes[1].resp).unwrap();
@@ -93,6 +96,7 @@ fn call<T: redis::FromRedisValue>(
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_call_does_not_pay_for_the_size_of_the_value() {
     let cluster = patient();
     let connection = &mut cluster.connect(0);
@@ -126,6 +130,7 @@ fn a_call_does_not_pay_for_the_size_of_the_value() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn time_and_random_numbers_differ_between_scripts() {
     let cluster = patient();
     for source in [
@@ -149,6 +154,7 @@ fn time_and_random_numbers_differ_between_scripts() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn cursors_are_short_and_a_scan_returns_each_name_once() {
     let cluster = patient();
     let mut nodes = [0, 1, 2].map(|node| cluster.connect(node));
@@ -181,6 +187,7 @@ fn cursors_are_short_and_a_scan_returns_each_name_once() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn the_empty_key_is_a_key_like_any_other() {
     let cluster = settled();
     let [one, other] = &mut [0, 1].map(|node| cluster.connect(node));
@@ -194,6 +201,7 @@ fn the_empty_key_is_a_key_like_any_other() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn the_eviction_policy_is_set_on_all_nodes() {
     let cluster = settled();
     for (node, policy) in [(0, "volatile-lru"), (2, "noeviction"), (1, "allkeys-lru")] {
@@ -210,6 +218,7 @@ fn the_eviction_policy_is_set_on_all_nodes() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_script_may_derive_keys_from_the_time_and_random_numbers() {
     let cluster = patient();
     let connection = &mut cluster.connect(0);
@@ -224,6 +233,7 @@ fn a_script_may_derive_keys_from_the_time_and_random_numbers() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn scripts_may_call_what_redis_lets_them_call() {
     let Some(redis) = Redis::start() else {
         return skipped("commands in scripts", "redis-server is not installed");
@@ -259,6 +269,7 @@ fn scripts_may_call_what_redis_lets_them_call() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn scripts_ask_about_the_node_and_the_ring() {
     let cluster = patient();
     let mut listener = cluster.connect(2);
@@ -307,6 +318,7 @@ fn scripts_ask_about_the_node_and_the_ring() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn commands_take_thousands_of_keys_and_over_a_million_arguments() {
     let cluster = Cluster::start(1, &[LONG_TIMEOUT]);
     let connection = &mut cluster.connect(0);

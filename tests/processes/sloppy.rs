@@ -98,6 +98,7 @@ fn read_at_one(cluster: &Cluster, node: usize, keys: std::ops::Range<u64>) {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn no_write_fails_when_a_home_dies_and_it_gets_all_it_missed() {
     for is_emptied in [false, true] {
         let mut cluster = cluster();
@@ -135,6 +136,7 @@ fn no_write_fails_when_a_home_dies_and_it_gets_all_it_missed() {
 
 /// Regression test: the next process read them while clients waited at the socket of systemd, for 50 ms per megabyte.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_node_that_stops_drops_replayed_hints_from_its_disk() {
     let mut cluster = cluster();
     let (left, value) = ([0, 1, 3, 4], "replayed".repeat(512));
@@ -161,6 +163,7 @@ fn a_node_that_stops_drops_replayed_hints_from_its_disk() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_process_that_takes_over_has_the_hints_and_replays_them() {
     let mut cluster = cluster();
     let (left, value) = ([0, 1, 3, 4], "v".repeat(1_024));
@@ -187,6 +190,7 @@ fn a_process_that_takes_over_has_the_hints_and_replays_them() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn no_write_is_lost_when_two_of_five_are_unreachable_and_a_stand_in_is_killed() {
     let mut cluster = cluster();
     let left = [0, 1, 4];
@@ -227,6 +231,7 @@ fn no_write_is_lost_when_two_of_five_are_unreachable_and_a_stand_in_is_killed() 
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn no_write_fails_when_a_home_comes_and_goes() {
     let cluster = cluster();
     let left = [0, 1, 3, 4];

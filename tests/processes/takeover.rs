@@ -168,6 +168,7 @@ pub(crate) fn take_over(cluster: &mut Cluster, node: usize) {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_process_is_replaced_without_a_failed_command() {
     let mut cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
@@ -203,6 +204,7 @@ fn a_process_is_replaced_without_a_failed_command() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_connection_survives_with_what_its_client_has_set() {
     let mut cluster = Cluster::start(3, &[]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
@@ -234,6 +236,7 @@ fn a_connection_survives_with_what_its_client_has_set() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_client_waits_at_the_socket_that_systemd_holds() {
     let mut cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());

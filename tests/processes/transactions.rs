@@ -15,6 +15,7 @@ fn settled(nodes: u16) -> Cluster {
 
 /// Regression test: the command ran twice, in the atomic update of database 0 and on its own in database 1.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_transaction_that_selects_another_database_writes_only_there_and_once() {
     let cluster = settled(1);
     let mut client = cluster.connect(0);
@@ -56,6 +57,7 @@ fn a_transaction_that_selects_another_database_writes_only_there_and_once() {
 /// Regression test: a command on the watched key and another key ran after all commands on the watched key alone,
 /// so it could undo commands that came later in the transaction.
 #[test]
+#[ignore = "slow: real processes"]
 fn commands_after_one_on_the_watched_key_and_others_run_after_it() {
     let cluster = settled(1);
     let mut client = cluster.connect(0);
@@ -80,6 +82,7 @@ fn commands_after_one_on_the_watched_key_and_others_run_after_it() {
 
 /// As in Redis: a command with invalid arguments has an error in its place, and the other commands are executed.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_command_with_bad_arguments_is_queued_and_its_error_is_in_its_place() {
     let cluster = settled(1);
     let mut client = cluster.connect(0);
@@ -190,6 +193,7 @@ fn a_watched_key_protects_scripts_called_by_hash() {
 
 /// Regression test: the second write could be seen before the first.
 #[test]
+#[ignore = "slow: real processes"]
 fn the_commands_of_a_transaction_take_effect_one_after_the_other() {
     let cluster = settled(3);
     let stop = AtomicBool::new(false);
@@ -233,6 +237,7 @@ fn the_commands_of_a_transaction_take_effect_one_after_the_other() {
 
 /// Regression test: reads were paused as well, and so was the command that ends the pause.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_pause_of_writes_lets_reads_pass_and_ends_at_once() {
     let cluster = settled(1);
     let (mut admin, mut client) = (cluster.connect(0), cluster.connect(0));
@@ -270,6 +275,7 @@ const ROUNDS: u64 = 300;
 /// Regression test: the decision of a transaction had all values in full. If they were too long, its keys stayed locked for
 /// a minute.
 #[test]
+#[ignore = "slow: real processes"]
 fn long_values_change_together_and_what_is_too_long_is_refused() {
     let cluster = Cluster::start_for_load(3, &[LONG_TIMEOUT]);
     eventually("the nodes are ready", PATIENCE, || cluster.settled());
@@ -377,6 +383,7 @@ fn text_of(reply: &redis::Value) -> String {
 
 /// Regression test: a script that was refused got the reply of the next command, and each command that of the one after it.
 #[test]
+#[ignore = "slow: real processes"]
 fn each_command_gets_its_own_reply_if_a_script_is_unknown() {
     let cluster = settled(1);
     let mut client = cluster.connect(0);
@@ -417,6 +424,7 @@ fn each_command_gets_its_own_reply_if_a_script_is_unknown() {
 
 /// Regression test: each connection kept the memory that was reserved for its replies, until no long value could be read.
 #[test]
+#[ignore = "slow: real processes"]
 fn transactions_on_long_values_release_their_memory() {
     let cluster = Cluster::start(1, &["max_memory=256MiB", LONG_TIMEOUT]);
     eventually("the node is ready", PATIENCE, || cluster.settled());

@@ -52,6 +52,7 @@ fn addresses(cluster: &Cluster, nodes: &[usize]) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn certificates_and_authorities_change_without_a_failed_request() {
     let cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
@@ -116,6 +117,7 @@ fn certificates_and_authorities_change_without_a_failed_request() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_revoked_node_is_disconnected_and_unusable_files_change_nothing() {
     let cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
@@ -211,6 +213,7 @@ fn at(offset: &str, args: &[&str]) -> Option<Output> {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn certificates_that_expire_soon_or_have_expired_are_reported_everywhere() {
     let cluster = Cluster::start(3, &[]);
     eventually("all nodes are ready", PATIENCE, || cluster.settled());
@@ -277,6 +280,7 @@ fn copy_all(from: &Path, to: &Path, names: &[&str]) {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn only_admins_can_run_commands_from_another_machine() {
     let cluster = Cluster::start(3, &[]);
     let certs = cluster.certs();

@@ -30,6 +30,7 @@ fn client(cluster: &Cluster) -> (TcpStream, String) {
 
 /// As in Redis: commands before `CLIENT KILL` get their replies, and commands after it are not executed.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_client_that_kills_itself_reads_its_replies() {
     let cluster = settled();
     for form in [
@@ -52,6 +53,7 @@ fn a_client_that_kills_itself_reads_its_replies() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_command_that_is_too_big_gets_no_reply_when_replies_are_off() {
     let cluster = settled();
     let (mut stream, _) = client(&cluster);
@@ -73,6 +75,7 @@ fn a_command_that_is_too_big_gets_no_reply_when_replies_are_off() {
 
 /// Each of the scripts runs until it is killed: together they would take many minutes.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_transaction_ends_with_its_client_although_replies_are_off() {
     let cluster = settled();
     let (mut stream, id) = client(&cluster);
@@ -104,6 +107,7 @@ fn a_transaction_ends_with_its_client_although_replies_are_off() {
 
 /// Regression test for transactions that consist mostly of errors.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_transaction_of_many_errors_has_them_all_in_order() {
     let cluster = settled();
     let (mut stream, _) = client(&cluster);
@@ -130,6 +134,7 @@ fn a_transaction_of_many_errors_has_them_all_in_order() {
 
 /// As in Redis. Regression test: the reply was not sent, and the client waited for it forever.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_reset_gets_a_reply_although_replies_are_off() {
     let cluster = settled();
     let (mut stream, _) = client(&cluster);
@@ -143,6 +148,7 @@ fn a_reset_gets_a_reply_although_replies_are_off() {
 
 /// As in Redis: they are messages, not replies. Regression test: a client waited for them forever.
 #[test]
+#[ignore = "slow: real processes"]
 fn subscriptions_are_confirmed_although_replies_are_off() {
     let cluster = settled();
     let (mut stream, _) = client(&cluster);
@@ -157,6 +163,7 @@ fn subscriptions_are_confirmed_although_replies_are_off() {
 
 /// Regression test: a request of some megabytes made the node build a reply of hundreds of megabytes at once.
 #[test]
+#[ignore = "slow: real processes"]
 fn docs_of_many_commands_are_sent_in_parts() {
     let cluster = settled();
     let (mut stream, _) = client(&cluster);

@@ -67,6 +67,7 @@ fn watch(cluster: &Cluster, before: u64, growth_max: u64) {
 
 /// Regression test, for nodes that read from each other and for a single node.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_reply_of_many_long_values_is_not_held_in_memory() {
     for nodes in [3, 1] {
         let cluster = settled(nodes, &[]);
@@ -91,6 +92,7 @@ fn a_reply_of_many_long_values_is_not_held_in_memory() {
 
 /// Regression test: the node waited for the client to read, and the client for the node.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_long_pipeline_is_sent_before_its_first_reply_is_read() {
     let cluster = settled(1, &["max_memory=2GiB"]);
     let texts: Vec<String> = (0..50_000).map(|number| format!("{number:1000}")).collect();
@@ -104,6 +106,7 @@ fn a_long_pipeline_is_sent_before_its_first_reply_is_read() {
 
 /// 20 clients that request 100 values each.
 #[test]
+#[ignore = "slow: real processes"]
 fn pipelines_that_are_not_read_do_not_fill_the_memory() {
     for nodes in [3, 1] {
         let cluster = settled(nodes, &[]);
@@ -118,6 +121,7 @@ fn pipelines_that_are_not_read_do_not_fill_the_memory() {
 
 /// Regression test: the client stayed in the list, and its replies stayed in memory.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_client_that_does_not_read_can_be_killed() {
     let cluster = settled(3, &[]);
     let victim = send(&cluster.nodes[0].resp, &GET.repeat(100));
@@ -142,6 +146,7 @@ fn a_client_that_does_not_read_can_be_killed() {
 
 /// Regression test: such a connection was kept forever.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_client_that_reads_nothing_for_too_long_is_closed() {
     let cluster = settled(1, &["unread_timeout=300ms"]);
     let victim = send(&cluster.nodes[0].resp, &GET.repeat(100));
@@ -153,6 +158,7 @@ fn a_client_that_reads_nothing_for_too_long_is_closed() {
 
 /// Regression test: the shutdown of the node waited for the client.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_node_does_not_wait_for_a_client_that_does_not_read_when_it_stops() {
     let cluster = settled(1, &["shutdown_timeout=50s"]);
     let _victim = send(&cluster.nodes[0].resp, &GET.repeat(100));
@@ -165,6 +171,7 @@ fn a_node_does_not_wait_for_a_client_that_does_not_read_when_it_stops() {
 
 /// Regression test: the node processed new input before it checked whether the client had been killed.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_client_that_never_stops_sending_can_be_killed() {
     let cluster = settled(1, &[]);
     let mut victim = TcpStream::connect(&cluster.nodes[0].resp).unwrap();
@@ -192,6 +199,7 @@ fn a_client_that_never_stops_sending_can_be_killed() {
 /// A request of some ten kilobytes has a reply of gigabytes. Regression test: the whole reply was built before any
 /// of it was sent.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_reply_that_has_one_field_many_times_is_not_held_in_memory() {
     for nodes in [3, 1] {
         let cluster = settled(nodes, &[]);
@@ -213,6 +221,7 @@ fn a_reply_that_has_one_field_many_times_is_not_held_in_memory() {
 /// 48 clients read one long value each over a slow connection. Together their replies exceed the limit for unread
 /// data. Regression test: the client with the oldest read was closed, although all of them continued to read.
 #[test]
+#[ignore = "slow: real processes"]
 fn clients_that_read_slowly_get_their_whole_replies() {
     const BYTES: usize = 16 * 1024 * 1024;
     let cluster = settled(1, &[]);
@@ -250,6 +259,7 @@ fn clients_that_read_slowly_get_their_whole_replies() {
 /// Regression test with a hash of short fields: for each client, the reply took ten times as much memory as the
 /// stored hash.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_hash_that_is_not_read_is_held_in_its_stored_form() {
     let cluster = settled(1, &[]);
     let mut client = cluster.connect(0);

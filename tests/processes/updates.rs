@@ -77,6 +77,7 @@ fn count(
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn counters_are_exact_while_nodes_are_killed() {
     let mut cluster = Cluster::start_for_load(3, &[FEW_PARTITIONS, QUICK_RESTART]);
     let addresses: Vec<String> = cluster.nodes.iter().map(|node| node.resp.clone()).collect();
@@ -173,6 +174,7 @@ fn tagged(client: usize, number: usize) -> (String, String) {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn no_increment_is_applied_twice_while_nodes_are_killed_and_paused() {
     let least = std::env::var("QUORATE_TAGGED_INCREMENTS");
     let least = least.map_or(100, |least| least.parse().unwrap());
@@ -276,6 +278,7 @@ fn update(mut connection: redis::Connection, client: usize, stop: &AtomicBool) -
 
 /// A short pause of a process, machine or network must not cause failures.
 #[test]
+#[ignore = "slow: real processes"]
 fn a_pause_of_half_a_second_fails_no_update_and_each_is_applied_once() {
     // With the usual timeout, half a second is left for each update. Other tests must not use that up.
     let cluster = Cluster::start_for_all_load(3, &[]);
@@ -324,6 +327,7 @@ fn a_pause_of_half_a_second_fails_no_update_and_each_is_applied_once() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_lock_has_one_holder_while_nodes_are_killed() {
     let Some(python) = clients::python() else {
         return skipped(
@@ -366,6 +370,7 @@ const KEYS: usize = 10;
 
 /// Regression test: such an update failed at once, because too few homes could be reached.
 #[test]
+#[ignore = "slow: real processes"]
 fn the_first_update_after_a_start_or_a_pause_waits_for_the_other_homes() {
     // On a busy machine the connections may take long. A node that starts votes after twice this time.
     let mut cluster = Cluster::start(3, &["request_timeout=10s"]);

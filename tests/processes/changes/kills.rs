@@ -302,6 +302,7 @@ fn name(node: usize) -> String {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_change_ends_whole_or_is_rolled_back_whichever_node_is_killed() {
     let wanted = variable("VICTIMS").unwrap_or(1);
     let seed = variable("SEED").unwrap_or_else(|| SystemClock.wall().0);

@@ -501,6 +501,7 @@ fn a_long_run_has_all_sizes_again_and_again_and_all_kinds_of_changes() {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn a_ring_that_changes_all_the_time_fails_no_request_and_loses_nothing() {
     let duration = Duration::from_secs(variable("SECONDS").unwrap_or(15));
     let seed = variable("SEED").unwrap_or_else(|| SystemClock.wall().0);

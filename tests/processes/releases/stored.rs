@@ -33,6 +33,7 @@ impl Clock for PastClock {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn the_hints_of_each_release_reach_their_homes() {
     for release in RELEASES {
         let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports(4));

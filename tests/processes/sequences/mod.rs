@@ -243,6 +243,7 @@ fn run(lane: Lane, count: u32, seed: [u8; 32]) -> Result<u64, String> {
 }
 
 #[test]
+#[ignore = "slow: real processes"]
 fn random_sequences_of_commands_are_answered_as_by_redis() {
     let Some(redis) = Redis::start() else {
         skipped("random sequences", "redis-server is not installed");
