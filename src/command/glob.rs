@@ -462,6 +462,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow without optimisation"]
     fn compiled_patterns_match_what_trying_all_places_does() {
         let mut seed = 0x9e37_79b9_7f4a_7c15u64;
         let mut next = |below: usize| {

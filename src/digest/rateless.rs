@@ -393,6 +393,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow without optimisation"]
     fn many_differences_cost_about_1_35_symbols_each() {
         for (differences, sessions, most) in
             [(1_000, 6, 1.48), (10_000, 3, 1.40), (100_000, 1, 1.37)]

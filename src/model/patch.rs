@@ -152,6 +152,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow without optimisation"]
     fn one_change_of_a_large_collection_is_short() {
         let mut members = Ranking::default();
         for number in 0..50_000_u32 {

@@ -571,6 +571,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "slow without optimisation"]
         fn a_slab_holds_what_a_map_does(
             steps in prop::collection::vec((0u16..400, prop_oneof![Just(None), (0usize..1_200).prop_map(Some)]), 1..1_500)
         ) {

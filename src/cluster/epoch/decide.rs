@@ -268,6 +268,7 @@ mod tests {
     use crate::wire::{FrameError, FrameReader, ResponseHeader, encode, finish_frame, start_frame};
 
     #[tokio::test(start_paused = true)]
+    #[ignore = "slow without optimisation"]
     async fn each_epoch_has_one_value() {
         let mut epochs = 0;
         for seed in 0..SEEDS {

@@ -66,6 +66,7 @@ impl Simulated {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow without optimisation"]
 async fn gossip_fits_into_messages_when_300_members_restart_twice_in_a_row() {
     const MEMBERS: u16 = 300;
     let network = MemoryGossip::default();

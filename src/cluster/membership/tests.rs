@@ -288,6 +288,7 @@ async fn a_lost_connection_is_noticed_before_missing_heartbeats() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow without optimisation"]
 async fn thirty_idle_minutes_bring_no_false_alarm() {
     let nodes = three(&MemoryGossip::default()).await;
     let mut views: Vec<_> = nodes.iter().map(|node| node.membership.view()).collect();
@@ -317,6 +318,7 @@ async fn a_node_that_restarts_alone_remembers_its_ring() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow without optimisation"]
 async fn the_sides_of_a_long_split_find_each_other_without_seeds() {
     let network = MemoryGossip::default();
     let mut nodes = Vec::new();
@@ -411,6 +413,7 @@ pub(super) async fn known_to_chitchat(node: &Node) -> usize {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "slow without optimisation"]
 async fn invented_nodes_stay_out_and_are_bounded() {
     let network = MemoryGossip::default();
     let [first, second, third] = three(&network).await;
@@ -641,13 +644,14 @@ pub(super) fn digest_set(partitions: u16, random: &SeededRng) -> DigestSet {
 
 /// Checks the numbers in the documentation of `anti_entropy`.
 #[tokio::test(start_paused = true)]
+#[ignore = "slow without optimisation"]
 async fn digests_cost_gossip_what_was_computed() {
     check_cost_of_digests(3, 4_096).await;
     check_cost_of_digests(10, 1_229).await;
 }
 
 #[tokio::test(start_paused = true)]
-#[ignore = "takes as long as hundreds of other tests; `.ci/run` runs it"]
+#[ignore = "takes as long as hundreds of other tests; `.ci/run full` runs it"]
 async fn digests_cost_fifty_nodes_what_was_computed() {
     check_cost_of_digests(50, 246).await;
 }

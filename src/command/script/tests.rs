@@ -132,6 +132,7 @@ fn precompiled_code_is_refused() {
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "a table of scripts")]
+#[ignore = "slow without optimisation"]
 fn the_resources_of_a_script_are_limited() {
     for (source, part) in [
         // 100 GB.

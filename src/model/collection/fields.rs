@@ -131,6 +131,7 @@ mod tests {
     use crate::model::{Collected, Collection, Kind, changes, difference};
 
     #[test]
+    #[ignore = "slow without optimisation"]
     fn few_fields_keep_their_order_and_many_are_found_quickly() {
         let mut fields = Fields::default();
         for name in ["c", "a", "b", "a"] {
@@ -174,6 +175,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "slow without optimisation"]
         fn fields_come_back(pairs in prop::collection::vec((any::<Vec<u8>>(), any::<Vec<u8>>()), 0..600)) {
             let (mut fields, mut map) = (Fields::default(), BTreeMap::new());
             for (field, value) in &pairs {

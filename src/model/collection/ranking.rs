@@ -299,6 +299,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "slow without optimisation"]
         fn members_are_in_the_order_of_their_scores(
             steps in prop::collection::vec((0..300_u16, prop::option::of(-20..20_i32)), 0..500),
             removed in (0..300_usize, 0..300_usize),
@@ -334,6 +335,7 @@ mod tests {
         }
 
         #[test]
+        #[ignore = "slow without optimisation"]
         fn a_copy_that_gets_the_changes_finds_the_same_members(
             held in 0..2_000_u16,
             changes in prop::collection::vec((0..2_000_u16, prop::option::of(-5..5_i32)), 1..8),

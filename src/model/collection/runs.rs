@@ -681,6 +681,7 @@ mod tests {
 
     proptest! {
         #[test]
+        #[ignore = "slow without optimisation"]
         fn changes_are_those_of_a_list(
             form in prop::sample::select(vec![Form::Fields, Form::Pairs]),
             steps in prop::collection::vec(

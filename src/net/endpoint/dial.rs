@@ -186,6 +186,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    #[ignore = "slow without optimisation"]
     async fn invented_addresses_are_bounded() {
         let mut book = DialBook::new(SeededRng::from_seed(1));
         let now = SystemClock.monotonic();

@@ -410,6 +410,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
     #[test]
+    #[ignore = "slow without optimisation"]
     fn each_update_is_applied_once(seed in any::<u64>()) {
         let mut world = World::new(seed);
         for _ in 0..600 {

@@ -392,6 +392,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow without optimisation"]
     fn without_preferred_keys_the_hit_ratio_is_the_part_that_fits() {
         let estimate = Estimate::default();
         request(&estimate, 1_000, None);

@@ -293,6 +293,7 @@ fn a_filter_drops_exactly_what_was_evicted_and_not_written_again() {
 
 /// 0.5 % of a write of 116 bytes are 2.3 bits for each of two other homes.
 #[test]
+#[ignore = "slow without optimisation"]
 fn keys_that_are_written_again_and_again_cost_two_bits_per_write() {
     let stores = [(); 3].map(|()| store());
     let (rng, mut turns, mut bits) = (SeededRng::from_seed(1), 0, 0);
@@ -494,6 +495,7 @@ fn a_record_that_has_just_returned_leaves_last() {
 
 /// Regression test: only the home that had evicted a record knew it when it returned.
 #[test]
+#[ignore = "slow without optimisation"]
 fn homes_that_take_turns_have_the_hit_ratio_of_a_single_store() {
     let hits = |homes: usize| {
         let stores: Vec<_> = (0..homes).map(|_| store()).collect();

@@ -220,6 +220,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "slow without optimisation"]
     fn members_of_a_full_ring_can_restart_and_the_digest_stays_below_its_limit() {
         let known = known(0..1_000);
         let all: Vec<_> = (0..1_000).map(|number| id(number, 1)).collect();

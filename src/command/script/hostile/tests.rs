@@ -52,6 +52,7 @@ fn on_thread(work: impl FnOnce() + Send + 'static) {
 }
 
 #[test]
+#[ignore = "slow without optimisation"]
 fn recursion_and_many_results_do_not_crash_the_process() {
     on_thread(|| {
         for source in RECURSIONS {

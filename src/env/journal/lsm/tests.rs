@@ -211,6 +211,7 @@ fn the_queue_follows_the_memory_limit() {
 
 /// Tests flipped bits and truncated files, at random positions.
 #[test]
+#[ignore = "slow without optimisation"]
 fn a_damaged_journal_opens_with_all_that_is_intact() {
     let dir = tempfile::tempdir().unwrap();
     let (whole, damaged) = (dir.path().join("whole"), dir.path().join("damaged"));
