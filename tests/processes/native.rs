@@ -19,12 +19,12 @@ use serde_bytes::Bytes as ByteSlice;
 use tokio::runtime::Runtime;
 use tokio::time::sleep;
 
+use crate::commands::merging::KEYSPACES;
 use crate::common::{
     Cluster, FEW_PARTITIONS, OTHER, PATIENCE, certificates, eventually, quorate, signal, suspend,
 };
 use crate::history::until_complete;
-use crate::merging::KEYSPACES;
-use crate::takeover::take_over;
+use crate::operation::takeover::take_over;
 
 pub(crate) async fn connect(cluster: &Cluster) -> Client {
     let certificates = Certificates::read(cluster.certs(), "client").unwrap();

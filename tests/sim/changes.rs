@@ -1,5 +1,5 @@
 //! What changes in a ring besides joins and leaves: nodes die and are removed, replace each other, or get another weight or
-//! zone. [`ring`](crate::ring) and [`gossip`](crate::gossip) carry these out.
+//! zone. [`ring`](crate::ring) and [`gossip`](crate::world::gossip) carry these out.
 //!
 //! They are drawn from random numbers of their own, and only if a plan has `has_all_changes`. So they do not move the seeds
 //! that notice a breakage.
@@ -12,7 +12,7 @@ use quorate::ring::{Member, Phase, Share, View};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::Cluster;
-use crate::gossip::SEEDS;
+use crate::world::gossip::SEEDS;
 
 /// What a change of the ring has done to a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -31,12 +31,12 @@ use tokio::time::Instant;
 
 use crate::breakage::Breakage;
 use crate::changes::{Choices, NO_ZONES};
-use crate::directory;
-use crate::disk::SimDisk;
-use crate::full;
-use crate::gossip::{self, Contacts};
-use crate::network::Network;
 use crate::ring;
+use crate::world::directory;
+use crate::world::disk::SimDisk;
+use crate::world::full;
+use crate::world::gossip::{self, Contacts};
+use crate::world::network::Network;
 
 /// Virtual time.
 pub(crate) fn now() -> Instant {

@@ -12,9 +12,9 @@ use quorate::node::coordinator::{Action, Outcome, Request};
 use tokio::time::sleep;
 
 use crate::cluster::{Cluster, Membership, Memory, Plan, now};
-use crate::gossip::Contacts;
 use crate::merging::plain_plan;
 use crate::run::run_seed;
+use crate::world::gossip::Contacts;
 
 /// Regression test: it served without a ring, and lost the keys of the second node when the two began one.
 #[test]

@@ -25,11 +25,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::breakage::Breakage;
 use crate::cluster::{Cluster, PARTITIONS, Plan, REQUEST_MAX, now};
-use crate::faults::{Fault, Faults};
 use crate::merging::plain_plan;
 use crate::ring;
 use crate::run::{run_seed, spawn};
 use crate::scenario::{Scenario, Variant};
+use crate::world::faults::{Fault, Faults};
 
 /// The result of one run.
 #[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]

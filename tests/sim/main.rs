@@ -12,17 +12,11 @@ mod changes;
 mod checker;
 mod cluster;
 mod decisions;
-mod directory;
-mod disk;
 mod entropy;
 mod evictions;
-mod faults;
-mod full;
-mod gossip;
 mod merging;
 mod mixed;
 mod native;
-mod network;
 mod newer;
 #[path = "../oracle/mod.rs"]
 mod oracle;
@@ -37,6 +31,7 @@ mod seeds;
 mod stalls;
 mod transfers;
 mod updates;
+mod world;
 mod zombies;
 
 use std::collections::BTreeMap;
@@ -44,10 +39,10 @@ use std::time::Duration;
 
 use self::breakage::Breakage;
 use self::changes::Change;
-use self::faults::Fault;
 use self::run::{Report, Setting, run};
 use self::scenario::Variant;
 use self::seeds::{Family, series};
+use self::world::faults::Fault;
 
 fn variable(name: &str) -> Option<u64> {
     std::env::var(name).ok()?.parse().ok()

@@ -13,11 +13,12 @@ use quorate::{Client, Error};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, Plan, now};
-use crate::faults::{Fault, Faults};
 use crate::merging::plain_plan;
-use crate::network::SimTransport;
+use crate::ring;
 use crate::run::{run_seed, spawn};
-use crate::{full, ring};
+use crate::world::faults::{Fault, Faults};
+use crate::world::full;
+use crate::world::network::SimTransport;
 
 /// The transport of a client. It counts the frames about keys.
 #[derive(Debug)]

@@ -14,8 +14,8 @@ use tokio::time::sleep;
 
 use crate::cluster::{Cluster, Memory, Plan};
 use crate::decisions::{agree, check_keys, epoch, fill, plan, start, unstarted, until};
-use crate::gossip::Contacts;
 use crate::run::run_seed;
+use crate::world::gossip::Contacts;
 
 /// Regression test: it was accepted, and all updates failed until the member was back.
 #[test]

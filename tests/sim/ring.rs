@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::breakage::Breakage;
 use crate::cluster::{Cluster, Node, now};
-use crate::gossip;
+use crate::world::gossip;
 
 /// Whether the ring changes in the run of a seed. With a breakage, only if that is one of ring changes.
 pub(crate) fn changes_in(seed: u64, breakage: Option<Breakage>) -> bool {

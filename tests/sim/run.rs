@@ -23,10 +23,10 @@ use crate::checker::{
 };
 use crate::cluster::{Cluster, Door, Membership, PARTITIONS, Plan, REQUEST_MAX, now};
 use crate::entropy::seed_this_thread;
-use crate::faults::{Fault, Faults};
-use crate::full;
 use crate::ring;
 use crate::scenario::{Scenario, Variant};
+use crate::world::faults::{Fault, Faults};
+use crate::world::full;
 
 /// The parameters of a run besides the seed.
 #[derive(Debug, Clone, Copy)]

@@ -7,9 +7,9 @@
 use std::time::Duration;
 
 use crate::breakage::Breakage;
-use crate::faults::{self, Fault};
-use crate::network::Weather;
 use crate::ring::{self, Late};
+use crate::world::faults::{self, Fault};
+use crate::world::network::Weather;
 
 /// What a seed is run with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

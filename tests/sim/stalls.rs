@@ -15,11 +15,11 @@ use quorate::ring::Phase;
 use tokio::time::sleep;
 
 use crate::cluster::{Cluster, Door, Membership, Memory, Plan, REQUEST_MAX, now};
-use crate::gossip::Contacts;
 use crate::merging::plain_plan;
-use crate::network::{Network, Weather, spawn};
 use crate::run::run_seed;
 use crate::seeds::{Family, series};
+use crate::world::gossip::Contacts;
+use crate::world::network::{Network, Weather, spawn};
 
 #[derive(Debug, Clone, Copy)]
 enum Event {

@@ -25,9 +25,10 @@ use tokio::time::{Instant, sleep};
 
 use crate::breakage::Breakage;
 use crate::cluster::{Cluster, Door, Membership, PARTITIONS, Plan, REQUEST_MAX, now};
-use crate::faults::{Fault, Faults};
+use crate::ring;
 use crate::run::{run_seed, spawn};
-use crate::{full, ring};
+use crate::world::faults::{Fault, Faults};
+use crate::world::full;
 
 /// The result of one run.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

@@ -15,10 +15,10 @@ use tokio::time::sleep;
 
 use crate::breakage::Breakage;
 use crate::cluster::{Cluster, Membership, Memory, PARTITIONS, Plan, REQUEST_MAX, now};
-use crate::full;
 use crate::merging::plain_plan;
-use crate::network::Weather;
 use crate::run::{run_seed, spawn};
+use crate::world::full;
+use crate::world::network::Weather;
 
 /// Why a home is unreachable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::common::connect;
 use crate::history::{History, KEYS};
-use crate::takeover::Client;
+use crate::operation::takeover::Client;
 
 /// What all clients share.
 pub(super) struct Work {

@@ -19,7 +19,7 @@ use self::clients::Work;
 use self::report::{Report, Step};
 use crate::checker::check_linearizable;
 use crate::common::{Cluster, OTHER, PATIENCE, PREVIOUS, eventually, json};
-use crate::takeover::take_over;
+use crate::operation::takeover::take_over;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Change {

@@ -15,8 +15,8 @@ use proptest::test_runner::{Config, RngAlgorithm, TestCaseError, TestError, Test
 
 use self::alike::{Outcome, reply_length};
 use self::grammar::{Step, Words};
+use crate::commands::replies::Redis;
 use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually, skipped};
-use crate::replies::Redis;
 
 struct Connection {
     stream: TcpStream,

@@ -9,7 +9,7 @@ use serde_bytes::Bytes as ByteSlice;
 
 use super::{Served, encoded};
 use crate::breakage::Breakage;
-use crate::network::Network;
+use crate::world::network::Network;
 
 /// Serves an operation with a breakage of evictions. `None`: no such breakage concerns it.
 pub(super) fn serve(

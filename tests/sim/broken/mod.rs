@@ -28,7 +28,7 @@ use self::order::restamped;
 pub(crate) use self::replies::{Cache, LatestReplies};
 use crate::breakage::Breakage;
 use crate::merging;
-use crate::network::Network;
+use crate::world::network::Network;
 
 /// The node that a call actually reaches.
 pub(crate) fn broken_call(

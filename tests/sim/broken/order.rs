@@ -15,7 +15,7 @@ use tokio::time::sleep;
 
 use super::{Sent, Served, encoded, parse, response};
 use crate::breakage::Breakage;
-use crate::network::{Network, spawn};
+use crate::world::network::{Network, spawn};
 
 /// Serves an operation with a breakage of the order. `None`: no such breakage concerns it.
 pub(super) fn serve(

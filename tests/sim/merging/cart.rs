@@ -10,8 +10,8 @@ use tokio::time::sleep;
 
 use super::{World, command, plain_plan, siblings};
 use crate::cluster::now;
-use crate::faults::{Fault, Faults};
 use crate::run::{run_seed, spawn};
+use crate::world::faults::{Fault, Faults};
 
 type Items = BTreeSet<String>;
 

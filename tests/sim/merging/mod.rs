@@ -25,9 +25,10 @@ use tokio::time::{Instant, sleep};
 use self::oracle::Oracle;
 use crate::breakage::Breakage;
 use crate::cluster::{Cluster, Door, Membership, PARTITIONS, Plan, REQUEST_MAX, now};
-use crate::faults::{Fault, Faults};
+use crate::ring;
 use crate::run::{run_seed, spawn};
-use crate::{full, ring};
+use crate::world::faults::{Fault, Faults};
+use crate::world::full;
 
 /// The setting `keyspace_conflict` of all simulated nodes.
 pub(crate) const KEYSPACES: &str = "siblings:=siblings,counter:=counter,set:=set";

@@ -42,11 +42,11 @@ pub(crate) use self::work::Work;
 use self::work::World;
 use crate::breakage::Breakage;
 use crate::cluster::{Cluster, Membership, Memory, Plan, now};
-use crate::faults::{Fault, Faults};
-use crate::full;
 use crate::ring;
 use crate::run::{run_seed, spawn};
 use crate::scenario::{Scenario, Variant};
+use crate::world::faults::{Fault, Faults};
+use crate::world::full;
 
 /// The result of one run.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

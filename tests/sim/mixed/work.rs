@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep};
 use super::history::{Fate, History, Seen};
 use crate::breakage::Breakage;
 use crate::cluster::{Cluster, Door, now};
-use crate::faults::Fault;
+use crate::world::faults::Fault;
 
 /// A kind of work. Each kind has its own keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

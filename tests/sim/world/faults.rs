@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, Memory, now};
-use crate::network::Weather;
 use crate::scenario::Scenario;
+use crate::world::network::Weather;
 
 /// A kind of fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

@@ -6,7 +6,7 @@ use quorate::cluster::membership::{DigestSets, MemoryDirectory};
 use quorate::model::NodeTag;
 
 use crate::breakage::Breakage;
-use crate::network::Network;
+use crate::world::network::Network;
 
 /// Restricts a directory to what the simulated network delivers.
 pub(crate) fn over(directory: MemoryDirectory, own: NodeTag, network: &Network) -> MemoryDirectory {

@@ -8,11 +8,11 @@ use quorate::env::{Clock, SeededRng, SystemClock};
 use tokio::net::TcpStream;
 use tokio::time::Instant;
 
+use crate::commands::replies::Redis;
 use crate::common::{
     Cluster, LOAD_TIMEOUT, PATIENCE, SCRIPT_TIMEOUT, connect, eventually, signal, skipped, suspend,
 };
 use crate::oracle::{Client, History, Mix, Round, Sets, Table, Tally, race};
-use crate::replies::Redis;
 
 #[test]
 #[ignore = "slow: real processes"]

@@ -15,7 +15,7 @@ use quorate::env::{
 use quorate::model::lock;
 use tokio::time::sleep;
 
-use crate::network::spawn;
+use crate::world::network::spawn;
 
 /// Files in memory. Writes can fail, and a crash can undo the last one, as on a disk that
 /// acknowledges a sync before the data is durable.

@@ -6,8 +6,8 @@ use std::net::TcpStream;
 
 use redis::{RedisResult, Value};
 
+use crate::commands::replies::Redis;
 use crate::common::{Cluster, LONG_TIMEOUT, PATIENCE, SCRIPT_TIMEOUT, eventually, skipped};
-use crate::replies::Redis;
 
 fn settled() -> Cluster {
     let cluster = Cluster::start(3, &[]);

@@ -4,8 +4,8 @@
 use std::path::Path;
 use std::process::Command;
 
+use crate::commands::replies::Redis;
 use crate::common::{Cluster, LOAD_TIMEOUT, SCRIPT_TIMEOUT, skipped};
-use crate::replies::Redis;
 
 #[test]
 #[ignore = "slow: real processes"]

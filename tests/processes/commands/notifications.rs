@@ -5,8 +5,8 @@ use std::time::Duration;
 use quorate::command::{CommandKind, commands};
 use redis::{Commands, PubSub, Value};
 
+use crate::commands::replies::Redis;
 use crate::common::{Cluster, LONG_TIMEOUT, PATIENCE, SCRIPT_TIMEOUT, eventually, skipped};
-use crate::replies::Redis;
 
 fn wants(connection: &mut redis::Connection, classes: &str) {
     let mut command = redis::cmd("CONFIG");

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use redis::{Commands, RedisResult};
 
-use crate::clients;
+use crate::commands::clients;
 use crate::common::{
     Cluster, FEW_PARTITIONS, PATIENCE, QUICK_RESTART, eventually, signal, skipped, suspend,
 };

@@ -1,0 +1,16 @@
+//! What applications see: the replies to commands, alone and in races.
+
+pub(crate) mod applications;
+pub(crate) mod clients;
+pub(crate) mod idioms;
+pub(crate) mod isolation;
+pub(crate) mod keyspace;
+pub(crate) mod large;
+pub(crate) mod merging;
+pub(crate) mod notifications;
+pub(crate) mod pipelines;
+pub(crate) mod races;
+pub(crate) mod replies;
+pub(crate) mod scripts;
+pub(crate) mod transactions;
+pub(crate) mod updates;

@@ -1,0 +1,10 @@
+//! What operators see: configuration, certificates, tools and service managers.
+
+pub(crate) mod bad_input;
+pub(crate) mod console;
+pub(crate) mod dev;
+pub(crate) mod doors;
+pub(crate) mod operate;
+pub(crate) mod outside;
+pub(crate) mod takeover;
+pub(crate) mod trust;

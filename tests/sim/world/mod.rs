@@ -1,0 +1,8 @@
+//! The simulated surroundings of the nodes.
+
+pub(crate) mod directory;
+pub(crate) mod disk;
+pub(crate) mod faults;
+pub(crate) mod full;
+pub(crate) mod gossip;
+pub(crate) mod network;
