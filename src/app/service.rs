@@ -117,7 +117,7 @@ impl Service {
             membership,
             endpoint,
             until,
-        } = Box::pin(Joined::start(settings, env, &credentials, memory, ring)).await?;
+        } = Joined::start(settings, env, &credentials, memory, ring).await?;
         env.tasks.spawn(trim_after_growth(env.tasks.clone()));
         env.tasks.spawn(measure_memory(node.status.clone()));
         env.tasks.spawn(node.status.clone().finish_start());

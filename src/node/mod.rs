@@ -1,4 +1,4 @@
-//! What a node does: it coordinates client requests, and it is a replica for other nodes.
+//! The path of a request: a node coordinates those of its clients, and is a replica for other nodes.
 
 pub mod clock;
 pub mod consensus;

@@ -163,7 +163,13 @@ async fn serve(
     let env = &process.env;
     env.tasks
         .set_background(process.background.handle().clone());
-    let mut node = Service::start(settings, env, preloaded, Arc::new(listeners)).await?;
+    let mut node = Box::pin(Service::start(
+        settings,
+        env,
+        preloaded,
+        Arc::new(listeners),
+    ))
+    .await?;
     log.report_suppressed(&env.tasks);
     if args.take_over {
         node.skip_start();

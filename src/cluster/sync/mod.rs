@@ -27,7 +27,7 @@
 //! than n nodes, the rule above applies, and copies of all present homes are enough too. If w is less than a majority, it
 //! takes n - w + 1 of them.
 //!
-//! Nothing is missed on the way: see [`record_pages`](self::record_pages) for how a copy is verified.
+//! Nothing is missed on the way: see [`record_pages`] for how a copy is verified.
 //!
 //! A ring may have fewer homes than that. Then all of them are copied from, once the ring is decided and has more than one
 //! member. Until then a node does not become complete. This matters after the loss of a disk: such a node starts like the

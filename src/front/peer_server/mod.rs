@@ -667,7 +667,7 @@ impl fmt::Debug for PeerServer {
 }
 
 /// Checks that a node would not take a frame with these operations of a client for malformed.
-pub(super) fn check_frame(operations: &[Operation<'_>]) -> Result<(), FrameError> {
+fn check_frame(operations: &[Operation<'_>]) -> Result<(), FrameError> {
     for operation in operations {
         let fits = match (&operations[0], operation) {
             (Operation::Hint(..) | Operation::HintExpiry(..), _) => new_hint(operation).is_some(),

@@ -1,6 +1,7 @@
 //! The time of a node, and how far it trusts the clocks of others.
 
 pub mod agreed_clock;
+#[cfg(feature = "server")]
 pub mod clock_verdict;
 mod peer_clocks;
 

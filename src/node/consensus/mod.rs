@@ -3,7 +3,7 @@
 //! The client's node queues the updates of each key. All queued updates of a key are decided together, under one number;
 //! updates that arrive meanwhile are decided next.
 //!
-//! At first the client's node proposes them itself, together with those of other keys: see `together.rs`. A key that it
+//! At first the client's node proposes them itself, together with those of other keys: see `proposer/batch.rs`. A key that it
 //! updates all the time gets a proposer of its own, which needs one round trip instead of two: see `proposer`. If another node
 //! updates the same key, the two would preempt each other. Then both send their updates to the first reachable home, which proposes
 //! for all nodes: see `routes.rs`. If that home does not answer, the same updates go to the next one. The state of the

@@ -605,23 +605,23 @@ fn summary(record: Option<&Record>) -> Option<Summary> {
 
 /// The progress of the replay to one home.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Progress {
+struct Progress {
     /// Whether a task is replaying to this home now.
-    pub(super) is_running: bool,
+    is_running: bool,
     /// Hints, bytes and duration of the current or last replay.
-    pub(super) replayed: u64,
-    pub(super) bytes: u64,
-    pub(super) since: Option<Instant>,
-    pub(super) lasted: Duration,
-    pub(super) last_error: Option<String>,
+    replayed: u64,
+    bytes: u64,
+    since: Option<Instant>,
+    lasted: Duration,
+    last_error: Option<String>,
     /// Since when no attempt has found a node that could take any of the hints of this one, which leaves.
-    pub(super) stranded_since: Option<Instant>,
+    stranded_since: Option<Instant>,
     /// Attempts that failed in a row.
-    pub(super) failures: u32,
+    failures: u32,
     /// When the next attempt may begin.
-    pub(super) next: Option<Instant>,
+    next: Option<Instant>,
     /// Since when the home has not been a member of the ring.
-    pub(super) absent: Option<Instant>,
+    absent: Option<Instant>,
 }
 
 impl Progress {

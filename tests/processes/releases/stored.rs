@@ -121,7 +121,7 @@ async fn start(set: Vec<String>, clock: PastClock) -> Service {
         disk: Arc::new(RealDisk::open(&settings.data_dir).unwrap()),
     };
     let preloaded = Preloaded::read(&settings, &*env.disk, clock.wall()).unwrap();
-    Service::start(&settings, &env, preloaded, Arc::default())
+    Box::pin(Service::start(&settings, &env, preloaded, Arc::default()))
         .await
         .unwrap()
 }
