@@ -46,6 +46,7 @@ use crate::node::context::NodeContext;
 use crate::node::coordinator::Coordinator;
 use crate::node::handoff::replay::Replay;
 use crate::node::handoff::{Handoff, Owed};
+use crate::node::leases::Leases;
 use crate::node::pubsub::{Channels, EventClasses, KeyEvent};
 use crate::node::replica::serve::ReplicaService;
 use crate::node::replica::{Merging, Replica, SyncState, voting_delay};
@@ -173,6 +174,9 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
     };
     let held = Held::open(settings, &env, doors.memory, doors.memory_limit)?;
     let service = Arc::new(held.service(settings, &env, &*doors.directory));
+    if matches!(doors.memory, Memory::Lost) {
+        service.leases.on_restart(service.self_tag);
+    }
     let writer = settings.node.writer_tag(doors.directory.incarnation());
     let plan = Plan {
         settings,
@@ -547,8 +551,17 @@ impl Held {
             let record = keeper.as_ref().and_then(|keeper| keeper.record());
             record.map_or(0, |record| record.ring)
         });
+        let leases = Arc::new(Leases::new(
+            writer,
+            settings.quorum(),
+            Arc::clone(&env.clock),
+            self.replica.memory(),
+        ));
+        leases.set_keyspaces(parts::local_keyspaces(settings));
+        self.store.observe_changes(leases.clone());
         ReplicaService {
             self_tag: settings.node.tag(),
+            leases,
             replica: Arc::clone(&self.replica),
             handoff: Arc::clone(&self.handoff),
             clock: Arc::clone(&env.clock),

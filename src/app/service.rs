@@ -243,6 +243,9 @@ impl Service {
         let turns = parts::eviction_turns(&next);
         let wall = self.status.env.clock.wall();
         self.status.replica.set_eviction_turns(turns, wall);
+        if let Some(leases) = self.status.coordinator.node().leases() {
+            leases.set_keyspaces(parts::local_keyspaces(&next));
+        }
         let watchdog = self.status.env.tasks.watchdog();
         watchdog.set_script_max(next.script_timeout);
         self.client_settings

@@ -255,6 +255,8 @@ pub struct Response<'a> {
     pub flushes: Option<&'a [u8]>,
     /// See [`ResponseHeader::is_complete`](wire::ResponseHeader::is_complete).
     pub is_complete: bool,
+    /// See [`ResponseHeader::leases`](wire::ResponseHeader::leases).
+    pub leases: Option<&'a [u8]>,
 }
 
 impl Response<'_> {
@@ -321,6 +323,9 @@ pub trait PeerService: Debug + Send + Sync + 'static {
     /// No connection to a peer has an older wire version than this. It is called before an older connection is used, and must
     /// not wait.
     fn on_oldest_connection(&self, _wire_version: u32) {}
+
+    /// The same for the connections of native clients.
+    fn on_oldest_client(&self, _wire_version: u32) {}
 }
 
 /// A response frame that waits for a disk. Later responses may be sent before it.

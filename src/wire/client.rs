@@ -55,6 +55,8 @@ impl Operation<'_> {
             | Self::State(..)
             | Self::Issue(..)
             | Self::Keys(..)
+            | Self::AwaitRecalls(..)
+            | Self::Touch(..)
             | Self::Publish(..)
             | Self::PublishSharded(..) => true,
             Self::Members
@@ -68,6 +70,7 @@ impl Operation<'_> {
             | Self::Flush(..)
             | Self::Count(..)
             | Self::Usage(..)
+            | Self::Lease(..)
             | Self::Channels(..)
             | Self::Subscribers(..)
             | Self::Evict(..)

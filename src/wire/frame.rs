@@ -606,6 +606,7 @@ mod tests {
                     clock: HlcTime(u64::MAX),
                     flushes: before.map(ByteSlice::new),
                     is_complete: !is_complete,
+                    leases: None,
                 };
                 let mut out = vec![7];
                 let frame = ResponseFrame::start(&header, &mut out);

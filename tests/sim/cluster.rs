@@ -402,6 +402,11 @@ impl Cluster {
         };
         let settings = self.plan.settings(&node.id);
         let mut started = app::assemble(&settings, doors).expect("the journal opens");
+        if self.breakage.is_some() {
+            // Breakages rebuild responses without the marks of leases, and would be noticed for that alone.
+            let leases = started.status.coordinator.node().leases().unwrap();
+            leases.set_keyspaces([("", false)].into_iter().collect());
+        }
         let held = match memory {
             Memory::Nothing => None,
             Memory::Kept => node.kept.clone(),

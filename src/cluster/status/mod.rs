@@ -285,6 +285,9 @@ impl NodeStatus {
         self.is_stopping.store(is_stopping, Ordering::Relaxed);
         let proposer = self.coordinator.updater().proposer();
         proposer.set_stopping(is_stopping);
+        if let Some(leases) = self.coordinator.node().leases() {
+            leases.set_stopping(is_stopping);
+        }
         self.membership.publish_stopping(is_stopping).await;
     }
 

@@ -130,6 +130,7 @@ impl Hub {
         };
         let service = lock(&self.services).clients.clone();
         let link = self.second_link(id.clone(), connection, id.tag(), generation);
+        let _counted = self.versions.count_client(link.wire_version);
         self.serve_calls(link, service, &self.client_frames).await;
     }
 

@@ -105,6 +105,7 @@ impl ReplicaReply {
             | Answer::State(..)
             | Answer::Issued(_)
             | Answer::Usage(_)
+            | Answer::Renewed(_)
             | Answer::Symbols(..)
             | Answer::States(..) => Self::Failed(None),
         }
