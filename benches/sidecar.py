@@ -1,7 +1,7 @@
 """Compares an application that has a Quorate sidecar with one that uses a remote Valkey.
 
 Needs Linux, root, `ip` and valkey-server; for a trace also zstd. Each host is a network namespace with one node and one
-client, which sends a request when it has the last reply. Valkey has a host of its own and no replica. The two take
+client, which has one request in flight at a time. Valkey has a host of its own and no replica. The two take
 turns. Latencies are medians over hosts and turns; CPU time is that of all server processes.
 """
 
@@ -28,7 +28,7 @@ from network import Host, measure_round_trip, network
 
 RESP_PORT, QUIC_PORT, HTTP_PORT = 7379, 7479, 7579
 WAIT_MAX_S = 120
-TRACE_TURN_REQUESTS, TRACE_WARM_UP_MAX = 5_000, 100_000
+TRACE_TURN_REQUESTS, TRACE_WARM_UP_MAX = 3_000, 100_000
 # The options of `quorate bench` for each host.
 Step = list[list[str]]
 
@@ -158,8 +158,7 @@ def zipf(args: argparse.Namespace, count: int, reads_percent: int) -> Workload:
         return [f"{mix} {options} --seed {seeds.getrandbits(32)}".split() for _ in range(count)]
 
     warm_up = [step("--populate --pipeline 64 --requests 1")[:1], step("--no-populate --pipeline 16 --duration 4s")]
-    pace = f"--rate {args.rate}" if args.rate else ""
-    turns = [step(f"--no-populate --duration {args.turn} {pace}") for _ in range(args.turns)]
+    turns = [step(f"--no-populate --duration {args.turn}") for _ in range(args.turns)]
     return Workload(f"Zipf, {reads_percent} % reads", warm_up, turns)
 
 
@@ -205,12 +204,19 @@ def send(args: argparse.Namespace, hosts: list[Host], cache: Cache, step: Step) 
     return reports
 
 
+def think_ms(args: argparse.Namespace, count: int) -> int:
+    """Without pauses, many hosts would saturate a small machine, and latencies would show only that."""
+    return count - 3 if args.think_ms is None else int(args.think_ms)
+
+
 def idle_s() -> float:
     """The average of all processors."""
     return float(Path("/proc/uptime").read_text().split()[1]) / (os.cpu_count() or 1)
 
 
 def measure(args: argparse.Namespace, hosts: list[Host], cache: Cache, step: Step) -> Figures:
+    if pause := think_ms(args, len(hosts)):
+        step = [[*options, "--think-time", f"{pause}ms"] for options in step]
     local_before, cpu_before, idle_before, start = cache.local_reads(), cache.cpu_s(), idle_s(), time.monotonic()
     reports = send(args, hosts, cache, step)
     cpu_s, idle_share = cache.cpu_s() - cpu_before, (idle_s() - idle_before) / (time.monotonic() - start)
@@ -258,7 +264,8 @@ def run(args: argparse.Namespace, count: int) -> list[Row]:
         workloads = [zipf(args, count, percent) for percent in args.reads]
         workloads += [trace(args, count, args.trace, directory)] if args.trace else []
         remote, *hosts = stack.enter_context(network(count + 1, args.round_trip_ms / 1000))
-        print(f"\n{count} hosts, measured round trip {1000 * measure_round_trip(hosts[0], remote):.3f} ms\n")
+        round_trip_ms = 1000 * measure_round_trip(hosts[0], remote)
+        print(f"\n{count} hosts, think time {think_ms(args, count)} ms, measured round trip {round_trip_ms:.3f} ms\n")
         caches = [stack.enter_context(own) for own in (sidecars(args, hosts, directory), valkey(args, remote, directory))]
         headings = ["workload", "cache", *(column.replace("_", " ") for column in COLUMNS), "read p50 : Valkey's"]
         print_row(headings)
@@ -281,7 +288,7 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, nargs="+", choices=range(3, 31), default=[3, 10], metavar="N")
     parser.add_argument("--reads", type=int, nargs="*", choices=range(1, 101), default=[95, 50], metavar="PERCENT")
     parser.add_argument("--keys", type=int, default=10_000, help="of the Zipf workloads")
-    parser.add_argument("--rate", type=int, help="Zipf requests/s per host; latencies then include the client's wake-up")
+    parser.add_argument("--think-ms", type=int, help="each client's pause between requests; default: 1 per host above three")
     parser.add_argument("--round-trip-ms", type=float, default=1)
     parser.add_argument("--turns", type=int, default=3)
     parser.add_argument("--turn", default="2s", help="the duration of a turn of a Zipf workload")
