@@ -22,6 +22,8 @@ mod history;
 #[cfg(test)]
 mod join;
 #[cfg(test)]
+mod leases;
+#[cfg(test)]
 mod memory;
 #[cfg(test)]
 mod moves;
@@ -32,6 +34,8 @@ mod operation;
 #[cfg(test)]
 #[path = "../oracle/mod.rs"]
 mod oracle;
+#[cfg(test)]
+mod relay;
 #[cfg(test)]
 mod releases;
 #[cfg(test)]
