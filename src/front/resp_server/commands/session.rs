@@ -65,6 +65,7 @@ impl Executor<'_> {
             C::Reset => {
                 self.listening.reset(client, channels);
                 self.note_listening();
+                self.stop_tracking();
                 self.session.reset(&self.config);
                 self.replier().simple("RESET")
             }
@@ -75,10 +76,7 @@ impl Executor<'_> {
                 }
                 Err(_) => self.replier().error("ERR DB index is out of range"),
             },
-            C::Client(command) => {
-                let (session, out) = self.session_and_replier();
-                return client::run(command, session, shared, out).await;
-            }
+            C::Client(command) => return client::run(command, self).await,
             // `Session::take` handles these: they never reach this place.
             C::Multi | C::Exec | C::Discard => {
                 self.replier().error("ERR MULTI calls can not be nested")
