@@ -162,12 +162,12 @@ fn compare_with_redis(nodes: u16) {
     };
     let cluster = Cluster::start(nodes, &[LOAD_TIMEOUT, SCRIPT_TIMEOUT]);
     let (near, far) = (&cluster.nodes[0].resp, &cluster.nodes.last().unwrap().resp);
-    Client::tracking(near, "").cache("GET first");
     let mut different = Vec::new();
     for (number, dialogue) in DIALOGUES.iter().enumerate() {
-        // On a busy machine leases lapse, which invalidates keys early.
+        // On a busy machine leases lapse, which invalidates keys early, and homes grant none for a while.
         let mut attempts = (0..20).map(|attempt| {
             let dialogue = dialogue.replace('@', &format!("{number}:{attempt}:"));
+            Client::tracking(near, "").cache("MGET 0 1 2 3 4 5 6 7");
             let expected = transcript(&dialogue, &redis.address, &redis.address);
             let mut steps = transcript(&dialogue, near, far).into_iter().zip(expected);
             steps.find(|(ours, expected)| ours != expected)
