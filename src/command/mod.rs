@@ -82,8 +82,9 @@ pub use self::update::{PlainWrite, TOO_LATE};
 use crate::model::{ChannelKind, Level, check_key_name};
 use crate::resp::{Args, integer};
 
-/// The version of Redis that is reported to clients. Replies have the form of this version.
-pub const REDIS_VERSION: &str = "7.2.4";
+/// The version of Redis that is reported to clients. Replies have the form of this version. redis-py refuses
+/// client-side caching with an earlier one.
+pub const REDIS_VERSION: &str = "7.4.0";
 
 /// A parsed command.
 #[derive(Debug)]
