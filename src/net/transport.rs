@@ -222,6 +222,16 @@ pub trait Transport: Debug + Send + Sync + 'static {
         deadline: Instant,
         sink: Box<dyn ReplySink>,
     ) -> Result<(), CallError>;
+
+    /// Identifies the connection to a peer. Once either side has restarted or lost the connection, no call gets through
+    /// until this number has changed. `None`: there is no connection, the peer is older than
+    /// [`QUIET_SINCE`](wire::QUIET_SINCE), or this transport cannot promise that.
+    fn connection(&self, _to: NodeTag) -> Option<u64> {
+        None
+    }
+
+    /// Ends the [`connection`](Self::connection) to a peer.
+    fn disconnect(&self, _from: NodeTag) {}
 }
 
 /// Receives the response to a call. Runs on the lane's task, so it must not block.

@@ -73,6 +73,8 @@ impl Operation<'_> {
             | Self::Lease(..)
             | Self::Channels(..)
             | Self::Subscribers(..)
+            | Self::Interest
+            | Self::RecallInterest
             | Self::Evict(..)
             | Self::Restore(..)
             | Self::Ring(..)

@@ -41,6 +41,8 @@ pub const WIRE_VERSION: u32 = 13;
 /// The oldest version that this one works with.
 pub const WIRE_VERSION_OLDEST: u32 = 12;
 
+/// The first version whose nodes probe and park idle connections, and exchange filters of their channels.
+pub const QUIET_SINCE: u32 = 13;
 /// The first version whose nodes put all writes of a key in one order.
 pub const ORDER_SINCE: u32 = 13;
 
@@ -225,6 +227,12 @@ pub enum Operation<'a> {
     /// Return how many subscribers each of these channels has. They are encoded as a list.
     #[serde(rename = "S")]
     Subscribers(ChannelKind, #[serde(borrow)] &'a Bytes),
+    /// Return a filter of the channels that have subscribers, and recall it when it is outdated. Since [`QUIET_SINCE`].
+    #[serde(rename = "si")]
+    Interest,
+    /// Drop the sender's filter of channels. Since [`QUIET_SINCE`].
+    #[serde(rename = "sw")]
+    RecallInterest,
     /// Apply these updates to the key, in order, each once.
     #[serde(rename = "u")]
     Update(#[serde(borrow)] &'a Bytes, WireUpdates<'a>),
@@ -488,6 +496,9 @@ pub enum Answer<'a> {
     /// To `Subscribers`: a list of numbers.
     #[serde(rename = "S", borrow)]
     Subscribers(&'a Bytes),
+    /// To `Interest`: the filter. To `RecallInterest`: empty.
+    #[serde(rename = "si", borrow)]
+    Interest(&'a Bytes),
     /// To `Update`: the outcome of each.
     #[serde(rename = "u", borrow)]
     Updated(&'a Bytes),

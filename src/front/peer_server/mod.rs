@@ -155,6 +155,8 @@ impl PeerServer {
             // `serve_late`.
             Operation::Publish(..)
             | Operation::PublishSharded(..)
+            | Operation::Interest
+            | Operation::RecallInterest
             | Operation::Ring(_)
             | Operation::RingPromise(..)
             | Operation::RingAccept(..)
@@ -568,6 +570,7 @@ impl PeerServer {
         let request = operations.read_request()?;
         let count = request.count;
         let (wall, replica) = (now.wall, &self.service.replica);
+        self.tasks.activity().on_input(frame.len());
         replica.clock.note(request.clock, wall);
         // Before any operation runs: a caller that knows of a flush must not see the values that it removed.
         replica
@@ -626,6 +629,8 @@ impl PeerServer {
                     encode(&answer, out);
                     true
                 }
+                Operation::Interest => self.issue_filter(requester, out),
+                Operation::RecallInterest => self.drop_filter(requester, out),
                 // Each may take a millisecond.
                 Operation::State(..) | Operation::Lease(_) | Operation::Touch(_) if count > 1 => {
                     return Err(FrameError::Mixed);

@@ -141,7 +141,10 @@ impl Coordinator {
     /// Reaches the subscribers on other nodes.
     #[must_use]
     pub fn broadcast(&self) -> Broadcast<'_> {
-        Broadcast { node: &self.0.node }
+        Broadcast {
+            node: &self.0.node,
+            channels: &self.0.channels,
+        }
     }
 
     /// Up to which version a database was flushed, as far as this node knows.

@@ -42,6 +42,8 @@ macro_rules! not_on_one_key {
             | Operation::PublishSharded(..)
             | Operation::Channels(..)
             | Operation::Subscribers(..)
+            | Operation::Interest
+            | Operation::RecallInterest
             | Operation::Evict(_)
             | Operation::Ring(_)
             | Operation::RingPromise(..)

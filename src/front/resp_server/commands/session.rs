@@ -90,7 +90,7 @@ impl Executor<'_> {
                 self.replier().simple("OK")
             }
             C::Subscribe(names, kind) => {
-                let subscriber = Subscriber { client, channels };
+                let subscriber = Subscriber::new(client, shared.coordinator.broadcast());
                 self.listening
                     .subscribe(subscriber, names, kind, &mut self.output, protocol)
                     .await;
@@ -98,7 +98,7 @@ impl Executor<'_> {
                 true
             }
             C::Unsubscribe(names, kind) => {
-                let subscriber = Subscriber { client, channels };
+                let subscriber = Subscriber::new(client, shared.coordinator.broadcast());
                 self.listening
                     .unsubscribe(subscriber, names, kind, &mut self.output, protocol)
                     .await;

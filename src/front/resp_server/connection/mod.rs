@@ -245,6 +245,13 @@ impl<'a> Connection<'a> {
                 () = session.client().invalidations.filled() => Event::Invalidation,
                 delivery = listening.next() => Event::Delivery(delivery),
             };
+            self.shared
+                .coordinator
+                .node()
+                .env
+                .tasks
+                .activity()
+                .on_command();
             let is_over = match event {
                 Event::Killed => {
                     self.explain().await;

@@ -90,6 +90,7 @@ impl ReplicaReply {
             | Answer::Delivered(_)
             | Answer::Channels(..)
             | Answer::Subscribers(_)
+            | Answer::Interest(_)
             | Answer::Clock(..)
             | Answer::Keys(..)
             | Answer::Page(..)
