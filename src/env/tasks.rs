@@ -127,7 +127,7 @@ impl Tasks {
     }
 
     /// The same for the threads for requests.
-    pub(super) fn in_foreground(&self) -> Option<EnterGuard<'_>> {
+    pub(crate) fn in_foreground(&self) -> Option<EnterGuard<'_>> {
         let runtimes = self.pool.runtimes.get()?;
         Some(runtimes.requests.enter())
     }

@@ -20,6 +20,8 @@ mod embedded;
 #[cfg(test)]
 mod history;
 #[cfg(test)]
+mod idle;
+#[cfg(test)]
 mod join;
 #[cfg(test)]
 mod leases;

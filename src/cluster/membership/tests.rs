@@ -457,12 +457,13 @@ async fn gossip_in_another_nodes_name_is_invalidated() {
 
 /// Puts another incarnation of a node into the table of a member, and returns the false entry.
 fn forge(node: &Node, liar: &Node, incarnation: u64) -> MemberEntry {
-    let mut roster = liar.membership.0.roster();
+    let roster = liar.membership.0.roster();
     let mut entry = roster.table().get(&node.id).unwrap().clone();
     entry.incarnation = incarnation;
     let mut table = MemberTable::default();
     table.merge_entry(entry.clone());
-    roster.on_table(&table);
+    drop(roster);
+    liar.membership.0.revise(|roster| roster.on_table(&table));
     entry
 }
 

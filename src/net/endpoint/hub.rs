@@ -1,18 +1,20 @@
 //! The state that the tasks of an endpoint share: its socket, its peers, and the trusted
 //! certificates.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
 
-use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
 
 use super::dial::DialBook;
 use super::peers::{Link, Peers};
 use super::refusals::Refusals;
+use super::silence::SilenceReports;
 use super::versions::ConnectedVersions;
 use crate::env::Env;
-use crate::model::{NodeId, counters, lock, read_lock};
+use crate::model::{NodeId, NodeTag, counters, lock, read_lock};
 use crate::net::gossip::GossipMessage;
 use crate::net::lane::Frames;
 use crate::net::quic::tls::peer_chain;
@@ -54,8 +56,18 @@ pub(crate) struct Hub {
     pub(crate) peers: Peers,
     pub(crate) versions: ConnectedVersions,
     pub(super) dials: Mutex<DialBook>,
-    /// There is a new address to dial.
-    pub(super) new_address: Notify,
+    /// A dial was requested or has ended.
+    pub(super) dials_changed: Notify,
+    /// Limits the handshakes of second connections.
+    pub(super) second_dials: Arc<Semaphore>,
+    /// The connections on which calls may be waiting.
+    pub(super) busy: Mutex<Vec<Arc<Link>>>,
+    pub(super) has_busy: Notify,
+    /// A connection may use an earlier certificate of this node.
+    pub(super) has_outdated: Notify,
+    /// The peers whose connections may be parked.
+    pub(super) optional: watch::Sender<BTreeSet<NodeTag>>,
+    pub(super) silence: SilenceReports,
     /// Taken away when the endpoint is closed, because the services refer to it.
     pub(crate) services: Mutex<Services>,
     /// The free places for native clients.
