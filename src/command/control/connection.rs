@@ -223,7 +223,9 @@ pub(crate) fn client(call: Call<'_>) -> Parsed<'_> {
             b"SKIP" => Replies::Skip,
             _ => return Err(CommandError::Syntax),
         }),
-        (b"TRACKING" | b"CACHING" | b"GETREDIR" | b"TRACKINGINFO", _) => tracking::parse(call)?,
+        (b"TRACKING" | b"CACHING" | b"GETREDIR" | b"TRACKINGINFO", _) => {
+            C::Tracking(tracking::parse(call)?)
+        }
         (b"ID" | b"SETNAME" | b"GETNAME" | b"SETINFO" | b"INFO" | b"NO-EVICT" | b"NO-TOUCH", _)
         | (b"KILL" | b"PAUSE" | b"UNPAUSE" | b"UNBLOCK" | b"REPLY", _) => {
             return Err(call.subcommand_arity());

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::command::{Call, ClientCommand, CommandError};
+use crate::command::{Call, CommandError};
 
 /// A subcommand of `CLIENT` for client-side caches.
 #[derive(Debug, Clone, Copy)]
@@ -43,7 +43,7 @@ pub enum TrackingMode {
 }
 
 /// `CLIENT TRACKING`, `CACHING`, `GETREDIR` or `TRACKINGINFO`
-pub(super) fn parse(call: Call<'_>) -> Result<ClientCommand<'_>, CommandError> {
+pub(super) fn parse(call: Call<'_>) -> Result<TrackingCommand, CommandError> {
     let command = match (call.upper(1).as_slice(), call.len()) {
         (b"TRACKING", 3..) => tracking(call)?,
         (b"CACHING", 3) => TrackingCommand::Caching(match call.upper(2).as_slice() {
@@ -55,7 +55,7 @@ pub(super) fn parse(call: Call<'_>) -> Result<ClientCommand<'_>, CommandError> {
         (b"TRACKINGINFO", 2) => TrackingCommand::Info,
         _ => return Err(call.subcommand_arity()),
     };
-    Ok(ClientCommand::Tracking(command))
+    Ok(command)
 }
 
 fn tracking(call: Call<'_>) -> Result<TrackingCommand, CommandError> {
