@@ -32,7 +32,7 @@ use super::state::session::{Dispatch, Next, Session};
 use super::stats::Tally;
 use super::stats::counters::Counters;
 use super::stats::slowlog::SlowEntry;
-use super::tracking::{self, Tracking};
+use super::tracking::state::{Tracking, read_level};
 use super::{Config, Shared};
 use crate::command::{
     ClientCommand, Command, CommandError, CommandKind, DataCommand, Joint, KeyUpdate, ObjectQuery,
@@ -730,7 +730,7 @@ impl Executor<'_> {
         let levels = |key: &[u8]| {
             let mut levels = self.session.levels().of(key, rules);
             if self.tracking.is_some() {
-                levels.read = tracking::read_level(levels.read);
+                levels.read = read_level(levels.read);
             }
             (levels, rules.is_sloppy(key))
         };

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::Tracking;
+use super::state::Tracking;
 use super::tracker::Tracker;
 use crate::command::{TrackingCommand, TrackingMode, TrackingOptions};
 use crate::front::resp_server::executor::Executor;

@@ -6,62 +6,20 @@
 mod commands;
 mod own_writes;
 pub(crate) mod queue;
+pub(crate) mod state;
 mod tracker;
-
-use std::sync::Arc;
 
 use bytes::Bytes;
 
-use self::tracker::Tracker;
+use self::state::Tracking;
 use super::executor::Executor;
 use super::state::session::Next;
 use crate::command::{
-    Command, CommandError, CommandKind, DataCommand, ScriptReads, TrackingMode, TrackingOptions,
-    is_unchanged,
+    Command, CommandError, CommandKind, DataCommand, ScriptReads, TrackingMode, is_unchanged,
 };
-use crate::model::{Database, Level};
-use crate::node::coordinator::Coordinator;
+use crate::model::Database;
 use crate::node::leases::Follower;
 use crate::resp::{Protocol, Received};
-
-/// The state of a connection with tracking on.
-#[derive(Debug)]
-pub(super) struct Tracking {
-    options: TrackingOptions,
-    /// `CLIENT CACHING` applies to the next command or transaction.
-    has_opted: bool,
-    tracker: Arc<Tracker>,
-    /// Keys of planned reads. Those of a pipeline get their leases together.
-    unfollowed: Vec<Bytes>,
-}
-
-impl Tracking {
-    const fn tracks_reads(&self) -> bool {
-        match self.options.mode {
-            TrackingMode::All => true,
-            TrackingMode::OptIn => self.has_opted,
-            TrackingMode::OptOut => !self.has_opted,
-        }
-    }
-
-    fn follower(&self) -> Arc<dyn Follower> {
-        Arc::<Tracker>::clone(&self.tracker)
-    }
-
-    /// Follows held keys, and invalidates those that get no lease.
-    async fn follow(&self, keys: &[Bytes], coordinator: &Coordinator) {
-        for keys in keys.chunks(FOLLOWED_TOGETHER) {
-            let granted = coordinator.follow(keys, &self.follower()).await;
-            for (key, _) in keys
-                .iter()
-                .zip(granted)
-                .filter(|(_, is_granted)| !is_granted)
-            {
-                self.tracker.ended(key);
-            }
-        }
-    }
-}
 
 impl Executor<'_> {
     /// Whether this connection tracks keys, or has invalidations to send for another one.
@@ -258,14 +216,3 @@ impl Executor<'_> {
             && (self.plan.is_read_only() || !command.is_read())
     }
 }
-
-/// The level of a tracking client's reads. A lease says nothing about a value that was stale when it was read.
-pub(super) const fn read_level(level: Level) -> Level {
-    match level {
-        Level::One | Level::LocalQuorum => Level::Quorum,
-        Level::Quorum | Level::All | Level::Linearizable => level,
-    }
-}
-
-/// As many requests as a long pipeline has in flight.
-const FOLLOWED_TOGETHER: usize = 256;
