@@ -299,10 +299,10 @@ fn a_racing_write_is_never_missed() {
             1 => client.call("INCR k").replace(':', ""),
             _ => client.call("SET k 7").replace("+OK", "7"),
         };
-        // What precedes the reply does not remove it from a cache.
-        client.pushes.clear();
+        // After an earlier invalidation, only a read makes the key a tracked one again, as in Redis.
+        let is_tracked = std::mem::take(&mut client.pushes).is_empty() || round % 3 == 0;
         assert!(!other.reply().starts_with('-') && !cached.starts_with('-'));
-        if other.call("GET k") != cached {
+        if is_tracked && other.call("GET k") != cached {
             assert_eq!(client.frame(), invalidation("k"), "round {round}");
         }
     }
