@@ -115,7 +115,11 @@ impl Liveness {
     /// Marks the nodes as down that have been silent for too long. Returns whether there are new ones.
     pub(crate) fn conclude(&mut self, now: Instant) -> bool {
         let (reply_max, mut has_changed) = (self.reply_max(), false);
-        let mut nodes = self.nodes.iter_mut().peekable();
+        let mut nodes = self
+            .nodes
+            .iter_mut()
+            .filter(|(_, pulse)| pulse.is_live)
+            .peekable();
         let mut previous = None;
         while let Some((id, pulse)) = nodes.next() {
             // Of several starts of one node, a reply does not show which one runs.
@@ -125,7 +129,7 @@ impl Liveness {
                     .suspected_since
                     .get_or_insert(now + reply_max * SILENT_REPLIES);
             }
-            if pulse.is_live && now >= pulse.down_at(reply_max) {
+            if now >= pulse.down_at(reply_max) {
                 (pulse.is_live, has_changed) = (false, true);
             }
         }
