@@ -447,7 +447,7 @@ impl Gossip {
                     DIGESTS_KEY => Urgency::Routine,
                     URGENT_KEY => Urgency::Urgent,
                     _ => Urgency::Normal,
-                })
+                });
             };
             chitchat.subscribe_event("", on_change).forever();
         };

@@ -2,20 +2,20 @@
 //! certificates.
 
 use std::collections::BTreeSet;
+use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, OnceLock, RwLock, RwLockReadGuard};
 
 use tokio::sync::{Notify, Semaphore, mpsc, watch};
 
 use super::dial::DialBook;
 use super::peers::{Link, Peers};
 use super::refusals::Refusals;
-use super::silence::SilenceReports;
 use super::versions::ConnectedVersions;
 use crate::env::Env;
 use crate::model::{NodeId, NodeTag, counters, lock, read_lock};
-use crate::net::gossip::GossipMessage;
+use crate::net::gossip::{GossipMessage, OnSilence};
 use crate::net::lane::Frames;
 use crate::net::quic::tls::peer_chain;
 use crate::net::transport::{AdminService, PeerService};
@@ -99,6 +99,16 @@ pub(crate) struct Trust {
     pub(super) dialling_second: quinn::ClientConfig,
     /// Incremented with each new certificate of this node.
     pub(crate) generation: u64,
+}
+
+/// Where peers are reported that do not acknowledge packets.
+#[derive(Default)]
+pub(super) struct SilenceReports(pub(super) OnceLock<OnSilence>);
+
+impl fmt::Debug for SilenceReports {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SilenceReports")
+    }
 }
 
 impl Hub {

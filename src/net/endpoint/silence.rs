@@ -3,8 +3,7 @@
 //! Connections between nodes have no frequent keep-alives, whose cost would grow with the square of the ring. A connection
 //! is probed while a call waits for its response, or when membership has doubts.
 
-use std::fmt;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -13,18 +12,7 @@ use tracing::info;
 
 use super::hub::Hub;
 use super::peers::{CloseCode, Link};
-use crate::net::gossip::OnSilence;
 use crate::wire::QUIET_SINCE;
-
-/// Where peers are reported that do not acknowledge packets.
-#[derive(Default)]
-pub(super) struct SilenceReports(pub(super) OnceLock<OnSilence>);
-
-impl fmt::Debug for SilenceReports {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("SilenceReports")
-    }
-}
 
 impl Hub {
     /// Closes the connection if no packet arrives for two seconds after a [`Link::probe`].
