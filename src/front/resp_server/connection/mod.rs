@@ -200,10 +200,10 @@ impl<'a> Connection<'a> {
     /// Serves the connection. Returns how it has ended.
     async fn serve(&mut self) -> End {
         let mut killed = self.executor.session.client().killed();
-        let can_move = self.executor.output.stream.can_move();
+        let activity = self.shared.coordinator.node().env.tasks.activity();
         let killed = pin!(async { drop(killed.wait_for(|is_killed| *is_killed).await) });
         let mut killed = WhenWoken::new(killed);
-        let mut ending = Ending::new(self.shared, can_move);
+        let mut ending = Ending::new(self.shared, self.executor.output.stream.can_move());
         loop {
             let is_killed = self.executor.output.is_killed();
             if ending.moves() && !is_killed && self.is_between_commands() {
@@ -245,13 +245,7 @@ impl<'a> Connection<'a> {
                 () = session.client().invalidations.filled() => Event::Invalidation,
                 delivery = listening.next() => Event::Delivery(delivery),
             };
-            self.shared
-                .coordinator
-                .node()
-                .env
-                .tasks
-                .activity()
-                .on_command();
+            activity.on_command();
             let is_over = match event {
                 Event::Killed => {
                     self.explain().await;
