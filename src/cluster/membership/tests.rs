@@ -613,7 +613,14 @@ async fn bytes_a_second(nodes: u16, partitions: u16, is_published: bool, changes
                 node.membership.publish(Arc::new(digest_set.clone()));
             }
         }
-        sleep(Epoch::DURATION).await;
+        // Gossip is awake while nodes compare. It is kept so in all cases, which then differ only in the digests.
+        for _ in 0..4 {
+            for node in &all {
+                node.membership.set_comparing(true);
+                node.membership.0.signals.on_news(Urgency::Routine);
+            }
+            sleep(Epoch::DURATION / 4).await;
+        }
     }
     let sent = sent() - before;
     if is_published {
