@@ -21,8 +21,8 @@
 //!
 //! Every node receives the digests of all others, so the last column is what each node receives, whatever the
 //! number of nodes. chitchat's compression saves a quarter, which brings it back to nine bytes per partition.
-//! But in one round a node may receive the same digests from several peers. Measured are 2.1 to 2.4 times nine
-//! bytes per partition: 37 kB per second and node with 3 nodes, 58 with 10, 61 with 50 (a test of
+//! But in one round a node may receive the same digests from several peers. Measured are 1.2 to 2.5 times nine
+//! bytes per partition: 45 kB per second and node with 3 nodes, 57 with 10, 32 with 50 (a test of
 //! `membership`).
 //!
 //! Without writes only the heads change, about 22 characters per node. Once no node has anything to compare, they are
