@@ -560,8 +560,7 @@ async fn wait_until_met(running: &mut [Running]) -> anyhow::Result<RingStatus> {
             "the nodes have not formed a ring within {} s: see the logs in their directories",
             MEET_MAX.as_secs()
         );
-        // Each node reports on all others, which must not slow a large ring down.
-        sleep(POLL * u32::try_from(1 + all / 4)?).await;
+        sleep(POLL).await;
     }
 }
 

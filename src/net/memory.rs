@@ -180,7 +180,6 @@ impl Transport for MemoryTransport {
                 clock,
                 flushes,
                 is_complete,
-                leases,
                 ..
             }) = answers.read()
             {
@@ -191,7 +190,6 @@ impl Transport for MemoryTransport {
                     clock,
                     flushes: flushes.map(|flushes| &flushes[..]),
                     is_complete,
-                    leases: leases.map(|marks| &marks[..]),
                 })));
             }
         });

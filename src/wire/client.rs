@@ -55,8 +55,6 @@ impl Operation<'_> {
             | Self::State(..)
             | Self::Issue(..)
             | Self::Keys(..)
-            | Self::AwaitRecalls(..)
-            | Self::Touch(..)
             | Self::Publish(..)
             | Self::PublishSharded(..) => true,
             Self::Members
@@ -70,11 +68,8 @@ impl Operation<'_> {
             | Self::Flush(..)
             | Self::Count(..)
             | Self::Usage(..)
-            | Self::Lease(..)
             | Self::Channels(..)
             | Self::Subscribers(..)
-            | Self::Interest
-            | Self::RecallInterest
             | Self::Evict(..)
             | Self::Restore(..)
             | Self::Ring(..)

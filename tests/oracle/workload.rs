@@ -34,8 +34,6 @@ pub(crate) struct Round<'a> {
     pub(super) setup: Vec<Request>,
     /// The pipelines of each client.
     pub(super) programs: Vec<Vec<Vec<Request>>>,
-    /// All clients read the keys a few times before the race, so that their nodes hold leases.
-    pub(super) is_warmed: bool,
 }
 
 impl<'a> Round<'a> {
@@ -67,7 +65,6 @@ impl<'a> Round<'a> {
         Self {
             setup: draw.setup(),
             programs: (0..3 + draw.below(3)).map(program).collect(),
-            is_warmed: draw.below(2) == 0,
             table,
             keys: draw.keys,
             now,

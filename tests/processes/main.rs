@@ -20,11 +20,7 @@ mod embedded;
 #[cfg(test)]
 mod history;
 #[cfg(test)]
-mod idle;
-#[cfg(test)]
 mod join;
-#[cfg(test)]
-mod leases;
 #[cfg(test)]
 mod memory;
 #[cfg(test)]
@@ -36,8 +32,6 @@ mod operation;
 #[cfg(test)]
 #[path = "../oracle/mod.rs"]
 mod oracle;
-#[cfg(test)]
-mod relay;
 #[cfg(test)]
 mod releases;
 #[cfg(test)]

@@ -74,10 +74,7 @@ fn is_repaired(absence: Absence) {
         _ => cluster.kill(2),
     }
     eventually("its death is seen", PATIENCE, || {
-        // Until the connection is closed, writes still reach the socket of a paused node.
-        let connection = "quorate_peer_packets_sent_total{peer=\"node-2\"}";
         (0..2).all(|node| cluster.reachable(node) == [true, true, false])
-            && cluster.metric(0, connection).is_none()
     });
     for number in 500..2_000 {
         let () = writer.set(key(number), number).unwrap();

@@ -31,11 +31,10 @@ pub(crate) enum Family {
     Merging,
     Stalls,
     Races,
-    Leases,
 }
 
 impl Family {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 9] = [
         Self::Levels,
         Self::Zombies,
         Self::Updates,
@@ -45,7 +44,6 @@ impl Family {
         Self::Merging,
         Self::Stalls,
         Self::Races,
-        Self::Leases,
     ];
 
     /// The family that `one_seed` runs.
@@ -111,7 +109,7 @@ impl Family {
     fn has_views(self, seed: u64, variant: Variant) -> bool {
         let has_gossip = match self {
             Self::Levels => Setting::of(seed, variant).membership == Membership::Gossip,
-            Self::Zombies | Self::Evictions | Self::Merging | Self::Leases => false,
+            Self::Zombies | Self::Evictions | Self::Merging => false,
             Self::Updates | Self::Mixed | Self::Transfers => seed % 10 == 9,
             // Connections wait for their server's settings and shutdown in the same way.
             Self::Stalls | Self::Races => true,
@@ -191,7 +189,6 @@ impl Family {
             Self::Merging => merging::run(seed, breakage).err(),
             Self::Transfers => transfers::run(seed, breakage).err(),
             Self::Races => races::run(seed, variant).err(),
-            Self::Leases => crate::leases::run(seed).err(),
             Self::Stalls => stalls::run(seed).err(),
         }
     }

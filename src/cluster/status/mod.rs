@@ -2,7 +2,6 @@
 
 pub(crate) mod key_owners;
 pub(crate) mod metrics;
-mod partition_counts;
 mod readiness;
 mod ring_admin;
 mod ring_report;
@@ -16,8 +15,6 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 pub use self::key_owners::KeyOwners;
-pub use self::partition_counts::PartitionCensus;
-use self::partition_counts::PartitionCounts;
 pub use self::readiness::NotReady;
 pub use self::ring_admin::RingAdmin;
 pub use self::ring_report::{NodeRow, NodeState, RefusedRow, RingStatus};
@@ -83,8 +80,6 @@ pub struct NodeStatus {
     pub sync_progress: Arc<SyncProgress>,
     /// What it copies when it becomes a home of partitions.
     pub transfers: Arc<Transfers>,
-    /// How many of its partitions are complete.
-    pub census: Arc<PartitionCensus>,
 }
 
 impl NodeStatus {
@@ -97,7 +92,7 @@ impl NodeStatus {
         Load {
             keys: self.store.keys(),
             bytes: self.store.bytes(),
-            partitions: Some(self.partition_counts().stored),
+            partitions: Some(self.stored_partitions()),
             memory: self.replica.memory().used(self.store.bytes()),
             max_memory: self.replica.memory().bytes(),
             hints_held: self.handoff.count(),
@@ -121,13 +116,17 @@ impl NodeStatus {
             policy: self.replica.memory().ring_policy(),
             new_disk: keeper.and_then(|keeper| keeper.new_disk()),
             is_syncing: self.syncing_partitions() > 0,
-            missing: self.partition_counts().missing,
+            missing: self.missing_partitions(),
         }
     }
 
-    fn partition_counts(&self) -> PartitionCounts {
-        self.census
-            .counts(self.self_id.tag(), &self.coordinator.view(), &self.replica)
+    /// How many partitions this node holds a complete copy of, as their home or as a former one.
+    fn stored_partitions(&self) -> u32 {
+        let view = self.coordinator.view();
+        let partitions = view.params().partitions.all();
+        let stored =
+            partitions.filter(|partition| self.replica.is_source(*partition, view.version()));
+        u32::try_from(stored.count()).unwrap_or(u32::MAX)
     }
 
     /// The version up to which each database was flushed.
@@ -217,7 +216,25 @@ impl NodeStatus {
     /// Partitions of this node that are not complete yet; see [`super::sync`].
     #[must_use]
     pub fn syncing_partitions(&self) -> usize {
-        self.partition_counts().syncing
+        let view = self.coordinator.view();
+        let own = self.self_id.tag();
+        let is_syncing = |partition: &PartitionId| {
+            !self.replica.is_complete(*partition) && view.homes(*partition).contains(&own)
+        };
+        view.params().partitions.all().filter(is_syncing).count()
+    }
+
+    /// Partitions that this node gets by a change of the ring, and has not copied yet.
+    fn missing_partitions(&self) -> u64 {
+        let view = self.coordinator.view();
+        let own = self.self_id.tag();
+        let is_missing = |partition: &PartitionId| {
+            view.is_other(*partition, own) && !self.replica.is_complete(*partition)
+        };
+        match view.phase() {
+            Phase::Copying => view.params().partitions.all().filter(is_missing).count() as u64,
+            Phase::Stable | Phase::Switching => 0,
+        }
     }
 
     /// What the first epoch of the ring waits for, by the settings `birth` and `seeds`.
@@ -268,9 +285,6 @@ impl NodeStatus {
         self.is_stopping.store(is_stopping, Ordering::Relaxed);
         let proposer = self.coordinator.updater().proposer();
         proposer.set_stopping(is_stopping);
-        if let Some(leases) = self.coordinator.node().leases() {
-            leases.set_stopping(is_stopping);
-        }
         self.membership.publish_stopping(is_stopping).await;
     }
 

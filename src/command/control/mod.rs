@@ -5,5 +5,4 @@ pub(crate) mod help;
 pub(crate) mod pubsub;
 pub(crate) mod scripting;
 pub(crate) mod server;
-pub(crate) mod tracking;
 pub(crate) mod transactions;

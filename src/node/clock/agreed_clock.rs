@@ -6,7 +6,6 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -77,10 +76,6 @@ impl Clock for AgreedClock {
                 .unwrap_or_else(|| self.machine.wall()),
             monotonic,
         }
-    }
-
-    fn since_boot(&self) -> Option<Duration> {
-        self.machine.since_boot()
     }
 
     fn machine_wall(&self) -> Millis {

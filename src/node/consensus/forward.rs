@@ -41,10 +41,9 @@ impl Updater {
             LARGE_BYTES.. => Lane::Large,
             _ => Lane::Foreground,
         };
-        let this = Arc::clone(node);
+        let (hybrid, clock) = (Arc::clone(&node.clock), Arc::clone(&node.env.clock));
         let read = move |response: &mut Response<'_>| {
-            this.clock.note(response.clock, this.env.clock.wall());
-            this.note_lease_marks(response);
+            hybrid.note(response.clock, clock.wall());
             read_updated(response)
         };
         let sent = node.env.clock.monotonic();

@@ -269,15 +269,13 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
     /// `large`: the length of the one value that is read, if it is known to be large.
     async fn run(
         &mut self,
-        mut requests: Vec<Request>,
-        mut room: usize,
+        requests: Vec<Request>,
+        room: usize,
         large: Option<usize>,
     ) -> Vec<Begun> {
         let count = requests.len();
-        let hits = self.coordinator.take_hits(&mut requests, &mut room);
-        let mut ran = Ran::new(requests.len());
+        let mut ran = Ran::new(count);
         match large {
-            _ if requests.is_empty() => {}
             Some(bytes) => {
                 let reading = self.coordinator.run_large(requests, bytes, &mut ran);
                 reading.await;
@@ -286,13 +284,6 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
                 let running = self.coordinator.run_together(requests, room, &mut ran);
                 running.await;
             }
-        }
-        if let Some(closed) = self
-            .coordinator
-            .node()
-            .recalls_closed(hits.others.iter().copied())
-        {
-            closed.await;
         }
         let Ran {
             outcomes,
@@ -312,7 +303,7 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
         for (place, request, deferred) in deferred {
             done[place] = Begun::Deferred(Box::new((request, deferred)));
         }
-        hits.merge(done, Begun::Done)
+        done
     }
 }
 

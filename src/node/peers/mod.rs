@@ -6,5 +6,4 @@ pub(crate) mod hedging;
 pub(crate) mod joint;
 pub(crate) mod pace;
 pub(crate) mod ring_wait;
-pub(crate) mod uses;
 pub mod versions;

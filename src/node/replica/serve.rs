@@ -14,9 +14,8 @@ use crate::model::{
 };
 use crate::net::LARGE_BYTES;
 use crate::node::handoff::{Handoff, HintReply, MissedRef, NewHint};
-use crate::node::leases::Leases;
 use crate::protocol::{MissedExpiry, RingProgress};
-use crate::ring::{MemberState, Partitions, Phase, View};
+use crate::ring::{MemberState, Partitions, View};
 use crate::store::{
     Accepted, Eviction, EvictionCheck, ExpiryChange, KeyFilter, PrefetchedHashes, Proposal,
 };
@@ -42,8 +41,6 @@ macro_rules! not_on_one_key {
             | Operation::PublishSharded(..)
             | Operation::Channels(..)
             | Operation::Subscribers(..)
-            | Operation::Interest
-            | Operation::RecallInterest
             | Operation::Evict(_)
             | Operation::Ring(_)
             | Operation::RingPromise(..)
@@ -51,9 +48,6 @@ macro_rules! not_on_one_key {
             | Operation::Describe(_)
             | Operation::Changes(..)
             | Operation::Relay(_)
-            | Operation::Lease(_)
-            | Operation::AwaitRecalls(_)
-            | Operation::Touch(_)
     };
 }
 
@@ -93,8 +87,6 @@ pub struct ReplicaService {
     pub ring_since: Mutex<(u64, Millis)>,
     /// What mergeable values need.
     pub merging: Arc<Merging>,
-    /// Its read leases.
-    pub leases: Arc<Leases>,
 }
 
 /// The context of an operation.
@@ -463,9 +455,6 @@ impl ReplicaService {
         let is_loaded = self.handoff.is_loaded();
         let homes = self.handoff.summaries().into_keys();
         let hints = homes.filter(is_waited_for).count() as u64 + u64::from(!is_loaded);
-        // Leases hold up the change like hints: the next homes could not recall them.
-        let hints = hints
-            + u64::from(view.phase() == Phase::Copying && self.has_leases_before(view.version()));
         RingProgress {
             epoch: view.epoch().unwrap_or(0),
             disk,
@@ -635,7 +624,7 @@ impl CallerRing {
 
 /// The key of an operation on one key that is answered at once.
 #[warn(clippy::wildcard_enum_match_arm)]
-pub(in crate::node) fn key_of<'a>(operation: &Operation<'a>) -> Option<&'a [u8]> {
+fn key_of<'a>(operation: &Operation<'a>) -> Option<&'a [u8]> {
     match *operation {
         Operation::Read(key)
         | Operation::Summary(key)

@@ -487,7 +487,6 @@ impl Store {
             if !is_expired {
                 evictions.ghosts.note(hash);
             }
-            self.tell_observer(hash);
             group.slab.remove(place);
             entry.remove();
         }

@@ -625,7 +625,6 @@ pub(crate) async fn stand_in_as_home(
     let served = Served {
         header: ResponseHeader {
             flushes: None,
-            leases: None,
             ..answered
         },
         flushes: None,
@@ -659,7 +658,6 @@ impl Served {
                 clock: header.clock,
                 flushes: None,
                 is_complete: true,
-                leases: None,
             },
             flushes: None,
             answer: encoded(&Answer::Applied(Prior::default())),
@@ -706,7 +704,6 @@ fn serve(
         flushes: kept(&header),
         header: ResponseHeader {
             flushes: None,
-            leases: None,
             ..header
         },
         answer: out[LENGTH_BYTES + header_bytes..].to_vec(),
@@ -746,7 +743,6 @@ fn response(
         clock,
         flushes: flushes.map(serde_bytes::Bytes::new),
         is_complete,
-        leases: None,
     };
     let mut out = Vec::new();
     let start = start_frame(&header, &mut out);
