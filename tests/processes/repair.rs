@@ -1,5 +1,7 @@
 //! Homes that were unreachable, without hints and without reads: only anti-entropy can repair them.
 
+use quorate::env::{Clock, SystemClock};
+use quorate::model::Epoch;
 use redis::Commands;
 
 use crate::common::{
@@ -74,7 +76,10 @@ fn is_repaired(absence: Absence) {
         _ => cluster.kill(2),
     }
     eventually("its death is seen", PATIENCE, || {
+        // Until the connection is closed, writes still reach the socket of a paused node.
+        let connection = "quorate_peer_packets_sent_total{peer=\"node-2\"}";
         (0..2).all(|node| cluster.reachable(node) == [true, true, false])
+            && cluster.metric(0, connection).is_none()
     });
     for number in 500..2_000 {
         let () = writer.set(key(number), number).unwrap();
@@ -85,7 +90,14 @@ fn is_repaired(absence: Absence) {
     }
     let data = cluster.nodes[2].config.parent().unwrap().join("data");
     match absence {
-        Absence::Stopped => signal(pid, "-CONT"),
+        Absence::Stopped => {
+            // A comparison for an epoch that lacks some of the writes could find their keys twice.
+            let written = SystemClock.monotonic();
+            eventually("digests cover all writes", PATIENCE, || {
+                written.elapsed() > 2 * Epoch::DURATION
+            });
+            signal(pid, "-CONT");
+        }
         Absence::Killed => cluster.restart(2),
         Absence::KilledAndEmptied => {
             std::fs::remove_dir_all(data).unwrap();
