@@ -200,6 +200,12 @@ def hit_ratio(args):
             room = f"{keys} keys ({keys / len(numbers) / args.copies:.1%}), {mib:.1f} MiB resident"
             print(f"{name}: {ratio:.4f} with {room}{simulated(trace.name, keys) if 'node' in name else ''}")
 
+        if args.other:
+            for mib in args.three or [args.mib + PEERS_MIB]:
+                for program in (args.program, args.other):
+                    of_program = argparse.Namespace(**{**vars(args), "program": program})
+                    show(f"{program}, three nodes of {mib} MiB", *replay_on_nodes(of_program, options, 3, mib))
+            return
         one = replay_on_nodes(args, options, 1, args.mib)
         show(f"one node of {args.mib} MiB", *one)
         for mib in args.three if args.three is not None else [args.mib + PEERS_MIB]:
@@ -302,6 +308,7 @@ def main():
     parsers[hit_ratio].add_argument("--requests", type=int, help="use only the first so many of the trace")
     parsers[hit_ratio].add_argument("--mib", type=int, default=64, help="max_memory of the single node")
     parsers[hit_ratio].add_argument("--three", type=int, nargs="*", help="of the three nodes, for each run")
+    parsers[hit_ratio].add_argument("--other", help="compare only with this build, on three nodes")
     parsers[hits].add_argument("others", nargs="*", help="other builds to compare with")
     args = parser.parse_args()
     args.run(args)

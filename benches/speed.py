@@ -25,6 +25,9 @@ INCR = "--write incr --ratio 0:1 --keys 1000000"
 HOT_KEY = "--write incr --ratio 0:1 --keys 1"
 SET_NX = "--write set-nx --ratio 0:1 --keys 1000000000"
 SET, GET = "--ratio 0:1", "--ratio 1:0 --no-populate"
+NO_LEASES = "keyspace_local=key:=off"
+# So many that hardly any is read often enough for a lease.
+COLD_KEYS = 300_000
 SERVER_CORE, LOAD_CORE = ("taskset", "-c", "0"), ("taskset", "-c", "1")
 
 
@@ -51,14 +54,21 @@ class Server:
         """Of all updates so far."""
         return sum(sum(self.nodes.metric(f"update_{phase}_total")) for phase in ("prepares", "accepts"))
 
+    def local_reads(self):
+        return sum(self.nodes.metric("local_reads_total")) if self.nodes else 0
+
+    def through_one_node(self):
+        return dataclasses.replace(self, addresses=self.addresses[:1])
+
     def measure(self, args, options, wrapper=()):
         options += f" {self.options} --duration {args.turn} --warmup 0s --seed {random.getrandbits(32)}"
-        before = self.processor_seconds()
+        local_before, before = self.local_reads(), self.processor_seconds()
         result = Load(args.program, self.addresses, options, wrapper).result()
         if result["failed"]:
             raise SystemExit(f"{self.name}: {result['failed']} failed: {result['errors']}")
         result["count"] = result["get"]["count"] + result["set"]["count"]
         result["processor_us"] = (self.processor_seconds() - before) * 1e6 / result["count"]
+        result["local_share"] = (self.local_reads() - local_before) / max(result["get"]["count"], 1)
         return result
 
 
@@ -123,9 +133,12 @@ def compare(args, title, servers, options, wrapper=()):
         own = [turn[number] for turn in turns]
         line = f"  {server.name:28} {median(own, 'goodput'):9,.0f}/s, p99 {median(own, 'p99_ms'):5.1f} ms, "
         line += f"{median(own, 'processor_us'):5.1f} us of processor"
+        if local_share := median(own, "local_share"):
+            line += f", {local_share:.0%} local reads"
         if number:
             ratio = statistics.median(turn[0]["goodput"] / turn[number]["goodput"] for turn in turns)
-            line += f"; the first has {ratio:.2f} x"
+            cost = statistics.median(turn[0]["processor_us"] / turn[number]["processor_us"] for turn in turns)
+            line += f"; the first has {ratio:.2f} x, for {cost:.2f} x the processor time"
         print(line, flush=True)
 
 
@@ -184,7 +197,7 @@ def proposer_killed(args):
 def round_trips(args):
     with Servers(args) as started:
         server = next(started.quorate(3))
-        one_node = dataclasses.replace(server, addresses=server.addresses[:1])
+        one_node = server.through_one_node()
         for name, through, options in [
             ("one key, one client", one_node, f"{HOT_KEY} --connections 1"),
             ("a million keys", server, INCR),
@@ -235,8 +248,50 @@ def latency(args):
                 print(f"{server.name:20} {percent} % ({rate:,}/s): p50, p99, p99.9 of GET {shown} ms", flush=True)
 
 
+def leased_reads(args):
+    with Servers(args) as started:
+        servers = [next(started.quorate(5)).through_one_node(), *started.peers()]
+        populate(args, servers, 1000)
+        options = f"{GET} --keys 1000 --connections 1"
+        # Only a key that is read repeatedly gets a lease.
+        servers[0].measure(args, f"{options} --pipeline 64")
+        for pipeline in args.pipeline or (1, 16):
+            title = f"GET of 1,000 keys through one of five nodes, one client, pipeline {pipeline}"
+            compare(args, title, servers, f"{options} --pipeline {pipeline}")
+
+
+def unleased_reads(args):
+    with Servers(args) as started:
+        servers = [server.through_one_node() for server in started.quorate(3)]
+        populate(args, servers, COLD_KEYS)
+        for clients in (1, 4):
+            options = f"{GET} --keys {COLD_KEYS} --connections {clients}"
+            compare(args, f"GET of rarely read keys through one of three nodes, clients: {clients}", servers, options)
+
+
+def lease_cost(args):
+    with Servers(args) as started:
+        servers = [next(started.quorate(3, "leases on")), next(started.quorate(3, "leases off", [NO_LEASES]))]
+        populate(args, servers)
+        for distribution in ("uniform", "zipf"):
+            for pipeline in args.pipeline or (1, 16):
+                options = f"--no-populate --distribution {distribution} --pipeline {pipeline}"
+                compare(args, f"half GET, half SET, {distribution}, pipeline {pipeline}", servers, options)
+
+
+def threads(args):
+    with Servers(args) as started:
+        rings = [started.quorate(3, "threads = 1", ["threads=1"]), started.quorate(3, "default")]
+        servers = [next(ring).through_one_node() for ring in rings]
+        populate(args, servers)
+        for clients in (1, 4):
+            title = f"half GET, half SET through one of three nodes, clients: {clients}"
+            compare(args, title, servers, f"--no-populate --connections {clients}")
+
+
 def main():
     commands = (overview, updates, hot_key, proposer_killed, round_trips, linearizable, one_node, three_nodes, latency)
+    commands += (leased_reads, unleased_reads, lease_cost, threads)
     commands = {run.__name__.replace("_", "-"): run for run in commands}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("commands", nargs="+", choices=commands)

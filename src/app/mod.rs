@@ -36,7 +36,7 @@ use crate::cluster::workers::evictor::Evictor;
 use crate::cluster::workers::notifier::Notifier;
 use crate::cluster::workers::sweeper::sweep;
 use crate::config::Settings;
-use crate::env::{Clock, DiskError, Env};
+use crate::env::{Clock, DiskError, Env, until_tick};
 use crate::front::peer_server::PeerServer;
 use crate::front::peer_server::client_server::{self, ClientServer};
 use crate::model::{Epoch, Hlc, KeyHasher, MemoryLimit, NodeId};
@@ -46,6 +46,7 @@ use crate::node::context::NodeContext;
 use crate::node::coordinator::Coordinator;
 use crate::node::handoff::replay::Replay;
 use crate::node::handoff::{Handoff, Owed};
+use crate::node::leases::Leases;
 use crate::node::pubsub::{Channels, EventClasses, KeyEvent};
 use crate::node::replica::serve::ReplicaService;
 use crate::node::replica::{Merging, Replica, SyncState, voting_delay};
@@ -173,6 +174,9 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
     };
     let held = Held::open(settings, &env, doors.memory, doors.memory_limit)?;
     let service = Arc::new(held.service(settings, &env, &*doors.directory));
+    if matches!(doors.memory, Memory::Lost) {
+        service.leases.on_restart(service.self_tag);
+    }
     let writer = settings.node.writer_tag(doors.directory.incarnation());
     let plan = Plan {
         settings,
@@ -264,6 +268,7 @@ impl Plan<'_> {
             change_timer: Arc::default(),
             change_watch: Arc::default(),
             sync_progress: Arc::default(),
+            census: Arc::default(),
             transfers: Arc::clone(&self.transfers),
         };
         status.set_compared(settings.compared());
@@ -447,12 +452,10 @@ async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>, channels: A
     }
     let mut ring = directory.view();
     let (started_at, mut mismatches) = (status.started_at, Vec::new());
+    let mut changes = directory.changes();
     loop {
-        status.membership.publish_load(Load {
-            key_events: channels.key_events().own().bits(),
-            ..status.load()
-        });
-        status.note_change();
+        changes.iter_mut().for_each(watch::Receiver::mark_unchanged);
+        publish_load(&status, &channels);
         let homes = status.handoff.summaries().into_keys();
         let mut held: Vec<_> = homes.map(|home| (own, home)).collect();
         let (loads, mut key_events) = (directory.loads(), 0);
@@ -502,8 +505,35 @@ async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>, channels: A
             () = status.handoff.changed() => {}
             // A node that has joined or restarted may have another version.
             Ok(()) = ring.changed() => {}
-            () = sleep(PUBLISH_INTERVAL) => {}
+            () = publish_until_news(&status, &channels, changes.as_ref()) => {}
         }
+    }
+}
+
+fn publish_load(status: &NodeStatus, channels: &Channels) {
+    status.membership.publish_load(Load {
+        key_events: channels.key_events().own().bits(),
+        ..status.load()
+    });
+    status.note_change();
+}
+
+/// Keeps publishing this node's load until it or that of another node has changed.
+async fn publish_until_news(
+    status: &NodeStatus,
+    channels: &Channels,
+    changes: Option<&watch::Receiver<()>>,
+) {
+    let Some(changes) = changes else {
+        return sleep(PUBLISH_INTERVAL).await;
+    };
+    let wanted = channels.key_events().own();
+    for _ in 0..UNCHANGED_INTERVALS_MAX {
+        sleep(until_tick(&*status.env.clock, PUBLISH_INTERVAL)).await;
+        if changes.has_changed().unwrap_or(true) || channels.key_events().own() != wanted {
+            return;
+        }
+        publish_load(status, channels);
     }
 }
 
@@ -547,8 +577,17 @@ impl Held {
             let record = keeper.as_ref().and_then(|keeper| keeper.record());
             record.map_or(0, |record| record.ring)
         });
+        let leases = Arc::new(Leases::new(
+            writer,
+            settings.quorum(),
+            Arc::clone(&env.clock),
+            self.replica.memory(),
+        ));
+        leases.set_keyspaces(parts::local_keyspaces(settings));
+        self.store.observe_changes(leases.clone());
         ReplicaService {
             self_tag: settings.node.tag(),
+            leases,
             replica: Arc::clone(&self.replica),
             handoff: Arc::clone(&self.handoff),
             clock: Arc::clone(&env.clock),
@@ -612,3 +651,5 @@ impl Held {
 /// About two gossip rounds: the information that others have about this node is about as old
 /// anyway.
 const PUBLISH_INTERVAL: Duration = Duration::from_millis(500);
+/// A flush that was refused because of its clock is tried again after so many intervals.
+const UNCHANGED_INTERVALS_MAX: u32 = 20;

@@ -17,7 +17,7 @@ use crate::env::Durability;
 use crate::front::admin::doctor;
 use crate::front::listen::address::ListenAddress;
 use crate::front::resp_server::{self, LevelRules, Password, SlowRules};
-use crate::model::{Conflicts, Level, Millis};
+use crate::model::{Conflicts, Keyspaces, Level, Millis};
 use crate::net::{
     self, CertificateEnd, CredentialFiles, Credentials, TlsError, load_chain, load_key,
 };
@@ -325,6 +325,14 @@ fn level_rules(settings: &Settings) -> LevelRules {
             .map(|keyspace| (&keyspace.prefix, keyspace.setting))
             .collect(),
     }
+}
+
+pub(super) fn local_keyspaces(settings: &Settings) -> Keyspaces<bool> {
+    settings
+        .keyspace_local
+        .iter()
+        .map(|of| (&of.prefix, of.setting))
+        .collect()
 }
 
 /// When records are evicted, by the prefix of their keys.

@@ -20,7 +20,7 @@ use crate::cluster::status::NodeStatus;
 use crate::config::{MemorySize, OnShutdown, Settings};
 use crate::env::{
     Disk, Env, Listeners, MovedConnection, SchedulerWatch, available_bytes, hurry_background,
-    resident_bytes, trim_after_growth, trim_memory,
+    resident_bytes, trim_after_growth, trim_memory, until_tick,
 };
 use crate::front::admin::certificates::CertificateWatch;
 use crate::front::admin::doctor::{Doctor, ReloadWatch};
@@ -243,6 +243,9 @@ impl Service {
         let turns = parts::eviction_turns(&next);
         let wall = self.status.env.clock.wall();
         self.status.replica.set_eviction_turns(turns, wall);
+        if let Some(leases) = self.status.coordinator.node().leases() {
+            leases.set_keyspaces(parts::local_keyspaces(&next));
+        }
         let watchdog = self.status.env.tasks.watchdog();
         watchdog.set_script_max(next.script_timeout);
         self.client_settings
@@ -585,17 +588,27 @@ fn memory_limit(settings: &Settings) -> Option<u64> {
 async fn measure_memory(status: NodeStatus) {
     let (store, limit) = (&status.store, status.replica.memory());
     let (mut after_trim, mut is_close) = (0, false);
+    let (mut last, mut is_steady) = (0, false);
     loop {
-        sleep(if is_close {
-            CLOSE_INTERVAL
-        } else {
-            MEASURE_INTERVAL
-        })
-        .await;
+        let idle_max = until_tick(&*status.env.clock, IDLE_INTERVAL);
+        if !is_steady
+            || timeout(idle_max, status.env.tasks.activity().input())
+                .await
+                .is_ok()
+        {
+            sleep(if is_close {
+                CLOSE_INTERVAL
+            } else {
+                MEASURE_INTERVAL
+            })
+            .await;
+        }
         // It cannot be read while the process has no file descriptor left.
         let Some(resident) = resident_bytes() else {
             continue;
         };
+        // Scripts, copies and evictions go on without input.
+        is_steady = resident.abs_diff(std::mem::replace(&mut last, resident)) < STEADY_BYTES_MAX;
         let records = store.bytes();
         limit.on_measured(resident, records);
         status.replica.check_fullness();
@@ -619,5 +632,8 @@ async fn measure_memory(status: NodeStatus) {
 const MEASURE_INTERVAL: Duration = Duration::from_millis(100);
 /// The same close to the limit.
 const CLOSE_INTERVAL: Duration = Duration::from_millis(20);
+/// Without input, and while the memory changes by less than [`STEADY_BYTES_MAX`].
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+const STEADY_BYTES_MAX: u64 = 64 * 1024;
 /// Returning less is not worth the time that it takes. Twice as much can take 4 ms, during which allocations may wait.
 const FREED_BYTES_MIN: u64 = 2 * 1024 * 1024;

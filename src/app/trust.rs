@@ -5,13 +5,15 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 
+use tokio::sync::watch;
 use tracing::{error, warn};
 
 use super::parts;
 use crate::cluster::status::NodeStatus;
 use crate::config::Settings;
 use crate::front::admin::certificates::{CertificateWatch, ending, ignored};
-use crate::net::Credentials;
+use crate::model::NodeId;
+use crate::net::{CertificateEnd, Credentials};
 
 /// The watched files, and the last warnings about them.
 #[derive(Debug)]
@@ -22,6 +24,10 @@ pub(super) struct TrustFiles {
     changing: bool,
     /// The last warning about each certificate.
     warned: BTreeMap<String, String>,
+    /// Changes when peers may have published other certificates.
+    changes: Option<watch::Receiver<()>>,
+    /// When the certificates of the peers expire.
+    peers: Vec<(NodeId, CertificateEnd)>,
 }
 
 /// Identifies a version of a file. Symbolic links are followed, as used in Kubernetes volumes.
@@ -41,6 +47,8 @@ impl TrustFiles {
             paths,
             changing: false,
             warned: BTreeMap::new(),
+            changes: None,
+            peers: Vec::new(),
         })
     }
 
@@ -78,9 +86,20 @@ impl TrustFiles {
             };
             all.insert(whose, until);
         }
-        for (id, load) in status.membership.loads() {
-            if let Some(until) = load.certificate_end() {
-                all.insert(format!("the certificate of {id}"), until);
+        if self
+            .changes
+            .as_ref()
+            .is_none_or(|of| of.has_changed().unwrap_or(true))
+        {
+            self.changes = status.membership.changes();
+            let loads = status.membership.loads().into_iter();
+            self.peers = loads
+                .filter_map(|(id, load)| Some((id, load.certificate_end()?)))
+                .collect();
+        }
+        for (id, end) in &self.peers {
+            if !self.warned.is_empty() || now > end.due.min(end.until) {
+                all.insert(format!("the certificate of {id}"), *end);
             }
         }
         for (whose, end) in &all {

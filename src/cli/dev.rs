@@ -560,7 +560,8 @@ async fn wait_until_met(running: &mut [Running]) -> anyhow::Result<RingStatus> {
             "the nodes have not formed a ring within {} s: see the logs in their directories",
             MEET_MAX.as_secs()
         );
-        sleep(POLL).await;
+        // Each node reports on all others, which must not slow a large ring down.
+        sleep(POLL * u32::try_from(1 + all / 4)?).await;
     }
 }
 

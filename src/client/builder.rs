@@ -231,6 +231,8 @@ async fn assemble(
         clock,
         versions,
         hedging: Arc::default(),
+        recalls: Arc::default(),
+        uses: Arc::default(),
         merging: Arc::new(Merging::new(
             settings.conflicts,
             writer,

@@ -78,6 +78,7 @@ fn unwrap(
             clock: header.clock,
             flushes: header.flushes.map(|flushes| &flushes[..]),
             is_complete: header.is_complete,
+            leases: header.leases.map(|marks| &marks[..]),
         })
     }))
 }

@@ -124,6 +124,9 @@ pub enum CommandError {
     /// A command of Redis Cluster. Clients recognise a single server by this text.
     #[error("ERR This instance has cluster support disabled")]
     NoCluster,
+    /// Options of `CLIENT TRACKING` that cannot be combined.
+    #[error("ERR {0}")]
+    Tracking(&'static str),
     /// A command of Redis that Quorate does not support, with the reason.
     #[error("ERR {0} is not for Quorate: {1}")]
     Refused(&'static str, &'static str),
@@ -269,6 +272,7 @@ impl CommandError {
             | Self::Refused(..) => true,
             Self::Syntax
             | Self::ListedId
+            | Self::Tracking(_)
             | Self::GetKeys(_)
             | Self::PositionBit
             | Self::FieldType

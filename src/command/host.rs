@@ -4,11 +4,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{KeyEvent, Reply};
+use super::{KeyEvent, Reply, Sighting};
 use crate::model::Database;
 
 /// A command of a script that only the whole ring can answer: its database and its words.
 pub type RingQuery = (Database, Vec<Bytes>);
+
+/// The keys that scripts have read, as the ring uses them, and what the first read of each found. `None`: a state that
+/// was not stored yet.
+pub type ScriptReads = BTreeMap<Bytes, Option<Sighting>>;
 
 /// The inputs and outputs of one transaction, across all its runs.
 ///
@@ -21,6 +25,7 @@ pub type RingQuery = (Database, Vec<Bytes>);
 )]
 pub struct Host {
     wants_events: bool,
+    wants_reads: bool,
     answers: BTreeMap<RingQuery, Reply>,
     seed: Option<u64>,
     /// What `TIME` has returned, in microseconds.
@@ -40,6 +45,7 @@ struct Run {
     /// With their keys as the ring uses them.
     events: Vec<(KeyEvent, Bytes)>,
     event_bytes: usize,
+    reads: ScriptReads,
     query: Option<RingQuery>,
     scripts: u64,
     times_read: usize,
@@ -58,6 +64,16 @@ impl Host {
             wants_events,
             ..Self::default()
         }
+    }
+
+    /// Collects what scripts read from now on.
+    pub const fn collect_reads(&mut self) {
+        self.wants_reads = true;
+    }
+
+    /// What scripts have read in the last run.
+    pub fn take_reads(&mut self) -> ScriptReads {
+        std::mem::take(&mut self.run.reads)
     }
 
     /// Begins a run. What the previous one has produced does not count.
@@ -114,6 +130,17 @@ impl Host {
     /// Whether a command of this run may have changed a key.
     pub(super) const fn has_written(&self) -> bool {
         self.run.has_written
+    }
+
+    /// Notes a read of a script. Only keys of the transaction count: any other one causes another run.
+    pub(super) fn on_read(&mut self, command: &super::DataCommand<'_>, states: &super::States) {
+        for key in command.keys().take_while(|_| self.wants_reads) {
+            let key = Bytes::from(states.database().key(key).into_owned());
+            if let Some(state) = states.of(&key) {
+                let seen = (!state.is_changed()).then(|| state.sighting());
+                self.run.reads.entry(key).or_insert(seen);
+            }
+        }
     }
 
     pub(super) const fn event_count(&self) -> usize {

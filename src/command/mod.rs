@@ -42,6 +42,7 @@ use self::control::help;
 pub use self::control::pubsub::ChannelQuery;
 pub use self::control::scripting::{Access, ScriptQuery};
 pub use self::control::server::{CommandFilter, CommandQuery, SlowLogQuery};
+pub use self::control::tracking::{TrackingCommand, TrackingMode, TrackingOptions};
 pub use self::cursor::Cursor;
 pub use self::data::bitfield::{FieldAction, FieldOperation, Overflow};
 pub use self::data::bits::{BitRange, BitsUpdate, PositionRange};
@@ -60,7 +61,7 @@ pub use self::data::sorted_sets::{
 pub use self::data::strings::{NewExpiry, SetIf, SetReply, StringUpdate};
 pub use self::error::{CHANNEL_BYTES_MAX, CommandError, SCRIPT_SOURCE_BYTES_MAX};
 pub use self::glob::{PATTERN_BYTES_MAX, Pattern, PatternTooLong};
-pub use self::host::{Host, RingQuery};
+pub use self::host::{Host, RingQuery, ScriptReads};
 use self::joint::JointOperation;
 pub use self::joint::{Commands, Guess, Joint, Listing, Listings, States, apply_all_in};
 pub use self::key_event::KeyEvent;
@@ -75,15 +76,15 @@ pub use self::state::held::{Held, StepReply, Write};
 pub use self::state::locks::{Step, committed_writes};
 pub use self::state::{Context, State};
 pub use self::table::kind::{commands, keys_in};
-use self::table::refused;
 pub use self::table::{CommandFacts, CommandKind};
 pub use self::update::{Change, Copied, Needs, Update};
 pub use self::update::{PlainWrite, TOO_LATE};
 use crate::model::{ChannelKind, Level, check_key_name};
 use crate::resp::{Args, integer};
 
-/// The version of Redis that is reported to clients. Replies have the form of this version.
-pub const REDIS_VERSION: &str = "7.2.4";
+/// The version of Redis that is reported to clients. Replies have the form of this version. redis-py refuses
+/// client-side caching with an earlier one.
+pub const REDIS_VERSION: &str = "7.4.0";
 
 /// A parsed command.
 #[derive(Debug)]
@@ -606,10 +607,6 @@ impl<'a> Call<'a> {
     fn unknown_subcommand(&self) -> CommandError {
         if self.word(1).eq_ignore_ascii_case(b"help") && help::lines(self.kind).is_some() {
             return self.subcommand_arity();
-        }
-        let whole = [self.word(0), self.word(1)].join(&b' ');
-        if let Some((name, why)) = refused::refused(&whole) {
-            return CommandError::Refused(name, why);
         }
         CommandError::UnknownSubcommand {
             command: self.kind.name().to_ascii_uppercase(),

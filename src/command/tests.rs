@@ -213,7 +213,12 @@ fn updates_are_parsed() {
     ] {
         assert_eq!(parse(line.as_bytes()), Err(expected.to_owned()), "{line}");
     }
-    for refused in ["dump a", "blpop a 0", "xadd s * f v", "client tracking on"] {
+    for refused in [
+        "dump a",
+        "blpop a 0",
+        "xadd s * f v",
+        "client tracking on bcast",
+    ] {
         let error = parse(refused.as_bytes()).unwrap_err();
         assert!(error.contains("is not for Quorate: "), "{refused}: {error}");
     }

@@ -38,6 +38,7 @@ pub(super) fn across_keys(draft: &Draft, given: &Given, problems: &mut Vec<Probl
     check.prefixes("keyspace_levels", draft.keyspace_levels.as_deref());
     check.prefixes("keyspace_conflict", draft.keyspace_conflict.as_deref());
     check.prefixes("keyspace_sloppy", draft.keyspace_sloppy.as_deref());
+    check.prefixes("keyspace_local", draft.keyspace_local.as_deref());
     check.prefixes("keyspace_evict", draft.keyspace_evict.as_deref());
     Finding {
         quorum,

@@ -34,7 +34,7 @@ pub(super) fn is_reloadable(key: &str) -> bool {
     RELOADABLE.contains(&key)
 }
 
-pub(super) const RELOADABLE: [&str; 33] = [
+pub(super) const RELOADABLE: [&str; 34] = [
     "zone",
     "weight",
     "ca_file",
@@ -47,6 +47,7 @@ pub(super) const RELOADABLE: [&str; 33] = [
     "pipeline_order",
     "sloppy",
     "keyspace_sloppy",
+    "keyspace_local",
     "hint_replay_bytes_per_s",
     "repair_bytes_per_s",
     "on_shutdown",

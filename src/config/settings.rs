@@ -114,6 +114,11 @@ settings! {
         /// Sloppy quorums on or off by key prefix; replaces `sloppy`. The longest matching prefix applies.
         pub keyspace_sloppy: Vec<PrefixRule<bool>> = [], like ["lock:=false"];
 
+        /// Local reads on or off by key prefix. They are on for all other keys: a key that is read
+        /// repeatedly is answered from this node's memory, and its writes take one more round trip. The
+        /// longest matching prefix applies.
+        pub keyspace_local: Vec<PrefixRule<bool>> = [], like ["counter:=off"];
+
         /// When a hint is acknowledged. "always": after it is synced to disk. "interval": after it
         /// is written to the operating system. It is then synced within 200 ms, so a power failure
         /// can lose the newest hints.

@@ -1,7 +1,7 @@
 //! Wall clock and monotonic clock.
 
 use std::fmt::Debug;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use tokio::time::Instant;
 
@@ -36,6 +36,11 @@ pub trait Clock: Debug + Send + Sync + 'static {
     /// The monotonic clock: for deadlines and durations.
     fn monotonic(&self) -> Instant;
 
+    /// A monotonic clock that keeps running while the machine is suspended, if [`Self::monotonic`] does not.
+    fn since_boot(&self) -> Option<Duration> {
+        None
+    }
+
     /// Both clocks, for implementations where reading them together is cheaper.
     fn now(&self) -> Now {
         Now {
@@ -50,6 +55,13 @@ pub trait Clock: Debug + Send + Sync + 'static {
 pub struct SystemClock;
 
 impl Clock for SystemClock {
+    #[cfg(target_os = "linux")]
+    fn since_boot(&self) -> Option<Duration> {
+        rustix::time::clock_gettime(rustix::time::ClockId::Boottime)
+            .try_into()
+            .ok()
+    }
+
     fn wall(&self) -> Millis {
         Millis(self.wall_micros() / 1_000)
     }

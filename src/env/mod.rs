@@ -3,6 +3,7 @@
 //! All modules above take these as arguments, so that the simulator can provide its own. Monotonic
 //! time is that of `tokio::time`, which becomes virtual time in a paused runtime.
 
+mod activity;
 #[cfg(feature = "server")]
 mod allocator;
 mod background;
@@ -27,6 +28,7 @@ mod tasks;
 mod watchdog;
 mod when_woken;
 
+pub use activity::{Activity, until_tick};
 #[cfg(feature = "server")]
 pub use allocator::{Allocator, reuse_freed_blocks};
 pub use background::{become_background, give_way, hurry_background};

@@ -4,7 +4,8 @@
 //! milliseconds whether each worker of the runtime has returned to the scheduler, which it does after at most 61
 //! tasks to check for input and timers. This detects a single blocked worker. A task that measures its own delay
 //! would not, because the other workers run it. What this cannot detect: work on other threads, such as
-//! `spawn_blocking`, and delays shorter than the interval of the checks.
+//! `spawn_blocking`, and delays shorter than the interval of the checks. While the workers are idle, that interval is long,
+//! and the part of a delay that lies before the next check is missed.
 
 use std::collections::VecDeque;
 use std::io;
@@ -65,7 +66,7 @@ impl SchedulerWatch {
                 samples.sample(&metrics, clock.monotonic(), &watch);
                 drop(watch);
                 #[expect(clippy::disallowed_methods, reason = "this thread does nothing else")]
-                std::thread::sleep(SAMPLE_INTERVAL);
+                std::thread::sleep(samples.pause);
             }
         };
         let thread = std::thread::Builder::new().name("scheduler-watch".to_owned());
@@ -170,6 +171,10 @@ impl Delays {
 /// The state between two checks.
 struct Samples {
     last: Instant,
+    /// The time until the next check.
+    pause: Duration,
+    /// When the workers were last seen to be busy.
+    busy_at: Instant,
     workers: Vec<Worker>,
 }
 
@@ -196,6 +201,8 @@ impl Samples {
         });
         Self {
             last: now,
+            pause: SAMPLE_INTERVAL,
+            busy_at: now,
             workers: workers.collect(),
         }
     }
@@ -206,13 +213,17 @@ impl Samples {
         watch.note(LongDelay {
             is_of_process: true,
             at: now,
-            length: passed.saturating_sub(SAMPLE_INTERVAL),
+            length: passed.saturating_sub(self.pause),
         });
         // If this thread was delayed as well, the workers are not the cause of the whole delay.
         let passed = passed.min(2 * SAMPLE_INTERVAL);
         let mut stalled = Duration::ZERO;
+        let (mut busy, mut is_running) = (Duration::ZERO, false);
         for (number, worker) in self.workers.iter_mut().enumerate() {
-            if let Some(length) = worker.sample(Turns::of(metrics, number), passed) {
+            let turns = Turns::of(metrics, number);
+            busy += turns.busy.saturating_sub(worker.turns.busy);
+            is_running |= turns.parks.is_multiple_of(2);
+            if let Some(length) = worker.sample(turns, passed) {
                 watch.note(LongDelay {
                     is_of_process: false,
                     at: now,
@@ -222,6 +233,15 @@ impl Samples {
             stalled = stalled.max(worker.without);
         }
         watch.stalled_us.store(micros(stalled), Ordering::Relaxed);
+        if busy >= self.pause / BUSY_SHARE {
+            self.busy_at = now;
+        }
+        let is_idle = !is_running && now >= self.busy_at + IDLE_INTERVAL;
+        self.pause = if is_idle {
+            IDLE_INTERVAL
+        } else {
+            SAMPLE_INTERVAL
+        };
     }
 }
 
@@ -262,6 +282,10 @@ pub const DELAY_BOUNDS_US: [u64; 9] = [
 pub const LONG_DELAY: Duration = Duration::from_millis(100);
 const LONG_DELAYS_KEPT: usize = 64;
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
+/// Frequent checks would cost more than all other work of an idle node.
+const IDLE_INTERVAL: Duration = Duration::from_millis(250);
+/// The workers are busy if they run for more than one part in so many.
+const BUSY_SHARE: u32 = 20;
 
 #[cfg(test)]
 mod tests {

@@ -15,6 +15,7 @@ use tokio::sync::{Semaphore, TryAcquireError};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
+use super::activity::Activity;
 use super::watchdog::Watchdog;
 use super::when_woken::WhenWoken;
 
@@ -47,6 +48,7 @@ struct Pool {
     /// Bytes whose memory is about to be freed: see [`Tasks::free_aside`].
     freeing: AtomicUsize,
     watchdog: Watchdog,
+    activity: Activity,
     is_inline: bool,
     runtimes: OnceLock<Runtimes>,
 }
@@ -79,6 +81,12 @@ impl Tasks {
             pool: Arc::new(pool),
             ..Self::default()
         }
+    }
+
+    /// The input of the node that these tasks belong to.
+    #[must_use]
+    pub fn activity(&self) -> &Activity {
+        &self.pool.activity
     }
 
     /// Starts a task of this group.
@@ -119,7 +127,7 @@ impl Tasks {
     }
 
     /// The same for the threads for requests.
-    pub(super) fn in_foreground(&self) -> Option<EnterGuard<'_>> {
+    pub(crate) fn in_foreground(&self) -> Option<EnterGuard<'_>> {
         let runtimes = self.pool.runtimes.get()?;
         Some(runtimes.requests.enter())
     }
@@ -265,6 +273,7 @@ impl Default for Pool {
             waiting: AtomicUsize::new(0),
             freeing: AtomicUsize::new(0),
             watchdog: Watchdog::default(),
+            activity: Activity::default(),
             is_inline: false,
             runtimes: OnceLock::new(),
         }

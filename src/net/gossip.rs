@@ -1,6 +1,6 @@
 //! What membership needs from the network: gossip messages, and connections to peers by name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
 use super::transport::CallError;
 use crate::model::{NodeId, NodeTag};
@@ -50,12 +51,24 @@ pub trait GossipNet: Debug + Send + Sync + 'static {
     /// and [`GossipNet::fetch_table`] go on.
     fn on_other_rings(&self, _peers: &[NodeTag]) {}
 
-    /// The peers with an open, authenticated connection, and their addresses.
+    /// Closes the connection to a peer unless that shows within two seconds that it is there.
+    fn probe(&self, _peer: NodeTag) {}
+
+    /// Sets where to report peers that stop acknowledging packets. Only the first call has an effect.
+    fn report_silence(&self, _report: OnSilence) {}
+
+    /// Sets the peers whose connections may be parked: closed while they are unused, and opened again by a call.
+    fn set_optional(&self, _peers: &BTreeSet<NodeTag>) {}
+
+    /// The peers with an authenticated connection that is open or parked, and their addresses.
     fn peers(&self) -> watch::Receiver<Arc<BTreeMap<NodeId, SocketAddr>>>;
 
     /// The encoded member table of a connected peer.
     async fn fetch_table(&self, peer: &NodeId) -> Result<Bytes, CallError>;
 }
+
+/// Gets a peer, and since when it has been silent.
+pub type OnSilence = Box<dyn Fn(NodeTag, Instant) + Send + Sync>;
 
 /// chitchat was written for UDP, so its messages are smaller than 64 KiB.
 pub(super) const GOSSIP_BYTES_MAX: usize = 64 * 1024;

@@ -180,6 +180,7 @@ impl Transport for MemoryTransport {
                 clock,
                 flushes,
                 is_complete,
+                leases,
                 ..
             }) = answers.read()
             {
@@ -190,6 +191,7 @@ impl Transport for MemoryTransport {
                     clock,
                     flushes: flushes.map(|flushes| &flushes[..]),
                     is_complete,
+                    leases: leases.map(|marks| &marks[..]),
                 })));
             }
         });

@@ -31,7 +31,7 @@ pub use self::quic::tls::{
 pub use announced::{Reservation, wait_for_eviction};
 pub use client::{ClientEndpoint, DialError, Dialler};
 pub use endpoint::{Config, Endpoint, NetError};
-pub use gossip::{GossipMessage, GossipNet};
+pub use gossip::{GossipMessage, GossipNet, OnSilence};
 pub use lane::{CLIENT_ANSWERS_MAX, QUEUES_BYTES_MAX, RECEIVED_BYTES_MAX};
 pub use listen::listen_advice;
 #[cfg(any(test, feature = "testing"))]

@@ -40,6 +40,7 @@ impl PeerService for Echo {
                 clock: HlcTime(0),
                 flushes: None,
                 is_complete: true,
+                leases: None,
             },
             out,
         );

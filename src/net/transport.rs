@@ -222,6 +222,16 @@ pub trait Transport: Debug + Send + Sync + 'static {
         deadline: Instant,
         sink: Box<dyn ReplySink>,
     ) -> Result<(), CallError>;
+
+    /// Identifies the connection to a peer. Once either side has restarted or lost the connection, no call gets through
+    /// until this number has changed. `None`: there is no connection, the peer is older than
+    /// [`QUIET_SINCE`](wire::QUIET_SINCE), or this transport cannot promise that.
+    fn connection(&self, _to: NodeTag) -> Option<u64> {
+        None
+    }
+
+    /// Ends the [`connection`](Self::connection) to a peer.
+    fn disconnect(&self, _from: NodeTag) {}
 }
 
 /// Receives the response to a call. Runs on the lane's task, so it must not block.
@@ -255,6 +265,8 @@ pub struct Response<'a> {
     pub flushes: Option<&'a [u8]>,
     /// See [`ResponseHeader::is_complete`](wire::ResponseHeader::is_complete).
     pub is_complete: bool,
+    /// See [`ResponseHeader::leases`](wire::ResponseHeader::leases).
+    pub leases: Option<&'a [u8]>,
 }
 
 impl Response<'_> {
@@ -321,6 +333,9 @@ pub trait PeerService: Debug + Send + Sync + 'static {
     /// No connection to a peer has an older wire version than this. It is called before an older connection is used, and must
     /// not wait.
     fn on_oldest_connection(&self, _wire_version: u32) {}
+
+    /// The same for the connections of native clients.
+    fn on_oldest_client(&self, _wire_version: u32) {}
 }
 
 /// A response frame that waits for a disk. Later responses may be sent before it.

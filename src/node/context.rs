@@ -16,6 +16,9 @@ use super::replica::{Merging, Replica};
 use crate::env::Env;
 use crate::model::{HashedKey, KeyHasher, MemoryLimit, Millis, NodeTag, Quorum};
 use crate::net::{Operations, Response, Transport};
+use crate::node::leases::Leases;
+use crate::node::leases::waits::RecallWaits;
+use crate::node::peers::uses::UseReports;
 use crate::ring::View;
 use crate::wire::FrameError;
 
@@ -42,6 +45,8 @@ pub struct NodeContext {
     pub(crate) versions: Arc<WireVersions>,
     pub(crate) flushes: Arc<KnownFlushes>,
     pub(crate) hedging: Arc<Hedging>,
+    pub(crate) recalls: Arc<RecallWaits>,
+    pub(crate) uses: Arc<UseReports>,
     pub(crate) merging: Arc<Merging>,
     pub(crate) memory: Arc<MemoryLimit>,
     pub(crate) value_bytes_max: usize,
@@ -74,6 +79,8 @@ impl NodeContext {
             versions: Arc::clone(&replica.versions),
             flushes: Arc::clone(&replica.flushes),
             hedging: Arc::default(),
+            recalls: Arc::clone(&service.leases.waits),
+            uses: Arc::default(),
             merging: Arc::clone(&service.merging),
             memory: Arc::clone(replica.memory()),
             value_bytes_max: replica.value_bytes_max(),
@@ -87,6 +94,12 @@ impl NodeContext {
             transport: FlushExchange::over(self.transport, &self.flushes, &self.env.clock),
             ..self
         }
+    }
+
+    /// Its read leases. A native client has none.
+    #[must_use]
+    pub fn leases(&self) -> Option<&Leases> {
+        self.service.as_ref().map(|service| &*service.leases)
     }
 
     pub(crate) fn replica(&self) -> Option<&Replica> {
@@ -170,6 +183,8 @@ impl NodeContext {
             versions: Arc::clone(&replica.versions),
             flushes: Arc::clone(&replica.flushes),
             hedging: Arc::default(),
+            recalls: Arc::default(),
+            uses: Arc::default(),
             merging: Arc::new(merging),
             memory: Arc::default(),
             value_bytes_max: replica.value_bytes_max(),

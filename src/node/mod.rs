@@ -6,6 +6,7 @@ pub mod context;
 pub mod coordinator;
 pub mod flushes;
 pub mod handoff;
+pub mod leases;
 pub mod peers;
 pub mod pubsub;
 pub mod replica;

@@ -11,6 +11,7 @@ mod eviction;
 mod exchange;
 mod hints;
 mod keys;
+mod lease;
 mod merge;
 mod quorum;
 mod read;
@@ -30,6 +31,10 @@ pub use hints::{
     Ended, HINT_BYTES, Hint, HintLimits, HintQueues, HintSummary, Kept, Missed, MissedExpiry,
 };
 pub use keys::{FoundKey, HomeKeys, KeysPage, KeysReplies, MergedKeys};
+pub use lease::{
+    ALL_KEYS, Demand, EXPIRY_MARGIN, Grantor, Holder, LeaseCall, LeaseHit, Lookup, RecallPush,
+    SESSION_AT_HOLDER, SESSION_AT_HOME, Uptime, grants_needed,
+};
 pub use merge::{
     ContextKey, Edit, EditLimits, Issuer, MergeError, MergeRead, MergeReply, Observed, Planned,
     Source, reduce,

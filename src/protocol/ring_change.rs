@@ -80,6 +80,7 @@ pub struct RingProgress {
     pub missing: u32,
     /// How many nodes it holds hints for that it stored before this epoch. Those for homes that are down and stay count only
     /// if this node leaves.
+    /// One more while read leases of an earlier epoch may be in use.
     pub hints: u64,
 }
 

@@ -92,6 +92,7 @@ impl Store {
                 }
             });
             self.changes.note(key.hash);
+            self.tell_observer(key.hash);
             slot.set_place(place);
             let packed = slab.get(place);
             let changed = packed.record();

@@ -17,6 +17,7 @@ mod expired;
 mod expiry;
 mod flush;
 mod merge;
+mod observed;
 mod packed;
 mod prefetch;
 mod rewritten;
@@ -27,8 +28,8 @@ mod uses;
 
 use std::hash::BuildHasherDefault;
 use std::ops::DerefMut;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use dashmap::DashMap;
@@ -59,6 +60,7 @@ pub use evict::{
 pub use expired::{ExpiredKey, ExpiryObserver};
 pub use expiry::ExpiryChange;
 pub use merge::Merge;
+pub use observed::ChangeObserver;
 pub use packed::ReadyRecord;
 pub use prefetch::{PREFETCH_KEYS, PrefetchedHashes};
 pub use scan::{KeyList, ListedRecord, ScanSlice, SizedRecord};
@@ -86,6 +88,7 @@ pub struct Store {
     exempt: Exempt,
     estimate: Estimate,
     changes: ChangeLog,
+    observer: OnceLock<Arc<dyn ChangeObserver>>,
     expiries: ExpiryWatch,
 }
 
@@ -139,6 +142,7 @@ impl Store {
             exempt: Exempt::default(),
             estimate: Estimate::default(),
             changes: ChangeLog::default(),
+            observer: OnceLock::new(),
             expiries: ExpiryWatch::default(),
         }
     }
@@ -368,6 +372,7 @@ impl Store {
             *has_aged |= record.hides_from().is_some() && !share.is_counted(digests.epoch());
         }
         self.changes.note(key.hash);
+        self.tell_observer(key.hash);
         promises.on_taken(key.hash, record.stamp());
         if self.estimate.follows(key.hash) {
             let value = Followed::written(record, changed.after.bytes);

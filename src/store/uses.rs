@@ -1,7 +1,8 @@
-//! How useful records are, for a node that copies them. If it has no room for all, it keeps the useful ones.
+//! How useful records are by what other nodes have seen. A node that copies them needs to know: if it has no room for
+//! all, it keeps the useful ones.
 
 use super::slab::Slot;
-use super::{Store, group_of};
+use super::{Store, group_of, table_hash};
 use crate::model::HashedKey;
 
 impl Store {
@@ -17,6 +18,16 @@ impl Store {
         self.with_slot(key, |slot| {
             (slot.uses()..uses.into()).for_each(|_| slot.add_use());
         });
+    }
+
+    /// Counts a request for the key with this hash, which another node has answered.
+    pub fn touch(&self, key_hash: u64) {
+        if let Some(group) = self.groups.get(&group_of(self.partition_of(key_hash))) {
+            let slots = group.table.iter_hash(table_hash(key_hash));
+            slots
+                .filter(|slot| self.hasher.hash(group.slab.get(slot.place()).key()) == key_hash)
+                .for_each(Slot::add_use);
+        }
     }
 
     fn with_slot<T>(&self, bytes: &[u8], read: impl FnOnce(&Slot) -> T) -> Option<T> {

@@ -55,6 +55,8 @@ impl Operation<'_> {
             | Self::State(..)
             | Self::Issue(..)
             | Self::Keys(..)
+            | Self::AwaitRecalls(..)
+            | Self::Touch(..)
             | Self::Publish(..)
             | Self::PublishSharded(..) => true,
             Self::Members
@@ -68,8 +70,11 @@ impl Operation<'_> {
             | Self::Flush(..)
             | Self::Count(..)
             | Self::Usage(..)
+            | Self::Lease(..)
             | Self::Channels(..)
             | Self::Subscribers(..)
+            | Self::Interest
+            | Self::RecallInterest
             | Self::Evict(..)
             | Self::Restore(..)
             | Self::Ring(..)

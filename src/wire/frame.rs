@@ -541,12 +541,15 @@ mod tests {
             scope,
         };
         let operations = [
+            Operation::Interest,
+            Operation::RecallInterest,
             Operation::WriteOnce(key, record),
             Operation::Prepare(key, ballot, 4),
             Operation::Decided(key, ballot),
         ];
         let answers = [
             Answer::Stored,
+            Answer::Interest(key),
             Answer::Prepared(Some(record), lineage, ballot),
             Answer::PreparedLarge(tombstone.summary(), lineage),
         ];
@@ -606,6 +609,7 @@ mod tests {
                     clock: HlcTime(u64::MAX),
                     flushes: before.map(ByteSlice::new),
                     is_complete: !is_complete,
+                    leases: None,
                 };
                 let mut out = vec![7];
                 let frame = ResponseFrame::start(&header, &mut out);

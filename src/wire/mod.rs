@@ -8,6 +8,7 @@
 
 mod client;
 mod frame;
+mod lease;
 mod merge;
 
 pub use client::{LogPosition, WireRelay};
@@ -15,6 +16,7 @@ pub use frame::{
     FrameError, FrameReader, LENGTH_BYTES, OPERATIONS_MAX, ResponseFrame, encode, encode_to,
     finish_frame, split_frame, start_frame,
 };
+pub use lease::{Granted, LeaseMarks, LeaseRequest, Renewal, Renewed, pack_hashes, unpack_hashes};
 pub use merge::{DotsWanted, StatePart, StateWanted};
 
 use serde::{Deserialize, Serialize};
@@ -39,8 +41,13 @@ pub const WIRE_VERSION: u32 = 13;
 /// The oldest version that this one works with.
 pub const WIRE_VERSION_OLDEST: u32 = 12;
 
+/// The first version whose nodes probe and park idle connections, and exchange filters of their channels.
+pub const QUIET_SINCE: u32 = 13;
 /// The first version whose nodes put all writes of a key in one order.
 pub const ORDER_SINCE: u32 = 13;
+
+/// The first version with read leases.
+pub const LEASES_SINCE: u32 = 13;
 
 /// The maximum size of all values in one response frame, in bytes. For further values the replica
 /// replies with summaries. Many large values are then fetched a few at a time, so that the size of
@@ -97,6 +104,9 @@ pub struct ResponseHeader<'a> {
     /// Whether the replica holds everything that it ever acknowledged, in every partition concerned. It
     /// is `false` if the replica restarted without its data and has not synced yet.
     pub is_complete: bool,
+    /// Encoded [`LeaseMarks`], which are added to the finished frame. Since [`LEASES_SINCE`].
+    #[serde(borrow, default, skip_serializing_if = "Option::is_none")]
+    pub leases: Option<&'a Bytes>,
 }
 
 /// One operation for a replica.
@@ -217,6 +227,12 @@ pub enum Operation<'a> {
     /// Return how many subscribers each of these channels has. They are encoded as a list.
     #[serde(rename = "S")]
     Subscribers(ChannelKind, #[serde(borrow)] &'a Bytes),
+    /// Return a filter of the channels that have subscribers, and recall it when it is outdated. Since [`QUIET_SINCE`].
+    #[serde(rename = "si")]
+    Interest,
+    /// Drop the sender's filter of channels. Since [`QUIET_SINCE`].
+    #[serde(rename = "sw")]
+    RecallInterest,
     /// Apply these updates to the key, in order, each once.
     #[serde(rename = "u")]
     Update(#[serde(borrow)] &'a Bytes, WireUpdates<'a>),
@@ -269,6 +285,17 @@ pub enum Operation<'a> {
     /// The result of this ballot is decided: older reservations are void. Since [`ORDER_SINCE`].
     #[serde(rename = "F")]
     Decided(#[serde(borrow)] &'a Bytes, WireVersion),
+    /// An encoded [`LeaseRequest`]. This is the only operation in its frame. Since [`LEASES_SINCE`].
+    #[serde(rename = "G", borrow)]
+    Lease(&'a Bytes),
+    /// Reply when no recall is open for the keys with these hashes. This is the only operation in its frame. Since
+    /// [`LEASES_SINCE`].
+    #[serde(rename = "H", borrow)]
+    AwaitRecalls(&'a Bytes),
+    /// The keys with these hashes were read without asking this home. This is the only operation in its frame. Since
+    /// [`LEASES_SINCE`].
+    #[serde(rename = "T", borrow)]
+    Touch(&'a Bytes),
 }
 
 /// Records that a home has evicted from a group of neighbouring partitions.
@@ -443,7 +470,7 @@ pub enum Answer<'a> {
     /// To `Promise` and `Accept`: refused; a ballot must exceed this.
     #[serde(rename = "g")]
     Preempted(WireVersion),
-    /// To `Release` and `Decided`: done.
+    /// To `Release`, `Decided`, `Touch`, `AwaitRecalls` and a recall: done.
     #[serde(rename = "y")]
     Released,
     /// To `Hold`: no ballots are promised from now on. Nothing that the replica has accepted or
@@ -469,6 +496,9 @@ pub enum Answer<'a> {
     /// To `Subscribers`: a list of numbers.
     #[serde(rename = "S", borrow)]
     Subscribers(&'a Bytes),
+    /// To `Interest`: the filter. To `RecallInterest`: empty.
+    #[serde(rename = "si", borrow)]
+    Interest(&'a Bytes),
     /// To `Update`: the outcome of each.
     #[serde(rename = "u", borrow)]
     Updated(&'a Bytes),
@@ -536,6 +566,9 @@ pub enum Answer<'a> {
     /// To `Prepare`: promised. The value is large, and left out.
     #[serde(rename = "G")]
     PreparedLarge(Summary, #[serde(borrow)] WireLineage<'a>),
+    /// To `Lease`: an encoded [`Renewed`].
+    #[serde(rename = "H", borrow)]
+    Renewed(&'a Bytes),
     /// To any operation: refused.
     #[serde(rename = "f")]
     Refused(Refusal),

@@ -9,6 +9,7 @@ mod failover;
 mod flush;
 mod hot;
 mod large;
+mod leases;
 mod memory;
 mod moments;
 mod reach;
@@ -20,7 +21,7 @@ mod values;
 mod values_in_rings;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -44,6 +45,7 @@ use tokio::time::Instant;
 struct SkewedClock {
     started: Instant,
     offset_ms: AtomicI64,
+    suspended_ms: AtomicU64,
 }
 
 impl Clock for SkewedClock {
@@ -52,6 +54,13 @@ impl Clock for SkewedClock {
         let virtual_ms = i64::try_from(self.started.elapsed().as_millis()).unwrap();
         let ms = 1_800_000_000_000 + virtual_ms + self.offset_ms.load(Ordering::Relaxed);
         Millis(u64::try_from(ms).unwrap())
+    }
+
+    fn since_boot(&self) -> Option<Duration> {
+        Some(
+            self.started.elapsed()
+                + Duration::from_millis(self.suspended_ms.load(Ordering::Relaxed)),
+        )
     }
 
     fn monotonic(&self) -> Instant {
@@ -72,6 +81,7 @@ struct Node {
     /// The tasks of this node only: stopping them kills the node.
     tasks: Tasks,
     disk: Arc<MemoryDisk>,
+    parts: quorate::app::Node,
 }
 
 struct Ring {
@@ -163,6 +173,7 @@ impl Ring {
         let clock = Arc::new(SkewedClock {
             started: self.started,
             offset_ms: AtomicI64::new(0),
+            suspended_ms: AtomicU64::new(0),
         });
         let view = watch::Sender::new(Arc::clone(&self.view));
         let directory = MemoryDirectory::new(
@@ -188,7 +199,7 @@ impl Ring {
         let service = Arc::clone(&node.peer_server) as Arc<dyn PeerService>;
         self.network.connect(id.tag(), service);
         node.start(self.works);
-        let status = node.status;
+        let status = node.status.clone();
         Node {
             id: id.clone(),
             tag: id.tag(),
@@ -198,7 +209,8 @@ impl Ring {
             coordinator: status.coordinator,
             handoff: status.handoff,
             view,
-            owed: node.owed,
+            owed: node.owed.clone(),
+            parts: node,
             tasks,
             disk,
         }

@@ -42,6 +42,9 @@ pub(crate) async fn race<S: AsyncRead + AsyncWrite + Unpin>(
     for request in round.setup.chunks(1) {
         clients[0].exchange(0, request, &log).await;
     }
+    if round.is_warmed {
+        join_all(clients.iter_mut().map(|client| client.warm(&round.keys))).await;
+    }
     let mut racing = Vec::new();
     for (number, (client, program)) in clients.iter_mut().zip(&round.programs).enumerate() {
         let pauses = program.iter().map(|_| pause()).collect();
@@ -86,6 +89,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Client<S> {
         if is_needed {
             let load = ["SCRIPT", "LOAD", RELAY].map(str::to_owned);
             self.send(&[load.to_vec()]).await;
+            self.receive().await;
+        }
+    }
+
+    async fn warm(&mut self, keys: &[String]) {
+        for _ in 0..3 {
+            self.send(&[split(&format!("EXISTS {}", keys.join(" ")))])
+                .await;
             self.receive().await;
         }
     }

@@ -34,6 +34,8 @@ pub(crate) struct Round<'a> {
     pub(super) setup: Vec<Request>,
     /// The pipelines of each client.
     pub(super) programs: Vec<Vec<Vec<Request>>>,
+    /// All clients read the keys a few times before the race, so that their nodes hold leases.
+    pub(super) is_warmed: bool,
 }
 
 impl<'a> Round<'a> {
@@ -65,6 +67,7 @@ impl<'a> Round<'a> {
         Self {
             setup: draw.setup(),
             programs: (0..3 + draw.below(3)).map(program).collect(),
+            is_warmed: draw.below(2) == 0,
             table,
             keys: draw.keys,
             now,

@@ -20,7 +20,11 @@ mod embedded;
 #[cfg(test)]
 mod history;
 #[cfg(test)]
+mod idle;
+#[cfg(test)]
 mod join;
+#[cfg(test)]
+mod leases;
 #[cfg(test)]
 mod memory;
 #[cfg(test)]
@@ -32,6 +36,8 @@ mod operation;
 #[cfg(test)]
 #[path = "../oracle/mod.rs"]
 mod oracle;
+#[cfg(test)]
+mod relay;
 #[cfg(test)]
 mod releases;
 #[cfg(test)]

@@ -22,6 +22,7 @@ use quorate::model::{
 use quorate::net::MemoryGossip;
 use quorate::node::consensus::ProposerStats;
 use quorate::node::coordinator::{Coordinator, Outcome, Request, RequestError, Together};
+use quorate::node::leases::Follower;
 use quorate::node::transactions::WatchedKey;
 use quorate::protocol::RingProgress;
 use quorate::ring::{Member, Partitions, Phase, RingParams, RingRecord, Share, View};
@@ -192,6 +193,21 @@ impl Door {
         }
     }
 
+    /// Whether the follower will be told of the next change of a key.
+    pub(crate) async fn follow(&self, key: bytes::Bytes, follower: Arc<dyn Follower>) -> bool {
+        let keys = [key];
+        tokio::select! {
+            biased;
+            () = self.tasks.stopped() => false,
+            followed = self.coordinator.follow(&keys, &follower) => followed[0],
+        }
+    }
+
+    /// Whether its node has not been killed.
+    pub(crate) fn is_open(&self) -> bool {
+        futures_util::FutureExt::now_or_never(self.tasks.stopped()).is_none()
+    }
+
     /// Whether a flush of a database was acknowledged.
     pub(crate) async fn flush(&self, database: Database) -> bool {
         let databases = [database];
@@ -265,7 +281,7 @@ impl Plan {
             ("repair_bytes_per_s", "4MiB".to_owned()),
             ("max_value_bytes", "1MiB".to_owned()),
             ("max_clock_drift", ms(DRIFT_MAX)),
-            ("keyspace_evict", full::kept()),
+            ("keyspace_evict", full::kept() + ",first:=first"),
             ("keyspace_conflict", crate::merging::KEYSPACES.to_owned()),
         ];
         let set = set.map(|(key, value)| format!("{key}={value}"));
@@ -402,6 +418,11 @@ impl Cluster {
         };
         let settings = self.plan.settings(&node.id);
         let mut started = app::assemble(&settings, doors).expect("the journal opens");
+        if self.breakage.is_some() {
+            // Breakages rebuild responses without the marks of leases, and would be noticed for that alone.
+            let leases = started.status.coordinator.node().leases().unwrap();
+            leases.set_keyspaces([("", false)].into_iter().collect());
+        }
         let held = match memory {
             Memory::Nothing => None,
             Memory::Kept => node.kept.clone(),

@@ -14,6 +14,7 @@ mod cluster;
 mod decisions;
 mod entropy;
 mod evictions;
+mod leases;
 mod merging;
 mod mixed;
 mod native;
@@ -151,6 +152,11 @@ mod sample {
     }
 
     #[test]
+    fn a_seed_of_leases_passes() {
+        Family::Leases.check(0);
+    }
+
+    #[test]
     fn a_breakage_is_noticed() {
         is_noticed(Family::Levels, Breakage::AckBeforeW, BREAKAGE_SEEDS_MAX);
     }
@@ -171,6 +177,7 @@ fn one_seed() {
         Family::Evictions => seeds::show(evictions::run(seed, variant)),
         Family::Merging => seeds::show(merging::run(seed, breakage)),
         Family::Races => seeds::show(races::run(seed, variant)),
+        Family::Leases => seeds::show(leases::run(seed)),
         Family::Stalls => seeds::show(stalls::run(seed)),
         Family::Transfers => seeds::show(transfers::run(seed, breakage)),
     }

@@ -31,10 +31,11 @@ pub(crate) enum Family {
     Merging,
     Stalls,
     Races,
+    Leases,
 }
 
 impl Family {
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::Levels,
         Self::Zombies,
         Self::Updates,
@@ -44,6 +45,7 @@ impl Family {
         Self::Merging,
         Self::Stalls,
         Self::Races,
+        Self::Leases,
     ];
 
     /// The family that `one_seed` runs.
@@ -109,7 +111,7 @@ impl Family {
     fn has_views(self, seed: u64, variant: Variant) -> bool {
         let has_gossip = match self {
             Self::Levels => Setting::of(seed, variant).membership == Membership::Gossip,
-            Self::Zombies | Self::Evictions | Self::Merging => false,
+            Self::Zombies | Self::Evictions | Self::Merging | Self::Leases => false,
             Self::Updates | Self::Mixed | Self::Transfers => seed % 10 == 9,
             // Connections wait for their server's settings and shutdown in the same way.
             Self::Stalls | Self::Races => true,
@@ -189,6 +191,7 @@ impl Family {
             Self::Merging => merging::run(seed, breakage).err(),
             Self::Transfers => transfers::run(seed, breakage).err(),
             Self::Races => races::run(seed, variant).err(),
+            Self::Leases => crate::leases::run(seed).err(),
             Self::Stalls => stalls::run(seed).err(),
         }
     }

@@ -410,7 +410,7 @@ fn get(account: usize) -> Vec<String> {
     vec!["GET".to_owned(), format!("b{account}")]
 }
 
-fn command(words: &[String]) -> (Database, quorate::command::Joint) {
+pub(crate) fn command(words: &[String]) -> (Database, quorate::command::Joint) {
     let request = KeptRequest::of_words(words);
     match Command::parse(request.args()) {
         Ok(Command::Data(_, command)) => {

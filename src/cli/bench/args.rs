@@ -121,6 +121,11 @@ pub struct BenchArgs {
     #[arg(long, value_name = "N", value_parser = bounded(1, 1_000_000_000))]
     pub(super) rate: Option<u64>,
 
+    /// Let each connection wait at least this long before it sends more requests, as an
+    /// application does that works in between
+    #[arg(long, value_name = "TIME", value_parser = run_time, conflicts_with = "rate")]
+    pub(super) think_time: Option<Duration>,
+
     /// Replay a file: one key per line, or CSV of Twitter's cache-trace; uncompressed or zstd
     #[arg(
         long,

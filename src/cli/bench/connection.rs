@@ -159,6 +159,16 @@ impl Connection {
 
     /// How many requests the next batch may contain; `None` when the run of this connection is over.
     async fn allowed(&self, shared: &ThreadContext, times: &Times, sent: u64) -> Option<usize> {
+        if let Some(think_time) = shared
+            .job
+            .think_time
+            .filter(|_| sent > 0 && self.budget != Some(0))
+        {
+            let left = times
+                .until
+                .map(|until| until.saturating_duration_since(shared.clock.monotonic()));
+            sleep(left.map_or(think_time, |left| left.min(think_time))).await;
+        }
         let is_over = |now| times.until.is_some_and(|until| now >= until);
         let mut now = shared.clock.monotonic();
         let mut allowed = match self.budget {

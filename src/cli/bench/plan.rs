@@ -48,6 +48,7 @@ pub(super) struct Job {
     pub(super) requests: Option<u64>,
     /// Requests per second; `None`: as fast as replies arrive.
     pub(super) rate: Option<u64>,
+    pub(super) think_time: Option<Duration>,
     /// The size of a connection's read buffer.
     pub(super) read_bytes: usize,
 }
@@ -155,6 +156,7 @@ fn measure(args: &BenchArgs) -> Job {
         duration,
         requests: args.requests,
         rate: args.rate,
+        think_time: args.think_time,
         read_bytes: read_bytes(args, args.pipeline),
     }
 }
@@ -175,6 +177,7 @@ fn sweep(args: &BenchArgs, kind: Kind) -> Job {
         duration: None,
         requests: None,
         rate: None,
+        think_time: None,
         read_bytes: READ_BYTES_MIN,
     }
 }
@@ -286,6 +289,7 @@ mod tests {
     fn contradicting_arguments_are_refused() {
         for arguments in [
             "--trace x --rate 5",
+            "--think-time 1ms --rate 5",
             "--trace x --ratio 1:1",
             "--compare a:1 --target b:1",
             "--populate --no-populate",

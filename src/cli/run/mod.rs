@@ -23,7 +23,7 @@ use crate::app::{Preloaded, Service, Stopped, admin_socket, check_files};
 use crate::config::{Checked, LogFormat, Settings, Sources};
 use crate::env::{
     Clock, Env, Listeners, RealDisk, SeededRng, SystemClock, Tasks, become_background,
-    limit_arenas, reuse_freed_blocks,
+    limit_arenas, reuse_freed_blocks, until_tick,
 };
 
 /// Arguments of `run`.
@@ -176,7 +176,8 @@ async fn serve(
     }
     let mut has_started = false;
     notify::feed_watchdog(node.admin_socket(), &env.tasks);
-    let mut ticks = tokio::time::interval(CHECK_INTERVAL);
+    let first_tick = env.clock.monotonic() + until_tick(&*env.clock, CHECK_INTERVAL);
+    let mut ticks = tokio::time::interval_at(first_tick, CHECK_INTERVAL);
     loop {
         tokio::select! {
             biased;

@@ -21,17 +21,18 @@
 //!
 //! Every node receives the digests of all others, so the last column is what each node receives, whatever the
 //! number of nodes. chitchat's compression saves a quarter, which brings it back to nine bytes per partition.
-//! But in one round a node may receive the same digests from several peers. Measured are 2.1 to 2.4 times nine
-//! bytes per partition: 37 kB per second and node with 3 nodes, 58 with 10, 61 with 50 (a test of
+//! But in one round a node may receive the same digests from several peers. Measured are 1.2 to 2.5 times nine
+//! bytes per partition: 45 kB per second and node with 3 nodes, 57 with 10, 32 with 50 (a test of
 //! `membership`).
 //!
-//! Without writes only the heads change, about 22 characters per node and epoch. That adds 0.06, 0.2 and
-//! 0.5 kB per second to the 1.9, 9 and 44 that gossip takes anyway. The largest page has 3,080 characters, so
+//! Without writes only the heads change, about 22 characters per node. Once no node has anything to compare, they are
+//! published only once a minute. The largest page has 3,080 characters, so
 //! it fits into a gossip message (65,507 bytes) beside chitchat's digest of 1,000 nodes (54 kB).
 
 mod evicted;
 mod key_by_key;
 mod responder;
+mod rest;
 mod session;
 mod status;
 
@@ -46,6 +47,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
 pub use self::responder::Responder;
+use self::rest::{REST_EPOCHS, Rest};
 use self::session::SessionError;
 pub use self::status::{PeerRepair, RepairReport};
 use crate::digest::DigestSet;
@@ -88,6 +90,14 @@ pub trait DigestGossip: Debug + Send + Sync + 'static {
     fn received(&self) -> BTreeMap<NodeTag, Arc<DigestSet>>;
     /// The other nodes that have published that they act by this version of the ring, and are not syncing.
     fn complete_in(&self, version: u64) -> BTreeSet<NodeTag>;
+    /// Publishes whether this node needs the digests of every epoch. Returns whether any node may need them.
+    fn set_comparing(&self, _is_comparing: bool) -> bool {
+        true
+    }
+    /// Changes whenever anything that is known of other nodes may have changed. `None`: the caller must poll.
+    fn changes(&self) -> Option<watch::Receiver<()>> {
+        None
+    }
 }
 
 /// The parts that the tasks of one node need.
@@ -292,26 +302,69 @@ impl AntiEntropy {
     async fn watch(self: Arc<Self>) {
         let mut epoch = self.parts.epoch.clone();
         let (mut scrubbed, mut left) = (0, BTreeMap::new());
+        let mut changes = self.parts.gossip.changes();
+        let (mut rest, mut was_comparing) = (Rest::default(), true);
         loop {
-            let changed = timeout(CHECK_INTERVAL, epoch.changed()).await;
-            if matches!(changed, Ok(Err(_))) {
-                return;
-            }
-            let is_new = changed.is_ok();
+            let news = async {
+                if let Some(changes) = &mut changes {
+                    let _stopping = changes.changed().await;
+                }
+                sleep(CHECK_INTERVAL).await;
+            };
+            let is_new = tokio::select! {
+                biased;
+                changed = epoch.changed() => if changed.is_ok() { true } else { return },
+                () = news => false,
+            };
             let view = Arc::clone(&self.parts.node.view.borrow());
+            let mut may_purge = false;
             if is_new {
                 let epoch = *epoch.borrow_and_update();
+                let mut is_comparing = was_comparing;
                 if epoch.0.is_multiple_of(self.epochs()) {
+                    is_comparing = self.is_comparing(&view, &mut rest);
+                    // After a rest, the last comparison is old.
+                    may_purge = std::mem::replace(&mut was_comparing, is_comparing) && is_comparing;
+                }
+                let is_due = is_comparing
+                    || epoch
+                        .0
+                        .is_multiple_of(REST_EPOCHS.next_multiple_of(self.epochs()));
+                if is_due && epoch.0.is_multiple_of(self.epochs()) {
                     self.publish(epoch, &view);
                 }
                 self.scrub(&mut scrubbed).await;
-                self.forget(&view, &mut left).await;
+                if is_due {
+                    self.forget(&view, &mut left).await;
+                }
             }
             self.compare_digests(&view);
-            if is_new {
+            if may_purge {
                 self.purge(&view).await;
             }
         }
+    }
+
+    /// Publishes whether this node needs to compare digests. Returns whether any node does.
+    fn is_comparing(&self, view: &Arc<View>, rest: &mut Rest) -> bool {
+        let Parts {
+            store,
+            replica,
+            node,
+            gossip,
+            ..
+        } = &self.parts;
+        let mut one_of_each_group =
+            (0..store.groups()).filter_map(|group| Store::partitions_of(group).next());
+        let has_work = one_of_each_group.any(|partition| store.has_aged(partition))
+            || replica.evicts_alone(node.env.clock.wall())
+            || self.differing() > 0;
+        let held = view
+            .params()
+            .partitions
+            .all()
+            .filter(|of| view.homes(*of).contains(&node.self_tag));
+        gossip.set_comparing(rest.on_epoch(view, held, |of| store.digest(of), has_work))
     }
 
     /// The number of epochs between two publications of digests.
@@ -507,6 +560,9 @@ impl AntiEntropy {
             node: NodeContext { env, .. },
             ..
         } = &self.parts;
+        if store.keys() == 0 && store.tombstones() == 0 {
+            return;
+        }
         let groups = store.groups();
         for _ in 0..groups.div_ceil(SCRUB_EPOCHS) {
             let (store, number) = (Arc::clone(store), *next);
@@ -536,7 +592,12 @@ impl AntiEntropy {
         loop {
             let Some((peer, partitions, is_wanted)) = self.next() else {
                 was_idle = true;
-                drop(timeout(CHECK_INTERVAL, self.wake.notified()).await);
+                if lock(&self.due).values().all(BTreeSet::is_empty) {
+                    self.wake.notified().await;
+                } else {
+                    // A peer is unreachable, or its backoff has not ended.
+                    drop(timeout(CHECK_INTERVAL, self.wake.notified()).await);
+                }
                 continue;
             };
             if was_idle && !is_wanted {

@@ -510,6 +510,7 @@ mod tests {
                 clock: HlcTime::default(),
                 flushes: None,
                 is_complete: false,
+                leases: None,
             };
             let mut out = Vec::new();
             let start = start_frame(&header, &mut out);

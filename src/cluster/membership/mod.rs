@@ -1,6 +1,6 @@
 //! Membership: which nodes are in the ring and which are reachable, as a `watch` of an immutable [`View`].
 //!
-//! chitchat gossips a few keys per node (Scuttlebutt) and detects failed nodes (phi accrual). The member table,
+//! chitchat exchanges a few keys per node (Scuttlebutt); `rounds` decides when, and with whom. The member table,
 //! a CRDT stored on disk, records which nodes belong to the ring. A node that is down stays in the ring until
 //! an administrator removes it.
 //!
@@ -10,7 +10,7 @@
 //! with an IPv4 address and 64 with an IPv6 address, however long its name is (see `gossip_id`). So a ring can have
 //! 1,000 members with IPv4 addresses, or 812 with IPv6 addresses. One more is refused: it and the members log why and
 //! what to do, and nothing else changes (see `known_ids`). A member that restarts counts twice until its earlier start
-//! is forgotten, after at most 14 s: 3.6 s until it is suspected, and 10 s. There is room for 150 such members, or for
+//! is forgotten, after about 15 s, or 25 s if the ring was quiet. There is room for 150 such members, or for
 //! 125 with IPv6 addresses; further ones are admitted some seconds later.
 //!
 //! Of the keys, the entry takes about 200 bytes, the parameters 30, the digest of the table 16 and the load 290,
@@ -20,39 +20,43 @@
 //!
 //! # Failure detection
 //!
-//! phi = time since the last heartbeat / mean interval. The mean is over the samples and a prior that counts as
-//! five samples. A node's heartbeat grows in each gossip round and with each message it receives. So with
-//! three nodes that gossip every 300 ms the mean is about 150 ms; in a large cluster it is up to 300 ms. With a
-//! threshold of 12, a node that is down is suspected after 1.8 s, at the latest after 3.6 s. A lost
-//! connection shows after 2.5 s: 2 s of idle timeout and 0.5 s to reconnect.
+//! A node is down when it has not replied for four gossip intervals (1.2 s; twice as long with more than 32 peers) and no
+//! new heartbeat of it arrives through others: see `liveness`. A request starts that wait at once. In a quiet ring it starts
+//! within five intervals, in which each member is contacted once. A connection that is lost while others still reach the
+//! node shows 2.5 s after it is next used: 2 s of silence and 0.5 s to reconnect.
 
 mod birth;
 mod config;
 mod directory;
 mod gossip;
 mod incarnation;
+mod introductions;
 #[cfg(test)]
 mod many;
 #[cfg(any(test, feature = "testing"))]
 mod memory;
 mod peer;
 mod published;
+#[cfg(test)]
+mod quiet;
 mod roster;
+mod rounds;
 mod seeds;
 mod table_file;
 #[cfg(test)]
 mod tests;
 mod views;
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::pin::pin;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
 use chitchat::{
-    Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, spawn_chitchat,
+    Chitchat, ChitchatConfig, ChitchatHandle, FailureDetectorConfig, KeyChangeEvent, spawn_chitchat,
 };
 use thiserror::Error;
 use tokio::sync::{Notify, watch};
@@ -65,7 +69,9 @@ pub use self::directory::{Directory, Published};
 use self::gossip::digest_pages::DigestPages;
 use self::gossip::gossip_id::GossipId;
 use self::gossip::known_ids::{KnownIds, Members};
+use self::gossip::liveness::Liveness;
 use self::gossip::refusals::Refusals;
+use self::gossip::signals::{Signals, Urgency};
 use self::gossip::socket::{GossipQueue, GossipTransport};
 #[doc(hidden)]
 pub use self::gossip::validation::is_trusted;
@@ -73,12 +79,14 @@ use self::incarnation::{incarnation_max, next_incarnation, plausible};
 #[cfg(any(test, feature = "testing"))]
 pub use self::memory::{DigestSets, MemoryBoard, MemoryDirectory};
 use self::published::{
-    BACKGROUND_KEY, BIRTH_KEY, DETAILS_KEY, LOAD_KEY, PARAMS_KEY, Params, RING_ID_KEY, RING_KEY,
-    TABLE_KEY, complete_in, details_text, entry_text, load_text,
+    BACKGROUND_KEY, BIRTH_KEY, COMPARING_KEY, DETAILS_KEY, DIGESTS_KEY, LOAD_KEY, PARAMS_KEY,
+    Params, RING_ID_KEY, RING_KEY, SUSPECTS_KEY, TABLE_KEY, URGENT_KEY, complete_in, details_text,
+    entry_text, load_text,
 };
 pub use self::published::{Details, HINTS_FOR_MAX, Load, Shared};
 pub use self::roster::{Absence, Candidate, IncompatiblePeer, Wanted};
 use self::roster::{Gossiped, Refused, Roster, Todo};
+use self::rounds::Rounds;
 pub use self::table_file::OtherCopies;
 use self::table_file::{TABLE_FILE, TableFile, check_copies};
 pub use self::views::PreparedRing;
@@ -139,11 +147,21 @@ struct Inner {
     keeper: Arc<RingKeeper>,
     table_file: TableFile,
     table_changed: Notify,
+    signals: Arc<Signals>,
+    /// See [`DigestGossip::changes`].
+    changes: watch::Sender<()>,
+    /// The value of [`URGENT_KEY`].
+    urgent_changes: AtomicU64,
+    /// The value of [`COMPARING_KEY`].
+    needs_digests: AtomicBool,
+    /// Whether a live node needs the digests of every epoch.
+    is_comparing: AtomicBool,
 }
 
 /// One run of chitchat, which publishes for one incarnation of this node.
 struct Gossip {
     chitchat: ChitchatHandle,
+    id: GossipId,
     incarnation: u64,
     known_ids: Arc<KnownIds>,
 }
@@ -185,8 +203,11 @@ impl Membership {
             .ok_or_else(|| MembershipError::Gossip("the network is already in use".to_owned()))?;
         let refusals = Arc::new(Refusals::new(Arc::clone(&env.clock)));
         let first = First::new(&config, &own, &roster);
+        let signals = Arc::new(Signals::default());
+        let of_net = Arc::clone(&signals);
+        net.report_silence(Box::new(move |peer, since| of_net.on_silence(peer, since)));
         // Boxed, so that the future of the whole node stays small.
-        let gossip = Box::pin(Gossip::start(first, &net, &queue, &refusals)).await?;
+        let gossip = Box::pin(Gossip::start(first, &net, &queue, &refusals, &signals)).await?;
         let inner = Arc::new(Inner {
             digests: Mutex::new(DigestPages::new(config.gossip_interval)),
             config,
@@ -202,9 +223,14 @@ impl Membership {
             keeper,
             table_file,
             table_changed: Notify::new(),
+            signals,
+            changes: watch::Sender::default(),
+            urgent_changes: AtomicU64::new(0),
+            needs_digests: AtomicBool::new(false),
+            is_comparing: AtomicBool::new(false),
         });
         env.tasks.spawn(Arc::clone(&inner).save_changes());
-        env.tasks.spawn(Arc::clone(&inner).run());
+        env.tasks.spawn(Rounds::new(Arc::clone(&inner)).run());
         env.tasks.spawn(Arc::clone(&inner).supervise());
         env.tasks.spawn(Arc::clone(&inner).follow_seeds());
         env.tasks.spawn(Arc::clone(&inner).warn_without_ring());
@@ -243,13 +269,19 @@ impl Directory for Membership {
         self.0.is_first_start
     }
 
-    fn publish_load(&self, load: Load) {
+    fn publish_load(&self, mut load: Load) {
         let mut present = lock(&self.0.load);
-        let is_stopping = present.is_stopping;
-        *present = Load {
-            is_stopping,
-            ..load
-        };
+        load.is_stopping = present.is_stopping;
+        let memory = std::mem::replace(&mut load.memory, present.memory);
+        if load == *present && memory.abs_diff(present.memory) < MEMORY_NOISE_BYTES {
+            return;
+        }
+        let is_urgent = load.differs_urgently(&present);
+        *present = Load { memory, ..load };
+        self.0
+            .urgent_changes
+            .fetch_add(is_urgent.into(), Ordering::Relaxed);
+        self.0.signals.on_news(Urgency::Normal);
     }
 
     fn loads(&self) -> BTreeMap<NodeId, Load> {
@@ -272,6 +304,7 @@ impl Directory for Membership {
                 load.is_stopping = is_stopping;
                 load_text(&load)
             };
+            inner.urgent_changes.fetch_add(1, Ordering::Relaxed);
             let gossip = inner.gossip();
             let publish = |chitchat: &mut Chitchat| chitchat.self_node_state().set(LOAD_KEY, &load);
             gossip.publish(publish).await;
@@ -306,7 +339,7 @@ impl Directory for Membership {
     }
 
     fn set_wanted(&self, id: &NodeId, wanted: Wanted) -> bool {
-        self.0.roster().set_wanted(id, wanted)
+        self.0.revise(|roster| roster.set_wanted(id, wanted))
     }
 
     fn save_wanted(&self) {
@@ -315,11 +348,11 @@ impl Directory for Membership {
     }
 
     fn set_share(&self, share: Share) {
-        self.0.roster().set_share(share);
+        self.0.revise(|roster| roster.set_share(share));
     }
 
     fn revert_share(&self, id: &NodeId, share: Share) {
-        self.0.roster().revise_share(id, share);
+        self.0.revise(|roster| roster.revise_share(id, share));
     }
 
     fn refused_messages(&self) -> u64 {
@@ -330,6 +363,18 @@ impl Directory for Membership {
 impl DigestGossip for Membership {
     fn publish(&self, digest_set: Arc<DigestSet>) {
         lock(&self.0.digests).set(digest_set);
+        self.0.signals.on_news(Urgency::Routine);
+    }
+
+    fn set_comparing(&self, is_comparing: bool) -> bool {
+        if self.0.needs_digests.swap(is_comparing, Ordering::Relaxed) != is_comparing {
+            self.0.signals.on_news(Urgency::Normal);
+        }
+        is_comparing || self.0.is_comparing.load(Ordering::Relaxed)
+    }
+
+    fn changes(&self) -> Option<watch::Receiver<()>> {
+        Some(self.0.changes.subscribe())
     }
 
     fn received(&self) -> BTreeMap<NodeTag, Arc<DigestSet>> {
@@ -363,11 +408,12 @@ impl First {
             .founding
             .hash()
             .map(|hash| (BIRTH_KEY, hash.to_string()));
-        let keys = ring_id.into_iter().chain(birth).chain(keys);
+        let suspects = [(SUSPECTS_KEY, String::new())];
+        let keys = suspects.into_iter().chain(ring_id).chain(birth).chain(keys);
         Self {
             id,
             members: roster.ring_names(),
-            config: chitchat_config(config, id, roster.table()),
+            config: chitchat_config(config, id),
             keys: keys.map(|(key, text)| (key.to_owned(), text)).collect(),
         }
     }
@@ -379,6 +425,7 @@ impl Gossip {
         net: &Arc<dyn GossipNet>,
         queue: &GossipQueue,
         refusals: &Arc<Refusals>,
+        signals: &Arc<Signals>,
     ) -> Result<Self, MembershipError> {
         let known_ids = Arc::new(KnownIds::new(first.id, first.members));
         known_ids.on_published(first.keys.len() as u64);
@@ -388,12 +435,26 @@ impl Gossip {
             queue: queue.clone(),
             known: Arc::clone(&known_ids),
             refusals: Arc::clone(refusals),
+            signals: Arc::clone(signals),
         };
         let chitchat = spawn_chitchat(first.config, first.keys, &transport)
             .await
             .map_err(|error| MembershipError::Gossip(error.to_string()))?;
+        let subscribe = |chitchat: &mut Chitchat| {
+            let signals = Arc::clone(signals);
+            let on_change = move |change: KeyChangeEvent<'_>| {
+                signals.on_news(match change.key {
+                    DIGESTS_KEY => Urgency::Routine,
+                    URGENT_KEY => Urgency::Urgent,
+                    _ => Urgency::Normal,
+                });
+            };
+            chitchat.subscribe_event("", on_change).forever();
+        };
+        chitchat.with_chitchat(subscribe).await;
         Ok(Self {
             chitchat,
+            id: first.id,
             incarnation: first.id.incarnation,
             known_ids,
         })
@@ -411,18 +472,14 @@ impl Gossip {
 
     /// Resolves when this run must be replaced: chitchat has ended, or another node has published data in this
     /// node's name.
-    async fn ended(self: Arc<Self>, mut ticks: tokio::time::Interval) -> Ended {
-        let mut terminated = pin!(self.chitchat.termination_watcher());
-        loop {
-            tokio::select! {
-                result = &mut terminated => return match result {
-                    Ok(()) => Ended::Stopped,
-                    Err(error) => Ended::Failed(error.to_string()),
-                },
-                _ = ticks.tick() => if self.known_ids.is_impersonated() {
-                    return Ended::Impersonated;
-                },
-            }
+    async fn ended(&self) -> Ended {
+        tokio::select! {
+            biased;
+            result = self.chitchat.termination_watcher() => match result {
+                Ok(()) => Ended::Stopped,
+                Err(error) => Ended::Failed(error.to_string()),
+            },
+            () = self.known_ids.impersonated() => Ended::Impersonated,
         }
     }
 }
@@ -441,8 +498,7 @@ impl Inner {
     async fn supervise(self: Arc<Self>) {
         loop {
             let gossip = self.gossip();
-            let ended = Arc::clone(&gossip).ended(tokio::time::interval(TICK)).await;
-            match ended {
+            match gossip.ended().await {
                 Ended::Stopped => return,
                 Ended::Failed(error) => error!(error, "gossip has failed and is being restarted"),
                 Ended::Impersonated => warn!(
@@ -468,8 +524,10 @@ impl Inner {
             let own = roster.on_restart(own_entry(&self.config, incarnation));
             First::new(&self.config, &own, &roster)
         };
-        let gossip = Gossip::start(first, &self.net, &self.queue, &self.refusals).await?;
+        let gossip =
+            Gossip::start(first, &self.net, &self.queue, &self.refusals, &self.signals).await?;
         *lock(&self.gossip) = Arc::new(gossip);
+        self.signals.on_news(Urgency::Normal);
         Ok(())
     }
 
@@ -478,46 +536,22 @@ impl Inner {
         Arc::clone(&lock(&self.gossip))
     }
 
-    async fn run(self: Arc<Self>) {
-        let mut connected = self.net.peers();
-        let mut ticks = tokio::time::interval(TICK);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut table_digest = self.roster().digest().to_owned();
-        let mut record = self.keeper.watch();
-        loop {
-            tokio::select! {
-                biased;
-                _ = record.changed() => {
-                    // Nodes that act by the new epoch refuse this one until it does the same.
-                    self.publish_view().await;
-                    continue;
-                }
-                changed = connected.changed() => if changed.is_err() { return },
-                _ = ticks.tick() => {}
-            }
-            let gossip = self.gossip();
-            let read = |chitchat: &mut Chitchat| self.read_gossip(chitchat, &gossip);
-            gossip.chitchat.with_chitchat(read).await;
-            let peers = Arc::clone(&connected.borrow_and_update());
-            let todo = {
-                let mut roster = self.roster();
-                let now = self.env.clock.monotonic();
-                roster.on_connected(now, &peers);
-                let todo = roster.conclude(now);
-                if table_digest != roster.digest() {
-                    roster.digest().clone_into(&mut table_digest);
-                    self.table_changed.notify_one();
-                }
-                todo
-            };
-            self.perform(todo);
-            self.publish_view().await;
-            let publish = |chitchat: &mut Chitchat| {
-                self.publish_state(chitchat, &table_digest);
-                self.publish_digests(chitchat, gossip.incarnation);
-            };
-            gossip.publish(publish).await;
+    /// Begins an exchange with the node at this address.
+    fn gossip_with(&self, addr: SocketAddr) {
+        self.signals.choose(addr);
+        // This fails only while gossip is restarted.
+        drop(self.gossip().chitchat.gossip(addr));
+    }
+
+    /// Changes the member table, and wakes the task that publishes it.
+    fn revise<T>(&self, change: impl FnOnce(&mut Roster) -> T) -> T {
+        let mut roster = self.roster();
+        let before = roster.digest().to_owned();
+        let changed = change(&mut roster);
+        if roster.digest() != before {
+            self.signals.on_news(Urgency::Normal);
         }
+        changed
     }
 
     /// Saves the table now and whenever it has changed. It is a task of its own, so that no view waits for the disk.
@@ -541,12 +575,11 @@ impl Inner {
     }
 
     /// Passes the received state of all nodes to the roster.
-    fn read_gossip(&self, chitchat: &Chitchat, gossip: &Gossip) {
+    fn read_gossip(&self, chitchat: &Chitchat, gossip: &Gossip, liveness: &Liveness) {
         let now = self.env.clock.monotonic();
         let incarnation_max = incarnation_max(self.env.clock.wall());
-        let live: HashSet<&ChitchatId> = chitchat.live_nodes().collect();
         let mut roster = self.roster();
-        let mut ids = Vec::with_capacity(live.len());
+        let (mut ids, mut is_comparing) = (Vec::new(), false);
         // By node: that of its last start. Gossip still knows earlier ones for a while.
         let mut ports: BTreeMap<NodeTag, (u64, u16)> = BTreeMap::new();
         for (chitchat_id, state) in chitchat.node_states() {
@@ -564,10 +597,13 @@ impl Inner {
                 let newest = ports.entry(id.tag).or_default();
                 *newest = (*newest).max((id.incarnation, port));
             }
+            let live = liveness.is_live(id);
+            // Nodes of wire version 12 always compare.
+            is_comparing |= live && state.get(COMPARING_KEY) != Some("false");
             let gossiped = Gossiped {
                 id,
                 version: state.max_version(),
-                live: live.contains(chitchat_id),
+                live,
                 value: &|key| state.get(key).map(str::to_owned),
             };
             roster.on_gossip(now, &gossiped);
@@ -576,8 +612,9 @@ impl Inner {
             self.net.on_background_port(peer, port);
         }
         roster.retain(now);
-        gossip.known_ids.refresh(ids.into_iter());
-        let live = live.into_iter().filter_map(GossipId::from_chitchat);
+        self.is_comparing.store(is_comparing, Ordering::Relaxed);
+        gossip.known_ids.refresh(ids.iter().copied());
+        let live = ids.into_iter().filter(|id| liveness.is_live(*id));
         if roster.is_superseded(now, live) {
             gossip.known_ids.set_impersonated();
         }
@@ -610,8 +647,7 @@ impl Inner {
             }
         }
         if let Some(addr) = greet {
-            // This fails only while gossip is restarted.
-            drop(self.gossip().chitchat.gossip(addr));
+            self.gossip_with(addr);
         }
         meet.iter().for_each(|(id, addr)| self.net.meet(id, *addr));
         if let Some(peer) = fetch {
@@ -629,7 +665,7 @@ impl Inner {
                 match MemberTable::from_bytes(&bytes, &params.cluster, params.partitions.count()) {
                     Ok(table) => {
                         let table = plausible(&table, self.env.clock.wall());
-                        self.roster().on_table(&table);
+                        self.revise(|roster| roster.on_table(&table));
                     }
                     Err(error) => warn!(%peer, %error, "received an invalid member table"),
                 }
@@ -682,6 +718,8 @@ impl Inner {
 
     /// Publishes this node's state. chitchat ignores values that have not changed.
     fn publish_state(&self, chitchat: &mut Chitchat, table_digest: &str) {
+        // Read before the load, so that it is never published ahead of the change.
+        let urgent_changes = self.urgent_changes.load(Ordering::Relaxed);
         let load = lock(&self.load).clone();
         let own = self.roster().own().map(entry_text);
         let state = chitchat.self_node_state();
@@ -694,6 +732,10 @@ impl Inner {
         state.set(TABLE_KEY, table_digest);
         state.set(DETAILS_KEY, details_text(&load.details));
         state.set(LOAD_KEY, load_text(&load));
+        state.set(COMPARING_KEY, self.needs_digests.load(Ordering::Relaxed));
+        if urgent_changes > 0 {
+            state.set(URGENT_KEY, urgent_changes);
+        }
         if let Some(port) = self.net.background_port() {
             state.set(BACKGROUND_KEY, port);
         }
@@ -731,27 +773,25 @@ fn read_table(
     Ok(disk.read(TABLE_FILE)?.map(decode).transpose()?)
 }
 
-fn chitchat_config(config: &Config, id: GossipId, table: &MemberTable) -> ChitchatConfig {
-    // Known members serve as seeds too, so that a node can rejoin even if its seeds are down.
-    let members = table.entries().filter(|entry| entry.id != config.id);
-    let members = members.map(|entry| entry.quic.to_string());
-    let addresses = config.seeds.iter().filter(|seed| seeds::is_address(seed));
+/// chitchat's own rounds and its failure detector only decide when it forgets a node.
+fn chitchat_config(config: &Config, id: GossipId) -> ChitchatConfig {
     ChitchatConfig {
         chitchat_id: id.to_chitchat(),
         cluster_id: config.params.cluster.clone(),
-        gossip_interval: config.gossip_interval,
+        gossip_interval: config.gossip_interval * CLEANUP_ROUNDS,
         listen_addr: config.quic,
-        seed_nodes: addresses.cloned().chain(members).collect(),
+        seed_nodes: Vec::new(),
         failure_detector_config: FailureDetectorConfig {
             phi_threshold: PHI_THRESHOLD,
             sampling_window_size: SAMPLES,
-            max_interval: SAMPLE_MAX,
+            max_interval: config.gossip_interval * FORGET_AFTER_ROUNDS,
             initial_interval: config.gossip_interval,
             dead_node_grace_period: FORGET_AFTER.max(config.gossip_interval * FORGET_AFTER_ROUNDS),
         },
         marked_for_deletion_grace_period: KEEP_DELETED,
         catchup_callback: None,
-        extra_liveness_predicate: None,
+        // Otherwise it copies the keys of all nodes after each change, for a watcher that is not used.
+        extra_liveness_predicate: Some(Box::new(|_| false)),
     }
 }
 
@@ -761,19 +801,19 @@ const GOODBYE_ROUNDS: u32 = 2;
 const GOODBYE_MAX: Duration = Duration::from_secs(3);
 /// The pause after the member table could not be written.
 const SAVE_PAUSE: Duration = Duration::from_secs(1);
-/// A third of a gossip round, so that news is processed before the next round.
-const TICK: Duration = Duration::from_millis(100);
+/// The memory of an idle process varies by less. That is not worth waking the ring.
+const MEMORY_NOISE_BYTES: u64 = 2 * 1024 * 1024;
 /// The pause between two runs of chitchat.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
-/// See the module's documentation.
+/// chitchat takes a node for dead after this many mean intervals between its heartbeats.
 const PHI_THRESHOLD: f64 = 12.0;
-/// Fifteen seconds of samples, so that the mean adapts when the load of the machine changes.
-const SAMPLES: usize = 100;
-/// A longer interval was an outage and does not count as a sample.
-const SAMPLE_MAX: Duration = Duration::from_secs(2);
+/// Few, so that the mean adapts soon when gossip becomes quiet.
+const SAMPLES: usize = 5;
+/// chitchat looks for dead nodes once in so many gossip intervals.
+const CLEANUP_ROUNDS: u32 = 7;
 /// chitchat omits dead nodes from its messages after half of this time, and forgets them after all of it. Until then a
-/// restarted node counts twice in the digest. All nodes notice a failure within 2 s of each other, and receive the last
-/// heartbeat within another 2 s, so none still spreads what the others have forgotten. The member table keeps the node.
+/// restarted node counts twice in the digest. A forgotten node comes back only with a greater heartbeat.
+/// The member table keeps the node.
 const FORGET_AFTER: Duration = Duration::from_secs(10);
 /// The same with a longer `gossip_interval`.
 const FORGET_AFTER_ROUNDS: u32 = 34;

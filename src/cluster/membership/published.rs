@@ -29,6 +29,12 @@ pub(super) const DETAILS_KEY: &str = "details";
 pub(super) const BACKGROUND_KEY: &str = "background";
 /// The epoch of the digests, and the number of their pages.
 pub(super) const DIGESTS_KEY: &str = "digests";
+/// The nodes whose replies are late. A node without this key needs frequent heartbeats of all others.
+pub(super) const SUSPECTS_KEY: &str = "suspects";
+/// A number that changes with each [urgent change](Load::differs_urgently) of the load.
+pub(super) const URGENT_KEY: &str = "urgent";
+/// Whether the node needs the digests of every epoch: `true` or `false`.
+pub(super) const COMPARING_KEY: &str = "comparing";
 
 /// One page of digests.
 pub(super) fn page_key(number: usize) -> String {
@@ -236,6 +242,14 @@ impl Load {
             self.certificate_until?,
             self.details.certificate_due,
         ))
+    }
+
+    /// Whether requests on other nodes depend on something that is different in `other`.
+    pub(super) fn differs_urgently(&self, other: &Self) -> bool {
+        self.hints_for != other.hints_for
+            || self.flushes != other.flushes
+            || self.key_events != other.key_events
+            || self.policy != other.policy
     }
 
     /// What a node publishes before it has measured anything. The others act on its wire version at once.

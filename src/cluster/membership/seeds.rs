@@ -1,7 +1,7 @@
 //! Seeds that are host names: they are resolved periodically, because their addresses change.
 //!
 //! In Kubernetes the name of a headless service has an address for each pod, and the first pods start before it
-//! has any. chitchat gets only the seeds that are addresses: it would look up names before it starts, without a deadline.
+//! has any.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use tokio::net::lookup_host;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
-use tracing::{debug, info, warn};
+use tracing::{info, warn};
 
 use super::{Config, Inner, Seeds};
 
@@ -64,7 +64,7 @@ impl Inner {
         }
     }
 
-    /// Gossips with the addresses at which no member is known. chitchat keeps in touch with the others.
+    /// Gossips with the addresses at which no member is known. The rounds keep in touch with the others.
     async fn greet_seeds(&self, mut found: watch::Receiver<Found>, names: usize) {
         loop {
             let of_names = found.borrow_and_update().clone();
@@ -78,9 +78,7 @@ impl Inner {
             }
             addresses.retain(|addr| !is_own(*addr, self.config.quic));
             for &addr in addresses.iter().take(ADDRESSES_MAX) {
-                if let Err(error) = self.gossip().chitchat.gossip(addr) {
-                    debug!(%addr, %error, "cannot gossip with a seed");
-                }
+                self.gossip_with(addr);
             }
             let is_settled = view.epoch().is_some() && view.is_whole();
             let pause = if is_settled {
@@ -133,7 +131,7 @@ fn is_own(addr: SocketAddr, own: SocketAddr) -> bool {
     addr == own || (addr.port() == own.port() && is_localhost(addr.ip()) && has_localhost)
 }
 
-pub(super) fn is_address(seed: &str) -> bool {
+fn is_address(seed: &str) -> bool {
     seed.parse::<SocketAddr>().is_ok()
 }
 

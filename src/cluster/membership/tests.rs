@@ -457,12 +457,13 @@ async fn gossip_in_another_nodes_name_is_invalidated() {
 
 /// Puts another incarnation of a node into the table of a member, and returns the false entry.
 fn forge(node: &Node, liar: &Node, incarnation: u64) -> MemberEntry {
-    let mut roster = liar.membership.0.roster();
+    let roster = liar.membership.0.roster();
     let mut entry = roster.table().get(&node.id).unwrap().clone();
     entry.incarnation = incarnation;
     let mut table = MemberTable::default();
     table.merge_entry(entry.clone());
-    roster.on_table(&table);
+    drop(roster);
+    liar.membership.0.revise(|roster| roster.on_table(&table));
     entry
 }
 
@@ -612,7 +613,14 @@ async fn bytes_a_second(nodes: u16, partitions: u16, is_published: bool, changes
                 node.membership.publish(Arc::new(digest_set.clone()));
             }
         }
-        sleep(Epoch::DURATION).await;
+        // Gossip is awake while nodes compare. It is kept so in all cases, which then differ only in the digests.
+        for _ in 0..4 {
+            for node in &all {
+                node.membership.set_comparing(true);
+                node.membership.0.signals.on_news(Urgency::Routine);
+            }
+            sleep(Epoch::DURATION / 4).await;
+        }
     }
     let sent = sent() - before;
     if is_published {

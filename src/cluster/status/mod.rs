@@ -2,6 +2,7 @@
 
 pub(crate) mod key_owners;
 pub(crate) mod metrics;
+mod partition_counts;
 mod readiness;
 mod ring_admin;
 mod ring_report;
@@ -15,6 +16,8 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 pub use self::key_owners::KeyOwners;
+pub use self::partition_counts::PartitionCensus;
+use self::partition_counts::PartitionCounts;
 pub use self::readiness::NotReady;
 pub use self::ring_admin::RingAdmin;
 pub use self::ring_report::{NodeRow, NodeState, RefusedRow, RingStatus};
@@ -80,6 +83,8 @@ pub struct NodeStatus {
     pub sync_progress: Arc<SyncProgress>,
     /// What it copies when it becomes a home of partitions.
     pub transfers: Arc<Transfers>,
+    /// How many of its partitions are complete.
+    pub census: Arc<PartitionCensus>,
 }
 
 impl NodeStatus {
@@ -92,7 +97,7 @@ impl NodeStatus {
         Load {
             keys: self.store.keys(),
             bytes: self.store.bytes(),
-            partitions: Some(self.stored_partitions()),
+            partitions: Some(self.partition_counts().stored),
             memory: self.replica.memory().used(self.store.bytes()),
             max_memory: self.replica.memory().bytes(),
             hints_held: self.handoff.count(),
@@ -116,17 +121,13 @@ impl NodeStatus {
             policy: self.replica.memory().ring_policy(),
             new_disk: keeper.and_then(|keeper| keeper.new_disk()),
             is_syncing: self.syncing_partitions() > 0,
-            missing: self.missing_partitions(),
+            missing: self.partition_counts().missing,
         }
     }
 
-    /// How many partitions this node holds a complete copy of, as their home or as a former one.
-    fn stored_partitions(&self) -> u32 {
-        let view = self.coordinator.view();
-        let partitions = view.params().partitions.all();
-        let stored =
-            partitions.filter(|partition| self.replica.is_source(*partition, view.version()));
-        u32::try_from(stored.count()).unwrap_or(u32::MAX)
+    fn partition_counts(&self) -> PartitionCounts {
+        self.census
+            .counts(self.self_id.tag(), &self.coordinator.view(), &self.replica)
     }
 
     /// The version up to which each database was flushed.
@@ -216,25 +217,7 @@ impl NodeStatus {
     /// Partitions of this node that are not complete yet; see [`super::sync`].
     #[must_use]
     pub fn syncing_partitions(&self) -> usize {
-        let view = self.coordinator.view();
-        let own = self.self_id.tag();
-        let is_syncing = |partition: &PartitionId| {
-            !self.replica.is_complete(*partition) && view.homes(*partition).contains(&own)
-        };
-        view.params().partitions.all().filter(is_syncing).count()
-    }
-
-    /// Partitions that this node gets by a change of the ring, and has not copied yet.
-    fn missing_partitions(&self) -> u64 {
-        let view = self.coordinator.view();
-        let own = self.self_id.tag();
-        let is_missing = |partition: &PartitionId| {
-            view.is_other(*partition, own) && !self.replica.is_complete(*partition)
-        };
-        match view.phase() {
-            Phase::Copying => view.params().partitions.all().filter(is_missing).count() as u64,
-            Phase::Stable | Phase::Switching => 0,
-        }
+        self.partition_counts().syncing
     }
 
     /// What the first epoch of the ring waits for, by the settings `birth` and `seeds`.
@@ -285,6 +268,9 @@ impl NodeStatus {
         self.is_stopping.store(is_stopping, Ordering::Relaxed);
         let proposer = self.coordinator.updater().proposer();
         proposer.set_stopping(is_stopping);
+        if let Some(leases) = self.coordinator.node().leases() {
+            leases.set_stopping(is_stopping);
+        }
         self.membership.publish_stopping(is_stopping).await;
     }
 

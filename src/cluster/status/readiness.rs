@@ -73,7 +73,8 @@ impl NodeStatus {
             is_other: false,
         };
         let mut partitions = self.coordinator.view().params().partitions.all();
-        partitions.all(|p| !self.replica.is_complete(p) || self.replica.votes(p, voting))
+        self.replica.has_waited(voting.now.monotonic)
+            || partitions.all(|p| !self.replica.is_complete(p) || self.replica.votes(p, voting))
     }
 
     /// A node that is not ready serves all the same if the other homes have quorums without it.

@@ -13,6 +13,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
+use crate::env::until_tick;
 use crate::model::{HlcTime, Millis, NodeTag, lock};
 use crate::net::{CallError, Lane, Response};
 use crate::node::clock::agreed_clock::AgreedClock;
@@ -20,6 +21,7 @@ use crate::node::clock::clock_verdict::{ClockOffset, Verdict, is_most};
 use crate::node::context::NodeContext;
 use crate::node::peers::call::call;
 use crate::node::replica::Replica;
+use crate::ring::{Member, Role, View};
 use crate::wire::{Answer, Operation};
 
 /// Requests the clocks of the peers and acts on them.
@@ -71,31 +73,81 @@ impl ClockProbe {
         })
     }
 
-    /// Probes all peers periodically for as long as the environment's tasks run, and at once when the ring
-    /// changes or the machine's clock is stepped.
+    /// Probes for as long as the environment's tasks run: one peer after the other while all clocks are as expected, new
+    /// peers at once, and all of them when a clock is stepped or this node's is wrong.
     pub async fn run(self: Arc<Self>) {
         let mut view = self.node.view.clone();
         let mut requested = self.node.env.clock.monotonic();
         self.probe_all().await;
         let mut difference = self.correction_ms();
         loop {
-            let changed = timeout(POLL_INTERVAL, view.changed()).await;
+            let changed = timeout(
+                until_tick(&*self.node.env.clock, POLL_INTERVAL),
+                view.changed(),
+            )
+            .await;
             if matches!(changed, Ok(Err(_))) {
                 return;
             }
-            let members = view.borrow_and_update().members().len();
-            let interval = if members <= FEW {
+            let view = Arc::clone(&view.borrow_and_update());
+            let interval = if view.members().len() <= FEW {
                 INTERVAL_OF_FEW
             } else {
                 INTERVAL
             };
             let is_stepped = self.correction_ms().abs_diff(difference) > STEP_MS;
-            if changed.is_ok() || is_stepped || requested.elapsed() >= interval {
+            let is_due = requested.elapsed() + POLL_INTERVAL / 2 >= interval;
+            if is_due {
                 requested = self.node.env.clock.monotonic();
-                self.probe_all().await;
+            }
+            if changed.is_ok() || is_stepped || is_due {
+                if is_stepped || !self.probe_some(&view, is_due).await {
+                    self.probe_all().await;
+                }
                 difference = self.correction_ms();
             }
         }
+    }
+
+    /// Probes the peers without a reading, and if `is_due` the one with the oldest. Returns false if all must be probed:
+    /// extrapolated readings are good enough to confirm this node's clock, but not to correct it.
+    async fn probe_some(&self, view: &View, is_due: bool) -> bool {
+        let before = self.readings().clone();
+        // Proxies keep no connections to each other.
+        let is_proxy = |member: &Member| member.role == Role::Proxy;
+        let skips_proxies = view.member(self.node.self_tag).is_some_and(is_proxy);
+        let others = view
+            .members()
+            .iter()
+            .filter(|of| is_due && !(skips_proxies && is_proxy(of)));
+        let oldest = others
+            .filter_map(|of| Some((before.get(&of.tag)?.at, of.tag)))
+            .min();
+        let oldest = oldest.map(|(_, peer)| peer);
+        self.read(view, |peer| {
+            oldest == Some(peer) || !before.contains_key(&peer)
+        })
+        .await;
+        let clock = &self.node.env.clock;
+        let (now, machine) = (clock.monotonic(), clock.machine_wall());
+        let known = self.known_by(machine);
+        let is_stepped = oldest.is_some_and(|peer| {
+            let expected = before[&peer].offset(now, machine).ahead_ms;
+            known
+                .get(&peer)
+                .is_some_and(|read| read.ahead_ms.abs_diff(expected) > STEP_MS)
+        });
+        let (drift_max, members) = (self.replica.clock.drift_max_ms(), view.members().len());
+        let verdict = Verdict::of(known.into_values(), 0, drift_max, members);
+        let is_fine = |of: Verdict| of.refusing == 0 && of.correction_ms.is_none_or(|ms| ms == 0);
+        let is_confirmed = !is_stepped
+            && is_fine(verdict)
+            && self.verdict().is_none_or(is_fine)
+            && self.replica.clock.ahead(clock.wall()).is_none();
+        if is_confirmed {
+            self.judge(members);
+        }
+        is_confirmed
     }
 
     /// How far the agreed clock is ahead of the machine's.
@@ -110,12 +162,19 @@ impl ClockProbe {
     /// Probes all reachable peers, forgets the readings of the others, and acts on the result.
     pub async fn probe_all(&self) {
         let view = Arc::clone(&self.node.view.borrow());
+        self.read(&view, |_| true).await;
+        self.judge(view.members().len());
+    }
+
+    /// Reads the clocks of some reachable peers, and forgets those of the unreachable ones.
+    async fn read(&self, view: &View, is_wanted: impl Fn(NodeTag) -> bool) {
         let members = view.members().iter();
         let peers = members.filter(|member| member.reachable && member.tag != self.node.self_tag);
         let peers: Vec<NodeTag> = peers.map(|member| member.tag).collect();
         self.readings().retain(|peer, _| peers.contains(peer));
         let calls: Vec<_> = peers
             .into_iter()
+            .filter(|peer| is_wanted(*peer))
             .filter_map(|peer| Some((peer, self.request_clock(peer)?)))
             .collect();
         for (peer, reply) in calls {
@@ -128,7 +187,6 @@ impl ClockProbe {
                 None => _ = readings.remove(&peer),
             }
         }
-        self.judge(view.members().len());
     }
 
     /// Acts on the peers' clocks: corrects this node's agreed clock, resets its hybrid clock, or stops it from

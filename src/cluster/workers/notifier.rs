@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use crate::env::until_tick;
 use crate::model::{HashedKey, Level, Millis, NodeTag, PartitionId, lock};
 use crate::node::context::NodeContext;
 use crate::node::coordinator::{Action, Coordinator, Outcome, Request};
@@ -58,7 +59,7 @@ impl Notifier {
         }));
         let mut after = self.now();
         loop {
-            sleep(EVERY).await;
+            sleep(until_tick(&*self.node.env.clock, EVERY)).await;
             let view = Arc::clone(&self.node.view.borrow());
             *lock(&recent) = Arc::clone(&view);
             let now = Millis(self.now().0.saturating_sub(LAG_MS)).max(after);

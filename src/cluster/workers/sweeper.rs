@@ -27,14 +27,18 @@ pub async fn sweep(store: Arc<Store>, done: watch::Sender<Epoch>, env: Env) {
         }
         let epoch = last_settled(env.clock.wall());
         if epoch == *done.borrow() {
-            sleep(LOOK_INTERVAL).await;
+            let settles_at = Epoch(epoch.0 + 1).end().0 + SETTLE_MS;
+            let left_ms = settles_at.saturating_sub(env.clock.wall().0).max(1);
+            sleep(Duration::from_millis(left_ms).min(Epoch::DURATION)).await;
             continue;
         }
+        let (mut rested_at, mut has_freed) = (env.clock.monotonic(), false);
         for (number, group) in (0..store.groups()).enumerate() {
-            if number > 0 && number % batch == 0 {
+            if number % batch == 0 && (has_freed || env.clock.monotonic() >= rested_at + WORK_MAX) {
                 sleep(TICK).await;
+                (rested_at, has_freed) = (env.clock.monotonic(), false);
             }
-            store.roll(group, epoch, env.clock.wall());
+            has_freed |= store.roll(group, epoch, env.clock.wall()).freed > 0;
         }
         done.send_replace(epoch);
     }
@@ -51,6 +55,7 @@ const SETTLE_MS: u64 = 1_500;
 const ROUND: Duration = Duration::from_millis(1_000);
 /// The work of one tick, three of 256 groups, is short enough not to delay requests.
 const TICK: Duration = Duration::from_millis(10);
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+/// Groups in which nothing is due need no pause, until they have taken this long together.
+const WORK_MAX: Duration = Duration::from_micros(200);
 /// A smaller amount is soon in use again.
 const TRIM_BYTES_MIN: u64 = 32 * 1024 * 1024;

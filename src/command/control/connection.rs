@@ -1,5 +1,6 @@
 //! Commands on the client's connection.
 
+use super::tracking::{self, TrackingCommand};
 use crate::command::data::siblings;
 use crate::command::error::lossy;
 use crate::command::{Args, Call, Command, CommandError, SessionCommand};
@@ -43,6 +44,8 @@ pub enum ClientCommand<'a> {
     Unblock,
     /// `CLIENT REPLY`
     Reply(Replies),
+    /// `CLIENT TRACKING` and the commands that belong to it.
+    Tracking(TrackingCommand),
 }
 
 /// Which connections `CLIENT LIST` shows.
@@ -220,6 +223,9 @@ pub(crate) fn client(call: Call<'_>) -> Parsed<'_> {
             b"SKIP" => Replies::Skip,
             _ => return Err(CommandError::Syntax),
         }),
+        (b"TRACKING" | b"CACHING" | b"GETREDIR" | b"TRACKINGINFO", _) => {
+            C::Tracking(tracking::parse(call)?)
+        }
         (b"ID" | b"SETNAME" | b"GETNAME" | b"SETINFO" | b"INFO" | b"NO-EVICT" | b"NO-TOUCH", _)
         | (b"KILL" | b"PAUSE" | b"UNPAUSE" | b"UNBLOCK" | b"REPLY", _) => {
             return Err(call.subcommand_arity());

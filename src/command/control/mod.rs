@@ -5,4 +5,5 @@ pub(crate) mod help;
 pub(crate) mod pubsub;
 pub(crate) mod scripting;
 pub(crate) mod server;
+pub(crate) mod tracking;
 pub(crate) mod transactions;

@@ -55,6 +55,11 @@ impl Calls<'_> {
         if parsed.is_ok() {
             self.context.limit.on_call(self.states.database(), args);
         }
+        if let Ok(Command::Data(kind, command)) = &parsed
+            && kind.is_tracked(command)
+        {
+            self.host.on_read(command, self.states);
+        }
         Ok(match parsed {
             Err(why) if why.is_unknown() => {
                 Reply::error("ERR Unknown Redis command called from script")

@@ -393,7 +393,7 @@ mod tests {
                 "redis.call('set', KEYS[1], 1) return redis.call('del', KEYS[1], KEYS[1])",
                 Reply::Integer(1),
             ),
-            ("return redis.REDIS_VERSION_NUM", Reply::Integer(0x07_02_04)),
+            ("return redis.REDIS_VERSION_NUM", Reply::Integer(0x07_04_00)),
             (
                 "return redis.status_reply('FINE')",
                 Reply::Status("FINE".to_owned()),

@@ -1,6 +1,7 @@
 //! What is known of commands by their kind.
 
 use super::{CommandFacts, CommandKind, FACTS, Length};
+use crate::command::DataCommand;
 use crate::command::error::{CommandError, OPTIONS_MAX};
 use crate::resp::{Args, integer};
 
@@ -45,6 +46,19 @@ impl CommandKind {
     #[must_use]
     pub fn is_write(self) -> bool {
         self.facts().flags.contains(&"write")
+    }
+
+    /// Whether `CLIENT TRACKING` applies to the keys of this command. For a script, it applies to the commands that it
+    /// calls.
+    #[must_use]
+    pub fn is_tracked(self, command: &DataCommand<'_>) -> bool {
+        let is_script = matches!(
+            self,
+            Self::Eval | Self::EvalRo | Self::EvalSha | Self::EvalShaRo
+        );
+        let is_read =
+            self.facts().flags.contains(&"readonly") || (command.is_read() && !self.is_write());
+        is_read && !is_script
     }
 
     /// Whether it accepts this number of arguments, including its name.

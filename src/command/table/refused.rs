@@ -1,6 +1,6 @@
 //! Commands of Redis that are not supported on purpose.
 
-/// The name of such a command, and the reason. `name` may be followed by a subcommand.
+/// The name of such a command, and the reason.
 pub(crate) fn refused(name: &[u8]) -> Option<(&'static str, &'static str)> {
     let mut all = REFUSED
         .iter()
@@ -40,8 +40,4 @@ const REFUSED: &[(&[&str], &str)] = &[
     (&["FCALL", "FCALL_RO"], "send scripts with EVAL"),
     (&["SORT", "SORT_RO"], "sort in the application, or use a sorted set"),
     (&["ACL"], "there is one user, whose password is in `resp_password_file`"),
-    (
-        &["CLIENT TRACKING", "CLIENT CACHING", "CLIENT GETREDIR", "CLIENT TRACKINGINFO"],
-        "nodes do not track the keys that clients cache; subscribe to keyspace notifications",
-    ),
 ];

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde_bytes::Bytes as ByteSlice;
 
-use super::PeerServer;
+use super::{PeerServer, Requester};
 use crate::command::Pattern;
 use crate::model::ChannelKind;
 use crate::wire::{Answer, FrameReader, encode};
@@ -22,6 +22,26 @@ impl PeerServer {
             channels.publish(kind, &channel, &message, now)
         });
         Answer::Delivered(u32::try_from(receivers).unwrap_or(u32::MAX))
+    }
+
+    /// Replies with the filter of this node's subscriptions. Returns that the answer is complete.
+    pub(super) fn issue_filter(&self, requester: Requester, out: &mut Vec<u8>) -> bool {
+        let filter = match requester {
+            Requester::Node(peer) => self.channels.get().map(|own| own.issue_filter(peer)),
+            Requester::Client => None,
+        };
+        let bytes = filter.as_ref().map_or(&[][..], |filter| filter.as_bytes());
+        encode(&Answer::Interest(ByteSlice::new(bytes)), out);
+        true
+    }
+
+    /// Drops the filter of a peer that has a new subscription. Returns that the answer is complete.
+    pub(super) fn drop_filter(&self, requester: Requester, out: &mut Vec<u8>) -> bool {
+        if let (Requester::Node(peer), Some(channels)) = (requester, self.channels.get()) {
+            channels.peer_interests().on_recall(peer);
+        }
+        encode(&Answer::Interest(ByteSlice::new(&[])), out);
+        true
     }
 
     /// Lists the channels that clients of this node are subscribed to.

@@ -135,7 +135,10 @@ impl ClientServer {
             .call(to, lane, operations, deadline, Box::new(sink));
         called.or(Err(Refusal::Busy))?;
         Ok(Box::pin(async move {
-            let frame = receiver.await.ok().and_then(|(frame, _turn)| frame);
+            let frame = match receiver.await {
+                Ok((Some(frame), _turn)) => parts.peer_server.for_client(frame).await,
+                Ok((None, _)) | Err(_) => None,
+            };
             parts.response(id, &Answer::Relayed(frame.as_deref().map(ByteSlice::new)))
         }))
     }
@@ -167,6 +170,7 @@ impl Parts {
             clock: replica.clock.read(self.status.env.clock.wall()),
             flushes: None,
             is_complete: false,
+            leases: None,
         };
         let mut out = Vec::new();
         let frame = ResponseFrame::start(&header, &mut out);

@@ -19,7 +19,7 @@ impl PeerServer {
         let monotonic = self.service.clock.monotonic();
         let now = Now { wall, monotonic };
         let databases = DatabaseSet::from_bits(databases);
-        let held = self.service.replica.hold(databases, number, now);
+        let held = self.service.hold(databases, number, now);
         let answer = |newest| Answer::Held(newest, ByteSlice::new(&complete));
         encode(&held.map_or_else(Answer::Refused, answer), out);
     }

@@ -5,6 +5,7 @@ pub mod client_server;
 mod deferred;
 mod flushes;
 mod large;
+mod leases;
 mod load;
 
 use std::fmt;
@@ -24,7 +25,7 @@ use crate::cluster::epoch::keeper::ring_ballot;
 use crate::cluster::membership::Directory;
 use crate::cluster::sync::record_pages::{PageReader, RecordPages};
 use crate::command::{Change, Reply};
-use crate::env::{ByteSemaphore, Tasks};
+use crate::env::{ByteSemaphore, Now, Tasks};
 use crate::model::{ChannelKind, Database, DatabaseSet, MemoryShare, Millis, NodeTag, Stamp};
 use crate::net::{LARGE_BYTES, LateResponse, PeerService};
 use crate::node::consensus::Proposer;
@@ -37,7 +38,7 @@ use crate::ring::RingRecord;
 use crate::store::{PREFETCH_KEYS, ScanSlice};
 use crate::wire::{
     Answer, FrameError, FrameReader, Operation, RESPONSE_VALUES_BYTES_MAX, Refusal, RequestHeader,
-    ResponseFrame, ResponseHeader, WireUpdates, encode, frame_bytes_max, from_wire,
+    ResponseFrame, ResponseHeader, WireUpdates, encode, frame_bytes_max, from_wire, unpack_hashes,
 };
 
 /// Runs the operations that peers request from this node as a replica.
@@ -113,6 +114,10 @@ impl PeerServer {
                 self.responder
                     .fetch(partition, hash, than, context.room, out);
             }
+            Operation::Touch(hashes) => {
+                unpack_hashes(hashes).for_each(|hash| self.service.replica.touch(hash));
+                encode(&Answer::Released, out);
+            }
             Operation::Evict(eviction) => encode(&self.service.evict(&eviction), out),
             Operation::Channels(kind, pattern, after) => {
                 self.list_channels(kind, pattern, after.map(|after| &after[..]), out);
@@ -150,6 +155,8 @@ impl PeerServer {
             // `serve_late`.
             Operation::Publish(..)
             | Operation::PublishSharded(..)
+            | Operation::Interest
+            | Operation::RecallInterest
             | Operation::Ring(_)
             | Operation::RingPromise(..)
             | Operation::RingAccept(..)
@@ -164,6 +171,8 @@ impl PeerServer {
             | Operation::Describe(_)
             | Operation::Changes(..)
             | Operation::Relay(_)
+            | Operation::Lease(_)
+            | Operation::AwaitRecalls(_)
             | Operation::Count(_) => encode(&Answer::Refused(Refusal::Busy), out),
         }
         true
@@ -190,6 +199,9 @@ impl PeerServer {
             Operation::Flush(databases, up_to, number) if is_alone => {
                 let (databases, up_to) = (DatabaseSet::from_bits(databases), from_wire(up_to));
                 Late::Response(self.flush(databases, up_to, number, header, wall))
+            }
+            Operation::AwaitRecalls(hashes) if is_alone => {
+                Late::Response(self.await_recalls(hashes, header))
             }
             Operation::Count(database) if is_alone => Late::Response(self.count(database, header)),
             Operation::Ring(_) | Operation::RingPromise(..) | Operation::RingAccept(..)
@@ -546,18 +558,19 @@ impl PeerServer {
         Ok(())
     }
 
-    /// Serves a frame, up to an operation that its sender may not use.
-    pub(super) fn serve_for(
+    /// See [`Self::serve_for`].
+    fn serve_unmarked(
         &self,
         requester: Requester,
         frame: &Bytes,
+        now: Now,
         out: &mut Vec<u8>,
     ) -> Result<Option<LateResponse>, FrameError> {
         let mut operations = FrameReader::new(frame);
         let request = operations.read_request()?;
         let count = request.count;
-        let (now, replica) = (self.service.clock.now(), &self.service.replica);
-        let wall = now.wall;
+        let (wall, replica) = (now.wall, &self.service.replica);
+        self.tasks.activity().on_input(frame.len());
         replica.clock.note(request.clock, wall);
         // Before any operation runs: a caller that knows of a flush must not see the values that it removed.
         replica
@@ -569,6 +582,7 @@ impl PeerServer {
             clock: replica.clock.read(wall),
             flushes: None,
             is_complete: true,
+            leases: None,
         };
         let ring = CallerRing::of(request.ring, &self.service.view);
         let started = ResponseFrame::start(&header, out);
@@ -615,8 +629,17 @@ impl PeerServer {
                     encode(&answer, out);
                     true
                 }
+                Operation::Interest => self.issue_filter(requester, out),
+                Operation::RecallInterest => self.drop_filter(requester, out),
                 // Each may take a millisecond.
-                Operation::State(..) if count > 1 => return Err(FrameError::Mixed),
+                Operation::State(..) | Operation::Lease(_) | Operation::Touch(_) if count > 1 => {
+                    return Err(FrameError::Mixed);
+                }
+                Operation::Lease(request) if let Requester::Node(from) = requester => {
+                    self.service
+                        .serve_lease(from, FrameReader::new(request).read()?, out);
+                    true
+                }
                 _ => self.answer(operation, &context, out),
             };
         }
@@ -655,6 +678,15 @@ impl PeerService for PeerServer {
             .replica
             .versions
             .set_oldest_connection(wire_version);
+        self.service.on_callers_changed();
+    }
+
+    fn on_oldest_client(&self, wire_version: u32) {
+        self.service
+            .replica
+            .versions
+            .set_oldest_client(wire_version);
+        self.service.on_callers_changed();
     }
 }
 
@@ -678,7 +710,7 @@ fn check_frame(operations: &[Operation<'_>]) -> Result<(), FrameError> {
             }
             (Operation::Keys(..), Operation::Keys(..)) => true,
             (Operation::Update(..) | Operation::Keys(..), _) => false,
-            (_, Operation::State(..)) => operations.len() == 1,
+            (_, Operation::State(..) | Operation::Touch(_)) => operations.len() == 1,
             _ => true,
         };
         if !fits {

@@ -39,6 +39,7 @@ mod executor;
 mod plan;
 mod state;
 mod stats;
+mod tracking;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -545,6 +546,7 @@ impl Shared {
         let tasks = &self.env.tasks;
         tasks.spawn_moving(runs_on.clone(), async move {
             let now = shared.env.clock.wall();
+            let tracking = moved.as_ref().and_then(|moved| moved.tracking);
             let (identity, session) = moved.map(|moved| (moved.identity, moved.session)).unzip();
             let client = match identity {
                 Some(identity) => shared.clients.add(identity, now),
@@ -558,7 +560,7 @@ impl Shared {
             let mut connection = Connection::new(&shared, client, ends.door, ends.peer_ip, stream);
             connection.set_threads(runs_on);
             if let Some(session) = session {
-                connection.restore(&session);
+                connection.restore(&session, tracking);
             }
             let moves = Box::pin(connection.run()).await;
             let stream = connection.into_stream();

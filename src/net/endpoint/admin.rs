@@ -17,6 +17,7 @@ use crate::model::NodeId;
 use crate::net::peer_identity;
 use crate::net::quic::alpn::ADMIN_ALPN;
 use crate::net::quic::tls::{SERVER_NAME, quic_client};
+use crate::net::quic::transport_config;
 use crate::net::transport::AdminService;
 use crate::net::trust::{Credentials, Identity, TlsError};
 
@@ -101,7 +102,8 @@ pub async fn call_node(
         SocketAddr::V6(_) => ([0; 16], 0).into(),
     };
     let endpoint = quinn::Endpoint::client(own).map_err(AdminCallError::Socket)?;
-    let config = quinn::ClientConfig::new(quic_client(credentials, &[ADMIN_ALPN])?);
+    let mut config = quinn::ClientConfig::new(quic_client(credentials, &[ADMIN_ALPN])?);
+    config.transport_config(transport_config(None).into());
     let connecting = endpoint
         .connect_with(config, addr, SERVER_NAME)
         .map_err(|error| connect(error.to_string()))?;

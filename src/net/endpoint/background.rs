@@ -38,6 +38,7 @@ impl Hub {
             Second::Closed { dial_after } if now < *dial_after => return None,
             Second::Closed { .. } | Second::Open { .. } => {}
         }
+        let turn = Arc::clone(&self.second_dials).try_acquire_owned().ok()?;
         *second = Second::Closed {
             dial_after: now + DIAL_INTERVAL,
         };
@@ -45,7 +46,9 @@ impl Hub {
         let _background = self.env.tasks.in_background();
         let (hub, first) = (Arc::clone(self), Arc::clone(first));
         self.env.tasks.spawn(async move {
-            if let Some(link) = hub.dial_second(&first, port).await {
+            let dialled = hub.dial_second(&first, port).await;
+            drop(turn);
+            if let Some(link) = dialled {
                 hub.run_second(&first, link).await;
             }
         });
@@ -98,7 +101,18 @@ impl Hub {
             // It was closed before it could close this one.
             link.close(CloseCode::Shutdown);
         }
-        run_calls(self, &link).await;
+        self.env
+            .tasks
+            .spawn(Arc::clone(self).watch_second(Arc::clone(&link)));
+        let close_unused = async {
+            while timeout(UNUSED_MAX / 2, link.connection.closed())
+                .await
+                .is_err()
+            {
+                first.close_unused_second(self.env.clock.monotonic());
+            }
+        };
+        tokio::join!(run_calls(self, &link), close_unused);
         link.close(CloseCode::Shutdown);
     }
 
@@ -112,6 +126,9 @@ impl Hub {
         let service = lock(&self.services).peers.clone();
         let link = self.second_link(id.clone(), connection, id.tag(), generation);
         let _counted = self.versions.count(id.tag(), link.wire_version);
+        self.env
+            .tasks
+            .spawn(Arc::clone(self).watch_second(Arc::clone(&link)));
         self.serve_calls(link, service, &self.frames).await;
     }
 
@@ -130,6 +147,7 @@ impl Hub {
         };
         let service = lock(&self.services).clients.clone();
         let link = self.second_link(id.clone(), connection, id.tag(), generation);
+        let _counted = self.versions.count_client(link.wire_version);
         self.serve_calls(link, service, &self.client_frames).await;
     }
 
@@ -192,9 +210,20 @@ impl Hub {
 }
 
 impl Link {
-    /// Fails the calls whose deadline has passed, and closes a second connection that has not been used for some time.
+    /// Fails the calls whose deadline has passed, and probes a second connection on which calls wait.
     pub(crate) fn look_after_calls(&self, now: Instant) {
         self.lanes().into_iter().for_each(|lane| lane.expire(now));
+        let second = match &*lock(&self.second) {
+            Second::Open { link, .. } => Arc::clone(link),
+            Second::Closed { .. } => return,
+        };
+        if !second.is_idle() {
+            second.probe();
+            second.look_after_calls(now);
+        }
+    }
+
+    fn close_unused_second(&self, now: Instant) {
         let mut second = lock(&self.second);
         let Second::Open { link, used_at } = &*second else {
             return;
@@ -203,15 +232,15 @@ impl Link {
         if unused >= UNUSED_MAX && link.is_idle() {
             *second = Second::Closed { dial_after: now };
             drop(second);
-            return link.close(CloseCode::Shutdown);
+            link.close(CloseCode::Shutdown);
         }
-        drop(second);
-        link.lanes().into_iter().for_each(|lane| lane.expire(now));
     }
 }
 
 /// How many native clients may be connected to a node.
 pub const CLIENTS_MAX: usize = 4_096;
+/// A node that asks all its peers one short question must not open a connection to each for that.
+pub(super) const SECOND_DIALS_MAX: usize = 2;
 const DIAL_MAX: Duration = Duration::from_millis(1_500);
 /// A firewall may prevent the connection for good.
 const DIAL_INTERVAL: Duration = Duration::from_secs(10);

@@ -70,37 +70,6 @@ impl Hub {
         warn!(%from, %error, "refused a connection");
     }
 
-    /// Expires calls and dials the peers that membership asks for.
-    pub(super) async fn run_housekeeping(self: Arc<Self>) {
-        let mut ticks = tokio::time::interval(HOUSEKEEPING);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let mut looked = self.env.clock.monotonic();
-        loop {
-            tokio::select! { biased; _ = ticks.tick() => {} () = self.new_address.notified() => {} }
-            let now = self.env.clock.monotonic();
-            if now.saturating_duration_since(looked) >= OUTDATED_INTERVAL {
-                looked = now;
-                self.replace_outdated();
-            }
-            for link in self.peers.all() {
-                link.look_after_calls(now);
-            }
-            let due = lock(&self.dials).take_due(now);
-            for (addr, expected) in due {
-                let is_met = expected
-                    .as_ref()
-                    .is_some_and(|id| self.peers.link(id.tag()).is_some());
-                // The other side would close the connection that waits, and the wait would begin again.
-                let waits = lock(&self.namesakes).contains(&addr);
-                if is_met || waits || self.peers.link_at(addr).is_some() {
-                    self.dialled(addr, true);
-                } else {
-                    self.env.tasks.spawn(Arc::clone(&self).dial(addr, expected));
-                }
-            }
-        }
-    }
-
     pub(super) fn connected_clients(&self) -> usize {
         CLIENTS_MAX - self.clients.available_permits()
     }
@@ -116,17 +85,17 @@ impl Hub {
 
     pub(crate) fn want(&self, addr: SocketAddr, expected: Option<NodeId>) {
         let now = self.env.clock.monotonic();
-        if lock(&self.dials).want(addr, expected, now) {
-            self.new_address.notify_one();
-        }
+        lock(&self.dials).want(addr, expected, now);
+        self.dials_changed.notify_one();
     }
 
-    fn dialled(&self, addr: SocketAddr, is_connected: bool) {
+    pub(super) fn dialled(&self, addr: SocketAddr, is_connected: bool) {
         let now = self.env.clock.monotonic();
         lock(&self.dials).on_result(addr, is_connected, now);
+        self.dials_changed.notify_one();
     }
 
-    async fn dial(self: Arc<Self>, addr: SocketAddr, expected: Option<NodeId>) {
+    pub(super) async fn dial(self: Arc<Self>, addr: SocketAddr, expected: Option<NodeId>) {
         let connected = self.connect(addr).await;
         self.dialled(addr, connected.is_some());
         if let Some((connection, generation)) = connected {
@@ -166,11 +135,13 @@ impl Hub {
         }
     }
 
-    /// Replaces the connections that use an earlier certificate of this node.
-    pub(super) fn replace_outdated(self: &Arc<Self>) {
+    /// Replaces the connections that use an earlier certificate of this node. Returns whether there are any.
+    pub(super) fn replace_outdated(self: &Arc<Self>) -> bool {
         let generation = self.trust().generation;
         let now = self.env.clock.monotonic();
+        let mut has_outdated = false;
         for link in self.peers.all() {
+            has_outdated |= link.generation < generation;
             let is_old = link.generation < generation
                 // If the connection is younger, the peer may take the new one for a simultaneous
                 // dial and keep the old one.
@@ -180,6 +151,7 @@ impl Hub {
                 self.env.tasks.spawn(inner.replace(link, Otherwise::Keep));
             }
         }
+        has_outdated
     }
 
     /// Replaces the connection to a peer. The old one is in use until the new one is ready.
@@ -191,7 +163,9 @@ impl Hub {
                 if otherwise == Otherwise::Close {
                     // The old connection is closed soon, even if the new one fails.
                     let old = Arc::clone(&link);
-                    self.env.tasks.spawn(Arc::clone(&self).retire(old));
+                    self.env
+                        .tasks
+                        .spawn(Arc::clone(&self).retire(old, CloseCode::Duplicate));
                 }
                 self.admit(connection, generation, expected).await;
                 link.is_replaced.store(false, Ordering::Relaxed);
@@ -205,15 +179,15 @@ impl Hub {
     }
 
     /// Closes a connection that was replaced, once no request on it waits for a response.
-    async fn retire(self: Arc<Self>, link: Arc<Link>) {
+    pub(super) async fn retire(self: Arc<Self>, link: Arc<Link>, code: CloseCode) {
         let retired = self.env.clock.monotonic();
         loop {
-            tokio::time::sleep(HOUSEKEEPING).await;
+            tokio::time::sleep(RETIRED_CHECK).await;
             let since = self.env.clock.monotonic() - retired;
             // The peer may not use the new connection yet.
             let is_done = since >= RETIRED_MIN && link.is_idle();
             if is_done || since >= RETIRED_MAX || self.has_revoked(&link) {
-                return link.close(CloseCode::Duplicate);
+                return link.close(code);
             }
         }
     }
@@ -247,7 +221,12 @@ impl Hub {
             since: self.env.clock.monotonic(),
             generation,
         };
-        let (link, outbox) = Link::new(id, connection, made, self.frame_bytes_max, &self.frames);
+        let (mut link, outbox) =
+            Link::new(id, connection, made, self.frame_bytes_max, &self.frames);
+        let parked = self.peers.link(link.id.tag()).filter(|old| old.is_parked);
+        if let Some(parked) = &parked {
+            link.take_lanes(parked);
+        }
         let link = Arc::new(link);
         let _counted = self.versions.count(link.id.tag(), link.wire_version);
         let adopting = async {
@@ -257,6 +236,9 @@ impl Hub {
             if link.is_open() {
                 self.adopt(&link);
             }
+            if let Some(parked) = parked {
+                self.give_up(&parked);
+            }
         };
         tokio::join!(biased; adopting, run_link(&self, &link, outbox));
         if link.has_goodbye() {
@@ -265,6 +247,11 @@ impl Hub {
         }
         self.peers.forget(&link);
         link.on_closed();
+        // If the peer has died, the second connection that it has dialled must end too.
+        lock(&self.served)
+            .iter()
+            .filter(|served| served.id == link.id)
+            .for_each(|served| served.probe());
     }
 
     /// Makes a connection the one to its peer.
@@ -284,10 +271,17 @@ impl Hub {
             // It was revoked after the handshake, and before `renew` could find this connection.
             link.close(CloseCode::NotAdmitted);
         }
-        if let Some(retired) = retired {
+        if link.generation < self.trust().generation {
+            self.has_outdated.notify_one();
+        }
+        if let Some(parked) = retired.as_ref().filter(|old| old.is_parked) {
+            self.give_up(parked);
+        } else if let Some(retired) = retired {
             // The peer may have calls under way on it, whichever of the two it is.
             let inner = Arc::clone(self);
-            self.env.tasks.spawn(inner.retire(retired));
+            self.env
+                .tasks
+                .spawn(inner.retire(retired, CloseCode::Duplicate));
         }
         let (from, wire_version) = (link.connection.remote_address(), link.wire_version);
         if wire_version < WIRE_VERSION {
@@ -366,8 +360,6 @@ pub(crate) enum Caller {
 const CONNECTIONS_MAX: usize = 2_000;
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 const DIAL_MAX: Duration = Duration::from_millis(1_500);
-const HOUSEKEEPING: Duration = Duration::from_millis(20);
-/// How often to look for connections that must be replaced.
-const OUTDATED_INTERVAL: Duration = Duration::from_secs(1);
+const RETIRED_CHECK: Duration = Duration::from_millis(100);
 /// Much longer than both sides need to switch to the new connection.
 const RETIRED_MIN: Duration = Duration::from_secs(1);

@@ -88,6 +88,23 @@ impl DialBook {
         due
     }
 
+    /// When [`DialBook::take_due`] returns the next address, unless there is a request or a result before.
+    pub(super) fn next_due(&self) -> Option<Instant> {
+        let under_way = self
+            .entries
+            .values()
+            .filter(|entry| entry.under_way)
+            .count();
+        let waiting = self
+            .entries
+            .values()
+            .filter(|entry| entry.wanted && !entry.under_way);
+        waiting
+            .map(|entry| entry.not_before)
+            .min()
+            .filter(|_| under_way < UNDER_WAY_MAX)
+    }
+
     /// The node at this address has stopped. A process that takes over from it dials all peers at once. If they did the same,
     /// its clients would wait for twice as many handshakes.
     pub(super) fn on_goodbye(&mut self, addr: SocketAddr, now: Instant) {
@@ -169,6 +186,7 @@ mod tests {
         book.on_goodbye(addr(2), now);
         book.want(addr(1), None, now);
         assert!(book.take_due(now + BACKOFF_MIN / 2).is_empty());
+        assert_eq!(book.next_due(), Some(now + BACKOFF_MIN));
         assert_eq!(book.take_due(now + BACKOFF_MIN), [(addr(1), None)]);
     }
 

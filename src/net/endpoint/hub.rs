@@ -1,19 +1,21 @@
 //! The state that the tasks of an endpoint share: its socket, its peers, and the trusted
 //! certificates.
 
+use std::collections::BTreeSet;
+use std::fmt;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Mutex, OnceLock, RwLock, RwLockReadGuard};
 
-use tokio::sync::{Notify, Semaphore, mpsc};
+use tokio::sync::{Notify, Semaphore, mpsc, watch};
 
 use super::dial::DialBook;
 use super::peers::{Link, Peers};
 use super::refusals::Refusals;
 use super::versions::ConnectedVersions;
 use crate::env::Env;
-use crate::model::{NodeId, counters, lock, read_lock};
-use crate::net::gossip::GossipMessage;
+use crate::model::{NodeId, NodeTag, counters, lock, read_lock};
+use crate::net::gossip::{GossipMessage, OnSilence};
 use crate::net::lane::Frames;
 use crate::net::quic::tls::peer_chain;
 use crate::net::transport::{AdminService, PeerService};
@@ -54,8 +56,18 @@ pub(crate) struct Hub {
     pub(crate) peers: Peers,
     pub(crate) versions: ConnectedVersions,
     pub(super) dials: Mutex<DialBook>,
-    /// There is a new address to dial.
-    pub(super) new_address: Notify,
+    /// A dial was requested or has ended.
+    pub(super) dials_changed: Notify,
+    /// Limits the handshakes of second connections.
+    pub(super) second_dials: Arc<Semaphore>,
+    /// The connections on which calls may be waiting.
+    pub(super) busy: Mutex<Vec<Arc<Link>>>,
+    pub(super) has_busy: Notify,
+    /// A connection may use an earlier certificate of this node.
+    pub(super) has_outdated: Notify,
+    /// The peers whose connections may be parked.
+    pub(super) optional: watch::Sender<BTreeSet<NodeTag>>,
+    pub(super) silence: SilenceReports,
     /// Taken away when the endpoint is closed, because the services refer to it.
     pub(crate) services: Mutex<Services>,
     /// The free places for native clients.
@@ -87,6 +99,16 @@ pub(crate) struct Trust {
     pub(super) dialling_second: quinn::ClientConfig,
     /// Incremented with each new certificate of this node.
     pub(crate) generation: u64,
+}
+
+/// Where peers are reported that do not acknowledge packets.
+#[derive(Default)]
+pub(super) struct SilenceReports(pub(super) OnceLock<OnSilence>);
+
+impl fmt::Debug for SilenceReports {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("SilenceReports")
+    }
 }
 
 impl Hub {

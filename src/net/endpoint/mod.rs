@@ -5,14 +5,17 @@ pub(crate) mod background;
 pub(crate) mod connections;
 pub(crate) mod dial;
 pub(crate) mod goodbye;
+mod housekeeping;
 pub(crate) mod hub;
 pub(crate) mod link;
 pub(crate) mod namesakes;
+mod parking;
 pub(crate) mod peers;
 pub(crate) mod refusals;
+mod silence;
 pub(crate) mod versions;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, RwLock};
@@ -25,26 +28,26 @@ use tokio::sync::{Notify, Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tracing::warn;
 
-use self::background::CLIENTS_MAX;
+use self::background::{CLIENTS_MAX, SECOND_DIALS_MAX};
 use self::connections::Otherwise;
 use self::dial::DialBook;
-use self::hub::{Hub, NetStats, Trust};
+use self::hub::{Hub, NetStats, SilenceReports, Trust};
 use self::peers::{CloseCode, Link, PeerFacts, Peers};
 use self::refusals::{Refusals, RefusedConnection};
 use self::versions::ConnectedVersions;
-use super::gossip::{GossipMessage, GossipNet};
-use super::lane::Frames;
+use super::gossip::{GossipMessage, GossipNet, OnSilence};
+use super::lane::{Frames, LaneQueue};
 use super::listen::listen_advice;
 use super::quic::alpn::Protocol;
 use super::quic::tls::{quic_client, quic_server};
-use super::quic::{self, SOCKET_BUFFER_BYTES, socket_buffers, transport_config};
+use super::quic::{self, SOCKET_BUFFER_BYTES, node_transport_config, socket_buffers};
 use super::transport::{
     AdminService, CallError, Lane, Operations, PeerService, ReplySink, Response, Transport,
 };
 use super::trust::{Credentials, TlsError};
 use crate::env::Env;
 use crate::model::{MemoryLimit, Metric, NodeId, NodeTag, lock, write_lock};
-use crate::wire::{Answer, Operation, frame_bytes_max};
+use crate::wire::{Answer, Operation, QUIET_SINCE, frame_bytes_max};
 
 /// Settings of the endpoint.
 #[derive(Debug, Clone)]
@@ -127,7 +130,13 @@ impl Endpoint {
             peers: Peers::new(),
             versions: ConnectedVersions::default(),
             dials: Mutex::new(DialBook::new(env.rng.clone())),
-            new_address: Notify::new(),
+            dials_changed: Notify::new(),
+            second_dials: Arc::new(Semaphore::new(SECOND_DIALS_MAX)),
+            busy: Mutex::default(),
+            has_busy: Notify::new(),
+            has_outdated: Notify::new(),
+            optional: watch::Sender::default(),
+            silence: SilenceReports::default(),
             services: Mutex::default(),
             clients: Semaphore::new(CLIENTS_MAX),
             gossip_in,
@@ -156,7 +165,9 @@ impl Endpoint {
         self.0.versions.report_to(Some(service));
         let tasks = &self.0.env.tasks;
         tasks.spawn(Arc::clone(&self.0).accept_all(self.0.quic.clone()));
-        tasks.spawn(Arc::clone(&self.0).run_housekeeping());
+        tasks.spawn(Arc::clone(&self.0).expire_calls());
+        tasks.spawn(Arc::clone(&self.0).dial_wanted());
+        tasks.spawn(Arc::clone(&self.0).renew_connections());
         let _background = tasks.in_background();
         tasks.spawn(Arc::clone(&self.0).accept_all(self.0.background.clone()));
     }
@@ -209,6 +220,7 @@ impl Endpoint {
         }
         self.0.close_untrusted();
         self.0.replace_outdated();
+        self.0.has_outdated.notify_one();
         Ok(())
     }
 
@@ -274,6 +286,9 @@ impl Endpoint {
         let links = self.0.peers.all();
         let second = links.iter().filter(|link| link.has_second()).count() as u64;
         rows.push(Metric::gauge("peer_background_connections", help, second));
+        let help = "Peers whose connection is closed until it is needed";
+        let parked = self.0.peers.parked().len() as u64;
+        rows.push(Metric::gauge("peer_connections_parked", help, parked));
         let clients = self.0.connected_clients() as u64;
         rows.push(Metric::gauge(
             "native_clients",
@@ -306,32 +321,45 @@ impl Transport for Endpoint {
     ) -> Result<(), CallError> {
         let link = self.0.peers.link(to);
         let link = link.filter(|link| !link.is_of_other_ring.load(Ordering::Relaxed));
-        self.call_on(
-            &link.ok_or(CallError::Unreachable)?,
-            lane,
-            operations,
-            deadline,
-            sink,
-        )
+        let link = link.ok_or(CallError::Unreachable)?;
+        let second = match lane {
+            Lane::Foreground => None,
+            Lane::Large | Lane::Bulk => self.0.second(&link),
+        };
+        let queue = second.as_ref().unwrap_or(&link).lane(lane);
+        self.call_on(&link, queue, operations, deadline, sink)
+    }
+
+    fn connection(&self, to: NodeTag) -> Option<u64> {
+        let link = self.0.peers.link(to)?;
+        (link.wire_version >= QUIET_SINCE).then_some(link.number)
+    }
+
+    fn disconnect(&self, from: NodeTag) {
+        match self.0.peers.link(from) {
+            Some(link) if link.is_parked => self.0.give_up(&link),
+            Some(link) => link.close(CloseCode::Silent),
+            None => {}
+        }
     }
 }
 
 impl Endpoint {
+    /// `queue`: a lane of `link` or of its second connection.
     fn call_on(
         &self,
         link: &Arc<Link>,
-        lane: Lane,
+        queue: &LaneQueue,
         operations: &Operations,
         deadline: Instant,
         sink: Box<dyn ReplySink>,
     ) -> Result<(), CallError> {
         let budget = deadline.saturating_duration_since(self.0.env.clock.monotonic());
-        let second = match lane {
-            Lane::Foreground => None,
-            Lane::Large | Lane::Bulk => self.0.second(link),
-        };
-        let link = second.as_ref().unwrap_or(link);
-        let queued = link.lane(lane).call(operations, deadline, budget, sink);
+        let queued = queue.call(operations, deadline, budget, sink);
+        self.0.on_call(link);
+        if link.is_parked {
+            self.0.resume(link);
+        }
         if queued == Err(CallError::Busy) {
             self.0.stats.busy_calls.fetch_add(1, Ordering::Relaxed);
         }
@@ -373,7 +401,7 @@ impl GossipNet for Endpoint {
     }
 
     fn on_background_port(&self, peer: NodeTag, port: u16) {
-        if let Some(link) = self.0.peers.link(peer) {
+        if let Some(link) = self.0.peers.link(peer).filter(|link| !link.is_parked) {
             link.set_background_port(port);
         }
     }
@@ -384,6 +412,20 @@ impl GossipNet for Endpoint {
             let is_other = peers.contains(&link.id.tag());
             link.is_of_other_ring.store(is_other, Ordering::Relaxed);
         }
+    }
+
+    fn probe(&self, peer: NodeTag) {
+        if let Some(link) = self.0.peers.link(peer) {
+            link.probe();
+        }
+    }
+
+    fn report_silence(&self, report: OnSilence) {
+        self.0.silence.0.get_or_init(|| report);
+    }
+
+    fn set_optional(&self, peers: &BTreeSet<NodeTag>) {
+        self.0.set_optional(peers);
     }
 
     fn peers(&self) -> watch::Receiver<Arc<BTreeMap<NodeId, SocketAddr>>> {
@@ -410,7 +452,8 @@ impl GossipNet for Endpoint {
         let sink = Box::new(on_response);
         let link = self.0.peers.link(peer.tag());
         let link = link.ok_or(CallError::Unreachable)?;
-        self.call_on(&link, Lane::Bulk, &operations, deadline, sink)?;
+        // It is not worth the handshake of a second connection.
+        self.call_on(&link, link.lane(Lane::Bulk), &operations, deadline, sink)?;
         receiver.await.unwrap_or(Err(CallError::ConnectionLost))
     }
 }
@@ -427,7 +470,7 @@ fn quic_configs(
     credentials: &Credentials,
     local: Option<SocketAddr>,
 ) -> Result<QuicConfigs, NetError> {
-    let transport = Arc::new(transport_config(local));
+    let transport = Arc::new(node_transport_config(local));
     let server = |protocols: &[Protocol]| {
         let alpns: Vec<_> = protocols.iter().flat_map(|of| of.alpns()).collect();
         let mut server = quinn::ServerConfig::with_crypto(quic_server(credentials, &alpns)?);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::{RecvStream, SendStream};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tracing::warn;
 
 use super::hub::Hub;
@@ -24,6 +24,12 @@ impl Hub {
                 std::future::pending::<()>().await;
             }
         };
+        let probe = async {
+            loop {
+                first.probe();
+                sleep(PROBE_INTERVAL).await;
+            }
+        };
         let is_decided = async {
             tokio::select! {
                 biased;
@@ -31,6 +37,7 @@ impl Hub {
                 // If its process has died, it ends soon.
                 _ = first.connection.closed() => {}
                 () = is_one_process => {}
+                () = probe => {}
             }
         };
         let second_at = new.connection.remote_address();
@@ -102,4 +109,5 @@ pub(super) const PROCESS: u8 = b'p';
 pub(super) const NOTICE: u8 = b'n';
 /// More than the text of any IPv6 address with scope and port.
 const ADDRESS_BYTES_MAX: usize = 128;
+const PROBE_INTERVAL: Duration = Duration::from_millis(400);
 const NOTICE_MAX: Duration = Duration::from_secs(1);

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use quinn::{Connection, VarInt};
 use rustls::pki_types::CertificateDer;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{Notify, mpsc, watch};
 use tokio::time::Instant;
 
 use crate::model::{Millis, NodeId, NodeTag, lock, read_lock, write_lock};
@@ -49,6 +49,17 @@ pub(crate) struct Link {
     /// A new connection is being opened to replace it.
     pub(super) is_replaced: AtomicBool,
     has_ended: AtomicBool,
+    /// Unique in this process. A placeholder has that of the connection that was parked.
+    pub(super) number: u64,
+    /// It is the placeholder of a parked connection.
+    pub(super) is_parked: bool,
+    /// The lanes of this placeholder were taken over or closed.
+    is_claimed: AtomicBool,
+    /// It is on the list of connections on which calls may be waiting.
+    pub(super) is_busy: AtomicBool,
+    /// When it was last on that list.
+    pub(super) used_at: Mutex<Instant>,
+    pub(super) probed: Notify,
     /// It is or was the connection to its peer. Until then its requests are served, but its gossip is ignored.
     pub(super) is_adopted: AtomicBool,
     /// The peer belongs to another ring, so it gets no requests: its replies must count in no quorum.
@@ -95,6 +106,7 @@ impl Link {
         frame_bytes_max: usize,
         frames: &Arc<Frames>,
     ) -> (Self, mpsc::Receiver<Bytes>) {
+        static NUMBERS: AtomicU64 = AtomicU64::new(0);
         let (gossip, outbox) = mpsc::channel(GOSSIP_QUEUE_MAX);
         let lane = || LaneQueue::new(frame_bytes_max, Arc::clone(frames));
         let (foreground, large, bulk) = (lane(), lane(), lane());
@@ -109,6 +121,12 @@ impl Link {
                 generation: made.generation,
                 is_replaced: AtomicBool::new(false),
                 has_ended: AtomicBool::new(false),
+                number: NUMBERS.fetch_add(1, Ordering::Relaxed),
+                is_parked: false,
+                is_claimed: AtomicBool::new(false),
+                is_busy: AtomicBool::new(false),
+                used_at: Mutex::new(made.since),
+                probed: Notify::new(),
                 is_adopted: AtomicBool::new(false),
                 is_of_other_ring: AtomicBool::new(false),
                 gossip,
@@ -122,6 +140,44 @@ impl Link {
             },
             outbox,
         )
+    }
+
+    /// What stands for this connection while it is parked.
+    pub(super) fn placeholder(&self, frame_bytes_max: usize, frames: &Arc<Frames>) -> Self {
+        let made = Opened {
+            dialler: self.dialler,
+            since: self.since,
+            generation: self.generation,
+        };
+        let (link, _no_gossip) = Self::new(
+            self.id.clone(),
+            self.connection.clone(),
+            made,
+            frame_bytes_max,
+            frames,
+        );
+        Self {
+            number: self.number,
+            is_parked: true,
+            ..link
+        }
+    }
+
+    /// Takes over the calls that wait in a placeholder, if they were made for this peer and wire version.
+    pub(super) fn take_lanes(&mut self, parked: &Self) {
+        if parked.id == self.id && parked.wire_version == self.wire_version && parked.claim() {
+            [self.foreground, self.large, self.bulk] = parked.lanes().map(Arc::clone);
+        }
+    }
+
+    /// Returns true once: the caller then owns the lanes of this placeholder.
+    pub(super) fn claim(&self) -> bool {
+        !self.is_claimed.swap(true, Ordering::Relaxed)
+    }
+
+    /// Makes sure that the connection is closed soon if its peer is gone.
+    pub(super) fn probe(&self) {
+        self.probed.notify_one();
     }
 
     pub(crate) const fn lane(&self, lane: Lane) -> &Arc<LaneQueue> {
@@ -146,7 +202,7 @@ impl Link {
     }
 
     pub(crate) fn is_open(&self) -> bool {
-        self.connection.close_reason().is_none()
+        !self.is_parked && self.connection.close_reason().is_none()
     }
 
     /// Whether the peer has closed it because it stops.
@@ -222,6 +278,8 @@ pub(crate) enum CloseCode {
     Duplicate = 1,
     NotAdmitted = 2,
     Malformed = 3,
+    Silent = 4,
+    Parked = 5,
 }
 
 impl CloseCode {
@@ -231,6 +289,8 @@ impl CloseCode {
             Self::Duplicate => "another connection to this node is in use",
             Self::NotAdmitted => "not admitted",
             Self::Malformed => "malformed frame",
+            Self::Silent => "no response",
+            Self::Parked => "not needed for now",
         }
     }
 }
@@ -269,12 +329,41 @@ impl Peers {
         let links = read_lock(&self.links);
         links
             .values()
-            .find(|link| link.connection.remote_address() == addr)
+            .find(|link| !link.is_parked && link.connection.remote_address() == addr)
             .cloned()
     }
 
+    /// The connections, without the parked ones.
     pub(crate) fn all(&self) -> Vec<Arc<Link>> {
-        read_lock(&self.links).values().cloned().collect()
+        read_lock(&self.links)
+            .values()
+            .filter(|link| !link.is_parked)
+            .cloned()
+            .collect()
+    }
+
+    pub(super) fn parked(&self) -> Vec<Arc<Link>> {
+        read_lock(&self.links)
+            .values()
+            .filter(|link| link.is_parked)
+            .cloned()
+            .collect()
+    }
+
+    pub(super) fn is_in_use(&self, link: &Arc<Link>) -> bool {
+        self.link(link.id.tag())
+            .is_some_and(|present| Arc::ptr_eq(&present, link))
+    }
+
+    /// Replaces a connection with its placeholder. Returns whether it was still in use.
+    pub(super) fn park(&self, link: &Arc<Link>, placeholder: Link) -> bool {
+        let mut links = write_lock(&self.links);
+        let present = links
+            .get_mut(&link.id.tag())
+            .filter(|present| Arc::ptr_eq(present, link));
+        present
+            .map(|present| *present = Arc::new(placeholder))
+            .is_some()
     }
 
     /// An open connection to a node of the same name at another address. There may be two such nodes, or one that has

@@ -14,8 +14,8 @@ pub(crate) struct ConnectedVersions(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// One for each connection with an earlier version than this node's.
-    older: Vec<(NodeTag, u32)>,
+    /// One for each connection with an earlier version than this node's. `None`: a native client.
+    older: Vec<(Option<NodeTag>, u32)>,
     /// These get no requests, so their versions do not matter.
     of_other_rings: Vec<NodeTag>,
     service: Option<Arc<dyn PeerService>>,
@@ -25,7 +25,7 @@ struct State {
 #[derive(Debug)]
 pub(crate) struct Counted<'a> {
     versions: &'a ConnectedVersions,
-    connection: (NodeTag, u32),
+    connection: (Option<NodeTag>, u32),
 }
 
 impl ConnectedVersions {
@@ -37,6 +37,16 @@ impl ConnectedVersions {
     /// Counts a connection that is not used yet. When this returns, the service knows its version.
     #[must_use]
     pub(crate) fn count(&self, peer: NodeTag, wire_version: u32) -> Option<Counted<'_>> {
+        self.count_any(Some(peer), wire_version)
+    }
+
+    /// The same for the connection of a native client.
+    #[must_use]
+    pub(crate) fn count_client(&self, wire_version: u32) -> Option<Counted<'_>> {
+        self.count_any(None, wire_version)
+    }
+
+    fn count_any(&self, peer: Option<NodeTag>, wire_version: u32) -> Option<Counted<'_>> {
         (wire_version < WIRE_VERSION).then(|| {
             let connection = (peer, wire_version);
             self.change(|state| state.older.push(connection));
@@ -56,11 +66,15 @@ impl ConnectedVersions {
         let mut state = lock(&self.0);
         change(&mut state);
         let older = state.older.iter();
-        let of_ring = older.filter(|(peer, _)| !state.of_other_rings.contains(peer));
+        let of_ring = older
+            .filter(|(peer, _)| peer.is_some_and(|peer| !state.of_other_rings.contains(&peer)));
         let oldest = of_ring.fold(WIRE_VERSION, |oldest, (_, of)| oldest.min(*of));
         // Reported while the lock is held, so that an older state never replaces a newer one.
         if let Some(service) = &state.service {
             service.on_oldest_connection(oldest);
+            let of_clients = state.older.iter().filter(|(peer, _)| peer.is_none());
+            service
+                .on_oldest_client(of_clients.fold(WIRE_VERSION, |oldest, (_, of)| oldest.min(*of)));
         }
     }
 }

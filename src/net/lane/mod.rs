@@ -288,6 +288,7 @@ impl LaneQueue {
             clock: header.clock,
             flushes: header.flushes.map(|flushes| &flushes[..]),
             is_complete: header.is_complete,
+            leases: header.leases.map(|marks| &marks[..]),
         }))
     }
 

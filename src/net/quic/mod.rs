@@ -72,6 +72,16 @@ pub(super) fn transport_config(local: Option<SocketAddr>) -> TransportConfig {
     config
 }
 
+/// The settings of a node, which probes a connection only when it needs it. QUIC uses the shorter idle timeout of the two
+/// sides, so clients and older nodes keep theirs, with their own keep-alives.
+pub(super) fn node_transport_config(local: Option<SocketAddr>) -> TransportConfig {
+    let mut config = transport_config(local);
+    config
+        .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(NODE_IDLE_MAX_MS))))
+        .keep_alive_interval(Some(NODE_KEEP_ALIVE));
+    config
+}
+
 /// Bursts from many peers would overflow the kernel's default of 208 KiB. The kernel limits this to
 /// `net.core.rmem_max`; with less, the node is slower but works.
 fn enlarge_buffers(socket: &UdpSocket) {
@@ -108,6 +118,10 @@ pub(super) const SOCKET_BUFFER_BYTES: usize = 4 * 1024 * 1024;
 /// Five keep-alives: without any packet for that long, a connection is considered lost.
 const IDLE_MAX_MS: u32 = 2_000;
 const KEEP_ALIVE: Duration = Duration::from_millis(400);
+/// Half of the time for which Linux tracks a UDP flow for firewalls and NAT.
+const NODE_KEEP_ALIVE: Duration = Duration::from_secs(60);
+/// A lost keep-alive is retransmitted many times before this.
+const NODE_IDLE_MAX_MS: u32 = 75_000;
 /// Nodes are usually in the same data centre. With the default, the first lost packet of a
 /// handshake costs a second.
 const INITIAL_RTT: Duration = Duration::from_millis(50);

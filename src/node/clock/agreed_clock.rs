@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use tokio::time::Instant;
 
@@ -76,6 +77,10 @@ impl Clock for AgreedClock {
                 .unwrap_or_else(|| self.machine.wall()),
             monotonic,
         }
+    }
+
+    fn since_boot(&self) -> Option<Duration> {
+        self.machine.since_boot()
     }
 
     fn machine_wall(&self) -> Millis {

@@ -41,9 +41,10 @@ impl Updater {
             LARGE_BYTES.. => Lane::Large,
             _ => Lane::Foreground,
         };
-        let (hybrid, clock) = (Arc::clone(&node.clock), Arc::clone(&node.env.clock));
+        let this = Arc::clone(node);
         let read = move |response: &mut Response<'_>| {
-            hybrid.note(response.clock, clock.wall());
+            this.clock.note(response.clock, this.env.clock.wall());
+            this.note_lease_marks(response);
             read_updated(response)
         };
         let sent = node.env.clock.monotonic();

@@ -26,6 +26,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use thiserror::Error;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -361,6 +362,7 @@ impl Updater {
         };
         let (mut waiting, mut locked_by) = (Vec::new(), None);
         let mut pending = changes.into_iter().zip(reply_to);
+        let (closed, mut held_back) = (self.recalls_closed([key]), Vec::new());
         for (result, (change, reply_to)) in results.into_iter().zip(pending.by_ref()) {
             if let Ok(Reply::Step(StepReply::Locked(lock))) = result {
                 locked_by = Some(lock);
@@ -368,16 +370,35 @@ impl Updater {
                 let is_read = |before: &Pending| before.change.is_read();
                 let change = change.after(lock, waiting.iter().all(is_read));
                 waiting.push(Pending { change, reply_to });
+            } else if closed.is_some() {
+                held_back.push((reply_to, result));
             } else {
                 // The client may have disconnected.
                 let _gone = reply_to.send(result);
             }
+        }
+        if let Some(closed) = closed {
+            self.0.node.env.tasks.spawn(async move {
+                closed.await;
+                for (reply_to, result) in held_back {
+                    let _gone = reply_to.send(result);
+                }
+            });
         }
         waiting.extend(pending.map(|(change, reply_to)| Pending { change, reply_to }));
         if !waiting.is_empty() {
             self.put_back(key, waiting.into_iter());
         }
         locked_by
+    }
+
+    /// See [`NodeContext::recalls_closed`].
+    fn recalls_closed(
+        &self,
+        keys: impl IntoIterator<Item: AsRef<[u8]>>,
+    ) -> Option<BoxFuture<'static, ()>> {
+        let node = &self.0.node;
+        node.recalls_closed(keys.into_iter().map(|key| node.hasher.hash(key.as_ref())))
     }
 
     /// Puts back updates that were not started because the replies to the earlier ones are long.

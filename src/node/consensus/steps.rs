@@ -111,6 +111,10 @@ impl Updater {
                 results[place] = reply;
             }
         }
+        let closed = self.recalls_closed(steps.iter().map(|(key, _)| key));
+        if let Some(closed) = closed {
+            closed.await;
+        }
         results
     }
 

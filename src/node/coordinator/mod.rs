@@ -10,6 +10,7 @@ pub(crate) mod backlog;
 mod batch;
 mod copies;
 mod errors;
+mod leased;
 mod local;
 mod merge;
 mod order;
@@ -53,6 +54,8 @@ use crate::env::Tasks;
 use crate::model::{Database, MemoryLimit, Metric, NodeTag, PartitionId, Version};
 use crate::net::LARGE_BYTES;
 use crate::node::context::NodeContext;
+use crate::node::leases::{Leases, LocalReads};
+use crate::node::peers::uses::UseReports;
 use crate::ring::View;
 
 /// The outcomes of requests that were run together.
@@ -92,6 +95,7 @@ pub(crate) struct Inner {
     updater: Updater,
     transactions: Transactions,
     staleness: StalenessMeter,
+    local_reads: Option<Arc<LocalReads>>,
     /// Sends the messages of scripts.
     channels: Arc<Channels>,
 }
@@ -107,7 +111,9 @@ impl Coordinator {
         let node = node.exchanging_flushes();
         let shared = Arc::new(node.clone());
         let updater = Updater::new(Arc::clone(&shared));
+        node.env.tasks.spawn(UseReports::send(Arc::clone(&shared)));
         Self(Arc::new(Inner {
+            local_reads: LocalReads::start(Arc::clone(&shared), owed.clone()),
             transactions: Transactions::new(Arc::clone(&shared), updater.clone()),
             admission: Admission::new(&node.memory, &node.env.clock),
             databases: Databases::new(shared),
@@ -135,7 +141,10 @@ impl Coordinator {
     /// Reaches the subscribers on other nodes.
     #[must_use]
     pub fn broadcast(&self) -> Broadcast<'_> {
-        Broadcast { node: &self.0.node }
+        Broadcast {
+            node: &self.0.node,
+            channels: &self.0.channels,
+        }
     }
 
     /// Up to which version a database was flushed, as far as this node knows.
@@ -405,6 +414,7 @@ impl Coordinator {
         }
         rows.extend(self.updater().proposer().stats().metrics());
         rows.extend(self.0.transactions.metrics());
+        rows.extend(self.node().leases().into_iter().flat_map(Leases::metrics));
         rows.extend(self.staleness().metrics(self.node().quorum));
         rows
     }

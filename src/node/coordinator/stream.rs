@@ -269,13 +269,15 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
     /// `large`: the length of the one value that is read, if it is known to be large.
     async fn run(
         &mut self,
-        requests: Vec<Request>,
-        room: usize,
+        mut requests: Vec<Request>,
+        mut room: usize,
         large: Option<usize>,
     ) -> Vec<Begun> {
         let count = requests.len();
-        let mut ran = Ran::new(count);
+        let hits = self.coordinator.take_hits(&mut requests, &mut room);
+        let mut ran = Ran::new(requests.len());
         match large {
+            _ if requests.is_empty() => {}
             Some(bytes) => {
                 let reading = self.coordinator.run_large(requests, bytes, &mut ran);
                 reading.await;
@@ -284,6 +286,13 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
                 let running = self.coordinator.run_together(requests, room, &mut ran);
                 running.await;
             }
+        }
+        if let Some(closed) = self
+            .coordinator
+            .node()
+            .recalls_closed(hits.others.iter().copied())
+        {
+            closed.await;
         }
         let Ran {
             outcomes,
@@ -303,7 +312,7 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
         for (place, request, deferred) in deferred {
             done[place] = Begun::Deferred(Box::new((request, deferred)));
         }
-        done
+        hits.merge(done, Begun::Done)
     }
 }
 

@@ -1,9 +1,13 @@
 //! Commands on several keys together, and scripts that turn out to use several.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::{Coordinator, RequestError};
-use crate::command::{Change, Commands, Host, Joint, Pattern, Reply, Script, uses_other_keys};
+use crate::command::{
+    Change, Commands, Host, Joint, Pattern, Reply, Script, ScriptReads, uses_other_keys,
+};
 use crate::model::{Database, lock};
 use crate::node::consensus::UpdateError;
 use crate::node::transactions::{KEYS_MAX, Transactions, WatchedKey, Work};
@@ -25,6 +29,18 @@ impl Coordinator {
     /// # Errors
     /// If nothing was changed, or this is not known.
     pub async fn run_commands(&self, together: Together) -> Result<Reply, RequestError> {
+        self.run_noting_reads(together, None).await
+    }
+
+    /// Executes commands as [`Self::run_commands`] does, and reports what their scripts have read.
+    ///
+    /// # Errors
+    /// If nothing was changed, or this is not known.
+    pub async fn run_noting_reads(
+        &self,
+        together: Together,
+        reads: Option<&mut ScriptReads>,
+    ) -> Result<Reply, RequestError> {
         let uses: usize = together
             .commands
             .iter()
@@ -50,7 +66,14 @@ impl Coordinator {
         else {
             return Err(RequestError::Overloaded);
         };
+        let notes = Arc::clone(&work.notes);
+        if reads.is_some() {
+            lock(&notes).host.collect_reads();
+        }
         let reply = self.transact(work).await;
+        if let Some(reads) = reads {
+            *reads = lock(&notes).host.take_reads();
+        }
         self.count_update(&reply);
         reply.map_err(RequestError::Update)
     }

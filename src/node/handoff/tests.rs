@@ -324,6 +324,12 @@ fn replay_of(
         partitions,
         view: view.clone(),
         ring_since: Mutex::default(),
+        leases: Arc::new(crate::node::leases::Leases::new(
+            self_tag,
+            crate::model::Quorum::majority(3).unwrap(),
+            Arc::new(SystemClock),
+            &Arc::default(),
+        )),
         merging: Arc::new(Merging::new(
             Conflicts::default(),
             self_tag,
@@ -476,6 +482,7 @@ impl PeerService for WillingHome {
             clock: HlcTime::default(),
             flushes: None,
             is_complete: true,
+            leases: None,
         };
         let start = start_frame(&header, out);
         for _ in 0..request.count {

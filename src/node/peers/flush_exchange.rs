@@ -43,6 +43,14 @@ impl FlushExchange {
 }
 
 impl Transport for FlushExchange {
+    fn connection(&self, to: NodeTag) -> Option<u64> {
+        self.transport.connection(to)
+    }
+
+    fn disconnect(&self, from: NodeTag) {
+        self.transport.disconnect(from);
+    }
+
     fn call(
         &self,
         to: NodeTag,

@@ -36,6 +36,11 @@ impl Hedging {
     pub(crate) fn on_sent(&self, peer: NodeTag, now: Instant) {
         let mut peers = self.peers();
         let peer = peers.entry(peer).or_default();
+        if peer.silent_since.is_none()
+            || peer.last_sent.is_none_or(|last| last + UNWATCHED_MAX < now)
+        {
+            peer.watched_since = Some(now);
+        }
         peer.silent_since.get_or_insert(now);
         peer.last_sent = Some(now);
     }
@@ -113,6 +118,14 @@ impl Hedging {
         asked
             .map(|tag| since(tag).unwrap_or(now))
             .max()
+            .unwrap_or(now)
+    }
+
+    /// Since when a peer has been asked again and again without a reply; `now` if it has not.
+    pub(crate) fn failing_since(&self, peer: NodeTag, now: Instant) -> Instant {
+        self.peers()
+            .get(&peer)
+            .and_then(|peer| peer.silent_since.and(peer.watched_since))
             .unwrap_or(now)
     }
 
@@ -225,6 +238,8 @@ struct Peer {
     /// When the first request after its last reply was sent.
     silent_since: Option<Instant>,
     last_sent: Option<Instant>,
+    /// Like `silent_since`, but it begins again after a time without requests.
+    watched_since: Option<Instant>,
     unreachable: Option<Unreachable>,
     /// Until then it is not expected to vote.
     votes_from: Option<Instant>,
@@ -305,6 +320,9 @@ const FIRST_SAMPLES: u8 = 20;
 const UNREACHABLE_NEWS: Duration = Duration::from_secs(5);
 /// A node that has started does not vote for some seconds.
 const NO_VOTE_FOR: Duration = Duration::from_secs(1);
+/// A peer that was not asked for longer may have been back meanwhile.
+const UNWATCHED_MAX: Duration = Duration::from_secs(1);
+
 const LATE_FACTOR: u32 = 4;
 const LATE_MIN: Duration = Duration::from_millis(25);
 const LATE_MAX: Duration = Duration::from_millis(200);

@@ -6,4 +6,5 @@ pub(crate) mod hedging;
 pub(crate) mod joint;
 pub(crate) mod pace;
 pub(crate) mod ring_wait;
+pub(crate) mod uses;
 pub mod versions;

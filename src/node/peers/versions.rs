@@ -2,13 +2,14 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::wire::{ORDER_SINCE, WIRE_VERSION};
+use crate::wire::{LEASES_SINCE, ORDER_SINCE, WIRE_VERSION};
 
 /// The oldest versions among the other nodes.
 #[derive(Debug)]
 pub struct WireVersions {
     oldest_peer: AtomicU32,
     oldest_connection: AtomicU32,
+    oldest_client: AtomicU32,
 }
 
 impl Default for WireVersions {
@@ -16,6 +17,7 @@ impl Default for WireVersions {
         Self {
             oldest_peer: WIRE_VERSION.into(),
             oldest_connection: WIRE_VERSION.into(),
+            oldest_client: WIRE_VERSION.into(),
         }
     }
 }
@@ -37,6 +39,25 @@ impl WireVersions {
     /// Sets what the other nodes have published.
     pub fn set_oldest_peer(&self, wire_version: u32) {
         self.oldest_peer.store(wire_version, Ordering::Relaxed);
+    }
+
+    /// Whether all nodes know read leases.
+    #[must_use]
+    pub fn has_leases(&self) -> bool {
+        self.oldest() >= LEASES_SINCE
+    }
+
+    /// Sets the least version that was negotiated with the connected native clients.
+    pub fn set_oldest_client(&self, wire_version: u32) {
+        self.oldest_client.store(wire_version, Ordering::Relaxed);
+    }
+
+    /// Whether all connected nodes and native clients can read the marks of leases in a response.
+    #[must_use]
+    pub fn callers_have_leases(&self) -> bool {
+        [&self.oldest_connection, &self.oldest_client]
+            .iter()
+            .all(|oldest| oldest.load(Ordering::Relaxed) >= LEASES_SINCE)
     }
 
     /// Whether all nodes put plain writes and updates in one order.

@@ -4,18 +4,20 @@
 //! Messages are not stored. The bytes that wait for delivery are limited, per client and in total. As in
 //! Redis, a client that does not read fast enough is disconnected.
 
+pub(crate) mod interest;
 mod key_events;
 mod mailbox;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
 use thiserror::Error;
 use tokio::time::Instant;
 
+use self::interest::{ChannelFilter, FilterBit, FilterTicket, OwnInterest, PeerInterests};
 pub use self::key_events::{Audience, EventClasses, KeyEvents};
 pub use self::mailbox::{
     Delivery, Line, MAILBOX_BYTES_MAX, MAILBOX_SOFT_BYTES, MAILBOX_SOFT_MAX, Mail, Mailbox,
@@ -24,7 +26,9 @@ pub use self::mailbox::{
 use self::mailbox::{Room, SHORT_QUEUE_BYTES, Waiting};
 pub use crate::command::KeyEvent;
 use crate::command::{CHANNEL_BYTES_MAX, PATTERN_BYTES_MAX, Pattern};
-use crate::model::{ChannelKind, MemoryLimit, MemoryPart, MemoryShare, read_lock, write_lock};
+use crate::model::{
+    ChannelKind, MemoryLimit, MemoryPart, MemoryShare, NodeTag, lock, read_lock, write_lock,
+};
 
 /// The subscriptions, and the clients that run `MONITOR`.
 #[derive(Debug)]
@@ -36,6 +40,7 @@ pub struct Channels {
     waiting: Arc<Waiting>,
     subscriptions_max: MemoryPart,
     key_events: KeyEvents,
+    peer_interests: Mutex<PeerInterests>,
 }
 
 /// What a client subscribes to.
@@ -52,6 +57,7 @@ struct Listeners {
     channels: Names,
     patterns: Names,
     shards: Names,
+    interest: OwnInterest,
     /// The compiled patterns.
     compiled: BTreeMap<Bytes, Arc<Pattern>>,
     /// A copy of `compiled`, so that publishers can match without the lock. Empty after a change.
@@ -159,6 +165,7 @@ impl Channels {
                 SUBSCRIPTION_BYTES_MAX,
             ),
             key_events: KeyEvents::default(),
+            peer_interests: Mutex::default(),
         }
     }
 
@@ -281,11 +288,16 @@ impl Channels {
         subscribed.steps += steps;
         listeners.bytes += bytes;
         listeners.steps += new_steps;
+        let count = subscribed.count().with(kind);
+        if !listeners.all(kind).contains_key(&name) {
+            listeners
+                .interest
+                .add(FilterBit::of(kind, &name, compiled.as_ref()));
+        }
         if let Some(compiled) = compiled.filter(|_| is_new) {
             listeners.compiled.insert(name.clone(), Arc::new(compiled));
             listeners.snapshot = OnceLock::new();
         }
-        let count = subscribed.count().with(kind);
         let clients = listeners.of(kind).entry(name).or_default();
         clients.insert(client, mailbox.clone());
         Ok(count)
@@ -397,6 +409,26 @@ impl Channels {
         listeners.all(kind).get(channel).map_or(0, BTreeMap::len)
     }
 
+    /// A copy of the filter of this node's subscriptions, for a peer.
+    pub(crate) fn issue_filter(&self, peer: NodeTag) -> ChannelFilter {
+        self.listeners_mut().interest.issue(peer)
+    }
+
+    /// The copies that must be recalled before a subscription is confirmed.
+    pub(crate) fn outdated_filters(&self) -> Vec<FilterTicket> {
+        self.listeners().interest.outdated()
+    }
+
+    /// A peer no longer uses a copy.
+    pub(crate) fn on_filter_recalled(&self, ticket: FilterTicket) {
+        self.listeners_mut().interest.on_recalled(ticket);
+    }
+
+    /// The filters of the peers.
+    pub(crate) fn peer_interests(&self) -> MutexGuard<'_, PeerInterests> {
+        lock(&self.peer_interests)
+    }
+
     /// Starts `MONITOR` for a client.
     pub fn monitor(&self, client: u64, mailbox: &Mailbox) -> Result<(), SubscribeError> {
         let mut listeners = self.listeners_mut();
@@ -495,6 +527,12 @@ impl Listeners {
             clients.remove(&client);
             if clients.is_empty() {
                 of.remove(name);
+                let compiled = self
+                    .compiled
+                    .get(name)
+                    .filter(|_| kind == ChannelKind::Pattern);
+                self.interest
+                    .remove(FilterBit::of(kind, name, compiled.map(Arc::as_ref)));
                 if kind == ChannelKind::Pattern
                     && let Some(compiled) = self.compiled.remove(name)
                 {

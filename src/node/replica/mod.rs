@@ -123,6 +123,24 @@ impl Replica {
         self.store.read_with_floor(key, Millis(0), read)
     }
 
+    /// Like [`Store::hold_still`], if this copy is complete and no flush of the key is in progress.
+    pub(in crate::node) fn vouch_for<T>(
+        &self,
+        key: HashedKey<'_>,
+        now: Instant,
+        look: impl FnOnce(Option<Summary>, &dyn Fn() -> Option<Bytes>) -> Option<T>,
+    ) -> Option<T> {
+        if !self.is_complete(key.partition) || self.holds.contains(key.bytes, now) {
+            return None;
+        }
+        self.store.hold_still(key, look)
+    }
+
+    /// See [`Store::touch`].
+    pub fn touch(&self, key_hash: u64) {
+        self.store.touch(key_hash);
+    }
+
     /// The record of a key, if its value is a large collection: see [`Store::collection`].
     #[must_use]
     pub fn collection(&self, key: HashedKey<'_>) -> Option<Record> {

@@ -14,8 +14,9 @@ use crate::model::{
 };
 use crate::net::LARGE_BYTES;
 use crate::node::handoff::{Handoff, HintReply, MissedRef, NewHint};
+use crate::node::leases::Leases;
 use crate::protocol::{MissedExpiry, RingProgress};
-use crate::ring::{MemberState, Partitions, View};
+use crate::ring::{MemberState, Partitions, Phase, View};
 use crate::store::{
     Accepted, Eviction, EvictionCheck, ExpiryChange, KeyFilter, PrefetchedHashes, Proposal,
 };
@@ -41,6 +42,8 @@ macro_rules! not_on_one_key {
             | Operation::PublishSharded(..)
             | Operation::Channels(..)
             | Operation::Subscribers(..)
+            | Operation::Interest
+            | Operation::RecallInterest
             | Operation::Evict(_)
             | Operation::Ring(_)
             | Operation::RingPromise(..)
@@ -48,6 +51,9 @@ macro_rules! not_on_one_key {
             | Operation::Describe(_)
             | Operation::Changes(..)
             | Operation::Relay(_)
+            | Operation::Lease(_)
+            | Operation::AwaitRecalls(_)
+            | Operation::Touch(_)
     };
 }
 
@@ -87,6 +93,8 @@ pub struct ReplicaService {
     pub ring_since: Mutex<(u64, Millis)>,
     /// What mergeable values need.
     pub merging: Arc<Merging>,
+    /// Its read leases.
+    pub leases: Arc<Leases>,
 }
 
 /// The context of an operation.
@@ -455,6 +463,9 @@ impl ReplicaService {
         let is_loaded = self.handoff.is_loaded();
         let homes = self.handoff.summaries().into_keys();
         let hints = homes.filter(is_waited_for).count() as u64 + u64::from(!is_loaded);
+        // Leases hold up the change like hints: the next homes could not recall them.
+        let hints = hints
+            + u64::from(view.phase() == Phase::Copying && self.has_leases_before(view.version()));
         RingProgress {
             epoch: view.epoch().unwrap_or(0),
             disk,
@@ -624,7 +635,7 @@ impl CallerRing {
 
 /// The key of an operation on one key that is answered at once.
 #[warn(clippy::wildcard_enum_match_arm)]
-fn key_of<'a>(operation: &Operation<'a>) -> Option<&'a [u8]> {
+pub(in crate::node) fn key_of<'a>(operation: &Operation<'a>) -> Option<&'a [u8]> {
     match *operation {
         Operation::Read(key)
         | Operation::Summary(key)

@@ -26,6 +26,8 @@ pub struct SyncState {
     /// under this lock, so that no copy from before counts.
     begun: Box<[Mutex<u64>]>,
     pub(super) votes_from: Option<Instant>,
+    /// Incremented after each change of `is_complete` or `former_in`.
+    changes: AtomicU64,
 }
 
 impl SyncState {
@@ -48,6 +50,7 @@ impl SyncState {
             former_in: partitions.all().map(|_| AtomicU64::new(0)).collect(),
             begun: partitions.all().map(|_| Mutex::new(0)).collect(),
             votes_from: None,
+            changes: AtomicU64::new(0),
         }
     }
 
@@ -117,6 +120,7 @@ impl Replica {
             } else if former_in.load(Ordering::Acquire) != 0 {
                 former_in.store(if stays { ring } else { 0 }, Ordering::Release);
             }
+            self.sync_state.changes.fetch_add(1, Ordering::Release);
         }
     }
 
@@ -124,6 +128,7 @@ impl Replica {
     pub fn set_no_source(&self, partition: PartitionId) {
         if let Some(former_in) = self.sync_state.former_in.get(usize::from(partition.0)) {
             former_in.store(0, Ordering::Release);
+            self.sync_state.changes.fetch_add(1, Ordering::Release);
         }
     }
 
@@ -135,6 +140,12 @@ impl Replica {
         let former_in = self.sync_state.former_in.get(usize::from(partition.0));
         let former_in = former_in.map_or(0, |ring| ring.load(Ordering::Acquire));
         self.is_complete(partition) || (former_in != 0 && former_in == ring)
+    }
+
+    /// While this number stays the same, so do [`Self::is_complete`] and [`Self::is_source`].
+    #[must_use]
+    pub fn sync_changes(&self) -> u64 {
+        self.sync_state.changes.load(Ordering::Acquire)
     }
 
     /// Sets whether some partition that this node is a home of is not complete.

@@ -21,11 +21,13 @@ mod other_side;
 mod plan;
 mod replica;
 mod reports;
+mod thrifty;
 
 use self::floors::FloorVerdict;
 pub(super) use self::replica::rank;
 use self::replica::{Replica, State, is_newer, rank_of};
 use self::reports::Reports;
+use super::Voters;
 use super::quorum::{QuorumNotMet, Replicas, StandIn, count};
 use crate::model::{Prior, Record, Stamp, Summary, Version};
 use crate::wire::Refusal;
@@ -41,6 +43,8 @@ pub struct ReadOp {
     homes: usize,
     /// Homes for which stand-ins were requested.
     sought: u16,
+    /// Homes that a thrifty read has not asked.
+    spared: Voters,
     /// The newest whole record seen.
     record: Option<Record>,
     answered: Answered,
@@ -108,6 +112,7 @@ impl ReadOp {
             replicas: states,
             homes,
             sought: 0,
+            spared: Voters::NOBODY,
             record: None,
             answered: Answered::Newest,
             refusal: None,
@@ -405,6 +410,16 @@ impl ReadOp {
         self.replicas[replica].stand_in
     }
 
+    /// Whether this replica is known to hold the state of the reply, or a newer one.
+    #[must_use]
+    pub fn is_confirmed_by(&self, replica: usize) -> bool {
+        let held = self.outcome.and_then(Result::ok).flatten();
+        self.replicas[replica].agrees(
+            held.map(|held| held.stamp),
+            held.is_some_and(|held| held.is_over(self.plan.now)),
+        )
+    }
+
     /// Whether the quorum of the reply included stand-ins.
     #[must_use]
     pub const fn was_sloppy(&self) -> bool {
@@ -484,6 +499,7 @@ impl ReadOp {
     }
 
     fn advance(&mut self, actions: &mut Vec<ReadAction>) {
+        self.ask_spared_in_doubt(actions);
         match self.reports {
             Some(_) => self.act_on_reports(actions),
             None => self.act_on_replies(actions),
@@ -677,6 +693,7 @@ impl ReadOp {
     }
 
     fn contact(&mut self, replica: usize, actions: &mut Vec<ReadAction>) {
+        self.spared = self.spared.others().with(replica).others();
         self.first_request(replica);
         actions.push(ReadAction::Contact { replica });
     }

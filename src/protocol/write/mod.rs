@@ -197,6 +197,12 @@ impl WriteOp {
         self.replicas[replica].state == State::Waiting
     }
 
+    /// Whether this replica has acknowledged the record.
+    #[must_use]
+    pub fn is_applied_by(&self, replica: usize) -> bool {
+        self.replicas[replica].has_applied()
+    }
+
     /// Whether the quorum of the successful write included stand-ins.
     #[must_use]
     pub const fn was_sloppy(&self) -> bool {

@@ -487,6 +487,7 @@ impl Store {
             if !is_expired {
                 evictions.ghosts.note(hash);
             }
+            self.tell_observer(hash);
             group.slab.remove(place);
             entry.remove();
         }

@@ -56,6 +56,25 @@ fn python_frameworks_run_unchanged() {
 
 #[test]
 #[ignore = "slow: real processes"]
+fn the_cache_of_redis_py_sees_writes_through_other_nodes() {
+    let Some(python) = python() else {
+        return skipped(
+            "caching.py",
+            "no Python libraries: run tests/clients/install",
+        );
+    };
+    let cluster = Cluster::start(3, &[LOAD_TIMEOUT]);
+    let addresses = [0, 1].map(|node| cluster.nodes[node].resp.clone());
+    assert!(
+        start(&python, "caching.py", &addresses)
+            .wait()
+            .unwrap()
+            .success()
+    );
+}
+
+#[test]
+#[ignore = "slow: real processes"]
 fn node_frameworks_run_unchanged() {
     run_node("frameworks.mjs", "rate-limit-redis", "12 of Node");
 }

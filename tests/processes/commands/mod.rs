@@ -12,5 +12,6 @@ pub(crate) mod pipelines;
 pub(crate) mod races;
 pub(crate) mod replies;
 pub(crate) mod scripts;
+pub(crate) mod tracking;
 pub(crate) mod transactions;
 pub(crate) mod updates;

@@ -625,6 +625,7 @@ pub(crate) async fn stand_in_as_home(
     let served = Served {
         header: ResponseHeader {
             flushes: None,
+            leases: None,
             ..answered
         },
         flushes: None,
@@ -658,6 +659,7 @@ impl Served {
                 clock: header.clock,
                 flushes: None,
                 is_complete: true,
+                leases: None,
             },
             flushes: None,
             answer: encoded(&Answer::Applied(Prior::default())),
@@ -704,6 +706,7 @@ fn serve(
         flushes: kept(&header),
         header: ResponseHeader {
             flushes: None,
+            leases: None,
             ..header
         },
         answer: out[LENGTH_BYTES + header_bytes..].to_vec(),
@@ -743,6 +746,7 @@ fn response(
         clock,
         flushes: flushes.map(serde_bytes::Bytes::new),
         is_complete,
+        leases: None,
     };
     let mut out = Vec::new();
     let start = start_frame(&header, &mut out);

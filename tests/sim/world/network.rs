@@ -595,6 +595,7 @@ fn answer(frame: &Bytes, sink: Box<dyn ReplySink>) {
         clock: header.clock,
         flushes: header.flushes.map(|flushes| &flushes[..]),
         is_complete: header.is_complete,
+        leases: header.leases.map(|marks| &marks[..]),
     };
     sink.on_reply(Ok(response))
         .expect("the response matches its request");

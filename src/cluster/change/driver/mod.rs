@@ -115,12 +115,49 @@ impl RingChanges {
         let (mut seen, mut lagging) = (Seen::default(), Lagging::new());
         let mut record = self.proposing.keeper.watch();
         let mut logged = None;
+        let mut changes = self.directory.changes();
         loop {
             self.log_birth(&mut logged);
+            let (epoch, nodes) = (self.proposing.keeper.record(), self.directory.candidates());
             let pause = self.round(&mut seen, &mut lagging).await;
+            if let (Some(changes), Some(epoch)) = (&mut changes, epoch)
+                && self.may_rest(&epoch, &nodes, &seen)
+                && self.is_unchanged(&epoch, &nodes)
+            {
+                let changed = async {
+                    while changes.changed().await.is_ok() && self.is_unchanged(&epoch, &nodes) {
+                        sleep(PAUSE).await;
+                    }
+                };
+                tokio::select! { biased; _ = record.changed() => {} () = changed => {} }
+                // Nobody lagged during the rest.
+                lagging.clear();
+                continue;
+            }
             // A new epoch may come from another node.
             let _news = timeout(pause, record.changed()).await;
         }
+    }
+
+    /// Whether further rounds would do nothing while the epoch and the nodes stay the same.
+    fn may_rest(&self, record: &RingRecord, nodes: &[Candidate], seen: &Seen) -> bool {
+        let may_remove = self.remove_after.is_some() && !self.view.borrow().is_whole();
+        !self.leads(Some(record), nodes, &Lagging::new())
+            || (!may_remove && seen.is_carried_out(record, nodes))
+    }
+
+    /// Whether these are still the epoch and the nodes, and all that are reachable have published that epoch.
+    fn is_unchanged(&self, record: &RingRecord, nodes: &[Candidate]) -> bool {
+        let loads = self.directory.loads();
+        let reachable = nodes.iter().filter(|node| node.is_reachable);
+        let mut published = reachable.filter_map(|node| loads.get(&node.entry.id));
+        published.all(|load| load.ring == record.epoch && load.new_disk.is_none())
+            && self
+                .proposing
+                .keeper
+                .record()
+                .is_some_and(|own| own.epoch == record.epoch)
+            && self.directory.candidates() == nodes
     }
 
     /// A member keeps the role with which it has joined.

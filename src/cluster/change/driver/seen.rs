@@ -245,6 +245,25 @@ impl Seen {
         next
     }
 
+    /// Whether the ring is stable and as the nodes want it, and all that are reachable have confirmed its epoch.
+    pub(super) fn is_carried_out(&self, record: &RingRecord, nodes: &[Candidate]) -> bool {
+        let is_done = |node: &Candidate| {
+            let (entry, member) = (&node.entry, record.member(&node.entry.id));
+            let has_left = entry.state == MemberState::Left;
+            let has_confirmed = self.progress.get(&entry.id.tag()).is_some_and(|of| {
+                of.epoch == record.epoch && member.is_none_or(|member| member.disk == of.disk)
+            });
+            let is_as_wanted = match member {
+                Some(member) => {
+                    !has_left && member.has_share(&Share::of(&entry.zone, entry.weight))
+                }
+                None => has_left || !node.is_reachable,
+            };
+            is_as_wanted && (has_confirmed || !node.is_reachable)
+        };
+        record.phase == Phase::Stable && self.joiners.is_empty() && nodes.iter().all(is_done)
+    }
+
     /// Whether no node has become reachable or unreachable, and no leave, weight or zone was requested, for so long.
     pub(super) fn is_calm(&self, now: Instant, min: Duration) -> bool {
         self.calm_since.is_some_and(|since| now >= since + min)

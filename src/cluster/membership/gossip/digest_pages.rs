@@ -70,6 +70,11 @@ impl DigestPages {
         self.queue.pop_front_if(|entry| entry.due <= now)
     }
 
+    /// Whether no page waits for its turn.
+    pub(crate) fn is_done(&self) -> bool {
+        self.queue.is_empty()
+    }
+
     fn enqueue(&mut self, digest_set: Arc<DigestSet>, now: Instant) {
         let packed = digest_set.pack(self.queued.as_deref());
         let pause = self.spread / u32::try_from(digest_set.page_count().max(1)).unwrap_or(u32::MAX);

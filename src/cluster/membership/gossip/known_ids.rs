@@ -10,6 +10,8 @@ use std::net::SocketAddr;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use tokio::sync::Notify;
+
 use super::gossip_id::GossipId;
 use super::refusals::GossipRefusal;
 use crate::model::{NodeId, NodeTag, lock};
@@ -20,6 +22,7 @@ pub(crate) struct KnownIds {
     own: GossipId,
     state: Mutex<State>,
     is_impersonated: AtomicBool,
+    on_impersonated: Notify,
     /// The version of the last key that this node has published.
     published: AtomicU64,
 }
@@ -46,6 +49,7 @@ impl KnownIds {
             own,
             state: Mutex::new(state),
             is_impersonated: AtomicBool::new(false),
+            on_impersonated: Notify::new(),
             published: AtomicU64::new(0),
         }
     }
@@ -69,6 +73,14 @@ impl KnownIds {
     /// Notes that another node has sent data in the name of this start of this node.
     pub(crate) fn set_impersonated(&self) {
         self.is_impersonated.store(true, Ordering::Relaxed);
+        self.on_impersonated.notify_one();
+    }
+
+    /// Resolves when [`Self::is_impersonated`] is true.
+    pub(crate) async fn impersonated(&self) {
+        while !self.is_impersonated() {
+            self.on_impersonated.notified().await;
+        }
     }
 
     /// Whether another node has sent data in the name of this start of this node.

@@ -12,8 +12,9 @@ use tokio::sync::mpsc;
 
 use super::known_ids::KnownIds;
 use super::refusals::Refusals;
+use super::signals::Signals;
 use super::validation::validate;
-use crate::model::lock;
+use crate::model::{NodeTag, lock};
 use crate::net::{GossipMessage, GossipNet};
 
 /// The receiving end of the network. Only one socket at a time has it.
@@ -43,6 +44,7 @@ pub(crate) struct GossipTransport {
     pub(crate) queue: GossipQueue,
     pub(crate) known: Arc<KnownIds>,
     pub(crate) refusals: Arc<Refusals>,
+    pub(crate) signals: Arc<Signals>,
 }
 
 impl fmt::Debug for GossipTransport {
@@ -65,6 +67,8 @@ impl Transport for GossipTransport {
             receiver: Some(receiver),
             known: Arc::clone(&self.known),
             refusals: Arc::clone(&self.refusals),
+            signals: Arc::clone(&self.signals),
+            last_sender: None,
         }))
     }
 }
@@ -77,6 +81,9 @@ struct GossipSocket {
     receiver: Option<mpsc::Receiver<GossipMessage>>,
     known: Arc<KnownIds>,
     refusals: Arc<Refusals>,
+    signals: Arc<Signals>,
+    /// The sender of the message that chitchat is processing.
+    last_sender: Option<NodeTag>,
 }
 
 impl Drop for GossipSocket {
@@ -91,7 +98,8 @@ impl Drop for GossipSocket {
 impl Socket for GossipSocket {
     /// Only queues the message, because chitchat's loop waits for this and must not be blocked by a dead peer.
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
-        if to != self.own {
+        let is_reply = !matches!(message, ChitchatMessage::Syn { .. });
+        if (is_reply || self.signals.take_chosen(to)) && to != self.own {
             self.net
                 .send_gossip(to, Bytes::from(message.serialize_to_vec()));
         }
@@ -100,6 +108,9 @@ impl Socket for GossipSocket {
 
     /// Skips messages that fail their validation. Never returns an error, because that would end chitchat's loop.
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
+        if let Some(sender) = self.last_sender.take() {
+            self.signals.on_message(sender);
+        }
         loop {
             let received = match &mut self.receiver {
                 Some(receiver) => receiver.recv().await,
@@ -119,7 +130,10 @@ impl Socket for GossipSocket {
                 continue;
             }
             match validate(&from, &body, &self.known) {
-                Ok(message) => return Ok((from_addr, message)),
+                Ok(message) => {
+                    self.last_sender = Some(from.tag());
+                    return Ok((from_addr, message));
+                }
                 Err(refusal) => {
                     if let Some(reply) = self.refusals.on_refused(&from, &refusal) {
                         self.net.send_gossip(from_addr, reply);

@@ -67,6 +67,8 @@ pub(super) struct Roster {
     /// Whether keys have no homes while no ring is known.
     pub(super) waits_for_ring: bool,
     pub(super) founding: Founding,
+    /// The peers whose connections may be parked. The members have the same tables as they.
+    pub(super) optional: BTreeSet<NodeTag>,
 }
 
 /// A member of the ring that is not reachable.
@@ -198,6 +200,7 @@ impl Roster {
             first_rounds: FIRST_ROUNDS,
             waits_for_ring: false,
             founding: Founding::default(),
+            optional: BTreeSet::new(),
         }
     }
 
@@ -458,7 +461,7 @@ impl Roster {
                     .as_ref()
                     .is_some_and(|digest| *digest != self.digest)
                 && peer.fetch_after.is_none_or(|after| after <= now);
-            if has_news && todo.fetch.is_none() {
+            if has_news && todo.fetch.is_none() && !self.optional.contains(&id.tag()) {
                 peer.fetch_after = Some(now + FETCH_INTERVAL);
                 todo.fetch = Some(id.clone());
             }
@@ -482,6 +485,22 @@ impl Roster {
         }
         self.note_absences(now);
         todo
+    }
+
+    /// Whether [`Self::conclude`] has nothing new to find until the next event.
+    pub(super) fn is_settled(&self, now: Instant) -> bool {
+        let is_settled = |(_, peer): (&NodeId, &Peer)| {
+            if peer.is_connected() {
+                peer.differs.is_some()
+                    || (peer.live && peer.table_digest.as_ref() == Some(&self.digest))
+            } else {
+                !peer.reachable
+            }
+        };
+        self.began
+            .is_some_and(|began| now >= began + self.first_rounds)
+            && self.outbid_since.is_none()
+            && self.own_peers().all(is_settled)
     }
 
     /// Reports each node of another ring once.

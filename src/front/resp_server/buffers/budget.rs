@@ -12,7 +12,7 @@ pub(crate) struct Memory {
     /// Long replies, until they are read.
     pub(crate) unread: Arc<Unread>,
     /// Replies that are collected before they are sent.
-    pub(super) buffers: Arc<ByteBudget>,
+    pub(crate) buffers: Arc<ByteBudget>,
     /// Commands that were read ahead, copies of those that run together, and the values that they read.
     pub(crate) plans: Arc<ByteBudget>,
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::command::{ClientCommand, REDIS_VERSION, Replies};
-use crate::front::resp_server::Shared;
+use crate::front::resp_server::executor::Executor;
 use crate::front::resp_server::executor::replier::Replier;
 use crate::front::resp_server::state::login::Login;
 use crate::front::resp_server::state::session::{Next, Session};
@@ -62,12 +62,9 @@ pub(super) fn hello(
 }
 
 /// Answers `CLIENT`. Returns whether it succeeded, and what the connection does next.
-pub(super) async fn run(
-    command: ClientCommand<'_>,
-    session: &mut Session,
-    shared: &Shared,
-    mut out: Replier<'_>,
-) -> (bool, Next) {
+pub(super) async fn run(command: ClientCommand<'_>, executor: &mut Executor<'_>) -> (bool, Next) {
+    let shared = executor.shared;
+    let (session, mut out) = executor.session_and_replier();
     let now = shared.env.clock.wall();
     let client = session.client();
     let is_ok = match command {
@@ -125,6 +122,7 @@ pub(super) async fn run(
             shared.pause.end();
             out.simple("OK")
         }
+        ClientCommand::Tracking(command) => executor.run_tracking(command),
         ClientCommand::Unblock => out.integer(0),
         ClientCommand::Reply(replies) => {
             session.set_replies(replies);

@@ -143,6 +143,7 @@ fn clients(shared: &Shared, text: &mut String) {
     );
     line!(text, "maxclients:{}", shared.config().connections_max);
     line!(text, "blocked_clients:0");
+    line!(text, "tracking_clients:{}", shared.clients.tracking().len());
 }
 
 fn memory(shared: &Shared, text: &mut String) {
@@ -200,6 +201,10 @@ fn stats(shared: &Shared, text: &mut String) {
     );
     line!(text, "keyspace_hits:{}", stats.since_reset(&stats.hits));
     line!(text, "keyspace_misses:{}", stats.since_reset(&stats.misses));
+    let (keys, items) = shared.coordinator.followed();
+    line!(text, "tracking_total_keys:{keys}");
+    line!(text, "tracking_total_items:{items}");
+    line!(text, "tracking_total_prefixes:0");
     let evictions = shared.facts.evictions();
     line!(
         text,

@@ -75,6 +75,9 @@ async fn flush(is_all: bool, database: Database, shared: &Shared) -> Reply {
         false => vec![database],
     };
     let flushed = shared.coordinator.databases().flush(&databases).await;
+    if flushed.is_ok() {
+        shared.clients.invalidate_all();
+    }
     flushed.map_or_else(|error| Reply::Error(error_text(error)), |()| Reply::Ok)
 }
 

@@ -65,6 +65,7 @@ impl Executor<'_> {
             C::Reset => {
                 self.listening.reset(client, channels);
                 self.note_listening();
+                self.stop_tracking();
                 self.session.reset(&self.config);
                 self.replier().simple("RESET")
             }
@@ -75,10 +76,7 @@ impl Executor<'_> {
                 }
                 Err(_) => self.replier().error("ERR DB index is out of range"),
             },
-            C::Client(command) => {
-                let (session, out) = self.session_and_replier();
-                return client::run(command, session, shared, out).await;
-            }
+            C::Client(command) => return client::run(command, self).await,
             // `Session::take` handles these: they never reach this place.
             C::Multi | C::Exec | C::Discard => {
                 self.replier().error("ERR MULTI calls can not be nested")
@@ -92,7 +90,7 @@ impl Executor<'_> {
                 self.replier().simple("OK")
             }
             C::Subscribe(names, kind) => {
-                let subscriber = Subscriber { client, channels };
+                let subscriber = Subscriber::new(client, shared.coordinator.broadcast());
                 self.listening
                     .subscribe(subscriber, names, kind, &mut self.output, protocol)
                     .await;
@@ -100,7 +98,7 @@ impl Executor<'_> {
                 true
             }
             C::Unsubscribe(names, kind) => {
-                let subscriber = Subscriber { client, channels };
+                let subscriber = Subscriber::new(client, shared.coordinator.broadcast());
                 self.listening
                     .unsubscribe(subscriber, names, kind, &mut self.output, protocol)
                     .await;

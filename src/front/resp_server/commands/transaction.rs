@@ -7,8 +7,8 @@ use bytes::Bytes;
 use tracing::warn;
 
 use crate::command::{
-    Change, Command, CommandKind, Commands, DataCommand, Joint, Keys, Reply, RingCommand,
-    SessionCommand,
+    Change, ClientCommand, Command, CommandKind, Commands, DataCommand, Joint, Keys, Reply,
+    RingCommand, ScriptReads, SessionCommand, TrackingCommand,
 };
 use crate::front::resp_server::Shared;
 use crate::front::resp_server::buffers::output::{BYTES_PER_COMMAND, Closed};
@@ -310,7 +310,7 @@ impl Executor<'_> {
         let (mut uses, mut all_bytes, mut database) = (0, 0, self.session.database());
         while let Some(Received { args, bytes }) = reader.read() {
             match Command::parse(args) {
-                Ok(Command::Data(_, command)) => {
+                Ok(Command::Data(kind, command)) => {
                     uses += command.keys().take(PART_USES_MAX + 1).count().max(1);
                     all_bytes += bytes;
                     if grouping == Grouping::Parts
@@ -320,6 +320,7 @@ impl Executor<'_> {
                         part.requests = part.requests.max(1);
                         break;
                     }
+                    self.track(database, kind, &command);
                     let joint = match command.joint() {
                         Some(joint) => scripts.prepare(joint, &env.tasks).await,
                         None => Err(NotRun::Unknown),
@@ -332,6 +333,12 @@ impl Executor<'_> {
                     // An index out of range is an error and selects nothing.
                     database = Database::try_from(number).unwrap_or(database);
                 }
+                Ok(Command::Session(
+                    _,
+                    SessionCommand::Client(ClientCommand::Tracking(TrackingCommand::Caching(
+                        Some(true),
+                    ))),
+                )) => self.opt_in_early(),
                 Ok(Command::Ring(_, command)) if is_about_keys(&command) => {
                     part.requests += 1;
                     break;
@@ -413,6 +420,9 @@ impl Executor<'_> {
         if held >= LARGE_BYTES {
             self.output.reserve(held).await;
         }
+        if self.has_unfollowed() {
+            Box::pin(self.follow_planned()).await;
+        }
         let replied = match of_one_key(Together { commands, watched }) {
             Ok(request) => match coordinator.run(vec![request]).await.outcomes.pop() {
                 Some(Outcome::Updated(reply)) => Ok(reply),
@@ -420,6 +430,14 @@ impl Executor<'_> {
                 // One request has one outcome, and this one is an update.
                 _ => Err(UpdateError::AnswerLost.into()),
             },
+            Err(together) if self.tracks_reads() => {
+                let mut reads = ScriptReads::new();
+                let replied = coordinator
+                    .run_noting_reads(together, Some(&mut reads))
+                    .await;
+                Box::pin(self.track_past_reads(reads)).await;
+                replied
+            }
             Err(together) => coordinator.run_commands(together).await,
         };
         match replied {

@@ -30,7 +30,7 @@ use super::executor::Executor;
 use super::state::clients::Client;
 use super::state::levels::Door;
 use super::state::session::{Next, SessionState};
-use crate::command::Command;
+use crate::command::{Command, TrackingOptions};
 use crate::env::{RunsOn, WhenWoken};
 use crate::front::listen::places::{Place, Source};
 use crate::net::LARGE_BYTES;
@@ -101,8 +101,11 @@ impl<'a> Connection<'a> {
     }
 
     /// Continues with the state of a connection that another process has served.
-    pub(super) fn restore(&mut self, state: &SessionState) {
+    pub(super) fn restore(&mut self, state: &SessionState, tracking: Option<TrackingOptions>) {
         self.executor.session.restore(state);
+        if tracking.is_some_and(|options| self.executor.start_tracking(options).is_err()) {
+            self.executor.session.client().kill();
+        }
         self.follow_login();
     }
 
@@ -119,6 +122,11 @@ impl<'a> Connection<'a> {
             });
             serving.await
         };
+        if matches!(end, End::Moves) && self.executor.tracking.is_some() {
+            // The leases of this process end with it.
+            self.executor.push_invalidation(None);
+            self.executor.output.send().await;
+        }
         let output = &mut self.executor.output;
         match (output.closed(), end) {
             (None, End::Moves) => return Some(self.moved()),
@@ -140,7 +148,7 @@ impl<'a> Connection<'a> {
             session, listening, ..
         } = &self.executor;
         let has_input = self.has_begun_request() || self.executor.output.stream.has_read_ahead();
-        !has_input && session.is_idle() && !listening.is_active()
+        !has_input && session.is_idle() && !listening.is_active() && !self.executor.is_redirected()
     }
 
     /// Whether a part of a request has arrived.
@@ -159,6 +167,7 @@ impl<'a> Connection<'a> {
             session: session.state(config.password.is_some()),
             identity: session.client().identity(),
             peer_ip: *peer_ip,
+            tracking: session.client().tracking(),
         }
     }
 
@@ -191,10 +200,10 @@ impl<'a> Connection<'a> {
     /// Serves the connection. Returns how it has ended.
     async fn serve(&mut self) -> End {
         let mut killed = self.executor.session.client().killed();
-        let can_move = self.executor.output.stream.can_move();
+        let activity = self.shared.coordinator.node().env.tasks.activity();
         let killed = pin!(async { drop(killed.wait_for(|is_killed| *is_killed).await) });
         let mut killed = WhenWoken::new(killed);
-        let mut ending = Ending::new(self.shared, can_move);
+        let mut ending = Ending::new(self.shared, self.executor.output.stream.can_move());
         loop {
             let is_killed = self.executor.output.is_killed();
             if ending.moves() && !is_killed && self.is_between_commands() {
@@ -212,7 +221,10 @@ impl<'a> Connection<'a> {
                 ..
             } = self;
             let Executor {
-                output, listening, ..
+                output,
+                listening,
+                session,
+                ..
             } = executor;
             if is_killed {
                 // Checked first: a client that sends without a pause can be closed as well.
@@ -230,8 +242,10 @@ impl<'a> Connection<'a> {
                 },
                 () = &mut killed => Event::Killed,
                 is_over = ending.begins() => Event::Shutdown { is_over },
+                () = session.client().invalidations.filled() => Event::Invalidation,
                 delivery = listening.next() => Event::Delivery(delivery),
             };
+            activity.on_command();
             let is_over = match event {
                 Event::Killed => {
                     self.explain().await;
@@ -240,6 +254,10 @@ impl<'a> Connection<'a> {
                 Event::Shutdown { is_over } => is_over,
                 Event::Delivery(delivery) => {
                     executor.deliver(&delivery).await;
+                    false
+                }
+                Event::Invalidation => {
+                    Box::pin(executor.send_invalidations()).await;
                     false
                 }
                 Event::Input => self.on_input(&mut ending).await == Next::Close,
@@ -385,8 +403,7 @@ impl<'a> Connection<'a> {
             }
             executor.begin_again();
         }
-        executor.carry_out().await;
-        executor.local = None;
+        executor.end().await;
         input.drain(..at.min(input.len()));
         let ended = shared.env.clock.monotonic();
         executor.note_time(ended.saturating_duration_since(started));
@@ -486,6 +503,7 @@ enum Event {
         is_over: bool,
     },
     Delivery(Delivery),
+    Invalidation,
     Killed,
 }
 

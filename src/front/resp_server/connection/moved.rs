@@ -1,8 +1,8 @@
 //! Connections that outlive this process: another one takes over the node, and gets their sockets and their state. To the
 //! client this is a short pause.
 //!
-//! A connection moves between two commands. It does not during a transaction, with subscriptions, or with TLS: then it is
-//! closed.
+//! A connection moves between two commands. It does not during a transaction, with subscriptions, with redirected
+//! invalidations, or with TLS: then it is closed.
 
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::net::{TcpStream, UnixStream};
 use tracing::debug;
 
+use crate::command::TrackingOptions;
 use crate::env::MovedConnection;
 use crate::front::resp_server::buffers::socket::Socket;
 use crate::front::resp_server::state::clients::Identity;
@@ -26,6 +27,30 @@ pub(crate) struct Moved {
     pub(crate) session: SessionState,
     /// `None`: it came through the Unix socket.
     pub(crate) peer_ip: Option<IpAddr>,
+    pub(crate) tracking: Option<TrackingOptions>,
+}
+
+/// The state of a connection with tracking on. A version that would ignore that field cannot decode this, and closes the
+/// connection.
+#[derive(Serialize, Deserialize)]
+struct WithTracking<M> {
+    connection: M,
+}
+
+impl Moved {
+    fn encode(&self) -> Result<Vec<u8>, rmp_serde::encode::Error> {
+        match self.tracking {
+            Some(_) => rmp_serde::to_vec_named(&WithTracking { connection: self }),
+            None => rmp_serde::to_vec_named(self),
+        }
+    }
+
+    fn decode(state: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
+        match rmp_serde::from_slice(state) {
+            Ok(WithTracking { connection }) => Ok(connection),
+            Err(_) => rmp_serde::from_slice(state),
+        }
+    }
 }
 
 /// The connections that another process is to get.
@@ -49,7 +74,7 @@ impl Moving {
         let Some(socket) = stream.into_descriptor() else {
             return;
         };
-        match rmp_serde::to_vec_named(moved) {
+        match moved.encode() {
             Ok(state) if state.len() <= STATE_BYTES_MAX => {
                 lock(&self.connections).push(MovedConnection { socket, state });
             }
@@ -68,7 +93,7 @@ impl Shared {
     /// Continues with a connection of the process before this one.
     pub(crate) async fn resume(self: &Arc<Self>, connection: MovedConnection) {
         let MovedConnection { socket, state } = connection;
-        let moved = match rmp_serde::from_slice::<Moved>(&state) {
+        let moved = match Moved::decode(&state) {
             Ok(moved) => moved,
             Err(error) => return debug!(%error, "closed a connection of another version"),
         };

@@ -32,13 +32,14 @@ use super::state::session::{Dispatch, Next, Session};
 use super::stats::Tally;
 use super::stats::counters::Counters;
 use super::stats::slowlog::SlowEntry;
+use super::tracking::state::{Tracking, read_level};
 use super::{Config, Shared};
 use crate::command::{
     ClientCommand, Command, CommandError, CommandKind, DataCommand, Joint, KeyUpdate, ObjectQuery,
-    Replies, Reply, RingCommand, Script, SessionCommand, SetUpdate, Update,
+    Replies, Reply, RingCommand, Script, SessionCommand, SetUpdate, Update, WRONG_TYPE,
 };
 use crate::env::Now;
-use crate::model::Millis;
+use crate::model::{Kind, Millis};
 use crate::node::coordinator::Local;
 use crate::node::pubsub::{Delivery, KeyEvent};
 use crate::resp::{Args, Encoder, KeptRequest, Limits, ProtocolError, Received};
@@ -62,6 +63,7 @@ pub(super) struct Executor<'a> {
     /// How often the task had been polled at that time.
     polled: u64,
     pub(super) listening: Listening,
+    pub(super) tracking: Option<Box<Tracking>>,
     /// Direct access to the store while the current input is processed, if this node is the only one in its ring.
     pub(super) local: Option<Local<'a>>,
     pub(super) prefetched: Prefetched,
@@ -103,6 +105,7 @@ impl<'a> Executor<'a> {
             output,
             is_ordered: false,
             listening,
+            tracking: None,
             now: shared.env.clock.wall(),
             begun: None,
             polled: 0,
@@ -129,6 +132,15 @@ impl Executor<'_> {
         if self.output.has_waited() || self.polled != self.output.polled() {
             self.begin();
         }
+    }
+
+    /// Completes the pipelined commands.
+    pub(super) async fn end(&mut self) {
+        self.carry_out().await;
+        if self.is_tracking() {
+            Box::pin(self.push_invalidations()).await;
+        }
+        self.local = None;
     }
 
     /// Replies to the earlier commands, then reports the error.
@@ -169,6 +181,7 @@ impl Executor<'_> {
         };
         let is_plain = self.session.is_plain()
             && !self.listening.is_active()
+            && !self.is_tracking()
             && !self.is_ordered
             && !self.is_strict();
         let Some(command) = command.plain().filter(|_| is_plain) else {
@@ -204,6 +217,18 @@ impl Executor<'_> {
 
     /// Takes one command: runs it, queues it for a transaction, or refuses it.
     pub(super) async fn take(
+        &mut self,
+        command: Result<Command<'_>, CommandError>,
+        request: Received<'_>,
+    ) -> Next {
+        if self.is_tracking() {
+            return Box::pin(self.take_tracked(command, request)).await;
+        }
+        self.take_as_requested(command, request).await
+    }
+
+    /// Takes one command, and replies as `CLIENT REPLY` has requested.
+    pub(super) async fn take_as_requested(
         &mut self,
         command: Result<Command<'_>, CommandError>,
         request: Received<'_>,
@@ -294,6 +319,7 @@ impl Executor<'_> {
     pub(super) async fn run(&mut self, command: Command<'_>, bytes: usize) -> Next {
         if let Command::Data(kind, command) = &command {
             self.session.note_write(*kind, command);
+            self.track(self.session.database(), *kind, command);
         }
         match command {
             Command::Data(kind, DataCommand::Script { key, script }) => {
@@ -465,7 +491,7 @@ impl Executor<'_> {
             .is_mergeable(&self.session.database().key(key))
     }
 
-    /// Runs a short command directly if this node is the only one in its ring. Returns whether it did.
+    /// Runs a short command directly if it needs no other node. Returns whether it did.
     #[inline(always)]
     fn run_here(
         &mut self,
@@ -473,11 +499,14 @@ impl Executor<'_> {
         command: &DataCommand<'_>,
         request: RequestFacts,
     ) -> bool {
-        let is_first = self.plan.is_empty();
+        let is_first = self.plan.is_empty() && !self.has_unfollowed();
         // Only the coordinator notes keyspace events.
         let has_readers = self.shared.channels.key_events().follows_commands();
-        let Some(local) = self.local.as_ref().filter(|_| is_first && !has_readers) else {
+        if !is_first || has_readers {
             return false;
+        }
+        let Some(local) = &self.local else {
+            return matches!(*command, DataCommand::Get { key } if self.get_leased(kind, key));
         };
         let stats = &self.shared.stats;
         let mut reply = self.output.encoder(self.session.protocol());
@@ -491,6 +520,29 @@ impl Executor<'_> {
         true
     }
 
+    /// Answers a `GET` if this node has a lease on the key. Returns whether it did.
+    fn get_leased(&mut self, kind: CommandKind, key: &[u8]) -> bool {
+        let Shared {
+            coordinator, stats, ..
+        } = self.shared;
+        let level = self.session.levels().of(key, &self.config.levels).read;
+        let key = self.session.database().key(key);
+        let mut reply = self.output.encoder(self.session.protocol());
+        let answered = coordinator.read_local(&key, level, self.now, |value| {
+            replies::count_read(stats, value.is_some());
+            match value {
+                Some((value, Kind::String)) => reply.bulk(value),
+                Some(_) => reply.error(WRONG_TYPE),
+                None => reply.null(),
+            }
+        });
+        if answered.is_some() {
+            stats.count(kind, true);
+            self.tally.add(kind, Some(level));
+        }
+        answered.is_some()
+    }
+
     /// Runs a script: as an update of its key, or on this node if it has no key.
     async fn run_script(
         &mut self,
@@ -502,7 +554,16 @@ impl Executor<'_> {
         let Shared { scripts, env, .. } = self.shared;
         let reply = match scripts.load(&script.source, &env.tasks).await {
             Err(error) => Err(error),
+            // Only a transaction reports what a script has read, but it cannot use a mergeable key.
+            Ok(_) if self.tracks_reads() && key.is_some_and(|key| !self.is_mergeable(key)) => {
+                return Box::pin(self.run_joint(kind, Joint::of_script(script))).await;
+            }
             Ok(_) if key.is_some() => {
+                if self.tracks_reads() {
+                    self.track_keys(
+                        key.map(|key| self.session.database().key(key).into_owned().into()),
+                    );
+                }
                 let command = DataCommand::Script { key, script };
                 return self.run_data(kind, command, bytes).await;
             }
@@ -595,7 +656,7 @@ impl Executor<'_> {
     }
 
     /// Whether a command may write now. One that is only queued does not.
-    fn is_write(&self, command: &Command<'_>) -> bool {
+    pub(super) fn is_write(&self, command: &Command<'_>) -> bool {
         if matches!(command, Command::Session(_, SessionCommand::Exec)) {
             return self.session.has_queued_writes();
         }
@@ -646,13 +707,16 @@ impl Executor<'_> {
     /// Runs the plan, so that all replies so far are in the output. Boxed, so that the futures of all commands do not
     /// become as large.
     pub(super) async fn flush(&mut self) {
-        if !self.plan.is_empty() {
+        if !self.plan.is_empty() || self.has_unfollowed() {
             Box::pin(self.carry_out()).await;
         }
     }
 
     /// The same without an allocation, for the end of each input.
     pub(super) async fn carry_out(&mut self) {
+        if self.has_unfollowed() {
+            Box::pin(self.follow_planned()).await;
+        }
         if self.plan.is_empty() {
             return;
         }
@@ -664,7 +728,10 @@ impl Executor<'_> {
         let must_finish = self.is_ordered && !self.plan.is_read_only();
         let rules = &self.config.levels;
         let levels = |key: &[u8]| {
-            let levels = self.session.levels().of(key, rules);
+            let mut levels = self.session.levels().of(key, rules);
+            if self.tracking.is_some() {
+                levels.read = read_level(levels.read);
+            }
             (levels, rules.is_sloppy(key))
         };
         let counters = Counters {

@@ -8,7 +8,8 @@ use std::sync::{Arc, Mutex};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, watch};
 
-use crate::command::{ClientFilter, ClientType, KillFilter};
+use crate::command::{ClientFilter, ClientType, KillFilter, TrackingOptions};
+use crate::front::resp_server::tracking::queue::InvalidationQueue;
 use crate::model::{Database, Millis, lock};
 use crate::node::pubsub::Subscriptions;
 use crate::resp::{Protocol, integer};
@@ -45,6 +46,7 @@ pub(crate) struct Client {
     /// It is closed because that was too large.
     is_over_input: AtomicBool,
     details: Mutex<Details>,
+    pub(crate) invalidations: InvalidationQueue,
 }
 
 /// What identifies a connection, also in another process.
@@ -71,6 +73,8 @@ struct Details {
     database: Database,
     subscriptions: Subscriptions,
     is_monitor: bool,
+    tracking: Option<TrackingOptions>,
+    is_redirect_broken: bool,
 }
 
 impl Clients {
@@ -114,6 +118,8 @@ impl Clients {
             database: Database::default(),
             subscriptions: Subscriptions::default(),
             is_monitor: false,
+            tracking: None,
+            is_redirect_broken: false,
         };
         let client = Arc::new(Client {
             id,
@@ -124,6 +130,7 @@ impl Clients {
             input_bytes: AtomicUsize::new(0),
             is_over_input: AtomicBool::new(false),
             details: Mutex::new(details),
+            invalidations: InvalidationQueue::default(),
         });
         let mut open = lock(&self.open);
         open.insert(id, Arc::clone(&client));
@@ -132,6 +139,29 @@ impl Clients {
 
     pub(crate) fn forget(&self, client: &Client) {
         lock(&self.open).remove(&client.id);
+    }
+
+    pub(crate) fn find(&self, id: i64) -> Option<Arc<Client>> {
+        lock(&self.open).get(&u64::try_from(id).ok()?).cloned()
+    }
+
+    /// The connections with `CLIENT TRACKING` on.
+    pub(crate) fn tracking(&self) -> Vec<Arc<Client>> {
+        let open = lock(&self.open);
+        open.values()
+            .filter(|client| client.tracking().is_some())
+            .cloned()
+            .collect()
+    }
+
+    /// Makes all tracking clients empty their caches.
+    pub(crate) fn invalidate_all(&self) {
+        for client in self.tracking() {
+            self.find(client.redirect())
+                .unwrap_or(client)
+                .invalidations
+                .push_all();
+        }
     }
 
     /// Closes the connections that match, except the caller's own, which closes after its reply. Returns how many
@@ -294,6 +324,33 @@ impl Client {
         (details.subscriptions, details.is_monitor) = (subscriptions, is_monitor);
     }
 
+    pub(crate) fn set_tracking(&self, options: Option<TrackingOptions>) {
+        let mut details = self.details();
+        (details.tracking, details.is_redirect_broken) = (options, false);
+    }
+
+    pub(crate) fn tracking(&self) -> Option<TrackingOptions> {
+        self.details().tracking
+    }
+
+    /// The ID of the connection that gets its invalidations: 0 for its own, -1 without tracking.
+    pub(crate) fn redirect(&self) -> i64 {
+        self.tracking()
+            .map_or(-1, |options| options.redirect.unwrap_or(0))
+    }
+
+    /// Records that the connection to which it redirects is closed, and returns that ID.
+    pub(crate) fn break_redirect(&self) -> Option<i64> {
+        let mut details = self.details();
+        let id = details.tracking?.redirect?;
+        details.is_redirect_broken = true;
+        Some(id)
+    }
+
+    pub(crate) fn is_redirect_broken(&self) -> bool {
+        self.details().is_redirect_broken
+    }
+
     fn client_type(&self) -> ClientType {
         match self.details().subscriptions.any() {
             true => ClientType::PubSub,
@@ -325,7 +382,7 @@ impl Client {
             line,
             "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={} db={} sub={} psub={} \
              ssub={} multi={multi} qbuf={} qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 \
-             tot-mem=0 events=r cmd={} user=default redir=-1 resp={protocol} lib-name={} lib-ver={}",
+             tot-mem=0 events=r cmd={} user=default redir={} resp={protocol} lib-name={} lib-ver={}",
             self.id,
             self.peer,
             self.local,
@@ -339,6 +396,7 @@ impl Client {
             details.subscriptions.shards,
             self.input_bytes.load(Ordering::Relaxed),
             details.last_command,
+            self.redirect(),
             details.library,
             details.library_version,
         );
@@ -352,12 +410,15 @@ impl Client {
 }
 
 impl Details {
-    /// The flags of Redis: it monitors, has subscriptions, is in a transaction; or none of these.
+    /// The flags of Redis: it monitors, has subscriptions, is in a transaction, tracks keys, redirects to a closed
+    /// connection; or none of these.
     fn flags(&self) -> String {
         let flags = [
             ('O', self.is_monitor),
             ('P', self.subscriptions.any()),
             ('x', self.in_transaction.is_some()),
+            ('t', self.tracking.is_some()),
+            ('R', self.is_redirect_broken),
         ];
         let set = flags.into_iter().filter(|(_, is_set)| *is_set);
         match set.map(|(flag, _)| flag).collect::<String>() {

@@ -5,6 +5,7 @@ use tokio::sync::watch;
 use crate::command::{Command, Keys, SessionCommand};
 use crate::front::resp_server::buffers::output::Output;
 use crate::model::ChannelKind;
+use crate::node::coordinator::Broadcast;
 use crate::node::pubsub::{
     Channel, Channels, Delivery, MAILBOX_BYTES_MAX, Mail, Mailbox, SubscribeError, Subscriptions,
 };
@@ -25,6 +26,17 @@ pub(crate) struct Listening {
 pub(crate) struct Subscriber<'a> {
     pub(crate) client: u64,
     pub(crate) channels: &'a Channels,
+    pub(crate) broadcast: Broadcast<'a>,
+}
+
+impl<'a> Subscriber<'a> {
+    pub(crate) fn new(client: u64, broadcast: Broadcast<'a>) -> Self {
+        Self {
+            client,
+            channels: broadcast.channels,
+            broadcast,
+        }
+    }
 }
 
 impl Listening {
@@ -106,7 +118,11 @@ impl Listening {
 
     pub(crate) async fn subscribe(
         &mut self,
-        Subscriber { client, channels }: Subscriber<'_>,
+        Subscriber {
+            client,
+            channels,
+            broadcast,
+        }: Subscriber<'_>,
         names: Keys<'_>,
         kind: ChannelKind,
         output: &mut Output,
@@ -118,24 +134,39 @@ impl Listening {
             ChannelKind::Pattern => b"psubscribe",
             ChannelKind::Shard => b"ssubscribe",
         };
-        for name in names.iter() {
-            let mut reply = output.encoder(protocol);
-            let count = match channels.listen(client, Channel { kind, name }, &mailbox) {
-                Ok(count) => count,
-                Err(error) => return reply.error(&error.to_string()),
-            };
-            self.count = channels.subscriptions(client);
-            answer(word, Some(name), count, &mut reply);
-            output.relieve().await;
-            if output.closed().is_some() {
-                return;
+        let mut names = names.iter().peekable();
+        while names.peek().is_some() {
+            let mut listened = Vec::new();
+            for name in names.by_ref().take(ANNOUNCED_AT_ONCE) {
+                let count = channels.listen(client, Channel { kind, name }, &mailbox);
+                self.count = channels.subscriptions(client);
+                listened.push((name, count));
+                output.relieve().await;
+                if count.is_err() {
+                    break;
+                }
+            }
+            // Once the client has a confirmation, a message through any node must reach it.
+            Box::pin(broadcast.announce_subscriptions()).await;
+            for (name, count) in listened {
+                let mut reply = output.encoder(protocol);
+                match count {
+                    Ok(count) => answer(word, Some(name), count, &mut reply),
+                    Err(error) => return reply.error(&error.to_string()),
+                }
+                output.relieve().await;
+                if output.closed().is_some() {
+                    return;
+                }
             }
         }
     }
 
     pub(crate) async fn unsubscribe(
         &mut self,
-        Subscriber { client, channels }: Subscriber<'_>,
+        Subscriber {
+            client, channels, ..
+        }: Subscriber<'_>,
         names: Args<'_>,
         kind: ChannelKind,
         output: &mut Output,
@@ -240,3 +271,6 @@ fn answer(word: &[u8], name: Option<&[u8]>, count: usize, reply: &mut Encoder<'_
 const fn is_wanted(delivery: &Delivery, count: Subscriptions) -> bool {
     count.any() || matches!(delivery, Delivery::Seen(_))
 }
+
+/// So many subscriptions of one command share a round trip to the nodes that publish.
+const ANNOUNCED_AT_ONCE: usize = 256;

@@ -170,6 +170,11 @@ impl Session {
         self.queue.is_some()
     }
 
+    /// The commands that `EXEC` would run.
+    pub(crate) fn queued(&self) -> Option<&RequestQueue> {
+        self.queue.as_ref().map(|queue| &queue.requests)
+    }
+
     /// Whether a queued command may write.
     pub(crate) fn has_queued_writes(&self) -> bool {
         self.queue.as_ref().is_some_and(|queue| queue.has_writes)
@@ -337,7 +342,7 @@ impl Session {
         self.database
     }
 
-    pub(crate) fn client(&self) -> &Client {
+    pub(crate) const fn client(&self) -> &Arc<Client> {
         &self.client
     }
 

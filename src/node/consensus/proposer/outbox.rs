@@ -272,6 +272,7 @@ impl ReplySink for BatchSink {
             let took = now.saturating_duration_since(sent);
             node.hedging.on_answer(to, took);
         }
+        node.note_lease_marks(&response);
         node.clock.note_peer(to, response.clock, now);
         node.clock.note(response.clock, clock.wall());
         let mut malformed = Ok(());

@@ -20,6 +20,7 @@ use crate::ring::{Member, MemberState, View};
 /// One request in progress.
 pub(crate) struct Item {
     pub(crate) key: Bytes,
+    pub(super) hash: u64,
     pub(crate) partition: PartitionId,
     /// Only replicas in the coordinator's own zone count.
     pub(super) is_local_only: bool,
@@ -166,7 +167,9 @@ impl Item {
             level,
             is_sloppy,
         } = request;
-        let HashedKey { partition, .. } = shared.node.hashed(view, &key);
+        let HashedKey {
+            hash, partition, ..
+        } = shared.node.hashed(view, &key);
         let is_to_be_sloppy = is_sloppy && level != Level::Linearizable;
         let homes = Homes {
             is_sloppy: is_to_be_sloppy,
@@ -174,7 +177,7 @@ impl Item {
             owed: owed_homes(owed, view.homes(partition)),
             ..Homes::of(shared, view, partition)
         };
-        let read = |need, want| homes.read(level, need, want, now);
+        let read = |need, want| homes.read(start, level, need, want);
         let quorum = shared.node.quorum;
         let reads = level.read(quorum, homes.in_zone()).count;
         let writes = level.write(quorum, homes.in_zone()).count;
@@ -214,6 +217,7 @@ impl Item {
                 .on_unreachable(shared.node.self_tag, start.moment);
         Self {
             key,
+            hash,
             partition,
             is_local_only: level == Level::LocalQuorum && homes.in_zone() > 0,
             // While the homes change, only an update reaches all of them.
@@ -244,6 +248,18 @@ impl Item {
         match &self.operation {
             Op::Read(op) | Op::Expire(ExpireOp { read: op, .. }) => op.stand_in(replica),
             Op::Write { op, .. } => op.stand_in(replica),
+        }
+    }
+
+    pub(super) const fn level(&self) -> Level {
+        self.wanted.level
+    }
+
+    /// Whether the outcome rests on the home with this number.
+    pub(super) fn has_reached(&self, home: usize) -> bool {
+        match &self.operation {
+            Op::Read(op) | Op::Expire(ExpireOp { read: op, .. }) => op.is_confirmed_by(home),
+            Op::Write { op, .. } => op.is_applied_by(home),
         }
     }
 
@@ -575,13 +591,52 @@ impl<'a> Homes<'a> {
         }
     }
 
-    fn read(&self, level: Level, need: u8, want: Want, now: Millis) -> ReadOp {
+    fn read(&self, start: &Start<'_>, level: Level, need: u8, want: Want) -> ReadOp {
         let others = match (level, &self.others) {
             (Level::One | Level::LocalQuorum, _) | (_, None) => OtherHomes::NONE,
             (Level::Quorum | Level::All | Level::Linearizable, Some(others)) => others.of_reads,
         };
-        let plan = self.read_plan(level, need, want, now);
-        ReadOp::new(self.count(), ReadPlan { others, ..plan })
+        let plan = ReadPlan {
+            others,
+            ..self.read_plan(level, need, want, start.now)
+        };
+        match (level == Level::Quorum)
+            .then(|| self.fastest(start, need))
+            .flatten()
+        {
+            Some(asked) => ReadOp::thrifty(self.count(), plan, asked),
+            None => ReadOp::new(self.count(), plan),
+        }
+    }
+
+    /// So many homes that are likely to reply first, with this node if it is one. `None`: all have to be asked.
+    fn fastest(&self, start: &Start<'_>, need: u8) -> Option<Voters> {
+        let node = &start.shared.node;
+        if self.others.is_some() || self.owed != Voters::NOBODY || !node.versions.has_leases() {
+            return None;
+        }
+        let is_up = |home: &NodeTag| {
+            start.view.is_whole() || start.view.member(*home).is_some_and(|of| of.reachable)
+        };
+        let peers = match usize::from(need).saturating_sub(self.own.iter().count()) {
+            0 => SmallVec::new(),
+            count => {
+                node.hedging
+                    .fastest(
+                        self.homes
+                            .iter()
+                            .copied()
+                            .filter(|home| *home != node.self_tag)
+                            .filter(is_up),
+                        count,
+                        start.moment,
+                    )?
+                    .0
+            }
+        };
+        Some(Voters::those(self.count(), |home| {
+            Some(home) == self.own || peers.contains(&self.homes[home])
+        }))
     }
 
     /// Whether a request that needs so many replies takes part in the order of the key's writes.

@@ -2,6 +2,7 @@
 
 mod answer;
 pub(crate) mod item;
+mod leases;
 pub(crate) mod outbox;
 mod perform;
 pub(crate) mod reply;
@@ -186,6 +187,9 @@ impl Batch {
                     Box::pin(Self::attempt(shared, requests, budget)).await
                 }
             };
+            if let Some(end) = tried.leases_run_out {
+                Box::pin(shared.node.wait_out_leases(end)).await;
+            }
             let is_again = !tried.again.is_empty() && retries.pause_in(tried.ring).await;
             tried.count_failures(shared, is_again);
             room = room.saturating_sub(tried.outcomes.iter().map(value_bytes).sum());
@@ -281,7 +285,9 @@ impl Batch {
             true => state.items.iter().map(reads).collect(),
             false => Vec::new(),
         };
+        batch.note_reads(&state);
         let tried = Tried {
+            leases_run_out: batch.leases_run_out(&state),
             ring: batch.view.version(),
             outcomes: ran.outcomes,
             deferred: ran.deferred,
@@ -538,6 +544,12 @@ impl ReplySink for CallSink {
             let took = now.monotonic.saturating_duration_since(sent);
             batch.shared.node.hedging.on_answer(to, took);
         }
+        if let Ok(response) = &reply {
+            batch.shared.node.note_lease_marks(response);
+            if is_timed && !response.is_complete {
+                batch.shared.node.hedging.on_no_vote(to, now.monotonic);
+            }
+        }
         let mut malformed = Ok(());
         let is_to_retry =
             matches!(reply, Err(CallError::ConnectionLost)) && batch.is_missed_for_a_moment(to);
@@ -598,6 +610,8 @@ struct Budget {
 
 /// The results of one attempt.
 struct Tried {
+    /// See [`Batch::leases_run_out`].
+    leases_run_out: Option<Instant>,
     /// The version of the ring whose homes were asked.
     ring: u64,
     outcomes: Vec<Outcome>,

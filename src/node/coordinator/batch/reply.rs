@@ -90,6 +90,7 @@ impl ReplicaReply {
             | Answer::Delivered(_)
             | Answer::Channels(..)
             | Answer::Subscribers(_)
+            | Answer::Interest(_)
             | Answer::Clock(..)
             | Answer::Keys(..)
             | Answer::Page(..)
@@ -105,6 +106,7 @@ impl ReplicaReply {
             | Answer::State(..)
             | Answer::Issued(_)
             | Answer::Usage(_)
+            | Answer::Renewed(_)
             | Answer::Symbols(..)
             | Answer::States(..) => Self::Failed(None),
         }

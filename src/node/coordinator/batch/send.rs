@@ -13,7 +13,7 @@ use crate::model::{Expiry, RecordRef, Version};
 use crate::net::LARGE_BYTES;
 use crate::node::replica::own::{NO_VALUE, OwnReply, OwnRequest};
 use crate::node::replica::serve::CallerRing;
-use crate::protocol::{ReadOp, ReadReply};
+use crate::protocol::{ReadOp, ReadReply, Voters};
 use crate::store::PREFETCH_KEYS;
 use crate::wire::{Operation, to_wire};
 
@@ -43,10 +43,17 @@ impl Batch {
         // The local copy first: if it is newer than this write, that is known before anything is
         // sent.
         let local = homes.iter().position(|&home| self.is_self(home));
+        // Its reply may make a read ask further homes, which must not be asked twice.
+        let read = state.items[number].read();
+        let asked = Voters::those(homes.len(), |replica| {
+            read.is_none_or(|op| op.is_contacted(replica))
+        });
         if let Some(local) = local {
             self.send_first(state, number, local);
         }
-        for replica in (0..homes.len()).filter(|&replica| Some(replica) != local) {
+        for replica in
+            (0..homes.len()).filter(|&replica| Some(replica) != local && asked.contains(replica))
+        {
             self.send_first(state, number, replica);
         }
         if homes.is_empty() {

@@ -79,7 +79,10 @@ impl Batch {
                 let homes = self.homes_of(item).iter().enumerate();
                 homes.filter_map(move |(replica, &home)| {
                     let is_contacted = match &item.operation {
-                        Op::Read(op) => has_versions || op.is_read_in_full(replica),
+                        Op::Read(op) => {
+                            (has_versions && op.is_contacted(replica))
+                                || op.is_read_in_full(replica)
+                        }
                         _ => true,
                     };
                     is_contacted.then_some(home)
@@ -93,12 +96,17 @@ impl Batch {
 
     fn on_slow(&self, state: &mut State, item: usize) {
         let mut actions = Vec::new();
+        // This needs no budget: it costs no more than if all homes had been asked.
+        if let Some(op) = state.items[item].read_mut() {
+            op.ask_spared(&mut actions);
+        }
+        let asked = actions.len();
         if let Op::Read(op) = &mut state.items[item].operation
             && op.outcome().is_none()
             && self.shared.node.hedging.take()
         {
             op.on_slow(&mut actions);
-            if actions.is_empty() {
+            if actions.len() == asked {
                 self.shared.node.hedging.give_back();
             }
         }

@@ -15,7 +15,7 @@ use crate::node::context::NodeContext;
 use crate::node::coordinator::RequestError;
 use crate::node::coordinator::retries::Retries;
 use crate::node::replica::holds::HOLD;
-use crate::protocol::QuorumNotMet;
+use crate::protocol::{ALL_KEYS, QuorumNotMet};
 use crate::ring::View;
 use crate::wire::{Answer, FrameReader, HoldWords, Operation, Refusal, to_wire};
 
@@ -64,6 +64,7 @@ impl Databases {
         if let Some(service) = alone {
             let stamp = || self.stamp(self.node.env.clock.wall());
             self.node.flushes.flush_alone(databases, stamp);
+            service.leases.revoke_all();
             let is_kept = service.handoff.keep_flushes().await;
             let failed = || NotFlushed::refused(Refusal::HintsFailed);
             return match is_kept {
@@ -136,13 +137,15 @@ impl Databases {
         let mut operations = self.node.frame(clock.wall());
         operations.push(&Operation::Hold(databases.bits(), number));
         let mut held = Held::new();
-        if let Some(replica) = self.node.replica() {
-            let complete = replica.complete_bits();
-            if let Ok(newest) = replica.hold(databases, number, clock.now()) {
+        if let Some(service) = &self.node.service {
+            let complete = service.replica.complete_bits();
+            if let Ok(newest) = service.hold(databases, number, clock.now()) {
                 self.pass(newest, self.node.self_tag, complete, &mut held);
             }
         }
-        let mut replies = self.node.call_all(&view, &operations, |response| {
+        let node = Arc::clone(&self.node);
+        let mut replies = self.node.call_all(&view, &operations, move |response| {
+            node.note_lease_marks(response);
             Ok(match response.answers.read()? {
                 Answer::Held(newest, complete) => Some((newest, complete.to_vec())),
                 _ => None,
@@ -162,6 +165,9 @@ impl Databases {
             let is_late = round_end < deadline && !replies.is_closed();
             self.release(&view, number, clock.now());
             return Err(NotFlushed::new(need, got, is_late));
+        }
+        if let Some(closed) = self.node.recalls_closed([ALL_KEYS]) {
+            closed.await;
         }
         let up_to = self.stamp(clock.wall());
         if !self.node.clock.may_keep(up_to, clock.monotonic()) {

@@ -1,5 +1,6 @@
 //! Pub/sub across the ring: messages reach the clients of all nodes, and queries count them all.
 
+mod filters;
 mod notifications;
 mod queries;
 
@@ -14,7 +15,9 @@ use crate::model::{ChannelKind, NodeTag, Published};
 use crate::net::{Operations, Response};
 use crate::node::context::NodeContext;
 use crate::node::peers::call::Collector;
-use crate::node::pubsub::Audience;
+use crate::node::pubsub::interest::ChannelBits;
+use crate::node::pubsub::{Audience, Channels};
+use crate::ring::View;
 use crate::wire::{Answer, FrameError, FrameReader, Operation, encode};
 
 /// Names of channels that clients of one node are subscribed to, in order.
@@ -30,65 +33,98 @@ pub struct ChannelNames {
 #[derive(Debug, Clone, Copy)]
 pub struct Broadcast<'a> {
     pub(crate) node: &'a NodeContext,
+    pub(crate) channels: &'a Arc<Channels>,
 }
 
 impl Broadcast<'_> {
-    /// Sends a message to the other reachable members. Returns how many of their clients received it.
+    /// Sends a message to the other reachable members that may have subscribers. Returns how many clients received it.
     pub async fn publish(self, kind: ChannelKind, channel: &Bytes, message: &Bytes) -> u64 {
+        let view = Arc::clone(&self.node.view.borrow());
+        let bits = ChannelBits::of(kind, channel);
+        let peers: Vec<_> = self
+            .peers(&view)
+            .filter(|&peer| self.may_listen(peer, &bits))
+            .collect();
+        if peers.is_empty() {
+            return 0;
+        }
         let mut operations = self.operations();
         operations.push_sharing(&delivery(kind, channel, message), message);
-        let received = self.call_members(&operations, |response| {
+        let deadline = self.node.env.clock.monotonic() + self.node.timeout;
+        let (collector, mut replies) = Collector::new(peers.len(), |response| {
             Ok(match response.answers.read()? {
                 Answer::Delivered(clients) => u64::from(clients),
                 _ => 0,
             })
         });
-        received.await.iter().sum()
+        for peer in peers {
+            collector.call(&self.node.transport, peer, &operations, deadline);
+        }
+        drop(collector);
+        let mut received = 0;
+        while let Ok(Some((peer, clients))) = timeout_at(deadline, replies.recv()).await {
+            received += clients;
+            if clients == 0 {
+                self.channels.peer_interests().on_unwanted(peer, &bits);
+            }
+        }
+        received
     }
 
     /// Sends each message to the other reachable members of its audience, and waits until all were delivered.
     pub async fn publish_all(self, messages: &[(Audience, Published)]) {
-        let view = Arc::clone(&self.node.view.borrow());
         let deadline = self.node.env.clock.monotonic() + self.node.timeout;
-        let frames = view.members().len() * messages.len().div_ceil(MESSAGES_A_FRAME);
-        let (collector, mut replies) = Collector::new(frames.max(1), |_: &mut Response<'_>| Ok(()));
-        for member in view.members() {
-            if !member.reachable || member.tag == self.node.self_tag {
-                continue;
-            }
-            let own = messages.iter().filter(|(audience, _)| match audience {
-                Audience::Ring => true,
-                Audience::Own => false,
-                Audience::NonHomes(partition) => !view.homes(*partition).contains(&member.tag),
-            });
-            let own: Vec<_> = own
-                .filter(|(_, message)| message.channel.len() <= CHANNEL_BYTES_MAX)
-                .collect();
-            for some in own.chunks(MESSAGES_A_FRAME) {
-                let mut operations = self.operations();
-                for (_, message) in some {
-                    operations.push(&delivery(message.kind, &message.channel, &message.text));
-                }
-                collector.call(&self.node.transport, member.tag, &operations, deadline);
-            }
-        }
-        drop(collector);
+        let mut replies = self.send(
+            messages
+                .iter()
+                .map(|(audience, message)| (audience, message)),
+        );
         while let Ok(Some(_delivered)) = timeout_at(deadline, replies.recv()).await {}
     }
 
-    /// Sends these messages to the other reachable members. Each receiver yields the members that have delivered some.
-    pub(crate) fn send_all(self, messages: &[Published]) -> Vec<mpsc::Receiver<(NodeTag, ())>> {
+    /// Sends these messages to the other reachable members. The receiver yields a member for each frame that it has delivered.
+    pub(crate) fn send_all(self, messages: &[Published]) -> mpsc::Receiver<(NodeTag, ())> {
+        self.send(messages.iter().map(|message| (&Audience::Ring, message)))
+    }
+
+    fn send<'m>(
+        self,
+        messages: impl Iterator<Item = (&'m Audience, &'m Published)>,
+    ) -> mpsc::Receiver<(NodeTag, ())> {
+        let messages: Vec<_> = messages
+            .filter(|(_, message)| message.channel.len() <= CHANNEL_BYTES_MAX)
+            .map(|(to, message)| (to, message, ChannelBits::of(message.kind, &message.channel)))
+            .collect();
         let view = Arc::clone(&self.node.view.borrow());
-        let has_readers = |message: &&Published| message.channel.len() <= CHANNEL_BYTES_MAX;
-        let sent = messages.chunks(MESSAGES_A_FRAME).map(|some| {
-            let mut operations = self.operations();
-            for message in some.iter().filter(has_readers) {
-                operations.push(&delivery(message.kind, &message.channel, &message.text));
+        let deadline = self.node.env.clock.monotonic() + self.node.timeout;
+        let frames = view.members().len() * messages.len().div_ceil(MESSAGES_A_FRAME);
+        let (collector, replies) = Collector::new(frames, |_: &mut Response<'_>| Ok(()));
+        for peer in self.peers(&view) {
+            let own = messages.iter().filter(|(audience, ..)| match audience {
+                Audience::Ring => true,
+                Audience::Own => false,
+                Audience::NonHomes(partition) => !view.homes(*partition).contains(&peer),
+            });
+            let own: Vec<_> = own
+                .filter(|(.., bits)| self.may_listen(peer, bits))
+                .collect();
+            for some in own.chunks(MESSAGES_A_FRAME) {
+                let mut operations = self.operations();
+                for (_, message, _) in some {
+                    operations.push(&delivery(message.kind, &message.channel, &message.text));
+                }
+                collector.call(&self.node.transport, peer, &operations, deadline);
             }
-            self.node
-                .call_all(&view, &operations, |_: &mut Response<'_>| Ok(()))
-        });
-        sent.collect()
+        }
+        replies
+    }
+
+    /// The other reachable members.
+    fn peers(self, view: &View) -> impl Iterator<Item = NodeTag> {
+        let reachable = view.members().iter().filter(|member| member.reachable);
+        reachable
+            .map(|member| member.tag)
+            .filter(move |tag| *tag != self.node.self_tag)
     }
 
     /// The names of channels that match a pattern, from each of the other reachable members, after this name.

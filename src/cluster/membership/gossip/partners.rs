@@ -1,0 +1,123 @@
+//! With whom a node gossips. Pure: randomness and time are arguments.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::env::SeededRng;
+use crate::model::NodeTag;
+
+/// The nodes that this one may begin an exchange with.
+#[derive(Debug, Default)]
+pub(crate) struct Partners {
+    /// Those that are alive and connected. For a proxy, other proxies are not among them.
+    pub(crate) live: BTreeMap<NodeTag, SocketAddr>,
+    /// Seeds and nodes that are not known to be alive.
+    pub(crate) unproven: Vec<SocketAddr>,
+    /// The live nodes that are not proxies, in order, this one included.
+    members: Vec<NodeTag>,
+    proxies: BTreeSet<NodeTag>,
+}
+
+impl Partners {
+    pub(crate) fn new(
+        own: NodeTag,
+        mut live: BTreeMap<NodeTag, SocketAddr>,
+        mut proxies: BTreeSet<NodeTag>,
+        unproven: Vec<SocketAddr>,
+    ) -> Self {
+        let mut members: Vec<_> = live.keys().copied().chain([own]).collect();
+        if members.iter().all(|tag| proxies.contains(tag)) {
+            // No member is left to pass on their gossip.
+            proxies.clear();
+        }
+        members.retain(|tag| !proxies.contains(tag));
+        members.sort_unstable();
+        if proxies.contains(&own) {
+            live.retain(|tag, _| !proxies.contains(tag));
+        }
+        Self {
+            live,
+            unproven,
+            members,
+            proxies,
+        }
+    }
+
+    /// The peers to which a node needs no open connection.
+    pub(crate) fn optional(&self, own: NodeTag) -> BTreeSet<NodeTag> {
+        let mut others = self.proxies.clone();
+        if others.remove(&own) {
+            others
+        } else {
+            BTreeSet::new()
+        }
+    }
+
+    /// The one partner of a node in a quiet round. All members go the same distance along their list in the round of this
+    /// number, so each of them is contacted once.
+    pub(crate) fn quiet_partner(&self, own: NodeTag, round: u64) -> Option<NodeTag> {
+        let Ok(place) = self.members.binary_search(&own) else {
+            return self.contact_of(own);
+        };
+        let distance = 1 + below(xxh3_64(&round.to_le_bytes()), self.members.len() - 1)?;
+        Some(self.members[(place + distance) % self.members.len()])
+    }
+
+    /// The member that a proxy contacts in each quiet round, and that notices if it does not.
+    pub(crate) fn contact_of(&self, proxy: NodeTag) -> Option<NodeTag> {
+        let place = below(self.proxies.get(&proxy)?.0, self.members.len())?;
+        Some(self.members[place])
+    }
+}
+
+/// Up to `count` different items, at random.
+pub(crate) fn sample<T>(mut items: Vec<T>, count: usize, rng: &SeededRng) -> Vec<T> {
+    let draw = || Some(items.swap_remove(below(rng.next_u64(), items.len())?));
+    std::iter::from_fn(draw).take(count).collect()
+}
+
+fn below(number: u64, bound: usize) -> Option<usize> {
+    usize::try_from(number.checked_rem(bound as u64)?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Nodes 7 to 9 are proxies.
+    fn partners(own: u64, live: std::ops::Range<u64>) -> Partners {
+        let others = live.filter(|tag| *tag != own);
+        let live = others.map(|tag| (NodeTag(tag), ([127, 0, 0, 1], 1).into()));
+        Partners::new(
+            NodeTag(own),
+            live.collect(),
+            (7..10).map(NodeTag).collect(),
+            Vec::new(),
+        )
+    }
+
+    #[test]
+    fn each_member_is_contacted_by_another_in_each_quiet_round() {
+        for round in 0..50 {
+            let partner = |own| {
+                partners(own, 0..10)
+                    .quiet_partner(NodeTag(own), round)
+                    .unwrap()
+                    .0
+            };
+            assert!((0..10).all(|own| partner(own) != own && partner(own) < 7));
+            assert_eq!((0..7).map(partner).collect::<BTreeSet<_>>().len(), 7);
+        }
+    }
+
+    #[test]
+    fn proxies_gossip_with_each_other_only_without_members() {
+        let (with, without) = (partners(9, 6..10), partners(9, 7..10));
+        assert!(with.live.keys().eq(&[NodeTag(6)]));
+        assert_eq!(with.optional(NodeTag(9)), [NodeTag(7), NodeTag(8)].into());
+        assert_eq!(without.live.len(), 2);
+        assert!(without.optional(NodeTag(9)).is_empty());
+    }
+}

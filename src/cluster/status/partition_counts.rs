@@ -1,0 +1,47 @@
+//! Counts the partitions of a node by their state, once after each change.
+
+use std::sync::Mutex;
+
+use crate::model::{NodeTag, lock};
+use crate::node::replica::Replica;
+use crate::ring::{Phase, View};
+
+/// The last counts.
+#[derive(Debug, Default)]
+pub struct PartitionCensus(Mutex<Option<PartitionCounts>>);
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct PartitionCounts {
+    ring: u64,
+    sync_changes: u64,
+    /// Those that the node holds a complete copy of, as their home or as a former one.
+    pub(super) stored: u32,
+    /// Those that it is a home of, and that are not complete.
+    pub(super) syncing: usize,
+    /// Those that it gets by a change of the ring, and has not copied yet.
+    pub(super) missing: u64,
+}
+
+impl PartitionCensus {
+    pub(super) fn counts(&self, own: NodeTag, view: &View, replica: &Replica) -> PartitionCounts {
+        let (ring, sync_changes) = (view.version(), replica.sync_changes());
+        let mut last = lock(&self.0);
+        if let Some(counts) = last.filter(|of| of.ring == ring && of.sync_changes == sync_changes) {
+            return counts;
+        }
+        let mut counts = PartitionCounts {
+            ring,
+            sync_changes,
+            ..PartitionCounts::default()
+        };
+        for partition in view.params().partitions.all() {
+            counts.stored += u32::from(replica.is_source(partition, ring));
+            if !replica.is_complete(partition) {
+                counts.syncing += usize::from(view.homes(partition).contains(&own));
+                counts.missing +=
+                    u64::from(view.phase() == Phase::Copying && view.is_other(partition, own));
+            }
+        }
+        *last.insert(counts)
+    }
+}

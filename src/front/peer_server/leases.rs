@@ -1,0 +1,113 @@
+//! Adds the marks of read leases to responses, and tells coordinators when recalls have closed.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::time::sleep;
+
+use super::deferred::{self, DeferredReply};
+use super::{PeerServer, Requester};
+use crate::env::Now;
+use crate::net::LateResponse;
+use crate::node::replica::serve::ReplicaService;
+use crate::protocol::SESSION_AT_HOME;
+use crate::wire::{
+    Answer, FrameError, FrameReader, LENGTH_BYTES, LeaseMarks, ResponseHeader, unpack_hashes,
+};
+
+impl PeerServer {
+    /// Serves a frame, up to an operation that its sender may not use.
+    pub(super) fn serve_for(
+        &self,
+        requester: Requester,
+        frame: &Bytes,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<LateResponse>, FrameError> {
+        let (start, now) = (out.len(), self.service.clock.now());
+        let Some(late) = self.serve_unmarked(requester, frame, now, out)? else {
+            return mark(&self.service, frame, now, out, start);
+        };
+        let (service, frame) = (Arc::clone(&self.service), frame.clone());
+        Ok(Some(Box::pin(async move {
+            let mut out = late.await;
+            match mark(&service, &frame, service.clock.now(), &mut out, 0) {
+                Ok(Some(later)) => later.await,
+                Ok(None) | Err(_) => out,
+            }
+        })))
+    }
+
+    /// Answers when the recalls of the keys with these hashes have closed.
+    pub(super) fn await_recalls(
+        &self,
+        hashes: &[u8],
+        header: ResponseHeader<'static>,
+    ) -> LateResponse {
+        let (service, hashes) = (Arc::clone(&self.service), unpack_hashes(hashes).collect());
+        Box::pin(async move {
+            service.recalls_closed(hashes).await;
+            let mut reply = DeferredReply::new(&header);
+            reply.push(&Answer::Released);
+            reply.finish(&service.replica, true)
+        })
+    }
+
+    /// The response of another node, as a native client can read it.
+    pub(super) async fn for_client(&self, frame: Bytes) -> Option<Bytes> {
+        if self.service.replica.versions.callers_have_leases() {
+            return Some(frame);
+        }
+        let Some(marks) = FrameReader::new(&frame)
+            .read::<ResponseHeader<'_>>()
+            .ok()?
+            .leases
+        else {
+            return Some(frame);
+        };
+        wait_out(&self.service, FrameReader::new(marks).read().ok()?).await;
+        let mut unmarked = [&[0; LENGTH_BYTES], &frame[..]].concat();
+        LeaseMarks::default().put_into(&mut unmarked, 0).ok()?;
+        Some(Bytes::from(unmarked).slice(LENGTH_BYTES..))
+    }
+}
+
+/// Marks the response to a frame, from `start` on. An earlier version cannot read marks, so it gets the response when they no
+/// longer apply. That is rare, because nothing is granted while such a caller is connected.
+fn mark(
+    service: &Arc<ReplicaService>,
+    frame: &Bytes,
+    now: Now,
+    out: &mut Vec<u8>,
+    start: usize,
+) -> Result<Option<LateResponse>, FrameError> {
+    let operations = std::iter::once_with(|| deferred::operations(frame))
+        .flatten()
+        .flatten();
+    let marks = service.lease_marks(operations.map_while(Result::ok), now);
+    if marks != LeaseMarks::default() && service.replica.versions.callers_have_leases() {
+        return marks.put_into(out, start).map(|()| None);
+    }
+    if marks.recalls.is_empty() {
+        return Ok(None);
+    }
+    let (service, response) = (Arc::clone(service), out.split_off(start));
+    Ok(Some(Box::pin(async move {
+        wait_out(&service, marks).await;
+        response
+    })))
+}
+
+async fn wait_out(service: &ReplicaService, marks: LeaseMarks) {
+    if marks
+        .recalls
+        .iter()
+        .all(|(home, _)| *home == service.self_tag)
+    {
+        service
+            .leases
+            .closed(marks.recalls.into_iter().map(|(_, hash)| hash).collect())
+            .await;
+    } else {
+        sleep(SESSION_AT_HOME).await;
+    }
+}

@@ -1,0 +1,218 @@
+//! `CLIENT TRACKING`: invalidates the keys that a client caches when this node's leases on them end.
+//!
+//! A key is followed before it is read, so no write falls between the two. One that gets no lease is invalidated right
+//! after the reply. A needless invalidation costs the client one read, so every doubt ends in one.
+
+mod commands;
+mod own_writes;
+pub(crate) mod queue;
+pub(crate) mod state;
+mod tracker;
+
+use bytes::Bytes;
+
+use self::state::Tracking;
+use super::executor::Executor;
+use super::state::session::Next;
+use crate::command::{
+    Command, CommandError, CommandKind, DataCommand, ScriptReads, TrackingMode, is_unchanged,
+};
+use crate::model::Database;
+use crate::node::leases::Follower;
+use crate::resp::{Protocol, Received};
+
+impl Executor<'_> {
+    /// Whether this connection tracks keys, or has invalidations to send for another one.
+    pub(super) fn is_tracking(&self) -> bool {
+        self.tracking.is_some() || self.session.client().invalidations.has_any()
+    }
+
+    /// Whether the present command is tracked if it reads.
+    pub(super) fn tracks_reads(&self) -> bool {
+        self.tracking.as_deref().is_some_and(Tracking::tracks_reads)
+    }
+
+    /// Whether [`Self::follow_planned`] must run before anything is read.
+    pub(super) fn has_unfollowed(&self) -> bool {
+        self.tracking
+            .as_ref()
+            .is_some_and(|tracking| !tracking.unfollowed.is_empty())
+    }
+
+    /// Whether this connection is at either end of a `REDIRECT`.
+    pub(super) fn is_redirected(&self) -> bool {
+        let client = self.session.client();
+        client.invalidations.is_target()
+            || client
+                .tracking()
+                .is_some_and(|options| options.redirect.is_some())
+    }
+
+    /// Takes a command of a connection that [is tracking](Self::is_tracking).
+    pub(super) async fn take_tracked(
+        &mut self,
+        command: Result<Command<'_>, CommandError>,
+        request: Received<'_>,
+    ) -> Next {
+        let keeps_opted = command
+            .as_ref()
+            .is_ok_and(|command| command.kind() == CommandKind::Client);
+        if !matches!(&command, Ok(Command::Data(_, command)) if self.may_join_plan(command)) {
+            self.push_invalidations().await;
+        }
+        let prediction = match &command {
+            Ok(command) if self.skips_invalidations_of(command) => {
+                Box::pin(self.predict(request.args)).await
+            }
+            Ok(_) | Err(_) => None,
+        };
+        self.begin_again();
+        let next = self.take_as_requested(command, request).await;
+        if let Some(prediction) = prediction {
+            Box::pin(self.confirm(prediction)).await;
+        }
+        if let Some(tracking) = &mut self.tracking {
+            tracking.has_opted &= keeps_opted || self.session.is_queueing();
+        }
+        next
+    }
+
+    /// Notes the keys of a command that is about to be planned, if it is tracked.
+    pub(super) fn track(
+        &mut self,
+        database: Database,
+        kind: CommandKind,
+        command: &DataCommand<'_>,
+    ) {
+        if self.tracks_reads() && kind.is_tracked(command) {
+            self.track_keys(
+                command
+                    .keys()
+                    .map(|key| database.key(key).into_owned().into()),
+            );
+        }
+    }
+
+    /// Notes keys, as the ring uses them, that are about to be read.
+    pub(super) fn track_keys(&mut self, keys: impl IntoIterator<Item = Bytes>) {
+        let Some(tracking) = &mut self.tracking else {
+            return;
+        };
+        let follower = tracking.follower();
+        for key in keys
+            .into_iter()
+            .take_while(|key| tracking.tracker.hold(key))
+        {
+            if !self.shared.coordinator.is_followed(&key, &follower) {
+                tracking.unfollowed.push(key);
+            }
+        }
+    }
+
+    /// Gets leases for the keys that were noted.
+    pub(super) async fn follow_planned(&mut self) {
+        if let Some(tracking) = &mut self.tracking {
+            let mut keys = std::mem::take(&mut tracking.unfollowed);
+            keys.sort_unstable();
+            keys.dedup();
+            tracking.follow(&keys, &self.shared.coordinator).await;
+        }
+    }
+
+    /// Tracks what scripts have read. Which keys they read is known only afterwards, so these
+    /// are followed now, and invalidated unless they are still as they were read.
+    pub(super) async fn track_past_reads(&mut self, reads: ScriptReads) {
+        self.track_keys(reads.keys().cloned());
+        self.follow_planned().await;
+        let Some(tracking) = self.tracking.as_ref().filter(|_| !reads.is_empty()) else {
+            return;
+        };
+        let present = self
+            .shared
+            .coordinator
+            .watch(reads.keys().cloned().collect())
+            .await;
+        let mut present = present.unwrap_or_default().into_iter();
+        for (key, seen) in reads {
+            if !seen
+                .zip(present.next())
+                .is_some_and(|(seen, now)| is_unchanged(seen, now.seen))
+            {
+                tracking.tracker.ended(&key);
+            }
+        }
+    }
+
+    /// Applies a `CLIENT CACHING YES` within a transaction, whose keys are read before that command runs.
+    pub(super) fn opt_in_early(&mut self) {
+        if let Some(tracking) = &mut self.tracking {
+            tracking.has_opted |= tracking.options.mode == TrackingMode::OptIn;
+        }
+    }
+
+    /// Completes the replies so far, and adds the waiting invalidations to the output. Only between two commands.
+    pub(super) async fn push_invalidations(&mut self) {
+        self.flush().await;
+        if let Some(tracking) = &self.tracking {
+            if tracking.options.redirect.is_some() && tracking.tracker.holds_any() {
+                self.output.send().await;
+            }
+            tracking.tracker.release();
+        }
+        let waiting = self.session.client().invalidations.take();
+        if waiting.is_all {
+            self.push_invalidation(None);
+        }
+        for key in &waiting.keys {
+            self.push_invalidation(Some(Database::split(key).1));
+            self.output.relieve().await;
+        }
+        if let (Some(id), Protocol::Resp3) = (waiting.broken_redirect, self.session.protocol()) {
+            let mut push = self.reply();
+            push.push(2);
+            push.bulk(b"tracking-redir-broken");
+            push.integer(id);
+        }
+    }
+
+    /// Sends the waiting invalidations and messages of an idle connection.
+    pub(super) async fn send_invalidations(&mut self) {
+        self.push_invalidations().await;
+        self.deliver_waiting().await;
+    }
+
+    /// `None` invalidates all keys. In RESP2 only a subscriber can tell this from a reply.
+    pub(super) fn push_invalidation(&mut self, key: Option<&[u8]>) {
+        let (protocol, queue) = (
+            self.session.protocol(),
+            &self.session.client().invalidations,
+        );
+        let words: &[&[u8]] = match protocol {
+            Protocol::Resp3 => &[b"invalidate"],
+            Protocol::Resp2 if self.listening.is_silent(protocol) && queue.is_target() => {
+                &[b"message", b"__redis__:invalidate"]
+            }
+            Protocol::Resp2 => return,
+        };
+        let mut push = self.reply();
+        push.push(words.len() + 1);
+        words.iter().for_each(|word| push.bulk(word));
+        match key {
+            Some(key) => {
+                push.array(1);
+                push.bulk(key);
+            }
+            None => push.null(),
+        }
+    }
+
+    /// Whether no invalidation is due before the reply to this command. Sent later, it would void the new value too.
+    fn may_join_plan(&self, command: &DataCommand<'_>) -> bool {
+        !self.session.client().invalidations.has_any()
+            && self
+                .tracking
+                .as_ref()
+                .is_none_or(|tracking| !tracking.tracker.has_deferred())
+            && (self.plan.is_read_only() || !command.is_read())
+    }
+}

@@ -1,0 +1,61 @@
+//! Which reads of a connection are tracked.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::tracker::Tracker;
+use crate::command::{TrackingMode, TrackingOptions};
+use crate::model::Level;
+use crate::node::coordinator::Coordinator;
+use crate::node::leases::Follower;
+
+/// The state of a connection with tracking on.
+#[derive(Debug)]
+pub(crate) struct Tracking {
+    pub(super) options: TrackingOptions,
+    /// `CLIENT CACHING` applies to the next command or transaction.
+    pub(super) has_opted: bool,
+    pub(super) tracker: Arc<Tracker>,
+    /// Keys of planned reads. Those of a pipeline get their leases together.
+    pub(super) unfollowed: Vec<Bytes>,
+}
+
+impl Tracking {
+    pub(super) const fn tracks_reads(&self) -> bool {
+        match self.options.mode {
+            TrackingMode::All => true,
+            TrackingMode::OptIn => self.has_opted,
+            TrackingMode::OptOut => !self.has_opted,
+        }
+    }
+
+    pub(super) fn follower(&self) -> Arc<dyn Follower> {
+        Arc::<Tracker>::clone(&self.tracker)
+    }
+
+    /// Follows held keys, and invalidates those that get no lease.
+    pub(super) async fn follow(&self, keys: &[Bytes], coordinator: &Coordinator) {
+        for keys in keys.chunks(FOLLOWED_TOGETHER) {
+            let granted = coordinator.follow(keys, &self.follower()).await;
+            for (key, _) in keys
+                .iter()
+                .zip(granted)
+                .filter(|(_, is_granted)| !is_granted)
+            {
+                self.tracker.ended(key);
+            }
+        }
+    }
+}
+
+/// The level of a tracking client's reads. A lease says nothing about a value that was stale when it was read.
+pub(crate) const fn read_level(level: Level) -> Level {
+    match level {
+        Level::One | Level::LocalQuorum => Level::Quorum,
+        Level::Quorum | Level::All | Level::Linearizable => level,
+    }
+}
+
+/// As many requests as a long pipeline has in flight.
+const FOLLOWED_TOGETHER: usize = 256;

@@ -1,0 +1,127 @@
+//! Turns the end of a lease into an invalidation for one client.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, Weak};
+
+use bytes::Bytes;
+
+use super::queue::InvalidationQueue;
+use crate::env::ByteBudget;
+use crate::front::resp_server::state::clients::Client;
+use crate::model::lock;
+use crate::node::leases::Follower;
+
+/// Follows the keys that a client has read. A key is *held* from its read until the reply is on its way: an invalidation
+/// that arrived first would leave the old value in the client's cache for good.
+#[derive(Debug)]
+pub(super) struct Tracker {
+    client: Arc<Client>,
+    budget: Arc<ByteBudget>,
+    state: Mutex<TrackerState>,
+}
+
+#[derive(Debug, Default)]
+struct TrackerState {
+    /// The connection that gets the invalidations.
+    target: Weak<Client>,
+    /// For each held key, whether it is to be invalidated at its release.
+    held: BTreeMap<Bytes, bool>,
+    has_deferred: bool,
+    /// Also counts repeated keys, to limit the time for one command.
+    holds: usize,
+    /// The whole cache is to be invalidated at the release.
+    is_all_deferred: bool,
+}
+
+impl Tracker {
+    pub(super) fn new(client: Arc<Client>, budget: Arc<ByteBudget>) -> Self {
+        Self {
+            client,
+            budget,
+            state: Mutex::default(),
+        }
+    }
+
+    pub(super) fn set_target(&self, target: &Arc<Client>) {
+        lock(&self.state).target = Arc::downgrade(target);
+    }
+
+    /// Defers invalidations of a key. Returns `false` if too many are held.
+    pub(super) fn hold(&self, key: &Bytes) -> bool {
+        let mut state = lock(&self.state);
+        state.holds += 1;
+        state.is_all_deferred |= state.holds > HELD_MAX;
+        if !state.is_all_deferred {
+            state.held.entry(key.clone()).or_default();
+        }
+        !state.is_all_deferred
+    }
+
+    /// For reads whose keys are not known.
+    pub(super) fn defer_all(&self) {
+        lock(&self.state).is_all_deferred = true;
+    }
+
+    /// Drops the deferred invalidation of a key. Returns whether there was one.
+    pub(super) fn take_deferred(&self, key: &[u8]) -> bool {
+        lock(&self.state)
+            .held
+            .get_mut(key)
+            .is_some_and(std::mem::take)
+    }
+
+    /// Releases all keys, and queues what was deferred.
+    pub(super) fn release(&self) {
+        let mut state = lock(&self.state);
+        let released = std::mem::take(&mut *state);
+        state.target = Weak::clone(&released.target);
+        drop(state);
+        if released.is_all_deferred {
+            return self.queue(&released.target, InvalidationQueue::push_all);
+        }
+        for (key, _) in released
+            .held
+            .iter()
+            .filter(|(_, is_deferred)| **is_deferred)
+        {
+            self.queue(&released.target, |queue| queue.push(key, &self.budget));
+        }
+    }
+
+    pub(super) fn is_held(&self, key: &[u8]) -> bool {
+        lock(&self.state).held.contains_key(key)
+    }
+
+    pub(super) fn holds_any(&self) -> bool {
+        let state = lock(&self.state);
+        state.holds > 0 || state.is_all_deferred
+    }
+
+    /// Whether an invalidation was deferred since the last release.
+    pub(super) fn has_deferred(&self) -> bool {
+        lock(&self.state).has_deferred
+    }
+
+    fn queue(&self, target: &Weak<Client>, push: impl FnOnce(&InvalidationQueue)) {
+        if let Some(target) = target.upgrade() {
+            push(&target.invalidations);
+        } else if let Some(id) = self.client.break_redirect() {
+            self.client.invalidations.push_broken_redirect(id);
+        }
+    }
+}
+
+impl Follower for Tracker {
+    fn ended(&self, key: &Bytes) {
+        let mut state = lock(&self.state);
+        if let Some(is_deferred) = state.held.get_mut(key) {
+            *is_deferred = true;
+            state.has_deferred = true;
+        } else {
+            self.queue(&state.target, |queue| queue.push(key, &self.budget));
+        }
+    }
+}
+
+/// More keys than the pipelined commands of one input usually have. They are held within milliseconds.
+const HELD_MAX: usize = 16_384;

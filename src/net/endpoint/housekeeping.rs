@@ -1,0 +1,83 @@
+//! Expires calls and dials peers. It sleeps while no call waits and no dial is due.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout_at};
+
+use super::hub::Hub;
+use super::peers::Link;
+use crate::model::lock;
+
+impl Hub {
+    /// Call it after a call was queued on this connection or on its second one.
+    pub(super) fn on_call(&self, link: &Arc<Link>) {
+        if !link.is_busy.load(Ordering::SeqCst) && !link.is_busy.swap(true, Ordering::SeqCst) {
+            let mut busy = lock(&self.busy);
+            busy.push(Arc::clone(link));
+            if busy.len() == 1 {
+                self.has_busy.notify_one();
+            }
+        }
+    }
+
+    /// Fails calls after their deadline, and probes the connections on which calls wait.
+    pub(super) async fn expire_calls(self: Arc<Self>) {
+        loop {
+            self.has_busy.notified().await;
+            sleep(EXPIRE_INTERVAL).await;
+            let now = self.env.clock.monotonic();
+            let busy = std::mem::take(&mut *lock(&self.busy));
+            for link in busy {
+                // Cleared first: a concurrent call is either seen below, or adds the connection again.
+                link.is_busy.store(false, Ordering::SeqCst);
+                *lock(&link.used_at) = now;
+                if !link.is_idle() {
+                    link.probe();
+                    link.look_after_calls(now);
+                    self.on_call(&link);
+                }
+            }
+        }
+    }
+
+    /// Dials the peers that membership asks for.
+    pub(super) async fn dial_wanted(self: Arc<Self>) {
+        loop {
+            let due = lock(&self.dials).take_due(self.env.clock.monotonic());
+            for (addr, expected) in due {
+                let is_met = expected
+                    .as_ref()
+                    .is_some_and(|id| self.peers.link(id.tag()).is_some());
+                // The other side would close the connection that waits, and the wait would begin again.
+                let waits = lock(&self.namesakes).contains(&addr);
+                if is_met || waits || self.peers.link_at(addr).is_some() {
+                    self.dialled(addr, true);
+                } else {
+                    self.env.tasks.spawn(Arc::clone(&self).dial(addr, expected));
+                }
+            }
+            let next = lock(&self.dials).next_due();
+            match next {
+                Some(next) => drop(timeout_at(next, self.dials_changed.notified()).await),
+                None => self.dials_changed.notified().await,
+            }
+        }
+    }
+
+    /// Replaces the connections that use an earlier certificate of this node, until there are none.
+    pub(super) async fn renew_connections(self: Arc<Self>) {
+        loop {
+            self.has_outdated.notified().await;
+            while self.replace_outdated() {
+                sleep(OUTDATED_INTERVAL).await;
+            }
+        }
+    }
+}
+
+/// How late a call may fail.
+const EXPIRE_INTERVAL: Duration = Duration::from_millis(20);
+/// The pause between attempts to replace a connection.
+const OUTDATED_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,0 +1,81 @@
+//! What the outcomes of a batch mean for leases, and for the homes that were not asked.
+
+use tokio::time::Instant;
+
+use super::item::{Item, Op};
+use super::{Batch, State};
+use crate::model::Level;
+use crate::node::leases::TIMEOUT_MIN;
+use crate::protocol::{SESSION_AT_HOME, grants_needed};
+
+impl Batch {
+    /// Counts the reads at `quorum` towards a lease, and reports them to the homes that were spared.
+    pub(super) fn note_reads(&self, state: &State) {
+        let found = state.items.iter().filter_map(|item| match &item.operation {
+            Op::Read(op) if item.level() == Level::Quorum => {
+                Some((item, op, *op.outcome()?.as_ref().ok()?))
+            }
+            _ => None,
+        });
+        if let Some(reads) = &self.shared.local_reads {
+            reads.on_reads(
+                found
+                    .clone()
+                    .map(|(item, _, held)| (item.hash, held.map(|held| held.stamp))),
+            );
+        }
+        self.shared
+            .node
+            .uses
+            .note(
+                found
+                    .filter(|(.., held)| held.is_some())
+                    .flat_map(|(item, op, _)| {
+                        op.spared()
+                            .map(|home| (self.homes(item.partition)[home], item.hash))
+                    }),
+            );
+    }
+
+    /// When the outcomes may be returned, if leases that no home has recalled must run out first.
+    pub(super) fn leases_run_out(&self, state: &State) -> Option<Instant> {
+        let (node, now) = (&self.shared.node, state.now.monotonic);
+        let may_be_leased = |item: &&Item| {
+            (item.was_sloppy() || node.recalls.has_restarted())
+                && !item.has_failed()
+                && !matches!(item.level(), Level::One | Level::LocalQuorum)
+                && node.timeout >= TIMEOUT_MIN
+                && node.alone_in(&self.view).is_none()
+                && node.leases().is_none_or(|leases| leases.allows(&item.key))
+        };
+        let ends = state
+            .items
+            .iter()
+            .filter(may_be_leased)
+            .filter_map(|item| self.unrecalled_until(item, now));
+        ends.max().filter(|end| now < *end)
+    }
+
+    /// Until when a copy may rest on homes that the request has not reached, or that have forgotten their grants. A home that
+    /// has been silent for a session is taken to have renewed none.
+    fn unrecalled_until(&self, item: &Item, now: Instant) -> Option<Instant> {
+        let node = &self.shared.node;
+        let homes = self.homes(item.partition).iter().enumerate();
+        let ends = homes.filter_map(|(number, &home)| {
+            if item.has_reached(number) {
+                node.recalls.unknown_until(home, now)
+            } else if item.was_sloppy()
+                && self
+                    .view
+                    .member(home)
+                    .is_some_and(|member| member.reachable)
+            {
+                Some(node.hedging.failing_since(home, now) + SESSION_AT_HOME)
+            } else {
+                Some(now)
+            }
+        });
+        let (count, last) = ends.fold((0, now), |(count, last), end| (count + 1, last.max(end)));
+        (count >= grants_needed(node.quorum)).then_some(last)
+    }
+}

@@ -1,0 +1,169 @@
+//! Reads that leases answer, and followers of keys.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use super::{Action, Coordinator, Outcome, Request};
+use crate::model::{Body, Kind, Level, Millis};
+use crate::node::leases::{Follower, LocalValue};
+use crate::protocol::SESSION_AT_HOLDER;
+
+impl Coordinator {
+    /// Shows the value of a key, if a lease allows it and the value is not large. `show` may run under a lock.
+    pub fn read_local<T>(
+        &self,
+        key: &[u8],
+        level: Level,
+        wall: Millis,
+        show: impl FnOnce(Option<(&[u8], Kind)>) -> T,
+    ) -> Option<T> {
+        let reads = self
+            .0
+            .local_reads
+            .as_ref()
+            .filter(|_| takes_copies(level))?;
+        let copy = reads
+            .look_up(key, self.0.node.hasher.hash(key), wall)
+            .ok()?;
+        copy.show(show).inspect(|_| copy.count())
+    }
+
+    /// Tells a follower when these keys may have changed from now on. Returns for which of them that is possible.
+    pub async fn follow(&self, keys: &[Bytes], follower: &Arc<dyn Follower>) -> Vec<bool> {
+        let mut followed = vec![false; keys.len()];
+        let Some(reads) = &self.0.local_reads else {
+            return followed;
+        };
+        let mut places =
+            Vec::from_iter((0..keys.len()).filter(|place| reads.allows(&keys[*place])));
+        for is_retry in [false, true] {
+            let left = Vec::from_iter(places.iter().map(|place| keys[*place].clone()));
+            if is_retry && !left.is_empty() {
+                // A read repairs the homes, waits for open recalls, and shows which homes answer.
+                let read = |key: &Bytes| Request {
+                    key: key.clone(),
+                    action: Action::Summary,
+                    level: Level::Quorum,
+                    is_sloppy: true,
+                };
+                let mut stream = self
+                    .stream(
+                        Vec::from_iter(left.iter().map(read)).into_iter(),
+                        usize::MAX,
+                    )
+                    .without_events();
+                while Box::pin(stream.next()).await.is_some() {}
+            }
+            reads.ask(&left);
+            let until = self.0.node.env.clock.monotonic() + SESSION_AT_HOLDER;
+            for &place in &places {
+                followed[place] = reads.follow(&keys[place], follower, until).await;
+            }
+            places.retain(|place| !followed[*place]);
+        }
+        followed
+    }
+
+    /// Whether a follower is still to be told of the next change of a key.
+    #[must_use]
+    pub fn is_followed(&self, key: &[u8], follower: &Arc<dyn Follower>) -> bool {
+        self.0
+            .local_reads
+            .as_ref()
+            .is_some_and(|reads| reads.is_followed(key, follower))
+    }
+
+    /// How many keys have followers, and how many these are in all.
+    #[must_use]
+    pub fn followed(&self) -> (usize, usize) {
+        self.0
+            .local_reads
+            .as_ref()
+            .map_or((0, 0), |reads| reads.followed())
+    }
+
+    /// Takes out the requests that copies answer, and asks for the copies that are missed. Their values count against `room`.
+    pub(super) fn take_hits(&self, requests: &mut Vec<Request>, room: &mut usize) -> Hits {
+        let (mut hits, mut wanted, mut wall) = (Hits::default(), Vec::new(), None);
+        requests.retain(|request| {
+            let hash = self.0.node.hasher.hash(&request.key);
+            if let Some(reads) = &self.0.local_reads
+                && matches!(request.action, Action::Get | Action::Summary)
+                && takes_copies(request.level)
+            {
+                match reads.look_up(
+                    &request.key,
+                    hash,
+                    *wall.get_or_insert_with(|| self.0.node.env.clock.wall()),
+                ) {
+                    Ok(copy) if let Some(outcome) = outcome_of(&copy, &request.action, room) => {
+                        copy.count();
+                        hits.outcomes
+                            .push((hits.outcomes.len() + hits.others.len(), outcome));
+                        return false;
+                    }
+                    Err(true) if request.level == Level::Quorum => wanted.push(request.key.clone()),
+                    Ok(_) | Err(_) => {}
+                }
+            }
+            hits.others.push(hash);
+            true
+        });
+        if let Some(reads) = self.0.local_reads.as_ref().filter(|_| !wanted.is_empty()) {
+            reads.ask(&wanted);
+        }
+        hits
+    }
+}
+
+/// What copies have answered of some requests.
+#[derive(Default)]
+pub(super) struct Hits {
+    /// With the places of their requests.
+    outcomes: Vec<(usize, Outcome)>,
+    /// The key hashes of the other requests.
+    pub(super) others: SmallVec<[u64; 4]>,
+}
+
+impl Hits {
+    /// Puts the outcomes between those of the other requests.
+    pub(super) fn merge<T>(self, others: Vec<T>, of_outcome: impl Fn(Outcome) -> T) -> Vec<T> {
+        if self.outcomes.is_empty() {
+            return others;
+        }
+        let (mut all, mut others) = (
+            Vec::with_capacity(self.outcomes.len() + others.len()),
+            others.into_iter(),
+        );
+        for (place, outcome) in self.outcomes {
+            all.extend(others.by_ref().take(place - all.len()));
+            all.push(of_outcome(outcome));
+        }
+        all.extend(others);
+        all
+    }
+}
+
+/// A write at `local_quorum` need not reach any home that has granted its key.
+const fn takes_copies(level: Level) -> bool {
+    matches!(level, Level::Quorum | Level::One)
+}
+
+fn outcome_of(copy: &LocalValue<'_>, action: &Action, room: &mut usize) -> Option<Outcome> {
+    let held = copy.summary();
+    if matches!(action, Action::Summary) {
+        return Some(Outcome::Summary(held));
+    }
+    let left = room
+        .checked_sub(usize::try_from(held.and_then(|held| held.value_bytes).unwrap_or(0)).ok()?)?;
+    let outcome = match (copy.body()?, held.map(|held| held.kind)) {
+        (Body::Tombstone, _) => Outcome::Value(None),
+        (Body::Value(value), None | Some(Kind::String)) => Outcome::Value(Some(value)),
+        (Body::Value(value), Some(kind)) => Outcome::Collection(kind, value),
+        (Body::Large(large), _) => Outcome::Large(large),
+    };
+    *room = left;
+    Some(outcome)
+}

@@ -1,0 +1,88 @@
+//! Requests and recalls the filters that show which nodes need a message.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+use super::Broadcast;
+use crate::model::NodeTag;
+use crate::net::{CallError, Lane, Response};
+use crate::node::peers::call::call;
+use crate::node::pubsub::interest::{ChannelBits, ChannelFilter, FilterTicket, Interest};
+use crate::wire::{Answer, Operation};
+
+impl Broadcast<'_> {
+    /// Resolves when no connected node would skip this one for a message that its clients have subscribed to.
+    pub async fn announce_subscriptions(self) {
+        let outdated = self.channels.outdated_filters().into_iter();
+        join_all(outdated.map(|ticket| self.recall(ticket))).await;
+    }
+
+    /// Whether a peer may have subscribers of a channel. Requests its filter if that is not known.
+    pub(super) fn may_listen(self, peer: NodeTag, bits: &ChannelBits) -> bool {
+        let Some(connection) = self.node.transport.connection(peer) else {
+            return true;
+        };
+        let interest = self.channels.peer_interests().check(peer, connection, bits);
+        if let Interest::Unknown(ticket) = interest {
+            self.request_filter(ticket);
+        }
+        interest != Interest::None
+    }
+
+    fn request_filter(self, ticket: FilterTicket) {
+        let mut operations = self.operations();
+        operations.push(&Operation::Interest);
+        let channels = Arc::clone(self.channels);
+        let sink = Box::new(move |response: Result<Response<'_>, CallError>| {
+            let answer = response.ok().map(|mut response| response.answers.read());
+            let filter = match answer.transpose()? {
+                Some(Answer::Interest(filter)) => ChannelFilter::from_bytes(filter),
+                _ => None,
+            };
+            channels.peer_interests().on_reply(ticket, filter);
+            Ok(())
+        });
+        let deadline = self.node.env.clock.monotonic() + self.node.timeout;
+        let transport = &self.node.transport;
+        let sent = transport.call(ticket.peer, Lane::Foreground, &operations, deadline, sink);
+        if sent.is_err() {
+            self.channels.peer_interests().on_reply(ticket, None);
+        }
+    }
+
+    async fn recall(self, ticket: FilterTicket) {
+        let (transport, clock) = (&self.node.transport, &self.node.env.clock);
+        let mut operations = self.operations();
+        operations.push(&Operation::RecallInterest);
+        let (peer, deadline) = (ticket.peer, clock.monotonic() + RECALL_MAX);
+        // Without a connection, the filter is void.
+        while transport.connection(peer).is_some() {
+            let sent = call(
+                transport,
+                peer,
+                Lane::Foreground,
+                &operations,
+                deadline,
+                |_| Ok(()),
+            );
+            if let Ok(reply) = sent
+                && reply.await.is_ok()
+            {
+                break;
+            }
+            if clock.monotonic() >= deadline {
+                transport.disconnect(peer);
+                break;
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+        self.channels.on_filter_recalled(ticket);
+    }
+}
+
+/// As long as a connection may be silent.
+const RECALL_MAX: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_millis(10);

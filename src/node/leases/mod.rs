@@ -1,0 +1,256 @@
+//! Read leases on a node: carries out what [`Grantor`] and [`Holder`] decide. `protocol::lease` has the argument.
+//!
+//! Locks are taken in this order: a key in the store, then the grantor or the holder, never both.
+
+mod home;
+mod reads;
+mod upkeep;
+pub(crate) mod waits;
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, RwLock, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+pub(crate) use self::reads::{LocalReads, LocalValue};
+use self::waits::RecallWaits;
+use crate::env::Clock;
+use crate::model::{
+    Database, Keyspaces, MemoryLimit, MemoryPart, MemoryShare, Metric, Millis, NodeTag, Quorum,
+    counters, lock, read_lock, write_lock,
+};
+use crate::protocol::{Grantor, Holder, SESSION_AT_HOME, Uptime, grants_needed};
+use crate::store::ChangeObserver;
+
+/// Wants to know when a key may have changed.
+pub trait Follower: Send + Sync {
+    /// Called once, on any thread and perhaps under the lock of the key. It must not wait, or use the store or the leases.
+    fn ended(&self, key: &Bytes);
+}
+
+#[derive(Debug)]
+struct WeakFollower(Weak<dyn Follower>);
+
+impl PartialEq for WeakFollower {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.ptr_eq(&other.0)
+    }
+}
+
+/// The leases of a node, as a home and as a holder.
+pub struct Leases {
+    writer: NodeTag,
+    clock: Arc<dyn Clock>,
+    started: Instant,
+    grantor: Mutex<Grantor>,
+    /// Without sessions, a write pays for one load.
+    has_sessions: AtomicBool,
+    holder: Mutex<Holder<WeakFollower>>,
+    grants_max: MemoryPart,
+    copies_max: MemoryPart,
+    keyspaces: RwLock<Keyspaces<bool>>,
+    is_stopping: AtomicBool,
+    /// Wakes the task that sends recalls and renews sessions for followers.
+    wake: Notify,
+    /// Signals that recalls were acknowledged.
+    acknowledged: Notify,
+    /// Signals that a home has replied to a request for grants.
+    replied: Notify,
+    pub(crate) waits: Arc<RecallWaits>,
+    stats: LeaseStats,
+}
+
+counters! {
+    /// What the leases of a node count.
+    pub struct LeaseStats {
+        local_reads = "local_reads", "Reads answered from this node's memory under a lease";
+        grants = "lease_grants", "Leases that this node has granted as a home node";
+        recalls = "lease_recalls", "Leases that this node has recalled because their keys changed";
+    }
+}
+
+impl Leases {
+    /// The leases of the process with this writer ID.
+    #[must_use]
+    pub fn new(
+        writer: NodeTag,
+        quorum: Quorum,
+        clock: Arc<dyn Clock>,
+        memory: &Arc<MemoryLimit>,
+    ) -> Self {
+        Self {
+            writer,
+            started: clock.monotonic(),
+            grantor: Mutex::new(Grantor::new(writer.0 ^ clock.wall_micros())),
+            clock,
+            has_sessions: AtomicBool::new(false),
+            holder: Mutex::new(Holder::new(writer, grants_needed(quorum))),
+            grants_max: MemoryPart::new(memory, MemoryShare::Grants, GRANTS_BYTES_MAX),
+            copies_max: MemoryPart::new(memory, MemoryShare::Copies, COPIES_BYTES_MAX),
+            keyspaces: RwLock::default(),
+            is_stopping: AtomicBool::new(false),
+            wake: Notify::new(),
+            acknowledged: Notify::new(),
+            replied: Notify::new(),
+            waits: Arc::default(),
+            stats: LeaseStats::default(),
+        }
+    }
+
+    /// This node has run before, and has forgotten what it granted then.
+    pub fn on_restart(&self, self_tag: NodeTag) {
+        self.waits
+            .on_restarted(self_tag, self.started + SESSION_AT_HOME);
+    }
+
+    /// Sets `keyspace_local`.
+    pub fn set_keyspaces(&self, keyspaces: Keyspaces<bool>) {
+        let before = std::mem::replace(&mut *write_lock(&self.keyspaces), keyspaces.clone());
+        if before != keyspaces {
+            self.with_holder(Holder::end_all);
+        }
+    }
+
+    /// Whether `keyspace_local` allows leases for a key.
+    pub(crate) fn allows(&self, key: &[u8]) -> bool {
+        read_lock(&self.keyspaces).of(Database::split(key).1) != Some(false)
+    }
+
+    /// Recalls everything that this node has granted.
+    pub fn revoke_all(&self) {
+        self.recall_with(|grantor, now| {
+            grantor.revoke_all(now);
+            0
+        });
+    }
+
+    /// Whether a recall of a key is open at this home. `clock` is the time by which values expire.
+    fn is_open(&self, key_hash: u64, clock: Millis) -> bool {
+        self.recall_with(|grantor, now| grantor.recall_if_expired(key_hash, clock, now));
+        lock(&self.grantor)
+            .open_until(key_hash, self.now())
+            .is_some()
+    }
+
+    /// Whether [`Self::is_open`] is false for all keys.
+    fn is_calm(&self, clock: impl FnOnce() -> Millis) -> bool {
+        !self.has_sessions.load(Ordering::SeqCst)
+            || lock(&self.grantor).is_calm(clock(), self.now())
+    }
+
+    /// Resolves when the recalls of these keys that are open at this home have closed.
+    pub async fn closed(&self, mut hashes: Vec<u64>) {
+        let end = self.clock.monotonic() + SESSION_AT_HOME;
+        while let Some(&hash) = hashes.last() {
+            let (acknowledged, now) = (self.acknowledged.notified(), self.now());
+            let Some(until) = lock(&self.grantor).open_until(hash, now) else {
+                hashes.pop();
+                continue;
+            };
+            let left = end.saturating_duration_since(self.clock.monotonic());
+            if left.is_zero() {
+                // What is open now was recalled later.
+                return;
+            }
+            let _elapsed = tokio::time::timeout(left.min(until - now), acknowledged).await;
+        }
+    }
+
+    /// Runs what recalls grants and returns their number. This node's own copies end at once.
+    fn recall_with(&self, recall: impl FnOnce(&mut Grantor, Uptime) -> u64) {
+        let (now, mut grantor) = (self.now(), lock(&self.grantor));
+        let count = recall(&mut grantor, now);
+        let (own, has_others) = (grantor.take_push(Some(self.writer)), grantor.has_pushes());
+        drop(grantor);
+        self.stats.recalls.fetch_add(count, Ordering::Relaxed);
+        if has_others {
+            self.wake.notify_one();
+        }
+        if let Some(push) = own {
+            self.on_recall(push.node, push.hashes.as_deref());
+            lock(&self.grantor).on_acknowledged(&push, now);
+            self.acknowledged.notify_waiters();
+        }
+    }
+
+    /// Drops what a home has recalled.
+    fn on_recall(&self, home: NodeTag, hashes: Option<&[u64]>) {
+        self.with_holder(|holder| match hashes {
+            Some(hashes) => hashes.iter().for_each(|hash| holder.remove(*hash)),
+            None => holder.end_session(home),
+        });
+    }
+
+    /// Changes the copies. Followers are told under the lock, so before any recall of their copies is acknowledged.
+    fn with_holder<T>(&self, change: impl FnOnce(&mut Holder<WeakFollower>) -> T) -> T {
+        let mut holder = lock(&self.holder);
+        let was_idle = (holder.is_empty(), !holder.has_followers());
+        let result = change(&mut holder);
+        for (key, followers) in holder.take_ended() {
+            followers
+                .iter()
+                .filter_map(|follower| follower.0.upgrade())
+                .for_each(|follower| follower.ended(&key));
+        }
+        if (holder.is_empty(), !holder.has_followers()) < was_idle {
+            self.wake.notify_one();
+        }
+        result
+    }
+
+    fn now(&self) -> Uptime {
+        self.clock
+            .since_boot()
+            .unwrap_or_else(|| self.clock.monotonic() - self.started)
+    }
+
+    /// What was counted so far.
+    #[must_use]
+    pub const fn stats(&self) -> &LeaseStats {
+        &self.stats
+    }
+
+    /// Its rows in `/metrics`.
+    #[must_use]
+    pub fn metrics(&self) -> Vec<Metric> {
+        let copies = lock(&self.holder).bytes();
+        let grants = lock(&self.grantor).bytes();
+        let bytes = |(part, bytes): (&str, usize)| {
+            Metric::gauge("lease_bytes", "Memory of read leases", bytes as u64).of("part", part)
+        };
+        let mut rows = self.stats.metrics();
+        rows.extend([("copies", copies), ("grants", grants)].map(bytes));
+        rows.extend(self.waits.metrics());
+        rows
+    }
+}
+
+impl ChangeObserver for Leases {
+    fn on_change(&self, key_hash: u64) {
+        if self.has_sessions.load(Ordering::SeqCst) && lock(&self.grantor).is_granted(key_hash) {
+            self.recall_with(|grantor, now| grantor.recall(key_hash, now));
+        }
+    }
+}
+
+impl fmt::Debug for Leases {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Leases")
+            .field("stats", &self.stats)
+            .finish_non_exhaustive()
+    }
+}
+
+/// With a shorter `request_timeout` a node takes no leases: its death could delay writes for most of that time.
+pub(crate) const TIMEOUT_MIN: Duration = Duration::from_millis(500);
+
+/// However much memory there is. A sweep of so many entries takes some milliseconds.
+const COPIES_BYTES_MAX: usize = 64 * 1024 * 1024;
+const GRANTS_BYTES_MAX: usize = 32 * 1024 * 1024;
+
+/// How many keys one request may ask for.
+const KEYS_MAX: usize = 256;

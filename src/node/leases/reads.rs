@@ -1,0 +1,349 @@
+//! Answers reads from this node's copies, and asks the homes for new ones.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+use super::{Follower, KEYS_MAX, Leases, TIMEOUT_MIN, WeakFollower};
+use crate::model::{Body, HashedKey, Kind, Millis, NodeTag, Stamp, Summary, lock};
+use crate::net::{CallError, FrameContext, LARGE_BYTES, Lane, Response};
+use crate::node::context::NodeContext;
+use crate::node::handoff::Owed;
+use crate::node::replica::serve::ReplicaService;
+use crate::protocol::{LeaseCall, Lookup, SESSION_AT_HOLDER, grants_needed};
+use crate::ring::View;
+use crate::wire::{
+    Answer, FrameError, FrameReader, Granted, LeaseRequest, Operation, Renewed, encode,
+};
+
+/// A node as a holder of leases.
+pub(crate) struct LocalReads {
+    pub(super) node: Arc<NodeContext>,
+    pub(super) service: Arc<ReplicaService>,
+    owed: watch::Receiver<Arc<Owed>>,
+}
+
+/// A valid copy of a key.
+pub(crate) struct LocalValue<'a> {
+    service: &'a ReplicaService,
+    key: HashedKey<'a>,
+    state: Granted,
+}
+
+impl LocalReads {
+    /// `None`: this node takes no leases. It grants them all the same.
+    pub(crate) fn start(
+        node: Arc<NodeContext>,
+        owed: watch::Receiver<Arc<Owed>>,
+    ) -> Option<Arc<Self>> {
+        let this = Arc::new(Self {
+            service: node.service.clone()?,
+            node,
+            owed,
+        });
+        this.node.env.tasks.spawn(Arc::clone(&this).keep_up());
+        (this.node.timeout >= TIMEOUT_MIN).then_some(this)
+    }
+
+    pub(super) fn leases(&self) -> &Arc<Leases> {
+        &self.service.leases
+    }
+
+    /// The copy of a key. Without one: whether a read should [ask](Self::ask) for it.
+    pub(crate) fn look_up<'a>(
+        &'a self,
+        bytes: &'a [u8],
+        hash: u64,
+        wall: Millis,
+    ) -> Result<LocalValue<'a>, bool> {
+        let (leases, clock) = (self.leases(), self.node.clock.read(wall).millis());
+        let (now, mut holder) = (leases.now(), lock(&leases.holder));
+        let hit = match holder.look_up(bytes, hash, clock, now) {
+            Lookup::Hit(hit) => hit,
+            Lookup::Requested => return Err(false),
+            Lookup::Missing => return Err(holder.demand.is_wanted(hash)),
+        };
+        drop(holder);
+        hit.to_renew.into_iter().for_each(|home| self.renew(home));
+        if hit
+            .state
+            .held
+            .is_some_and(|held| self.node.flushes.covers(bytes, held.stamp))
+        {
+            leases.with_holder(|holder| holder.remove(hash));
+            return Err(true);
+        }
+        let key = HashedKey {
+            bytes,
+            hash,
+            partition: self.service.partitions.of(hash),
+        };
+        let value = LocalValue {
+            service: &self.service,
+            key,
+            state: hit.state,
+        };
+        if hit.is_to_report && value.summary().is_some() {
+            let view = self.node.view.borrow();
+            let others = view
+                .homes(key.partition)
+                .iter()
+                .filter(|home| **home != self.node.self_tag);
+            self.node.uses.note(others.map(|home| (*home, hash)));
+        }
+        Ok(value)
+    }
+
+    /// Reads through the homes have found these stamps for these key hashes.
+    pub(crate) fn on_reads(&self, found: impl Iterator<Item = (u64, Option<Stamp>)>) {
+        let mut holder = None;
+        for (hash, stamp) in found {
+            holder
+                .get_or_insert_with(|| lock(&self.leases().holder))
+                .demand
+                .on_read(hash, stamp);
+        }
+    }
+
+    /// Whether this node may have a copy of a key.
+    pub(crate) fn allows(&self, key: &[u8]) -> bool {
+        self.node.versions.has_leases()
+            && self.leases().allows(key)
+            && self.node.merging.conflicts.kind_of(key).is_none()
+    }
+
+    /// Asks the homes for copies of these keys, unless they are there or on their way.
+    pub(crate) fn ask(&self, keys: &[Bytes]) {
+        let (leases, clock) = (self.leases(), self.clock());
+        for keys in keys.chunks(KEYS_MAX) {
+            let calls = leases.with_holder(|holder| {
+                // Read under the lock, so that the holder never goes back to an earlier ring.
+                let (view, now) = (self.node.view.borrow().clone(), leases.now());
+                holder.on_ring(view.version());
+                let mut wanted = BTreeMap::<NodeTag, (Vec<u64>, Vec<(Bytes, bool)>)>::new();
+                for key in keys
+                    .iter()
+                    .filter(|key| !leases.is_stopping.load(Ordering::SeqCst) && self.allows(key))
+                {
+                    let hashed = self.node.hashed(&view, key);
+                    if !holder.has(key, hashed.hash, clock, now)
+                        && let Some(homes) = self.grantors(&view, hashed)
+                        && holder.reserve(key, hashed.hash, now, leases.copies_max.bytes())
+                    {
+                        for (number, home) in homes.into_iter().enumerate() {
+                            let (hashes, keys) = wanted.entry(home).or_default();
+                            hashes.push(hashed.hash);
+                            // A home reads the value from its own store.
+                            keys.push((key.clone(), number == 0 && home != self.node.self_tag));
+                        }
+                    }
+                }
+                Vec::from_iter(
+                    wanted
+                        .into_iter()
+                        .map(|(home, (hashes, keys))| (holder.call(home, hashes, now), keys)),
+                )
+            });
+            for (call, keys) in calls {
+                self.send(call, keys);
+            }
+        }
+    }
+
+    /// The homes to ask for a key: this node first, then the fastest.
+    fn grantors(&self, view: &View, key: HashedKey<'_>) -> Option<SmallVec<[NodeTag; 2]>> {
+        let (own, need) = (self.node.self_tag, grants_needed(self.node.quorum));
+        let homes = view
+            .homes(key.partition)
+            .iter()
+            .copied()
+            .filter(|home| !self.is_owed(*home));
+        let mut chosen: SmallVec<_> = homes
+            .clone()
+            .filter(|home| *home == own && self.service.replica.is_complete(key.partition))
+            .collect();
+        if chosen.len() < need {
+            let others = homes
+                .filter(|home| *home != own && view.member(*home).is_some_and(|of| of.reachable));
+            chosen.extend(
+                self.node
+                    .hedging
+                    .fastest(others, need - chosen.len(), self.node.env.clock.monotonic())?
+                    .0,
+            );
+        }
+        view.others(key.partition).is_none().then_some(chosen)
+    }
+
+    /// Whether a home may have missed an acknowledged write.
+    fn is_owed(&self, home: NodeTag) -> bool {
+        !self.owed.borrow().holders(home).is_empty()
+    }
+
+    pub(super) fn renew(&self, home: NodeTag) {
+        let leases = self.leases();
+        if self.is_owed(home) || !self.node.versions.has_leases() {
+            return leases.with_holder(|holder| holder.end_session(home));
+        }
+        let call = leases.with_holder(|holder| {
+            holder.on_ring(self.node.view.borrow().version());
+            holder.call(home, [], leases.now())
+        });
+        self.send(call, Vec::new());
+    }
+
+    fn send(&self, call: LeaseCall, keys: Vec<(Bytes, bool)>) {
+        let (home, renewal, leases) = (call.home, call.renewal, Arc::clone(self.leases()));
+        let on_reply = move |reply| {
+            leases.with_holder(|holder| holder.on_reply(&call, reply, leases.copies_max.bytes()));
+            leases.replied.notify_waiters();
+        };
+        if home == self.node.self_tag {
+            return on_reply(self.service.renew(home, renewal, &keys));
+        }
+        let on_failure = on_reply.clone();
+        let sent = self.request(home, &LeaseRequest::Renew(renewal, keys), move |answer| {
+            on_reply(match answer {
+                Some(Answer::Renewed(encoded)) => {
+                    Some(FrameReader::new(encoded).read::<Renewed>()?)
+                }
+                _ => None,
+            });
+            Ok(())
+        });
+        if sent.is_err() {
+            on_failure(None);
+        }
+    }
+
+    /// Sends a request to another node. `on_answer` gets `None` if it fails later.
+    pub(super) fn request(
+        &self,
+        to: NodeTag,
+        request: &LeaseRequest,
+        on_answer: impl FnOnce(Option<Answer<'_>>) -> Result<(), FrameError> + Send + 'static,
+    ) -> Result<(), CallError> {
+        let (node, now, mut encoded) = (
+            Arc::clone(&self.node),
+            self.node.env.clock.now(),
+            Vec::new(),
+        );
+        encode(request, &mut encoded);
+        let mut operations = node.frame(now.wall);
+        // If the two have different rings, the one that is behind gets the other.
+        operations.set_context(FrameContext {
+            ring: Some(node.view.borrow().version()),
+            ..operations.context().clone()
+        });
+        operations.push(&Operation::Lease(serde_bytes::Bytes::new(&encoded)));
+        let sink = move |response: Result<Response<'_>, CallError>| {
+            let Ok(mut response) = response else {
+                return on_answer(None);
+            };
+            node.clock.note(response.clock, node.env.clock.wall());
+            on_answer(Some(response.answers.read()?))
+        };
+        self.node.transport.call(
+            to,
+            Lane::Foreground,
+            &operations,
+            now.monotonic + SESSION_AT_HOLDER,
+            Box::new(sink),
+        )
+    }
+
+    /// Adds a follower to the copy of a key, as soon as that has arrived. Returns whether there is one.
+    pub(crate) async fn follow(
+        &self,
+        key: &[u8],
+        follower: &Arc<dyn Follower>,
+        until: Instant,
+    ) -> bool {
+        let (leases, hash) = (self.leases(), self.node.hasher.hash(key));
+        loop {
+            let (replied, follower) = (
+                leases.replied.notified(),
+                WeakFollower(Arc::downgrade(follower)),
+            );
+            let (clock, now) = (self.clock(), leases.now());
+            let followed = leases.with_holder(|holder| match holder.has(key, hash, clock, now) {
+                true => holder.follow(hash, follower, clock, now, leases.copies_max.bytes()),
+                false => Some(false),
+            });
+            if let Some(is_followed) = followed {
+                return is_followed;
+            }
+            if timeout_at(until, replied).await.is_err() {
+                return false;
+            }
+        }
+    }
+
+    pub(crate) fn is_followed(&self, key: &[u8], follower: &Arc<dyn Follower>) -> bool {
+        let follower = WeakFollower(Arc::downgrade(follower));
+        lock(&self.leases().holder)
+            .followers(self.node.hasher.hash(key))
+            .contains(&follower)
+    }
+
+    pub(crate) fn followed(&self) -> (usize, usize) {
+        lock(&self.leases().holder).followed()
+    }
+
+    fn clock(&self) -> Millis {
+        self.node.clock.read(self.node.env.clock.wall()).millis()
+    }
+}
+
+impl LocalValue<'_> {
+    /// The summary of the value, if there is one.
+    pub(crate) fn summary(&self) -> Option<Summary> {
+        self.state.held.filter(|held| held.value_bytes.is_some())
+    }
+
+    /// Shows the value. `None`: it is large, or has just changed.
+    pub(crate) fn show<T>(&self, show: impl FnOnce(Option<(&[u8], Kind)>) -> T) -> Option<T> {
+        match (self.summary(), &self.state.value) {
+            (None, _) => Some(show(None)),
+            (Some(held), Some(value)) => Some(show(Some((value, held.kind)))),
+            (Some(held), None) if held.value_bytes >= Some(LARGE_BYTES as u64) => None,
+            (Some(held), None) => self.service.replica.read(self.key, |record| {
+                let value = record
+                    .filter(|record| record.stamp() == held.stamp)?
+                    .value?;
+                Some(show(Some((value, held.kind))))
+            }),
+        }
+    }
+
+    /// The value, without a copy where that is possible. `None`: as for [`Self::show`].
+    pub(crate) fn body(&self) -> Option<Body> {
+        if let Some(value) = &self.state.value {
+            return Some(Body::Value(value.clone()));
+        }
+        if let Some(held) = self.summary().filter(|held| held.kind != Kind::String)
+            && let Some(record) = self.service.replica.collection(self.key)
+        {
+            return (record.stamp() == held.stamp).then_some(record.body);
+        }
+        self.show(|found| {
+            found.map_or(Body::Tombstone, |(value, _)| {
+                Body::Value(Bytes::copy_from_slice(value))
+            })
+        })
+    }
+
+    /// A read was answered with it.
+    pub(crate) fn count(&self) {
+        self.service
+            .leases
+            .stats
+            .local_reads
+            .fetch_add(1, Ordering::Relaxed);
+    }
+}

@@ -1,0 +1,333 @@
+//! Which nodes need a message. Knows nothing of time or the network.
+//!
+//! A node that publishes requests a [`ChannelFilter`] from each peer, and then skips the peers whose filter excludes the
+//! channel. Without a filter it sends the message. Three rules keep a filter from hiding a subscriber:
+//!
+//! - A node remembers who holds its filter, and recalls it before it confirms a subscription that the filter excludes.
+//! - A recall also voids a request in progress, whose reply it may have overtaken.
+//! - A filter is valid only for the connection on which it was requested. A restart or a lost recall ends that connection.
+
+use std::collections::BTreeMap;
+
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::command::Pattern;
+use crate::model::{ChannelKind, NodeTag};
+
+/// A Bloom filter of the subscriptions of a node: one bit for each channel, and one for the literal prefix of each pattern.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ChannelFilter([u8; FILTER_BYTES]);
+
+/// The place of a subscription in a filter.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct FilterBit(usize);
+
+/// The bits of all subscriptions that could match one channel.
+#[derive(Debug)]
+pub(crate) struct ChannelBits(Vec<FilterBit>);
+
+/// The filter of this node, and the peers that hold a copy.
+#[derive(Debug, Default)]
+pub(crate) struct OwnInterest {
+    filter: ChannelFilter,
+    /// How many channels and patterns have each bit that is set.
+    counts: BTreeMap<FilterBit, usize>,
+    holders: BTreeMap<NodeTag, IssuedFilter>,
+    issued: u64,
+}
+
+#[derive(Debug)]
+struct IssuedFilter {
+    /// The bits that are set in every copy that the peer may hold.
+    filter: ChannelFilter,
+    number: u64,
+}
+
+/// One request for a filter, or one copy that was issued.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FilterTicket {
+    pub(crate) peer: NodeTag,
+    number: u64,
+}
+
+/// The filters of the peers.
+#[derive(Debug, Default)]
+pub(crate) struct PeerInterests {
+    peers: BTreeMap<NodeTag, RequestedFilter>,
+    requested: u64,
+}
+
+#[derive(Debug)]
+struct RequestedFilter {
+    connection: u64,
+    number: u64,
+    /// `None` until the reply arrives.
+    filter: Option<ChannelFilter>,
+}
+
+/// Whether a peer gets a message.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Interest {
+    /// It has no subscriber.
+    None,
+    /// It may have one.
+    Possible,
+    /// It may have one, and its filter must be requested.
+    Unknown(FilterTicket),
+}
+
+impl OwnInterest {
+    /// A channel or pattern has got its first subscriber.
+    pub(super) fn add(&mut self, bit: FilterBit) {
+        *self.counts.entry(bit).or_default() += 1;
+        self.filter.0[bit.byte()] |= bit.mask();
+    }
+
+    /// A channel or pattern has lost its last subscriber.
+    pub(super) fn remove(&mut self, bit: FilterBit) {
+        match self.counts.get_mut(&bit) {
+            Some(count @ 2..) => *count -= 1,
+            Some(_) | None => {
+                self.counts.remove(&bit);
+                self.filter.0[bit.byte()] &= !bit.mask();
+            }
+        }
+    }
+
+    /// A copy of the filter for a peer. If there is no room to remember the peer, it excludes nothing.
+    pub(super) fn issue(&mut self, peer: NodeTag) -> ChannelFilter {
+        let mut filter = self.filter.clone();
+        if let Some(earlier) = self.holders.get(&peer) {
+            for (byte, earlier) in filter.0.iter_mut().zip(earlier.filter.0) {
+                *byte &= earlier;
+            }
+        } else if self.holders.len() >= PEERS_MAX {
+            return ChannelFilter([u8::MAX; FILTER_BYTES]);
+        }
+        self.issued += 1;
+        let number = self.issued;
+        self.holders.insert(peer, IssuedFilter { filter, number });
+        self.filter.clone()
+    }
+
+    /// The copies that exclude a subscription, and must be recalled.
+    pub(super) fn outdated(&self) -> Vec<FilterTicket> {
+        let holders = self.holders.iter();
+        holders
+            .filter(|(_, issued)| !issued.filter.covers(&self.filter))
+            .map(|(&peer, &IssuedFilter { number, .. })| FilterTicket { peer, number })
+            .collect()
+    }
+
+    /// A peer has dropped its copy. It may have got another one since.
+    pub(super) fn on_recalled(&mut self, ticket: FilterTicket) {
+        if self.holders.get(&ticket.peer).map(|issued| issued.number) == Some(ticket.number) {
+            self.holders.remove(&ticket.peer);
+        }
+    }
+}
+
+impl PeerInterests {
+    /// Whether the peer on this connection gets a message.
+    pub(crate) fn check(&mut self, peer: NodeTag, connection: u64, bits: &ChannelBits) -> Interest {
+        if let Some(known) = self.peers.get(&peer)
+            && known.connection == connection
+        {
+            return match &known.filter {
+                Some(filter) if !bits.0.iter().any(|bit| filter.has(*bit)) => Interest::None,
+                Some(_) | None => Interest::Possible,
+            };
+        }
+        if self.peers.len() >= PEERS_MAX {
+            self.peers.clear();
+        }
+        self.requested += 1;
+        let number = self.requested;
+        let requested = RequestedFilter {
+            connection,
+            number,
+            filter: None,
+        };
+        self.peers.insert(peer, requested);
+        Interest::Unknown(FilterTicket { peer, number })
+    }
+
+    /// The result of a request; `None` if it has failed.
+    pub(crate) fn on_reply(&mut self, ticket: FilterTicket, filter: Option<ChannelFilter>) {
+        let requested = self.peers.get_mut(&ticket.peer);
+        match requested.filter(|requested| requested.number == ticket.number) {
+            Some(requested) if filter.is_some() => requested.filter = filter,
+            Some(_) => self.on_recall(ticket.peer),
+            None => {}
+        }
+    }
+
+    /// A peer has recalled its filter.
+    pub(crate) fn on_recall(&mut self, peer: NodeTag) {
+        self.peers.remove(&peer);
+    }
+
+    /// A peer had no subscriber for a message. If its filter admits the channel, subscribers may have left.
+    pub(crate) fn on_unwanted(&mut self, peer: NodeTag, bits: &ChannelBits) {
+        let filter = self.peers.get(&peer).and_then(|of| of.filter.as_ref());
+        if filter.is_some_and(|filter| bits.0.iter().any(|bit| filter.has(*bit))) {
+            self.on_recall(peer);
+        }
+    }
+}
+
+impl Default for ChannelFilter {
+    fn default() -> Self {
+        Self([0; FILTER_BYTES])
+    }
+}
+
+impl ChannelFilter {
+    /// `None` if the length is wrong.
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Option<Self> {
+        bytes.try_into().ok().map(Self)
+    }
+
+    pub(crate) const fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
+    const fn has(&self, bit: FilterBit) -> bool {
+        self.0[bit.byte()] & bit.mask() != 0
+    }
+
+    fn covers(&self, other: &Self) -> bool {
+        let mut bytes = self.0.iter().zip(&other.0);
+        bytes.all(|(own, other)| other & !own == 0)
+    }
+}
+
+impl FilterBit {
+    /// The bit of a subscription. `compiled`: its pattern, if it is one.
+    pub(super) fn of(kind: ChannelKind, name: &[u8], compiled: Option<&Pattern>) -> Self {
+        let prefix = compiled.map(Pattern::prefix);
+        let text = prefix.map_or(name, |prefix| &prefix[..prefix.len().min(PREFIX_BYTES_MAX)]);
+        let seed = match kind {
+            ChannelKind::Channel => 0,
+            ChannelKind::Pattern => 1,
+            ChannelKind::Shard => 2,
+        };
+        let [low, high, ..] = xxh3_64_with_seed(text, seed).to_le_bytes();
+        // Patterns have a half of their own, because a message is checked against many of their bits.
+        let half = usize::from(kind == ChannelKind::Pattern) * HALF_BITS;
+        Self(half + usize::from(u16::from_le_bytes([low, high])) % HALF_BITS)
+    }
+
+    const fn byte(self) -> usize {
+        self.0 / 8
+    }
+
+    const fn mask(self) -> u8 {
+        1 << (self.0 % 8)
+    }
+}
+
+impl ChannelBits {
+    /// Takes time linear in the length of the channel.
+    pub(crate) fn of(kind: ChannelKind, channel: &[u8]) -> Self {
+        if kind == ChannelKind::Shard {
+            return Self(vec![FilterBit::of(kind, channel, None)]);
+        }
+        let prefixes = (0..=channel.len().min(PREFIX_BYTES_MAX))
+            .map(|length| FilterBit::of(ChannelKind::Pattern, &channel[..length], None));
+        let exact = FilterBit::of(ChannelKind::Channel, channel, None);
+        Self(prefixes.chain([exact]).collect())
+    }
+}
+
+/// It fits into one packet. A node with 100 channels gets one in 40 of the messages of other channels.
+const FILTER_BYTES: usize = 1_024;
+const HALF_BITS: usize = FILTER_BYTES * 8 / 2;
+/// Patterns that begin with the same bytes share a bit.
+const PREFIX_BYTES_MAX: usize = 16;
+/// Twice the largest ring.
+const PEERS_MAX: usize = 2_048;
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const PEER: NodeTag = NodeTag(1);
+
+    fn bit(name: &str) -> FilterBit {
+        FilterBit::of(ChannelKind::Channel, name.as_bytes(), None)
+    }
+
+    fn check(peers: &mut PeerInterests, connection: u64, name: &str) -> Interest {
+        let bits = ChannelBits::of(ChannelKind::Channel, name.as_bytes());
+        peers.check(PEER, connection, &bits)
+    }
+
+    fn request(peers: &mut PeerInterests, connection: u64) -> FilterTicket {
+        match check(peers, connection, "news") {
+            Interest::Unknown(ticket) => ticket,
+            known => panic!("{known:?}"),
+        }
+    }
+
+    #[test]
+    fn a_filter_is_valid_for_one_connection() {
+        let (mut own, mut peers) = (OwnInterest::default(), PeerInterests::default());
+        own.add(bit("sport"));
+        let ticket = request(&mut peers, 1);
+        peers.on_reply(ticket, Some(own.issue(PEER)));
+        assert_eq!(check(&mut peers, 1, "news"), Interest::None);
+        assert_eq!(check(&mut peers, 1, "sport"), Interest::Possible);
+        assert_ne!(request(&mut peers, 2), ticket);
+    }
+
+    #[test]
+    fn a_recall_voids_the_reply_that_it_has_overtaken() {
+        let mut peers = PeerInterests::default();
+        let overtaken = request(&mut peers, 1);
+        peers.on_recall(PEER);
+        request(&mut peers, 1);
+        peers.on_reply(overtaken, Some(ChannelFilter::default()));
+        assert_eq!(check(&mut peers, 1, "news"), Interest::Possible);
+    }
+
+    #[test]
+    fn a_copy_that_is_issued_during_a_recall_is_remembered() {
+        let mut own = OwnInterest::default();
+        own.issue(PEER);
+        assert_eq!(own.outdated(), []);
+        own.add(bit("news"));
+        let recalled = own.outdated()[0];
+        own.issue(PEER);
+        own.on_recalled(recalled);
+        own.add(bit("sport"));
+        own.on_recalled(own.outdated()[0]);
+        assert_eq!(own.outdated(), []);
+    }
+
+    #[test]
+    fn a_bit_stays_until_its_last_subscription_ends() {
+        let mut own = OwnInterest::default();
+        own.add(bit("news"));
+        own.add(bit("news"));
+        own.remove(bit("news"));
+        assert!(own.filter.has(bit("news")));
+        own.remove(bit("news"));
+        assert_eq!(own.filter, ChannelFilter::default());
+    }
+
+    proptest! {
+        #[test]
+        fn a_channel_has_the_bit_of_each_pattern_that_matches(
+            prefix in "a{0,20}", pattern in r"[ab*?\\\[\]]{0,3}\*?", channel in "[ab*]{0,3}",
+        ) {
+            let (pattern, channel) = (format!("{prefix}{pattern}"), format!("{prefix}{channel}"));
+            let compiled = Pattern::new(pattern.as_bytes()).unwrap();
+            let bit = FilterBit::of(ChannelKind::Pattern, pattern.as_bytes(), Some(&compiled));
+            let bits = ChannelBits::of(ChannelKind::Channel, channel.as_bytes());
+            prop_assert!(!compiled.matches(channel.as_bytes()) || bits.0.contains(&bit));
+        }
+    }
+}

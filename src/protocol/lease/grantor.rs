@@ -1,0 +1,387 @@
+//! A home's side of read leases: who may serve which key, and which recalls are open.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+use smallvec::SmallVec;
+
+use super::{ALL_KEYS, GRANT_AT_HOME, SESSION_AT_HOME, Uptime};
+use crate::model::{Millis, NodeTag};
+use crate::wire::{Renewal, Renewed};
+
+/// The grants of one home. It forgets none that may be in use: when it is full, it grants nothing.
+#[derive(Debug, Default)]
+pub struct Grantor {
+    sessions: BTreeMap<u64, Session>,
+    /// The session of each process, by its writer ID.
+    of_holders: BTreeMap<NodeTag, u64>,
+    last_session: u64,
+    keys: HashMap<u64, GrantedKey>,
+    /// The grants and unacknowledged recalls; too many until the next sweep if sessions have ended.
+    entries: usize,
+    /// Sessions with something to push.
+    unpushed: BTreeSet<u64>,
+    /// No recall is open from then on.
+    open_until: Uptime,
+    /// No granted value expires before this.
+    first_expiry: Option<Millis>,
+}
+
+#[derive(Debug, Default)]
+struct Session {
+    node: NodeTag,
+    holder: NodeTag,
+    ring: u64,
+    until: Uptime,
+    /// It is not renewed any more, and ends when the holder has acknowledged that.
+    is_revoked: bool,
+    /// The unacknowledged recalls by their numbers: the hash of the key, and since when requests wait for it, if they do.
+    recalls: BTreeMap<u64, (u64, Option<Uptime>)>,
+    last_recall: u64,
+    last_pushed: u64,
+    /// How many acknowledgements in a row were slow, and when the last of them came.
+    slow: (u8, Uptime),
+}
+
+#[derive(Debug, Default)]
+struct GrantedKey {
+    grants: SmallVec<[Grant; 2]>,
+    expires_at: Option<Millis>,
+}
+
+#[derive(Debug)]
+struct Grant {
+    session: u64,
+    until: Uptime,
+    /// The number of its recall.
+    recall: Option<u64>,
+}
+
+/// Recalls to be sent to a holder, once. If they are lost, the next renewal carries them.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RecallPush {
+    /// The node of the holder.
+    pub node: NodeTag,
+    /// The writer ID of its process.
+    pub holder: NodeTag,
+    /// The hashes of the keys. `None`: the whole session.
+    pub hashes: Option<Vec<u64>>,
+    session: u64,
+    numbers: RangeInclusive<u64>,
+}
+
+impl Grantor {
+    /// `seed` must differ between the starts of a node, so that no session is taken for one of an earlier process.
+    #[must_use]
+    pub fn new(seed: u64) -> Self {
+        Self {
+            last_session: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15),
+            ..Self::default()
+        }
+    }
+
+    /// Begins or prolongs a session, if the holder has this home's `ring`. The reply has no grants yet.
+    pub fn renew(
+        &mut self,
+        node: NodeTag,
+        renewal: Renewal,
+        ring: u64,
+        now: Uptime,
+    ) -> Option<Renewed> {
+        if renewal.ring != ring {
+            return None;
+        }
+        let id = self.session_of(node, renewal, now)?;
+        if renewal.session == Some(id) {
+            self.acknowledge(id, 0..=renewal.applied, now);
+        }
+        let session = self.sessions.get_mut(&id)?;
+        let (slow, last_slow) = session.slow;
+        if session.is_revoked || (slow >= SLOW_MAX && now < last_slow + SLOW_BARRED_FOR) {
+            return None;
+        }
+        session.until = session.until.max(now + SESSION_AT_HOME);
+        let recalls = session
+            .recalls
+            .iter()
+            .map(|(number, (hash, _))| (*number, *hash));
+        Some(Renewed {
+            session: id,
+            recalls: recalls.collect(),
+            grants: Vec::new(),
+        })
+    }
+
+    fn session_of(
+        &mut self,
+        node: NodeTag,
+        Renewal { holder, ring, .. }: Renewal,
+        now: Uptime,
+    ) -> Option<u64> {
+        if let Some(&id) = self.of_holders.get(&holder) {
+            let session = self.sessions.get(&id)?;
+            // A holder drops all copies before it names another ring.
+            if session.ring == ring && (!session.is_revoked || now < session.until) {
+                return Some(id);
+            }
+            self.end(holder, id);
+        }
+        if self.sessions.len() >= SESSIONS_MAX {
+            return None;
+        }
+        self.last_session = self.last_session.wrapping_add(1);
+        self.of_holders.insert(holder, self.last_session);
+        self.sessions.insert(
+            self.last_session,
+            Session {
+                node,
+                holder,
+                ring,
+                ..Session::default()
+            },
+        );
+        Some(self.last_session)
+    }
+
+    /// Grants a key, if that is possible. It must not change between reading its state and this call.
+    pub fn grant(
+        &mut self,
+        session: u64,
+        key_hash: u64,
+        expires_at: Option<Millis>,
+        now: Uptime,
+        bytes_max: usize,
+    ) -> bool {
+        let is_valid = self.sessions.get(&session).is_some_and(|of| !of.is_revoked);
+        if !is_valid
+            || self.open_until(key_hash, now).is_some()
+            || self.bytes() + ENTRY_BYTES > bytes_max
+        {
+            return false;
+        }
+        let key = self.keys.entry(key_hash).or_default();
+        self.entries -= key.grants.len();
+        key.grants
+            .retain(|grant| grant.session != session && grant.recall.is_none());
+        key.grants.push(Grant {
+            session,
+            until: now + GRANT_AT_HOME,
+            recall: None,
+        });
+        self.entries += key.grants.len();
+        key.expires_at = earlier(key.expires_at, expires_at);
+        self.first_expiry = earlier(self.first_expiry, expires_at);
+        true
+    }
+
+    /// Whether a change of this key may have to be recalled.
+    #[must_use]
+    pub fn is_granted(&self, key_hash: u64) -> bool {
+        self.keys.contains_key(&key_hash)
+    }
+
+    /// A key has changed, or was evicted. Returns how many grants are recalled.
+    pub fn recall(&mut self, key_hash: u64, now: Uptime) -> u64 {
+        let Some(key) = self.keys.get_mut(&key_hash) else {
+            return 0;
+        };
+        key.expires_at = None;
+        let mut count = 0;
+        for grant in key
+            .grants
+            .iter_mut()
+            .filter(|grant| grant.recall.is_none() && now < grant.until)
+        {
+            let Some(session) = self.sessions.get_mut(&grant.session) else {
+                continue;
+            };
+            session.last_recall += 1;
+            (grant.recall, grant.until) = (Some(session.last_recall), session.until);
+            let is_open = now < session.until;
+            session.is_revoked |= session.recalls.len() >= RECALLS_MAX;
+            if !session.is_revoked {
+                session
+                    .recalls
+                    .insert(session.last_recall, (key_hash, is_open.then_some(now)));
+                self.entries += 1;
+            }
+            if is_open {
+                self.unpushed.insert(grant.session);
+                self.open_until = self.open_until.max(session.until);
+            }
+            count += 1;
+        }
+        count
+    }
+
+    /// Recalls a key whose value has expired at this time of the hybrid clock.
+    pub fn recall_if_expired(&mut self, key_hash: u64, clock: Millis, now: Uptime) -> u64 {
+        let expires_at = self.keys.get(&key_hash).and_then(|key| key.expires_at);
+        match expires_at {
+            Some(at) if at <= clock => self.recall(key_hash, now),
+            _ => 0,
+        }
+    }
+
+    /// Recalls all sessions. See [`ALL_KEYS`].
+    pub fn revoke_all(&mut self, now: Uptime) {
+        for (id, session) in &mut self.sessions {
+            if !std::mem::replace(&mut session.is_revoked, true) && now < session.until {
+                self.unpushed.insert(*id);
+                self.open_until = self.open_until.max(session.until);
+            }
+        }
+    }
+
+    /// Until when a recall of this key is open at most. `None`: none is.
+    #[must_use]
+    pub fn open_until(&self, key_hash: u64, now: Uptime) -> Option<Uptime> {
+        let grants = self
+            .keys
+            .get(&key_hash)
+            .into_iter()
+            .flat_map(|key| &key.grants);
+        let recalled = grants
+            .filter(|grant| grant.recall.is_some() && self.sessions.contains_key(&grant.session));
+        let mut until = recalled.map(|grant| grant.until).max();
+        if key_hash == ALL_KEYS {
+            let revoked = self.sessions.values().filter(|session| session.is_revoked);
+            until = until.max(revoked.map(|session| session.until).max());
+        }
+        until.filter(|until| now < *until)
+    }
+
+    /// Whether it is certain that no recall is open or due.
+    #[must_use]
+    pub fn is_calm(&self, clock: Millis, now: Uptime) -> bool {
+        self.open_until <= now && self.first_expiry.is_none_or(|at| clock < at)
+    }
+
+    /// Whether a session of another ring than this one may be in use.
+    #[must_use]
+    pub fn has_sessions_before(&self, ring: u64, now: Uptime) -> bool {
+        self.sessions
+            .values()
+            .any(|session| session.ring != ring && now < session.until)
+    }
+
+    /// Whether there are recalls to be sent.
+    #[must_use]
+    pub fn has_pushes(&self) -> bool {
+        !self.unpushed.is_empty()
+    }
+
+    /// Takes the recalls to be sent to one holder: this one, or any.
+    pub fn take_push(&mut self, holder: Option<NodeTag>) -> Option<RecallPush> {
+        let id = match holder {
+            Some(holder) => self.unpushed.take(self.of_holders.get(&holder)?)?,
+            None => self.unpushed.pop_first()?,
+        };
+        let session = self.sessions.get_mut(&id)?;
+        let first = std::mem::replace(&mut session.last_pushed, session.last_recall) + 1;
+        let hashes = session.recalls.range(first..).map(|(_, (hash, _))| *hash);
+        Some(RecallPush {
+            node: session.node,
+            holder: session.holder,
+            hashes: (!session.is_revoked).then(|| hashes.collect()),
+            session: id,
+            numbers: first..=session.last_recall,
+        })
+    }
+
+    /// The holder has applied these recalls.
+    pub fn on_acknowledged(&mut self, push: &RecallPush, now: Uptime) {
+        match push.hashes {
+            Some(_) => self.acknowledge(push.session, push.numbers.clone(), now),
+            None => self.end(push.holder, push.session),
+        }
+    }
+
+    fn acknowledge(&mut self, id: u64, numbers: RangeInclusive<u64>, now: Uptime) {
+        let Some(session) = self.sessions.get_mut(&id) else {
+            return;
+        };
+        let mut first_opened = None;
+        for (number, (hash, opened)) in session.recalls.extract_if(numbers, |_, _| true) {
+            first_opened = first_opened.or(opened);
+            self.entries -= 1;
+            let Some(key) = self.keys.get_mut(&hash) else {
+                continue;
+            };
+            self.entries -= key.grants.len();
+            key.grants
+                .retain(|grant| (grant.session, grant.recall) != (id, Some(number)));
+            self.entries += key.grants.len();
+            if key.grants.is_empty() {
+                self.keys.remove(&hash);
+            }
+        }
+        let (slow, last_slow) = session.slow;
+        match first_opened {
+            Some(opened) if now <= opened + SLOW => session.slow.0 = 0,
+            // One pause of the holder counts once, however many recalls it has delayed.
+            Some(opened) if opened >= last_slow => session.slow = (slow.saturating_add(1), now),
+            Some(_) | None => {}
+        }
+    }
+
+    /// A holder uses no grant of this session any more.
+    pub fn end(&mut self, holder: NodeTag, session: u64) {
+        if self.of_holders.get(&holder) == Some(&session) {
+            self.of_holders.remove(&holder);
+            self.sessions.remove(&session);
+            self.unpushed.remove(&session);
+        }
+    }
+
+    /// Frees what has run out.
+    pub fn sweep(&mut self, now: Uptime) {
+        self.sessions
+            .retain(|_, session| now < session.until + GRANT_AT_HOME);
+        self.of_holders
+            .retain(|_, id| self.sessions.contains_key(id));
+        self.unpushed.retain(|id| self.sessions.contains_key(id));
+        self.entries = self
+            .sessions
+            .values()
+            .map(|session| session.recalls.len())
+            .sum();
+        self.first_expiry = None;
+        self.keys.retain(|_, key| {
+            key.grants
+                .retain(|grant| now < grant.until && self.sessions.contains_key(&grant.session));
+            self.entries += key.grants.len();
+            self.first_expiry = earlier(self.first_expiry, key.expires_at);
+            !key.grants.is_empty()
+        });
+        self.keys.shrink_to(2 * self.keys.len());
+    }
+
+    /// Whether it has no sessions and no grants.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.sessions.is_empty() && self.keys.is_empty()
+    }
+
+    /// About how much memory it takes.
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.entries * ENTRY_BYTES
+    }
+}
+
+fn earlier(one: Option<Millis>, other: Option<Millis>) -> Option<Millis> {
+    one.into_iter().chain(other).min()
+}
+
+const ENTRY_BYTES: usize = size_of::<(u64, GrantedKey)>();
+const SESSIONS_MAX: usize = 4_096;
+
+/// A session with more unacknowledged recalls is revoked.
+pub(super) const RECALLS_MAX: usize = 16_384;
+
+/// A holder whose acknowledgements take longer than this, so many times in a row, gets no session for a while.
+const SLOW: Duration = Duration::from_millis(50);
+const SLOW_MAX: u8 = 3;
+const SLOW_BARRED_FOR: Duration = Duration::from_secs(10);

@@ -1,0 +1,519 @@
+//! A holder's side of read leases: its copies, and the sessions that make them valid.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::time::Duration;
+
+use bytes::Bytes;
+use smallvec::SmallVec;
+
+use super::{Demand, EXPIRY_MARGIN, GRANT_AT_HOLDER, SESSION_AT_HOLDER, Uptime};
+use crate::model::{Millis, NodeTag, Stamp, Summary};
+use crate::wire::{Granted, Renewal, Renewed};
+
+/// The copies of one node. A *follower* `F` wants to know when a copy ends.
+#[derive(Debug)]
+pub struct Holder<F> {
+    /// Which keys are worth a copy.
+    pub demand: Demand,
+    writer: NodeTag,
+    need: usize,
+    ring: u64,
+    /// Numbers slots and calls in the order of their creation.
+    last_ticket: u64,
+    sessions: BTreeMap<NodeTag, Session>,
+    slots: HashMap<u64, Box<Slot<F>>>,
+    /// The ends and key hashes of the copies that have followers.
+    followed: BTreeSet<(Uptime, u64)>,
+    followers: usize,
+    ended: Vec<(Bytes, Vec<F>)>,
+    bytes: usize,
+}
+
+#[derive(Debug, Default)]
+struct Session {
+    id: Option<u64>,
+    until: Uptime,
+    applied: u64,
+    /// Replies to calls up to this ticket are void: the home has been told since that the session is over.
+    void_up_to: u64,
+    renewed_at: Uptime,
+    /// Until then it is renewed even without hits.
+    followed_until: Uptime,
+}
+
+/// A copy, or the place for one that has been requested.
+#[derive(Debug)]
+struct Slot<F> {
+    key: Bytes,
+    ticket: u64,
+    asked_at: Uptime,
+    until: Uptime,
+    /// Homes and sessions.
+    grants: SmallVec<[(NodeTag, u64); 2]>,
+    state: Granted,
+    hits: u8,
+    reported_at: Uptime,
+    followers: Vec<F>,
+}
+
+/// A request to a home that is on its way.
+#[derive(Debug, Clone)]
+pub struct LeaseCall {
+    /// The home.
+    pub home: NodeTag,
+    /// What it is sent.
+    pub renewal: Renewal,
+    ticket: u64,
+    sent: Uptime,
+    /// The hashes of the requested keys, and the tickets of their slots.
+    slots: Vec<(u64, u64)>,
+}
+
+/// What a holder has of a key.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Lookup {
+    /// A valid copy.
+    Hit(LeaseHit),
+    /// Grants are on their way.
+    Requested,
+    /// Neither.
+    Missing,
+}
+
+/// A read that a copy answers.
+#[derive(Debug, PartialEq, Eq)]
+pub struct LeaseHit {
+    /// The state of the key.
+    pub state: Granted,
+    /// The homes should learn that the key is in use, so that they do not evict it.
+    pub is_to_report: bool,
+    /// The homes whose sessions should be renewed now.
+    pub to_renew: SmallVec<[NodeTag; 2]>,
+}
+
+impl<F: PartialEq> Holder<F> {
+    /// The holder of the process with this writer ID. A copy needs so many grants.
+    #[must_use]
+    pub fn new(writer: NodeTag, need: usize) -> Self {
+        Self {
+            demand: Demand::default(),
+            writer,
+            need,
+            ring: 0,
+            last_ticket: 0,
+            sessions: BTreeMap::new(),
+            slots: HashMap::new(),
+            followed: BTreeSet::new(),
+            followers: 0,
+            ended: Vec::new(),
+            bytes: 0,
+        }
+    }
+
+    /// Looks for a copy. `now` must be read after the request has arrived. `clock` is the time by which values expire.
+    pub fn look_up(&mut self, key: &[u8], key_hash: u64, clock: Millis, now: Uptime) -> Lookup {
+        let Some(slot) = self
+            .slots
+            .get_mut(&key_hash)
+            .filter(|slot| slot.key == key && now < slot.until)
+        else {
+            return Lookup::Missing;
+        };
+        if slot.grants.len() < self.need {
+            return Lookup::Requested;
+        }
+        if !slot.is_valid(&self.sessions, clock, now) {
+            return Lookup::Missing;
+        }
+        slot.hits = slot.hits.saturating_add(1);
+        let is_to_report = slot.hits <= HITS_REPORTED || now >= slot.reported_at + REPORT_EVERY;
+        if is_to_report {
+            slot.reported_at = now;
+        }
+        self.demand.on_read(key_hash, slot.stamp());
+        let is_due = |home: &NodeTag| {
+            self.sessions
+                .get_mut(home)
+                .is_some_and(|session| session.take_turn(now))
+        };
+        let to_renew = slot
+            .grants
+            .iter()
+            .map(|(home, _)| *home)
+            .filter(is_due)
+            .collect();
+        Lookup::Hit(LeaseHit {
+            state: slot.state.clone(),
+            is_to_report,
+            to_renew,
+        })
+    }
+
+    /// Whether it has a valid copy of a key, or one is on its way. This does not count as a read.
+    #[must_use]
+    pub fn has(&self, key: &[u8], key_hash: u64, clock: Millis, now: Uptime) -> bool {
+        let slot = self
+            .slots
+            .get(&key_hash)
+            .filter(|slot| slot.key == key && now < slot.until);
+        slot.is_some_and(|slot| {
+            slot.grants.len() < self.need || slot.is_valid(&self.sessions, clock, now)
+        })
+    }
+
+    /// Sets the version of the ring. Copies of another one are dropped.
+    pub fn on_ring(&mut self, ring: u64) {
+        if std::mem::replace(&mut self.ring, ring) != ring {
+            self.end_all();
+        }
+    }
+
+    /// Makes the slot for a key, if there is room. It must exist before the homes are asked, so that a recall which overtakes
+    /// their replies finds something to remove.
+    pub fn reserve(&mut self, key: &[u8], key_hash: u64, now: Uptime, bytes_max: usize) -> bool {
+        self.remove(key_hash);
+        if self.bytes + Slot::<F>::BYTES + key.len() > bytes_max {
+            return false;
+        }
+        self.last_ticket += 1;
+        let slot = Slot {
+            // A slice would keep the input of its client in memory.
+            key: Bytes::copy_from_slice(key),
+            ticket: self.last_ticket,
+            asked_at: now,
+            until: now + SESSION_AT_HOLDER,
+            grants: SmallVec::new(),
+            state: Granted::default(),
+            hits: 0,
+            reported_at: now,
+            followers: Vec::new(),
+        };
+        self.bytes += slot.bytes();
+        self.slots.insert(key_hash, Box::new(slot));
+        true
+    }
+
+    /// Begins a renewal, which also asks for the keys with these hashes.
+    pub fn call(
+        &mut self,
+        home: NodeTag,
+        hashes: impl IntoIterator<Item = u64>,
+        now: Uptime,
+    ) -> LeaseCall {
+        let void_up_to = self.last_ticket;
+        self.last_ticket += 1;
+        let session = self.sessions.entry(home).or_insert_with(|| Session {
+            void_up_to,
+            ..Session::default()
+        });
+        session.renewed_at = now;
+        let with_ticket = |hash| (hash, self.slots.get(&hash).map_or(0, |slot| slot.ticket));
+        LeaseCall {
+            home,
+            renewal: Renewal {
+                holder: self.writer,
+                ring: self.ring,
+                session: session.id,
+                applied: session.applied,
+            },
+            ticket: self.last_ticket,
+            sent: now,
+            slots: hashes.into_iter().map(with_ticket).collect(),
+        }
+    }
+
+    /// A call has ended. `None`: the home has refused it, or has not replied.
+    pub fn on_reply(&mut self, call: &LeaseCall, reply: Option<Renewed>, bytes_max: usize) {
+        let reply = reply.filter(|reply| self.renew(call, reply));
+        let (session, grants) =
+            reply.map_or_else(Default::default, |reply| (reply.session, reply.grants));
+        let mut grants = grants.into_iter();
+        for &(hash, ticket) in &call.slots {
+            let granted = grants.next().flatten();
+            let Some(slot) = self
+                .slots
+                .get_mut(&hash)
+                .filter(|slot| slot.ticket == ticket)
+            else {
+                continue;
+            };
+            self.bytes -= slot.bytes();
+            let is_added =
+                granted.is_some_and(|granted| slot.add((call.home, session), granted, self.need));
+            self.bytes += slot.bytes();
+            if !is_added || self.bytes > bytes_max {
+                self.remove(hash);
+                self.demand.on_refused(hash);
+            }
+        }
+    }
+
+    /// Prolongs a session, and applies its recalls in the same step. Returns whether the reply is valid.
+    fn renew(&mut self, call: &LeaseCall, reply: &Renewed) -> bool {
+        let Some(session) = self
+            .sessions
+            .get_mut(&call.home)
+            .filter(|of| call.ticket > of.void_up_to)
+        else {
+            return false;
+        };
+        let is_new = session.id.replace(reply.session) != Some(reply.session);
+        if is_new {
+            (session.until, session.applied) = (Uptime::ZERO, 0);
+        }
+        // Counted from the reply, a late one would revive a session that the home has waited out.
+        session.until = session.until.max(call.sent + SESSION_AT_HOLDER);
+        let applied = session.applied;
+        session.applied = reply
+            .recalls
+            .last()
+            .map_or(0, |(number, _)| *number)
+            .max(applied);
+        for &(_, hash) in reply.recalls.iter().filter(|(number, _)| *number > applied) {
+            // The grants in this reply are newer than its recalls.
+            if self
+                .slots
+                .get(&hash)
+                .is_some_and(|slot| !call.slots.contains(&(hash, slot.ticket)))
+            {
+                self.remove(hash);
+            }
+        }
+        if is_new {
+            self.end_followed(|slot| slot.is_from(call.home));
+        }
+        true
+    }
+
+    /// Drops the copy of a key, or its slot.
+    pub fn remove(&mut self, key_hash: u64) {
+        let Some(slot) = self.slots.remove(&key_hash) else {
+            return;
+        };
+        self.bytes -= slot.bytes();
+        if !slot.followers.is_empty() {
+            self.followed.remove(&(slot.until, key_hash));
+            self.followers -= slot.followers.len();
+            self.ended.push((slot.key, slot.followers));
+        }
+    }
+
+    /// Ends the session with a home, and with it all its grants.
+    pub fn end_session(&mut self, home: NodeTag) {
+        self.sessions.remove(&home);
+        self.end_followed(|slot| slot.is_from(home));
+    }
+
+    /// Drops everything. Returns the homes and their sessions.
+    pub fn end_all(&mut self) -> Vec<(NodeTag, u64)> {
+        self.end_followed(|_| true);
+        (self.slots, self.bytes) = (HashMap::new(), 0);
+        let sessions = std::mem::take(&mut self.sessions).into_iter();
+        sessions
+            .filter_map(|(home, session)| Some((home, session.id?)))
+            .collect()
+    }
+
+    /// Ends the followed copies whose states were flushed.
+    pub fn on_flush(&mut self, is_flushed: impl Fn(&[u8], Stamp) -> bool) {
+        self.end_followed(|slot| {
+            slot.stamp()
+                .is_some_and(|stamp| is_flushed(&slot.key, stamp))
+        });
+    }
+
+    fn end_followed(&mut self, has_ended: impl Fn(&Slot<F>) -> bool) {
+        let hashes = self.followed.iter().map(|(_, hash)| *hash);
+        for hash in Vec::from_iter(
+            hashes.filter(|hash| self.slots.get(hash).is_some_and(|slot| has_ended(slot))),
+        ) {
+            self.remove(hash);
+        }
+    }
+
+    /// Adds a follower to a copy that it [has](Self::has). Returns whether there is room. `None`: the copy is on its way.
+    pub fn follow(
+        &mut self,
+        key_hash: u64,
+        follower: F,
+        clock: Millis,
+        now: Uptime,
+        bytes_max: usize,
+    ) -> Option<bool> {
+        let slot = self
+            .slots
+            .get_mut(&key_hash)
+            .filter(|slot| slot.grants.len() >= self.need)?;
+        if slot.followers.contains(&follower) {
+            return Some(true);
+        }
+        if self.bytes + size_of::<F>() > bytes_max {
+            return Some(false);
+        }
+        if slot.followers.is_empty() {
+            slot.until = slot.until.min(now.saturating_add(slot.time_to_live(clock)));
+            self.followed.insert((slot.until, key_hash));
+        }
+        slot.followers.push(follower);
+        self.bytes += size_of::<F>();
+        for (home, _) in &slot.grants {
+            let session = self.sessions.entry(*home);
+            session.and_modify(|session| {
+                session.followed_until = session.followed_until.max(slot.until)
+            });
+        }
+        self.followers += 1;
+        Some(true)
+    }
+
+    /// The followers of a key.
+    #[must_use]
+    pub fn followers(&self, key_hash: u64) -> &[F] {
+        self.slots
+            .get(&key_hash)
+            .map_or(&[], |slot| &slot.followers)
+    }
+
+    /// How many keys have followers, and how many these are in all.
+    #[must_use]
+    pub fn followed(&self) -> (usize, usize) {
+        (self.followed.len(), self.followers)
+    }
+
+    /// Ends the followed copies that have run out. Returns the homes whose sessions must be renewed for the others.
+    pub fn tick(&mut self, now: Uptime) -> Vec<NodeTag> {
+        while let Some(&(_, hash)) = self.followed.first().filter(|(until, _)| *until <= now) {
+            self.remove(hash);
+        }
+        let (mut lapsed, mut due) = (Vec::new(), Vec::new());
+        for (home, session) in self
+            .sessions
+            .iter_mut()
+            .filter(|(_, of)| now < of.followed_until)
+        {
+            if session.until <= now {
+                session.followed_until = Uptime::ZERO;
+                lapsed.push(*home);
+            } else if session.take_turn(now) {
+                due.push(*home);
+            }
+        }
+        for home in lapsed {
+            self.end_followed(|slot| slot.is_from(home));
+        }
+        due
+    }
+
+    /// The keys whose copies have ended since the last call, with their followers.
+    pub fn take_ended(&mut self) -> Vec<(Bytes, Vec<F>)> {
+        std::mem::take(&mut self.ended)
+    }
+
+    /// Frees what has run out.
+    pub fn sweep(&mut self, now: Uptime) {
+        self.sessions
+            .retain(|_, session| now < session.renewed_at + GRANT_AT_HOLDER);
+        self.slots.retain(|_, slot| {
+            // A session that has only lapsed can be renewed.
+            let stays = !slot.followers.is_empty()
+                || (now < slot.until && slot.has_sessions(&self.sessions, Uptime::ZERO));
+            self.bytes -= if stays { 0 } else { slot.bytes() };
+            stays
+        });
+        self.slots.shrink_to(2 * self.slots.len());
+    }
+
+    /// Whether [`Self::tick`] has anything to do.
+    #[must_use]
+    pub fn has_followers(&self) -> bool {
+        !self.followed.is_empty()
+    }
+
+    /// Whether it has no sessions and no copies.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.sessions.is_empty() && self.slots.is_empty()
+    }
+
+    /// About how much memory the copies take.
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.bytes
+    }
+}
+
+impl Session {
+    /// Whether a renewal is due. If so, the next one is not due for a moment.
+    fn take_turn(&mut self, now: Uptime) -> bool {
+        let is_due =
+            self.until < now + SESSION_AT_HOLDER / 2 && now >= self.renewed_at + RENEWAL_GAP;
+        if is_due {
+            self.renewed_at = now;
+        }
+        is_due
+    }
+}
+
+impl<F> Slot<F> {
+    /// With its entry in the table and the headers of its allocations.
+    const BYTES: usize = size_of::<Self>() + 64;
+
+    fn bytes(&self) -> usize {
+        let value = self.state.value.as_ref().map_or(0, Bytes::len);
+        Self::BYTES + self.key.len() + value + self.followers.len() * size_of::<F>()
+    }
+
+    /// Adds a grant, unless it is for another state than those before: a state that too few homes hold may never be decided.
+    fn add(&mut self, grant: (NodeTag, u64), granted: Granted, need: usize) -> bool {
+        if self.is_from(grant.0) || (!self.grants.is_empty() && self.state.held != granted.held) {
+            return false;
+        }
+        self.state = Granted {
+            held: granted.held,
+            value: granted.value.or_else(|| self.state.value.take()),
+        };
+        self.grants.push(grant);
+        if self.grants.len() == need {
+            self.until = self.asked_at + GRANT_AT_HOLDER;
+        }
+        true
+    }
+
+    fn is_valid(&self, sessions: &BTreeMap<NodeTag, Session>, clock: Millis, now: Uptime) -> bool {
+        !self.time_to_live(clock).is_zero() && self.has_sessions(sessions, now)
+    }
+
+    fn has_sessions(&self, sessions: &BTreeMap<NodeTag, Session>, now: Uptime) -> bool {
+        self.grants.iter().all(|(home, id)| {
+            sessions
+                .get(home)
+                .is_some_and(|of| of.id == Some(*id) && now < of.until)
+        })
+    }
+
+    fn is_from(&self, home: NodeTag) -> bool {
+        self.grants.iter().any(|(of, _)| *of == home)
+    }
+
+    fn stamp(&self) -> Option<Stamp> {
+        self.state.held.map(|Summary { stamp, .. }| stamp)
+    }
+
+    /// For how long the expiry of its value allows hits.
+    fn time_to_live(&self, clock: Millis) -> Duration {
+        let left = |at: Millis| {
+            Duration::from_millis(at.0.saturating_sub(clock.0)).saturating_sub(EXPIRY_MARGIN)
+        };
+        self.state
+            .held
+            .and_then(|held| held.expires_at)
+            .map_or(Duration::MAX, left)
+    }
+}
+
+/// A renewal without a reply is repeated after this time.
+const RENEWAL_GAP: Duration = Duration::from_millis(50);
+
+/// Eviction counts no more requests than this. After these, a copy in use is reported once in a while.
+const HITS_REPORTED: u8 = 3;
+const REPORT_EVERY: Duration = Duration::from_millis(500);

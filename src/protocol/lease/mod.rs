@@ -1,0 +1,70 @@
+//! Read leases: a node answers repeated reads of a key from its own memory, and keeps the promise of `quorum`.
+//!
+//! A *holder* has a copy of a key when a majority of the homes, and at least r, have *granted* it the same state. A hit is
+//! therefore a quorum read whose replies are still true. Grants last long, but count only within a short *session* between
+//! the holder and the home, which one message renews for all of them (Yin, Alvisi, Dahlin, Lin, *Volume Leases for
+//! Consistency in Large-Scale Systems*, 1999).
+//!
+//! # Writes
+//!
+//! A home that changes or evicts a granted key *recalls* it. The recall is *open* until the holder has acknowledged it, or
+//! until the session, as it stood at the recall, has ended. Later renewals do not prolong that, because their replies carry
+//! the recall.
+//!
+//! The home does not hold the write back. It votes and replies at once, so the order of writes and its timeouts are the
+//! same as without leases, and a slow holder never makes a home look dead. But while a recall is open, the home grants
+//! nothing for the key, and marks *every* reply about it. A coordinator that has seen a mark tells its client nothing
+//! about the key until the recall has closed.
+//!
+//! That is enough because a client learns of a new state only through a quorum that holds it, whether by a write, a read,
+//! an update that changes nothing, or another lease. That quorum shares a home with the grants of any older copy, and this
+//! home has recalled it. A transaction waits in the same way after it has locked its keys, and so before it commits.
+//!
+//! # Where quorums need not meet
+//!
+//! - *Stand-ins and restarted homes* know of no grants. If a request has heard from too few other homes, it waits until the
+//!   sessions of those that it has missed must have ended.
+//! - *A flush* shows as soon as one node knows it. So homes end all sessions in its first round, and the second round
+//!   waits for that.
+//! - *A change of the ring.* A session belongs to one epoch, and partitions that move are not granted. Reads move to the new
+//!   homes only when the sessions of earlier epochs have ended.
+//! - *Expiry.* A copy ends shortly before its value does. If a clock that is further ahead reaches a home, it recalls the key.
+
+mod demand;
+mod grantor;
+mod holder;
+
+use std::time::Duration;
+
+pub use demand::Demand;
+pub use grantor::{Grantor, RecallPush};
+pub use holder::{Holder, LeaseCall, LeaseHit, Lookup};
+
+use crate::model::Quorum;
+
+/// A reading of a clock that never jumps, and keeps running while the machine is suspended.
+pub type Uptime = Duration;
+
+/// How long a home honours a session, from its reply to a renewal. No recall is open for longer.
+pub const SESSION_AT_HOME: Duration = Duration::from_millis(300);
+
+/// How long a holder uses a session, from sending a renewal. The difference allows for clock rates that are 20 % apart.
+pub const SESSION_AT_HOLDER: Duration = Duration::from_millis(250);
+
+/// No value is served from a copy when it expires within this time.
+pub const EXPIRY_MARGIN: Duration = Duration::from_millis(500);
+
+/// In place of a key hash: the recalls of whole sessions.
+pub const ALL_KEYS: u64 = 0;
+
+const GRANT_AT_HOME: Duration = Duration::from_secs(60);
+const GRANT_AT_HOLDER: Duration = Duration::from_secs(50);
+
+/// How many homes must grant a key. Updates reach only a majority, however small r is.
+#[must_use]
+pub fn grants_needed(quorum: Quorum) -> usize {
+    quorum.r().max(quorum.majority_of_n()).into()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,290 @@
+use bytes::Bytes;
+
+use super::grantor::RECALLS_MAX;
+use super::*;
+use crate::model::{HlcTime, Kind, Millis, NodeTag, Stamp, Summary, Version};
+use crate::wire::{Granted, Renewed};
+
+const KEY: u64 = 7;
+const HOLDER: NodeTag = NodeTag(9);
+const ROOM: usize = usize::MAX / 2;
+
+const fn ms(ms: u64) -> Uptime {
+    Duration::from_millis(ms)
+}
+
+fn stamp(number: u64) -> Stamp {
+    Stamp::fresh(Version {
+        hlc: HlcTime(number),
+        node: NodeTag(1),
+    })
+}
+
+/// One holder and two homes. The tests carry the messages, with times in milliseconds.
+struct World {
+    holder: Holder<u8>,
+    homes: [Grantor; 2],
+    stamps: [u64; 2],
+    expires_at: Option<Millis>,
+}
+
+type Exchange = (LeaseCall, Option<Renewed>);
+
+impl World {
+    fn new() -> Self {
+        Self {
+            holder: Holder::new(HOLDER, 2),
+            homes: [1, 2].map(Grantor::new),
+            stamps: [1, 1],
+            expires_at: None,
+        }
+    }
+
+    fn with_copy(mut self, at: u64) -> Self {
+        for exchange in self.ask(at) {
+            self.deliver(exchange);
+        }
+        self
+    }
+
+    fn ask(&mut self, at: u64) -> [Exchange; 2] {
+        assert!(self.holder.reserve(b"key", KEY, ms(at), ROOM));
+        [0, 1].map(|home| self.call(home, Some(KEY), at))
+    }
+
+    fn call(&mut self, home: usize, key: Option<u64>, at: u64) -> Exchange {
+        let call = self.holder.call(NodeTag(home as u64), key, ms(at));
+        let mut reply = self.homes[home].renew(HOLDER, call.renewal, 0, ms(at));
+        if let (Some(reply), Some(key)) = (&mut reply, key) {
+            let held = Summary {
+                stamp: stamp(self.stamps[home]),
+                expires_at: self.expires_at,
+                value_bytes: Some(1),
+                kind: Kind::String,
+            };
+            let is_granted =
+                self.homes[home].grant(reply.session, key, self.expires_at, ms(at), ROOM);
+            reply.grants.push(is_granted.then_some(Granted {
+                held: Some(held),
+                value: Some(Bytes::from_static(b"v")),
+            }));
+        }
+        (call, reply)
+    }
+
+    fn deliver(&mut self, (call, reply): Exchange) {
+        self.holder.on_reply(&call, reply, ROOM);
+    }
+
+    fn renew(&mut self, at: u64) {
+        for home in [0, 1] {
+            let exchange = self.call(home, None, at);
+            self.deliver(exchange);
+        }
+    }
+
+    /// Delivers and acknowledges what the first home has to push.
+    fn push(&mut self, at: u64) {
+        let push = self.homes[0].take_push(None).unwrap();
+        match &push.hashes {
+            Some(hashes) => hashes.iter().for_each(|hash| self.holder.remove(*hash)),
+            None => self.holder.end_session(NodeTag(0)),
+        }
+        self.homes[0].on_acknowledged(&push, ms(at));
+    }
+
+    fn hits(&mut self, at: u64) -> bool {
+        matches!(
+            self.holder.look_up(b"key", KEY, Millis(at), ms(at)),
+            Lookup::Hit(_)
+        )
+    }
+}
+
+#[test]
+fn a_copy_needs_all_its_grants_and_live_sessions() {
+    let mut world = World::new();
+    let [first, second] = world.ask(0);
+    world.deliver(first);
+    assert!(!world.hits(1));
+    world.deliver(second);
+    assert!(world.hits(249) && !world.hits(250));
+    world.renew(1_000);
+    assert!(world.hits(1_001));
+    assert_eq!(
+        world
+            .holder
+            .look_up(b"same hash", KEY, Millis(0), ms(1_001)),
+        Lookup::Missing
+    );
+    world.renew(50_000);
+    assert!(!world.hits(50_000));
+}
+
+#[test]
+fn a_recall_that_overtakes_a_grant_voids_it() {
+    let mut world = World::new();
+    let late = world.ask(0);
+    world.homes[0].recall(KEY, ms(1));
+    world.push(2);
+    assert!(world.holder.reserve(b"key", KEY, ms(3), ROOM));
+    for exchange in late {
+        world.deliver(exchange);
+    }
+    assert!(!world.hits(4));
+}
+
+#[test]
+fn grants_of_different_states_are_no_copy() {
+    assert!(
+        !World {
+            stamps: [2, 1],
+            ..World::new()
+        }
+        .with_copy(0)
+        .hits(1)
+    );
+}
+
+#[test]
+fn a_late_reply_does_not_revive_a_session_that_was_waited_out() {
+    let mut world = World::new().with_copy(0);
+    let late = world.call(0, None, 100);
+    world.homes[0].recall(KEY, ms(101));
+    assert_eq!(world.homes[0].open_until(KEY, ms(101)), Some(ms(400)));
+    let (other, _lost) = (world.call(1, None, 400), world.call(0, None, 400));
+    world.deliver(other);
+    world.deliver(late);
+    assert!(!world.hits(400));
+}
+
+#[test]
+fn a_renewal_brings_the_recalls_that_were_missed() {
+    let mut world = World::new().with_copy(0);
+    world.homes[0].recall(KEY, ms(500));
+    assert!(world.homes[0].open_until(KEY, ms(500)).is_none() && !world.homes[0].has_pushes());
+    world.renew(600);
+    assert!(!world.hits(601));
+    assert!(world.with_copy(602).hits(603));
+}
+
+#[test]
+fn a_new_session_voids_the_grants_of_its_home() {
+    let mut world = World::new().with_copy(0);
+    world.homes[0] = Grantor::new(3);
+    world.renew(10);
+    assert!(!world.hits(11));
+}
+
+#[test]
+fn a_recall_stays_open_for_every_writer_until_the_session_of_its_time_ends() {
+    let mut world = World::new().with_copy(0);
+    assert_eq!(world.homes[0].recall(KEY, ms(10)), 1);
+    let (_, lost) = world.call(0, Some(KEY), 200);
+    assert_eq!(lost.unwrap().grants, [None]);
+    assert_eq!(world.homes[0].recall(KEY, ms(210)), 0);
+    assert_eq!(world.homes[0].open_until(KEY, ms(299)), Some(ms(300)));
+    assert!(!world.homes[0].is_calm(Millis(0), ms(299)));
+    assert_eq!(world.homes[0].open_until(KEY, ms(300)), None);
+}
+
+#[test]
+fn a_revoked_session_does_not_come_back_with_a_late_reply() {
+    let mut world = World::new().with_copy(0);
+    let late = world.call(0, None, 1);
+    world.homes[0].revoke_all(ms(2));
+    assert_eq!(world.homes[0].open_until(ALL_KEYS, ms(2)), Some(ms(301)));
+    world.push(3);
+    assert_eq!(world.homes[0].open_until(ALL_KEYS, ms(3)), None);
+    let _lost = world.call(0, None, 4);
+    world.deliver(late);
+    assert!(!world.hits(5));
+}
+
+#[test]
+fn sessions_belong_to_one_ring() {
+    let mut world = World::new().with_copy(0);
+    let call = world.holder.call(NodeTag(0), None, ms(100));
+    assert_eq!(world.homes[0].renew(HOLDER, call.renewal, 1, ms(100)), None);
+    assert!(
+        world.homes[0].has_sessions_before(1, ms(299))
+            && !world.homes[0].has_sessions_before(1, ms(300))
+    );
+    world.holder.on_ring(1);
+    assert!(!world.hits(101));
+}
+
+#[test]
+fn a_copy_and_its_followers_end_before_the_value_expires() {
+    let mut world = World {
+        expires_at: Some(Millis(600)),
+        ..World::new()
+    }
+    .with_copy(0);
+    assert!(world.hits(99) && !world.hits(100));
+    assert_eq!(
+        world.holder.follow(KEY, 1, Millis(0), ms(0), ROOM),
+        Some(true)
+    );
+    world.holder.tick(ms(100));
+    assert_eq!(world.holder.take_ended(), [("key".into(), vec![1])]);
+}
+
+#[test]
+fn followers_keep_sessions_renewed_and_learn_when_one_lapses() {
+    let mut world = World::new().with_copy(0);
+    assert_eq!(world.holder.tick(ms(130)), []);
+    world.holder.follow(KEY, 1, Millis(0), ms(130), ROOM);
+    assert_eq!(world.holder.tick(ms(130)), [NodeTag(0), NodeTag(1)]);
+    world.holder.tick(ms(250));
+    assert_eq!(
+        (world.holder.take_ended().len(), world.holder.followed()),
+        (1, (0, 0))
+    );
+}
+
+#[test]
+fn a_slow_holder_gets_no_session_for_a_while() {
+    let mut world = World::new();
+    for at in [0, 100, 200] {
+        world = world.with_copy(at);
+        assert!(world.hits(at));
+        world.homes[0].recall(KEY, ms(at));
+        world.push(at + 60);
+    }
+    assert!(world.call(0, None, 10_000).1.is_none() && world.call(0, None, 10_300).1.is_some());
+}
+
+#[test]
+fn tables_are_bounded_and_empty_themselves() {
+    let mut world = World::new().with_copy(0);
+    let session = world.call(0, None, 1).1.unwrap().session;
+    let (home, holder) = (&mut world.homes[0], &mut world.holder);
+    assert!(!home.grant(session, 8, None, ms(1), home.bytes()) && home.is_granted(KEY));
+    assert!(!holder.reserve(b"other", 8, ms(1), holder.bytes()));
+    for hash in (100..).take(RECALLS_MAX + 1) {
+        assert!(home.grant(session, hash, None, ms(1), ROOM));
+        home.recall(hash, ms(1));
+    }
+    assert_eq!(home.take_push(None).unwrap().hashes, None);
+    home.sweep(ms(61_000));
+    holder.sweep(ms(61_000));
+    assert!(home.is_empty() && holder.is_empty());
+    assert_eq!((home.bytes(), holder.bytes()), (0, 0));
+}
+
+#[test]
+fn the_third_read_of_a_state_asks_unless_keys_change_all_the_time() {
+    let mut demand = Demand::default();
+    let mut read = |key, number| {
+        let is_wanted = demand.is_wanted(key);
+        demand.on_read(key, Some(stamp(number)));
+        is_wanted
+    };
+    assert_eq!(
+        [1, 1, 1].map(|number| read(1, number)),
+        [false, false, true]
+    );
+    assert_eq!((0..1_000).filter(|number| read(2, number / 2)).count(), 1);
+    assert_eq!((0..20).position(|_| read(3, 1)), Some(10));
+}

@@ -1,0 +1,41 @@
+//! Tells read leases of each change, and lets them look at a key that cannot change meanwhile.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::Store;
+use crate::model::{HashedKey, Summary};
+
+/// Learns of each key that is written or evicted.
+pub trait ChangeObserver: Debug + Send + Sync {
+    /// Called under the lock of the key, so before anybody can read the new state. It must not use the store.
+    fn on_change(&self, key_hash: u64);
+}
+
+impl Store {
+    /// Sets the observer. Later calls have no effect.
+    pub fn observe_changes(&self, observer: Arc<dyn ChangeObserver>) {
+        let _set = self.observer.set(observer);
+    }
+
+    pub(super) fn tell_observer(&self, key_hash: u64) {
+        if let Some(observer) = self.observer.get() {
+            observer.on_change(key_hash);
+        }
+    }
+
+    /// Passes the state of a key to `look`, with a way to copy its value. The key is locked even if it has no record.
+    /// This does not count as a use.
+    pub fn hold_still<T>(
+        &self,
+        key: HashedKey<'_>,
+        look: impl FnOnce(Option<Summary>, &dyn Fn() -> Option<Bytes>) -> T,
+    ) -> T {
+        let group = self.group_mut(key.partition);
+        let found = self.find_in(&group, key);
+        let copy = || found?.show(|record| record.value.map(Bytes::copy_from_slice));
+        look(found.map(|packed| packed.summary()), &copy)
+    }
+}

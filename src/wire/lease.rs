@@ -1,0 +1,99 @@
+//! The messages of read leases. `protocol::lease` explains them.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::{FrameError, FrameReader, LENGTH_BYTES, ResponseHeader, encode, finish_frame};
+use crate::model::{NodeTag, Summary};
+
+/// The content of [`Operation::Lease`](super::Operation::Lease).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LeaseRequest {
+    /// To a home: renew the session, and grant these keys. `true`: the value is wanted too.
+    #[serde(rename = "n")]
+    Renew(Renewal, Vec<(Bytes, bool)>),
+    /// To the process with this writer ID: drop the copies of the keys with these hashes. `None`: end the session.
+    #[serde(rename = "c")]
+    Recall(NodeTag, Option<Vec<u64>>),
+    /// To a home: the process with this writer ID has dropped all copies of this session.
+    #[serde(rename = "e")]
+    End(NodeTag, u64),
+}
+
+/// A holder's request to begin or prolong its session with a home.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Renewal {
+    /// The writer ID of the holder, which differs between two starts of a node.
+    pub holder: NodeTag,
+    /// The version of its ring.
+    pub ring: u64,
+    /// The session that it knows, if any.
+    pub session: Option<u64>,
+    /// It has applied the recalls of that session up to this number.
+    pub applied: u64,
+}
+
+/// The reply to [`LeaseRequest::Renew`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Renewed {
+    /// The session that was begun or prolonged.
+    pub session: u64,
+    /// All recalls that the holder has not acknowledged, in order: their numbers and key hashes.
+    pub recalls: Vec<(u64, u64)>,
+    /// One for each key. `None`: it is not granted.
+    pub grants: Vec<Option<Granted>>,
+}
+
+/// The state of a key when it was granted.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Granted {
+    /// An expired value is reported as a tombstone.
+    pub held: Option<Summary>,
+    /// The value, if it was wanted and is not large.
+    pub value: Option<Bytes>,
+}
+
+/// What a coordinator must wait for before it tells a client what a response has shown.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeaseMarks {
+    /// Open recalls: their homes, and the hashes of their keys.
+    pub recalls: Vec<(NodeTag, u64)>,
+    /// The sender, if it has just started, and for how many milliseconds grants of its last process may be in use.
+    pub restarted: Option<(NodeTag, u64)>,
+}
+
+impl LeaseMarks {
+    /// Replaces the marks of the response frame that begins at `start` and ends `out`.
+    ///
+    /// # Errors
+    /// If that is no response frame.
+    pub fn put_into(&self, out: &mut Vec<u8>, start: usize) -> Result<(), FrameError> {
+        let at = start + LENGTH_BYTES;
+        let header: ResponseHeader<'_> =
+            FrameReader::new(out.get(at..).unwrap_or_default()).read()?;
+        let (mut marks, mut before, mut after) = (Vec::new(), Vec::new(), Vec::new());
+        encode(self, &mut marks);
+        encode(&header, &mut before);
+        let leases = (*self != Self::default()).then(|| serde_bytes::Bytes::new(&marks));
+        encode(&ResponseHeader { leases, ..header }, &mut after);
+        out.splice(at..out.len().min(at + before.len()), after);
+        finish_frame(start, out);
+        Ok(())
+    }
+}
+
+/// Key hashes as operations carry them: eight bytes each, little endian.
+#[must_use]
+pub fn pack_hashes(hashes: &[u64]) -> Vec<u8> {
+    hashes.iter().flat_map(|hash| hash.to_le_bytes()).collect()
+}
+
+/// Reverses [`pack_hashes`], for as many hashes as a frame has operations at most.
+pub fn unpack_hashes(packed: &[u8]) -> impl Iterator<Item = u64> {
+    let hashes = packed
+        .as_chunks()
+        .0
+        .iter()
+        .take(super::OPERATIONS_MAX as usize);
+    hashes.map(|hash| u64::from_le_bytes(*hash))
+}

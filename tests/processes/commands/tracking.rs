@@ -1,0 +1,309 @@
+//! `CLIENT TRACKING` across nodes, with redis-server as the control.
+
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+
+use super::replies::Redis;
+use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, SCRIPT_TIMEOUT, eventually, skipped};
+
+/// Shows what it receives as text, with spaces for line ends and without the lengths of strings.
+struct Client {
+    stream: BufReader<TcpStream>,
+    pushes: Vec<String>,
+}
+
+impl Client {
+    fn new(address: &str, setup: &[&str]) -> Self {
+        let stream = TcpStream::connect(address).unwrap();
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.set_nodelay(true).unwrap();
+        let mut client = Self {
+            stream: BufReader::new(stream),
+            pushes: Vec::new(),
+        };
+        for command in setup {
+            let reply = client.call(command);
+            assert!(!reply.starts_with('-'), "{command}: {reply}");
+        }
+        client
+    }
+
+    fn tracking(address: &str, options: &str) -> Self {
+        Self::new(
+            address,
+            &["HELLO 3", &format!("CLIENT TRACKING ON {options}")],
+        )
+    }
+
+    fn call(&mut self, command: &str) -> String {
+        self.send(command);
+        self.reply()
+    }
+
+    fn send(&mut self, command: &str) {
+        self.stream
+            .get_mut()
+            .write_all(format!("{command}\r\n").as_bytes())
+            .unwrap();
+    }
+
+    fn reply(&mut self) -> String {
+        loop {
+            let frame = self.frame();
+            if !frame.starts_with('>') && !frame.starts_with("*3 message") {
+                return frame;
+            }
+            self.pushes.push(frame);
+        }
+    }
+
+    fn frame(&mut self) -> String {
+        let mut line = String::new();
+        assert_ne!(self.stream.read_line(&mut line).unwrap(), 0, "closed");
+        let line = line.trim_end().to_owned();
+        let (kind, rest) = line.split_at(1);
+        let parts = match (kind, rest.parse::<usize>()) {
+            ("$" | "=", Ok(length)) => {
+                let mut text = vec![0; length + 2];
+                self.stream.read_exact(&mut text).unwrap();
+                return String::from_utf8_lossy(&text[..length]).into_owned();
+            }
+            ("*" | ">" | "~", Ok(count)) => count,
+            ("%", Ok(count)) => 2 * count,
+            _ => 0,
+        };
+        (0..parts).fold(line, |text, _| text + " " + &self.frame())
+    }
+
+    /// The pushes for all writes that are acknowledged.
+    fn take_pushes(&mut self) -> Vec<String> {
+        self.call("PING");
+        self.pushes.sort();
+        std::mem::take(&mut self.pushes)
+    }
+
+    /// Reads until the reply is not invalidated at once.
+    fn cache(&mut self, command: &str) {
+        eventually("the key has a lease", PATIENCE, || {
+            self.call(command);
+            self.take_pushes().is_empty()
+        });
+    }
+}
+
+fn invalidation(key: &str) -> String {
+    format!(">2 invalidate *1 {key}")
+}
+
+const ALL: &str = ">2 invalidate _";
+
+/// Commands of the tracking client, and after `!` those of another one. `@` makes keys unique. `TARGET` is the ID of a third
+/// client, whose commands follow `>`.
+const DIALOGUES: &[&str] = &[
+    "CLIENT TRACKINGINFO; CLIENT GETREDIR; CLIENT CACHING YES; CLIENT CACHING x; CLIENT CACHING; CLIENT TRACKING; \
+     CLIENT TRACKING x; CLIENT TRACKING ON x; CLIENT TRACKING ON PREFIX a; CLIENT TRACKING ON PREFIX; CLIENT GETREDIR 1; \
+     CLIENT TRACKING ON OPTIN OPTOUT; CLIENT TRACKING ON REDIRECT x; CLIENT TRACKING ON REDIRECT 999999; \
+     CLIENT TRACKING ON REDIRECT 0; CLIENT TRACKING ON REDIRECT TARGET REDIRECT TARGET; CLIENT TRACKING OFF BCAST",
+    "CLIENT TRACKING ON OPTIN NOLOOP; CLIENT GETREDIR; CLIENT CACHING NO; CLIENT CACHING x; CLIENT TRACKING ON OPTOUT; \
+     CLIENT CACHING YES | CLIENT TRACKINGINFO; CLIENT TRACKINGINFO; CLIENT TRACKING ON; CLIENT CACHING YES; \
+     CLIENT TRACKING ON OPTOUT; CLIENT CACHING NO | CLIENT TRACKINGINFO; RESET; CLIENT TRACKINGINFO",
+    "CLIENT TRACKING ON; GET @a; !SET @a 1; !SET @a 2; GET @a; !INCR @a; GET @a; !EXPIRE @a 999; GET @a; !DEL @a",
+    "CLIENT TRACKING ON; MGET @a @b; EXISTS @c; TTL @d; TYPE @e; !MSET @a 1 @b 1 @c 1 @d 1 @e 1 @f 1",
+    "!HSET @h f 1; !SADD @s 1; CLIENT TRACKING ON; HGETALL @h; SUNION @s @t; !HDEL @h f; !SADD @t 2; !SADD @s 2",
+    "!RPUSH @l 1; CLIENT TRACKING ON; LRANGE @l 0 -1; ZCARD @z; !RENAME @l @z",
+    "CLIENT TRACKING ON; INCR @a; GETEX @a; !SET @a 5; GET @a; SET @a 6; GET @a | SET @a 7 | GET @a; !SET @a 8",
+    "CLIENT TRACKING ON; SELECT 3; GET @a; !SELECT 3; !SET @a 1",
+    "CLIENT TRACKING ON; GET @a; CLIENT TRACKING OFF; !SET @a 1",
+    "CLIENT TRACKING ON; GET @a; CLIENT TRACKING ON NOLOOP; !SET @a 1",
+    "CLIENT TRACKING ON OPTIN; GET @a | CLIENT CACHING YES | GET @b | GET @c; !MSET @a 1 @b 1 @c 1",
+    "CLIENT TRACKING ON OPTOUT; GET @a | CLIENT CACHING NO | GET @b | GET @c; !MSET @a 1 @b 1 @c 1",
+    "CLIENT TRACKING ON OPTIN; CLIENT CACHING YES | MULTI | PTTL @a | GET @a | EXEC | GET @b; !MSET @a 1 @b 1",
+    "CLIENT TRACKING ON OPTIN; MULTI | GET @a | CLIENT CACHING YES | GET @b | EXEC; !MSET @a 1 @b 1",
+    "CLIENT TRACKING ON; MULTI | GET @a | GET @b | EXEC; !SET @a 1; MULTI | SET @b 1 | PING | EXEC",
+    "!SET @a 0; CLIENT TRACKING ON; EVAL \"return redis.call('get', KEYS[1])\" 1 @a; !SET @a 1",
+    "CLIENT TRACKING ON; EVAL_RO \"return redis.call('mget', KEYS[1], KEYS[2])\" 2 @a @b; !SET @b 1",
+    "CLIENT TRACKING ON; EVAL \"return redis.call('incr', KEYS[1])\" 1 @a; !SET @a 5",
+    "CLIENT TRACKING ON NOLOOP; MGET @a @b; SET @a 1 EX 999; !SET @b 1; GET @a; INCR @a; GET @a; DEL @a",
+    "CLIENT TRACKING ON NOLOOP; HGETALL @h; HSET @h f 1; HGET @h f; MULTI | HSET @h g 2 | EXPIRE @h 999 | EXEC",
+    "!SET @a 1; CLIENT TRACKING ON NOLOOP; GET @a; SETNX @a 2; !SET @a 3",
+    "HELLO 2; CLIENT TRACKING ON; GET @a; !SET @a 1",
+    "CLIENT TRACKING ON REDIRECT TARGET; GET @a; !SET @a 1; >HELLO 3; GET @a; !SET @a 2",
+    ">SUBSCRIBE __redis__:invalidate; HELLO 2; CLIENT TRACKING ON REDIRECT TARGET; GET @a; !SET @a 1; FLUSHDB",
+    "CLIENT TRACKING ON; FLUSHALL",
+];
+
+/// The replies to each step, and the pushes after it.
+fn transcript(dialogue: &str, near: &str, far: &str) -> Vec<String> {
+    let mut clients = [
+        Client::new(near, &["HELLO 3"]),
+        Client::new(far, &[]),
+        Client::new(near, &[]),
+    ];
+    let target = clients[2].call("CLIENT ID");
+    let run = |step: &str| {
+        let client = &mut clients["!>"
+            .find(|mark| step.starts_with(mark))
+            .map_or(0, |place| place + 1)];
+        let pipeline = step.trim_start_matches(['!', '>']).replace(" | ", "\r\n");
+        client.send(&pipeline.replace("TARGET", target.trim_start_matches(':')));
+        let mut replies = Vec::from_iter(pipeline.lines().map(|_| client.reply()));
+        replies.retain(|_| !pipeline.starts_with("HELLO"));
+        format!(
+            "{step}: {replies:?} {:?}",
+            clients.each_mut().map(Client::take_pushes)
+        )
+    };
+    dialogue.split("; ").map(run).collect()
+}
+
+fn compare_with_redis(nodes: u16) {
+    let Some(redis) = Redis::start() else {
+        return skipped("tracking", "redis-server is not installed");
+    };
+    let cluster = Cluster::start(nodes, &[LOAD_TIMEOUT, SCRIPT_TIMEOUT]);
+    let (near, far) = (&cluster.nodes[0].resp, &cluster.nodes.last().unwrap().resp);
+    let mut different = Vec::new();
+    for (number, dialogue) in DIALOGUES.iter().enumerate() {
+        // On a busy machine leases lapse, which invalidates keys early, and homes grant none for a while.
+        let mut attempts = (0..20).map(|attempt| {
+            let dialogue = dialogue.replace('@', &format!("{number}:{attempt}:"));
+            Client::tracking(near, "").cache("MGET 0 1 2 3 4 5 6 7");
+            let expected = transcript(&dialogue, &redis.address, &redis.address);
+            let mut steps = transcript(&dialogue, near, far).into_iter().zip(expected);
+            steps.find(|(ours, expected)| ours != expected)
+        });
+        different.extend(attempts.try_fold(Default::default(), |_, difference| difference));
+    }
+    assert!(different.is_empty(), "{different:#?}");
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn one_node_tracks_as_redis_does() {
+    compare_with_redis(1);
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn a_ring_tracks_as_redis_does() {
+    compare_with_redis(4);
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn whatever_ends_a_lease_reaches_an_idle_client() {
+    let mut cluster = Cluster::start(3, &[LOAD_TIMEOUT, SCRIPT_TIMEOUT, "keyspace_local=x:=off"]);
+    let mut client = Client::tracking(&cluster.nodes[0].resp, "");
+    let mut writer = Client::new(&cluster.nodes[1].resp, &[]);
+    for (read, write) in [
+        ("EVAL \"return redis.call('get', 'k')\" 0", "SET k 1"),
+        ("GET k", "FLUSHALL"),
+    ] {
+        client.cache(read);
+        assert_eq!(writer.call(write), "+OK");
+        assert_eq!(client.frame(), invalidation("k"), "{write}");
+    }
+    writer.call("SET brief 1 PX 1500");
+    eventually("it has expired", PATIENCE, || {
+        client.call("GET brief") == "_" || {
+            assert_eq!(client.frame(), invalidation("brief"));
+            false
+        }
+    });
+
+    let mut client = Client::tracking(&cluster.nodes[0].resp, "");
+    client.send("GET x:unleased");
+    assert_eq!(
+        [client.frame(), client.frame()],
+        ["_".to_owned(), invalidation("x:unleased")]
+    );
+
+    cluster.take_over(0);
+    assert_eq!(client.frame(), ALL);
+    client.cache("GET k");
+    assert_eq!(writer.call("SET k 2"), "+OK");
+    assert_eq!(client.frame(), invalidation("k"));
+
+    client.cache("GET k");
+    cluster.kill(1);
+    cluster.kill(2);
+    assert_eq!(client.frame(), invalidation("k"));
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn a_client_learns_of_a_closed_target_and_of_an_overflow() {
+    let cluster = Cluster::start(1, &[LOAD_TIMEOUT]);
+    let address = &cluster.nodes[0].resp;
+    let mut other = Client::new(address, &[]);
+    let id = other.call("CLIENT ID").replace(':', "");
+    let mut client = Client::tracking(address, &format!("REDIRECT {id}"));
+    assert!(other.call("INFO clients").contains("tracking_clients:1\r"));
+    assert!(
+        other
+            .call("CLIENT TRACKING ON BCAST")
+            .contains("leave out BCAST")
+    );
+    drop(other);
+    eventually("the redirect is broken", PATIENCE, || {
+        client.call("GET k");
+        client.call("INCR k");
+        client.take_pushes() == [format!(">2 tracking-redir-broken :{id}")]
+    });
+    let line = client.call("CLIENT INFO");
+    assert!(
+        line.contains("flags=tR ") && line.contains(&format!("redir={id} ")),
+        "{line}"
+    );
+    assert!(
+        client
+            .call("CLIENT TRACKINGINFO")
+            .contains("broken_redirect")
+    );
+
+    // Nothing can be sent within the reply to a transaction, so all its invalidations are queued.
+    let keys = Vec::from_iter((0..100).map(|number| format!("{number:04000}")));
+    let mut client = Client::tracking(address, "");
+    client.call("MULTI");
+    for key in &keys {
+        client.call(&format!("GET {key}"));
+        client.call(&format!("SET {key} 1"));
+    }
+    assert!(client.call("EXEC").starts_with("*200 "));
+    assert_eq!(client.take_pushes(), [ALL]);
+
+    for command in [
+        "CLIENT TRACKING OFF",
+        "MULTI",
+        "CLIENT TRACKING ON",
+        "MGET a b",
+        "EXEC",
+    ] {
+        client.call(command);
+    }
+    assert_eq!(client.take_pushes(), [ALL]);
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn a_racing_write_is_never_missed() {
+    let cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);
+    let mut client = Client::tracking(&cluster.nodes[0].resp, "NOLOOP");
+    let mut other = Client::new(&cluster.nodes[1].resp, &["SET k 0"]);
+    for round in 0..300 {
+        client.cache("GET k");
+        other.send(&[format!("SET k {}", 1000 * round), "INCR k".to_owned()][round % 2]);
+        // The client caches what it writes, too.
+        let cached = match round % 3 {
+            0 => client.call("GET k"),
+            1 => client.call("INCR k").replace(':', ""),
+            _ => client.call("SET k 7").replace("+OK", "7"),
+        };
+        // After an earlier invalidation, only a read makes the key a tracked one again, as in Redis.
+        let is_tracked = std::mem::take(&mut client.pushes).is_empty() || round % 3 == 0;
+        assert!(!other.reply().starts_with('-') && !cached.starts_with('-'));
+        if is_tracked && other.call("GET k") != cached {
+            assert_eq!(client.frame(), invalidation("k"), "round {round}");
+        }
+    }
+}
