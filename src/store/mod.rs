@@ -371,17 +371,22 @@ impl Store {
             due.note(share, record, digests.epoch());
             *has_aged |= record.hides_from().is_some() && !share.is_counted(digests.epoch());
         }
-        self.changes.note(key.hash);
-        self.tell_observer(key.hash);
+        self.on_written(key.hash, record, changed.after.bytes);
         promises.on_taken(key.hash, record.stamp());
-        if self.estimate.follows(key.hash) {
-            let value = Followed::written(record, changed.after.bytes);
-            self.estimate.on_write(key.hash, value);
-        }
         self.compact(table, slab);
         self.count(total, changed.before, changed.after);
         Applied::Applied {
             prior: changed.prior,
+        }
+    }
+
+    /// Tells all who follow changes of a record that takes so many bytes.
+    fn on_written(&self, key_hash: u64, record: RecordRef<'_>, bytes: u64) {
+        self.changes.note(key_hash);
+        self.tell_observer(key_hash);
+        if self.estimate.follows(key_hash) {
+            self.estimate
+                .on_write(key_hash, Followed::written(record, bytes));
         }
     }
 

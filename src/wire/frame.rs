@@ -546,12 +546,16 @@ mod tests {
             Operation::WriteOnce(key, record),
             Operation::Prepare(key, ballot, 4),
             Operation::Decided(key, ballot),
+            Operation::Lease(key),
+            Operation::AwaitRecalls(key),
+            Operation::Touch(key),
         ];
         let answers = [
             Answer::Stored,
             Answer::Interest(key),
             Answer::Prepared(Some(record), lineage, ballot),
             Answer::PreparedLarge(tombstone.summary(), lineage),
+            Answer::Renewed(key),
         ];
         let text: String = operations
             .iter()

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::try_join_all;
 use quorate::command::{Change, Reply};
 use quorate::env::{Clock, SeededRng};
 use quorate::model::{Database, Level, lock};

@@ -20,7 +20,7 @@ use crate::world::faults::{Fault, Faults};
 use crate::world::full;
 use crate::world::network::SimTransport;
 
-/// The transport of a client. It counts the frames about keys.
+/// The transport of a client. It counts the frames that requests wait for.
 #[derive(Debug)]
 struct Counting {
     transport: SimTransport,
@@ -39,7 +39,10 @@ impl Transport for Counting {
     ) -> Result<(), CallError> {
         let encoded = operations.encoded();
         let first = FrameReader::new(&encoded).read().unwrap();
-        if !matches!(first, Operation::Describe(_) | Operation::Changes(..)) {
+        if !matches!(
+            first,
+            Operation::Describe(_) | Operation::Changes(..) | Operation::Touch(_)
+        ) {
             lock(&self.frames).push(to);
         }
         self.transport.call(to, lane, operations, deadline, sink)
@@ -123,7 +126,7 @@ fn a_read_or_write_takes_one_round_trip_to_the_homes() {
                     .or_default() += frames.len();
             }
             println!("{nodes} nodes, frames for 100 requests: {counts:?}");
-            assert!(counts["writes"] == 300 && counts["reads"] <= 315);
+            assert!(counts["writes"] == 300 && counts["reads"] <= 215);
         });
     }
 }

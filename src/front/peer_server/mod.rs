@@ -618,34 +618,51 @@ impl PeerServer {
                 room: RESPONSE_VALUES_BYTES_MAX.saturating_sub(started.bytes(out)),
                 is_own: false,
             };
-            is_complete &= match *operation {
-                Operation::Publish(channel, message) => {
-                    let answer = self.deliver(ChannelKind::Channel, channel, share(frame, message));
-                    encode(&answer, out);
-                    true
-                }
-                Operation::PublishSharded(channel, message) => {
-                    let answer = self.deliver(ChannelKind::Shard, channel, share(frame, message));
-                    encode(&answer, out);
-                    true
-                }
-                Operation::Interest => self.issue_filter(requester, out),
-                Operation::RecallInterest => self.drop_filter(requester, out),
-                // Each may take a millisecond.
-                Operation::State(..) | Operation::Lease(_) | Operation::Touch(_) if count > 1 => {
-                    return Err(FrameError::Mixed);
-                }
-                Operation::Lease(request) if let Requester::Node(from) = requester => {
-                    self.service
-                        .serve_lease(from, FrameReader::new(request).read()?, out);
-                    true
-                }
-                _ => self.answer(operation, &context, out),
-            };
+            // Each may take a millisecond.
+            if count > 1
+                && matches!(
+                    operation,
+                    Operation::State(..) | Operation::Lease(_) | Operation::Touch(_)
+                )
+            {
+                return Err(FrameError::Mixed);
+            }
+            is_complete &= self.answer_for(requester, frame, operation, &context, out)?;
         }
         finish(started, replica, is_complete, out);
         self.load.on_frame();
         Ok(None)
+    }
+
+    /// Like [`Self::answer`], also for the operations that need their sender or their frame.
+    fn answer_for(
+        &self,
+        requester: Requester,
+        frame: &Bytes,
+        operation: &Operation<'_>,
+        context: &Context<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<bool, FrameError> {
+        Ok(match *operation {
+            Operation::Publish(channel, message) => {
+                let answer = self.deliver(ChannelKind::Channel, channel, share(frame, message));
+                encode(&answer, out);
+                true
+            }
+            Operation::PublishSharded(channel, message) => {
+                let answer = self.deliver(ChannelKind::Shard, channel, share(frame, message));
+                encode(&answer, out);
+                true
+            }
+            Operation::Interest => self.issue_filter(requester, out),
+            Operation::RecallInterest => self.drop_filter(requester, out),
+            Operation::Lease(request) if let Requester::Node(from) = requester => {
+                self.service
+                    .serve_lease(from, FrameReader::new(request).read()?, out);
+                true
+            }
+            _ => self.answer(operation, context, out),
+        })
     }
 }
 

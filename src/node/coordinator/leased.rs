@@ -7,7 +7,8 @@ use smallvec::SmallVec;
 
 use super::{Action, Coordinator, Outcome, Request};
 use crate::model::{Body, Kind, Level, Millis};
-use crate::node::leases::{Follower, LocalValue};
+use crate::node::leases::Follower;
+use crate::node::leases::reads::LocalValue;
 use crate::protocol::SESSION_AT_HOLDER;
 
 impl Coordinator {

@@ -23,6 +23,7 @@ pub mod staleness;
 mod stats;
 mod stream;
 mod together;
+mod uses;
 
 use std::fmt;
 use std::sync::Arc;
@@ -54,8 +55,8 @@ use crate::env::Tasks;
 use crate::model::{Database, MemoryLimit, Metric, NodeTag, PartitionId, Version};
 use crate::net::LARGE_BYTES;
 use crate::node::context::NodeContext;
-use crate::node::leases::{Leases, LocalReads};
-use crate::node::peers::uses::UseReports;
+use crate::node::leases::Leases;
+use crate::node::leases::reads::LocalReads;
 use crate::ring::View;
 
 /// The outcomes of requests that were run together.
@@ -111,7 +112,7 @@ impl Coordinator {
         let node = node.exchanging_flushes();
         let shared = Arc::new(node.clone());
         let updater = Updater::new(Arc::clone(&shared));
-        node.env.tasks.spawn(UseReports::send(Arc::clone(&shared)));
+        node.env.tasks.spawn(uses::report(Arc::clone(&shared)));
         Self(Arc::new(Inner {
             local_reads: LocalReads::start(Arc::clone(&shared), owed.clone()),
             transactions: Transactions::new(Arc::clone(&shared), updater.clone()),

@@ -3,7 +3,8 @@
 //! Locks are taken in this order: a key in the store, then the grantor or the holder, never both.
 
 mod home;
-mod reads;
+mod marks;
+pub(crate) mod reads;
 mod upkeep;
 pub(crate) mod waits;
 
@@ -16,7 +17,6 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-pub(crate) use self::reads::{LocalReads, LocalValue};
 use self::waits::RecallWaits;
 use crate::env::Clock;
 use crate::model::{
@@ -249,8 +249,8 @@ impl fmt::Debug for Leases {
 pub(crate) const TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
 /// However much memory there is. A sweep of so many entries takes some milliseconds.
-const COPIES_BYTES_MAX: usize = 64 * 1024 * 1024;
-const GRANTS_BYTES_MAX: usize = 32 * 1024 * 1024;
+pub(crate) const COPIES_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub(crate) const GRANTS_BYTES_MAX: usize = 32 * 1024 * 1024;
 
 /// How many keys one request may ask for.
 const KEYS_MAX: usize = 256;

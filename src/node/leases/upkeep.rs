@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::{Leases, LocalReads};
+use super::Leases;
+use super::reads::LocalReads;
 use crate::model::lock;
 use crate::protocol::Holder;
 use crate::wire::{Answer, LeaseRequest};

@@ -1,17 +1,14 @@
 //! Tells homes of the reads that they were not asked for. Any home may evict for all, so each must know what is in use.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::call::call;
 use crate::model::{NodeTag, lock};
-use crate::net::Lane;
-use crate::node::context::NodeContext;
-use crate::wire::{OPERATIONS_MAX, Operation, pack_hashes};
+use crate::wire::OPERATIONS_MAX;
 
 /// The key hashes that wait to be sent, by home.
 #[derive(Debug, Default)]
@@ -40,33 +37,11 @@ impl UseReports {
         }
     }
 
-    /// Sends them, for as long as the tasks of the node run. The replies also show how fast these homes are.
-    pub(crate) async fn send(node: Arc<NodeContext>) {
-        loop {
-            node.uses.first.notified().await;
-            let _elapsed = timeout(WAIT_MAX, node.uses.many.notified()).await;
-            let unsent = std::mem::take(&mut *lock(&node.uses.unsent));
-            for (home, hashes) in unsent.into_iter().filter(|_| node.versions.has_leases()) {
-                let (sent, this) = (node.env.clock.now(), Arc::clone(&node));
-                let mut operations = node.frame(sent.wall);
-                operations.push(&Operation::Touch(serde_bytes::Bytes::new(&pack_hashes(
-                    &hashes,
-                ))));
-                node.hedging.on_sent(home, sent.monotonic);
-                drop(call(
-                    &node.transport,
-                    home,
-                    Lane::Foreground,
-                    &operations,
-                    sent.monotonic + node.timeout,
-                    move |_| {
-                        this.hedging
-                            .on_answer(home, this.env.clock.monotonic() - sent.monotonic);
-                        Ok(())
-                    },
-                ));
-            }
-        }
+    /// Waits until there are enough of them for a message, or the first has waited long enough.
+    pub(crate) async fn take(&self) -> BTreeMap<NodeTag, Vec<u64>> {
+        self.first.notified().await;
+        let _elapsed = timeout(WAIT_MAX, self.many.notified()).await;
+        std::mem::take(&mut *lock(&self.unsent))
     }
 }
 

@@ -359,7 +359,7 @@ impl<F: PartialEq> Holder<F> {
         for (home, _) in &slot.grants {
             let session = self.sessions.entry(*home);
             session.and_modify(|session| {
-                session.followed_until = session.followed_until.max(slot.until)
+                session.followed_until = session.followed_until.max(slot.until);
             });
         }
         self.followers += 1;

@@ -170,9 +170,8 @@ impl Item {
         let HashedKey {
             hash, partition, ..
         } = shared.node.hashed(view, &key);
-        let is_to_be_sloppy = is_sloppy && level != Level::Linearizable;
         let homes = Homes {
-            is_sloppy: is_to_be_sloppy,
+            is_sloppy: is_sloppy && level != Level::Linearizable,
             is_ordered: start.mode != Mode::Unordered && shared.node.versions.is_ordered(),
             owed: owed_homes(owed, view.homes(partition)),
             ..Homes::of(shared, view, partition)
@@ -197,12 +196,11 @@ impl Item {
         };
         let operation = match action {
             Action::Get => Op::Read(read(reads, Want::Record)),
-            Action::Summary => Op::Read(read(reads, Want::Summary)),
             Action::Set { value, expires_at } => write(Some(value), expires_at),
             Action::Delete => write(None, None),
             Action::Merge(record) => homes.copy(level, writes, &record),
             // Updates have a queue of their own and never get here.
-            Action::Update(_) => Op::Read(read(reads, Want::Summary)),
+            Action::Summary | Action::Update(_) => Op::Read(read(reads, Want::Summary)),
             Action::Expire { at } => {
                 let plan = homes.read_plan(level, writes, Want::Summary, now);
                 let version = version();

@@ -203,16 +203,7 @@ impl Batch {
                 .filter(|(number, _)| !(is_again && tried.again.contains_key(number)));
             ran.prevented
                 .extend(prevented.map(|(number, next)| (places[number], next)));
-            if ran.outcomes.is_empty() {
-                ran.outcomes = tried.outcomes;
-            } else {
-                for (outcome, &place) in tried.outcomes.into_iter().zip(&places) {
-                    match ran.outcomes.get_mut(place) {
-                        Some(earlier) => *earlier = latest(earlier, outcome),
-                        None => ran.outcomes.push(outcome),
-                    }
-                }
-            }
+            add_outcomes(&mut ran.outcomes, tried.outcomes, &places);
             if !is_again {
                 break;
             }
@@ -264,9 +255,14 @@ impl Batch {
         });
         batch.with_state(now, deadline, Self::start_all);
         batch.wait(deadline).await;
-        let mut state = batch.lock();
+        batch.conclude(budget.mode, budget.room)
+    }
+
+    /// What an attempt has achieved. `room` is for the values that were read.
+    fn conclude(&self, mode: Mode, room: usize) -> Tried {
+        let mut state = self.lock();
         // Later than the clock of any replica when it replied.
-        let now = shared.node.clock.read(state.now.wall).millis();
+        let now = self.shared.node.clock.read(state.now.wall).millis();
         let is_sloppy_write = |item: &&Item| {
             matches!(item.operation, Op::Write { .. } | Op::Expire(_)) && item.was_sloppy()
         };
@@ -278,17 +274,17 @@ impl Batch {
             Some((number, again?))
         });
         let mut ran = Ran::new(state.items.len());
-        collect(&state.items, budget.mode, budget.room, now, &mut ran);
+        collect(&state.items, mode, room, now, &mut ran);
         let has_failed = |outcome: &Outcome| matches!(outcome, Outcome::Failed(_));
         let reads = |item: &Item| matches!(item.operation, Op::Read(_));
         let is_read = match ran.outcomes.iter().any(has_failed) {
             true => state.items.iter().map(reads).collect(),
             false => Vec::new(),
         };
-        batch.note_reads(&state);
+        self.note_reads(&state);
         let tried = Tried {
-            leases_run_out: batch.leases_run_out(&state),
-            ring: batch.view.version(),
+            leases_run_out: self.leases_run_out(&state),
+            ring: self.view.version(),
             outcomes: ran.outcomes,
             deferred: ran.deferred,
             prevented: ran.prevented,
@@ -296,7 +292,7 @@ impl Batch {
             sloppy_writes: state.items.iter().filter(is_sloppy_write).count() as u64,
             again: again.collect(),
         };
-        if !budget.takes_large {
+        if !self.takes_large {
             state.release_records();
         }
         tried
@@ -624,6 +620,20 @@ struct Tried {
     sloppy_writes: u64,
     /// Requests to retry, by their numbers.
     again: BTreeMap<usize, RetriedRequest>,
+}
+
+/// Adds the outcomes of an attempt for the requests at these places.
+fn add_outcomes(all: &mut Vec<Outcome>, outcomes: Vec<Outcome>, places: &[usize]) {
+    if all.is_empty() {
+        *all = outcomes;
+        return;
+    }
+    for (outcome, &place) in outcomes.into_iter().zip(places) {
+        match all.get_mut(place) {
+            Some(earlier) => *earlier = latest(earlier, outcome),
+            None => all.push(outcome),
+        }
+    }
 }
 
 impl Tried {

@@ -1,0 +1,116 @@
+//! Holds back what a request has found or done until no node can serve an older copy of its key.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use crate::model::NodeTag;
+use crate::net::{Lane, Response};
+use crate::node::context::NodeContext;
+use crate::node::peers::call::call;
+use crate::protocol::SESSION_AT_HOME;
+use crate::wire::{Answer, FrameReader, LeaseMarks, OPERATIONS_MAX, Operation, pack_hashes};
+
+impl NodeContext {
+    /// Notes the marks of a response. Call it before its answers are used.
+    pub(crate) fn note_lease_marks(&self, response: &Response<'_>) {
+        let Some(marks) = response
+            .leases
+            .and_then(|marks| FrameReader::new(marks).read::<LeaseMarks>().ok())
+        else {
+            return;
+        };
+        if let Some((home, ms)) = marks.restarted {
+            let left = Duration::from_millis(ms).min(SESSION_AT_HOME);
+            self.recalls
+                .on_restarted(home, self.env.clock.monotonic() + left);
+        }
+        // Its own recalls are looked up when they matter.
+        for of_home in marks
+            .recalls
+            .chunk_by(|a, b| a.0 == b.0)
+            .filter(|of| of[0].0 != self.self_tag)
+        {
+            for some in of_home.chunks(OPERATIONS_MAX as usize) {
+                self.watch_recalls(some[0].0, some.iter().map(|(_, hash)| *hash).collect());
+            }
+        }
+    }
+
+    /// Asks a home to say when these recalls have closed. If it does not, they close by themselves.
+    fn watch_recalls(&self, home: NodeTag, hashes: Vec<u64>) {
+        let (waits, recalls) = (Arc::clone(&self.recalls), self.recalls.add(home, &hashes));
+        let now = self.env.clock.now();
+        let (mut operations, end) = (self.frame(now.wall), now.monotonic + SESSION_AT_HOME);
+        operations.push(&Operation::AwaitRecalls(serde_bytes::Bytes::new(
+            &pack_hashes(&hashes),
+        )));
+        let called = call(
+            &self.transport,
+            home,
+            Lane::Foreground,
+            &operations,
+            end,
+            |response| Ok(matches!(response.answers.read()?, Answer::Released)),
+        );
+        self.env.tasks.spawn(async move {
+            if timeout_at(end, async { called?.await }).await != Ok(Ok(true)) {
+                sleep_until(end).await;
+            }
+            waits.close(&recalls, &hashes);
+        });
+    }
+
+    /// Waits until leases that cannot be recalled have run out.
+    pub(crate) async fn wait_out_leases(&self, end: Instant) {
+        self.recalls
+            .count(end.saturating_duration_since(self.env.clock.monotonic()));
+        sleep_until(end).await;
+    }
+
+    /// Resolves when the recalls of these keys that this node knows of now have closed. `None`: there are none.
+    pub(crate) fn recalls_closed(
+        &self,
+        hashes: impl IntoIterator<Item = u64>,
+    ) -> Option<BoxFuture<'static, ()>> {
+        let clock = || self.clock.read(self.env.clock.wall()).millis();
+        let leases = self
+            .service
+            .as_ref()
+            .map(|service| &service.leases)
+            .filter(|leases| !leases.is_calm(clock));
+        if leases.is_none() && self.recalls.is_empty() {
+            return None;
+        }
+        let (mut own, mut of_others, clock) = (Vec::new(), Vec::new(), clock());
+        for hash in hashes {
+            own.extend(
+                leases
+                    .filter(|leases| leases.is_open(hash, clock))
+                    .map(|_| hash),
+            );
+            of_others.extend(self.recalls.of(hash));
+        }
+        if own.is_empty() && of_others.is_empty() {
+            return None;
+        }
+        let (leases, waits, clock) = (
+            leases.cloned(),
+            Arc::clone(&self.recalls),
+            Arc::clone(&self.env.clock),
+        );
+        let begun = clock.monotonic();
+        Some(Box::pin(async move {
+            if let Some(leases) = leases {
+                leases.closed(own).await;
+            }
+            for recalls in of_others {
+                let _elapsed =
+                    timeout_at(begun + SESSION_AT_HOME, recalls.closed.cancelled()).await;
+            }
+            waits.count(clock.monotonic() - begun);
+        }))
+    }
+}
