@@ -72,7 +72,8 @@ impl World {
         (call, reply)
     }
 
-    fn deliver(&mut self, (call, reply): Exchange) {
+    fn deliver(&mut self, exchange: Exchange) {
+        let (call, reply) = exchange;
         self.holder.on_reply(&call, reply, ROOM);
     }
 
