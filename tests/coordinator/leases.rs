@@ -53,6 +53,19 @@ impl Leased {
         self
     }
 
+    /// A writer has had no reply from a grantor for long, while the holder has just renewed its sessions.
+    async fn miss(&self, writer: usize, grantor: usize) {
+        let ring = &self.ring;
+        ring.network
+            .cut(ring.nodes[writer].tag, ring.nodes[grantor].tag);
+        for _ in 0..5 {
+            ring.run_at(Level::Linearizable, writer, Action::Get).await;
+            sleep(130 * MS).await;
+            assert!(self.has_copy());
+        }
+        sleep(3 * MS).await;
+    }
+
     fn has_copy(&self) -> bool {
         self.ring.has_copy(self.holder)
     }
@@ -176,54 +189,47 @@ async fn whoever_meets_a_write_in_progress_waits_too() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_update_that_finds_the_key_evicted_waits_for_its_copies() {
-    let leased = Leased::new().await.cut_off();
-    let version = leased.ring.held(leased.third).unwrap().version;
-    for home in leased.grantors.into_iter().chain([leased.third]) {
-        assert!(
-            leased.ring.nodes[home]
-                .store
-                .evict_key(leased.ring.key(), version, Epoch(0))
-        );
+async fn a_request_that_finds_the_key_evicted_waits_for_its_copies() {
+    for action in [Action::Get, Action::Update(Change::of("HDEL key field"))] {
+        let leased = Leased::new().await.cut_off();
+        let version = leased.ring.held(leased.third).unwrap().version;
+        for home in leased.grantors.into_iter().chain([leased.third]) {
+            assert!(
+                leased.ring.nodes[home]
+                    .store
+                    .evict_key(leased.ring.key(), version, Epoch(0))
+            );
+        }
+        leased.ring.run(leased.outsider, action.clone()).await;
+        assert!(!leased.has_copy(), "{action:?}");
     }
-    leased
-        .ring
-        .run(
-            leased.outsider,
-            Action::Update(Change::of("HDEL key field")),
-        )
-        .await;
-    assert!(!leased.has_copy());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_write_through_stand_ins_outlasts_the_sessions_of_every_missing_home() {
     let leased = Leased::new().await;
     let (ring, [first, second]) = (&leased.ring, leased.grantors);
-    // The writer has been missing one grantor for long, while the holder still reaches it.
+    leased.miss(leased.outsider, first).await;
+    sleep(90 * MS).await;
     ring.network
-        .cut(ring.nodes[leased.outsider].tag, ring.nodes[first].tag);
-    for _ in 0..5 {
-        ring.run_at(Level::Linearizable, leased.outsider, Action::Get)
-            .await;
-        sleep(100 * MS).await;
+        .cut(ring.nodes[leased.outsider].tag, ring.nodes[second].tag);
+    let last_renewal = async {
+        sleep(40 * MS).await;
         assert!(leased.has_copy());
-    }
-    ring.network.set_connected(ring.nodes[second].tag, false);
-    assert_eq!(ring.set(leased.outsider, "new").await, Outcome::Written);
+    };
+    let (outcome, ()) = tokio::join!(Box::pin(ring.set(leased.outsider, "new")), last_renewal);
+    assert_eq!(outcome, Outcome::Written);
     assert!(!leased.has_copy());
     assert!(timed(ring.set(leased.outsider, "newer")).await < 10 * MS);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_restarted_home_does_not_vouch_for_grants_that_it_has_forgotten() {
-    let mut leased = Leased::new().await.cut_off();
+    let leased = Leased::new().await;
+    leased.miss(leased.third, leased.grantors[1]).await;
+    let mut leased = leased.cut_off();
     leased.ring.is_sloppy = false;
     leased.ring.restart(leased.grantors[0], None);
-    leased
-        .ring
-        .network
-        .set_connected(leased.ring.nodes[leased.grantors[1]].tag, false);
     assert_eq!(leased.ring.set(leased.third, "new").await, Outcome::Written);
     assert!(!leased.has_copy());
 }

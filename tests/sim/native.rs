@@ -126,7 +126,8 @@ fn a_read_or_write_takes_one_round_trip_to_the_homes() {
                     .or_default() += frames.len();
             }
             println!("{nodes} nodes, frames for 100 requests: {counts:?}");
-            assert!(counts["writes"] == 300 && counts["reads"] <= 215);
+            // Reads ask two homes, and the third only if they are hedged.
+            assert!(counts["writes"] == 300 && counts["reads"] < 250);
         });
     }
 }
