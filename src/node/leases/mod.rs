@@ -23,7 +23,7 @@ use crate::model::{
     Database, Keyspaces, MemoryLimit, MemoryPart, MemoryShare, Metric, Millis, NodeTag, Quorum,
     counters, lock, read_lock, write_lock,
 };
-use crate::protocol::{Grantor, Holder, SESSION_AT_HOME, Uptime, grants_needed};
+use crate::protocol::{ALL_KEYS, Grantor, Holder, SESSION_AT_HOME, Uptime, grants_needed};
 use crate::store::ChangeObserver;
 
 /// Wants to know when a key may have changed.
@@ -130,6 +130,9 @@ impl Leases {
 
     /// Whether a recall of a key is open at this home. `clock` is the time by which values expire.
     fn is_open(&self, key_hash: u64, clock: Millis) -> bool {
+        if key_hash != ALL_KEYS && !lock(&self.grantor).is_granted(key_hash) {
+            return false;
+        }
         self.recall_with(|grantor, now| grantor.recall_if_expired(key_hash, clock, now));
         lock(&self.grantor)
             .open_until(key_hash, self.now())
@@ -180,7 +183,7 @@ impl Leases {
     /// Drops what a home has recalled.
     fn on_recall(&self, home: NodeTag, hashes: Option<&[u64]>) {
         self.with_holder(|holder| match hashes {
-            Some(hashes) => hashes.iter().for_each(|hash| holder.remove(*hash)),
+            Some(hashes) => hashes.iter().for_each(|hash| holder.on_recall(*hash)),
             None => holder.end_session(home),
         });
     }

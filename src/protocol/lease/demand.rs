@@ -9,6 +9,8 @@ pub struct Demand {
     sets: Vec<[Entry; WAYS]>,
     /// The same for all keys together. It decides how new keys begin.
     balance: i16,
+    /// The hits of this node lately, less the cost of its recalls.
+    payoff: i16,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -21,9 +23,36 @@ struct Entry {
 }
 
 impl Demand {
-    /// Whether a read that begins now should ask for a lease. For a new key, that is the third read of one state.
+    /// Whether a read that begins now should ask for a lease. For a new key, that is the third read of one state, or the
+    /// second while leases pay well.
     pub fn is_wanted(&mut self, key_hash: u64) -> bool {
-        self.entry(key_hash).is_some_and(|entry| entry.gain > 0)
+        let payoff = self.payoff;
+        self.entry(key_hash).is_some_and(|entry| {
+            if payoff < -BALANCE_MAX / 2 {
+                // Among many keys that are written as often as they are read, some have a lucky run at any time.
+                entry.gain == GAIN_MAX
+            } else if payoff > BALANCE_MAX / 2 && entry.state != 0 {
+                entry.gain >= -RECALL_COST
+            } else {
+                entry.gain > 0
+            }
+        })
+    }
+
+    /// A copy is requested. Hits must keep paying for early requests.
+    pub fn on_request(&mut self) {
+        self.payoff -= i16::from(self.payoff > 0);
+    }
+
+    /// A copy has answered a read.
+    pub fn on_hit(&mut self, key_hash: u64, stamp: Option<Stamp>) {
+        self.payoff = (self.payoff + 1).min(BALANCE_MAX);
+        self.on_read(key_hash, stamp);
+    }
+
+    /// A copy was recalled.
+    pub fn on_recall(&mut self) {
+        self.payoff = (self.payoff - i16::from(RECALL_COST)).max(-BALANCE_MAX);
     }
 
     /// A read has found this state, with or without a lease.

@@ -324,6 +324,10 @@ impl Grantor {
             Some(opened) if opened >= last_slow => session.slow = (slow.saturating_add(1), now),
             Some(_) | None => {}
         }
+        let is_quiet = |of: &Session| of.until <= now || (of.recalls.is_empty() && !of.is_revoked);
+        if now < self.open_until && self.sessions.values().all(is_quiet) {
+            self.open_until = now;
+        }
     }
 
     /// A holder uses no grant of this session any more.

@@ -130,7 +130,7 @@ impl<F: PartialEq> Holder<F> {
         if is_to_report {
             slot.reported_at = now;
         }
-        self.demand.on_read(key_hash, slot.stamp());
+        self.demand.on_hit(key_hash, slot.stamp());
         let is_due = |home: &NodeTag| {
             self.sessions
                 .get_mut(home)
@@ -175,6 +175,7 @@ impl<F: PartialEq> Holder<F> {
         if self.bytes + Slot::<F>::BYTES + key.len() > bytes_max {
             return false;
         }
+        self.demand.on_request();
         self.last_ticket += 1;
         let slot = Slot {
             // A slice would keep the input of its client in memory.
@@ -283,6 +284,14 @@ impl<F: PartialEq> Holder<F> {
             self.end_followed(|slot| slot.is_from(call.home));
         }
         true
+    }
+
+    /// A home has recalled a key.
+    pub fn on_recall(&mut self, key_hash: u64) {
+        if self.slots.contains_key(&key_hash) {
+            self.demand.on_recall();
+            self.remove(key_hash);
+        }
     }
 
     /// Drops the copy of a key, or its slot.

@@ -289,3 +289,32 @@ fn the_third_read_of_a_state_asks_unless_keys_change_all_the_time() {
     assert_eq!((0..1_000).filter(|number| read(2, number / 2)).count(), 1);
     assert_eq!((0..20).position(|_| read(3, 1)), Some(10));
 }
+
+#[test]
+fn the_better_leases_pay_the_sooner_they_are_requested() {
+    let mut demand = Demand::default();
+    let reads_before_lease = |demand: &mut Demand, key| {
+        (1..30).find(|_| {
+            demand.on_read(key, Some(stamp(1)));
+            demand.is_wanted(key)
+        })
+    };
+    (0..100).for_each(|_| demand.on_recall());
+    assert_eq!(reads_before_lease(&mut demand, 1), Some(17));
+    (0..100).for_each(|_| demand.on_hit(1, Some(stamp(1))));
+    assert_eq!(reads_before_lease(&mut demand, 2), Some(2));
+    (0..300).for_each(|_| demand.on_hit(1, Some(stamp(1))));
+    assert_eq!(reads_before_lease(&mut demand, 3), Some(1));
+    (0..1_000).for_each(|_| demand.on_request());
+    assert_eq!(reads_before_lease(&mut demand, 4), Some(2));
+}
+
+#[test]
+fn a_home_is_calm_once_its_recalls_are_acknowledged() {
+    let mut world = World::new().with_copy(0);
+    world.homes[0].recall(KEY, ms(1));
+    world.renew(2);
+    assert!(!world.homes[0].is_calm(Millis(0), ms(2)));
+    world.push(3);
+    assert!(world.homes[0].is_calm(Millis(0), ms(3)));
+}
