@@ -281,7 +281,7 @@ def lease_cost(args):
 
 def threads(args):
     with Servers(args) as started:
-        rings = [started.quorate(3, "threads = 1", ["threads=1"]), started.quorate(3, "default")]
+        rings = [started.quorate(3, "threads = 1", ["threads=1"]), started.quorate(3, "threads = 2", ["threads=2"])]
         servers = [next(ring).through_one_node() for ring in rings]
         populate(args, servers)
         for clients in (1, 4):

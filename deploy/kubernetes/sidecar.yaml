@@ -187,6 +187,8 @@ data:
     seeds = ["quorate:7479"]
     # Redis clients of this pod only.
     resp_listen = "127.0.0.1:7379"
+    # Without a CPU limit, there would be one for each processor of the host.
+    threads = 1
     # For the kubelet and Prometheus: health and metrics, read-only.
     http_listen = "[::]:7579"
     log_format = "json"

@@ -280,7 +280,8 @@ settings! {
         /// and none of its changes are applied.
         pub script_timeout: Duration = "100ms", like "20ms", within "1ms" to "10s";
 
-        /// How many threads serve requests. 0: one per processor.
+        /// How many threads serve requests. 0: one per processor, but only one with two processors.
+        /// A single thread needs the least processor time, so set 1 unless it would be fully busy.
         pub threads: u32 = 0, like 2, within 0 to 1024;
 
         /// The niceness of the threads for large values, repairs and copies. With 10 they get a tenth

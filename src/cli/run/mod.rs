@@ -245,9 +245,13 @@ fn system_env(settings: &Settings, disk: Arc<RealDisk>) -> anyhow::Result<Env> {
     })
 }
 
-/// With one core, a single-threaded runtime: the overhead of the multi-threaded one does not pay there.
-fn runtime(threads: u32) -> anyhow::Result<Runtime> {
-    let threads = thread_count(threads)?;
+/// One thread gets the single-threaded runtime, which never hands a request from one thread to another.
+fn runtime(setting: u32) -> anyhow::Result<Runtime> {
+    let threads = match thread_count(setting)? {
+        // The application needs the other processor, and a second thread would spend much of it on being woken.
+        2 if setting == 0 => 1,
+        threads => threads,
+    };
     let mut builder = match threads {
         1 => tokio::runtime::Builder::new_current_thread(),
         _ => tokio::runtime::Builder::new_multi_thread(),
