@@ -123,9 +123,9 @@ def main() -> None:
     parser.add_argument("--nodes", type=int, nargs="*", default=[3, 30], help="the sizes of the idle rings")
     parser.add_argument("--large", type=int, default=100, help="the size of a ring that only has to form; 0: none")
     parser.add_argument("--keys", type=int, default=1000, help="keys in each idle ring")
-    parser.add_argument("--settle", type=float, default=25, help="seconds between the last write and the measurement")
-    parser.add_argument("--seconds", type=float, default=20, help="the length of each measurement")
-    parser.add_argument("--patience", type=float, default=120, help="seconds that a ring may take to form")
+    parser.add_argument("--settle", type=float, default=66, help="seconds between the last write and the measurement")
+    parser.add_argument("--seconds", type=float, default=60, help="the length of each measurement")
+    parser.add_argument("--patience", type=float, default=240, help="seconds that a ring may take to form")
     parser.add_argument("--port", type=int, default=23400, help="the first of 300 ports; Valkey takes the one before")
     args = parser.parse_args()
     with valkey(args) as valkey_pid:

@@ -523,7 +523,8 @@ fn read_cluster_file(dir: &Path) -> anyhow::Result<ClusterFile> {
 
 /// Waits until every node sees every other and is ready. Returns the ring as the first one sees it.
 async fn wait_until_met(running: &mut [Running]) -> anyhow::Result<RingStatus> {
-    let deadline = SystemClock.monotonic() + MEET_MAX;
+    let wait_max = MEET_MAX * u32::try_from(running.len().div_ceil(30))?;
+    let deadline = SystemClock.monotonic() + wait_max;
     let all = running.len();
     let mut met = None;
     loop {
@@ -533,19 +534,21 @@ async fn wait_until_met(running: &mut [Running]) -> anyhow::Result<RingStatus> {
                 bail!("{} ended ({status}): {}", node.planned.id, last_line(&log));
             }
         }
-        let mut seen = Vec::new();
-        for node in running.iter() {
-            seen.extend(seen_by(node).await);
-        }
         let has_met_all =
             |ring: &RingStatus| ring.nodes.iter().filter(|n| n.reachable).count() == all;
+        let mut seen = Vec::new();
+        for node in running.iter() {
+            let Some(ring) = seen_by(node).await.filter(has_met_all) else {
+                break;
+            };
+            seen.push(ring);
+        }
         let alike = seen
             .windows(2)
             .all(|pair| pair[0].ring_version == pair[1].ring_version);
         if let Some(first) = seen.first()
             && seen.len() == all
             && alike
-            && seen.iter().all(has_met_all)
         {
             let met = *met.get_or_insert_with(|| SystemClock.monotonic());
             // With fewer nodes, none ever becomes ready.
@@ -558,7 +561,7 @@ async fn wait_until_met(running: &mut [Running]) -> anyhow::Result<RingStatus> {
         ensure!(
             SystemClock.monotonic() < deadline,
             "the nodes have not formed a ring within {} s: see the logs in their directories",
-            MEET_MAX.as_secs()
+            wait_max.as_secs()
         );
         // Each node reports on all others, which must not slow a large ring down.
         sleep(POLL * u32::try_from(1 + all / 4)?).await;

@@ -488,7 +488,7 @@ impl AntiEntropy {
             };
             // Digests leave out old tombstones, so they only show what has come since.
             let may_hold = || self.parts.store.digest(partition) != Digest::default();
-            if is_due && (!left.is_deleted || may_hold()) {
+            if is_due && (!left.is_deleted || may_hold()) && !self.is_blank(partition, view) {
                 left.is_deleted = true;
                 due.push(partition);
             }
@@ -520,6 +520,12 @@ impl AntiEntropy {
             let took = env.clock.monotonic().saturating_duration_since(begun);
             sleep((took * FORGET_PAUSE).min(FORGET_PAUSE_MAX)).await;
         }
+    }
+
+    /// Whether there is certainly nothing to delete, as on a new node or a proxy.
+    fn is_blank(&self, partition: PartitionId, view: &View) -> bool {
+        let Parts { store, replica, .. } = &self.parts;
+        store.keys() + store.tombstones() == 0 && !replica.is_source(partition, view.version())
     }
 
     /// Deletes the data of partitions of one group.

@@ -29,10 +29,12 @@ impl Introductions {
     ) -> bool {
         let wanted: BTreeSet<_> = meet.iter().map(|(id, _)| id).collect();
         self.begun.retain(|id, _| wanted.contains(id));
+        // With a long queue, a slow handshake is more likely than a dead node.
+        let patience = HANDSHAKE_USUAL * if wanted.len() > 4 * AT_ONCE { 4 } else { 1 };
         let mut running = self
             .begun
             .values()
-            .filter(|at| now < **at + HANDSHAKE_USUAL)
+            .filter(|at| now < **at + patience)
             .count();
         // Each node begins with the names after its own, so that two seldom dial each other.
         meet.sort_by(|(a, _), (b, _)| (a < own, a).cmp(&(b < own, b)));

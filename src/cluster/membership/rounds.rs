@@ -44,6 +44,8 @@ pub(super) struct Rounds {
     update_at: Instant,
     /// Many new nodes are connecting: the roster is not updated for each of them.
     is_crowded: bool,
+    /// Until then most nodes are new, and busy connecting to each other.
+    rush_until: Instant,
 }
 
 impl Rounds {
@@ -76,6 +78,7 @@ impl Rounds {
             quiet_round_at: now,
             update_at: now,
             is_crowded: false,
+            rush_until: now,
         }
     }
 
@@ -90,6 +93,8 @@ impl Rounds {
             let next = if !is_awake {
                 let next = self.quiet_round_at.min(self.update_at);
                 self.liveness.reply_due().map_or(next, |due| due.min(next))
+            } else if now < self.rush_until {
+                self.round_at
             } else if self.liveness.is_large() {
                 self.round_at.min(now + 3 * TICK)
             } else {
@@ -145,7 +150,7 @@ impl Rounds {
         // While replicas are being compared, their digests must arrive within an epoch.
         let is_comparing = news.is_some() && self.inner.is_comparing.load(Ordering::Relaxed);
         if news >= Some(Urgency::Normal) || is_searching || is_comparing || !doubted.is_empty() {
-            self.awake_until = now + interval * AWAKE_INTERVALS;
+            self.awake_until = now + self.pace(now) * AWAKE_INTERVALS;
         }
         if news == Some(Urgency::Urgent) {
             self.urgent_until = self.awake_until;
@@ -223,6 +228,9 @@ impl Rounds {
             let mut roster = inner.roster();
             roster.on_connected(now, &self.connected);
             let todo = roster.conclude(now);
+            if roster.has_rush() {
+                self.rush_until = now + RUSH_LASTS;
+            }
             if self.table_digest != roster.digest() {
                 roster.digest().clone_into(&mut self.table_digest);
                 inner.table_changed.notify_one();
@@ -236,7 +244,10 @@ impl Rounds {
         let has_queue = self
             .introductions
             .pace(&inner.config.id, &mut todo.meet, now);
-        self.is_crowded = has_queue && self.liveness.is_large();
+        self.is_crowded = now < self.rush_until || (has_queue && self.liveness.is_large());
+        self.liveness.set_interval(self.pace(now));
+        // Each new connection changes the tables of both its nodes.
+        todo.fetch.take_if(|_| self.is_crowded && has_queue);
         inner.perform(todo);
         inner.publish_view().await;
         self.choose_partners();
@@ -315,7 +326,7 @@ impl Rounds {
         for id in sample(late.collect(), count, &self.inner.env.rng) {
             self.inner.gossip_with(id.addr);
         }
-        self.round_at = now + self.interval();
+        self.round_at = now + self.pace(now);
     }
 
     fn quiet_round(&mut self, now: Instant) {
@@ -359,6 +370,16 @@ impl Rounds {
             env.clock.monotonic() + until_tick(&*env.clock, self.interval() * QUIET_INTERVALS);
     }
 
+    /// The time between two rounds while gossip is awake. In a rush, late replies would raise doubts, and these more messages.
+    fn pace(&self, now: Instant) -> Duration {
+        self.interval()
+            * if now < self.rush_until {
+                QUIET_INTERVALS
+            } else {
+                1
+            }
+    }
+
     fn interval(&self) -> Duration {
         self.inner.config.gossip_interval
     }
@@ -370,6 +391,8 @@ const FAN_OUT: usize = 3;
 /// its next quiet round.
 const AWAKE_INTERVALS: u32 = 4;
 const QUIET_INTERVALS: u32 = 5;
+/// From when the new nodes know their ring, until they have joined it and compared their digests.
+const RUSH_LASTS: Duration = Duration::from_secs(60);
 /// A node whose heartbeat has this age is added to a quiet round.
 const STALE_INTERVALS: u32 = 22;
 /// At this age gossip wakes up, before the node would count as down.

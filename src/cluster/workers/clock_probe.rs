@@ -5,7 +5,7 @@
 //! readings it is extrapolated with the monotonic clock, so a step of this machine's wall clock does not
 //! distort it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -30,6 +30,8 @@ pub struct ClockProbe {
     replica: Arc<Replica>,
     agreed: Arc<AgreedClock>,
     readings: Mutex<BTreeMap<NodeTag, Reading>>,
+    /// The reachable peers whose last probe has failed.
+    unanswered: Mutex<BTreeSet<NodeTag>>,
     verdict: Mutex<Option<Verdict>>,
 }
 
@@ -69,6 +71,7 @@ impl ClockProbe {
             replica,
             agreed,
             readings: Mutex::default(),
+            unanswered: Mutex::default(),
             verdict: Mutex::default(),
         })
     }
@@ -124,8 +127,11 @@ impl ClockProbe {
             .filter_map(|of| Some((before.get(&of.tag)?.at, of.tag)))
             .min();
         let oldest = oldest.map(|(_, peer)| peer);
+        // An overloaded ring gets new views all the time. To ask again with each would keep it overloaded.
+        let unanswered = lock(&self.unanswered).clone();
         self.read(view, |peer| {
-            oldest == Some(peer) || !before.contains_key(&peer)
+            let is_unread = !before.contains_key(&peer);
+            oldest == Some(peer) || (is_unread && (is_due || !unanswered.contains(&peer)))
         })
         .await;
         let clock = &self.node.env.clock;
@@ -172,6 +178,7 @@ impl ClockProbe {
         let peers = members.filter(|member| member.reachable && member.tag != self.node.self_tag);
         let peers: Vec<NodeTag> = peers.map(|member| member.tag).collect();
         self.readings().retain(|peer, _| peers.contains(peer));
+        lock(&self.unanswered).retain(|peer| peers.contains(peer) && !is_wanted(*peer));
         let calls: Vec<_> = peers
             .into_iter()
             .filter(|peer| is_wanted(*peer))
@@ -180,6 +187,7 @@ impl ClockProbe {
         for (peer, reply) in calls {
             // Resolves at the call's deadline at the latest.
             let reading = reply.await.ok().flatten();
+            lock(&self.unanswered).extend(reading.is_none().then_some(peer));
             let mut readings = self.readings();
             match reading {
                 Some(reading) => _ = readings.insert(peer, reading),

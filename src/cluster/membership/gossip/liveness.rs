@@ -43,6 +43,10 @@ impl Liveness {
         }
     }
 
+    pub(crate) const fn set_interval(&mut self, interval: Duration) {
+        self.interval = interval;
+    }
+
     /// Takes over the heartbeats of all nodes that gossip knows. Returns whether one has come, gone or come alive.
     pub(crate) fn on_heartbeats(
         &mut self,

@@ -503,6 +503,15 @@ impl Roster {
             && self.own_peers().all(is_settled)
     }
 
+    /// Whether many peers wait for a ring, and they are most of all.
+    pub(super) fn has_rush(&self) -> bool {
+        let waiting = self
+            .peers
+            .values()
+            .filter(|peer| peer.entry.is_some() && peer.ring_id.is_none());
+        waiting.count() > RUSH_ABOVE.max(self.peers.len() / 2)
+    }
+
     /// Reports each node of another ring once.
     fn note_other_rings(&mut self) {
         for (id, peer) in &mut self.peers {
@@ -706,6 +715,8 @@ pub(super) fn digest_text(table: &MemberTable) -> String {
 
 /// The maximum number of peers: twice the largest cluster. More can only be invented names.
 const PEERS_MAX: usize = 2_048;
+/// Up to so many new peers meet at the usual rate of gossip, even on one machine with two cores.
+const RUSH_ABOVE: usize = 50;
 /// Unknown nodes to connect to in one round.
 const MEET_UNKNOWN_MAX: usize = 16;
 /// Enough rounds of gossip for the failure detector to know which nodes are alive.
