@@ -188,6 +188,10 @@ impl ChannelFilter {
         bytes.try_into().ok().map(Self)
     }
 
+    #[cfg_attr(
+        not(feature = "server"),
+        expect(dead_code, reason = "only nodes have subscribers")
+    )]
     pub(crate) const fn as_bytes(&self) -> &[u8] {
         &self.0
     }

@@ -410,6 +410,10 @@ impl Channels {
     }
 
     /// A copy of the filter of this node's subscriptions, for a peer.
+    #[cfg_attr(
+        not(feature = "server"),
+        expect(dead_code, reason = "only nodes have subscribers")
+    )]
     pub(crate) fn issue_filter(&self, peer: NodeTag) -> ChannelFilter {
         self.listeners_mut().interest.issue(peer)
     }
