@@ -193,7 +193,7 @@ impl Door {
         }
     }
 
-    /// Whether the follower will be told of the next change of a key.
+    /// Whether the follower will be notified of the next change of a key.
     pub(crate) async fn follow(&self, key: bytes::Bytes, follower: Arc<dyn Follower>) -> bool {
         let keys = [key];
         tokio::select! {

@@ -67,7 +67,7 @@ impl Coordinator {
         followed
     }
 
-    /// Whether a follower is still to be told of the next change of a key.
+    /// Whether a follower is still to be notified of the next change of a key.
     #[must_use]
     pub fn is_followed(&self, key: &[u8], follower: &Arc<dyn Follower>) -> bool {
         self.0

@@ -54,7 +54,7 @@ impl ReplicaService {
         keys: &[(Bytes, bool)],
     ) -> Option<Renewed> {
         let (leases, versions) = (&self.leases, &self.replica.versions);
-        // All conditions are read under the lock: whoever changes one looks at the sessions afterwards.
+        // All conditions are read under the lock: code that changes one looks at the sessions afterwards.
         let mut grantor = lock(&leases.grantor);
         if leases.is_stopping.load(Ordering::SeqCst)
             || !versions.has_leases()

@@ -188,7 +188,7 @@ impl Leases {
         });
     }
 
-    /// Changes the copies. Followers are told under the lock, so before any recall of their copies is acknowledged.
+    /// Changes the copies. Followers are notified under the lock, so before any recall of their copies is acknowledged.
     fn with_holder<T>(&self, change: impl FnOnce(&mut Holder<WeakFollower>) -> T) -> T {
         let mut holder = lock(&self.holder);
         let was_idle = (holder.is_empty(), !holder.has_followers());

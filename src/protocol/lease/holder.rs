@@ -34,7 +34,7 @@ struct Session {
     id: Option<u64>,
     until: Uptime,
     applied: u64,
-    /// Replies to calls up to this ticket are void: the home has been told since that the session is over.
+    /// Replies to calls up to this ticket are void: the home has since learned that the session is over.
     void_up_to: u64,
     renewed_at: Uptime,
     /// Until then it is renewed even without hits.

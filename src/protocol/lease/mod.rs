@@ -22,7 +22,7 @@
 //!
 //! # Where quorums need not meet
 //!
-//! - *Stand-ins and restarted homes* know of no grants. If a request has heard from too few other homes, it waits until the
+//! - *Stand-ins and restarted homes* know of no grants. If a request has replies from too few other homes, it waits until the
 //!   sessions of those that it has missed must have ended.
 //! - *A flush* shows as soon as one node knows it. So homes end all sessions in its first round, and the second round
 //!   waits for that.

@@ -503,7 +503,7 @@ impl Roster {
             && self.own_peers().all(is_settled)
     }
 
-    /// Whether many peers wait for a ring, and they are most of all.
+    /// Whether the peers that wait for a ring are many, and the majority.
     pub(super) fn has_rush(&self) -> bool {
         let waiting = self
             .peers
@@ -715,7 +715,7 @@ pub(super) fn digest_text(table: &MemberTable) -> String {
 
 /// The maximum number of peers: twice the largest cluster. More can only be invented names.
 const PEERS_MAX: usize = 2_048;
-/// Up to so many new peers meet at the usual rate of gossip, even on one machine with two cores.
+/// With more new peers than this, gossip slows down until they have joined.
 const RUSH_ABOVE: usize = 50;
 /// Unknown nodes to connect to in one round.
 const MEET_UNKNOWN_MAX: usize = 16;
