@@ -35,7 +35,7 @@ use crate::cluster::workers::clock_probe::ClockProbe;
 use crate::cluster::workers::evictor::Evictor;
 use crate::cluster::workers::notifier::Notifier;
 use crate::cluster::workers::sweeper::sweep;
-use crate::config::Settings;
+use crate::config::{OnLoss, Settings};
 use crate::env::{Clock, DiskError, Env, until_tick};
 use crate::front::peer_server::PeerServer;
 use crate::front::peer_server::client_server::{self, ClientServer};
@@ -315,11 +315,19 @@ impl Plan<'_> {
     /// `None` if the ring never changes.
     fn ring_changes(&self) -> Option<RingChanges> {
         let keeper = self.directory.keeper()?;
-        let replica = Arc::clone(&self.held.replica);
-        keeper.set_on_gain(Box::new(move |partitions| replica.begin(partitions)));
+        let service = Arc::downgrade(&self.service);
+        keeper.set_on_gain(Box::new(move |record, cleared, fresh| {
+            if let Some(service) = service.upgrade() {
+                service.prepare_for(record, cleared, fresh);
+            }
+        }));
+        if let Some(record) = keeper.record() {
+            self.service.prepare_for(&record, &[], &[]);
+        }
         Some(RingChanges::new(driver::Parts {
             self_id: self.settings.node.clone(),
             remove_after: self.settings.auto_remove_after(),
+            continues: self.settings.on_loss == OnLoss::Continue,
             gossip_interval: self.settings.gossip_interval,
             node: self.node.clone(),
             directory: Arc::clone(&self.directory),

@@ -13,7 +13,7 @@ use thiserror::Error;
 use crate::cluster::anti_entropy;
 use crate::cluster::membership::{self, Shared};
 use crate::config::{self, Settings};
-use crate::env::Durability;
+use crate::env::{Discovery, Durability, SystemDiscovery};
 use crate::front::admin::doctor;
 use crate::front::listen::address::ListenAddress;
 use crate::front::resp_server::{self, LevelRules, Password, SlowRules};
@@ -207,6 +207,16 @@ pub(super) fn membership_config(settings: &Settings) -> Result<membership::Confi
         http: shown(settings.http_listen),
         seeds: settings.seeds.iter().map(ToString::to_string).collect(),
         birth: settings.birth.clone(),
+        birth_count: settings.birth_count as usize,
+        joins_only: settings.join_only,
+        discovery: (!settings.discovery.is_empty() || settings.discovery_file.is_some()).then(
+            || {
+                Arc::new(SystemDiscovery {
+                    names: settings.discovery.iter().map(ToString::to_string).collect(),
+                    file: settings.discovery_file.clone(),
+                }) as Arc<dyn Discovery>
+            },
+        ),
         gossip_interval: settings.gossip_interval,
     })
 }

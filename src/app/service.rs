@@ -405,7 +405,9 @@ pub(super) async fn leave(status: &NodeStatus, wait_max: Duration) {
         let members = view.members().iter();
         let with_data = members.filter(|member| member.role == Role::Member).count();
         let has_data = view.homes_held(status.self_id.tag()) > 0;
-        view.phase() == Phase::Stable && has_data && with_data <= quorum.r().max(quorum.w()).into()
+        view.phase() == Phase::Stable
+            && has_data
+            && with_data <= view.members_min(quorum.r().max(quorum.w()))
     };
     let ended = view.wait_for(|view| has_left(view) || is_needed(view));
     match timeout(wait_max, ended).await {

@@ -309,6 +309,7 @@ impl Topology {
             }
         }
         view.turn(description.version, description.phase, members)
+            .with_loss_state(description.loss_state)
     }
 
     /// Starts to follow new members, and stops for those that have left.

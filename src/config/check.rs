@@ -8,6 +8,7 @@ use super::problem::{Fault, Place, Problem, Warning};
 use super::rules::COMMAND_VALUES;
 use super::settings::Draft;
 use super::source::Given;
+use super::value::OnLoss;
 use crate::model::{Quorum, QuorumError, majority_u8};
 use crate::text::{HostPort, excerpt};
 
@@ -30,6 +31,7 @@ pub(super) fn across_keys(draft: &Draft, given: &Given, problems: &mut Vec<Probl
         warnings: Vec::new(),
     };
     let quorum = check.quorum();
+    check.loss_policy(quorum);
     check.tls_pair();
     check.protected_mode();
     check.advertised_address();
@@ -119,6 +121,30 @@ impl Checker<'_> {
                 place: self.given.place(key),
                 text,
             });
+        }
+    }
+
+    fn loss_policy(&mut self, quorum: Option<Quorum>) {
+        if self.draft.on_loss != Some(OnLoss::Continue) {
+            return;
+        }
+        if self
+            .draft
+            .auto_remove_after
+            .is_some_and(|after| after.is_zero())
+        {
+            self.refuse(
+                "on_loss",
+                "no node counts as lost without auto_remove_after".to_owned(),
+                |place| place.advice("auto_remove_after", "\"30s\"") + " too",
+            );
+        }
+        if quorum.is_some_and(|quorum| [quorum.r(), quorum.w()] != [quorum.majority_of_n(); 2]) {
+            self.refuse(
+                "on_loss",
+                "it needs r and w to be majorities".to_owned(),
+                |_| "\"majority\" for both".to_owned(),
+            );
         }
     }
 

@@ -72,7 +72,8 @@ pub(super) const RELOADABLE: [&str; 34] = [
 ];
 
 /// Keys that must be the same on all nodes, besides the numbers that are published with the load of a node.
-pub(super) const COMPARED: [&str; 5] = [
+pub(super) const COMPARED: [&str; 6] = [
+    "on_loss",
     "keyspace_conflict",
     "siblings_max",
     "keyspace_evict",

@@ -11,7 +11,9 @@ use super::problem::Problem;
 use super::rules;
 use super::source::Given;
 use super::table::{Check, explain, is_default, read, settings};
-use super::value::{HintSync, LogFormat, MemorySize, OnShutdown, PipelineOrder, Replies, Value};
+use super::value::{
+    HintSync, LogFormat, MemorySize, OnLoss, OnShutdown, PipelineOrder, Replies, Value,
+};
 use crate::model::{EvictionPolicy, EvictionTurn, Kind, Levels, NodeId, Quorum};
 use crate::ring::Role;
 use crate::text::{ByteSize, HostPort};
@@ -158,10 +160,15 @@ settings! {
         pub leave_timeout: Duration = "30s", like "10m", within "0s" to "1d";
 
         /// A node that cannot be reached for this long is removed from the ring. "0s": never. Only for
-        /// clusters whose nodes vanish for good: a removed node stays outside the ring until it is restarted
-        /// or gets `quorate ring join`, and then copies all its data again. Set it on all nodes: only the
+        /// clusters whose nodes vanish for good: a removed node that is back joins again, and copies all its
+        /// data. Set it on all nodes: only the
         /// setting of the first reachable member by name counts.
         auto_remove_after: Duration = "0s", like "1h", within "0s" to "365d";
+
+        /// What the ring does when most homes of a key are lost. "wait": it waits for them, or for `quorate
+        /// ring remove --force`. "continue": it empties those partitions and carries on, and a node that cannot
+        /// reach most voters stops serving. That needs `auto_remove_after`. The same on every node.
+        pub on_loss: OnLoss = "wait", like "continue";
 
         /// How fast a node copies the data of partitions that it gets, in bytes per second.
         pub transfer_bytes_per_s: ByteSize = "1GiB", like "32MiB", within "1MiB" to "100GiB";
@@ -240,6 +247,20 @@ settings! {
         /// and other nodes wait for them. The same on every node; without effect once a node has a ring.
         /// Empty: any nodes that see each other begin one, so groups that do not may begin two.
         pub birth: Vec<NodeId> = [], like ["cache-1", "cache-2", "cache-3"];
+
+        /// In place of `birth`, for nodes whose names are not known in advance: a new ring begins when so many
+        /// nodes with data have met. Choose more than half of all that may run at once. 0: not used.
+        pub birth_count: u32 = 0, like 3, within 0 to 1000;
+
+        /// Whether this node only joins a ring, and never begins one.
+        pub join_only: bool = false, like true;
+
+        /// Names that resolve to every running node with data, such as a headless Service. They serve as seeds.
+        /// A ring begins, or carries on without most of its voters, only when all these nodes are reached.
+        pub discovery: Vec<HostPort> = [], like ["quorate.shop.svc:7479"];
+
+        /// Like `discovery`: a file of up to 1 MiB with one address:port per line. Replace it by renaming.
+        pub discovery_file: Option<PathBuf> = "", like "/run/quorate/nodes";
     }
 
     "Timing" {

@@ -144,6 +144,15 @@ pub enum OnShutdown {
     Leave,
 }
 
+/// What a ring does when it has lost a majority.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum OnLoss {
+    /// It waits for the nodes, or for an administrator.
+    Wait,
+    /// It gives up what is lost.
+    Continue,
+}
+
 impl Raw {
     /// Parses a TOML value such as `3`, `"1s"` or `["a", "b"]`.
     pub(super) fn from_toml(text: &str) -> Self {
@@ -219,6 +228,7 @@ macro_rules! one_of_words {
 one_of_words! {
     LogFormat = "\"text\" or \"json\"" { "text" | "plain" => Text, "json" => Json }
     HintSync = "\"always\" or \"interval\"" { "always" => Always, "interval" | "everysec" => Interval }
+    OnLoss = "\"wait\" or \"continue\"" { "wait" => Wait, "continue" => Continue }
     OnShutdown = "\"stay\" or \"leave\"" { "stay" => Stay, "leave" => Leave }
     PipelineOrder = "\"barriers\" or \"strict\"" { "barriers" => Barriers, "strict" => Strict }
     Role = "\"member\" or \"proxy\"" { "member" => Member, "proxy" => Proxy }

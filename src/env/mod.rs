@@ -9,6 +9,7 @@ mod allocator;
 mod background;
 mod byte_limits;
 mod clock;
+mod discovery;
 mod disk;
 mod journal;
 #[cfg(feature = "server")]
@@ -34,6 +35,7 @@ pub use allocator::{Allocator, reuse_freed_blocks};
 pub use background::{become_background, give_way, hurry_background};
 pub use byte_limits::{BudgetShare, ByteBudget, BytePermit, ByteSemaphore};
 pub use clock::{Clock, Now, SystemClock};
+pub use discovery::{Discovery, SystemDiscovery};
 pub use disk::{Disk, DiskError};
 #[cfg(any(test, feature = "testing"))]
 pub use journal::MemoryJournal;

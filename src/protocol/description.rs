@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use crate::model::{Conflicts, Keyspaces, Levels, NodeTag, Quorum};
-use crate::ring::{Member, Partitions, Phase};
+use crate::ring::{LossState, Member, Partitions, Phase};
 
 /// The cluster as one node sees it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -18,6 +18,9 @@ pub struct Description {
     pub version: u64,
     /// How far the present change of the ring is.
     pub phase: Phase,
+    /// How the ring deals with losses.
+    #[serde(default)]
+    pub loss_state: LossState,
     /// The members, and whether the node can reach them.
     pub members: Vec<Member>,
     /// Nodes that hold hints, each with the home that they are for.

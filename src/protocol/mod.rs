@@ -12,6 +12,7 @@ mod exchange;
 mod hints;
 mod keys;
 mod lease;
+mod loss;
 mod merge;
 mod quorum;
 mod read;
@@ -35,11 +36,12 @@ pub use lease::{
     ALL_KEYS, Demand, EXPIRY_MARGIN, Grantor, Holder, LeaseCall, LeaseHit, Lookup, RecallPush,
     SESSION_AT_HOLDER, SESSION_AT_HOME, Uptime, grants_needed,
 };
+pub use loss::{PERMIT_AT_HOLDER, PERMIT_AT_VOTER, Survey};
 pub use merge::{
     ContextKey, Edit, EditLimits, Issuer, MergeError, MergeRead, MergeReply, Observed, Planned,
     Source, reduce,
 };
-pub use quorum::{JointVoters, QuorumNotMet, StandIn, Voters};
+pub use quorum::{JointVoters, QuorumNotMet, StandIn, Voters, other_side_counts};
 pub use read::{OtherHomes, ReadAction, ReadOp, ReadPlan, ReadReply, StandIns, Want};
 pub use ring_change::{
     RingProgress, RingProgresses, is_blocked, may_abort, may_advance, may_roll_back,

@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use crate::model::majority;
 use crate::wire::Refusal;
 
 /// Too few replicas replied in time.
@@ -92,7 +93,15 @@ impl JointVoters {
             })
         };
         let homes = of(self.homes);
-        self.others.map_or(homes, |others| homes.min(of(others)))
+        let size =
+            |voters: Voters| usize::from(count(0..replicas, |number| voters.contains(number)));
+        self.others.map_or(homes, |others| {
+            homes.min(other_side_counts(
+                of(others),
+                size(others),
+                size(self.homes),
+            ))
+        })
     }
 
     /// The size of the larger group.
@@ -104,6 +113,20 @@ impl JointVoters {
                 .count()
         };
         self.others.map_or(0, of).max(of(self.homes))
+    }
+}
+
+/// What `got` replies from the other side of a change count for, where quorums are sized for the side that reads ask. The two
+/// differ in size only below n members. All of a smaller side are enough, and a larger one needs its own majority.
+#[must_use]
+pub fn other_side_counts(got: u8, others: usize, homes: usize) -> u8 {
+    let all = u8::try_from(homes).unwrap_or(u8::MAX);
+    if got > 0 && usize::from(got) == others {
+        got.max(all)
+    } else if usize::from(got) < majority(others) {
+        got.min(all.saturating_sub(1))
+    } else {
+        got
     }
 }
 

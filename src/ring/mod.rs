@@ -3,12 +3,14 @@
 //! This module does not use time or sockets, and does not detect failures.
 
 mod content;
+mod losses;
 mod partitions;
 mod placement;
 mod record;
 mod table;
 mod view;
 
+pub use losses::{Emptied, LossState, Losses};
 pub use partitions::{PARTITIONS_MAX, Partitions, RingError};
 pub use placement::{Candidate, Placement};
 pub use record::{Difference, FORCED_AHEAD, RingMember, RingRecord, VOTERS_MAX, free_place};

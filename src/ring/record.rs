@@ -9,8 +9,9 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::content::{bytes_hash, content_hash, packed};
+use super::losses::{Emptied, LossState, Losses};
 use super::{MemberState, Phase, Role, Share};
-use crate::model::{NodeId, NodeTag};
+use crate::model::{NodeId, NodeTag, PartitionId};
 
 /// A member, and what decides its share of the data.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,6 +61,9 @@ pub struct RingRecord {
     /// Earlier epochs in which the ring did not change, the latest first. A node that has missed some finds in them which
     /// partitions it was not a home of all the time.
     pub past: Vec<(u64, Vec<RingMember>)>,
+    /// `None`: the ring waits for lost members. Only such epochs can be read with wire version 12.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub losses: Option<Losses>,
 }
 
 impl RingRecord {
@@ -72,6 +76,7 @@ impl RingRecord {
             phase: Phase::Stable,
             members: sorted(members),
             past: Vec::new(),
+            losses: None,
         }
     }
 
@@ -155,6 +160,72 @@ impl RingRecord {
         }
     }
 
+    /// The same epoch, with these nodes as further members if it has none with data.
+    #[must_use]
+    pub fn or_with(mut self, spare: impl Iterator<Item = RingMember>) -> Self {
+        if !self.members.iter().any(RingMember::holds_data) {
+            let spare = Vec::from_iter(spare.filter(|node| self.member(&node.id).is_none()));
+            self.members = sorted([self.members, spare].concat());
+        }
+        self
+    }
+
+    /// The next epoch, with another policy for losses.
+    #[must_use]
+    pub fn continuing(&self, continues: bool) -> Self {
+        Self {
+            losses: continues.then(Losses::default),
+            ..self.next(self.phase, self.members.clone())
+        }
+    }
+
+    /// The next epoch, in which nobody serves.
+    #[must_use]
+    pub fn close(&self) -> Self {
+        let mut next = self.next(self.phase, self.members.clone());
+        next.losses.get_or_insert_default().is_closed = true;
+        next
+    }
+
+    /// The epoch after a closed one. A change in progress ends on the side that reads ask.
+    #[must_use]
+    pub fn reopen(&self, is_lost: impl Fn(NodeTag) -> bool, emptied: Emptied) -> Self {
+        let mut members = match self.phase {
+            Phase::Switching => changed(&self.members),
+            Phase::Stable | Phase::Copying => unchanged(&self.members),
+        };
+        members.retain(|member| !is_lost(member.id.tag()));
+        Self {
+            epoch: emptied.epoch,
+            losses: self
+                .losses
+                .clone()
+                .map(|losses| losses.reopened(self.epoch, emptied)),
+            ..self.next(Phase::Stable, members)
+        }
+    }
+
+    /// How this epoch deals with losses.
+    #[must_use]
+    pub const fn loss_state(&self) -> LossState {
+        match &self.losses {
+            None => LossState::Waits,
+            Some(losses) if losses.is_closed => LossState::Closed,
+            Some(losses) if losses.reopened_in == self.epoch => LossState::Reopened,
+            Some(_) => LossState::Continues,
+        }
+    }
+
+    /// Whether a partition of a ring that continues begins empty in this epoch, so that its homes have nothing to copy.
+    #[must_use]
+    pub fn begins_empty(&self, partition: PartitionId) -> bool {
+        let is_emptied =
+            |of: &Emptied| of.epoch == self.epoch && of.partitions.contains(&partition);
+        self.losses
+            .as_ref()
+            .is_some_and(|losses| self.epoch == 1 || losses.emptied.last().is_some_and(is_emptied))
+    }
+
     /// The next epoch of the present change.
     #[must_use]
     pub fn advance(&self) -> Self {
@@ -195,6 +266,10 @@ impl RingRecord {
             phase,
             members: sorted(members),
             past,
+            losses: self.losses.clone().map(|losses| Losses {
+                is_closed: false,
+                ..losses
+            }),
         }
     }
 

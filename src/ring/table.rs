@@ -91,6 +91,18 @@ pub enum TableError {
 }
 
 impl MemberEntry {
+    /// The other node that takes its place.
+    #[must_use]
+    pub fn replacement(&self) -> Option<&NodeId> {
+        self.successor.as_ref().filter(|id| **id != self.id)
+    }
+
+    /// Whether it was removed only because it was lost. It is then its own successor, and joins again when it is back.
+    #[must_use]
+    pub fn is_lost(&self) -> bool {
+        self.successor.as_ref() == Some(&self.id)
+    }
+
     /// The node as a member of a ring.
     #[must_use]
     pub fn to_member(&self, reachable: bool) -> Member {

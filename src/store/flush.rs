@@ -4,6 +4,7 @@
 //! ignored at once, and freed later, a group at a time. If such a record arrives again, by a hint, a
 //! repair or a replica that was down, it is older than the flush and is refused.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 
@@ -11,8 +12,8 @@ use bytes::Bytes;
 
 use super::{Held, Store};
 use crate::model::{
-    Database, DatabaseSet, Flushes, Millis, PartitionId, Prior, Stamp, Version, read_lock,
-    write_lock,
+    Database, DatabaseSet, Flushes, KeyHasher, Millis, PartitionId, Prior, Stamp, Version,
+    read_lock, write_lock,
 };
 
 /// The last flush of each database.
@@ -34,6 +35,8 @@ struct State {
     shared: Flushes,
     /// The encoded flushes, which are sent with every frame.
     encoded: Option<Bytes>,
+    /// Up to which version the ring has given up each partition, and the hash that finds that of a key.
+    emptied: Option<(KeyHasher, Vec<Version>)>,
 }
 
 impl State {
@@ -49,7 +52,12 @@ impl HeldFlushes {
         if !self.is_any.load(Ordering::Acquire) {
             return None;
         }
-        Some(self.state().of.of(Database::split(key).0))
+        let state = self.state();
+        let emptied = state.emptied.as_ref().and_then(|(hasher, all)| {
+            let number = (u128::from(hasher.hash(key)) * all.len() as u128) >> 64;
+            all.get(usize::try_from(number).ok()?).copied()
+        });
+        Some(state.of.of(Database::split(key).0)).max(emptied)
     }
 
     /// Whether a flush covers the record that is held for this key. Only the version of its value
@@ -135,6 +143,27 @@ impl HeldFlushes {
 }
 
 impl Store {
+    /// Flushes these partitions of all databases up to a version. Returns whether this changed anything.
+    pub fn empty(&self, partitions: &BTreeSet<PartitionId>, up_to: Version) -> bool {
+        let (mut state, mut is_news) = (self.flushes.state_mut(), false);
+        let (_, all) = state.emptied.get_or_insert_with(|| {
+            (
+                self.hasher,
+                vec![Version::default(); self.limits.partitions as usize],
+            )
+        });
+        for partition in partitions {
+            if let Some(last) = all
+                .get_mut(usize::from(partition.0))
+                .filter(|last| **last < up_to)
+            {
+                (*last, is_news) = (up_to, true);
+            }
+        }
+        self.flushes.is_any.store(true, Ordering::Release);
+        is_news
+    }
+
     /// Forgets everything in a group with a later version than this, which no other node has. Returns
     /// the partitions that have lost records that way; promises are dropped in all of them.
     pub fn forget_after(&self, number: u16, last: Version) -> Vec<PartitionId> {

@@ -71,6 +71,8 @@ impl Operation<'_> {
             | Self::Count(..)
             | Self::Usage(..)
             | Self::Lease(..)
+            | Self::Permit(..)
+            | Self::Census
             | Self::Channels(..)
             | Self::Subscribers(..)
             | Self::Interest

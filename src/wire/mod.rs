@@ -6,11 +6,13 @@
 //!
 //! Variants are renamed to one letter because `MessagePack` transmits their names.
 
+mod census;
 mod client;
 mod frame;
 mod lease;
 mod merge;
 
+pub use census::NodeCensus;
 pub use client::{LogPosition, WireRelay};
 pub use frame::{
     FrameError, FrameReader, LENGTH_BYTES, OPERATIONS_MAX, ResponseFrame, encode, encode_to,
@@ -296,6 +298,12 @@ pub enum Operation<'a> {
     /// [`LEASES_SINCE`].
     #[serde(rename = "T", borrow)]
     Touch(&'a Bytes),
+    /// Confirm that no epoch after this one was accepted by the voter with this data directory. Since wire version 13.
+    #[serde(rename = "J")]
+    Permit(u64, u64),
+    /// Report a [`NodeCensus`]. This is the only operation in its frame. Since wire version 13.
+    #[serde(rename = "K")]
+    Census,
 }
 
 /// Records that a home has evicted from a group of neighbouring partitions.
@@ -569,6 +577,9 @@ pub enum Answer<'a> {
     /// To `Lease`: an encoded [`Renewed`].
     #[serde(rename = "H", borrow)]
     Renewed(&'a Bytes),
+    /// To `Census`: an encoded [`NodeCensus`].
+    #[serde(rename = "J", borrow)]
+    Census(&'a Bytes),
     /// To any operation: refused.
     #[serde(rename = "f")]
     Refused(Refusal),

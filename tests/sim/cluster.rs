@@ -232,6 +232,8 @@ pub(crate) struct Cluster {
     gossip: Option<MemoryGossip>,
     /// With gossip: the settings of the nodes that are started from now on.
     pub(crate) contacts: Contacts,
+    /// Further settings of those nodes, as `key=value`.
+    pub(crate) more_settings: Vec<String>,
     pub(crate) choices: Choices,
     board: MemoryBoard,
     plan: Plan,
@@ -260,7 +262,7 @@ pub(crate) struct Plan {
 
 impl Plan {
     /// The settings of a node, as an operator would give them.
-    fn settings(&self, id: &NodeId) -> Settings {
+    fn settings(&self, id: &NodeId, more: &[String]) -> Settings {
         let ms = |duration: Duration| format!("{}ms", duration.as_millis());
         let set = [
             ("cluster", "sim".to_owned()),
@@ -286,7 +288,7 @@ impl Plan {
         ];
         let set = set.map(|(key, value)| format!("{key}={value}"));
         let sources = Sources {
-            set: set.to_vec(),
+            set: [&set, more].concat(),
             ..Sources::default()
         };
         let checked = Settings::load(&sources).expect("valid settings");
@@ -294,7 +296,7 @@ impl Plan {
     }
 
     pub(crate) fn tombstone_age(&self) -> Duration {
-        app::tombstone_age(&self.settings(&"n0".parse().unwrap()))
+        app::tombstone_age(&self.settings(&"n0".parse().unwrap(), &[]))
     }
 }
 
@@ -371,6 +373,7 @@ impl Cluster {
             gossip: (membership == Membership::Gossip).then(MemoryGossip::default),
             choices,
             board: MemoryBoard::default(),
+            more_settings: Vec::new(),
             contacts: Contacts::new(&gossip::SEEDS, &[]),
             plan,
         }
@@ -416,7 +419,7 @@ impl Cluster {
                 false => app::Memory::Lost,
             },
         };
-        let settings = self.plan.settings(&node.id);
+        let settings = self.plan.settings(&node.id, &self.more_settings);
         let mut started = app::assemble(&settings, doors).expect("the journal opens");
         if self.breakage.is_some() {
             // Breakages rebuild responses without the marks of leases, and would be noticed for that alone.
@@ -716,7 +719,9 @@ impl Cluster {
     pub(crate) fn serve_resp(&self, number: usize) -> impl Future<Output = RespServer> + use<> {
         let node = &self.nodes[number];
         let running = node.running.as_ref().expect("the node is up");
-        let starting = running.node.serve_resp(&self.plan.settings(&node.id));
+        let starting = running
+            .node
+            .serve_resp(&self.plan.settings(&node.id, &self.more_settings));
         async { starting.await.expect("a server without sockets starts") }
     }
 

@@ -83,6 +83,74 @@ fn without_a_list_each_side_of_a_split_begins_a_ring() {
 }
 
 #[test]
+fn a_ring_begins_when_the_expected_count_has_met() {
+    run_seed(0, async {
+        let mut cluster = unstarted(5, plan(), Contacts::new(&[0, 2], &[]));
+        cluster.contacts.birth_count = 3;
+        split(&cluster, &[0, 1], true);
+        start(&mut cluster, 0..5);
+        stays_unborn(&cluster, 0..2).await;
+        assert!(why_not_ready(&cluster, 0).contains("needs 1 more"));
+        split(&cluster, &[0, 1], false);
+        agree(&mut cluster).await;
+        assert_eq!(sizes(&cluster)[0], 3);
+    });
+}
+
+#[test]
+fn nodes_that_only_join_begin_no_ring() {
+    run_seed(0, async {
+        let mut cluster = unstarted(3, plan(), Contacts::new(&[0, 1], &[]));
+        cluster.contacts.joins_only = true;
+        start(&mut cluster, 0..2);
+        stays_unborn(&cluster, 0..2).await;
+        cluster.contacts.joins_only = false;
+        start(&mut cluster, 2..3);
+        agree(&mut cluster).await;
+    });
+}
+
+#[test]
+fn the_advised_command_mends_a_ring_that_has_lost_all_its_members() {
+    run_seed(0, async {
+        let mut cluster = unstarted(6, plan(), Contacts::new(&[0, 1], &[0, 1, 2]));
+        start(&mut cluster, 0..3);
+        until(&mut cluster, "there is a ring", |cluster: &Cluster| {
+            epoch(cluster, 0).is_some()
+        })
+        .await;
+        start(&mut cluster, 3..6);
+        until(&mut cluster, "all know it", |cluster: &Cluster| {
+            (3..6).all(|node| epoch(cluster, node).is_some())
+        })
+        .await;
+        (0..3).for_each(|node| cluster.kill(node));
+        sleep(Duration::from_secs(10)).await;
+        let admin = cluster.status(3).unwrap().ring_admin();
+        let advice = admin.stuck_change().unwrap().advice;
+        assert!(
+            advice.contains("`quorate ring remove --force n0 n1 n2`"),
+            "{advice}"
+        );
+        let lost = ["n0", "n1", "n2"].map(str::to_owned).to_vec();
+        assert_eq!(
+            admin.change_ring(RingRequest::RemoveForced(lost)).await,
+            Ok(())
+        );
+        sleep(Duration::from_secs(20)).await;
+        assert!(
+            (3..6).all(
+                |node| reached(&cluster, node) == 3 && why_not_ready(&cluster, node).is_empty()
+            ),
+            "{}",
+            cluster.rings_text()
+        );
+        fill(&cluster, 4).await;
+        check_keys(&cluster, 5).await;
+    });
+}
+
+#[test]
 fn nodes_with_different_lists_begin_no_ring() {
     run_seed(0, async {
         let mut cluster = unstarted(4, plan(), Contacts::new(&[1], &[]));

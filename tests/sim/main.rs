@@ -15,6 +15,7 @@ mod decisions;
 mod entropy;
 mod evictions;
 mod leases;
+mod losses;
 mod merging;
 mod mixed;
 mod native;
@@ -177,6 +178,7 @@ fn one_seed() {
         Family::Evictions => seeds::show(evictions::run(seed, variant)),
         Family::Merging => seeds::show(merging::run(seed, breakage)),
         Family::Races => seeds::show(races::run(seed, variant)),
+        Family::Losses => seeds::show(losses::run(seed)),
         Family::Leases => seeds::show(leases::run(seed)),
         Family::Stalls => seeds::show(stalls::run(seed)),
         Family::Transfers => seeds::show(transfers::run(seed, breakage)),

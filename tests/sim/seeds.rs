@@ -32,10 +32,11 @@ pub(crate) enum Family {
     Stalls,
     Races,
     Leases,
+    Losses,
 }
 
 impl Family {
-    const ALL: [Self; 10] = [
+    const ALL: [Self; 11] = [
         Self::Levels,
         Self::Zombies,
         Self::Updates,
@@ -46,6 +47,7 @@ impl Family {
         Self::Stalls,
         Self::Races,
         Self::Leases,
+        Self::Losses,
     ];
 
     /// The family that `one_seed` runs.
@@ -114,7 +116,7 @@ impl Family {
             Self::Zombies | Self::Evictions | Self::Merging | Self::Leases => false,
             Self::Updates | Self::Mixed | Self::Transfers => seed % 10 == 9,
             // Connections wait for their server's settings and shutdown in the same way.
-            Self::Stalls | Self::Races => true,
+            Self::Stalls | Self::Races | Self::Losses => true,
         };
         has_gossip || (self != Self::Zombies && ring::changes_in(seed, variant.target()))
     }
@@ -192,6 +194,7 @@ impl Family {
             Self::Transfers => transfers::run(seed, breakage).err(),
             Self::Races => races::run(seed, variant).err(),
             Self::Leases => crate::leases::run(seed).err(),
+            Self::Losses => crate::losses::run(seed).err(),
             Self::Stalls => stalls::run(seed).err(),
         }
     }

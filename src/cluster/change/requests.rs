@@ -9,7 +9,9 @@ use super::outlook::{blocking_members, forked_members, waiting_joins};
 use super::progress::{RingChange, Stored};
 use crate::cluster::membership::{Directory, Wanted};
 use crate::model::{NodeId, NodeTag, PartitionId, Quorum, majority};
-use crate::ring::{FORCED_AHEAD, Member, MemberState, Phase, Role, Share, VOTERS_MAX, View};
+use crate::ring::{
+    FORCED_AHEAD, Member, MemberState, Phase, RingMember, Role, Share, VOTERS_MAX, View,
+};
 
 /// A request to change the ring.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,15 +113,11 @@ impl StuckRing {
         let down = voters.iter().filter(|voter| !voter.reachable);
         let mut down: Vec<NodeId> = down.map(|voter| voter.id.clone()).collect();
         down.sort();
-        let if_lost = match down.len() == voters.len() {
-            true => {
-                "stop all nodes, empty their data_dir, and start them as a new cluster".to_owned()
-            }
-            false => format!(
-                "run `quorate ring remove --force {}` on a member that is up",
-                listed(&down, " ")
-            ),
-        };
+        let lost = view.members().iter().filter(|member| !member.reachable);
+        let if_lost = format!(
+            "run `quorate ring remove --force {}` on a node that is up and is no proxy",
+            listed(&Vec::from_iter(lost.map(|member| member.id.clone())), " ")
+        );
         Self {
             why: format!(
                 "no node can join or leave: {} of the {} members that decide this cannot be reached",
@@ -203,11 +201,17 @@ impl RingDesk<'_> {
         let Some(change) = RingChange::of(self.view, Stored::default(), None) else {
             return self.why_nothing_begins();
         };
+        if why_undecidable(self.view).is_some() {
+            return Some(StuckRing::without_voters(self.view));
+        }
         let is_lost = |member: &&Member| !member.reachable && member.state != MemberState::Leaving;
         let lost = self.view.members().iter().filter(is_lost);
         let lost: Vec<_> = lost.map(|member| member.id.as_str()).collect();
         let what = format!("the {}", change.title);
-        let why = match self.why_no_majority() {
+        let why = match self
+            .why_no_majority()
+            .or_else(|| why_immovable(self.view, None))
+        {
             Some(why) => format!("{what} cannot go on: {why}"),
             None if lost.is_empty() => {
                 has_stalled.then(|| format!("{what} has made no progress for a minute"))?
@@ -300,7 +304,7 @@ impl RingDesk<'_> {
             .map(|node| node.entry);
         let waits = nodes.find(|node| {
             node.state == MemberState::Left
-                && node.successor.is_none()
+                && node.replacement().is_none()
                 && self.view.member(node.id.tag()).is_some()
         })?;
         Some(waits.id)
@@ -343,9 +347,7 @@ impl RingDesk<'_> {
             .into_iter()
             .map(|node| node.entry);
         let is_other = |id: &NodeId| *id != old && self.view.member(id.tag()).is_some();
-        if let Some(other) =
-            nodes.find(|of| of.successor.as_ref() == Some(&new) && is_other(&of.id))
-        {
+        if let Some(other) = nodes.find(|of| of.replacement() == Some(&new) && is_other(&of.id)) {
             return Err(RingRequestError::ReplacesAnother(new, other.id));
         }
         // If the new node has joined already, it keeps its own place.
@@ -367,7 +369,7 @@ impl RingDesk<'_> {
             let member = self.view.member(node.entry.id.tag());
             // The change is often aborted because it waits for the very node that shall be removed next.
             let is_removed_next =
-                is_changing && !node.is_reachable && node.entry.successor.is_none();
+                is_changing && !node.is_reachable && node.entry.replacement().is_none();
             node.entry.state == MemberState::Left
                 && member.is_some_and(|member| member.state == MemberState::Up)
                 && !is_removed_next
@@ -424,7 +426,9 @@ impl RingDesk<'_> {
         let keeper = keeper.ok_or(RingRequestError::Undecided)?;
         let record = keeper.record().ok_or(RingRequestError::Undecided)?;
         // If two sides of a split do this at the same time, one of them wins.
-        let mut next = record.without(&lost, FORCED_AHEAD + self.own.tag().0 % FORCED_AHEAD);
+        let mut next = record
+            .without(&lost, FORCED_AHEAD + self.own.tag().0 % FORCED_AHEAD)
+            .or_with(self.as_member(keeper.disk_id()).into_iter());
         let disks = self.new_disks();
         if lost.is_empty() && disks.is_empty() && !mends_fork {
             return Err(RingRequestError::NoneNamed);
@@ -432,8 +436,13 @@ impl RingDesk<'_> {
         for member in &mut next.members {
             member.disk = disks.get(&member.id).copied().unwrap_or(member.disk);
         }
-        let is_up = |tag| self.view.member(tag).is_some_and(|member| member.reachable);
+        let is_up = |tag| {
+            tag == self.own.tag() || self.view.member(tag).is_some_and(|member| member.reachable)
+        };
         let voters = next.voters();
+        if voters.is_empty() {
+            return Err(RingRequestError::NoneRemains);
+        }
         let reached = voters.iter().filter(|(tag, _)| is_up(*tag)).count();
         if reached < majority(voters.len()) {
             let down = voters.iter().filter(|(tag, _)| !is_up(*tag));
@@ -449,6 +458,26 @@ impl RingDesk<'_> {
             self.directory.set_wanted(id, Wanted::Leaves);
         }
         Ok(())
+    }
+
+    /// This node as the first member of a ring that has lost all others, unless it is a proxy.
+    fn as_member(&self, disk: u64) -> Option<RingMember> {
+        let mut entries = self
+            .directory
+            .candidates()
+            .into_iter()
+            .map(|node| node.entry);
+        let own = entries.find(|entry| entry.id == *self.own && entry.role == Role::Member)?;
+        Some(RingMember {
+            id: own.id,
+            disk,
+            role: own.role,
+            zone: own.zone,
+            weight: own.weight,
+            state: MemberState::Up,
+            place: None,
+            next: None,
+        })
     }
 
     fn find(&self, name: &str) -> Result<(NodeId, bool), RingRequestError> {
@@ -529,7 +558,7 @@ impl RingDesk<'_> {
         let waiting = waiting.filter(|node| node.entry.role == Role::Member && !self.is_up(id));
         let (rest, need) = (
             stays.count() + joins.max(waiting.count()),
-            usize::from(self.quorum.r().max(self.quorum.w())),
+            self.view.members_min(self.quorum.r().max(self.quorum.w())),
         );
         if rest < need {
             return Err(RingRequestError::TooFewRemain {
@@ -606,7 +635,13 @@ fn why_undecidable(view: &View) -> Option<RingRequestError> {
 /// off, they still serve it.
 fn why_immovable(view: &View, of: Option<&NodeId>) -> Option<RingRequestError> {
     let partitions = view.params().partitions.all();
-    let all = partitions.map(|partition| view.homes(partition));
+    // A change that is switching cannot end without the former homes either.
+    let former = |partition| {
+        view.others(partition)
+            .filter(|_| view.phase() == Phase::Switching)
+    };
+    let all = partitions
+        .flat_map(|partition| [view.homes(partition)].into_iter().chain(former(partition)));
     let mut held = all.filter(|homes| of.is_none_or(|id| homes.contains(&id.tag())));
     let is_down = |home: &&NodeTag| view.member(**home).is_some_and(|member| !member.reachable);
     held.find(|homes| homes.iter().filter(is_down).count() > homes.len() / 2)?;

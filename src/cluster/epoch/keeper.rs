@@ -6,15 +6,17 @@
 
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
+use tokio::time::Instant;
 
 use serde_bytes::{ByteBuf, Bytes as ByteSlice};
 use thiserror::Error;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
+use super::confirmations::Confirmations;
 use super::gaps::EpochGaps;
 use crate::env::{Disk, DiskError, SeededRng};
-use crate::model::{NodeId, PartitionId, Record, RecordRef, Version, lock};
+use crate::model::{NodeId, NodeTag, PartitionId, Record, RecordRef, Version, lock};
 use crate::ring::RingRecord;
 use crate::wire::{
     Answer, FrameReader, Operation, Refusal, WireRecord, WireVersion, encode, from_wire, to_wire,
@@ -31,6 +33,9 @@ pub struct RingKeeper {
     record: watch::Sender<Option<Arc<RingRecord>>>,
     on_gain: OnceLock<OnGain>,
     gaps: EpochGaps,
+    /// The last value that this node has accepted, and for which epoch.
+    accepted: watch::Sender<Option<(u64, Record)>>,
+    confirmations: Mutex<Confirmations>,
 }
 
 /// The names of the members, for the log.
@@ -50,8 +55,11 @@ pub fn ring_ballot(operation: &Operation<'_>) -> Version {
     }
 }
 
-/// Called with the partitions of which this node becomes a home, before it is one.
-pub type OnGain = Box<dyn Fn(&[PartitionId]) + Send + Sync>;
+/// Called before this node acts by an epoch: with the partitions that it must clear, and those of its own that begin empty.
+pub type OnGain = Box<dyn Fn(&RingRecord, &[PartitionId], &[PartitionId]) + Send + Sync>;
+
+/// Added to the epoch of a vote in which all nodes take part, because most voters are gone.
+pub(crate) const UNANIMOUS: u64 = 1 << 63;
 
 /// Why the ring cannot be read.
 #[derive(Debug, Error)]
@@ -98,6 +106,10 @@ impl RingKeeper {
             own,
             disk,
             disk_id,
+            accepted: watch::Sender::new(
+                vote.accepted.clone().map(|(value, _)| (vote.epoch, value)),
+            ),
+            confirmations: Mutex::default(),
             vote: Mutex::new(vote),
             record: watch::Sender::new(record.map(Arc::new)),
             on_gain: OnceLock::new(),
@@ -166,11 +178,40 @@ impl RingKeeper {
         let _set = self.on_gain.set(on_gain);
     }
 
-    /// This node becomes a home of these partitions.
-    pub(crate) fn gain(&self, partitions: &[PartitionId]) {
+    /// See [`OnGain`].
+    pub(crate) fn gain(&self, record: &RingRecord, cleared: &[PartitionId], fresh: &[PartitionId]) {
         if let Some(on_gain) = self.on_gain.get() {
-            on_gain(partitions);
+            on_gain(record, cleared, fresh);
         }
+    }
+
+    /// Confirms the permit of a node for an epoch, if this is the voter that it means and no later epoch may be decided.
+    pub fn confirm(&self, node: NodeTag, epoch: u64, disk: u64, now: Instant) -> bool {
+        // Locked first, so that a census in the next epoch finds the node.
+        let mut confirmations = lock(&self.confirmations);
+        let accepted = self.accepted.borrow().as_ref().map(|(epoch, _)| *epoch);
+        let is_confirmed = disk == self.disk_id
+            && accepted.max(self.record().map(|known| known.epoch)) <= Some(epoch);
+        if is_confirmed {
+            confirmations.add(node, now);
+        }
+        is_confirmed
+    }
+
+    pub(super) fn permit_holders(&self, now: Instant) -> Option<Vec<NodeTag>> {
+        lock(&self.confirmations).holders(now)
+    }
+
+    /// Changes whenever this node accepts a value.
+    pub(crate) fn accepted(&self) -> watch::Receiver<Option<(u64, Record)>> {
+        self.accepted.subscribe()
+    }
+
+    /// The value that this node has accepted for the epoch after this one.
+    pub(crate) fn undecided(&self, epoch: u64) -> Option<RingRecord> {
+        let accepted = self.accepted.borrow();
+        let (_, value) = accepted.as_ref().filter(|(of, _)| *of == epoch + 1)?;
+        RingRecord::from_bytes(value.whole()?)
     }
 
     /// Whether this node may act by an epoch that a peer has sent.
@@ -212,6 +253,12 @@ impl RingKeeper {
         match self.save(&vote, Some(&record)) {
             Ok(()) => {
                 info!(epoch = record.epoch, phase = ?record.phase, members = record.members.len(), "the ring has a new epoch");
+                let mut confirmations = lock(&self.confirmations);
+                if known.is_none_or(|known| {
+                    known.epoch + 1 != record.epoch || known.voters() != record.voters()
+                }) {
+                    confirmations.on_other_voters();
+                }
                 self.record.send_replace(Some(Arc::new(record)));
             }
             Err(error) => {
@@ -253,12 +300,15 @@ impl RingKeeper {
             return Err(Refusal::Busy);
         };
         let ballot = ring_ballot(operation);
+        let (epoch, is_unanimous) = (epoch & !UNANIMOUS, epoch >= UNANIMOUS);
         let known = self.record();
         if epoch != known.as_ref().map_or(0, |known| known.epoch) + 1 {
             return Err(Refusal::OtherRing);
         }
         let own = (self.own.tag(), self.disk_id);
-        if known.is_some_and(|known| !known.voters().contains(&own)) {
+        if known.is_some_and(|known| {
+            !(known.voters().contains(&own) || (is_unanimous && known.losses.is_some()))
+        }) {
             return Err(Refusal::NoVote);
         }
         let mut vote = match last.epoch == epoch {
@@ -282,6 +332,9 @@ impl RingKeeper {
                 warn!(%error, "cannot store a vote on the ring");
                 Refusal::Busy
             })?;
+        if let Some((value, _)) = vote.accepted.as_ref().filter(|_| is_accept) {
+            self.accepted.send_replace(Some((epoch, value.clone())));
+        }
         *last = vote;
         Ok(None)
     }

@@ -11,6 +11,7 @@
 //! no node of the ring, they begin a second one.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 
 use thiserror::Error;
 
@@ -82,6 +83,26 @@ pub enum BirthWait {
          that they refuse this node"
     )]
     NoSeedReached,
+    /// Too few nodes have met.
+    #[error(
+        "a new ring needs {0} more of the nodes with data that `birth_count` expects: start them"
+    )]
+    TooFew(usize),
+    /// This node never begins a ring.
+    #[error(
+        "this node has `join_only`, and waits for a ring: start its members, and check `seeds`"
+    )]
+    JoinsOnly,
+    /// There is no list of the nodes that exist.
+    #[error(
+        "discovery does not list this node: check `discovery` and `quic_advertise`, and see the log"
+    )]
+    NotDiscovered,
+    /// A node that exists may have a ring.
+    #[error(
+        "discovery lists {0}, which may have a ring and cannot be reached: start that node, or remove it from the list"
+    )]
+    Unreached(SocketAddr),
     /// This node is its only seed, and sees no other one.
     #[error(
         "`seeds` names only this node, and no other node has contacted it: start another one with this node as its \
@@ -116,6 +137,8 @@ pub(super) struct Founding {
     /// The setting `birth`.
     pub(super) list: BTreeSet<NodeId>,
     pub(super) seeds: Seeds,
+    /// Without a list: so many nodes with data begin the ring, unanimously. 0: any.
+    pub(super) count: usize,
     /// The first node that has published the ID of a ring. It is remembered after that node has become unreachable.
     pub(super) ring_seen_at: Option<NodeId>,
 }
@@ -125,6 +148,22 @@ impl Founding {
     pub(super) fn hash(&self) -> Option<u64> {
         let tags = self.list.iter().map(|id| id.tag().0);
         tags.reduce(u64::wrapping_add)
+            .or_else(|| (self.count > 0).then_some(0))
+    }
+
+    /// Who may decide by count, if these nodes with data have met.
+    pub(super) fn counted(&self, met: BTreeSet<NodeId>, with_ring: Option<&NodeId>) -> Birth {
+        if let Some(id) = with_ring {
+            return Birth::Waits(BirthWait::RingExists(id.clone()));
+        }
+        if met.len() < self.count {
+            return Birth::Waits(BirthWait::TooFew(self.count - met.len()));
+        }
+        let voters = Vec::from_iter(met.into_iter().take(FOUNDERS_MAX));
+        Birth::Listed {
+            need: voters.len(),
+            voters,
+        }
     }
 
     /// Who may decide. `reachable`: the nodes that can be reached, also this one, each with the hash of its list.
@@ -160,6 +199,9 @@ impl Founding {
 fn listed(ids: &[NodeId]) -> String {
     Vec::from_iter(ids.iter().map(NodeId::as_str)).join(", ")
 }
+
+/// As many as one decision can have.
+const FOUNDERS_MAX: usize = 30;
 
 #[cfg(test)]
 mod tests {

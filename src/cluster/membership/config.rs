@@ -1,8 +1,10 @@
 //! The settings of membership.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
+use crate::env::Discovery;
 use crate::model::NodeId;
 use crate::ring::{MemberEntry, MemberState, RingParams, Role};
 
@@ -29,6 +31,12 @@ pub struct Config {
     pub seeds: Vec<String>,
     /// The nodes that decide the first epoch of a new ring. If there are none, all nodes do that see each other.
     pub birth: Vec<NodeId>,
+    /// Without these: so many nodes with data must have met.
+    pub birth_count: usize,
+    /// This node never begins a ring.
+    pub joins_only: bool,
+    /// Which nodes exist.
+    pub discovery: Option<Arc<dyn Discovery>>,
     /// The time between two gossip rounds.
     pub gossip_interval: Duration,
 }

@@ -1,6 +1,7 @@
 //! The interface to membership: the ring and what its nodes publish.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -56,6 +57,16 @@ pub trait Directory: DigestGossip {
     /// Who may decide the first epoch, while this node knows none.
     fn birth(&self) -> Birth {
         Birth::Unlisted(Seeds::None)
+    }
+
+    /// Whether another node never begins a ring.
+    fn joins_only(&self, _id: &NodeId) -> bool {
+        false
+    }
+
+    /// The addresses of all nodes that exist. `None`: that is not known now; it is then looked up, if possible.
+    fn discovered(&self) -> Option<BTreeSet<SocketAddr>> {
+        None
     }
 
     /// The nodes that could be in the ring, or could leave it.

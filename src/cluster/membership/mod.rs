@@ -28,6 +28,7 @@
 mod birth;
 mod config;
 mod directory;
+mod discovery;
 mod gossip;
 mod incarnation;
 mod introductions;
@@ -53,6 +54,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
+use tokio::time::Instant;
 
 use bytes::Bytes;
 use chitchat::{
@@ -79,9 +81,9 @@ use self::incarnation::{incarnation_max, next_incarnation, plausible};
 #[cfg(any(test, feature = "testing"))]
 pub use self::memory::{DigestSets, MemoryBoard, MemoryDirectory};
 use self::published::{
-    BACKGROUND_KEY, BIRTH_KEY, COMPARING_KEY, DETAILS_KEY, DIGESTS_KEY, LOAD_KEY, PARAMS_KEY,
-    Params, RING_ID_KEY, RING_KEY, SUSPECTS_KEY, TABLE_KEY, URGENT_KEY, complete_in, details_text,
-    entry_text, load_text,
+    BACKGROUND_KEY, BIRTH_KEY, COMPARING_KEY, DETAILS_KEY, DIGESTS_KEY, LOAD_KEY, NEVER,
+    PARAMS_KEY, Params, RING_ID_KEY, RING_KEY, SUSPECTS_KEY, TABLE_KEY, URGENT_KEY, complete_in,
+    details_text, entry_text, load_text,
 };
 pub use self::published::{Details, HINTS_FOR_MAX, Load, Shared};
 pub use self::roster::{Absence, Candidate, IncompatiblePeer, Wanted};
@@ -90,7 +92,7 @@ use self::rounds::Rounds;
 pub use self::table_file::OtherCopies;
 use self::table_file::{TABLE_FILE, TableFile, check_copies};
 pub use self::views::PreparedRing;
-use self::views::{first_view, gained, log_changes};
+use self::views::{first_view, gained, log_changes, outdated};
 use super::anti_entropy::DigestGossip;
 use super::epoch::keeper::{RingKeeper, RingKeeperError, TWO_RINGS_ADVICE};
 use crate::digest::DigestSet;
@@ -147,6 +149,9 @@ struct Inner {
     keeper: Arc<RingKeeper>,
     table_file: TableFile,
     table_changed: Notify,
+    /// The last list of discovery, and when it was requested.
+    discovered: Mutex<Option<(Instant, BTreeSet<SocketAddr>)>>,
+    discovery_wanted: Notify,
     signals: Arc<Signals>,
     /// See [`DigestGossip::changes`].
     changes: watch::Sender<()>,
@@ -185,6 +190,7 @@ impl Membership {
         roster.first_rounds = roster.first_rounds.max(config.gossip_interval * 7);
         roster.waits_for_ring = seeds::waits_for_ring(&config);
         roster.founding.list.extend(config.birth.iter().cloned());
+        roster.founding.count = config.birth_count.max(config.discovery.is_some().into());
         roster.founding.seeds = seeds::classify(&config, &BTreeSet::new());
         let keeper = RingKeeper::open(config.id.clone(), Arc::clone(&env.disk), &env.rng)?;
         check_copies(&*env.disk, params.n, keeper.record().as_deref())?;
@@ -223,6 +229,8 @@ impl Membership {
             keeper,
             table_file,
             table_changed: Notify::new(),
+            discovered: Mutex::default(),
+            discovery_wanted: Notify::new(),
             signals,
             changes: watch::Sender::default(),
             urgent_changes: AtomicU64::new(0),
@@ -234,6 +242,10 @@ impl Membership {
         env.tasks.spawn(Arc::clone(&inner).supervise());
         env.tasks.spawn(Arc::clone(&inner).follow_seeds());
         env.tasks.spawn(Arc::clone(&inner).warn_without_ring());
+        if let Some(discovery) = inner.config.discovery.clone() {
+            env.tasks
+                .spawn(Arc::clone(&inner).follow_discovery(discovery));
+        }
         Ok(Self(inner))
     }
 
@@ -331,7 +343,15 @@ impl Directory for Membership {
     }
 
     fn birth(&self) -> Birth {
-        self.0.roster().birth()
+        self.0.birth()
+    }
+
+    fn joins_only(&self, id: &NodeId) -> bool {
+        self.0.roster().joins_only(id)
+    }
+
+    fn discovered(&self) -> Option<BTreeSet<SocketAddr>> {
+        self.0.discovered()
     }
 
     fn candidates(&self) -> Vec<Candidate> {
@@ -408,6 +428,10 @@ impl First {
             .founding
             .hash()
             .map(|hash| (BIRTH_KEY, hash.to_string()));
+        let birth = config
+            .joins_only
+            .then(|| (BIRTH_KEY, NEVER.to_owned()))
+            .or(birth);
         let suspects = [(SUSPECTS_KEY, String::new())];
         let keys = suspects.into_iter().chain(ring_id).chain(birth).chain(keys);
         Self {
@@ -529,6 +553,25 @@ impl Inner {
         *lock(&self.gossip) = Arc::new(gossip);
         self.signals.on_news(Urgency::Normal);
         Ok(())
+    }
+
+    fn birth(&self) -> Birth {
+        if self.config.joins_only {
+            return Birth::Waits(BirthWait::JoinsOnly);
+        }
+        let roster = self.roster();
+        if self.config.discovery.is_some() {
+            let Some(mut listed) = self.discovered() else {
+                return Birth::Waits(BirthWait::NotDiscovered);
+            };
+            for node in roster.candidates().iter().filter(|node| node.is_reachable) {
+                listed.remove(&node.entry.quic);
+            }
+            if let Some(addr) = listed.first() {
+                return Birth::Waits(BirthWait::Unreached(*addr));
+            }
+        }
+        roster.birth()
     }
 
     fn gossip(&self) -> Arc<Gossip> {
@@ -708,10 +751,23 @@ impl Inner {
         let Some(record) = record else {
             return before.update(members);
         };
-        let view = before.turn(record.epoch, record.phase, members);
+        let view = before
+            .turn(record.epoch, record.phase, members)
+            .with_loss_state(record.loss_state());
         if before.epoch() != Some(record.epoch) {
-            let gained = gained(before, &view, record, self.config.id.tag());
-            self.keeper.gain(&gained.collect::<Vec<_>>());
+            let own = self.config.id.tag();
+            let cleared = BTreeSet::from_iter(
+                gained(before, &view, record, own).chain(outdated(before, record, own)),
+            );
+            // With another data directory, it may have acted by this epoch before.
+            let is_first_time = record
+                .member(&self.config.id)
+                .is_some_and(|member| member.disk == self.keeper.disk_id());
+            let fresh = view.params().partitions.all().filter(|of| {
+                is_first_time && record.begins_empty(*of) && view.homes(*of).contains(&own)
+            });
+            self.keeper
+                .gain(record, &Vec::from_iter(cleared), &Vec::from_iter(fresh));
         }
         view
     }

@@ -26,6 +26,7 @@ pub(super) struct Peer {
     pub(super) reported_ring_id: Option<u64>,
     /// The hash of its setting `birth`, if it has one.
     pub(super) birth: Option<u64>,
+    pub(super) joins_only: bool,
     pub(super) live: bool,
     pub(super) connection: ConnectionState,
     pub(super) reachable: bool,

@@ -17,6 +17,8 @@ pub(super) const RING_KEY: &str = "ring";
 pub(super) const RING_ID_KEY: &str = "ring-id";
 /// The hash of the node's setting `birth`, if it has one. Nodes that were released without this key ignore it.
 pub(super) const BIRTH_KEY: &str = "birth";
+/// Its value on a node that never begins a ring.
+pub(super) const NEVER: &str = "never";
 /// The parameters that all members must share.
 pub(super) const PARAMS_KEY: &str = "params";
 /// The digest of the node's member table: peers whose own differs fetch the table.

@@ -95,7 +95,7 @@ impl Inner {
     pub(super) async fn warn_without_ring(self: Arc<Self>) {
         sleep(WARN_AFTER).await;
         let view = Arc::clone(&self.view.borrow());
-        let birth = self.roster().birth();
+        let birth = self.birth();
         if let Some(why) = birth.wait(&view) {
             warn!("no ring yet: {why}");
         }
@@ -106,7 +106,12 @@ impl Inner {
 /// joins: whatever r and w are, it is a quorum by itself at level `one`. Only a node that is meant to be alone need not wait,
 /// which has one copy of each key and names no nodes at all.
 pub(super) const fn waits_for_ring(config: &Config) -> bool {
-    config.params.n > 1 || !config.seeds.is_empty() || !config.birth.is_empty()
+    config.params.n > 1
+        || !config.seeds.is_empty()
+        || !config.birth.is_empty()
+        || config.birth_count > 0
+        || config.joins_only
+        || config.discovery.is_some()
 }
 
 /// Which nodes the seeds are. `resolved`: the addresses of the seeds that are names, as far as they are known.

@@ -156,6 +156,9 @@ fn config(number: u16) -> Config {
         http: String::new(),
         seeds: vec![addr(0).to_string()],
         birth: Vec::new(),
+        birth_count: 0,
+        joins_only: false,
+        discovery: None,
         gossip_interval: Duration::from_millis(300),
     }
 }

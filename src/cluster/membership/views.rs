@@ -33,7 +33,9 @@ pub(super) fn first_view(
         Some(prepared) if prepared.record == *record => prepared.view,
         Some(_) | None => View::new(params.clone(), Vec::new()),
     };
-    before.turn(record.epoch, record.phase, members)
+    before
+        .turn(record.epoch, record.phase, members)
+        .with_loss_state(record.loss_state())
 }
 
 /// A member with the properties that an epoch gives it, and the others from `known`.
@@ -80,6 +82,27 @@ pub(super) fn gained<'a>(
             && between.iter().all(|view| is_home(view, partition));
         is_home(after, partition) && !was_always
     })
+}
+
+/// The partitions whose copies on a node do not count, because the ring has reopened since the view that it had.
+pub(super) fn outdated<'a>(
+    before: &'a View,
+    record: &RingRecord,
+    own: NodeTag,
+) -> impl Iterator<Item = PartitionId> + use<'a> {
+    let known = before.epoch().unwrap_or(u64::MAX);
+    let losses = record
+        .losses
+        .as_ref()
+        .filter(|losses| losses.reopened_in > known);
+    let was_left_out = losses.map(|losses| {
+        known + 1 < losses.closed_in || record.members.iter().all(|member| member.id.tag() != own)
+    });
+    before
+        .params()
+        .partitions
+        .all()
+        .filter(move |of| was_left_out.is_some_and(|all| all || before.is_other(*of, own)))
 }
 
 pub(super) fn log_changes(before: &View, after: &View) {

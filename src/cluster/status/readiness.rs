@@ -41,6 +41,9 @@ pub enum NotReady {
     /// The first epoch cannot be decided now.
     #[error(transparent)]
     Unborn(BirthWait),
+    /// It has no permit.
+    #[error("most voters of the ring do not confirm this node, so it serves no keys (on_loss)")]
+    CutOff,
     /// It started a moment ago.
     #[error("the node is not a voter on atomic updates yet")]
     NoVoter,
@@ -100,7 +103,7 @@ impl NodeStatus {
             .map(|member| member.tag)
             .collect();
         let quorum = self.coordinator.node().quorum;
-        let need = usize::from(quorum.r().max(quorum.majority_of_n()));
+        let need = usize::from(view.needed(quorum.r().max(quorum.majority_of_n())));
         view.params().partitions.all().all(|partition| {
             view.homes(partition)
                 .iter()
@@ -132,12 +135,22 @@ impl NodeStatus {
         }
         let view = self.coordinator.view();
         let quorum = self.coordinator.node().quorum;
-        let need = usize::from(quorum.r().max(quorum.w()));
+        let need = usize::from(view.needed(quorum.r().max(quorum.w())));
         let members = view.members().iter();
         let reachable = members.filter(|m| m.reachable && view.homes_held(m.tag) > 0);
         let reachable = reachable.count();
         if reachable < need {
             return Err(NotReady::Alone { reachable, need });
+        }
+        if view.homes_held(self.self_id.tag()) > 0
+            && self
+                .coordinator
+                .node()
+                .service
+                .as_ref()
+                .is_some_and(|own| own.is_barred())
+        {
+            return Err(NotReady::CutOff);
         }
         if reachable == need && self.is_joining(&view) {
             // In a rolling restart with leaves, the next node could not leave, and would be stopped all the same.

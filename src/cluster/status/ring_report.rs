@@ -248,7 +248,7 @@ fn leaving(status: &NodeStatus) -> BTreeMap<NodeId, Option<String>> {
         .map(|node| node.entry)
         .filter(|node| node.state == MemberState::Left);
     leaving
-        .map(|node| (node.id, node.successor.map(|new| new.to_string())))
+        .map(|node| (node.id.clone(), node.replacement().map(ToString::to_string)))
         .collect()
 }
 

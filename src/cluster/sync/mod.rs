@@ -53,7 +53,7 @@ use crate::net::{CallError, Lane, Response, time_budget};
 use crate::node::context::NodeContext;
 use crate::node::peers::call::call;
 use crate::node::replica::Replica;
-use crate::ring::{Member, MemberState, Phase, Role, View};
+use crate::ring::{LossState, Member, MemberState, Phase, Role, View};
 use crate::store::Store;
 use crate::wire::{FrameError, Operation};
 
@@ -98,9 +98,30 @@ struct Progress {
     /// The view that was followed last.
     followed: Option<View>,
     patience: PagePatience,
+    /// See [`View::collects`]: the partitions that are done in this ring. `None`: this node need not.
+    collected: Option<BTreeSet<PartitionId>>,
 }
 
 impl Progress {
+    /// The nodes that are being removed, and from which nothing is expected any more.
+    fn lost_nodes(&mut self, view: &View, now: Instant) -> BTreeSet<NodeTag> {
+        let is_leaving =
+            |member: &&Member| member.state == MemberState::Leaving && !member.reachable;
+        let before = std::mem::take(&mut self.leaving);
+        let leaving = view.members().iter().filter(is_leaving);
+        self.leaving.extend(leaving.map(|member| {
+            let since = before.get(&member.tag).copied().unwrap_or(now);
+            (member.tag, since)
+        }));
+        let lost = self
+            .leaving
+            .iter()
+            .filter(|(_, since)| now >= **since + LOST_AFTER);
+        // A node that sees nobody is cut off itself.
+        let lost = lost.filter(|_| !self.holders.is_empty());
+        lost.map(|(tag, _)| *tag).collect()
+    }
+
     /// All nodes that may have to be copied from.
     fn sources(&self) -> BTreeSet<NodeTag> {
         let others = self.homes.values().flat_map(|copying| &copying.others);
@@ -150,6 +171,8 @@ struct Copying {
     is_next: bool,
     /// Several nodes have agreed on the ring, so there are no other homes than these.
     is_agreed: bool,
+    /// In a ring that continues: nothing less than so many complete sources will do. Without them it is given up.
+    sources_min: Option<usize>,
     /// See [`Replica::begun`].
     begun: u64,
     /// The nodes whose whole copy was read, and was complete.
@@ -173,6 +196,9 @@ impl Copying {
         let has_replaced = self
             .replaced
             .is_some_and(|home| self.complete.contains(&home));
+        if let Some(least) = self.sources_min {
+            return has_replaced || self.complete.len() >= least;
+        }
         let has_every_home = self.is_next && self.others.is_subset(&self.complete);
         has_replaced || has_every_home || (is_known && (has_all || self.complete.len() >= needed))
     }
@@ -286,30 +312,21 @@ impl SyncTask {
 
     /// Updates the progress to the homes in this view.
     fn follow(&self, view: &View, progress: &mut Progress) {
-        progress.ring = view.version();
+        let is_same = std::mem::replace(&mut progress.ring, view.version()) == view.version();
+        let collected = progress
+            .collected
+            .take()
+            .filter(|_| is_same)
+            .unwrap_or_default();
+        progress.collected = view.collects(self.node.self_tag).then_some(collected);
         let members = view.members().iter();
         let holders = members.filter(|member| {
             member.reachable && member.tag != self.node.self_tag && view.homes_held(member.tag) > 0
         });
         progress.holders = holders.map(|member| member.tag).collect();
         let with_data = view.members().iter().filter(|of| of.role == Role::Member);
-        let is_agreed = view.epoch().is_some() && with_data.count() > 1;
-        let now = self.node.env.clock.monotonic();
-        let is_leaving =
-            |member: &&Member| member.state == MemberState::Leaving && !member.reachable;
-        let before = std::mem::take(&mut progress.leaving);
-        let leaving = view.members().iter().filter(is_leaving);
-        progress.leaving.extend(leaving.map(|member| {
-            let since = before.get(&member.tag).copied().unwrap_or(now);
-            (member.tag, since)
-        }));
-        let lost = progress
-            .leaving
-            .iter()
-            .filter(|(_, since)| now >= **since + LOST_AFTER);
-        // A node that sees nobody is cut off itself.
-        let lost = lost.filter(|_| !progress.holders.is_empty());
-        let lost_nodes: BTreeSet<NodeTag> = lost.map(|(tag, _)| *tag).collect();
+        let is_agreed = view.epoch() > Some(1) || (view.epoch().is_some() && with_data.count() > 1);
+        let lost_nodes = progress.lost_nodes(view, self.node.env.clock.monotonic());
         let followed = progress.followed.replace(view.clone());
         for partition in view.params().partitions.all() {
             let homes = view.writers(partition);
@@ -317,11 +334,23 @@ impl SyncTask {
                 let stays = followed
                     .as_ref()
                     .is_some_and(|of| of.writers(partition) == homes);
+                // After an ordinary change the new homes are complete, and this copy only gets outdated.
+                let is_replaced = view.loss_state() == LossState::Continues
+                    && self.replica.is_complete(partition);
                 self.replica.set_former(partition, view.version(), stays);
+                if is_replaced {
+                    self.replica.set_no_source(partition);
+                }
                 progress.homes.remove(&partition);
                 continue;
             }
-            if self.replica.is_complete(partition) {
+            if self.replica.is_complete(partition)
+                && progress
+                    .collected
+                    .as_ref()
+                    .is_none_or(|done| done.contains(&partition))
+            {
+                progress.homes.remove(&partition);
                 continue;
             }
             // While the homes change, those that reads ask hold everything.
@@ -331,7 +360,10 @@ impl SyncTask {
             let (lost, others): (BTreeSet<_>, BTreeSet<_>) = others.partition(is_lost);
             let copying = progress.homes.entry(partition).or_default();
             let begun = self.replica.begun(partition);
-            if copying.others != others || copying.begun != begun {
+            if copying.others != others
+                || (progress.collected.is_some() && !is_same)
+                || copying.begun != begun
+            {
                 *copying = Copying {
                     others,
                     begun,
@@ -341,11 +373,30 @@ impl SyncTask {
             copying.lost = lost.len();
             copying.is_agreed = is_agreed;
             let replaced = view.replaced_by(partition, self.node.self_tag);
-            copying.replaced = replaced.filter(|home| progress.holders.contains(home));
+            copying.replaced = replaced
+                .filter(|home| progress.holders.contains(home) && progress.collected.is_none());
+            copying.sources_min = self.sources_min(view, partition);
+            if view.continues() && copying.missing(&progress.holders).next().is_none() {
+                // The others may be complete by now.
+                copying.copied.clone_from(&copying.complete);
+            }
             copying.is_next =
                 view.is_other(partition, self.node.self_tag) && view.phase() == Phase::Copying;
         }
         self.conclude(progress, progress.homes.keys().copied().collect());
+    }
+
+    /// See [`Copying::sources_min`].
+    fn sources_min(&self, view: &View, partition: PartitionId) -> Option<usize> {
+        if !view.continues() || self.n == 1 {
+            return None;
+        }
+        if self.replica.is_fresh(partition, view.version()) {
+            return Some(0);
+        }
+        let is_source = self.replica.is_complete(partition)
+            && view.homes(partition).contains(&self.node.self_tag);
+        Some(view.sources_min() - usize::from(is_source))
     }
 
     /// Marks those of these partitions as complete that have been copied.
@@ -360,7 +411,13 @@ impl SyncTask {
                     debug!(partition = partition.0, "no other home was complete either");
                 }
                 progress.homes.remove(&partition);
+                if let Some(collected) = &mut progress.collected {
+                    collected.insert(partition);
+                }
             }
+        }
+        if progress.collected.is_some() && progress.homes.is_empty() {
+            self.replica.set_collected(progress.ring);
         }
         self.replica.set_copying(!progress.homes.is_empty());
     }

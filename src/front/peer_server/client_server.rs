@@ -153,6 +153,7 @@ impl Parts {
             ring_id: status.coordinator.ring_id(),
             version: view.version(),
             phase: view.phase(),
+            loss_state: view.loss_state(),
             members: view.members().to_vec(),
             hints: self.owed.borrow().pairs().collect(),
             oldest_peer: status.replica.versions.oldest(),

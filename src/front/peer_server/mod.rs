@@ -22,6 +22,7 @@ pub use self::large::TAKING_BYTES_MAX;
 use self::load::FrameLoad;
 use crate::cluster::anti_entropy::Responder;
 use crate::cluster::epoch::keeper::ring_ballot;
+use crate::cluster::epoch::permits::own_census;
 use crate::cluster::membership::Directory;
 use crate::cluster::sync::record_pages::{PageReader, RecordPages};
 use crate::command::{Change, Reply};
@@ -173,6 +174,8 @@ impl PeerServer {
             | Operation::Relay(_)
             | Operation::Lease(_)
             | Operation::AwaitRecalls(_)
+            | Operation::Permit(..)
+            | Operation::Census
             | Operation::Count(_) => encode(&Answer::Refused(Refusal::Busy), out),
         }
         true
@@ -622,7 +625,10 @@ impl PeerServer {
             if count > 1
                 && matches!(
                     operation,
-                    Operation::State(..) | Operation::Lease(_) | Operation::Touch(_)
+                    Operation::State(..)
+                        | Operation::Lease(_)
+                        | Operation::Touch(_)
+                        | Operation::Census
                 )
             {
                 return Err(FrameError::Mixed);
@@ -659,6 +665,27 @@ impl PeerServer {
             Operation::Lease(request) if let Requester::Node(from) = requester => {
                 self.service
                     .serve_lease(from, FrameReader::new(request).read()?, out);
+                true
+            }
+            Operation::Permit(epoch, disk)
+                if let (Requester::Node(from), Some(keeper)) =
+                    (requester, self.directory.keeper()) =>
+            {
+                let is_confirmed = keeper.confirm(from, epoch, disk, context.now.monotonic);
+                encode(
+                    &if is_confirmed {
+                        Answer::Released
+                    } else {
+                        Answer::Refused(Refusal::OtherRing)
+                    },
+                    out,
+                );
+                true
+            }
+            Operation::Census if let Some(keeper) = self.directory.keeper() => {
+                let mut census = Vec::new();
+                encode(&own_census(&self.service, &keeper), &mut census);
+                encode(&Answer::Census(ByteSlice::new(&census)), out);
                 true
             }
             _ => self.answer(operation, context, out),

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::env::Env;
 use crate::model::{NodeTag, lock, majority};
 use crate::node::context::NodeContext;
-use crate::protocol::QuorumNotMet;
+use crate::protocol::{QuorumNotMet, other_side_counts};
 use crate::ring::View;
 
 /// When the ring, or the reachability of its members, last changed.
@@ -54,9 +54,16 @@ pub(super) fn reach(view: &View, key_hash: u64, self_tag: NodeTag) -> QuorumNotM
     };
     let (homes, others) = (view.homes(partition), view.others(partition));
     // While the homes change, a majority of both groups is needed.
-    let of_others = others.map_or(u8::MAX, reachable);
+    let of_others = others.map_or(u8::MAX, |others| {
+        other_side_counts(reachable(others), others.len(), homes.len())
+    });
+    let size = if view.continues() {
+        view.params().n.into()
+    } else {
+        homes.len().max(others.map_or(0, <[_]>::len))
+    };
     QuorumNotMet {
-        need: votes_needed(homes.len().max(others.map_or(0, <[_]>::len))),
+        need: view.needed(votes_needed(size)),
         got: reachable(homes).min(of_others),
         refusal: None,
     }

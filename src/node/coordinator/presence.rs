@@ -3,7 +3,7 @@
 use super::{Inner, Request};
 use crate::model::{NodeTag, majority};
 use crate::node::replica::Voting;
-use crate::protocol::QuorumNotMet;
+use crate::protocol::{QuorumNotMet, other_side_counts};
 use crate::ring::View;
 
 /// Which nodes answer for a key.
@@ -46,7 +46,11 @@ impl Presence {
         let fewest = |is_so: &dyn Fn(&NodeTag) -> bool| {
             let sides = [homes].into_iter().chain(view.others(partition));
             sides
-                .map(|side| side.iter().filter(|home| is_so(home)).count())
+                .map(|side| {
+                    let got = u8::try_from(side.iter().filter(|home| is_so(home)).count())
+                        .unwrap_or(u8::MAX);
+                    usize::from(other_side_counts(got, side.len(), homes.len()))
+                })
                 .min()
                 .unwrap_or(0)
         };

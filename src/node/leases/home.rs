@@ -57,6 +57,7 @@ impl ReplicaService {
         // All conditions are read under the lock: code that changes one looks at the sessions afterwards.
         let mut grantor = lock(&leases.grantor);
         if leases.is_stopping.load(Ordering::SeqCst)
+            || self.is_barred()
             || !versions.has_leases()
             || !versions.callers_have_leases()
         {

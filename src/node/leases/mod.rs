@@ -205,7 +205,7 @@ impl Leases {
         result
     }
 
-    fn now(&self) -> Uptime {
+    pub(crate) fn now(&self) -> Uptime {
         self.clock
             .since_boot()
             .unwrap_or_else(|| self.clock.monotonic() - self.started)

@@ -8,6 +8,7 @@ mod late_writes;
 mod merge;
 mod order;
 pub(crate) mod own;
+mod permit;
 mod room;
 pub mod serve;
 mod sync_state;
@@ -23,6 +24,7 @@ use tokio::time::Instant;
 use self::holds::Holds;
 use self::late_writes::LateWrites;
 pub use self::merge::Merging;
+pub use self::permit::RingPermit;
 use self::room::Room;
 pub use self::room::{Evicted, EvictionTurns, Followed};
 pub use self::sync_state::{SyncState, Voting, voting_delay};
@@ -50,6 +52,8 @@ pub struct Replica {
     pub versions: Arc<WireVersions>,
     /// The flushed databases.
     pub flushes: Arc<KnownFlushes>,
+    /// Whether it may answer.
+    pub permit: RingPermit,
 
     store: Arc<Store>,
     value_bytes_max: usize,
@@ -100,6 +104,7 @@ impl Replica {
             memory,
             sync_state,
             room: Room::default(),
+            permit: RingPermit::default(),
             late_writes: LateWrites::default(),
             waits_for_room: AtomicBool::new(false),
             lost: Notify::new(),

@@ -138,8 +138,8 @@ impl ReplicaService {
         ring: u64,
         now: Now,
     ) -> Result<Voting, Refusal> {
-        let view = self.view.borrow();
-        if ring != view.version() {
+        let (is_barred, view) = (self.is_barred(), self.view.borrow());
+        if is_barred || ring != view.version() {
             return Err(Refusal::OtherRing);
         }
         Ok(Voting {

@@ -16,7 +16,7 @@ use crate::net::LARGE_BYTES;
 use crate::node::handoff::{Handoff, HintReply, MissedRef, NewHint};
 use crate::node::leases::Leases;
 use crate::protocol::{MissedExpiry, RingProgress};
-use crate::ring::{MemberState, Partitions, Phase, View};
+use crate::ring::{LossState, MemberState, Partitions, Phase, RingRecord, View};
 use crate::store::{
     Accepted, Eviction, EvictionCheck, ExpiryChange, KeyFilter, PrefetchedHashes, Proposal,
 };
@@ -54,6 +54,8 @@ macro_rules! not_on_one_key {
             | Operation::Lease(_)
             | Operation::AwaitRecalls(_)
             | Operation::Touch(_)
+            | Operation::Permit(..)
+            | Operation::Census
     };
 }
 
@@ -431,7 +433,9 @@ impl ReplicaService {
         // A node that does not vote yet is not ready for any partition.
         let is_waiting = !self.replica.has_waited(self.clock.monotonic());
         let missing = view.params().partitions.all().filter(is_missing).count();
-        let missing = missing + usize::from(is_waiting);
+        let is_collecting =
+            view.collects(self.self_tag) && !self.replica.has_collected(view.version());
+        let missing = missing + usize::from(is_waiting || is_collecting);
         let wall = self.clock.wall();
         let since = {
             let mut ring_since = lock(&self.ring_since);
@@ -534,6 +538,26 @@ impl ReplicaService {
         })
     }
 
+    /// This node is about to act by an epoch, in which it must copy some partitions anew, and others begin empty.
+    pub fn prepare_for(&self, record: &RingRecord, cleared: &[PartitionId], fresh: &[PartitionId]) {
+        self.replica.begin(cleared);
+        let Some(losses) = &record.losses else { return };
+        self.replica.permit.require(true);
+        self.replica.give_up(&losses.emptied, self.clock.wall());
+        self.replica.set_fresh(fresh, record.epoch);
+        if losses.is_closed {
+            self.leases.revoke_all();
+        }
+    }
+
+    /// Whether it must answer for no key, because its ring may have gone on without it, or is about to give something up.
+    #[must_use]
+    pub fn is_barred(&self) -> bool {
+        self.replica.permit.end().is_some_and(|end| {
+            end <= self.leases.now() || self.view.borrow().loss_state() == LossState::Closed
+        })
+    }
+
     /// Whether an operation was sent to the homes that a key had in another ring, and the current
     /// homes must answer it instead.
     pub(super) fn has_other_homes(
@@ -542,6 +566,10 @@ impl ReplicaService {
         operation: &Operation<'_>,
         key: HashedKey<'_>,
     ) -> bool {
+        if self.is_barred() && !matches!(operation, Operation::Release(..) | Operation::Decided(..))
+        {
+            return true;
+        }
         match operation {
             Operation::WriteOnce(..)
             | Operation::Write(..)

@@ -1,5 +1,6 @@
 //! For which partitions this node holds everything that it ever acknowledged.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
@@ -9,7 +10,7 @@ use tokio::time::Instant;
 use super::Replica;
 use crate::env::Now;
 use crate::model::{Millis, NodeTag, PartitionId, Version, lock};
-use crate::ring::Partitions;
+use crate::ring::{Emptied, Partitions};
 use crate::store::Store;
 
 /// For which partitions a replica is complete, that is, holds everything that it ever acknowledged.
@@ -28,6 +29,10 @@ pub struct SyncState {
     pub(super) votes_from: Option<Instant>,
     /// Incremented after each change of `is_complete` or `former_in`.
     changes: AtomicU64,
+    /// Partitions that are complete as soon as this node acts by the epoch in which they begin empty.
+    fresh: Mutex<BTreeMap<PartitionId, u64>>,
+    /// See [`View::collects`](crate::ring::View::collects): the last epoch in which that was done.
+    collected_in: AtomicU64,
 }
 
 impl SyncState {
@@ -51,6 +56,8 @@ impl SyncState {
             begun: partitions.all().map(|_| Mutex::new(0)).collect(),
             votes_from: None,
             changes: AtomicU64::new(0),
+            fresh: Mutex::default(),
+            collected_in: AtomicU64::new(0),
         }
     }
 
@@ -169,6 +176,7 @@ impl Replica {
     fn restart_copy(&self, partition: PartitionId) {
         if let Some(mut begun) = self.sync_state.begun(partition) {
             *begun += 1;
+            lock(&self.sync_state.fresh).remove(&partition);
             self.set_complete(partition, false, Millis(0));
         }
     }
@@ -185,8 +193,55 @@ impl Replica {
         let is_same = present.as_deref() == Some(&begun);
         if is_same {
             self.set_complete(partition, true, wall);
+            lock(&self.sync_state.fresh).remove(&partition);
         }
         is_same
+    }
+
+    /// Voids what the ring has given up.
+    pub fn give_up(&self, emptied: &[Emptied], wall: Millis) {
+        for Emptied {
+            up_to, partitions, ..
+        } in emptied
+        {
+            self.clock.note(*up_to, wall);
+            if self.store.empty(
+                partitions,
+                Version {
+                    hlc: *up_to,
+                    node: NodeTag(u64::MAX),
+                },
+            ) {
+                self.flushes.flushed.notify_one();
+            }
+        }
+    }
+
+    /// These partitions begin empty in this epoch, and this node has acknowledged nothing in it yet.
+    pub fn set_fresh(&self, partitions: &[PartitionId], epoch: u64) {
+        let lacking = partitions
+            .iter()
+            .filter(|partition| !self.is_complete(**partition));
+        lock(&self.sync_state.fresh).extend(lacking.map(|partition| (*partition, epoch)));
+    }
+
+    /// Whether a partition needs no copy to be complete in this epoch.
+    #[must_use]
+    pub fn is_fresh(&self, partition: PartitionId, epoch: u64) -> bool {
+        lock(&self.sync_state.fresh)
+            .get(&partition)
+            .is_some_and(|from| *from <= epoch)
+    }
+
+    /// It has copied what the other homes held in this epoch.
+    pub fn set_collected(&self, epoch: u64) {
+        self.sync_state.collected_in.store(epoch, Ordering::Release);
+    }
+
+    /// See [`Self::set_collected`].
+    #[must_use]
+    pub fn has_collected(&self, epoch: u64) -> bool {
+        self.sync_state.collected_in.load(Ordering::Acquire) == epoch
     }
 
     /// Records of a partition were lost: it must be synced again.

@@ -135,17 +135,18 @@ impl ReadOp {
 
     /// The newest state that a majority has reported, on both sides while the homes change, and whose record is here.
     fn decided(&self) -> Option<(Summary, Answered)> {
-        let is_majority = |of: Voters, among: Voters, replicas: usize| {
+        let among = |of: Voters, among: Voters, replicas: usize| {
             let counts = |number| of.contains(number) && among.contains(number);
-            count(0..replicas, counts) >= self.majority()
+            count(0..replicas, counts)
         };
         let others = self.plan.others;
         let reports = self.reports.as_ref()?;
         let states = reports.states().filter(|state| {
             state.held.stamp >= reports.least
-                && is_majority(state.complete, self.plan.voters, self.homes)
+                && among(state.complete, self.plan.voters, self.homes) >= self.majority()
                 && (others == OtherHomes::NONE
-                    || is_majority(state.holders, others.voters, self.homes()))
+                    || self.counted_of_others(among(state.holders, others.voters, self.homes()))
+                        >= self.majority())
         });
         let answers = states.filter_map(|state| {
             let answered = if let Some(record) = &state.record {

@@ -63,6 +63,8 @@ pub struct ReadOp {
     /// What evictions mean for the reply.
     verdict: FloorVerdict,
     fetches_left: u8,
+    /// So many of the replies must not come from homes that are syncing.
+    synced_min: u8,
 }
 
 /// Which record belongs to the reply.
@@ -125,6 +127,7 @@ impl ReadOp {
             basis: Basis::Complete,
             verdict: FloorVerdict::Met,
             fetches_left,
+            synced_min: 0,
         };
         if plan.first < homes {
             op.first_request(plan.first);
@@ -141,6 +144,13 @@ impl ReadOp {
             op.first_request(next);
         }
         op
+    }
+
+    /// The same read, but it fails rather than rest on homes that are syncing.
+    #[must_use]
+    pub fn synced_only(mut self) -> Self {
+        self.synced_min = self.plan.need.min(self.count(|_| true) / 2 + 1);
+        self
     }
 
     /// Whether this replica is asked at the beginning.
@@ -626,7 +636,10 @@ impl ReadOp {
         if is_awaited && !self.is_late {
             return false;
         }
-        if !self.plan.strict && self.replied_or_stood_in() >= self.plan.need {
+        let syncing = self.count(|home| home.has_replied() && !home.is_synced);
+        if !self.plan.strict
+            && self.replied_or_stood_in() >= self.plan.need.max(self.synced_min + syncing)
+        {
             return true;
         }
         if !self.replicas.iter().any(may_reply) && self.outcome.is_none() {

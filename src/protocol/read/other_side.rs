@@ -3,7 +3,7 @@
 use super::replica::{Replica, State};
 use super::{OtherHomes, ReadAction, ReadOp, StandIns};
 use crate::model::Stamp;
-use crate::protocol::quorum::count;
+use crate::protocol::quorum::{count, other_side_counts};
 use crate::wire::Refusal;
 
 impl ReadOp {
@@ -59,7 +59,15 @@ impl ReadOp {
         let others = replicas
             .take(self.homes + more)
             .filter(|(number, _)| voters.contains(*number));
-        count(others, |(_, replica)| of(replica))
+        self.counted_of_others(count(others, |(_, replica)| of(replica)))
+    }
+
+    /// See [`other_side_counts`].
+    pub(super) fn counted_of_others(&self, got: u8) -> u8 {
+        let size = count(0..self.homes(), |home| {
+            self.plan.others.voters.contains(home)
+        });
+        other_side_counts(got, size.into(), self.homes)
     }
 
     pub(super) fn next_idle_other(&self) -> Option<usize> {

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::content::content_hash;
+use super::losses::LossState;
 use super::{Candidate, Partitions, Placement};
-use crate::model::{NodeId, NodeTag, PartitionId};
+use crate::model::{NodeId, NodeTag, PartitionId, majority};
 
 /// What all members of a ring agree on.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -159,6 +160,7 @@ pub struct View {
     by_tag: Arc<[(NodeTag, usize)]>,
     is_whole: bool,
     has_zones: bool,
+    loss_state: LossState,
     homes: Homes,
     /// The versions of the previous rings and their homes, the latest first.
     former: Arc<[(u64, Homes)]>,
@@ -299,6 +301,7 @@ impl View {
             version: version(&params, &members),
             is_whole: members.iter().all(|member| member.reachable),
             has_zones: has_zones(&members),
+            loss_state: LossState::Waits,
             by_tag: by_tag(&members),
             homes: Homes::new(&params, Phase::Stable, &members, None),
             params: Arc::new(params),
@@ -338,6 +341,7 @@ impl View {
             version,
             is_whole: members.iter().all(|member| member.reachable),
             has_zones: has_zones(&members),
+            loss_state: LossState::Waits,
             by_tag: by_tag(&members),
             members,
             homes,
@@ -354,6 +358,57 @@ impl View {
         }
         view.is_whole = view.members.iter().all(|member| member.reachable);
         view
+    }
+
+    /// The same ring, with the policy of its epoch.
+    #[must_use]
+    pub const fn with_loss_state(mut self, state: LossState) -> Self {
+        self.loss_state = state;
+        self
+    }
+
+    /// How it deals with losses.
+    #[must_use]
+    pub const fn loss_state(&self) -> LossState {
+        self.loss_state
+    }
+
+    /// Whether it gives up what is lost.
+    #[must_use]
+    pub fn continues(&self) -> bool {
+        self.loss_state != LossState::Waits
+    }
+
+    /// How many homes a request needs that asks for so many. A ring that continues makes do with those that it has.
+    #[must_use]
+    pub fn needed(&self, wanted: u8) -> u8 {
+        if !self.continues() {
+            return wanted;
+        }
+        wanted.min(u8::try_from(self.homes(PartitionId(0)).len().max(1)).unwrap_or(u8::MAX))
+    }
+
+    /// How many members with data must stay, if requests ask for so many homes.
+    #[must_use]
+    pub fn members_min(&self, wanted: u8) -> usize {
+        if self.continues() { 1 } else { wanted.into() }
+    }
+
+    /// In a ring that continues: so many complete copies of a partition hold all its acknowledged writes between them.
+    #[must_use]
+    pub fn sources_min(&self) -> usize {
+        let n = usize::from(self.params.n);
+        (n + 1 - majority(n)).min(self.homes(PartitionId(0)).len())
+    }
+
+    /// Whether a node is one of so few next homes that it must copy from the others, even if it is complete.
+    #[must_use]
+    pub fn collects(&self, tag: NodeTag) -> bool {
+        let next = self.others(PartitionId(0)).unwrap_or_default();
+        self.continues()
+            && self.phase() == Phase::Copying
+            && next.len() < self.sources_min()
+            && next.contains(&tag)
     }
 
     /// The parameters on which all members agree.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quorate::cluster::change::requests::{RingDesk, RingRequest};
 use quorate::cluster::membership::{Config, Directory, Membership};
-use quorate::env::{Env, SeededRng};
+use quorate::env::{Discovery, Env, SeededRng};
 use quorate::model::NodeId;
 use quorate::net::MemoryGossip;
 use quorate::ring::{MemberEntry, MemberState, Phase, RingParams, Role, View};
@@ -22,6 +22,9 @@ use crate::cluster::{Cluster, Node, now};
 pub(crate) struct Contacts {
     seeds: Vec<String>,
     birth: Vec<NodeId>,
+    pub(crate) birth_count: usize,
+    pub(crate) joins_only: bool,
+    pub(crate) discovery: Option<Arc<dyn Discovery>>,
 }
 
 impl Contacts {
@@ -31,6 +34,9 @@ impl Contacts {
         Self {
             seeds: seeds.iter().map(|seed| addr(*seed).to_string()).collect(),
             birth: birth.iter().map(name).collect(),
+            birth_count: 0,
+            joins_only: false,
+            discovery: None,
         }
     }
 }
@@ -56,6 +62,9 @@ pub(crate) fn start(
         http: String::new(),
         seeds: contacts.seeds.clone(),
         birth: contacts.birth.clone(),
+        birth_count: contacts.birth_count,
+        joins_only: contacts.joins_only,
+        discovery: contacts.discovery.clone(),
         gossip_interval: Duration::from_millis(300),
     };
     let end = Arc::new(gossip.join(id, config.quic));
@@ -294,7 +303,7 @@ fn is_carried_out(entry: &MemberEntry, view: &View) -> bool {
     member.is_some_and(|member| member.zone == entry.zone && member.weight == entry.weight)
 }
 
-fn addr(number: usize) -> SocketAddr {
+pub(crate) fn addr(number: usize) -> SocketAddr {
     let port = 7_000 + u16::try_from(number).expect("few nodes");
     ([127, 0, 0, 1], port).into()
 }

@@ -8,6 +8,7 @@
 //! A new ring begins when nodes have seen each other for a while. Until then keys have no homes, except on a node that is
 //! meant to be alone: see [`View::waits_for_ring`]. [`Birth`] says which nodes decide it.
 
+mod losses;
 mod missed;
 mod seen;
 #[cfg(test)]
@@ -28,14 +29,14 @@ use self::seen::{ABANDON_AFTER, Seen, Step, UNKNOWN};
 use super::requests::{RingDesk, RingRequest};
 use crate::cluster::epoch::decide::Proposing;
 use crate::cluster::epoch::keeper::RingKeeper;
-use crate::cluster::membership::{Birth, BirthWait, Candidate, Directory, Seeds};
+use crate::cluster::membership::{Birth, BirthWait, Candidate, Directory, Seeds, Wanted};
 use crate::model::{NodeId, NodeTag, Quorum, majority};
 use crate::net::Lane;
 use crate::node::context::NodeContext;
 use crate::node::peers::call::call;
 use crate::node::replica::serve::ReplicaService;
 use crate::protocol::RingProgress;
-use crate::ring::{FORCED_AHEAD, MemberState, Phase, RingMember, RingRecord, Role, View};
+use crate::ring::{FORCED_AHEAD, Losses, MemberState, Phase, RingMember, RingRecord, Role, View};
 use crate::wire::{Answer, Operation};
 
 /// What the task needs from its node.
@@ -47,6 +48,8 @@ pub struct Parts {
     pub self_id: NodeId,
     /// A member that cannot be reached for this long is removed; `None`: it never is.
     pub remove_after: Option<Duration>,
+    /// Whether it has `on_loss = "continue"`.
+    pub continues: bool,
     /// How often nodes gossip.
     pub gossip_interval: Duration,
     /// What is known of other nodes.
@@ -63,6 +66,7 @@ pub struct RingChanges {
     quorum: Quorum,
     remove_after: Option<Duration>,
     lag_max: Duration,
+    continues: bool,
     view: watch::Receiver<Arc<View>>,
     directory: Arc<dyn Directory>,
     service: Arc<ReplicaService>,
@@ -81,6 +85,8 @@ struct Lag {
 
 /// The nodes that decide an epoch.
 struct Electorate {
+    /// What they vote on.
+    epoch: u64,
     voters: Vec<NodeTag>,
     /// How many of them must agree.
     need: usize,
@@ -98,6 +104,7 @@ impl RingChanges {
             },
             self_id: parts.self_id,
             remove_after: parts.remove_after,
+            continues: parts.continues,
             lag_max: LAG_MAX.max(parts.gossip_interval * 7),
             view: parts.directory.view(),
             directory: parts.directory,
@@ -108,17 +115,40 @@ impl RingChanges {
     /// Runs for as long as the environment's tasks run.
     pub async fn run(self) {
         self.check_role();
-        tokio::join!(self.run_rounds(), self.send_missed(), self.fetch_missed());
+        let holds_data = self.view.borrow().homes_held(self.self_id.tag()) > 0
+            || self
+                .directory
+                .candidates()
+                .iter()
+                .any(|node| node.entry.id == self.self_id && node.entry.role == Role::Member);
+        let permit = async {
+            if holds_data {
+                self.proposing
+                    .keep_permit(&self.service, self.continues)
+                    .await;
+            }
+        };
+        tokio::join!(
+            Box::pin(permit),
+            Box::pin(self.run_rounds()),
+            self.send_missed(),
+            self.fetch_missed()
+        );
     }
 
     async fn run_rounds(&self) {
         let (mut seen, mut lagging) = (Seen::default(), Lagging::new());
         let mut record = self.proposing.keeper.watch();
-        let mut logged = None;
+        let (mut logged, mut undecided) = (None, None);
+        let mut accepted = self.proposing.keeper.accepted();
         let mut changes = self.directory.changes();
         loop {
             self.log_birth(&mut logged);
             let (epoch, nodes) = (self.proposing.keeper.record(), self.directory.candidates());
+            if let Some(epoch) = &epoch {
+                self.come_back(epoch, &nodes);
+                Box::pin(self.finish_vote(epoch, &mut undecided)).await;
+            }
             let pause = self.round(&mut seen, &mut lagging).await;
             if let (Some(changes), Some(epoch)) = (&mut changes, epoch)
                 && self.may_rest(&epoch, &nodes, &seen)
@@ -129,7 +159,8 @@ impl RingChanges {
                         sleep(PAUSE).await;
                     }
                 };
-                tokio::select! { biased; _ = record.changed() => {} () = changed => {} }
+                tokio::select! { biased; _ = record.changed() => {}
+                _ = accepted.changed(), if self.continues || epoch.losses.is_some() => {} () = changed => {} }
                 // Nobody lagged during the rest.
                 lagging.clear();
                 continue;
@@ -158,6 +189,8 @@ impl RingChanges {
                 .record()
                 .is_some_and(|own| own.epoch == record.epoch)
             && self.directory.candidates() == nodes
+            && self.undecided(record).is_none()
+            && self.wanted_policy(&record.members) != Some(record.losses.is_none())
     }
 
     /// A member keeps the role with which it has joined.
@@ -181,7 +214,13 @@ impl RingChanges {
                 BirthWait::OtherList(_) | BirthWait::NoSeedReached | BirthWait::OwnSeeds => {
                     warn!("{why}");
                 }
-                BirthWait::NoMajority { .. } | BirthWait::NoList(_) | BirthWait::RingExists(_) => {
+                BirthWait::NoMajority { .. }
+                | BirthWait::TooFew(_)
+                | BirthWait::JoinsOnly
+                | BirthWait::NotDiscovered
+                | BirthWait::Unreached(_)
+                | BirthWait::NoList(_)
+                | BirthWait::RingExists(_) => {
                     info!("{why}");
                 }
             }
@@ -210,6 +249,11 @@ impl RingChanges {
         }
         self.request_progress(&nodes, record.as_deref(), seen).await;
         seen.note_complete(self.now());
+        if let Some(record) = &record
+            && let Some(pause) = Box::pin(self.give_up(record, &nodes, seen)).await
+        {
+            return pause;
+        }
         let next = match &record {
             None => self.first(&nodes, seen),
             Some(record) => {
@@ -272,12 +316,27 @@ impl RingChanges {
                 .get(id)
                 .is_some_and(|lag| is_far(lag) || is_long(lag))
         };
+        if let Some(record) = record.filter(|record| record.losses.is_some()) {
+            // If no member with data is left, a new node must lead.
+            let able = nodes.iter().filter(|node| {
+                node.is_reachable && node.entry.role == Role::Member && !lags(&node.entry.id)
+            });
+            let is_new = |id: &NodeId| {
+                record
+                    .member(id)
+                    .is_none_or(|member| member.state == MemberState::Joining)
+            };
+            return able
+                .map(|node| &node.entry.id)
+                .min_by_key(|id| (is_new(id), *id))
+                == Some(&self.self_id);
+        }
         let birth = record.is_none().then(|| self.directory.birth());
         let is_member = |id: &NodeId| match record {
             None => match &birth {
                 Some(Birth::Listed { voters, .. }) => voters.contains(id),
                 Some(Birth::Waits(_)) => false,
-                Some(Birth::Unlisted(_)) | None => true,
+                Some(Birth::Unlisted(_)) | None => !self.directory.joins_only(id),
             },
             Some(record) => record
                 .member(id)
@@ -369,7 +428,11 @@ impl RingChanges {
                 members.truncate(FIRST_MAX);
                 let has_data = members.iter().any(|member| member.role == Role::Member);
                 let voters = voters.iter().map(NodeId::tag).collect();
-                has_data.then_some(Electorate { voters, need })?
+                has_data.then_some(Electorate {
+                    epoch: 1,
+                    voters,
+                    need,
+                })?
             }
             Birth::Unlisted(seeds) => {
                 let expects_others = match seeds {
@@ -386,11 +449,22 @@ impl RingChanges {
                 let up = members.iter().filter(|member| is_known(member));
                 let voters: Vec<NodeTag> = up.map(|member| member.id.tag()).collect();
                 let need = voters.len();
-                Electorate { voters, need }
+                Electorate {
+                    epoch: 1,
+                    voters,
+                    need,
+                }
             }
         };
         let ring = self.proposing.node.env.rng.next_u64();
-        Some((RingRecord::first(ring, members), electorate))
+        let losses = (self.wanted_policy(&members) == Some(true)).then(Losses::default);
+        Some((
+            RingRecord {
+                losses,
+                ..RingRecord::first(ring, members)
+            },
+            electorate,
+        ))
     }
 
     /// The next epoch of a ring, if it is time for it.
@@ -438,6 +512,10 @@ impl RingChanges {
             warn!(node = %member.id, "a node is back with an empty data directory");
             return Some(record.with_disk(&member.id, disk(member)?));
         }
+        if seen.is_synced() && self.wanted_policy(&record.members) == Some(record.losses.is_none())
+        {
+            return Some(record.continuing(record.losses.is_none()));
+        }
         self.remove_lost(record, &view, nodes, seen);
         seen.next_change(record, &view, nodes, self.quorum, self.now())
     }
@@ -456,6 +534,7 @@ impl RingChanges {
             };
             match desk.submit(&RingRequest::Remove(id.to_string())) {
                 Ok(()) => {
+                    self.directory.set_wanted(id, Wanted::Lost);
                     warn!(node = %id, "a lost node will be removed from the ring (auto_remove_after)");
                 }
                 // It is tried again in each round.
@@ -465,8 +544,12 @@ impl RingChanges {
     }
 
     async fn propose(&self, next: RingRecord, electorate: Electorate, seen: &mut Seen) {
-        let (epoch, phase) = (next.epoch, next.phase);
-        let Electorate { voters, need } = electorate;
+        let phase = next.phase;
+        let Electorate {
+            epoch,
+            voters,
+            need,
+        } = electorate;
         let need = u8::try_from(need).unwrap_or(u8::MAX);
         let value = Bytes::from(next.to_bytes());
         let decided = self
@@ -476,7 +559,7 @@ impl RingChanges {
         let decided = decided.and_then(|bytes| RingRecord::from_bytes(&bytes));
         let Some(decided) = decided else {
             info!(
-                epoch,
+                epoch = next.epoch,
                 ?phase,
                 "the next epoch of the ring could not be decided: too few members voted"
             );
@@ -514,7 +597,11 @@ impl Electorate {
     fn after(record: &RingRecord) -> Self {
         let voters: Vec<NodeTag> = record.voters().into_iter().map(|(tag, _)| tag).collect();
         let need = majority(voters.len());
-        Self { voters, need }
+        Self {
+            epoch: record.epoch + 1,
+            voters,
+            need,
+        }
     }
 }
 

@@ -9,7 +9,8 @@ use crate::cluster::membership::Candidate;
 use crate::model::{NodeId, NodeTag, Quorum};
 use crate::protocol::{RingProgresses, is_blocked, may_abort, may_advance, may_roll_back};
 use crate::ring::{
-    Difference, Member, MemberEntry, MemberState, Phase, RingMember, RingRecord, Share, View,
+    Difference, LossState, Member, MemberEntry, MemberState, Phase, RingMember, RingRecord, Share,
+    View,
 };
 
 /// What the task remembers between two rounds.
@@ -18,6 +19,8 @@ pub(super) struct Seen {
     pub(super) progress: RingProgresses,
     /// Proposals in a row that were not decided.
     pub(super) failures: u32,
+    /// In which epoch, and since when, the ring has been closed or has needed to be.
+    pub(super) broken_since: Option<(u64, Instant)>,
     /// The nodes that could be in the ring, and since when these are the ones.
     nodes: Vec<NodeId>,
     calm_since: Option<Instant>,
@@ -212,13 +215,15 @@ impl Seen {
         quorum: Quorum,
         now: Instant,
     ) -> Option<RingRecord> {
-        if !self.is_calm(now, CALM) {
+        // Former homes are sources only until their partitions move again.
+        let is_mending = record.loss_state() == LossState::Reopened && !self.is_synced();
+        if !self.is_calm(now, if is_mending { ABANDON_AFTER } else { CALM }) {
             return None;
         }
         let down = record.members.iter().map(|member| &member.id);
         let down = down.filter(|id| self.is_unreachable(id, now, Duration::ZERO));
         let down: BTreeSet<NodeTag> = down.map(NodeId::tag).collect();
-        let least = quorum.r().max(quorum.w()).into();
+        let least = view.members_min(quorum.r().max(quorum.w()));
         let begin = |difference| {
             let next = record.begin(record.keeping(least, difference))?;
             let can_end = down.is_empty() || !is_blocked(&view_of(view, &next), quorum, &down);
@@ -261,12 +266,21 @@ impl Seen {
             };
             is_as_wanted && (has_confirmed || !node.is_reachable)
         };
-        record.phase == Phase::Stable && self.joiners.is_empty() && nodes.iter().all(is_done)
+        let is_sound = record.losses.is_none() || (self.broken_since.is_none() && self.is_synced());
+        is_sound
+            && record.phase == Phase::Stable
+            && self.joiners.is_empty()
+            && nodes.iter().all(is_done)
     }
 
     /// Whether no node has become reachable or unreachable, and no leave, weight or zone was requested, for so long.
     pub(super) fn is_calm(&self, now: Instant, min: Duration) -> bool {
         self.calm_since.is_some_and(|since| now >= since + min)
+    }
+
+    /// Whether all nodes that have replied are complete.
+    pub(super) fn is_synced(&self) -> bool {
+        self.progress.values().all(|of| of.missing == 0)
     }
 
     pub(super) fn is_unreachable(&self, id: &NodeId, now: Instant, min: Duration) -> bool {
@@ -276,7 +290,13 @@ impl Seen {
     }
 
     /// Whether a node has been unreachable for so long, and gossip from other nodes does not show that it runs.
-    fn is_down(&self, id: &NodeId, nodes: &[Candidate], now: Instant, min: Duration) -> bool {
+    pub(super) fn is_down(
+        &self,
+        id: &NodeId,
+        nodes: &[Candidate],
+        now: Instant,
+        min: Duration,
+    ) -> bool {
         let is_alive = |node: &Candidate| node.entry.id == *id && node.is_alive;
         self.is_unreachable(id, now, min) && !nodes.iter().any(is_alive)
     }
@@ -291,8 +311,9 @@ impl Seen {
     ) -> Vec<&'a NodeId> {
         let is_requested = |id: &NodeId| {
             let mut entries = nodes.iter().map(|node| &node.entry);
-            entries
-                .any(|of| of.id == *id && of.state == MemberState::Left && of.successor.is_none())
+            entries.any(|of| {
+                of.id == *id && of.state == MemberState::Left && of.replacement().is_none()
+            })
         };
         // The join of a lost node is aborted anyway.
         let members = record.members.iter();

@@ -22,14 +22,14 @@ use super::gossip::gossip_id::GossipId;
 use super::gossip::known_ids::{Members, members_max};
 use super::peer::{ConnectionState, Peer};
 use super::published::{
-    BIRTH_KEY, DETAILS_KEY, LOAD_KEY, Load, PARAMS_KEY, Params, RING_ID_KEY, RING_KEY, TABLE_KEY,
-    parse_details, parse_entry, parse_load,
+    BIRTH_KEY, DETAILS_KEY, LOAD_KEY, Load, NEVER, PARAMS_KEY, Params, RING_ID_KEY, RING_KEY,
+    TABLE_KEY, parse_details, parse_entry, parse_load,
 };
 use super::views::as_decided;
 use crate::digest::DigestSet;
 use crate::model::{NodeId, NodeTag};
 use crate::ring::{
-    Member, MemberEntry, MemberState, MemberTable, RingMember, RingParams, RingRecord, Share,
+    Member, MemberEntry, MemberState, MemberTable, RingMember, RingParams, RingRecord, Role, Share,
     epoch_of,
 };
 
@@ -172,6 +172,8 @@ pub enum Wanted {
     Stays,
     /// It leaves.
     Leaves,
+    /// It leaves, and joins again if it turns out to be running.
+    Lost,
     /// It leaves when this node can take its place.
     ReplacedBy(NodeId),
 }
@@ -299,6 +301,7 @@ impl Roster {
         if peer.ring_id.is_some() {
             self.founding.ring_seen_at.get_or_insert_with(|| id.clone());
         }
+        peer.joins_only = value(BIRTH_KEY).as_deref() == Some(NEVER);
         peer.birth = value(BIRTH_KEY).and_then(|text| text.parse().ok());
         if let Some(theirs) = value(PARAMS_KEY) {
             let works = |theirs: Params| self.params.works_with(&theirs);
@@ -582,7 +585,26 @@ impl Roster {
         let peers = peers.filter(|(_, peer)| peer.reachable);
         let mut reachable: Vec<_> = peers.map(|(id, peer)| (id, peer.birth)).collect();
         reachable.push((&self.self_id, self.founding.hash()));
+        if self.founding.list.is_empty() && self.founding.count > 0 {
+            reachable.retain(|(id, hash)| {
+                hash.is_some() && self.table.get(id).is_some_and(|of| of.role == Role::Member)
+            });
+            // What a node has published is kept for a minute after its death.
+            let with_ring = self
+                .peers
+                .iter()
+                .find(|(_, peer)| peer.ring_id.is_some())
+                .map(|(id, _)| id);
+            return self.founding.counted(
+                reachable.into_iter().map(|(id, _)| id.clone()).collect(),
+                with_ring,
+            );
+        }
         self.founding.birth(&reachable)
+    }
+
+    pub(super) fn joins_only(&self, id: &NodeId) -> bool {
+        self.peers.get(id).is_some_and(|peer| peer.joins_only)
     }
 
     /// The nodes that could be in the ring, by name.
@@ -613,6 +635,7 @@ impl Roster {
         let (state, successor) = match wanted {
             Wanted::Stays => (MemberState::Up, None),
             Wanted::Leaves => (MemberState::Left, None),
+            Wanted::Lost => (MemberState::Left, Some(id.clone())),
             Wanted::ReplacedBy(new) => (MemberState::Left, Some(new)),
         };
         let entry = self.table.get(id).cloned();

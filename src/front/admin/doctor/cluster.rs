@@ -359,7 +359,7 @@ fn announced_stop(member: &Member, absence: &Absence, effect: &str) -> Finding {
 /// Whether every key has enough home nodes that can be reached: for requests, and for all of its copies.
 fn copies(view: &View, quorum: Quorum) -> Finding {
     const CHECK: &str = "quorums";
-    let need = usize::from(quorum.r().max(quorum.w()));
+    let need = usize::from(view.needed(quorum.r().max(quorum.w())));
     let is_up = |tag: &&NodeTag| view.member(**tag).is_some_and(|member| member.reachable);
     let partitions = view.params().partitions.all();
     let up = partitions.map(|partition| view.homes(partition).iter().filter(is_up).count());

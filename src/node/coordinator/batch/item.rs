@@ -178,8 +178,8 @@ impl Item {
         };
         let read = |need, want| homes.read(start, level, need, want);
         let quorum = shared.node.quorum;
-        let reads = level.read(quorum, homes.in_zone()).count;
-        let writes = level.write(quorum, homes.in_zone()).count;
+        let reads = view.needed(level.read(quorum, homes.in_zone()).count);
+        let writes = view.needed(level.write(quorum, homes.in_zone()).count);
         let version = || Version {
             hlc: shared.node.clock.tick(wall),
             node: shared.node.clock.writer(shared.node.writer),
@@ -598,12 +598,17 @@ impl<'a> Homes<'a> {
             others,
             ..self.read_plan(level, need, want, start.now)
         };
-        match (level == Level::Quorum)
+        let op = match (level == Level::Quorum)
             .then(|| self.fastest(start, need))
             .flatten()
         {
             Some(asked) => ReadOp::thrifty(self.count(), plan, asked),
             None => ReadOp::new(self.count(), plan),
+        };
+        if start.view.continues() {
+            op.synced_only()
+        } else {
+            op
         }
     }
 
@@ -731,10 +736,12 @@ pub(crate) fn beyond_majority(shared: &Inner, view: &View, request: &Request) ->
         is_ordered: shared.node.versions.is_ordered(),
         ..Homes::of(shared, view, partition)
     };
-    let need = request
-        .level
-        .write(shared.node.quorum, homes.in_zone())
-        .count;
+    let need = view.needed(
+        request
+            .level
+            .write(shared.node.quorum, homes.in_zone())
+            .count,
+    );
     homes
         .orders(request.level, need)
         .then(|| usize::from(need) - majority(homes.count()))

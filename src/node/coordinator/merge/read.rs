@@ -109,9 +109,10 @@ impl<'a> Reading<'a> {
         let is_near = |home: NodeTag| zone(home) == zone(inner.node.self_tag);
         let mut homes = view.homes(partition).to_vec();
         let near = homes.iter().filter(|home| is_near(**home)).count();
-        let need = merger
+        let mut need = merger
             .level
             .read(inner.node.quorum, u8::try_from(near).unwrap_or(u8::MAX));
+        need.count = view.needed(need.count);
         homes.retain(|home| !need.local_only || is_near(*home));
         homes.sort_by_key(|home| *home != inner.node.self_tag);
         Self {

@@ -202,7 +202,7 @@ impl Keyspace<'_> {
         }
         let deadline = self.node.env.clock.monotonic() + self.node.timeout;
         let (collector, mut replies) = Collector::new(wanted.len(), read_pages);
-        let mut collected = KeysReplies::new(partitions, self.node.quorum.r());
+        let mut collected = KeysReplies::new(partitions, view.needed(self.node.quorum.r()));
         let after = |partition| after(view, partition, cursor);
         for (&home, partitions) in &wanted {
             if home == self.node.self_tag {

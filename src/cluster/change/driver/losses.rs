@@ -1,0 +1,262 @@
+//! Carries out `on_loss = "continue"`: [`Survey`] decides, and this asks the nodes and proposes the epochs.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+use tracing::warn;
+
+use super::seen::Seen;
+use super::{Electorate, FIRST_MAX, PAUSE, PAUSE_IN_CHANGE, PROGRESS_MAX, RingChanges};
+use crate::cluster::epoch::keeper::UNANIMOUS;
+use crate::cluster::epoch::permits::own_census;
+use crate::cluster::membership::{Candidate, Wanted};
+use crate::model::{NodeId, NodeTag};
+use crate::node::peers::call::Collector;
+use crate::protocol::Survey;
+use crate::ring::{LossState, MemberState, RingMember, RingRecord, Role, View};
+use crate::wire::{Answer, FrameReader, NodeCensus, Operation};
+
+impl RingChanges {
+    /// Whether these members want to continue, if all with data agree and all nodes could read such an epoch.
+    pub(super) fn wanted_policy(&self, members: &[RingMember]) -> Option<bool> {
+        let loads = self.directory.loads();
+        let mut wishes = members
+            .iter()
+            .filter(|member| member.holds_data())
+            .map(|member| {
+                if member.id == self.self_id {
+                    return Some(self.continues);
+                }
+                Some(
+                    loads
+                        .get(&member.id)?
+                        .details
+                        .settings
+                        .get("on_loss")?
+                        .contains("continue"),
+                )
+            });
+        let first = wishes.next()??;
+        (wishes.all(|wish| wish == Some(first)) && self.proposing.node.versions.has_leases())
+            .then_some(first)
+    }
+
+    /// A node that was removed while it was cut off joins again.
+    pub(super) fn come_back(&self, record: &RingRecord, nodes: &[Candidate]) {
+        if record.member(&self.self_id).is_none()
+            && nodes
+                .iter()
+                .any(|node| node.entry.id == self.self_id && node.entry.is_lost())
+        {
+            self.directory.set_wanted(&self.self_id, Wanted::Stays);
+        }
+    }
+
+    /// Proposes a value that this node has accepted a while ago: until an epoch is decided, it confirms no permit.
+    pub(super) async fn finish_vote(
+        &self,
+        record: &RingRecord,
+        since: &mut Option<(u64, Instant)>,
+    ) {
+        let Some(next) = self.undecided(record) else {
+            return;
+        };
+        if lasted(since, record.epoch, self.now()) >= PROGRESS_MAX {
+            *since = None;
+            self.propose(next, Electorate::after(record), &mut Seen::default())
+                .await;
+        }
+    }
+
+    pub(super) fn undecided(&self, record: &RingRecord) -> Option<RingRecord> {
+        self.proposing
+            .keeper
+            .undecided(record.epoch)
+            .filter(|_| self.continues || record.losses.is_some())
+    }
+
+    /// Closes or reopens the ring if that is due. `Some`: ordinary changes must wait, and so long until the next round.
+    pub(super) async fn give_up(
+        &self,
+        record: &RingRecord,
+        nodes: &[Candidate],
+        seen: &mut Seen,
+    ) -> Option<Duration> {
+        record.losses.as_ref()?;
+        let view = Arc::clone(&self.view.borrow());
+        if view.version() != record.epoch {
+            return Some(PAUSE_IN_CHANGE);
+        }
+        let survey = self.survey(record, &view, nodes, seen).await;
+        let is_closed = record.loss_state() == LossState::Closed;
+        if !is_closed && !survey.is_broken() {
+            seen.broken_since = None;
+            return None;
+        }
+        let (node, broken_for) = (
+            &self.proposing.node,
+            lasted(&mut seen.broken_since, record.epoch, self.now()),
+        );
+        let next = if is_closed {
+            survey.reopening(broken_for, node.clock.tick(node.env.clock.wall()))
+        } else {
+            // Replies are of different moments, so one census is no proof.
+            survey.closing().filter(|_| broken_for >= PROGRESS_MAX)
+        };
+        let Some(next) = next else {
+            return Some(if is_closed { PAUSE_IN_CHANGE } else { PAUSE });
+        };
+        self.propose(next, electorate(&survey), seen).await;
+        if is_closed {
+            self.on_reopened(&survey, nodes);
+        }
+        Some(Duration::ZERO)
+    }
+
+    fn on_reopened(&self, survey: &Survey<'_>, nodes: &[Candidate]) {
+        let Some(next) = self
+            .proposing
+            .keeper
+            .record()
+            .filter(|next| next.epoch > survey.record.epoch)
+        else {
+            return;
+        };
+        let is_removed = |id: &NodeId| survey.lost.contains(&id.tag()) && next.member(id).is_none();
+        for entry in nodes
+            .iter()
+            .map(|node| &node.entry)
+            .filter(|of| is_removed(&of.id) && of.state != MemberState::Left)
+        {
+            self.directory.set_wanted(&entry.id, Wanted::Lost);
+        }
+        let nodes = survey
+            .record
+            .members
+            .iter()
+            .filter(|member| is_removed(&member.id))
+            .count();
+        let partitions = survey
+            .view
+            .params()
+            .partitions
+            .all()
+            .filter(|of| next.begins_empty(*of))
+            .count();
+        warn!(
+            nodes,
+            partitions, "the ring has given up lost nodes and emptied partitions (on_loss)"
+        );
+    }
+
+    async fn survey<'a>(
+        &self,
+        record: &'a RingRecord,
+        view: &'a View,
+        nodes: &[Candidate],
+        seen: &Seen,
+    ) -> Survey<'a> {
+        let mut present = self.take_census(nodes).await;
+        present.retain(|_, of| of.epoch == record.epoch);
+        let is_lost = |id: &&NodeId| {
+            !present.contains_key(&id.tag())
+                && self
+                    .remove_after
+                    .is_some_and(|after| seen.is_down(id, nodes, self.now(), after))
+        };
+        let here = nodes
+            .iter()
+            .filter(|node| present.contains_key(&node.entry.id.tag()));
+        let is_here = |node: &&Candidate| {
+            present.contains_key(&node.entry.id.tag())
+                || (node.is_reachable && node.entry.role == Role::Proxy)
+        };
+        let listed = self.directory.discovered();
+        Survey {
+            record,
+            view,
+            lost: record
+                .members
+                .iter()
+                .map(|member| &member.id)
+                .filter(is_lost)
+                .map(NodeId::tag)
+                .collect(),
+            is_everyone: listed.is_some_and(|listed| {
+                listed.is_subset(
+                    &nodes
+                        .iter()
+                        .filter(is_here)
+                        .map(|node| node.entry.quic)
+                        .collect(),
+                )
+            }),
+            spare: here
+                .filter(|node| node.entry.state != MemberState::Left)
+                .map(|node| seen.member(node))
+                .collect(),
+            present,
+        }
+    }
+
+    async fn take_census(&self, nodes: &[Candidate]) -> BTreeMap<NodeTag, NodeCensus> {
+        let (node, now) = (&self.proposing.node, self.proposing.node.env.clock.now());
+        let (collector, mut replies) = Collector::new(nodes.len(), |response| {
+            Ok(match response.answers.read()? {
+                Answer::Census(census) => Some((
+                    response.clock,
+                    FrameReader::new(census).read::<NodeCensus>()?,
+                )),
+                _ => None,
+            })
+        });
+        let mut operations = node.frame(now.wall);
+        operations.push(&Operation::Census);
+        for peer in nodes.iter().filter(|of| {
+            of.is_reachable && of.entry.role == Role::Member && of.entry.id != self.self_id
+        }) {
+            collector.call(
+                &node.transport,
+                peer.entry.id.tag(),
+                &operations,
+                now.monotonic + PROGRESS_MAX,
+            );
+        }
+        drop(collector);
+        let mut all = BTreeMap::from([(
+            node.self_tag,
+            own_census(&self.service, &self.proposing.keeper),
+        )]);
+        while let Some((peer, reply)) = replies.recv().await {
+            if let Some((clock, census)) = reply {
+                node.clock.note(clock, now.wall);
+                all.insert(peer, census);
+            }
+        }
+        all
+    }
+}
+
+fn electorate(survey: &Survey<'_>) -> Electorate {
+    let usual = Electorate::after(survey.record);
+    if !survey.is_unanimous() {
+        return usual;
+    }
+    // The voters that are left come first: they know what may have been decided.
+    let mut voters = Vec::from_iter(survey.present.keys().copied());
+    voters.sort_by_key(|node| !usual.voters.contains(node));
+    voters.truncate(FIRST_MAX);
+    Electorate {
+        epoch: usual.epoch | UNANIMOUS,
+        need: voters.len(),
+        voters,
+    }
+}
+
+/// For how long this has been called with the same epoch.
+fn lasted(since: &mut Option<(u64, Instant)>, epoch: u64, now: Instant) -> Duration {
+    since.take_if(|(of, _)| *of != epoch);
+    now - since.get_or_insert((epoch, now)).1
+}

@@ -1,0 +1,113 @@
+//! Keeps the permit of this node renewed, and reports what a ring must know before it gives something up.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::decide::Proposing;
+use super::keeper::RingKeeper;
+use crate::model::{PartitionId, majority};
+use crate::net::FrameContext;
+use crate::node::peers::call::Collector;
+use crate::node::replica::serve::ReplicaService;
+use crate::protocol::PERMIT_AT_HOLDER;
+use crate::ring::RingRecord;
+use crate::wire::{Answer, NodeCensus, Operation};
+
+impl Proposing {
+    /// Runs for as long as the environment's tasks run. `continues`: the setting of this node. It counts even before the
+    /// ring's does, because a node may be cut off before it learns of that.
+    pub(crate) async fn keep_permit(&self, service: &ReplicaService, continues: bool) {
+        let (mut epochs, permit) = (self.keeper.watch(), &service.replica.permit);
+        loop {
+            let record = epochs.borrow_and_update().clone();
+            let record = record.filter(|record| {
+                record.losses.is_some() || (continues && self.node.versions.has_leases())
+            });
+            permit.require(record.is_some());
+            let asked = service.leases.now();
+            let pause = match record {
+                Some(record) if self.is_confirmed(&record).await => {
+                    permit.extend(asked + PERMIT_AT_HOLDER);
+                    RENEW_AFTER
+                }
+                Some(_) => {
+                    sleep(RETRY_AFTER).await;
+                    continue;
+                }
+                None if continues => RENEW_AFTER,
+                None => Duration::MAX,
+            };
+            drop(timeout(pause, epochs.changed()).await);
+        }
+    }
+
+    async fn is_confirmed(&self, record: &RingRecord) -> bool {
+        let (node, voters, now) = (&self.node, record.voters(), self.node.env.clock.now());
+        let (collector, mut replies) = Collector::new(voters.len(), |response| {
+            Ok(matches!(response.answers.read()?, Answer::Released))
+        });
+        let mut lacking = majority(voters.len());
+        for (voter, disk) in voters {
+            if voter == node.self_tag {
+                lacking -=
+                    usize::from(
+                        self.keeper
+                            .confirm(voter, record.epoch, disk, now.monotonic),
+                    );
+                continue;
+            }
+            let mut operations = node.frame(now.wall);
+            // A voter that knows a later epoch then sends it.
+            operations.set_context(FrameContext {
+                ring: Some(record.epoch),
+                ..operations.context().clone()
+            });
+            operations.push(&Operation::Permit(record.epoch, disk));
+            collector.call(
+                &node.transport,
+                voter,
+                &operations,
+                now.monotonic + REPLY_MAX,
+            );
+        }
+        drop(collector);
+        while lacking > 0
+            && let Some((_, is_confirmed)) = replies.recv().await
+        {
+            lacking -= usize::from(is_confirmed);
+        }
+        lacking == 0
+    }
+}
+
+/// The reply of this node to [`Operation::Census`].
+pub(crate) fn own_census(service: &ReplicaService, keeper: &RingKeeper) -> NodeCensus {
+    let (view, replica) = (Arc::clone(&service.view.borrow()), &service.replica);
+    let epoch = view.version();
+    let has = |of| {
+        (replica.is_fresh(of, epoch) && view.homes(of).contains(&service.self_tag))
+            || replica.is_source(of, epoch)
+    };
+    let byte = |some: &[PartitionId]| {
+        some.iter()
+            .rev()
+            .fold(0, |bits, of| bits << 1 | u8::from(has(*of)))
+    };
+    NodeCensus {
+        epoch,
+        disk: keeper.disk_id(),
+        sources: Vec::from_iter(view.params().partitions.all())
+            .chunks(8)
+            .map(byte)
+            .collect(),
+        permits: keeper.permit_holders(service.clock.monotonic()),
+        has_leases: service.has_leases_before(epoch),
+    }
+}
+
+/// Three more attempts fit into the rest of a permit.
+const RENEW_AFTER: Duration = Duration::from_millis(1_500);
+const REPLY_MAX: Duration = Duration::from_secs(1);
+const RETRY_AFTER: Duration = Duration::from_millis(100);

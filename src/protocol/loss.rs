@@ -1,0 +1,166 @@
+//! When a ring gives up what it has lost, and what that is. `docs/losses.md` has the argument.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use crate::model::{HlcTime, NodeTag, PartitionId, majority};
+use crate::ring::{Emptied, FORCED_AHEAD, RingMember, RingRecord, View};
+use crate::wire::NodeCensus;
+
+/// How long a permit lasts, from asking for it.
+pub const PERMIT_AT_HOLDER: Duration = Duration::from_secs(5);
+
+/// How long others honour it. The difference allows for clock rates that are 20 % apart, and for read leases.
+pub const PERMIT_AT_VOTER: Duration = Duration::from_millis(6_500);
+
+/// What the leading node knows of a ring that continues.
+#[derive(Debug)]
+pub struct Survey<'a> {
+    /// The present epoch.
+    pub record: &'a RingRecord,
+    /// Its homes.
+    pub view: &'a View,
+    /// The replies of the nodes that act by it.
+    pub present: BTreeMap<NodeTag, NodeCensus>,
+    /// The other members that have been down for `auto_remove_after`.
+    pub lost: BTreeSet<NodeTag>,
+    /// Discovery lists no node but those that are present.
+    pub is_everyone: bool,
+    /// The nodes that could hold the data if no member is left for it.
+    pub spare: Vec<RingMember>,
+}
+
+impl Survey<'_> {
+    /// Whether ordinary changes cannot make the ring serve all keys again.
+    #[must_use]
+    pub fn is_broken(&self) -> bool {
+        let need = majority(self.view.params().n.into());
+        let is_short = |homes: &[NodeTag]| {
+            homes
+                .iter()
+                .filter(|home| !self.lost.contains(home))
+                .count()
+                < need.min(homes.len())
+        };
+        !self.has_majority(self.record, |_| true)
+            || self.view.params().partitions.all().any(|of| {
+                is_short(self.view.homes(of))
+                    || self.view.others(of).is_some_and(is_short)
+                    || self.lacks_copies(of)
+            })
+    }
+
+    /// Whether all nodes that are present decide the next epoch, because most voters no longer exist or have lost their votes.
+    #[must_use]
+    pub fn is_unanimous(&self) -> bool {
+        self.is_everyone
+            && !self.has_majority(self.record, |_| true)
+            && self.absent().all(|node| self.lost.contains(&node))
+    }
+
+    /// The closed epoch, if the ring could reopen at once.
+    #[must_use]
+    pub fn closing(&self) -> Option<RingRecord> {
+        let may_decide = self.has_majority(self.record, |_| true) || self.is_unanimous();
+        (may_decide
+            && self.is_sealed()
+            && self.has_majority(&self.without(&self.lost, HlcTime(0)), |_| true))
+        .then(|| self.record.close())
+    }
+
+    /// The epoch after the closed one, once nobody serves. `clock` must be later than those of all present nodes.
+    #[must_use]
+    pub fn reopening(&self, closed_for: Duration, clock: HlcTime) -> Option<RingRecord> {
+        let is_still = self.is_sealed() && self.present.values().all(|of| !of.has_leases);
+        if !is_still && closed_for < PERMIT_AT_VOTER {
+            return None;
+        }
+        // Members that have just gone down must not become most of the voters.
+        let next = [&self.lost, &BTreeSet::new()].map(|lost| self.without(lost, clock));
+        next.into_iter()
+            .find(|next| self.has_majority(next, |_| true))
+    }
+
+    fn without(&self, lost: &BTreeSet<NodeTag>, up_to: HlcTime) -> RingRecord {
+        let emptied = Emptied {
+            // The voters that are gone may have decided further epochs.
+            epoch: self.record.epoch + if self.is_unanimous() { FORCED_AHEAD } else { 1 },
+            up_to,
+            partitions: self
+                .view
+                .params()
+                .partitions
+                .all()
+                .filter(|of| self.lacks_copies(*of))
+                .collect(),
+        };
+        let mut next = self
+            .record
+            .reopen(|node| lost.contains(&node), emptied)
+            .or_with(self.spare.iter().cloned());
+        for member in &mut next.members {
+            member.disk = self
+                .present
+                .get(&member.id.tag())
+                .map_or(member.disk, |of| of.disk);
+        }
+        next
+    }
+
+    /// Whether an acknowledged write may be on none of the copies that are left, even if all absent members are complete.
+    fn lacks_copies(&self, partition: PartitionId) -> bool {
+        let (homes, least) = (self.view.homes(partition), self.view.sources_min());
+        let may_have = |home: &&NodeTag| {
+            self.present
+                .get(home)
+                .map_or_else(|| !self.lost.contains(home), |of| of.has(partition))
+        };
+        let count = homes.iter().filter(may_have).count();
+        if count >= least || homes.iter().any(|home| self.lost.contains(home)) {
+            return count < least;
+        }
+        // After a reopening, the homes may still be copying from former ones.
+        let is_former = |node: NodeTag| {
+            !self.view.writers(partition).contains(&node) && self.view.homes_held(node) > 0
+        };
+        count
+            + self
+                .present
+                .iter()
+                .filter(|(node, of)| of.has(partition) && is_former(**node))
+                .count()
+            < least
+    }
+
+    /// Whether only present nodes can have a permit.
+    fn is_sealed(&self) -> bool {
+        let are_present =
+            |nodes: &Vec<NodeTag>| nodes.iter().all(|node| self.present.contains_key(node));
+        self.is_unanimous()
+            || self.absent().next().is_none()
+            || self.has_majority(self.record, |voter| {
+                voter.permits.as_ref().is_some_and(are_present)
+            })
+    }
+
+    fn absent(&self) -> impl Iterator<Item = NodeTag> {
+        let with_data = self
+            .record
+            .members
+            .iter()
+            .filter(|member| member.holds_data());
+        with_data
+            .map(|member| member.id.tag())
+            .filter(|node| !self.present.contains_key(node))
+    }
+
+    fn has_majority(&self, record: &RingRecord, is_so: impl Fn(&NodeCensus) -> bool) -> bool {
+        let voters = record.voters();
+        let counts = |(voter, disk): &&(NodeTag, u64)| {
+            self.present
+                .get(voter)
+                .is_some_and(|of| of.disk == *disk && is_so(of))
+        };
+        voters.iter().filter(counts).count() >= majority(voters.len())
+    }
+}

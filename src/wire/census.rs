@@ -1,0 +1,31 @@
+//! What a node reports when its ring may have to give something up.
+
+use serde::{Deserialize, Serialize};
+
+use crate::model::{NodeTag, PartitionId};
+
+/// The reply to [`Operation::Census`](super::Operation::Census).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeCensus {
+    /// The epoch that the node acts by.
+    pub epoch: u64,
+    /// The number of its data directory.
+    pub disk: u64,
+    /// One bit for each partition, from the lowest on: it has a complete copy.
+    #[serde(with = "serde_bytes")]
+    pub sources: Vec<u8>,
+    /// The nodes whose permits it has confirmed lately. `None`: it has not been a voter among the same ones for that long.
+    pub permits: Option<Vec<NodeTag>>,
+    /// Read leases that it has granted in an earlier epoch may be in use.
+    pub has_leases: bool,
+}
+
+impl NodeCensus {
+    /// Whether the node has a complete copy of a partition.
+    #[must_use]
+    pub fn has(&self, partition: PartitionId) -> bool {
+        self.sources
+            .get(usize::from(partition.0 / 8))
+            .is_some_and(|bits| bits >> (partition.0 % 8) & 1 == 1)
+    }
+}
