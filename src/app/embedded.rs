@@ -114,8 +114,8 @@ impl NodeBuilder {
     }
 
     async fn start_with(&self, settings: &Settings) -> anyhow::Result<Node> {
-        let credentials = &self.certificates.0;
-        parts::check_identity(settings, credentials, Path::new("this"))?;
+        let credentials =
+            &parts::own_credentials(settings, &self.certificates.0, Path::new("this"))?;
         let env = Env {
             clock: Arc::new(SystemClock),
             rng: SeededRng::from_system()?,
@@ -141,7 +141,7 @@ impl NodeBuilder {
 }
 
 impl Node {
-    /// Begins to configure the node that the certificates are for.
+    /// Begins to configure the node that the certificates are for. If they are for a prefix of names, set `node`.
     ///
     /// ```no_run
     /// let builder = quorate::Node::builder(quorate::Certificates::read("certs", "app-1")?);
@@ -150,16 +150,20 @@ impl Node {
     pub fn builder(certificates: Certificates) -> NodeBuilder {
         let identity = certificates.0.identity().clone();
         let sources = Sources::default();
-        NodeBuilder {
+        let builder = NodeBuilder {
             certificates,
             sources,
         }
         .set("cluster", identity.cluster())
-        .set("node", identity.name())
         .set("max_memory", "25%")
         .set("ca_file", IN_MEMORY)
         .set("cert_file", IN_MEMORY)
-        .set("key_file", IN_MEMORY)
+        .set("key_file", IN_MEMORY);
+        if identity.is_prefix() {
+            builder
+        } else {
+            builder.set("node", identity.name())
+        }
     }
 
     /// Waits until requests for all keys can be served. After `wait_max`, the error says why they cannot.
@@ -189,8 +193,8 @@ impl Node {
     /// # Ok(()) }
     /// ```
     pub fn renew(&self, certificates: &Certificates) -> Result<(), StartError> {
-        let renewed = parts::check_identity(&self.settings, &certificates.0, Path::new("this"))
-            .and_then(|()| Ok(self.endpoint.renew(&certificates.0)?));
+        let renewed = parts::own_credentials(&self.settings, &certificates.0, Path::new("this"))
+            .and_then(|own| Ok(self.endpoint.renew(&own)?));
         renewed.map_err(|error| StartError::Unusable(format!("{error:#}")))
     }
 

@@ -59,18 +59,17 @@ pub(super) fn credential_files(settings: &Settings) -> anyhow::Result<Credential
 pub(super) fn credentials(settings: &Settings, now: Millis) -> anyhow::Result<Credentials> {
     let files = credential_files(settings)?;
     let credentials = Credentials::load(&files, now)?;
-    check_identity(settings, &credentials, &files.cert)?;
-    Ok(credentials)
+    own_credentials(settings, &credentials, &files.cert)
 }
 
-/// Checks that a certificate belongs to this node.
-pub(super) fn check_identity(
+/// Checks that a certificate is valid for this node, and binds it to the node's name.
+pub(super) fn own_credentials(
     settings: &Settings,
     credentials: &Credentials,
     cert: &Path,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Credentials> {
     let identity = credentials.identity();
-    let (cluster, name) = (identity.cluster(), identity.name());
+    let (cluster, name) = (identity.cluster(), identity.pattern());
     ensure!(
         identity.role() == net::Role::Node,
         "{} is a certificate for a {}, a node needs one from `quorate certs issue --node {}`",
@@ -79,14 +78,14 @@ pub(super) fn check_identity(
         settings.node
     );
     ensure!(
-        cluster == settings.cluster && *name == settings.node,
+        cluster == settings.cluster && identity.covers(&settings.node),
         "{} is for node `{name}` of cluster `{cluster}`, but the configuration is for node `{}` of \
          cluster `{}`: use the certificate of this node",
         cert.display(),
         settings.node,
         settings.cluster
     );
-    Ok(())
+    Ok(credentials.clone().named(&settings.node)?)
 }
 
 /// The files, directories and sockets in the settings that cannot be used, one per line.

@@ -35,6 +35,7 @@ enum CertsCommand {
     /// Issue a certificate and its key for a node, a client or an admin (NAME.pem, NAME.key)
     #[command(after_help = "Examples:\n  quorate certs issue --node cache-1\n  \
         quorate certs issue --node cache-1 --force --days 90\n  \
+        quorate certs issue --node-prefix shop-\n  \
         quorate certs issue --admin ops --out ~/.quorate")]
     Issue(IssueArgs),
     /// Revoke certificates: add them to the authority's revocation list (ca.crl)
@@ -94,7 +95,7 @@ struct RevokeArgs {
     #[arg(value_name = "FILE")]
     files: Vec<PathBuf>,
     /// Revoke NAME.pem in --dir, whichever role it has; can be repeated
-    #[arg(long = "node", visible_aliases = ["client", "admin"], value_name = "NAME")]
+    #[arg(long = "node", visible_aliases = ["node-prefix", "client", "admin"], value_name = "NAME")]
     names: Vec<NodeId>,
     /// Directory of the authority and its revocation list
     #[arg(long, value_name = "DIR", default_value = DIR)]
@@ -110,6 +111,9 @@ struct HolderArgs {
     /// For a node of the ring
     #[arg(long, value_name = "NAME")]
     node: Option<NodeId>,
+    /// For all nodes whose names begin with this, such as the pods of a Deployment (PREFIX.pem, PREFIX.key)
+    #[arg(long, value_name = "PREFIX")]
+    node_prefix: Option<NodeId>,
     /// For a native client, which reads and writes keys
     #[arg(long, value_name = "NAME")]
     client: Option<NodeId>,
@@ -282,6 +286,9 @@ fn load(dir: &Path) -> anyhow::Result<CertificateAuthority> {
 
 impl HolderArgs {
     fn identity(&self, cluster: &str) -> anyhow::Result<Identity> {
+        if let Some(prefix) = &self.node_prefix {
+            return Ok(Identity::of_prefix(cluster, prefix.clone())?);
+        }
         let named = [
             (Role::Node, &self.node),
             (Role::Client, &self.client),
@@ -434,7 +441,7 @@ impl Line {
             Holder::Authority { cluster } => ("ca", None, cluster),
             Holder::Member(member) => (
                 member.role().as_str(),
-                Some(member.name().to_string()),
+                Some(member.pattern()),
                 Some(member.cluster().to_owned()),
             ),
         };

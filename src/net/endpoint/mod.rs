@@ -44,7 +44,7 @@ use super::quic::{self, SOCKET_BUFFER_BYTES, node_transport_config, socket_buffe
 use super::transport::{
     AdminService, CallError, Lane, Operations, PeerService, ReplySink, Response, Transport,
 };
-use super::trust::{Credentials, TlsError};
+use super::trust::{Credentials, Identity, TlsError};
 use crate::env::Env;
 use crate::model::{MemoryLimit, Metric, NodeId, NodeTag, lock, write_lock};
 use crate::wire::{Answer, Operation, QUIET_SINCE, frame_bytes_max};
@@ -122,7 +122,7 @@ impl Endpoint {
             served: Mutex::default(),
             namesakes: Mutex::default(),
             process: env.rng.next_u64(),
-            self_id: credentials.identity().name().clone(),
+            self_id: credentials.name().clone(),
             cluster: credentials.identity().cluster().to_owned(),
             trust: RwLock::new(trust),
             socket_buffers,
@@ -240,6 +240,13 @@ impl Endpoint {
     #[must_use]
     pub fn credentials(&self) -> Credentials {
         self.0.credentials()
+    }
+
+    /// The identity in the certificate of a connected peer.
+    #[must_use]
+    pub fn certified_as(&self, peer: &NodeId) -> Option<Identity> {
+        let chain = self.0.peers.link(peer.tag())?.chain();
+        Identity::from_certificate(chain.first()?).ok()
     }
 
     /// The sizes of the socket's receive and send buffers in bytes, as granted by the kernel, and

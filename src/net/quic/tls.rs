@@ -21,6 +21,7 @@ use rustls::{
 use thiserror::Error;
 
 use super::alpn::{Negotiated, PEER_ALPN, Protocol};
+use crate::net::trust::claim::presenter;
 use crate::net::trust::verifier::{Authorities, Refused, check_revocation, refused};
 use crate::net::trust::{Credentials, Identity, IdentityError, Role, TlsError};
 
@@ -80,10 +81,9 @@ fn dial_with(
     Ok(Arc::new(config.try_into()?))
 }
 
-/// The identity in the peer's certificate, which TLS has verified.
+/// The identity in the peer's certificate, which TLS has verified. If it is shared, it is narrowed to the peer's name.
 pub fn peer_identity(connection: &quinn::Connection) -> Result<Identity, IdentityError> {
-    let chain = peer_chain(connection);
-    Identity::from_certificate(chain.first().ok_or(IdentityError::NoCertificate)?)
+    presenter(&peer_chain(connection))
 }
 
 /// The certificate chain of the peer, beginning with its own certificate.

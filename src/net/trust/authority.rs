@@ -206,7 +206,7 @@ impl CertificateAuthority {
         let not_after = last_moment(days, now)?.min(self.not_after);
         let mut params = CertificateParams::default();
         set_validity(&mut params, now, not_after);
-        params.distinguished_name = subject(identity.cluster(), identity.name().as_str());
+        params.distinguished_name = subject(identity.cluster(), &identity.pattern());
         params.subject_alt_names = vec![uri(&identity.to_string())?];
         for host in hosts {
             params.subject_alt_names.push(host_name(host)?);

@@ -20,11 +20,12 @@ use thiserror::Error;
 
 use super::authority::IssuedCertificate;
 use super::certificate::{CertificateEnd, CertificateFacts, Holder, utc_text};
-use super::identity::{Identity, Role, parse_certificate};
+use super::claim::claim;
+use super::identity::{Identity, IdentityError, Role, parse_certificate};
 use super::pem_files::{self, PemFileError};
 use super::revocation::Revocations;
 use super::verifier::{Authorities, CallerVerifier};
-use crate::model::Millis;
+use crate::model::{Millis, NodeId};
 
 /// The files with the credentials of a process.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -65,6 +66,8 @@ impl CredentialFiles {
 #[derive(Clone)]
 pub struct Credentials {
     identity: Identity,
+    /// With a shared certificate: the name of this node, and the claim to it.
+    claim: Option<(NodeId, CertificateDer<'static>)>,
     end: CertificateEnd,
     authorities: Arc<Authorities>,
     certified: Arc<CertifiedKey>,
@@ -162,6 +165,12 @@ pub enum TlsError {
         /// The identity in the certificate.
         identity: Identity,
     },
+    /// The certificate is not valid for the node's name.
+    #[error(transparent)]
+    Name(#[from] IdentityError),
+    /// The claim to a name could not be created.
+    #[error(transparent)]
+    Claim(#[from] rcgen::Error),
     /// The certificate verifier could not be created.
     #[error(transparent)]
     Verifier(#[from] VerifierBuilderError),
@@ -224,7 +233,24 @@ impl Credentials {
         Self::check(&material, &names, now)
     }
 
-    /// Our identity.
+    /// These credentials for the node with this name. Peers refuse a shared certificate without one.
+    pub fn named(mut self, name: &NodeId) -> Result<Self, TlsError> {
+        let node = self.identity.narrowed(name)?;
+        if self.identity.is_prefix() {
+            self.claim = Some((name.clone(), claim(&node)?));
+        }
+        Ok(self)
+    }
+
+    /// The name by which peers know us.
+    #[must_use]
+    pub fn name(&self) -> &NodeId {
+        self.claim
+            .as_ref()
+            .map_or(self.identity.name(), |(name, _)| name)
+    }
+
+    /// The identity in our certificate.
     #[must_use]
     pub const fn identity(&self) -> &Identity {
         &self.identity
@@ -236,8 +262,13 @@ impl Credentials {
         self.end
     }
 
+    /// What we present in a handshake.
     pub(in crate::net) fn certified(&self) -> Arc<CertifiedKey> {
-        Arc::clone(&self.certified)
+        let mut certified = CertifiedKey::clone(&self.certified);
+        certified
+            .cert
+            .extend(self.claim.iter().map(|(_, der)| der.clone()));
+        Arc::new(certified)
     }
 
     /// When the first of the valid authorities expires. If none is valid, those count that have expired.
@@ -357,6 +388,7 @@ impl Credentials {
             .map_err(|reason| unusable_key(reason, files))?;
         let credentials = Self {
             identity,
+            claim: None,
             end,
             authorities,
             certified: Arc::new(certified),

@@ -56,7 +56,8 @@ impl fmt::Display for Role {
 }
 
 /// The holder of a certificate. In the certificate it is a URI among the subject alternative names:
-/// `quorate://CLUSTER/node/NAME` (or `client`, `admin`).
+/// `quorate://CLUSTER/node/NAME` (or `client`, `admin`). `quorate://CLUSTER/node/PREFIX*` stands for all nodes whose
+/// names begin with the prefix.
 ///
 /// Cluster and name follow the rules of [`NodeId`], so neither can contain a `/`.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -64,6 +65,7 @@ pub struct Identity {
     cluster: String,
     role: Role,
     name: NodeId,
+    is_prefix: bool,
 }
 
 /// Why a certificate or a text contains no valid identity.
@@ -111,6 +113,20 @@ pub enum IdentityError {
         /// The name as given.
         name: String,
     },
+    /// The holder of a shared certificate has not named itself.
+    #[error("{certified} is shared, and its holder has not said which node it is")]
+    NoClaim {
+        /// The identity in the certificate.
+        certified: Identity,
+    },
+    /// A name that the certificate is not valid for.
+    #[error("{certified} is not valid for the name `{name}`")]
+    NotCovered {
+        /// The identity in the certificate.
+        certified: Identity,
+        /// The name that its holder uses.
+        name: NodeId,
+    },
 }
 
 impl Identity {
@@ -121,7 +137,27 @@ impl Identity {
             cluster: cluster.to_owned(),
             role,
             name,
+            is_prefix: false,
         })
+    }
+
+    /// The identity that all nodes share whose names begin with `prefix`.
+    pub fn of_prefix(cluster: &str, prefix: NodeId) -> Result<Self, IdentityError> {
+        Ok(Self {
+            is_prefix: true,
+            ..Self::new(cluster, Role::Node, prefix)?
+        })
+    }
+
+    /// The identity of the one holder that has this name.
+    pub(in crate::net) fn narrowed(&self, name: &NodeId) -> Result<Self, IdentityError> {
+        if !self.covers(name) {
+            return Err(IdentityError::NotCovered {
+                certified: self.clone(),
+                name: name.clone(),
+            });
+        }
+        Self::new(&self.cluster, self.role, name.clone())
     }
 
     /// Reads it from an end-entity certificate in DER.
@@ -155,16 +191,44 @@ impl Identity {
         self.role
     }
 
-    /// Its name, unique among the holders of its role in its cluster.
+    /// Its name, unique among the holders of its role in its cluster, or the prefix of a shared identity.
     #[must_use]
     pub const fn name(&self) -> &NodeId {
         &self.name
+    }
+
+    /// Whether it is shared by all nodes whose names begin with [`Self::name`].
+    #[must_use]
+    pub const fn is_prefix(&self) -> bool {
+        self.is_prefix
+    }
+
+    /// Whether its holder may use this name.
+    #[must_use]
+    pub fn covers(&self, name: &NodeId) -> bool {
+        if self.is_prefix {
+            name.as_str().starts_with(self.name.as_str())
+        } else {
+            *name == self.name
+        }
+    }
+
+    /// The names that it covers: `NAME` or `PREFIX*`.
+    #[must_use]
+    pub fn pattern(&self) -> String {
+        format!("{}{}", self.name, if self.is_prefix { "*" } else { "" })
     }
 }
 
 impl fmt::Display for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{SCHEME}{}/{}/{}", self.cluster, self.role, self.name)
+        write!(
+            f,
+            "{SCHEME}{}/{}/{}",
+            self.cluster,
+            self.role,
+            self.pattern()
+        )
     }
 }
 
@@ -179,11 +243,17 @@ impl FromStr for Identity {
         let rest = uri.strip_prefix(SCHEME).ok_or_else(form)?;
         let (cluster, rest) = rest.split_once('/').ok_or_else(form)?;
         let (role, name) = rest.split_once('/').ok_or_else(form)?;
-        let named: Result<NodeId, _> = name.parse();
+        let prefix = name
+            .strip_suffix('*')
+            .filter(|_| role == Role::Node.as_str());
+        let named: Result<NodeId, _> = prefix.unwrap_or(name).parse();
         let name = named.map_err(|_rule| IdentityError::Name {
             name: name.to_owned(),
         })?;
-        Self::new(cluster, role.parse()?, name)
+        Ok(Self {
+            is_prefix: prefix.is_some(),
+            ..Self::new(cluster, role.parse()?, name)?
+        })
     }
 }
 
@@ -306,6 +376,19 @@ mod tests {
         ));
         for uri in ["quorate://blue/node/", "quorate://blue/node/x/y"] {
             assert!(matches!(wrong(uri), IdentityError::Name { .. }), "{uri}");
+        }
+    }
+
+    #[test]
+    fn only_nodes_share_a_prefix_and_it_is_not_empty() {
+        let shared: Identity = "quorate://blue/node/app-*".parse().unwrap();
+        assert_eq!(shared.to_string(), "quorate://blue/node/app-*");
+        for holder in ["node/*", "node/a**", "node/a*b", "admin/a*", "client/a*"] {
+            let parsed = format!("quorate://blue/{holder}").parse::<Identity>();
+            assert!(
+                matches!(parsed, Err(IdentityError::Name { .. })),
+                "{holder}"
+            );
         }
     }
 

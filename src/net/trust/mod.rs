@@ -2,6 +2,7 @@
 
 mod authority;
 mod certificate;
+pub(super) mod claim;
 mod credentials;
 mod identity;
 pub(super) mod pem_files;

@@ -8,3 +8,4 @@ pub(crate) mod operate;
 pub(crate) mod outside;
 pub(crate) mod takeover;
 pub(crate) mod trust;
+pub(crate) mod workload;

@@ -18,7 +18,8 @@ use crate::cluster::membership::Load;
 use crate::cluster::status::NodeStatus;
 use crate::env::SchedulerWatch;
 use crate::front::resp_server::RespServer;
-use crate::net::Endpoint;
+use crate::model::NodeId;
+use crate::net::{Endpoint, Identity};
 use crate::ring::Member;
 
 /// The severity of a finding.
@@ -176,8 +177,9 @@ impl Doctor {
                 _ => (
                     format!("the certificate of this node, {own}, or its chain (cert_file)"),
                     format!(
-                        "`quorate certs issue --node {own} --force` where the authority is, and copy \
-                         certificate and key here: the node loads them automatically"
+                        "`{}` where the authority is, and copy \
+                         certificate and key here: the node loads them automatically",
+                        renewal(own, Some(credentials.identity()))
                     ),
                 ),
             };
@@ -192,9 +194,9 @@ impl Doctor {
             let whose = format!("the certificate of {}", member.id);
             if let Some(found) = until.and_then(|until| ending(&whose, until, now)) {
                 let advice = format!(
-                    "`quorate certs issue --node {} --force` where the authority is, and copy both \
+                    "`{}` where the authority is, and copy both \
                      files to its machine",
-                    member.id
+                    renewal(&member.id, self.endpoint.certified_as(&member.id).as_ref())
                 );
                 findings.push(Finding::problem(CHECK, found, advice));
             }
@@ -280,6 +282,17 @@ impl Doctor {
                 vec![Finding::warning(CHECK, found, advice)]
             }
         }
+    }
+}
+
+/// The command that renews the certificate of a node. `certified`: the identity in it, if that is known.
+fn renewal(node: &NodeId, certified: Option<&Identity>) -> String {
+    match certified.filter(|identity| identity.is_prefix()) {
+        Some(shared) => format!(
+            "quorate certs issue --node-prefix {} --force",
+            shared.name()
+        ),
+        None => format!("quorate certs issue --node {node} --force"),
     }
 }
 
