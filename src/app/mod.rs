@@ -53,7 +53,7 @@ use crate::node::replica::{Merging, Replica, SyncState, voting_delay};
 use crate::protocol::ClientSettings;
 #[cfg(feature = "testing")]
 use crate::protocol::RingProgress;
-use crate::ring::{Partitions, RingError};
+use crate::ring::{LossState, Partitions, RingError};
 use crate::store::{self, Store};
 
 /// What a node needs from its environment.
@@ -265,6 +265,7 @@ impl Plan<'_> {
             is_stopping: Arc::default(),
             compared: Arc::default(),
             has_started: watch::Sender::default(),
+            joined: Arc::default(),
             change_timer: Arc::default(),
             change_watch: Arc::default(),
             sync_progress: Arc::default(),
@@ -316,9 +317,15 @@ impl Plan<'_> {
     fn ring_changes(&self) -> Option<RingChanges> {
         let keeper = self.directory.keeper()?;
         let service = Arc::downgrade(&self.service);
+        let disk = keeper.disk_id();
         keeper.set_on_gain(Box::new(move |record, cleared, fresh| {
             if let Some(service) = service.upgrade() {
                 service.prepare_for(record, cleared, fresh);
+                if record.loss_state() == LossState::Reopened
+                    && record.members.iter().any(|member| member.disk == disk)
+                {
+                    service.replica.on_reopening();
+                }
             }
         }));
         if let Some(record) = keeper.record() {

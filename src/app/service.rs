@@ -3,7 +3,6 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::Context;
@@ -14,9 +13,8 @@ use tracing::{debug, error, info, warn};
 use super::joined::Joined;
 use super::trust::TrustFiles;
 use super::{Node, parts};
-use crate::cluster::change::requests::RingRequest;
 use crate::cluster::membership::{Membership, PreparedRing};
-use crate::cluster::status::NodeStatus;
+use crate::cluster::status::{Departure, NodeStatus};
 use crate::config::{MemorySize, OnShutdown, Settings};
 use crate::env::{
     Disk, Env, Listeners, MovedConnection, SchedulerWatch, available_bytes, hurry_background,
@@ -32,7 +30,7 @@ use crate::model::{MemoryLimit, MemoryUse, Millis};
 use crate::net::{CertificateEnd, Credentials, Endpoint, utc_text};
 use crate::node::pubsub::Channels;
 use crate::protocol::ClientSettings;
-use crate::ring::{Phase, Role, Share, View};
+use crate::ring::Share;
 use crate::store::{EvictionReport, HitEstimate, Store};
 
 /// A running node with its servers: QUIC, RESP, HTTP and the admin socket.
@@ -386,34 +384,20 @@ impl Service {
 
 /// Leaves the ring. Clients are still served meanwhile.
 pub(super) async fn leave(status: &NodeStatus, wait_max: Duration) {
-    if status.is_stopping.load(Ordering::Relaxed) {
-        // It was drained. The other nodes must send it requests again to get its data.
-        status.drain(false).await;
-    }
-    if let Err(why) = status
-        .ring_admin()
-        .change_ring(RingRequest::Leave(None))
-        .await
-    {
-        return warn!(%why, "this node stays in the ring (on_shutdown)");
-    }
-    let mut view = status.membership.view();
-    let quorum = status.coordinator.node().quorum;
-    let has_left = |view: &View| view.member(status.self_id.tag()).is_none();
-    // Of nodes that are stopped together, some must stay.
-    let is_needed = |view: &View| {
-        let members = view.members().iter();
-        let with_data = members.filter(|member| member.role == Role::Member).count();
-        let has_data = view.homes_held(status.self_id.tag()) > 0;
-        view.phase() == Phase::Stable
-            && has_data
-            && with_data <= view.members_min(quorum.r().max(quorum.w()))
-    };
-    let ended = view.wait_for(|view| has_left(view) || is_needed(view));
-    match timeout(wait_max, ended).await {
-        Ok(Ok(view)) if has_left(&view) => info!("this node has left the ring"),
-        Ok(_) => warn!("this node stays in the ring: too few would be left (on_shutdown)"),
-        Err(_) => warn!("stopped before the other nodes had copied all data (leave_timeout)"),
+    let deadline = status.env.clock.monotonic() + wait_max;
+    loop {
+        match status.ring_admin().depart().await {
+            left @ Departure::Left => return info!("{left}"),
+            stays @ Departure::Stays => return warn!("{stays} (on_shutdown)"),
+            // Only a ring that continues mends itself.
+            Departure::Waits(why) if !status.coordinator.view().continues() => {
+                return warn!(%why, "this node stays in the ring (on_shutdown)");
+            }
+            _ if status.env.clock.monotonic() >= deadline => {
+                return warn!("stopped before the other nodes had copied all data (leave_timeout)");
+            }
+            Departure::Leaving | Departure::Waits(_) => sleep(LEAVE_POLL).await,
+        }
     }
 }
 
@@ -639,3 +623,5 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 const STEADY_BYTES_MAX: u64 = 64 * 1024;
 /// Returning less is not worth the time that it takes. Twice as much can take 4 ms, during which allocations may wait.
 const FREED_BYTES_MIN: u64 = 2 * 1024 * 1024;
+
+const LEAVE_POLL: Duration = Duration::from_millis(100);

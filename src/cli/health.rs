@@ -22,6 +22,9 @@ pub struct HealthArgs {
     /// Exit 1 also until it serves commands for the first time, but for at most 30 s: for startup probes
     #[arg(long)]
     started: bool,
+    /// Exit 1 also until it has joined the ring and copied its data (as /joinedz): for readiness probes of pods
+    #[arg(long)]
+    joined: bool,
     #[command(flatten)]
     admin: AdminArgs,
 }
@@ -67,6 +70,9 @@ pub fn health(args: &HealthArgs, out: &mut dyn Write) -> anyhow::Result<()> {
                 .as_deref()
                 .unwrap_or("too few of the other nodes are ready")
         );
+    }
+    if args.joined && args.admin.request(&AdminRequest::Joined)? != AdminReply::Joined(true) {
+        bail!("not joined yet");
     }
     match not_ready {
         Some(why) if args.ready => bail!("not ready: {why}"),

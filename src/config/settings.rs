@@ -230,7 +230,7 @@ settings! {
         /// NAT, or if `quic_listen` is 0.0.0.0. Empty: `quic_listen`.
         quic_advertise: Option<SocketAddr> = "", like "10.0.0.5:7479";
 
-        /// The HTTP address for /healthz, /readyz, /metrics and the ring page, all read-only.
+        /// The HTTP address for /healthz, /joinedz, /readyz, /metrics and the ring page, all read-only.
         /// Empty: no HTTP.
         pub http_listen: Option<SocketAddr> = "127.0.0.1:7579", like "0.0.0.0:7579";
 

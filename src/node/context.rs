@@ -55,6 +55,11 @@ pub struct NodeContext {
 }
 
 impl NodeContext {
+    /// Whether this node must not answer from its own records: see [`ReplicaService::is_barred`].
+    pub(crate) fn is_barred(&self) -> bool {
+        self.service.as_ref().is_some_and(|own| own.is_barred())
+    }
+
     /// The context of a node with these records and hints.
     #[must_use]
     pub fn new(

@@ -116,7 +116,14 @@ impl Survey<'_> {
                 .map_or_else(|| !self.lost.contains(home), |of| of.has(partition))
         };
         let count = homes.iter().filter(may_have).count();
-        if count >= least || homes.iter().any(|home| self.lost.contains(home)) {
+        let has_forgotten = |home: &NodeTag| {
+            self.lost.contains(home)
+                || self
+                    .present
+                    .get(home)
+                    .is_some_and(|of| !of.has(partition) && !of.saw_reopening)
+        };
+        if count >= least || homes.iter().any(has_forgotten) {
             return count < least;
         }
         // After a reopening, the homes may still be copying from former ones.
@@ -162,5 +169,112 @@ impl Survey<'_> {
                 .is_some_and(|of| of.disk == *disk && is_so(of))
         };
         voters.iter().filter(counts).count() >= majority(voters.len())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    use crate::ring::{Member, MemberState, Phase, RingParams, Role};
+
+    /// A ring in which all members are present and complete.
+    fn with_survey(size: usize, test: impl FnOnce(Survey<'_>, &[NodeTag])) {
+        let member = |number| RingMember {
+            id: format!("n{number}").parse().unwrap(),
+            disk: 1,
+            role: Role::Member,
+            zone: String::new(),
+            weight: 100,
+            state: MemberState::Up,
+            place: None,
+            next: None,
+        };
+        let record = RingRecord::first(1, (0..size).map(member).collect()).continuing(true);
+        let params = RingParams {
+            cluster: "test".to_owned(),
+            partitions: crate::model::Partitions::new(16).unwrap(),
+            n: 3,
+        };
+        let members = Vec::from_iter(record.members.iter().map(|of| Member::new(of.id.clone())));
+        let census = NodeCensus {
+            epoch: 2,
+            disk: 1,
+            sources: vec![u8::MAX; 2],
+            permits: Some(Vec::new()),
+            has_leases: false,
+            saw_reopening: true,
+        };
+        let present = members.iter().map(|of| (of.tag, census.clone())).collect();
+        let view = View::new(params, Vec::new()).turn(2, Phase::Stable, members);
+        test(
+            Survey {
+                record: &record,
+                view: &view,
+                present,
+                lost: BTreeSet::new(),
+                is_everyone: false,
+                spare: Vec::new(),
+            },
+            &view.homes(PartitionId(0))[..2],
+        );
+    }
+
+    fn lose(survey: &mut Survey<'_>, nodes: &[NodeTag]) {
+        survey.present.retain(|node, _| !nodes.contains(node));
+        survey.lost.extend(nodes);
+    }
+
+    #[test]
+    fn only_partitions_without_a_majority_are_emptied() {
+        with_survey(7, |mut survey, two| {
+            lose(&mut survey, &two[..1]);
+            assert!(!survey.is_broken());
+            lose(&mut survey, two);
+            assert!(survey.is_broken());
+            let next = survey.reopening(Duration::ZERO, HlcTime(9)).unwrap();
+            assert_eq!(next.members.len(), 5);
+            for partition in survey.view.params().partitions.all() {
+                assert_eq!(
+                    next.begins_empty(partition),
+                    two.iter()
+                        .all(|node| survey.view.homes(partition).contains(node))
+                );
+            }
+        });
+    }
+
+    #[test]
+    fn a_ring_waits_for_the_permits_of_absent_nodes() {
+        with_survey(5, |mut survey, two| {
+            lose(&mut survey, two);
+            assert!(survey.closing().is_some());
+            survey.present.values_mut().next().unwrap().permits = Some(two.to_vec());
+            assert_eq!(survey.closing(), None);
+            assert_eq!(survey.reopening(PERMIT_AT_HOLDER, HlcTime(9)), None);
+            assert!(survey.reopening(PERMIT_AT_VOTER, HlcTime(9)).is_some());
+        });
+    }
+
+    #[test]
+    fn half_of_the_voters_carry_on_only_if_the_others_no_longer_exist() {
+        with_survey(4, |mut survey, two| {
+            lose(&mut survey, two);
+            assert_eq!(survey.closing(), None);
+            survey.is_everyone = true;
+            assert!(survey.closing().is_some());
+        });
+    }
+
+    #[test]
+    fn former_homes_cannot_make_up_for_a_restart() {
+        with_survey(5, |mut survey, two| {
+            for home in two {
+                survey.present.get_mut(home).unwrap().sources.clear();
+            }
+            assert!(!survey.is_broken());
+            survey.present.get_mut(&two[0]).unwrap().saw_reopening = false;
+            assert!(survey.is_broken());
+        });
     }
 }

@@ -18,6 +18,8 @@ pub struct NodeCensus {
     pub permits: Option<Vec<NodeTag>>,
     /// Read leases that it has granted in an earlier epoch may be in use.
     pub has_leases: bool,
+    /// It has not restarted since the ring reopened, so it can copy from former homes.
+    pub saw_reopening: bool,
 }
 
 impl NodeCensus {

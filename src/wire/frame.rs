@@ -549,6 +549,8 @@ mod tests {
             Operation::Lease(key),
             Operation::AwaitRecalls(key),
             Operation::Touch(key),
+            Operation::Permit(4, 5),
+            Operation::Census,
         ];
         let answers = [
             Answer::Stored,
@@ -556,6 +558,7 @@ mod tests {
             Answer::Prepared(Some(record), lineage, ballot),
             Answer::PreparedLarge(tombstone.summary(), lineage),
             Answer::Renewed(key),
+            Answer::Census(key),
         ];
         let text: String = operations
             .iter()

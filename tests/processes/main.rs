@@ -16,6 +16,8 @@ mod commands;
 #[cfg(test)]
 mod common;
 #[cfg(test)]
+mod deployment;
+#[cfg(test)]
 mod embedded;
 #[cfg(test)]
 mod history;

@@ -3,7 +3,7 @@
 //! No read may return an older value than was acknowledged before it began, no node serves once the ring has reopened
 //! without it, and each event ends with one ring that serves all keys.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
@@ -47,6 +47,8 @@ impl Discovery for Pods {
 struct Fleet {
     cluster: Mutex<Cluster>,
     pods: Arc<Pods>,
+    /// The acknowledged values of the keys that stand-ins may take.
+    sloppy: Mutex<BTreeMap<usize, Vec<u64>>>,
     rng: SeededRng,
 }
 
@@ -75,6 +77,7 @@ async fn simulate(seed: u64) -> Result<usize, String> {
         cluster: Mutex::new(cluster),
         pods,
         rng: SeededRng::from_seed(seed),
+        sloppy: Mutex::default(),
     };
     let events = async {
         fleet.fill_up();
@@ -87,10 +90,11 @@ async fn simulate(seed: u64) -> Result<usize, String> {
         Ok::<_, String>(())
     };
     tokio::select! {
-        biased;
-        ended = events => ended?,
-        failed = try_join_all((0..KEYS).map(|key| fleet.use_key(key))) => drop(failed?),
-    }
+            biased;
+            ended = events => ended?,
+    () = fleet.make_hints() => {}
+            failed = try_join_all((0..KEYS).map(|key| fleet.use_key(key))) => drop(failed?),
+        }
     let cluster = lock(&fleet.cluster);
     assert_eq!(
         BTreeSet::from_iter(cluster.epochs.iter().map(|of| of.epoch)).len(),
@@ -231,6 +235,7 @@ impl Fleet {
         })
         .await?;
         sleep(Duration::from_secs(2)).await;
+        self.check_hints().await?;
         let mut failed = Vec::new();
         for key in 200..240 {
             // The network loses a message now and then.
@@ -267,6 +272,43 @@ impl Fleet {
             }
         }
         Err(format!("stuck: {}", lock(&self.cluster).rings_text()))
+    }
+
+    /// Lets stand-ins take writes, so that the ring also has hints to give up.
+    async fn make_hints(&self) {
+        for number in 1..u64::MAX {
+            sleep(Duration::from_millis(200)).await;
+            let (key, node) = (300 + self.below(8), self.any_node());
+            let Some(door) = lock(&self.cluster).door(node) else {
+                continue;
+            };
+            let request = Request {
+                key: format!("key:{key}").into(),
+                action: set(number),
+                level: Level::Quorum,
+                is_sloppy: true,
+            };
+            if Box::pin(door.run(request)).await == Some(Outcome::Written) {
+                lock(&self.sloppy).entry(key).or_default().push(number);
+            }
+        }
+    }
+
+    /// Once the hints are delivered, none of their keys has a value that was overwritten.
+    async fn check_hints(&self) -> Result<(), String> {
+        let written = lock(&self.sloppy).clone();
+        for (key, numbers) in written {
+            if let Some(Outcome::Value(Some(found))) = self
+                .ask(self.any_node(), key, Action::Get, Level::Quorum)
+                .await
+                && numbers[..numbers.len() - 1]
+                    .iter()
+                    .any(|old| old.to_string() == found)
+            {
+                return Err(format!("key {key} is {found:?} after {numbers:?}"));
+            }
+        }
+        Ok(())
     }
 
     /// Writes rising numbers now and then, and reads them through any node.
@@ -348,6 +390,9 @@ impl Fleet {
             .position(|node| node.epoch == 0)
             .unwrap();
         lock(&self.pods.0).insert(node);
+        cluster.nodes[node]
+            .clock
+            .set_offset(i64::try_from(self.below(100)).unwrap());
         cluster.start_node(node, &Memory::Nothing);
     }
 

@@ -1,5 +1,6 @@
 //! `quorate ring`: the ring as one node sees it.
 
+mod departure;
 pub mod plan;
 pub(crate) mod text;
 
@@ -80,6 +81,10 @@ pub enum RingCommand {
 pub struct LeaveArgs {
     /// The node [default: the one that gets the request]
     node: Option<String>,
+    /// For preStop hooks: wait for members that are missing, for up to an hour, and succeed also if this node is among the
+    /// last ones and must stay.
+    #[arg(long, conflicts_with_all = ["node", "no_wait"])]
+    before_stop: bool,
     #[command(flatten)]
     change: ChangeArgs,
 }
@@ -154,6 +159,7 @@ pub fn run(command: &RingCommand, out: &mut dyn Write) -> anyhow::Result<()> {
             submit(args, RingRequest::Join)?;
             finish(args, &awaited, out)
         }
+        RingCommand::Leave(args) if args.before_stop => departure::depart(&args.change.admin, out),
         RingCommand::Leave(args) => {
             let leaving = match &args.node {
                 Some(node) => node.clone(),
@@ -224,7 +230,7 @@ fn remove(args: &RemoveArgs, out: &mut dyn Write) -> anyhow::Result<()> {
 
 /// A warning if too few nodes for r and w are left without the lost ones.
 fn shortage_without(ring: &RingStatus, lost: &[String]) -> Option<String> {
-    shortage_text(holding_data(ring, lost), ring.r.max(ring.w).into())
+    shortage_text(holding_data(ring, lost), ring.members_min())
 }
 
 /// How many nodes hold data, without the lost ones.
@@ -431,7 +437,9 @@ fn wait(args: &ChangeArgs, awaited: &Awaited, out: &mut dyn Write) -> anyhow::Re
                 node.id
             );
         }
-        let is_least = ring.change.is_none() && ring.nodes.len() <= ring.r.max(ring.w).into();
+        let is_least = ring.change.is_none()
+            && holding_data(&ring, &[]) <= ring.members_min()
+            && holding_data(&ring, leaving) < ring.members_min();
         if let Some(node) =
             staying.filter(|node| is_least && node.reachable && node.replaced_by.is_none())
         {

@@ -40,9 +40,9 @@ pub enum ChangeOutcome {
     Aborted,
 }
 
-/// Follows the epochs that a node gets to know.
+/// Follows the epochs that a node gets to know, with the ID of their ring.
 #[derive(Debug, Default)]
-pub struct ChangeWatch(Mutex<Option<Followed>>);
+pub struct ChangeWatch(Mutex<Option<(u64, Followed)>>);
 
 #[derive(Debug)]
 struct Followed {
@@ -60,7 +60,9 @@ impl ChangeWatch {
     /// Notes an epoch, unless a later one is known. Returns the last change that has ended since the first call.
     pub fn note(&self, record: &RingRecord) -> Option<EndedChange> {
         let mut followed = lock(&self.0);
-        let followed = followed.get_or_insert_with(|| Followed::new(record.epoch, &record.members));
+        followed.take_if(|(ring, _)| *ring != record.ring);
+        let (_, followed) = followed
+            .get_or_insert_with(|| (record.ring, Followed::new(record.epoch, &record.members)));
         for (epoch, members) in record.past.iter().rev() {
             followed.on_epoch(*epoch, members);
         }

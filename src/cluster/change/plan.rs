@@ -222,7 +222,7 @@ impl PlanRequest {
         let stay = members
             .iter()
             .filter(|member| member.role == Role::Member && !is_leaving(member));
-        let (rest, need) = (stay.count(), usize::from(quorum.r().max(quorum.w())));
+        let (rest, need) = (stay.count(), view.members_min(quorum.r().max(quorum.w())));
         if rest < need && members.iter().any(is_leaving) {
             return Err(RingRequestError::TooFewPlanned { rest, need });
         }

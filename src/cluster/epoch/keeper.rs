@@ -36,6 +36,8 @@ pub struct RingKeeper {
     /// The last value that this node has accepted, and for which epoch.
     accepted: watch::Sender<Option<(u64, Record)>>,
     confirmations: Mutex<Confirmations>,
+    /// The ID of the last ring that this node has given up. Other nodes may still send its epochs.
+    forgotten: Mutex<Option<u64>>,
 }
 
 /// The names of the members, for the log.
@@ -110,6 +112,7 @@ impl RingKeeper {
                 vote.accepted.clone().map(|(value, _)| (vote.epoch, value)),
             ),
             confirmations: Mutex::default(),
+            forgotten: Mutex::default(),
             vote: Mutex::new(vote),
             record: watch::Sender::new(record.map(Arc::new)),
             on_gain: OnceLock::new(),
@@ -236,6 +239,7 @@ impl RingKeeper {
         let vote = self.vote_lock();
         let known = self.record();
         let is_news = match known.as_deref() {
+            _ if *lock(&self.forgotten) == Some(record.ring) => false,
             None => true,
             Some(known) if known.ring != record.ring => {
                 warn!(
@@ -265,6 +269,16 @@ impl RingKeeper {
                 warn!(%error, "cannot store the new epoch of the ring: this node stays in the old one");
             }
         }
+    }
+
+    /// Forgets the ring and the votes on it, so that this node can join another one. It blocks for the disk.
+    pub(crate) fn forget(&self) -> Result<(), DiskError> {
+        let mut vote = self.vote_lock();
+        self.save(&Vote::default(), None)?;
+        *vote = Vote::default();
+        self.accepted.send_replace(None);
+        *lock(&self.forgotten) = self.record.send_replace(None).map(|record| record.ring);
+        Ok(())
     }
 
     /// Votes on the next epoch: answers [`Operation::RingPromise`] and [`Operation::RingAccept`]. It blocks for the disk.

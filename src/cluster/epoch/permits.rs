@@ -103,6 +103,7 @@ pub(crate) fn own_census(service: &ReplicaService, keeper: &RingKeeper) -> NodeC
             .map(byte)
             .collect(),
         permits: keeper.permit_holders(service.clock.monotonic()),
+        saw_reopening: replica.saw_reopening(),
         has_leases: service.has_leases_before(epoch),
     }
 }

@@ -69,6 +69,11 @@ pub trait Directory: DigestGossip {
         None
     }
 
+    /// Whether discovery lists nodes that this one cannot reach, and all of them belong to another ring.
+    fn has_other_ring_only(&self) -> bool {
+        false
+    }
+
     /// The nodes that could be in the ring, or could leave it.
     fn candidates(&self) -> Vec<Candidate> {
         Vec::new()

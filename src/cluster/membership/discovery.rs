@@ -14,7 +14,7 @@ use crate::env::Discovery;
 use crate::model::lock;
 
 impl Inner {
-    /// Runs for as long as the environment's tasks run. Nodes that are listed and not connected are greeted like seeds.
+    /// Runs for as long as the environment's tasks run. Nodes that are listed and not reachable are greeted like seeds.
     pub(super) async fn follow_discovery(self: Arc<Self>, discovery: Arc<dyn Discovery>) {
         let (mut view, own, mut has_warned) = (self.view.subscribe(), self.config.quic, false);
         loop {
@@ -36,8 +36,12 @@ impl Inner {
             has_warned = listed.is_empty();
             // A pod with two address families is listed twice.
             listed.retain(|addr| addr.is_ipv4() == own.is_ipv4());
-            let known =
-                BTreeSet::from_iter(self.net.peers().borrow().values().copied().chain([own]));
+            let nodes = self.roster().candidates().into_iter();
+            let known = BTreeSet::from_iter(
+                nodes
+                    .filter(|node| node.is_reachable)
+                    .map(|node| node.entry.quic),
+            );
             for addr in sample(
                 listed.difference(&known).copied().collect(),
                 GREETED_MAX,
@@ -50,12 +54,17 @@ impl Inner {
         }
     }
 
-    /// The list, if it is recent. One without this node is outdated, or is of something else.
-    pub(super) fn discovered(&self) -> Option<BTreeSet<SocketAddr>> {
+    /// The list, if it is recent.
+    pub(super) fn listed(&self) -> Option<BTreeSet<SocketAddr>> {
         self.discovery_wanted.notify_one();
         let (asked, listed) = lock(&self.discovered).clone()?;
-        (self.env.clock.monotonic() < asked + 3 * PAUSE && listed.contains(&self.config.quic))
-            .then_some(listed)
+        (self.env.clock.monotonic() < asked + 3 * PAUSE).then_some(listed)
+    }
+
+    /// The same for a node with data. A list without that node is outdated, or is of something else.
+    pub(super) fn discovered(&self) -> Option<BTreeSet<SocketAddr>> {
+        self.listed()
+            .filter(|listed| listed.contains(&self.config.quic))
     }
 }
 

@@ -354,6 +354,12 @@ impl Directory for Membership {
         self.0.discovered()
     }
 
+    fn has_other_ring_only(&self) -> bool {
+        self.0
+            .listed()
+            .is_some_and(|listed| self.0.roster().has_other_ring_only(listed))
+    }
+
     fn candidates(&self) -> Vec<Candidate> {
         self.0.roster().candidates()
     }
@@ -721,7 +727,7 @@ impl Inner {
     async fn publish_view(self: &Arc<Self>) {
         let record = self.keeper.record();
         let members = match &record {
-            None => self.roster().members(),
+            None => self.roster().members_without_ring(),
             Some(record) => self.roster().members_in(record),
         };
         let before = Arc::clone(&self.view.borrow());
@@ -749,7 +755,11 @@ impl Inner {
     /// The view with these members. Before this node becomes a home of partitions, it marks them as not copied.
     fn next_view(&self, before: &View, record: Option<&RingRecord>, members: Vec<Member>) -> View {
         let Some(record) = record else {
-            return before.update(members);
+            // The epochs of a ring that was forgotten mean nothing in the next one.
+            return match before.epoch() {
+                Some(_) => View::new(self.config.params.clone(), members),
+                None => before.update(members),
+            };
         };
         let view = before
             .turn(record.epoch, record.phase, members)
@@ -784,6 +794,8 @@ impl Inner {
         }
         if let Some(ring_id) = self.roster().ring_id() {
             state.set(RING_ID_KEY, ring_id);
+        } else if state.get(RING_ID_KEY).is_some() {
+            state.set(RING_ID_KEY, "");
         }
         state.set(TABLE_KEY, table_digest);
         state.set(DETAILS_KEY, details_text(&load.details));

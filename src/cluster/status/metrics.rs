@@ -71,7 +71,8 @@ impl NodeStatus {
         rows
     }
 
-    fn ring_metrics(&self, view: &View) -> [Metric; 4] {
+    fn ring_metrics(&self, view: &View) -> [Metric; 6] {
+        let record = self.membership.keeper().and_then(|keeper| keeper.record());
         // A change can go on while members are down.
         let now = self.env.clock.monotonic();
         let is_stuck = match view.phase() {
@@ -93,6 +94,18 @@ impl NodeStatus {
                 "ring_stuck",
                 "1 while a change of the ring cannot begin or makes no progress, or nodes disagree about the ring",
                 u64::from(is_stuck),
+            ),
+            Metric::gauge(
+                "partitions_without_quorum",
+                "Partitions with fewer reachable homes than r or w need",
+                self.partitions_without_quorum() as u64,
+            ),
+            Metric::gauge(
+                "ring_loss_epoch",
+                "The last epoch in which the ring gave up lost nodes or partitions; 0 if it never did",
+                record
+                    .and_then(|record| Some(record.losses.as_ref()?.reopened_in))
+                    .unwrap_or(0),
             ),
             Metric::count(
                 "transfer_bytes",

@@ -1,5 +1,6 @@
 //! The status of a node and of the ring as this node sees it, for operators and tools.
 
+mod departure;
 pub(crate) mod key_owners;
 pub(crate) mod metrics;
 mod partition_counts;
@@ -15,6 +16,7 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+pub use self::departure::Departure;
 pub use self::key_owners::KeyOwners;
 pub use self::partition_counts::PartitionCensus;
 use self::partition_counts::PartitionCounts;
@@ -75,6 +77,8 @@ pub struct NodeStatus {
     pub is_stopping: Arc<AtomicBool>,
     /// See [`Self::finish_start`].
     pub has_started: watch::Sender<bool>,
+    /// See [`Self::has_joined`].
+    pub joined: Arc<AtomicBool>,
     /// How long the present change of the ring takes.
     pub change_timer: Arc<ChangeTimer>,
     /// How the last change of the ring has ended.
@@ -232,6 +236,7 @@ impl NodeStatus {
     pub fn note_change(&self) {
         self.stuck_for();
         self.last_change();
+        let _noted = self.has_joined();
         let view = self.coordinator.view();
         if view.phase() != Phase::Stable {
             let stored = self.stored(&view, &self.membership.loads());

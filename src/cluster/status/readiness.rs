@@ -1,4 +1,4 @@
-//! Whether a node has started, and whether it is ready.
+//! Whether a node has started, whether it has joined, and whether it is ready.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -8,7 +8,7 @@ use thiserror::Error;
 use super::NodeStatus;
 use crate::cluster::change::outlook::waiting_joins;
 use crate::cluster::membership::BirthWait;
-use crate::model::ClockDrift;
+use crate::model::{ClockDrift, NodeTag, PartitionId};
 use crate::node::replica::Voting;
 use crate::ring::{Member, MemberState, Role, View};
 
@@ -28,12 +28,22 @@ pub enum NotReady {
     #[error("the hybrid clock is wrong: {0}")]
     ClockWrong(ClockDrift),
     /// Too few nodes that hold data can be reached.
-    #[error("too few nodes with data can be reached: {reachable} of the {need} that are needed")]
+    #[error(
+        "too few nodes with data can be reached: {reachable} of the {need} that are needed, so all partitions lack a quorum"
+    )]
     Alone {
         /// How many can be reached.
         reachable: usize,
         /// How many r and w need.
         need: usize,
+    },
+    /// Too few homes of some keys can be reached.
+    #[error("{short} of {partitions} partitions have no quorum")]
+    NoQuorum {
+        /// How many partitions that affects.
+        short: usize,
+        /// How many there are.
+        partitions: u32,
     },
     /// The nodes of a new cluster have not agreed on their ring yet.
     #[error("the ring is still being formed")]
@@ -67,6 +77,62 @@ impl NodeStatus {
             tokio::time::sleep(START_POLL).await;
         }
         self.has_started.send_replace(true);
+    }
+
+    /// Whether a rollout may go on to the next node. Once that is so, it stays so for as long as the process runs.
+    #[must_use]
+    pub fn has_joined(&self) -> bool {
+        if !self.joined.load(Ordering::Relaxed) && self.does_its_part() {
+            self.joined.store(true, Ordering::Relaxed);
+        }
+        self.joined.load(Ordering::Relaxed)
+    }
+
+    fn does_its_part(&self) -> bool {
+        let view = self.coordinator.view();
+        if view.epoch().is_none() {
+            return false;
+        }
+        let Some(own) = view
+            .member(self.self_id.tag())
+            .filter(|own| own.state != MemberState::Joining)
+        else {
+            // A proxy need not wait for the change in progress.
+            let mut nodes = self
+                .membership
+                .candidates()
+                .into_iter()
+                .map(|node| node.entry);
+            return nodes.any(|node| node.id == self.self_id && node.role == Role::Proxy)
+                && self.serves();
+        };
+        let is_admitted = self
+            .membership
+            .keeper()
+            .is_none_or(|keeper| keeper.new_disk().is_none());
+        // A member that restarts during an outage has nobody to copy from.
+        let has_data =
+            (self.syncing_partitions() == 0 && self.has_votes()) || self.stuck_for() >= STUCK_MAX;
+        own.role == Role::Proxy || (is_admitted && has_data)
+    }
+
+    /// How many partitions have fewer reachable homes than r or w need, on either side of a change.
+    #[must_use]
+    pub fn partitions_without_quorum(&self) -> usize {
+        let (view, quorum) = (self.coordinator.view(), self.coordinator.node().quorum);
+        let need = usize::from(view.needed(quorum.r().max(quorum.w())));
+        if view.is_whole() && view.homes(PartitionId(0)).len() >= need {
+            return 0;
+        }
+        let is_up = |home: &&NodeTag| view.member(**home).is_some_and(|member| member.reachable);
+        let up = |homes: &[NodeTag]| homes.iter().filter(is_up).count();
+        let is_short = |of: &PartitionId| {
+            up(view.homes(*of)) < need
+                || view
+                    .others(*of)
+                    .is_some_and(|others| up(others) < need.min(others.len()))
+        };
+        view.params().partitions.all().filter(is_short).count()
     }
 
     /// Whether this node is a voter on updates in every partition that is complete.
@@ -142,14 +208,11 @@ impl NodeStatus {
         if reachable < need {
             return Err(NotReady::Alone { reachable, need });
         }
-        if view.homes_held(self.self_id.tag()) > 0
-            && self
-                .coordinator
-                .node()
-                .service
-                .as_ref()
-                .is_some_and(|own| own.is_barred())
-        {
+        if let short @ 1.. = self.partitions_without_quorum() {
+            let partitions = view.params().partitions.count();
+            return Err(NotReady::NoQuorum { short, partitions });
+        }
+        if view.homes_held(self.self_id.tag()) > 0 && self.coordinator.node().is_barred() {
             return Err(NotReady::CutOff);
         }
         if reachable == need && self.is_joining(&view) {

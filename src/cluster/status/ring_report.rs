@@ -47,6 +47,9 @@ pub struct RingStatus {
     /// Whether the reporting node is ready, as in `/readyz`.
     #[serde(default)]
     pub ready: bool,
+    /// Whether `on_loss = "continue"` is in effect.
+    #[serde(default)]
+    pub continues: bool,
     /// Nodes of the cluster that are kept out of the ring.
     #[serde(default)]
     pub refused: Vec<RefusedRow>,
@@ -159,6 +162,15 @@ pub struct RefusedRow {
 }
 
 impl RingStatus {
+    /// How many members with data must stay.
+    pub(crate) fn members_min(&self) -> usize {
+        if self.continues {
+            1
+        } else {
+            self.r.max(self.w).into()
+        }
+    }
+
     /// The ring as this node sees it.
     #[must_use]
     pub fn of(status: &NodeStatus) -> Self {
@@ -228,6 +240,7 @@ impl RingStatus {
             balance: view.balance(),
             nodes: nodes.collect(),
             ready: status.readiness().is_ok(),
+            continues: view.continues(),
             refused: refused(status),
             waiting: waiting_to_join(status, &view),
         }

@@ -173,6 +173,8 @@ struct Copying {
     is_agreed: bool,
     /// In a ring that continues: nothing less than so many complete sources will do. Without them it is given up.
     sources_min: Option<usize>,
+    /// See [`Replica::saw_reopening`].
+    counts_former: bool,
     /// See [`Replica::begun`].
     begun: u64,
     /// The nodes whose whole copy was read, and was complete.
@@ -197,7 +199,11 @@ impl Copying {
             .replaced
             .is_some_and(|home| self.complete.contains(&home));
         if let Some(least) = self.sources_min {
-            return has_replaced || self.complete.len() >= least;
+            let sources = self
+                .complete
+                .iter()
+                .filter(|node| self.counts_former || self.others.contains(node));
+            return has_replaced || sources.count() >= least;
         }
         let has_every_home = self.is_next && self.others.is_subset(&self.complete);
         has_replaced || has_every_home || (is_known && (has_all || self.complete.len() >= needed))
@@ -376,6 +382,7 @@ impl SyncTask {
             copying.replaced = replaced
                 .filter(|home| progress.holders.contains(home) && progress.collected.is_none());
             copying.sources_min = self.sources_min(view, partition);
+            copying.counts_former = self.replica.saw_reopening();
             if view.continues() && copying.missing(&progress.holders).next().is_none() {
                 // The others may be complete by now.
                 copying.copied.clone_from(&copying.complete);

@@ -227,10 +227,18 @@ fn at_once(request: &Request<Incoming>, shown: &Shown) -> Response<Full<Bytes>> 
     match request.uri().path() {
         "/healthz" => respond(StatusCode::OK, TEXT, "ok\n".to_owned()),
         "/readyz" => ready(&shown.status),
+        "/joinedz" if shown.status.has_joined() => {
+            respond(StatusCode::OK, TEXT, "joined\n".to_owned())
+        }
+        "/joinedz" => respond(
+            StatusCode::SERVICE_UNAVAILABLE,
+            TEXT,
+            "not joined yet\n".to_owned(),
+        ),
         _ => respond(
             StatusCode::NOT_FOUND,
             TEXT,
-            "not found; the pages are /, /healthz, /readyz and /metrics\n".to_owned(),
+            "not found; the pages are /, /healthz, /joinedz, /readyz and /metrics\n".to_owned(),
         ),
     }
 }

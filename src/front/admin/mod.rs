@@ -31,7 +31,7 @@ use super::resp_server::{MemoryReport, RespServer, SlowEntry};
 use crate::cluster::anti_entropy::RepairReport;
 use crate::cluster::change::plan::{PlanRequest, RingPlan};
 use crate::cluster::change::requests::{RingLoss, RingRequest, check_drain};
-use crate::cluster::status::{KeyOwners, NodeStatus, RingStatus};
+use crate::cluster::status::{Departure, KeyOwners, NodeStatus, RingStatus};
 use crate::command::{Held, Part, Shown};
 use crate::env::Env;
 use crate::model::{
@@ -155,6 +155,10 @@ pub enum AdminRequest {
     ValueLimit,
     /// Whether the application may start.
     Started,
+    /// Whether the node has joined the ring, as `/joinedz` says.
+    Joined,
+    /// The node is about to be stopped for good, and leaves the ring if it can. To be repeated while it waits.
+    Depart,
 }
 
 /// The answer to an [`AdminRequest`].
@@ -213,6 +217,10 @@ pub enum AdminReply {
     ValueLimit(u64),
     /// To `Started`.
     Started(bool),
+    /// Whether the node has joined.
+    Joined(bool),
+    /// How far the node has left.
+    Departure(Departure),
 }
 
 /// Starts the server; it runs until the tasks of the environment end.
@@ -387,6 +395,8 @@ async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
             return AdminReply::ValueLimit(desk.resp.value_bytes_max() as u64);
         }
         AdminRequest::Started => return AdminReply::Started(*status.has_started.borrow()),
+        AdminRequest::Joined => return AdminReply::Joined(status.has_joined()),
+        AdminRequest::Depart => return AdminReply::Departure(status.ring_admin().depart().await),
         AdminRequest::Addresses => return AdminReply::Addresses(desk.addresses.clone()),
         AdminRequest::TakeOver => return AdminReply::Error(TAKE_OVER_HERE.to_owned()),
         AdminRequest::RingPlan(request) => {

@@ -196,6 +196,7 @@ impl PeerServer {
             Operation::Hint(..) | Operation::HintExpiry(..) => {
                 Late::Response(self.keep(frame, ring, header)?)
             }
+            Operation::Keys(..) | Operation::Count(_) if self.service.is_barred() => Late::No,
             Operation::Keys(..) => Late::Response(self.keys(frame, header)?),
             Operation::Scan(..) => Late::Response(self.pages(frame, header)?),
             Operation::Update(..) => Late::Response(self.update(frame, header)?),

@@ -33,6 +33,8 @@ pub struct SyncState {
     fresh: Mutex<BTreeMap<PartitionId, u64>>,
     /// See [`View::collects`](crate::ring::View::collects): the last epoch in which that was done.
     collected_in: AtomicU64,
+    /// See [`Replica::saw_reopening`].
+    saw_reopening: AtomicBool,
 }
 
 impl SyncState {
@@ -58,6 +60,7 @@ impl SyncState {
             changes: AtomicU64::new(0),
             fresh: Mutex::default(),
             collected_in: AtomicU64::new(0),
+            saw_reopening: AtomicBool::new(false),
         }
     }
 
@@ -231,6 +234,18 @@ impl Replica {
         lock(&self.sync_state.fresh)
             .get(&partition)
             .is_some_and(|from| *from <= epoch)
+    }
+
+    /// The ring has reopened while this process ran.
+    pub fn on_reopening(&self) {
+        self.sync_state.saw_reopening.store(true, Ordering::Release);
+    }
+
+    /// Whether it still holds all that it has acknowledged since the ring reopened. Only then can former homes, which
+    /// have got no write since, complete its copy.
+    #[must_use]
+    pub fn saw_reopening(&self) -> bool {
+        self.sync_state.saw_reopening.load(Ordering::Acquire)
     }
 
     /// It has copied what the other homes held in this epoch.

@@ -8,6 +8,7 @@
 //! A new ring begins when nodes have seen each other for a while. Until then keys have no homes, except on a node that is
 //! meant to be alone: see [`View::waits_for_ring`]. [`Birth`] says which nodes decide it.
 
+mod ended;
 mod losses;
 mod missed;
 mod seen;
@@ -131,6 +132,7 @@ impl RingChanges {
         tokio::join!(
             Box::pin(permit),
             Box::pin(self.run_rounds()),
+            Box::pin(self.leave_ended_rings()),
             self.send_missed(),
             self.fetch_missed()
         );
@@ -525,6 +527,16 @@ impl RingChanges {
         let Some(remove_after) = self.remove_after else {
             return;
         };
+        // Nodes that have vanished before they joined would be dialled for ever.
+        for entry in nodes.iter().map(|node| &node.entry) {
+            if view.continues()
+                && entry.state != MemberState::Left
+                && record.member(&entry.id).is_none()
+                && seen.is_down(&entry.id, nodes, self.now(), remove_after)
+            {
+                self.directory.set_wanted(&entry.id, Wanted::Lost);
+            }
+        }
         for id in seen.lost(record, nodes, self.now(), remove_after) {
             let desk = RingDesk {
                 own: &self.self_id,

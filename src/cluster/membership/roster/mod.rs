@@ -603,6 +603,34 @@ impl Roster {
         self.founding.birth(&reachable)
     }
 
+    /// See [`Directory::has_other_ring_only`](super::Directory::has_other_ring_only).
+    pub(super) fn has_other_ring_only(&self, mut listed: BTreeSet<SocketAddr>) -> bool {
+        for entry in self
+            .table
+            .entries()
+            .filter(|entry| self.is_reachable(&entry.id))
+        {
+            listed.remove(&entry.quic);
+        }
+        let others = self
+            .peers
+            .values()
+            .filter(|peer| peer.live && peer.other_ring(self.ring_id).is_some());
+        !listed.is_empty()
+            && listed.is_subset(
+                &others
+                    .filter_map(|peer| Some(peer.entry.as_ref()?.quic))
+                    .collect(),
+            )
+    }
+
+    /// [`Self::members`], also after a ring was forgotten.
+    pub(super) fn members_without_ring(&mut self) -> Vec<Member> {
+        self.ring_id = None;
+        self.ring.clear();
+        self.members()
+    }
+
     pub(super) fn joins_only(&self, id: &NodeId) -> bool {
         self.peers.get(id).is_some_and(|peer| peer.joins_only)
     }

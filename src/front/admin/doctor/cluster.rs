@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::{Doctor, Finding, Severity, quantity, seconds};
 use crate::cluster::epoch::keeper::TWO_RINGS_ADVICE;
 use crate::cluster::membership::{Absence, IncompatiblePeer};
+use crate::cluster::status::NotReady;
 use crate::model::{NodeId, NodeTag, PartitionId, Quorum};
 use crate::net::{Identity, RefusedConnection};
 use crate::ring::{Member, MemberState, Phase, View};
@@ -72,6 +73,19 @@ impl Doctor {
         const CHECK: &str = "membership";
         let (view, own) = (self.status.coordinator.view(), &self.status.self_id);
         view.epoch()?;
+        if view.homes_held(own.tag()) > 0 && self.status.coordinator.node().is_barred() {
+            let lost = view.members().iter().filter(|member| !member.reachable);
+            let advice = format!(
+                "bring back the other members. If they are lost for good, the ring carries on once discovery \
+                 has dropped them; without discovery, run `quorate ring remove --force {}`",
+                Vec::from_iter(lost.map(|member| member.id.as_str())).join(" ")
+            );
+            return Some(Finding::problem(
+                CHECK,
+                NotReady::CutOff.to_string(),
+                advice,
+            ));
+        }
         if view.member(own.tag()).is_some() {
             return Some(Finding::ok(CHECK, "this node is a member of the ring"));
         }

@@ -324,7 +324,9 @@ impl Databases {
             Ok(Some(of))
         });
         let mut of_nodes = BTreeMap::<_, BTreeMap<_, _>>::new();
-        if let Some(replica) = self.node.replica() {
+        if let Some(replica) = self.node.replica()
+            && !self.node.is_barred()
+        {
             let own = replica.count_live(database, wall).await.into_iter();
             of_nodes.insert(
                 self.node.self_tag,

@@ -218,6 +218,7 @@ impl Keyspace<'_> {
         drop(collector);
         if let Some(partitions) = wanted.get(&self.node.self_tag)
             && let Some(replica) = self.node.replica()
+            && !self.node.is_barred()
         {
             let own = |&partition: &PartitionId| KeysWanted {
                 partition,

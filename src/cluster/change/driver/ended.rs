@@ -1,0 +1,93 @@
+//! The exit for a node whose ring has ended: its voters no longer exist, and their successors have begun a new one.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+use tracing::warn;
+
+use super::RingChanges;
+use crate::cluster::membership::Wanted;
+use crate::model::{NodeTag, majority};
+use crate::protocol::PERMIT_AT_VOTER;
+use crate::ring::RingRecord;
+
+impl RingChanges {
+    /// Forgets a ring that has ended, so that this node joins the new one like any other.
+    pub(super) async fn leave_ended_rings(&self) {
+        let (mut views, mut since) = (self.view.clone(), None);
+        while views
+            .wait_for(|view| view.continues() && !view.is_whole())
+            .await
+            .is_ok()
+        {
+            sleep(CHECK_INTERVAL).await;
+            let ended =
+                self.proposing.keeper.record().filter(|record| {
+                    !self.has_voters(record) && self.directory.has_other_ring_only()
+                });
+            let Some(record) = ended else {
+                since = None;
+                continue;
+            };
+            if self.now() >= *since.get_or_insert_with(|| self.now()) + PERMIT_AT_VOTER
+                && self.service.handoff.is_loaded()
+            {
+                since = None;
+                self.forget(&record).await;
+            }
+        }
+    }
+
+    /// Whether most voters are reachable, and still have their votes.
+    fn has_voters(&self, record: &RingRecord) -> bool {
+        let (view, loads, voters) = (
+            Arc::clone(&self.view.borrow()),
+            self.directory.loads(),
+            record.voters(),
+        );
+        let votes = |(tag, disk): &&(NodeTag, u64)| {
+            *disk == self.proposing.keeper.disk_id()
+                || view.member(*tag).is_some_and(|member| {
+                    member.reachable
+                        && loads
+                            .get(&member.id)
+                            .is_some_and(|load| load.new_disk.is_none())
+                })
+        };
+        voters.iter().filter(votes).count() >= majority(voters.len())
+    }
+
+    /// Its records and hints go first: in the new ring they would be stale.
+    async fn forget(&self, record: &RingRecord) {
+        let (service, keeper) = (
+            Arc::clone(&self.service),
+            Arc::clone(&self.proposing.keeper),
+        );
+        for home in service.handoff.summaries().into_keys() {
+            service.handoff.drop_all(home);
+        }
+        service.handoff.flush().await;
+        for node in self.directory.candidates() {
+            if !node.is_reachable && record.member(&node.entry.id).is_some() {
+                self.directory.set_wanted(&node.entry.id, Wanted::Lost);
+            }
+        }
+        let forget = move || {
+            service
+                .replica
+                .begin(&Vec::from_iter(service.partitions.all()));
+            service.replica.set_collected(0);
+            keeper.forget()
+        };
+        match self.proposing.node.env.tasks.offload(forget).await {
+            Ok(Ok(())) => warn!(
+                "the ring of this node has ended, so it joins the one that discovery lists (on_loss)"
+            ),
+            Ok(Err(error)) => warn!(%error, "cannot forget a ring that has ended"),
+            Err(_stopping) => {}
+        }
+    }
+}
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);

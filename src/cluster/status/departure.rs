@@ -1,0 +1,85 @@
+//! The leave of a node that is stopped afterwards in any case, so that to wait is better than to be refused.
+
+use std::fmt;
+use std::sync::atomic::Ordering;
+
+use serde::{Deserialize, Serialize};
+
+use super::RingAdmin;
+use crate::cluster::change::error::RingRequestError;
+use crate::cluster::change::outlook::waiting_joins;
+use crate::cluster::change::requests::RingRequest;
+use crate::cluster::membership::Wanted;
+use crate::ring::{MemberState, Phase, Role};
+
+/// How far a node has left.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Departure {
+    /// The ring needs nothing more from it.
+    Left,
+    /// It is one of the last members, so nobody could take its data.
+    Stays,
+    /// The others are taking over.
+    Leaving,
+    /// It cannot leave for this reason, which may pass.
+    Waits(String),
+}
+
+impl RingAdmin<'_> {
+    /// Requests the leave of this node, unless that was done. Call it until the node has left or stays.
+    pub async fn depart(self) -> Departure {
+        let status = self.0;
+        let (view, nodes) = (status.coordinator.view(), status.membership.candidates());
+        let own = view
+            .member(status.self_id.tag())
+            .filter(|_| view.epoch().is_some());
+        // The ring drops a proxy whether it runs or not, so it waits only if that is quick.
+        let is_calm = view.phase() == Phase::Stable && view.is_whole();
+        let Some(own) = own.filter(|own| own.role == Role::Member || is_calm) else {
+            status
+                .membership
+                .set_wanted(&status.self_id, Wanted::Leaves);
+            return Departure::Left;
+        };
+        let quorum = status.coordinator.node().quorum;
+        let roles = view
+            .members()
+            .iter()
+            .map(|member| member.role)
+            .chain(waiting_joins(&view, &nodes).map(|node| node.entry.role));
+        let is_needed = roles.filter(|role| *role == Role::Member).count()
+            <= view.members_min(quorum.r().max(quorum.w()));
+        if own.role == Role::Member && view.phase() == Phase::Stable && is_needed {
+            return Departure::Stays;
+        }
+        if status.is_stopping.load(Ordering::Relaxed) {
+            // It was drained. The other nodes must send it requests again to get its data.
+            status.drain(false).await;
+        }
+        if nodes
+            .iter()
+            .any(|node| node.entry.id == own.id && node.entry.state == MemberState::Left)
+        {
+            return Departure::Leaving;
+        }
+        match self.change_ring(RingRequest::Leave(None)).await {
+            Ok(()) => Departure::Leaving,
+            // Its successors are about to join.
+            Err(RingRequestError::TooFewRemain { .. }) if is_calm && !is_needed => {
+                Departure::Leaving
+            }
+            Err(why) => Departure::Waits(why.to_string()),
+        }
+    }
+}
+
+impl fmt::Display for Departure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Left => f.write_str("this node has left the ring"),
+            Self::Stays => f.write_str("this node stays in the ring: too few would be left"),
+            Self::Leaving => f.write_str("the other nodes are copying the data of this one"),
+            Self::Waits(why) => write!(f, "this node cannot leave yet: {why}"),
+        }
+    }
+}
