@@ -2,18 +2,29 @@
 #
 #   quorate certs init --dir certs --cluster compose
 #   for n in 1 2 3; do quorate certs issue --dir certs --node cache-$n; done
-#   sudo chown -R 65532 certs        # only the owner may read the keys
+#   sudo chown 65532 certs/cache-?.key    # only the owner may read the keys
 #   docker compose -f deploy/compose.yaml up --build
 #
-# Run an application in the network of its node (`network_mode: "service:cache-1"`): it connects to
+# Run an application in the network of its node (`network_mode: "service:host-1"`): it connects to
 # 127.0.0.1:7379 with any Redis client, as with a sidecar.
+#
+# A mounted file does not follow its replacement: restart a node after you renew its certificate.
 name: quorate
 
+# An idle container owns each network, as in a pod, so that an application keeps it when its node restarts.
+x-host: &host
+  image: busybox:1.37
+  command: [sleep, infinity]
+  init: true
+  user: "65532"
+  restart: unless-stopped
+  read_only: true
+  cap_drop: [ALL]
+
 x-node: &node
-  build:
-    context: ..
-    dockerfile: deploy/Dockerfile
+  # Only cache-1 builds it: parallel builds of one tag can fail.
   image: quorate
+  pull_policy: never
   restart: unless-stopped
   stop_grace_period: 40s
   read_only: true
@@ -27,6 +38,8 @@ x-node: &node
 x-environment: &environment
   QUORATE_CLUSTER: compose
   QUORATE_CA_FILE: /etc/quorate/certs/ca.pem
+  QUORATE_CERT_FILE: /etc/quorate/certs/node.pem
+  QUORATE_KEY_FILE: /etc/quorate/certs/node.key
   QUORATE_DATA_DIR: /var/lib/quorate
   QUORATE_QUIC_LISTEN: 0.0.0.0:7479
   QUORATE_SEEDS: cache-1:7479,cache-2:7479,cache-3:7479
@@ -34,36 +47,55 @@ x-environment: &environment
   QUORATE_HTTP_LISTEN: 0.0.0.0:7579
 
 services:
+  host-1:
+    <<: *host
+    networks: {ring: {ipv4_address: 172.30.0.11, aliases: [cache-1]}}
   cache-1:
     <<: *node
+    build: {context: .., dockerfile: deploy/Dockerfile}
+    pull_policy: build
+    network_mode: service:host-1
     environment:
       <<: *environment
       QUORATE_NODE: cache-1
-      QUORATE_CERT_FILE: /etc/quorate/certs/cache-1.pem
-      QUORATE_KEY_FILE: /etc/quorate/certs/cache-1.key
       QUORATE_QUIC_ADVERTISE: 172.30.0.11:7479
-    networks: {ring: {ipv4_address: 172.30.0.11}}
-    volumes: ["../certs:/etc/quorate/certs:ro", "cache-1:/var/lib/quorate"]
+    volumes:
+      - ../certs/ca.pem:/etc/quorate/certs/ca.pem:ro
+      - ../certs/cache-1.pem:/etc/quorate/certs/node.pem:ro
+      - ../certs/cache-1.key:/etc/quorate/certs/node.key:ro
+      - cache-1:/var/lib/quorate
+  host-2:
+    <<: *host
+    networks: {ring: {ipv4_address: 172.30.0.12, aliases: [cache-2]}}
   cache-2:
     <<: *node
+    depends_on: [cache-1]
+    network_mode: service:host-2
     environment:
       <<: *environment
       QUORATE_NODE: cache-2
-      QUORATE_CERT_FILE: /etc/quorate/certs/cache-2.pem
-      QUORATE_KEY_FILE: /etc/quorate/certs/cache-2.key
       QUORATE_QUIC_ADVERTISE: 172.30.0.12:7479
-    networks: {ring: {ipv4_address: 172.30.0.12}}
-    volumes: ["../certs:/etc/quorate/certs:ro", "cache-2:/var/lib/quorate"]
+    volumes:
+      - ../certs/ca.pem:/etc/quorate/certs/ca.pem:ro
+      - ../certs/cache-2.pem:/etc/quorate/certs/node.pem:ro
+      - ../certs/cache-2.key:/etc/quorate/certs/node.key:ro
+      - cache-2:/var/lib/quorate
+  host-3:
+    <<: *host
+    networks: {ring: {ipv4_address: 172.30.0.13, aliases: [cache-3]}}
   cache-3:
     <<: *node
+    depends_on: [cache-1]
+    network_mode: service:host-3
     environment:
       <<: *environment
       QUORATE_NODE: cache-3
-      QUORATE_CERT_FILE: /etc/quorate/certs/cache-3.pem
-      QUORATE_KEY_FILE: /etc/quorate/certs/cache-3.key
       QUORATE_QUIC_ADVERTISE: 172.30.0.13:7479
-    networks: {ring: {ipv4_address: 172.30.0.13}}
-    volumes: ["../certs:/etc/quorate/certs:ro", "cache-3:/var/lib/quorate"]
+    volumes:
+      - ../certs/ca.pem:/etc/quorate/certs/ca.pem:ro
+      - ../certs/cache-3.pem:/etc/quorate/certs/node.pem:ro
+      - ../certs/cache-3.key:/etc/quorate/certs/node.key:ro
+      - cache-3:/var/lib/quorate
 
 volumes:
   cache-1:

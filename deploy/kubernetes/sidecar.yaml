@@ -3,6 +3,7 @@
 #
 # It is a StatefulSet, because a node must keep its name when its pod is replaced: the certificates contain
 # the names app-0, app-1 and app-2. Adapt the namespace, the image, the application and the sizes.
+# For a Deployment, use the chart in deploy/helm.
 #
 #   quorate certs init --dir certs --cluster shop
 #   for n in 0 1 2; do quorate certs issue --dir certs --node app-$n; done
@@ -46,11 +47,11 @@ metadata:
   labels: {app.kubernetes.io/name: app}
 spec:
   serviceName: quorate
-  # To go below two, scale to two first: see "Kubernetes" in docs/install.md.
+  # To go below two, scale to two first: see "Plain manifests" in docs/kubernetes.md.
   replicas: 3
   # Starts all pods at the same time, because nodes become ready only when a quorum is running. Rolling
-  # updates still replace one pod at a time. Each waits until the previous node is ready, which means that
-  # it has synced its data from the others.
+  # updates still replace one pod at a time. They may go on while another pod is down, so preStop waits
+  # for missing members.
   podManagementPolicy: Parallel
   updateStrategy: {type: RollingUpdate}
   minReadySeconds: 5
@@ -113,8 +114,10 @@ spec:
             periodSeconds: 1
             timeoutSeconds: 3
             failureThreshold: 60
+          # It stays true once the node has joined, so an outage of the cache takes no pod out of its Service.
           readinessProbe:
-            httpGet: {path: /readyz, port: http}
+            httpGet: {path: /joinedz, port: http}
+            failureThreshold: 15
             periodSeconds: 2
             timeoutSeconds: 2
           livenessProbe:
@@ -129,7 +132,7 @@ spec:
               # Runs when the pod begins to stop, while the application is still running. The other nodes copy
               # the data of this one, which still serves its application. After the application has ended,
               # SIGTERM stops the node.
-              exec: {command: [/usr/bin/quorate, ring, leave]}
+              exec: {command: [/usr/bin/quorate, ring, leave, --before-stop]}
           resources:
             # As much as the limit: a cache fills up, and pods above their request are evicted first.
             requests: {cpu: 250m, memory: 1Gi}
@@ -185,6 +188,10 @@ data:
     quic_background_port = 7480
     # Resolved repeatedly, because the pods behind the name change.
     seeds = ["quorate:7479"]
+    # To give up lost pods without an administrator (docs/losses.md):
+    # on_loss = "continue"
+    # auto_remove_after = "30s"
+    # discovery = ["quorate:7479"]
     # Redis clients of this pod only.
     resp_listen = "127.0.0.1:7379"
     # Without a CPU limit, there would be one for each processor of the host.

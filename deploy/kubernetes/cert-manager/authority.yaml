@@ -16,7 +16,8 @@ spec:
   commonName: quorate authority of shop
   secretName: quorate-ca
   duration: 87600h
-  privateKey: {algorithm: ECDSA, size: 256}
+  # With a new key, renewed nodes and the others would refuse each other.
+  privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Never}
   issuerRef: {name: quorate-self-signed, kind: Issuer}
 ---
 apiVersion: cert-manager.io/v1

@@ -24,7 +24,7 @@ spec:
               csi.cert-manager.io/uri-sans: quorate://shop/node/${POD_NAME}
               csi.cert-manager.io/key-usages: digital signature,server auth,client auth
               csi.cert-manager.io/duration: 2160h
-              # `quorate doctor` and the alerts warn when fewer than 30 days are left.
+              # Before `quorate doctor` and the alerts warn.
               csi.cert-manager.io/renew-before: 1080h
               # Lets the group of the pod read the key.
               csi.cert-manager.io/fs-group: "65532"
