@@ -1,0 +1,101 @@
+{{/* The configuration file of all nodes. */}}
+{{- define "quorate.config" -}}
+{{- $fixed := dict
+  "cluster" .Values.cluster
+  "discovery" (list (printf "%s.%s.svc:7479" (include "quorate.name" .) .Release.Namespace))
+  "data_dir" "/var/lib/quorate"
+  "ca_file" "/etc/quorate/certs/ca.crt"
+  "cert_file" "/etc/quorate/certs/tls.crt"
+  "key_file" "/etc/quorate/certs/tls.key"
+  "quic_background_port" 7480
+-}}
+{{- range concat (keys $fixed) (list "node" "role" "zone" "join_only" "quic_listen" "admin_socket") -}}
+{{- if hasKey $.Values.settings . }}{{ fail (printf "settings.%s: the chart sets this itself" .) }}{{ end -}}
+{{- end -}}
+{{- range $settings := list $fixed .Values.settings -}}
+{{- range $key, $value := $settings -}}
+{{ $key }} = {{ toJson $value }}
+{{ end -}}
+{{- end -}}
+{{- end }}
+
+{{/* The container of a node. Takes `chart` (this chart's context) and `role`. */}}
+{{- define "quorate.container" -}}
+{{- $values := .chart.Values -}}
+{{- $resources := ternary $values.members.resources $values.proxies.resources (eq .role "member") -}}
+name: quorate
+image: "{{ $values.image.repository }}:{{ $values.image.tag | default .chart.Chart.AppVersion }}"
+imagePullPolicy: {{ $values.image.pullPolicy }}
+args: [run, --config, /etc/quorate/config/quorate.toml]
+env:
+  - name: QUORATE_NODE
+    valueFrom: {fieldRef: {fieldPath: metadata.name}}
+  - name: POD_IP
+    valueFrom: {fieldRef: {fieldPath: status.podIP}}
+  # The brackets suit IPv4 and IPv6.
+  - {name: QUORATE_QUIC_LISTEN, value: "[$(POD_IP)]:7479"}
+  # The copies of a key go to different zones, and so to different hosts.
+  - name: QUORATE_ZONE
+    valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
+  - {name: QUORATE_ROLE, value: {{ .role }}}
+  - {name: QUORATE_JOIN_ONLY, value: "{{ eq .role "proxy" }}"}
+ports:
+  - {name: quorate-quic, containerPort: 7479, protocol: UDP}
+  - {name: quorate-bulk, containerPort: 7480, protocol: UDP}
+  - {name: quorate-http, containerPort: 7579, protocol: TCP}
+# An application starts when its node serves, or after 30 s without a ring.
+startupProbe:
+  exec: {command: [/usr/bin/quorate, health, --started]}
+  periodSeconds: 1
+  timeoutSeconds: 3
+  failureThreshold: 60
+# It stays true once the node has joined, so an outage of the cache takes no pod out of its Service.
+readinessProbe:
+  httpGet: {path: /joinedz, port: 7579}
+  periodSeconds: 2
+  timeoutSeconds: 2
+  failureThreshold: 15
+livenessProbe:
+  exec: {command: [/usr/bin/quorate, health]}
+  periodSeconds: 10
+  timeoutSeconds: 5
+  terminationGracePeriodSeconds: 15
+lifecycle:
+  preStop:
+    exec: {command: [/usr/bin/quorate, ring, leave, --before-stop]}
+resources:
+  requests: {{- toYaml $resources | nindent 4 }}
+  limits: {{- toYaml $resources | nindent 4 }}
+securityContext: {{- toYaml $values.securityContext | nindent 2 }}
+volumeMounts:
+  - {name: quorate-config, mountPath: /etc/quorate/config, readOnly: true}
+  - {name: quorate-certs, mountPath: /etc/quorate/certs, readOnly: true}
+  - {name: quorate-data, mountPath: /var/lib/quorate}
+{{- end }}
+
+{{/* What a node needs in the spec of its pod. Takes `chart`, `role` and the workload's `name`. */}}
+{{- define "quorate.podSpec" -}}
+volumes:
+  - name: quorate-config
+    configMap: {name: {{ include "quorate.name" .chart }}}
+  - name: quorate-certs
+    # Mode 0440.
+    secret: {secretName: {{ include "quorate.secret" .name }}, defaultMode: 288}
+  - name: quorate-data
+    emptyDir: {}
+{{- with .chart.Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- if eq .role "member" }}
+terminationGracePeriodSeconds: {{ int .chart.Values.members.terminationGracePeriodSeconds }}
+topologySpreadConstraints:
+  - topologyKey: kubernetes.io/hostname
+    maxSkew: 1
+    whenUnsatisfiable: ScheduleAnyway
+    labelSelector:
+      matchLabels: {{- include "quorate.memberLabels" .chart | nindent 8 }}
+{{- end }}
+{{- end }}

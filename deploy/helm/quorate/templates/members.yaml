@@ -1,0 +1,45 @@
+{{- if eq .Values.layout "proxy" }}
+{{- $node := dict "chart" . "role" "member" "name" (include "quorate.name" .) }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ $node.name }}
+  namespace: {{ $.Release.Namespace | quote }}
+  labels: {{- include "quorate.labels" $ | nindent 4 }}
+spec:
+  serviceName: {{ $node.name }}
+  replicas: {{ .Values.members.replicas }}
+  # Lost pods are replaced without waiting for each other. A rollout still replaces one at a time.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels: {{- include "quorate.memberLabels" . | nindent 6 }}
+  template:
+    metadata:
+      labels:
+        {{- include "quorate.labels" . | nindent 8 }}
+        {{- include "quorate.memberLabels" . | nindent 8 }}
+      annotations:
+        quorate/config: {{ include "quorate.config" . | sha256sum | quote }}
+        {{- range $key, $value := .Values.members.podAnnotations }}
+        {{ quote $key }}: {{ quote $value }}
+        {{- end }}
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      {{- range $key, $value := pick .Values.members "nodeSelector" "tolerations" "priorityClassName" }}
+      {{- if $value }}
+      {{ $key }}: {{ toJson $value }}
+      {{- end }}
+      {{- end }}
+      {{- if .Values.members.onePerHost }}
+      affinity:
+        podAntiAffinity:
+          requiredDuringSchedulingIgnoredDuringExecution:
+            - topologyKey: kubernetes.io/hostname
+              labelSelector:
+                matchLabels: {{- include "quorate.memberLabels" . | nindent 18 }}
+      {{- end }}
+      containers:
+        - {{ include "quorate.container" $node | indent 10 | trim }}
+      {{- include "quorate.podSpec" $node | nindent 6 }}
+{{- end }}

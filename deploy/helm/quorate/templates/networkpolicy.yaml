@@ -1,0 +1,31 @@
+{{- if .Values.networkPolicy.enabled }}
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  name: {{ include "quorate.name" . }}
+  namespace: {{ $.Release.Namespace | quote }}
+  labels: {{- include "quorate.labels" $ | nindent 4 }}
+spec:
+  podSelector: &nodes
+    matchLabels: {quorate/ring: {{ include "quorate.name" . }}}
+  policyTypes: [Ingress, Egress]
+  ingress:
+    - from:
+        - podSelector: *nodes
+      ports: &quic
+        - {port: 7479, protocol: UDP}
+        - {port: 7480, protocol: UDP}
+    - from:
+        - namespaceSelector:
+            matchLabels: {kubernetes.io/metadata.name: {{ quote .Values.networkPolicy.monitoringNamespace }}}
+      ports:
+        - {port: 7579, protocol: TCP}
+  egress:
+    - to:
+        - podSelector: *nodes
+      ports: *quic
+    # DNS, for discovery. To any address, because the resolver may run on the host.
+    - ports:
+        - {port: 53, protocol: UDP}
+        - {port: 53, protocol: TCP}
+{{- end }}

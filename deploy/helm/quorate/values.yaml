@@ -1,0 +1,94 @@
+# docs/kubernetes.md is the guide to this chart.
+
+# The role of the sidecar in each application pod.
+#   proxy:  it holds no data, and a StatefulSet of members does. Recommended.
+#   member: it holds a share of the data, and there is no StatefulSet.
+layout: proxy
+
+# The name in all certificates.
+cluster: quorate
+
+image:
+  # Build it with deploy/Dockerfile, and push it to your registry.
+  repository: quorate
+  # Empty: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets.
+  pullSecrets: []
+
+# The Deployments that use the cache, at 127.0.0.1:7379. For one of your own, give only its `name`: the chart makes
+# a patch that adds the sidecar. With `containers`, the chart creates the Deployment, as it does for this example.
+applications:
+  - name: example
+    replicas: 3
+    containers:
+      - name: example
+        image: redis:7-alpine
+        command: [sh, -c, 'trap exit TERM; while sleep 1; do redis-cli -p 7379 incr ticks; done']
+        resources:
+          requests: {cpu: 50m, memory: 32Mi}
+          limits: {cpu: 50m, memory: 32Mi}
+        securityContext:
+          runAsNonRoot: true
+          runAsUser: 65532
+          allowPrivilegeEscalation: false
+          capabilities: {drop: [ALL]}
+          seccompProfile: {type: RuntimeDefault}
+
+# The nodes with data, in either layout.
+members:
+  # Both the request and the limit: a cache fills up, and pods above their request are evicted first.
+  resources: {cpu: "1", memory: 1Gi}
+  # How long a pod that stops may take to hand over its data.
+  terminationGracePeriodSeconds: 300
+
+  # The rest is for the StatefulSet of the layout `proxy`.
+  replicas: 3
+  # false lets members share a host, as they must in a cluster with fewer hosts than members.
+  onePerHost: true
+  nodeSelector: {}
+  tolerations: []
+  priorityClassName: ""
+  podAnnotations:
+    prometheus.io/scrape: "true"
+    prometheus.io/port: "7579"
+
+proxies:
+  # Both the request and the limit.
+  resources: {cpu: 250m, memory: 256Mi}
+
+# For all nodes: see docs/settings.md.
+settings:
+  # Gives up what is lost and carries on: see docs/losses.md.
+  on_loss: continue
+  auto_remove_after: 30s
+  threads: 1
+  log_format: json
+  # IPv4 and IPv6. Write 0.0.0.0:7579 if the kernel has no IPv6. The probe needs this port.
+  http_listen: "[::]:7579"
+
+# Without cert-manager, create the Secrets yourself: `helm install` prints the commands.
+certManager:
+  enabled: false
+  # An issuer that fills in ca.crt, such as {name: vault, kind: ClusterIssuer}. Empty: the chart creates an authority.
+  issuerRef: {}
+  duration: 2160h
+
+# Allows Quorate's own traffic. A pod that a policy selects gets no other traffic, so enable this only if your
+# applications have policies for theirs.
+networkPolicy:
+  enabled: false
+  # Who may read /metrics.
+  monitoringNamespace: monitoring
+
+# For Quorate's containers.
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 65532
+  # The files of a Secret belong to this group, so the application's pod needs no fsGroup.
+  runAsGroup: 0
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+  seccompProfile: {type: RuntimeDefault}

@@ -1,0 +1,78 @@
+"""What the tests of the Helm chart share."""
+
+import os
+import subprocess
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+Object = dict[str, Any]
+
+DEPLOY = Path(__file__).resolve().parents[3] / "deploy"
+CHART = DEPLOY / "helm/quorate"
+LAYOUTS = ("proxy", "member")
+PATIENCE_S = 120
+# Nothing else is inherited, so that no command finds the user's own cluster.
+ENVIRONMENT = {"PATH": os.environ["PATH"], "KUBECONFIG": os.devnull}
+
+
+class CommandFailed(Exception):
+    """A command has exited with an error."""
+
+
+def run(*command: str | Path, stdin: str = "") -> str:
+    done = subprocess.run(
+        command, input=stdin, env=ENVIRONMENT, capture_output=True, text=True, timeout=PATIENCE_S, check=False
+    )
+    if done.returncode:
+        raise CommandFailed(f"{command}\n{done.stdout}{done.stderr}")
+    return done.stdout
+
+
+@contextmanager
+def running(log: Path, *command: str | Path) -> Iterator[subprocess.Popen[bytes]]:
+    """A server that is killed at the end of the block. After a failure, the end of its log is printed."""
+    with (
+        log.open("w") as output,
+        subprocess.Popen(command, env=ENVIRONMENT, stdout=output, stderr=output) as process,
+    ):
+        try:
+            yield process
+        except Exception:
+            print(f"-- {log}\n{log.read_text()[-3000:]}")
+            raise
+        finally:
+            process.kill()
+
+
+def eventually(attempt: Callable[[], object]) -> None:
+    """Repeats an attempt until none of its commands or assertions fails."""
+    deadline = time.monotonic() + PATIENCE_S
+    while True:
+        try:
+            attempt()
+            return
+        except (CommandFailed, AssertionError):
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(0.5)
+
+
+def render(values: str, release: str = "cache", chart: Path = CHART) -> list[Object]:
+    text = run("helm", "template", release, chart, "--namespace=shop", "--kube-version=1.29.0", f"--set={values}")
+    return [found for found in yaml.safe_load_all(text) if found]
+
+
+def of_kind(objects: list[Object], *kinds: str) -> list[Object]:
+    return [found for found in objects if found["kind"] in kinds]
+
+
+def node_container(workload: Object) -> Object:
+    pod = workload["spec"]["template"]["spec"]
+    containers: list[Object] = pod.get("initContainers", []) + pod["containers"]
+    [node] = [container for container in containers if container["name"] == "quorate"]
+    return node
