@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info, warn};
 
 use super::joined::Joined;
-use super::trust::TrustFiles;
+use super::trust::{TrustFiles, reread};
 use super::{Node, parts};
 use crate::cluster::membership::{Membership, PreparedRing};
 use crate::cluster::status::{Departure, NodeStatus};
@@ -215,7 +215,7 @@ impl Service {
         next.reload(fresh);
         // Recorded before the files are read, so that later changes are noticed.
         let trust = TrustFiles::new(&next)?;
-        let read = parts::credentials(&next, self.status.env.clock.wall())
+        let read = reread(&next, &self.endpoint, self.status.env.clock.wall())
             .and_then(|credentials| Ok((credentials, parts::resp_config(&next)?)));
         // Everything that is likely to fail comes before the first change.
         let (credentials, resp) = read.inspect_err(|error| self.on_bad_files(error))?;
@@ -277,7 +277,7 @@ impl Service {
             // Independently of each other: an invalid password file must not prevent a revocation
             // from taking effect.
             let now = self.status.env.clock.wall();
-            let peers = parts::credentials(&self.settings, now)
+            let peers = reread(&self.settings, &self.endpoint, now)
                 .and_then(|credentials| self.renew(&credentials));
             let clients = parts::resp_config(&self.settings)
                 .and_then(|config| self.renew_resp(config, &self.settings));

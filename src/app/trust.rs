@@ -12,8 +12,8 @@ use super::parts;
 use crate::cluster::status::NodeStatus;
 use crate::config::Settings;
 use crate::front::admin::certificates::{CertificateWatch, ending, ignored};
-use crate::model::NodeId;
-use crate::net::{CertificateEnd, Credentials};
+use crate::model::{Millis, NodeId};
+use crate::net::{CertificateEnd, Credentials, Endpoint};
 
 /// The watched files, and the last warnings about them.
 #[derive(Debug)]
@@ -131,6 +131,24 @@ impl TrustFiles {
             all.contains_key(about) || ignored.iter().any(|(found, _)| found == about)
         });
     }
+}
+
+/// Reads the credentials of a running node again. Files with a revoked certificate cannot be used. But if it is shared,
+/// its other holders are disconnected all the same, because one of them may have stolen the key.
+pub(super) fn reread(
+    settings: &Settings,
+    endpoint: &Endpoint,
+    now: Millis,
+) -> anyhow::Result<Credentials> {
+    let read = parts::credentials(settings, now);
+    if read.is_err()
+        && let Some(revoked) = endpoint
+            .credentials()
+            .revoked_by(&parts::credential_files(settings)?)
+    {
+        endpoint.renew(&revoked)?;
+    }
+    read
 }
 
 fn trace(path: &PathBuf) -> Option<Trace> {

@@ -47,7 +47,12 @@ impl RefusalReason {
 
     /// A reason of which there is only a text: a peer has sent it, or QUIC reports a failed handshake.
     pub(crate) fn parse(text: &str) -> Self {
-        let text = printable(text);
+        // How wire version 12 complains of the `*` in a shared certificate.
+        let text = if text.contains("by peer") && text.contains("*` must have 1 to") {
+            "its release does not accept certificates for a prefix of names: upgrade it".to_owned()
+        } else {
+            printable(text)
+        };
         Self {
             who: named_in(&text),
             is_of_other_authority: text.contains(OTHER_AUTHORITY),
@@ -154,6 +159,12 @@ const REASON_CHARS_MAX: usize = 300;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_old_peer_that_refuses_a_shared_certificate_needs_an_upgrade() {
+        let sent = "closed by peer: name `app-*` must have 1 to 63 of a-z A-Z 0-9 . _ - (code 2)";
+        assert!(RefusalReason::parse(sent).text.ends_with("upgrade it"));
+    }
 
     #[test]
     fn each_is_kept_once_and_fit_for_a_terminal() {

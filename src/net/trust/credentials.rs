@@ -242,6 +242,19 @@ impl Credentials {
         Ok(self)
     }
 
+    /// These credentials with the revocation list in the files, if that revokes their own shared certificate.
+    #[must_use]
+    pub fn revoked_by(&self, files: &CredentialFiles) -> Option<Self> {
+        let roots = pem_files::load_chain(&files.ca).ok()?;
+        let authorities = Arc::new(trusted(&roots, &self.certified.cert, files).ok()?);
+        let revoked = Self {
+            callers: caller_verifier(&authorities, &self.provider).ok()?,
+            authorities,
+            ..self.clone()
+        };
+        (self.identity.is_prefix() && revoked.has_revoked(&self.certified.cert)).then_some(revoked)
+    }
+
     /// The name by which peers know us.
     #[must_use]
     pub fn name(&self) -> &NodeId {
@@ -363,12 +376,7 @@ impl Credentials {
         let roots = pem_files::certificates(&material.ca, &files.ca)?;
         let chain = pem_files::certificates(&material.cert, &files.cert)?;
         let authorities = Arc::new(trusted(&roots, &chain, files)?);
-        let callers = WebPkiClientVerifier::builder_with_provider(
-            Arc::clone(&authorities.roots),
-            Arc::clone(&provider),
-        )
-        .build()?;
-        let callers = Arc::new(CallerVerifier::new(callers, Arc::clone(&authorities)));
+        let callers = caller_verifier(&authorities, &provider)?;
         let mut outdated = outdated_issuer(&roots, &chain, files, now);
         // `certificates` returns at least one.
         let facts = current_facts(&chain[0], &files.cert, now)
@@ -439,6 +447,19 @@ struct Material {
     ca: Vec<u8>,
     cert: Vec<u8>,
     key: Vec<u8>,
+}
+
+fn caller_verifier(
+    authorities: &Arc<Authorities>,
+    provider: &Arc<CryptoProvider>,
+) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
+    let roots = Arc::clone(&authorities.roots);
+    let chains =
+        WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(provider)).build()?;
+    Ok(Arc::new(CallerVerifier::new(
+        chains,
+        Arc::clone(authorities),
+    )))
 }
 
 /// The authorities of `ca_file` that are not revoked. `chain`: our own certificates.

@@ -67,6 +67,10 @@ fn a_shared_certificate_is_adopted_renewed_and_revoked() {
         let refusal = "quorate://dev/node/node-* is refused: it has been revoked";
         cluster.reachable(0) == [true, false, false] && cluster.log(0).contains(refusal)
     });
+    eventually("they refuse each other too", PATIENCE, || {
+        cluster.reachable(1) == [false, true, false]
+    });
+    assert!(cluster.doctor(1).0.contains("cannot be used"));
     certs(&dir, &["issue", "--node-prefix", "node-", "--force"]);
     eventually("they are back", PATIENCE, || cluster.settled());
 }
