@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{sleep, timeout};
 
 use super::decide::Proposing;
@@ -20,21 +21,25 @@ impl Proposing {
     /// ring's does, because a node may be cut off before it learns of that.
     pub(crate) async fn keep_permit(&self, service: &ReplicaService, continues: bool) {
         let (mut epochs, permit) = (self.keeper.watch(), &service.replica.permit);
+        // They overlap, so that slow replies count too. Each ends with the permit that it asks for.
+        let mut attempts = FuturesUnordered::new();
         loop {
             let record = epochs.borrow_and_update().clone();
             let record = record.filter(|record| {
                 record.losses.is_some() || (continues && self.node.versions.has_leases())
             });
             permit.require(record.is_some());
-            let asked = service.leases.now();
             let pause = match record {
-                Some(record) if self.is_confirmed(&record).await => {
+                Some(record) => {
+                    let asked = service.leases.now();
+                    attempts.push(async move { self.is_confirmed(&record).await.then_some(asked) });
+                    let Ok(Some(Some(asked))) = timeout(REPLY_USUAL, attempts.next()).await else {
+                        sleep(RETRY_AFTER).await;
+                        continue;
+                    };
+                    attempts.clear();
                     permit.extend(asked + PERMIT_AT_HOLDER);
-                    RENEW_AFTER
-                }
-                Some(_) => {
-                    sleep(RETRY_AFTER).await;
-                    continue;
+                    (asked + RENEW_AFTER).saturating_sub(service.leases.now())
                 }
                 None if continues => RENEW_AFTER,
                 None => Duration::MAX,
@@ -69,7 +74,7 @@ impl Proposing {
                 &node.transport,
                 voter,
                 &operations,
-                now.monotonic + REPLY_MAX,
+                now.monotonic + PERMIT_AT_HOLDER,
             );
         }
         drop(collector);
@@ -110,5 +115,5 @@ pub(crate) fn own_census(service: &ReplicaService, keeper: &RingKeeper) -> NodeC
 
 /// Three more attempts fit into the rest of a permit.
 const RENEW_AFTER: Duration = Duration::from_millis(1_500);
-const REPLY_MAX: Duration = Duration::from_secs(1);
+const REPLY_USUAL: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_millis(100);

@@ -44,6 +44,7 @@ impl Pod {
         std::fs::create_dir(&dir).unwrap();
         let own = [
             format!("node={name}"),
+            format!("zone=host-{}", port % 5),
             format!("data_dir={}", dir.display()),
             format!("resp_listen=127.0.0.1:{port}"),
             format!("quic_listen=127.0.0.1:{}", port + 100),
