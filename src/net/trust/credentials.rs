@@ -260,7 +260,7 @@ impl Credentials {
     pub fn name(&self) -> &NodeId {
         self.claim
             .as_ref()
-            .map_or(self.identity.name(), |(name, _)| name)
+            .map_or_else(|| self.identity.name(), |(name, _)| name)
     }
 
     /// The identity in our certificate.
