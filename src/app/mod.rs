@@ -34,6 +34,7 @@ use crate::cluster::sync::{SyncTask, head_start};
 use crate::cluster::workers::clock_probe::ClockProbe;
 use crate::cluster::workers::evictor::Evictor;
 use crate::cluster::workers::notifier::Notifier;
+use crate::cluster::workers::purger::Purger;
 use crate::cluster::workers::sweeper::sweep;
 use crate::config::{OnLoss, Settings};
 use crate::env::{Clock, DiskError, Env, until_tick};
@@ -92,7 +93,7 @@ pub enum Work {
     Replay,
     /// Compares its partitions with those of other home nodes, and repairs differences.
     AntiEntropy,
-    /// Frees expired and flushed records, and closes digest epochs.
+    /// Frees tombstones, expired and flushed records, and closes digest epochs.
     Sweep,
     /// Lets nodes join and leave the ring.
     Ring,
@@ -157,6 +158,7 @@ pub struct Node {
     sync: Option<SyncTask>,
     replay: Option<Replay>,
     evictor: Option<Evictor>,
+    purger: Option<Purger>,
     ring_changes: Option<RingChanges>,
 }
 
@@ -217,6 +219,7 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
         sync: Some(sync),
         replay: Some(plan.replay()),
         evictor: Some(plan.evictor()),
+        purger: Some(plan.purger()),
         channels,
         ring_changes: plan.ring_changes(),
         owed: plan.owed,
@@ -302,6 +305,15 @@ impl Plan<'_> {
             transfers: Arc::clone(&self.transfers),
             frames_served: Box::new(move || peer_server.frames_served()),
             begins_at: self.node.env.clock.monotonic() + head_start,
+        }
+    }
+
+    fn purger(&self) -> Purger {
+        Purger {
+            node: self.node.clone(),
+            store: Arc::clone(&self.held.store),
+            service: Arc::clone(&self.service),
+            request_timeout: self.settings.request_timeout,
         }
     }
 
@@ -427,6 +439,9 @@ impl Node {
                     let (store, epoch) = (Arc::clone(&status.store), self.epoch.clone());
                     tasks.spawn(Arc::clone(&status.replica).free_flushed());
                     tasks.spawn(sweep(store, epoch, status.env.clone()));
+                    if let Some(purger) = self.purger.take() {
+                        tasks.spawn(purger.run());
+                    }
                 }
                 Work::Ring => {
                     if let Some(ring_changes) = self.ring_changes.take() {

@@ -48,6 +48,7 @@ fn print(report: &MemoryReport, style: TableStyle, out: &mut dyn Write) -> anyho
     let MemoryReport {
         account,
         keys,
+        tombstones,
         hits,
         misses,
         evictions,
@@ -57,7 +58,11 @@ fn print(report: &MemoryReport, style: TableStyle, out: &mut dyn Write) -> anyho
         Some(limit) => format!(" of {} (max_memory)", bytes(limit)),
         None => ", without a limit (max_memory)".to_owned(),
     };
-    writeln!(out, "{}{limit}; {keys} keys\n", bytes(account.resident))?;
+    writeln!(
+        out,
+        "{}{limit}; {keys} keys, {tombstones} tombstones\n",
+        bytes(account.resident)
+    )?;
     let mut table = Table::new(&["BYTES", "PART", "USED FOR"]).with_text("USED FOR");
     for (used_for, used) in &account.uses {
         let part = percent(*used, account.resident);
@@ -133,6 +138,7 @@ mod tests {
         let report = MemoryReport {
             account: MemoryAccount::new(4 << 20, Some(8 << 20), uses),
             keys: 7,
+            tombstones: 2,
             hits: 3,
             misses: 1,
             evictions: EvictionReport {
@@ -149,7 +155,7 @@ mod tests {
         print(&report, TableStyle::default(), &mut out).unwrap();
         let text = String::from_utf8(out).unwrap();
         for line in [
-            "4.0 MiB of 8.0 MiB (max_memory); 7 keys",
+            "4.0 MiB of 8.0 MiB (max_memory); 7 keys, 2 tombstones",
             "3.0 MiB  75.0 %  keys and values",
             "1.0 MiB  25.0 %  program,",
             "evicted: 5 to make room, 0 expired",

@@ -10,6 +10,8 @@ use super::Metric;
 pub enum MemoryUse {
     /// Keys, values and what is stored with them.
     Records,
+    /// The marks that deleted keys leave.
+    Tombstones,
     /// Room between the records, left by those that were removed, or reserved for the next ones.
     Gaps,
     /// The hash tables that find the records.
@@ -39,6 +41,7 @@ impl MemoryUse {
     pub const fn name(self) -> &'static str {
         match self {
             Self::Records => "records",
+            Self::Tombstones => "tombstones",
             Self::Gaps => "gaps",
             Self::Index => "index",
             Self::Evictions => "evictions",
@@ -57,6 +60,7 @@ impl MemoryUse {
     pub const fn meaning(self) -> &'static str {
         match self {
             Self::Records => "keys and values",
+            Self::Tombstones => "tombstones of deleted keys",
             Self::Gaps => "room between records",
             Self::Index => "hash tables",
             Self::Evictions => "what is remembered of evicted records",

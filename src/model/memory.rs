@@ -116,6 +116,13 @@ impl MemoryLimit {
         wanted > limit - limit / SPARE_PART && self.may_evict(records)
     }
 
+    /// Whether more than three quarters of the limit are used, with these bytes of records. The rest absorbs the deletes of
+    /// the time that a purge takes.
+    #[must_use]
+    pub fn is_scarce(&self, records: u64) -> bool {
+        self.used(records) > self.bytes.load(Ordering::Relaxed) / 4 * 3
+    }
+
     /// Whether any of these bytes of records may be evicted: a small part of the limit is always left to them, however
     /// much the rest of the process uses.
     #[must_use]

@@ -7,7 +7,7 @@ use crate::model::{MemoryLimit, MemoryUse, Millis};
 impl Store {
     /// The memory that it takes, by use.
     #[must_use]
-    pub fn memory_uses(&self) -> [(MemoryUse, u64); 5] {
+    pub fn memory_uses(&self) -> [(MemoryUse, u64); 6] {
         let (mut gaps, mut index, mut evictions, mut updates) = (0, 0, 0, 0);
         for group in &self.groups {
             gaps += group.slab.gaps();
@@ -19,9 +19,11 @@ impl Store {
                 .map_or(0, |evictions| evictions.bytes());
             updates += group.promises.bytes();
         }
+        let tombstones = self.tombstone_bytes();
         let remembered = evictions as u64 + self.estimate.bytes();
         [
-            (MemoryUse::Records, self.bytes()),
+            (MemoryUse::Records, self.bytes().saturating_sub(tombstones)),
+            (MemoryUse::Tombstones, tombstones),
             (MemoryUse::Gaps, gaps as u64),
             (MemoryUse::Index, index as u64),
             (MemoryUse::Evictions, remembered),

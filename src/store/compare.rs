@@ -448,4 +448,4 @@ impl Store {
 /// Expired records are freed after at most this many epochs, twelve seconds. They are never returned.
 const FREE_EPOCHS: u64 = 3;
 /// That time begins so long after the expiry: keyspace notifications are sent only for records that are still there.
-const EXPIRED_KEPT_MS: u64 = 1_500;
+pub(super) const EXPIRED_KEPT_MS: u64 = 1_500;

@@ -180,6 +180,9 @@ impl Store {
         let group = &mut *group;
         let mut lost = Vec::new();
         group.promises.forget_after(last);
+        if let Some(purges) = &mut group.purges {
+            purges.forget_after(last);
+        }
         if let Some(evictions) = &mut group.evictions {
             evictions.forget_after(last);
         }

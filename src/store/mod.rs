@@ -20,6 +20,7 @@ mod merge;
 mod observed;
 mod packed;
 mod prefetch;
+mod purge;
 mod rewritten;
 mod scan;
 mod slab;
@@ -45,6 +46,7 @@ use slab::{Slab, SlabPlace, Slot};
 use self::acceptor::promises::Promises;
 use self::changes::ChangeLog;
 use self::packed::Layout;
+use self::purge::{Churn, Purges};
 use self::slab::Arrival;
 use self::spread::Spread;
 use crate::model::{
@@ -63,6 +65,7 @@ pub use merge::Merge;
 pub use observed::ChangeObserver;
 pub use packed::ReadyRecord;
 pub use prefetch::{PREFETCH_KEYS, PrefetchedHashes};
+pub use purge::{CopySource, Origin, PurgeVote, TombstoneId};
 pub use scan::{KeyList, ListedRecord, ScanSlice, SizedRecord};
 
 /// All records of one node.
@@ -77,6 +80,11 @@ pub struct Store {
     epoch: AtomicU64,
     keys: AtomicU64,
     tombstones: AtomicU64,
+    tombstone_bytes: AtomicU64,
+    /// See [`Store::take_purged`].
+    purged: AtomicU64,
+    /// See [`Store::is_churning`].
+    churn: std::sync::Mutex<Churn>,
     bytes: AtomicU64,
     /// The length of the longest record that was ever held.
     longest: AtomicU64,
@@ -134,6 +142,9 @@ impl Store {
             epoch: AtomicU64::new(0),
             keys: AtomicU64::new(0),
             tombstones: AtomicU64::new(0),
+            tombstone_bytes: AtomicU64::new(0),
+            purged: AtomicU64::new(0),
+            churn: std::sync::Mutex::default(),
             bytes: AtomicU64::new(0),
             longest: AtomicU64::new(0),
             has_locked: AtomicBool::new(false),
@@ -321,6 +332,7 @@ impl Store {
             promises,
             total,
             evictions,
+            purges,
         } = group;
         let record = arriving.record;
         self.note_kind(record.kind);
@@ -331,6 +343,10 @@ impl Store {
         let rehash = |slot: &Slot| table_hash(self.hasher.hash(slab.get(slot.place()).key()));
         let changed = match table.entry(table_hash(key.hash), is_key, rehash) {
             Entry::Vacant(vacant) => {
+                if let Some(purges) = purges.as_ref().filter(|of| of.keeps_out(key, &arriving)) {
+                    let by = Prior::of(purges.floor(key.partition));
+                    return Applied::Superseded { by };
+                }
                 let floor = |floor| self.exempt.floor(key.bytes, floor);
                 let admitted = match evictions {
                     Some(past) => past.admit(key, &arriving, floor, now, &self.evictions),
@@ -375,9 +391,8 @@ impl Store {
         promises.on_taken(key.hash, record.stamp());
         self.compact(table, slab);
         self.count(total, changed.before, changed.after);
-        Applied::Applied {
-            prior: changed.prior,
-        }
+        let prior = changed.prior;
+        Applied::Applied { prior }
     }
 
     /// Tells all who follow changes of a record that takes so many bytes.
@@ -595,6 +610,12 @@ impl Store {
         self.tombstones.load(Ordering::Relaxed)
     }
 
+    /// The part of [`Store::bytes`] that tombstones take.
+    #[must_use]
+    pub fn tombstone_bytes(&self) -> u64 {
+        self.tombstone_bytes.load(Ordering::Relaxed)
+    }
+
     /// Bytes of all records: headers, keys and values.
     #[must_use]
     pub fn bytes(&self) -> u64 {
@@ -623,6 +644,12 @@ impl Store {
                 before.tombstones,
                 after.tombstones,
             ),
+            (
+                &self.tombstone_bytes,
+                &mut total.tombstone_bytes,
+                before.tombstone_bytes,
+                after.tombstone_bytes,
+            ),
             (&self.bytes, &mut total.bytes, before.bytes, after.bytes),
         ] {
             if before != after {
@@ -643,6 +670,7 @@ struct Arriving<'a> {
     confirmed_at: Option<Version>,
     /// It includes the record that is held, whatever their stamps are.
     is_merged: bool,
+    origin: Origin,
 }
 
 impl<'a> Arriving<'a> {
@@ -652,6 +680,7 @@ impl<'a> Arriving<'a> {
             ready: None,
             confirmed_at: None,
             is_merged: false,
+            origin: Origin::Unknown,
         }
     }
 }
@@ -726,6 +755,8 @@ struct Group {
     total: Held,
     /// `None`: nothing was ever evicted.
     evictions: Option<Box<Evictions>>,
+    /// `None`: no tombstone was ever purged early.
+    purges: Option<Box<Purges>>,
 }
 
 impl Group {
@@ -739,6 +770,7 @@ impl Group {
             promises: Promises::default(),
             total: Held::default(),
             evictions: None,
+            purges: None,
         }
     }
 
@@ -747,6 +779,12 @@ impl Group {
         let floor = |evictions: &Evictions| evictions.floor(place_in_group(partition));
         let evictions = self.evictions.as_deref();
         evictions.map_or_else(Version::default, floor)
+    }
+
+    /// See [`Store::purge_floor`].
+    fn purge_floor(&self, partition: PartitionId) -> Version {
+        let purges = self.purges.as_deref();
+        purges.map_or_else(Version::default, |purges| purges.floor(partition))
     }
 
     #[inline(always)]
@@ -817,6 +855,7 @@ fn earlier(a: Option<Millis>, b: Option<Millis>) -> Option<Millis> {
 struct Held {
     values: u64,
     tombstones: u64,
+    tombstone_bytes: u64,
     bytes: u64,
 }
 
@@ -826,6 +865,7 @@ impl Held {
         Self {
             values,
             tombstones: 1 - values,
+            tombstone_bytes: (1 - values) * packed.bytes(),
             bytes: packed.bytes(),
         }
     }
@@ -834,6 +874,7 @@ impl Held {
         Self {
             values: self.values + other.values,
             tombstones: self.tombstones + other.tombstones,
+            tombstone_bytes: self.tombstone_bytes + other.tombstone_bytes,
             bytes: self.bytes + other.bytes,
         }
     }
@@ -842,6 +883,7 @@ impl Held {
         let held = Self::new(key, arriving.record);
         match &arriving.ready {
             Some(ready) => Self {
+                tombstone_bytes: held.tombstones * ready.bytes(),
                 bytes: ready.bytes(),
                 ..held
             },
@@ -851,10 +893,12 @@ impl Held {
 
     fn new(key: &[u8], record: RecordRef<'_>) -> Self {
         let values = u64::from(record.value.is_some());
+        let bytes = Layout::of(key, record).total() as u64;
         Self {
             values,
             tombstones: 1 - values,
-            bytes: Layout::of(key, record).total() as u64,
+            tombstone_bytes: (1 - values) * bytes,
+            bytes,
         }
     }
 }

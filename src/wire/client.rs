@@ -78,6 +78,7 @@ impl Operation<'_> {
             | Self::Interest
             | Self::RecallInterest
             | Self::Evict(..)
+            | Self::Purge(_)
             | Self::Restore(..)
             | Self::Ring(..)
             | Self::RingPromise(..)

@@ -11,6 +11,7 @@ mod client;
 mod frame;
 mod lease;
 mod merge;
+mod purge;
 
 pub use census::NodeCensus;
 pub use client::{LogPosition, WireRelay};
@@ -20,6 +21,7 @@ pub use frame::{
 };
 pub use lease::{Granted, LeaseMarks, LeaseRequest, Renewal, Renewed, pack_hashes, unpack_hashes};
 pub use merge::{DotsWanted, StatePart, StateWanted};
+pub use purge::{PURGE_KEYS_MAX, PURGE_SINCE, PurgeStep, WirePurge};
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes;
@@ -238,6 +240,9 @@ pub enum Operation<'a> {
     /// Apply these updates to the key, in order, each once.
     #[serde(rename = "u")]
     Update(#[serde(borrow)] &'a Bytes, WireUpdates<'a>),
+    /// Take part in a purge of tombstones. Since [`PURGE_SINCE`].
+    #[serde(rename = "X", borrow)]
+    Purge(WirePurge<'a>),
     /// Drop records that the sender has evicted.
     #[serde(rename = "E", borrow)]
     Evict(WireEviction<'a>),
@@ -533,6 +538,9 @@ pub enum Answer<'a> {
         WireVersion,
         Seal,
     ),
+    /// To `Purge`: up to which time the step holds, and a byte for each vote.
+    #[serde(rename = "Pu")]
+    Purge(HlcTime, #[serde(borrow)] &'a Bytes),
     /// To `Evict`: this many records were dropped.
     #[serde(rename = "D")]
     Dropped(u64),

@@ -8,6 +8,8 @@ mod changes;
 #[path = "../sim/checker.rs"]
 mod checker;
 #[cfg(test)]
+mod churn;
+#[cfg(test)]
 mod clocks;
 #[cfg(test)]
 mod cluster;

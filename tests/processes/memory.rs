@@ -191,6 +191,7 @@ fn the_uses_of_memory_add_up_to_the_resident_size() {
     });
     let kinds = [
         "records",
+        "tombstones",
         "gaps",
         "index",
         "evictions",
@@ -348,6 +349,8 @@ fn deletions_of_missing_keys_do_not_exceed_the_limit() {
     // A single node stores no tombstones for them.
     let cluster = Cluster::start(3, &["max_memory=64MiB", "eviction=none", LONG_TIMEOUT]);
     let mut connection = cluster.connect(0);
+    // Otherwise they would be purged.
+    cluster.kill(2);
     let mut delete = |key| {
         redis::cmd("DEL")
             .arg(format!("{key:60000}"))

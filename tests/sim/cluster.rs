@@ -220,6 +220,8 @@ impl Door {
 }
 
 pub(crate) struct Cluster {
+    /// Nodes without a memory limit act as if they were close to one: they purge tombstones at once, but evict nothing.
+    pub(crate) is_scarce: bool,
     pub(crate) network: Network,
     pub(crate) nodes: Vec<Node>,
     hasher: KeyHasher,
@@ -373,6 +375,7 @@ impl Cluster {
             gossip: (membership == Membership::Gossip).then(MemoryGossip::default),
             choices,
             board: MemoryBoard::default(),
+            is_scarce: plan.breakage.is_none() && seed % 3 == 1,
             more_settings: Vec::new(),
             contacts: Contacts::new(&gossip::SEEDS, &[]),
             plan,
@@ -419,6 +422,10 @@ impl Cluster {
                 false => app::Memory::Lost,
             },
         };
+        if self.is_scarce && self.plan.memory.is_none() {
+            doors.memory_limit.set(Some(5 << 40));
+            doors.memory_limit.on_measured(4 << 40, 0);
+        }
         let settings = self.plan.settings(&node.id, &self.more_settings);
         let mut started = app::assemble(&settings, doors).expect("the journal opens");
         if self.breakage.is_some() {
@@ -566,7 +573,13 @@ impl Cluster {
             }
             running.membership.iter().for_each(RealMembership::stop);
             running.tasks.stop();
-            node.kept = Some(running.node.status.store);
+            let store = running.node.status.store;
+            // A real node restarts empty. Old data is harmless only while the tombstones for it exist.
+            let mut partitions = (0..store.groups()).flat_map(Store::partitions_of);
+            if partitions.any(|partition| store.purge_floor(partition).hlc.0 > 0) {
+                node.earlier = None;
+            }
+            node.kept = Some(store);
         }
     }
 

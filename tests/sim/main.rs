@@ -24,6 +24,7 @@ mod newer;
 mod oracle;
 mod outages;
 mod pages;
+mod purges;
 mod races;
 mod ring;
 mod run;

@@ -1,4 +1,5 @@
 //! Keys that one home has evicted and another holds: all homes are queried, and a majority decides.
+//! A home that has refused a record only for its purge floor fetches it from any other.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,12 +11,12 @@ use tokio::time::{sleep, sleep_until};
 
 use super::AntiEntropy;
 use super::session::{CALL_MAX, FRAME_BYTES};
-use crate::model::{Epoch, HashedKey, NodeTag, RecordRef, Version, check_key};
+use crate::model::{Epoch, HashedKey, NodeTag, Record, RecordRef, Version, check_key};
 use crate::net::{Lane, Operations, Response};
 use crate::node::peers::call::call;
 use crate::protocol::{Fate, HomeState, fate_of};
 use crate::ring::View;
-use crate::store::Store;
+use crate::store::{CopySource, Origin, Store};
 use crate::wire::{
     Answer, FrameError, FrameReader, Operation, WireEviction, WireRecord, from_wire, to_wire,
 };
@@ -59,7 +60,16 @@ impl AntiEntropy {
                     && replica.summary(key).is_none()
             };
             let keys: Vec<_> = keys.into_iter().filter(is_missing).collect();
-            let fixed = self.settle_evicted(&keys).await;
+            let set_fetching = |is_fetching| {
+                for key in &keys {
+                    self.parts
+                        .store
+                        .set_fetching(self.hashed(key, &view), is_fetching);
+                }
+            };
+            set_fetching(true);
+            let fixed = self.settle(&keys, Origin::Fetch).await;
+            set_fetching(false);
             self.stats
                 .late_writes
                 .fetch_add(keys.len() as u64, Ordering::Relaxed);
@@ -79,11 +89,15 @@ impl AntiEntropy {
 
     /// Decides what becomes of these keys. Returns how many replicas were changed.
     pub(super) async fn settle_evicted(&self, keys: &[Vec<u8>]) -> u64 {
+        self.settle(keys, Origin::Unknown).await
+    }
+
+    async fn settle(&self, keys: &[Vec<u8>], origin: Origin) -> u64 {
         let view = Arc::clone(&self.parts.node.view.borrow());
         let mut changed = 0;
         for keys in keys.chunks(KEYS_A_CALL) {
             let doubtful = self.query(keys, &view).await;
-            changed += self.decide(&doubtful).await;
+            changed += self.decide(&doubtful, origin).await;
         }
         changed
     }
@@ -133,11 +147,18 @@ impl AntiEntropy {
         }
     }
 
-    async fn decide(&self, doubtful: &[Doubtful<'_>]) -> u64 {
+    async fn decide(&self, doubtful: &[Doubtful<'_>], origin: Origin) -> u64 {
         let mut frames = Frames::default();
         let mut changed = 0;
         for (number, of) in doubtful.iter().enumerate() {
             match fate_of(&of.states, self.parts.config.quorum) {
+                Fate::Leave | Fate::Restore(_)
+                    if origin == Origin::Fetch
+                        && let Some(holder) = self.source_of_missed(of) =>
+                {
+                    let fetch = Operation::Fetch(of.key.partition, of.key.hash, None);
+                    frames.push(self, holder, &fetch, number);
+                }
                 Fate::Leave => {}
                 Fate::Drop(up_to) => changed += self.drop_all(of, up_to, number, &mut frames),
                 Fate::Restore(barred) => self.restore(of, &barred, number, &mut frames),
@@ -148,11 +169,38 @@ impl AntiEntropy {
                 EvictionReply::State(_) => 0,
                 EvictionReply::Changed(count) => count,
                 EvictionReply::Records(count, records) => {
-                    self.restore_own(&doubtful[number], count, &records)
+                    self.restore_own(&doubtful[number], count, &records, origin)
                 }
             };
         }
         changed
+    }
+
+    /// The home with the newest record of a key, if only the purge floor keeps that record from this node.
+    fn source_of_missed(&self, of: &Doubtful<'_>) -> Option<NodeTag> {
+        let states = || {
+            of.homes
+                .iter()
+                .zip(&of.states)
+                .filter_map(|(home, state)| Some((*home, (*state)?)))
+        };
+        let (holder, newest) = states().max_by_key(|(_, state)| state.held)?;
+        let (_, own) = states().find(|(home, _)| *home == self.parts.node.self_tag)?;
+        let version = newest.held?.value;
+        let is_missed = own.held.is_none()
+            && !newest.is_mergeable
+            && own.floor < version
+            && version <= self.parts.store.purge_floor(of.key.partition);
+        // A write in progress must not be copied until a majority holds it.
+        let holders = states()
+            .filter(|(_, state)| state.held == newest.held)
+            .count();
+        let is_settled = holders > of.homes.len() / 2
+            || !self.parts.replica.is_in_progress(
+                Record::tombstone(version).header(),
+                self.parts.node.env.clock.wall(),
+            );
+        (is_missed && is_settled).then_some(holder)
     }
 
     /// Drops a key at all homes. Returns whether this node held it.
@@ -217,7 +265,7 @@ impl AntiEntropy {
     }
 
     /// Restores a record that this node has evicted.
-    fn restore_own(&self, of: &Doubtful<'_>, count: u32, records: &[u8]) -> u64 {
+    fn restore_own(&self, of: &Doubtful<'_>, count: u32, records: &[u8], origin: Origin) -> u64 {
         let own = of
             .homes
             .iter()
@@ -233,7 +281,11 @@ impl AntiEntropy {
             // Another key may have the same hash.
             if **key == *of.key.bytes && check_key(key).is_ok() {
                 let replica = &self.parts.replica;
-                let written = replica.restore(of.key, RecordRef::from(record), floor, wall);
+                let source = CopySource {
+                    origin,
+                    confirmed_at: Some(floor),
+                };
+                let written = replica.write_copy(of.key, RecordRef::from(record), source, wall);
                 restored += u64::from(written.is_ok());
             }
         }

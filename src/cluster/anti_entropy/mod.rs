@@ -333,6 +333,8 @@ impl AntiEntropy {
                 if is_due && epoch.0.is_multiple_of(self.epochs()) {
                     self.publish(epoch, &view);
                 }
+                let purged = self.parts.store.take_purged();
+                self.stats.purged.fetch_add(purged, Ordering::Relaxed);
                 self.scrub(&mut scrubbed).await;
                 if is_due {
                     self.forget(&view, &mut left).await;

@@ -64,6 +64,11 @@ impl Evictor {
             self.replica.set_only_home(is_only_home);
             let (mut fruitless, mut rested) = (0, self.node.env.clock.monotonic());
             while self.replica.is_full() && fruitless < self.replica.eviction_turns() {
+                if self.replica.awaits_purge(self.node.env.clock.wall()) {
+                    self.send_all(&permits);
+                    sleep(PURGE_WAIT).await;
+                    continue;
+                }
                 match self.replica.evict(self.node.env.clock.wall()) {
                     0 => fruitless += 1,
                     _ => fruitless = 0,
@@ -310,6 +315,8 @@ const WORK_MAX: Duration = Duration::from_millis(1);
 const REST: Duration = Duration::from_micros(100);
 /// Between two searches of all groups that find nothing. One takes about a tenth of a second of processor time.
 const BACKOFF: Backoff = Backoff::millis(100, 5_000);
+/// Writes that reach the limit meanwhile evict for themselves.
+const PURGE_WAIT: Duration = Duration::from_millis(10);
 const CALL_MAX: Duration = Duration::from_secs(1);
 /// With their timeouts they take four seconds, a digest epoch. Repair begins after digests have differed in two.
 const RETRIES_MAX: u32 = 3;

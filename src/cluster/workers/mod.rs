@@ -3,4 +3,5 @@
 pub mod clock_probe;
 pub mod evictor;
 pub mod notifier;
+pub mod purger;
 pub mod sweeper;

@@ -120,6 +120,7 @@ impl PeerServer {
                 encode(&Answer::Released, out);
             }
             Operation::Evict(eviction) => encode(&self.service.evict(&eviction), out),
+            Operation::Purge(purge) => self.service.answer_purge(&purge, out),
             Operation::Channels(kind, pattern, after) => {
                 self.list_channels(kind, pattern, after.map(|after| &after[..]), out);
             }

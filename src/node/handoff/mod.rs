@@ -9,6 +9,7 @@ mod load;
 mod owed;
 pub mod replay;
 mod report;
+mod seal;
 mod spare;
 
 use std::collections::BTreeMap;
@@ -76,6 +77,7 @@ pub struct Handoff {
     /// The rate limit of the replay.
     pub(crate) pace: Pace,
     stats: HandoffStats,
+    seal: seal::Seal,
 }
 
 counters! {
@@ -154,6 +156,7 @@ impl Handoff {
             changed: Notify::new(),
             wake: Notify::new(),
             stats: HandoffStats::default(),
+            seal: seal::Seal::default(),
         });
         handoff.load(&found);
         Ok(handoff)
@@ -263,6 +266,12 @@ impl Handoff {
                 let flush = self.replica.flushes.of(key);
                 if let Some(flush) = flush.filter(|flush| record.version <= *flush) {
                     return HintReply::Written(Written::Superseded(Prior::of(flush)));
+                }
+                let sealed = self.seal.floor(self.replica.clock.read(wall));
+                if let Some(floor) =
+                    sealed.filter(|floor| record.version <= *floor && !record.kind.is_mergeable())
+                {
+                    return HintReply::Written(Written::Promised(floor));
                 }
                 match queues.keep(home, key, record, wall) {
                     Kept::Kept(prior) => HintReply::Written(Written::Applied(prior)),
@@ -493,6 +502,7 @@ impl Handoff {
         };
         if !changes.removes.is_empty() {
             let done = Box::new(|_result| {});
+            self.seal.on_erased();
             let queued = self.journal.commit(changes, Durability::Written, done);
             if queued.is_err() {
                 warn!("cannot remove finished hints from disk: its queue is full");

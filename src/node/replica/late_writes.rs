@@ -1,4 +1,4 @@
-//! Writes that have arrived after this node had evicted newer records of their partition.
+//! Writes that have arrived after this node had evicted or purged newer records of their partition.
 //!
 //! It must refuse them, although the other homes may have taken them in time. Their digests would then differ, and a repair
 //! session would have to search for what is known already. So the keys are kept for anti-entropy, which queries the other
@@ -26,10 +26,12 @@ impl Replica {
     #[cold]
     pub(super) fn note_superseded(&self, key: HashedKey<'_>, version: Version, wall: Millis) {
         let is_recent = version.hlc.millis().saturating_add(RECENT) >= wall;
-        let is_below_floor =
-            || self.summary(key).is_none() && version <= self.eviction_floor(key.partition);
         // A node that evicts alone holds less than the others in any case.
-        if !is_recent || !is_below_floor() || self.evicts_alone(wall) {
+        let is_late =
+            is_recent && version <= self.eviction_floor(key.partition) && !self.evicts_alone(wall);
+        // Below the purge floor, no other repair gets in.
+        let is_to_fetch = is_late || version <= self.store.purge_floor(key.partition);
+        if !is_to_fetch || self.summary(key).is_some() {
             return;
         }
         let (keys, bytes) = &mut *lock(&self.late_writes.keys);

@@ -9,6 +9,7 @@ mod merge;
 mod order;
 pub(crate) mod own;
 mod permit;
+mod purge;
 mod room;
 pub mod serve;
 mod sync_state;
@@ -38,8 +39,8 @@ use crate::model::{
 };
 use crate::protocol::MissedExpiry;
 use crate::store::{
-    Accepted, Applied, ExpiryChange, Floors, KeyList, ListedRecord, Promised, PromisedRecord,
-    Proposal, ReadyRecord, ScanSlice, Store,
+    Accepted, Applied, CopySource, ExpiryChange, Floors, KeyList, ListedRecord, Origin, Promised,
+    PromisedRecord, Proposal, ReadyRecord, ScanSlice, Store,
 };
 use crate::wire::{ORDER_SINCE, Refusal};
 
@@ -316,13 +317,28 @@ impl Replica {
         floor: Version,
         wall: Millis,
     ) -> Result<Written, Refusal> {
+        let source = CopySource {
+            origin: Origin::Unknown,
+            confirmed_at: Some(floor),
+        };
+        self.write_copy(key, record, source, wall)
+    }
+
+    /// Applies the record of another home; see [`Store::apply_copy`].
+    pub fn write_copy(
+        &self,
+        key: HashedKey<'_>,
+        record: RecordRef<'_>,
+        source: CopySource,
+        wall: Millis,
+    ) -> Result<Written, Refusal> {
         if record.kind.is_mergeable() {
-            return self.merge(key, record, Some(floor), wall);
+            return self.merge(key, record, source.confirmed_at, wall);
         }
         self.admit(record, wall)?;
         self.check_room(key, record, 0, wall)?;
         let now = self.clock.read(wall).millis();
-        let applied = self.store.restore(key, record, floor, now);
+        let applied = self.store.apply_copy(key, record, source, now);
         Ok(self.written(key, record.version, applied, wall))
     }
 

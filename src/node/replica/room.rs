@@ -20,7 +20,7 @@ use crate::model::{
     Database, Epoch, EvictionPolicy, EvictionTurn, HashedKey, Kind, MemoryLimit, Metric, Millis,
     NodeTag, PartitionId, RecordRef, Version, lock,
 };
-use crate::store::{EvictedRecords, Eviction};
+use crate::store::{CopySource, EvictedRecords, Eviction, Origin};
 use crate::wire::Refusal;
 
 /// The evictions of this node.
@@ -32,6 +32,10 @@ pub(super) struct Room {
     unsent: Mutex<VecDeque<Evicted>>,
     /// Wakes the task that evicts.
     full: Notify,
+    /// Wakes the task that purges tombstones.
+    scarce: Notify,
+    /// Whether that task waits for it.
+    awaits_scarcity: AtomicBool,
     /// Whether it was woken and is still at work.
     is_evicting: AtomicBool,
     /// A search of all groups has found nothing to evict.
@@ -140,6 +144,14 @@ impl Replica {
         self.room.is_evicting.store(true, Ordering::Relaxed);
     }
 
+    /// Resolves when a record arrives while memory is scarce, or at once if tombstones fill it.
+    pub async fn scarce(&self) {
+        if self.store.tombstones() == 0 || !self.memory.is_scarce(self.store.bytes()) {
+            self.room.awaits_scarcity.store(true, Ordering::Relaxed);
+            self.room.scarce.notified().await;
+        }
+    }
+
     /// Changes when records are evicted.
     pub fn set_eviction_turns(&self, turns: EvictionTurns, wall: Millis) {
         let turns = Arc::new(turns);
@@ -172,6 +184,12 @@ impl Replica {
     #[must_use]
     pub fn is_full(&self) -> bool {
         self.memory.policy() != EvictionPolicy::None && self.memory.is_to_evict(self.store.bytes())
+    }
+
+    /// Whether eviction should wait, because the limit is not reached yet and a purge is about to free much.
+    #[must_use]
+    pub fn awaits_purge(&self, wall: Millis) -> bool {
+        self.has_room(1) && self.store.is_churning(self.clock.read(wall).millis())
     }
 
     /// `false`: eviction is turned off, or this node is full of records that must stay.
@@ -361,6 +379,12 @@ impl Replica {
     }
 
     fn try_make_room(&self, growth: usize, wall: Millis) -> Result<(), NoRoom> {
+        if self.memory.is_scarce(self.store.bytes())
+            && self.room.awaits_scarcity.load(Ordering::Relaxed)
+        {
+            self.room.awaits_scarcity.store(false, Ordering::Relaxed);
+            self.room.scarce.notify_one();
+        }
         self.check_fullness();
         if self.has_room(growth) {
             Ok(())
@@ -441,11 +465,20 @@ impl Replica {
         wall: Millis,
     ) -> Result<Written, Refusal> {
         let turn = lock(&self.room.turns).of(key.bytes);
+        let origin = if self.is_complete(key.partition) {
+            Origin::Unknown
+        } else {
+            Origin::Sync
+        };
+        let source = |confirmed_at| CopySource {
+            origin,
+            confirmed_at,
+        };
         if turn != EvictionTurn::Never {
-            return self.write(key, record, wall);
+            return self.write_copy(key, record, source(None), wall);
         }
         let floor = self.eviction_floor(key.partition);
-        let written = self.restore(key, record, floor, wall)?;
+        let written = self.write_copy(key, record, source(Some(floor)), wall)?;
         let is_superseded = matches!(written, Written::Superseded(_));
         if is_superseded && self.eviction_floor(key.partition) > floor {
             // Others were evicted in this moment: it is copied again.

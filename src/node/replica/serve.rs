@@ -45,6 +45,7 @@ macro_rules! not_on_one_key {
             | Operation::Interest
             | Operation::RecallInterest
             | Operation::Evict(_)
+            | Operation::Purge(_)
             | Operation::Ring(_)
             | Operation::RingPromise(..)
             | Operation::RingAccept(..)

@@ -487,6 +487,13 @@ impl HintQueues {
         hints.any(|hint| hint.since < time || hint.since > now)
     }
 
+    /// The oldest version of all hints, each of which is read.
+    #[must_use]
+    pub fn oldest_version(&self) -> Option<Version> {
+        let hints = self.homes.values().flat_map(|queue| queue.hints.values());
+        hints.map(|hint| hint.missed.stamp().value).min()
+    }
+
     /// The number of hints.
     #[must_use]
     pub fn count(&self) -> u64 {

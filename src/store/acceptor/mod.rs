@@ -224,10 +224,12 @@ impl Store {
     fn floor_in(&self, group: &Group, key: HashedKey<'_>, held: Option<Stamp>) -> Version {
         let flushed = self.flushes.of(key.bytes).unwrap_or_default();
         let floor = group.promises.floor().max(flushed);
-        // A record that is held keeps out older ballots. An evicted one must still do so.
+        // A record that is held keeps out older ballots. An evicted or purged one must still do so.
         match held {
             Some(_) => floor,
-            None => floor.max(group.eviction_floor(key.partition)),
+            None => floor
+                .max(group.eviction_floor(key.partition))
+                .max(group.purge_floor(key.partition)),
         }
     }
 
@@ -408,7 +410,7 @@ impl Group {
 
 /// Several times as long as updates are retried with the default timeout. It is checked once in a digest epoch, so
 /// nothing is left of an update after ten seconds.
-const LINEAGE_TIME: Duration = Duration::from_secs(5);
+pub(super) const LINEAGE_TIME: Duration = Duration::from_secs(5);
 /// Updates of long values have more time.
 const LONG_LINEAGE_TIME: Duration = Duration::from_secs(20);
 const LONG_VALUE_BYTES: usize = 64 * 1024;

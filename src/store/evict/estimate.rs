@@ -10,7 +10,7 @@
 //! There is one simulation for each limit, and one for the present limit. The result is the hit ratio that was observed
 //! for the chosen keys, plus the difference between two simulations. So what they leave out does not matter much.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
@@ -93,6 +93,9 @@ impl Estimate {
         simulated.now = now;
         for (cache, room) in simulated.caches.iter_mut().zip(room) {
             cache.room = room >> shift;
+            cache.records_max =
+                usize::try_from(followed * RECORDS_PER_FOLLOWED).unwrap_or(usize::MAX);
+            cache.now = now;
             if mask != wanted {
                 cache.retain(|key_hash| key_hash & wanted == 0);
             }
@@ -198,6 +201,10 @@ impl Followed {
 #[derive(Debug, Default)]
 struct Cache {
     room: u64,
+    records_max: usize,
+    now: Millis,
+    /// How many entries the last sweep has left.
+    swept: usize,
     held: HashMap<u64, Entry>,
     /// Keys by the time when they were added. Those that have left `held` since are skipped.
     small: VecDeque<u64>,
@@ -243,6 +250,9 @@ impl Cache {
     }
 
     fn write(&mut self, key_hash: u64, value: Followed) {
+        if self.held.len() >= self.swept + self.swept / 2 + SWEEP_MIN {
+            self.sweep();
+        }
         let mut place = Place::Small;
         if let Some(entry) = self.held.get_mut(&key_hash) {
             if entry.place != Place::Ghost {
@@ -265,13 +275,24 @@ impl Cache {
         self.evict();
     }
 
-    /// It stays in its queue, without bytes.
+    /// It stays in its queue, without bytes, until the next sweep.
     fn delete(&mut self, key_hash: u64) {
         if let Some(entry) = self.held.get_mut(&key_hash) {
             let before = std::mem::take(&mut entry.value.bytes);
             let place = entry.place;
             self.count(place, before, 0);
         }
+    }
+
+    /// Drops deleted and expired values, which would otherwise stay for as long as there is room.
+    fn sweep(&mut self) {
+        let is_dead = |entry: &Entry| entry.value.bytes == 0 || !entry.value.is_live(self.now);
+        let dead = self.held.iter().filter(|(_, entry)| is_dead(entry));
+        let dead: HashSet<u64> = dead.map(|(key_hash, _)| *key_hash).collect();
+        if !dead.is_empty() {
+            self.retain(|key_hash| !dead.contains(&key_hash));
+        }
+        self.swept = self.held.len();
     }
 
     fn retain(&mut self, is_kept: impl Fn(u64) -> bool) {
@@ -287,7 +308,7 @@ impl Cache {
     }
 
     fn evict(&mut self) {
-        while self.bytes > self.room {
+        while self.bytes > self.room || self.small.len() + self.main.len() > self.records_max {
             let is_small = self.small_bytes > self.room / SMALL_PART || self.main.is_empty();
             let place = if is_small { Place::Small } else { Place::Main };
             let Some(key_hash) = self.queue(place).pop_front() else {
@@ -352,6 +373,10 @@ const FOLLOWED_MIN: u64 = 512;
 /// Each takes more than a kilobyte in all simulations together, so a small store follows only this part of its records.
 const FOLLOWED_PART: u64 = 256;
 const FOLLOWED_ENOUGH: u64 = 2_048;
+/// The limit of a simulation, whatever its values weigh: a sample of four times the size, in four times the memory, and as
+/// much again.
+const RECORDS_PER_FOLLOWED: u64 = 32;
+const SWEEP_MIN: usize = 256;
 const SMALL_PART: u64 = 10;
 /// An estimate from fewer reads would be noise.
 const READS_MIN: f64 = 500.0;
@@ -445,6 +470,27 @@ mod tests {
                 .all(|estimate| estimate.hit_ratio < 0.01)
         );
         assert!(estimate.bytes() < 10_000);
+    }
+
+    #[test]
+    fn keys_that_come_and_go_leave_nothing_behind() {
+        for expires_at in [None, Some(Millis(5))] {
+            let estimate = Estimate::default();
+            estimate.resize(Some((0, [1 << 30; 4])), Millis(10));
+            for key_hash in 0..10_000 {
+                estimate.on_write(
+                    key_hash,
+                    Some(Followed {
+                        bytes: BYTES,
+                        expires_at,
+                    }),
+                );
+                if expires_at.is_none() {
+                    estimate.on_write(key_hash, None);
+                }
+            }
+            assert!(estimate.bytes() < 200_000, "{}", estimate.bytes());
+        }
     }
 
     #[test]

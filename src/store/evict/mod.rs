@@ -18,6 +18,14 @@
 //! same ghosts, and makes main records of the small ones that were requested twice. If it gets a filter, it also moves its
 //! hand through the same buckets.
 //!
+//! Three rules come before that order:
+//!
+//! - Where expired values and tombstones take a sixteenth of a window, only they are evicted. Fewer tombstones are left to
+//!   the purge, which raises no eviction floor.
+//! - Fresh locks, counters and sessions are spared: see `fresh`.
+//! - If hardly any main record is in use, the unused ones compete with the small ones by age. Otherwise they would stay for
+//!   ever while new keys are written only once.
+//!
 //! # Young records
 //!
 //! A record that was written within the last 50 ms (a main record: 250 ms) is evicted only if there is no other: its
@@ -79,8 +87,10 @@ mod estimate;
 mod exempt;
 mod filter;
 mod follow;
+mod fresh;
 mod ghosts;
 mod overtaken;
+mod recent;
 mod staying;
 mod victims;
 
@@ -92,7 +102,8 @@ use serde::{Deserialize, Serialize};
 
 use self::ghosts::Ghosts;
 use self::overtaken::Overtaken;
-use self::victims::choose;
+use self::recent::RecentTurns;
+use self::victims::{Turn, choose};
 use super::cache_line::fetch;
 use super::digests::GROUP;
 use super::slab::{Arrival, Slot};
@@ -182,6 +193,7 @@ pub(super) struct EvictionStats {
     are_names_wanted: AtomicBool,
     is_only_home: AtomicBool,
     is_copying: AtomicBool,
+    recent: RecentTurns,
     evicted: AtomicU64,
     expired: AtomicU64,
     followed: AtomicU64,
@@ -296,7 +308,7 @@ fn raise_floors(group: &mut Group, evicted: &EvictedRecords, up_to: Version) {
 impl Store {
     /// Evicts about a third of a window of this group: at most a few thousand records, in about a millisecond.
     /// Records that were written within the last fifty milliseconds stay if possible, as their other copies may still be on
-    /// their way. `turn_of` gets a key, and whether it has an expiry.
+    /// their way. `turn_of` gets a key, and whether it has an expiry or is deleted.
     pub fn evict(
         &self,
         number: u16,
@@ -308,7 +320,13 @@ impl Store {
         };
         let group = &mut *group;
         let is_only_home = self.evictions.is_only_home.load(Ordering::Relaxed);
-        let victims = choose(group, is_only_home, now, &turn_of);
+        let turn = Turn {
+            is_only_home,
+            now,
+            groups: self.groups(),
+            recent: &self.evictions.recent,
+        };
+        let victims = choose(group, turn, &turn_of);
         let evictions = group.evictions.get_or_insert_default();
         evictions.ghosts.resize(group.table.len());
         let mut leaving = Vec::new();

@@ -48,7 +48,8 @@ impl Store {
         let up_to = leaving.iter().filter_map(newest).max();
         all_twins.retain(|twin| newest(twin) <= up_to);
         let must_stay = |twin: &&Leaving| {
-            let turn = record(twin.bucket).map(|it| turn_of(it.key(), it.expires_at().is_some()));
+            let turn = record(twin.bucket)
+                .map(|it| turn_of(it.key(), it.expires_at().is_some() || !it.is_value()));
             turn == Some(EvictionTurn::Never)
         };
         let key = |one: &Leaving| Self::key_in_group(one.hash);

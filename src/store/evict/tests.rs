@@ -64,6 +64,58 @@ fn evict(store: &Store, ms: u64) -> EvictedRecords {
 }
 
 #[test]
+fn tombstones_leave_before_older_values_even_if_only_volatile_keys_may() {
+    for others in [EvictionTurn::Usual, EvictionTurn::Never] {
+        let store = store();
+        for number in 0..100 {
+            put(&store, number, 1_000);
+            let tombstone = Record::tombstone(version(2_000));
+            store.apply(
+                key(&store, &name(100 + number)),
+                (&tombstone).into(),
+                Millis(2_000),
+            );
+        }
+        assert!(store.tombstone_bytes() > 0);
+        store.evict(0, Millis(3_000), |_, has_end| {
+            if has_end { EvictionTurn::Usual } else { others }
+        });
+        assert_eq!(
+            (store.keys(), store.tombstones(), store.tombstone_bytes()),
+            (100, 0, 0)
+        );
+        assert!(matches!(
+            put(&store, 100, 1_500),
+            Applied::Superseded { .. }
+        ));
+    }
+}
+
+#[test]
+fn a_lock_outlives_newer_values_but_not_for_ever() {
+    let store = store();
+    let ballot = Version {
+        node: NodeTag(2).of_updates(),
+        ..version(1_000)
+    };
+    let lock = Record::value(ballot, None, Bytes::from_static(b"token"));
+    store.apply(key(&store, &name(0)), (&lock).into(), Millis(1_000));
+    let fill = |numbers: std::ops::Range<u64>| {
+        for number in numbers {
+            let ms = 1_000 + number * 100;
+            put(&store, number, ms);
+            if store.keys() > 50 {
+                evict(&store, ms);
+            }
+        }
+    };
+    fill(1..200);
+    assert!(holds_unused(&store, 0) && !holds_unused(&store, 100));
+    fill(200..4_000);
+    assert!(!holds_unused(&store, 0));
+}
+
+#[test]
 fn an_older_version_is_never_applied_after_an_eviction() {
     let store = store();
     put(&store, 1, 5_000);

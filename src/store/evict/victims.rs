@@ -6,14 +6,20 @@ use std::ops::Range;
 
 use super::super::{Group, Slot};
 use super::Scope;
+use super::fresh::fresh_buckets;
+use super::recent::RecentTurns;
 use crate::model::{EvictionTurn, HlcTime, Millis};
 
 /// A record that may be evicted.
 #[derive(Debug, Clone, Copy)]
-struct Candidate {
-    written: u64,
-    bucket: usize,
-    bytes: u64,
+pub(super) struct Candidate {
+    pub(super) written: u64,
+    pub(super) bucket: usize,
+    pub(super) bytes: u64,
+    /// It is a value that results from an update.
+    pub(super) is_updated: bool,
+    pub(super) has_expiry: bool,
+    is_used: bool,
 }
 
 impl Candidate {
@@ -58,8 +64,44 @@ struct Window {
     main: Vec<Candidate>,
     /// The oldest of the main records that are too young for the hand.
     young_main: Option<Candidate>,
-    small_bytes: u64,
+    /// They are among the small or main records too.
+    tombstones: Vec<Candidate>,
     bytes: u64,
+}
+
+impl Window {
+    /// Takes out the records that are spared as fresh.
+    fn spare_fresh(&mut self, usual_bytes: u64, now: Millis) {
+        let fresh = fresh_buckets(
+            [&self.small, &self.main, self.young_main.as_slice()],
+            usual_bytes,
+            now,
+        );
+        if !fresh.is_empty() {
+            let may_leave = |one: &Candidate| fresh.binary_search(&one.bucket).is_err();
+            self.small.retain(may_leave);
+            self.main.retain(may_leave);
+            self.young_main = self.young_main.filter(may_leave);
+        }
+    }
+
+    /// Treats unused main records as small ones, if nearly all are unused.
+    fn demote_idle(&mut self) {
+        let used = self.main.iter().filter(|one| one.is_used).count();
+        if used < self.main.len() / USED_PART {
+            self.small
+                .extend(self.main.extract_if(.., |one| !one.is_used));
+        }
+    }
+}
+
+/// What a turn knows of its store.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Turn<'a> {
+    pub(super) is_only_home: bool,
+    pub(super) now: Millis,
+    pub(super) groups: u16,
+    pub(super) recent: &'a RecentTurns,
 }
 
 /// The records that a turn evicts, by their buckets.
@@ -77,8 +119,12 @@ pub(super) struct Victims {
 /// Chooses the records to evict from the window whose turn it is.
 pub(super) fn choose(
     group: &mut Group,
-    is_only_home: bool,
-    now: Millis,
+    Turn {
+        is_only_home,
+        now,
+        groups,
+        recent,
+    }: Turn<'_>,
     turn_of: &impl Fn(&[u8], bool) -> EvictionTurn,
 ) -> Victims {
     let buckets = group.table.num_buckets();
@@ -101,11 +147,25 @@ pub(super) fn choose(
     if let Some(evictions) = &mut group.evictions {
         evictions.next = number + 1;
     }
+    let dead_bytes = victims.bytes + window.tombstones.iter().map(|one| one.bytes).sum::<u64>();
+    let has_many_dead = dead_bytes > (window.bytes + victims.bytes) / DEAD_PART;
+    if has_many_dead {
+        recent.on_many_dead(groups, victims.examined);
+    }
+    if has_many_dead || recent.take_pass() {
+        victims
+            .expired
+            .extend(window.tombstones.iter().map(|one| one.bucket));
+        victims.bytes = dead_bytes;
+        return victims;
+    }
+    window.spare_fresh(recent.usual_bytes(groups, window.bytes), now);
+    window.demote_idle();
     let first = number * WINDOW;
     let part = if is_only_home { PART_ALONE } else { PART };
     let wanted = (window.bytes + victims.bytes) / part;
     let spared = Millis(now.0.saturating_sub(SPARED_MS));
-    let mut small_bytes = window.small_bytes;
+    let mut small_bytes: u64 = window.small.iter().map(|one| one.bytes).sum();
     let mut small = ByAge {
         candidates: window.small,
         sorted: 0,
@@ -195,7 +255,10 @@ fn examine(
         if let Some(all) = &mut victims.all {
             all.push((written, bucket));
         }
-        let turn = turn_of(packed.key(), packed.expires_at().is_some());
+        let turn = turn_of(
+            packed.key(),
+            packed.expires_at().is_some() || !packed.is_value(),
+        );
         if turn == EvictionTurn::Never {
             // Nor if it has expired: it may have to leave a tombstone.
             continue;
@@ -211,11 +274,16 @@ fn examine(
             written: if is_first { 0 } else { written },
             bucket,
             bytes,
+            is_updated: !is_first && packed.is_value() && !packed.stamp().value.is_plain(),
+            has_expiry: !is_first && packed.expires_at().is_some(),
+            is_used: slot.uses() > 0,
         };
+        if !packed.is_value() && HlcTime(written).millis().0 + SPARED_MS < now.0 {
+            window.tombstones.push(candidate);
+        }
         window.bytes += bytes;
         if !slot.is_main() || is_first {
             window.small.push(candidate);
-            window.small_bytes += bytes;
         } else if HlcTime(written).millis() < spared {
             window.main.push(candidate);
         } else if window.young_main.is_none_or(|it| written < it.written) {
@@ -267,6 +335,10 @@ const PART: u64 = 3;
 const PART_ALONE: u64 = 4;
 /// A turn leaves this part of a window to small records. Until the next turn, they also get all that it has freed.
 const SMALL_PART: u64 = 50;
+/// To evict this part of a window is worth a turn.
+const DEAD_PART: u64 = 16;
+/// Main records count as idle if less than this part of them was requested since the hand has passed.
+const USED_PART: usize = 8;
 /// So many requests make a small record a main one.
 const USES_OF_MAIN: u32 = 2;
 /// Nearly always, a write has reached all reachable homes within this time.

@@ -121,9 +121,17 @@ impl Doctor {
 
     pub(super) fn memory(&self) -> Vec<Finding> {
         const CHECK: &str = "memory";
+        const TOMBSTONES: &str = "tombstones are purged only while all members are up and upgraded, and hints are \
+                                  replayed: see `quorate ring status` and `quorate hints`";
         let own = resident_bytes().unwrap_or(0);
         let records = size(self.status.store.bytes());
         let mut found = format!("{} in use, {records} of it by records", size(own));
+        let store = &self.status.store;
+        let (tombstones, tombstone_bytes) = (store.tombstones(), store.tombstone_bytes());
+        found += &format!(
+            ", including {} by {tombstones} tombstones",
+            size(tombstone_bytes)
+        );
         let replica = &self.status.replica;
         let Some(limit) = replica.memory().bytes() else {
             let advice =
@@ -140,6 +148,12 @@ impl Doctor {
             let advice = "lower max_memory, or raise the memory limit of the service (MemoryMax=, resources in the \
                           manifest): otherwise the system ends this process before the limit is reached";
             return vec![Finding::problem(CHECK, found, advice)];
+        }
+        if tombstone_bytes > limit / 8
+            && replica.memory().is_scarce(store.bytes())
+            && replica.can_evict()
+        {
+            return vec![Finding::warning(CHECK, found, TOMBSTONES)];
         }
         if replica.evicts_alone(self.status.env.clock.wall()) {
             found += "; it evicts alone: it holds fewer keys than the other home nodes";
@@ -162,6 +176,11 @@ impl Doctor {
         }
         let advice = "set an expiry on keys (EX), add nodes, or raise max_memory: no key may be evicted (eviction, \
                       keyspace_evict), so writes that need more memory are refused at the limit";
+        let advice = if tombstone_bytes > limit / 8 {
+            TOMBSTONES
+        } else {
+            advice
+        };
         match own {
             own if own > limit / 20 * 19 => vec![Finding::problem(CHECK, found, advice)],
             own if own > limit / 5 * 4 => vec![Finding::warning(CHECK, found, advice)],

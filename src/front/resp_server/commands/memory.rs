@@ -21,6 +21,9 @@ pub struct MemoryReport {
     pub account: MemoryAccount,
     /// Records, without tombstones.
     pub keys: u64,
+    /// Tombstones of deleted keys.
+    #[serde(default)]
+    pub tombstones: u64,
     /// Reads of clients of this node that found a value.
     pub hits: u64,
     /// Reads of clients of this node that found none.
@@ -46,6 +49,7 @@ impl RespServer {
         MemoryReport {
             account: shared.memory_account(),
             keys: shared.facts.local().keys,
+            tombstones: shared.facts.local().tombstones,
             hits: load(&shared.stats.hits),
             misses: load(&shared.stats.misses),
             evictions: shared.facts.evictions(),

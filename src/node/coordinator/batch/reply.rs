@@ -99,6 +99,7 @@ impl ReplicaReply {
             | Answer::PromiseEvicted(..)
             | Answer::Dropped(_)
             | Answer::Kept
+            | Answer::Purge(..)
             | Answer::Differs
             | Answer::Described(..)
             | Answer::Changes(..)

@@ -1,0 +1,75 @@
+//! A stand-in's part in a purge of tombstones: it vouches that it will never replay a hint up to some time.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::Handoff;
+use crate::env::{Changes, Durability, JournalFailed};
+use crate::model::{HlcTime, NodeTag, Version, lock};
+
+/// What a stand-in has vouched for.
+#[derive(Debug, Default)]
+pub(super) struct Seal {
+    /// Hints up to this time are refused.
+    floor: AtomicU64,
+    /// How often hints were erased. Until that is synced, a power failure brings them back.
+    erasures: AtomicU64,
+    synced_erasures: AtomicU64,
+    /// Up to this time there were no hints at the last sync.
+    synced_up_to: AtomicU64,
+}
+
+impl Seal {
+    pub(super) fn on_erased(&self) {
+        self.erasures.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// What the version of a new hint must exceed. A floor that is ahead of the clock dates from before a reset.
+    pub(super) fn floor(&self, now: HlcTime) -> Option<Version> {
+        let hlc = HlcTime(self.floor.load(Ordering::SeqCst));
+        let node = NodeTag(u64::MAX);
+        (hlc > HlcTime(0) && hlc <= now).then_some(Version { hlc, node })
+    }
+}
+
+impl Handoff {
+    /// Returns a time, at most `up_to`, up to which this node has no hints, in memory or on disk, and will store none.
+    pub fn seal(self: &Arc<Self>, up_to: HlcTime) -> HlcTime {
+        let _order = lock(&self.order);
+        if !self.is_loaded() || self.count() > SEARCHED_MAX {
+            return HlcTime(0);
+        }
+        let oldest = self.queues().oldest_version();
+        let up_to = oldest.map_or(up_to.0, |oldest| {
+            up_to.0.min(oldest.hlc.0.saturating_sub(1))
+        });
+        let seal = &self.seal;
+        let floor = seal.floor(self.replica.clock.read(self.clock.wall()));
+        if floor.is_none() {
+            seal.synced_up_to.store(0, Ordering::SeqCst);
+        }
+        seal.floor
+            .store(up_to.max(floor.unwrap_or_default().hlc.0), Ordering::SeqCst);
+        let erasures = seal.erasures.load(Ordering::SeqCst);
+        if erasures == seal.synced_erasures.load(Ordering::SeqCst) {
+            return HlcTime(up_to);
+        }
+        let this = Arc::clone(self);
+        let done = Box::new(move |result: Result<(), JournalFailed>| {
+            if result.is_ok() {
+                this.seal.synced_up_to.fetch_max(up_to, Ordering::SeqCst);
+                this.seal
+                    .synced_erasures
+                    .fetch_max(erasures, Ordering::SeqCst);
+            }
+        });
+        // If the disk is busy, the next purge tries again.
+        let _queued = self
+            .journal
+            .commit(Changes::default(), Durability::Synced, done);
+        HlcTime(up_to.min(seal.synced_up_to.load(Ordering::SeqCst)))
+    }
+}
+
+/// So many hints are read in a millisecond. With more, purges wait for their replay.
+const SEARCHED_MAX: u64 = 32_768;
