@@ -49,6 +49,10 @@ impl ReplicaReply {
                 floor,
             })
         };
+        let expiry = |change| Self::Expiry {
+            change,
+            is_complete,
+        };
         match answer {
             Answer::Record(record) => {
                 let record = record.map(RecordRef::from);
@@ -60,17 +64,11 @@ impl ReplicaReply {
             Answer::Applied(prior) => Self::Written(Written::Applied(prior)),
             Answer::Superseded(by) => Self::Written(Written::Superseded(by)),
             Answer::Promised(ballot) => Self::Written(Written::Promised(from_wire(ballot))),
-            Answer::Expiry(now_held, expired_at_before) => Self::Expiry {
-                change: ExpiryChange::Done {
-                    now_held,
-                    expired_at_before,
-                },
-                is_complete,
-            },
-            Answer::ExpirySuperseded(by) => Self::Expiry {
-                change: ExpiryChange::Superseded { by },
-                is_complete,
-            },
+            Answer::Expiry(now_held, expired_at_before) => expiry(ExpiryChange::Done {
+                now_held,
+                expired_at_before,
+            }),
+            Answer::ExpirySuperseded(by) => expiry(ExpiryChange::Superseded { by }),
             Answer::Refused(refusal) => Self::Failed(Some(refusal)),
             Answer::Stored => Self::Stored,
             Answer::Ring(..)
