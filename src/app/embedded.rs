@@ -109,7 +109,7 @@ impl NodeBuilder {
         let checked = Settings::load(&self.sources);
         let Checked { settings, .. } =
             checked.map_err(|errors| StartError::Settings(errors.to_string()))?;
-        let started = self.start_with(&settings).await;
+        let started = Box::pin(self.start_with(&settings)).await;
         started.map_err(|error| StartError::Unusable(format!("{error:#}")))
     }
 

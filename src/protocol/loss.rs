@@ -193,7 +193,7 @@ mod tests {
         let record = RingRecord::first(1, (0..size).map(member).collect()).continuing(true);
         let params = RingParams {
             cluster: "test".to_owned(),
-            partitions: crate::model::Partitions::new(16).unwrap(),
+            partitions: crate::ring::Partitions::new(16).unwrap(),
             n: 3,
         };
         let members = Vec::from_iter(record.members.iter().map(|of| Member::new(of.id.clone())));

@@ -353,75 +353,64 @@ async fn talk(mut stream: UnixStream, desk: &AdminDesk, turns: &Semaphore) -> io
 
 async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
     let AdminDesk { status, resp, .. } = desk;
-    let (key, action) = match request {
-        AdminRequest::Doctor => return AdminReply::Doctor(desk.doctor.examine().await),
-        AdminRequest::Ready => return readiness(status),
+    match request {
+        AdminRequest::Doctor => AdminReply::Doctor(desk.doctor.examine().await),
+        AdminRequest::Ready => readiness(status),
         AdminRequest::Drain {
             is_stopping,
             keeps_quorums,
-        } => return on_drain(is_stopping, keeps_quorums, status).await,
-        AdminRequest::Memory => return AdminReply::Memory(resp.memory_report()),
-        AdminRequest::Slow { count } => return AdminReply::Slow(resp.slow_entries(count)),
-        AdminRequest::SlowClear => return AdminReply::SlowCleared(resp.clear_slow_entries()),
-        AdminRequest::RingStatus => return AdminReply::RingStatus(status.ring()),
+        } => on_drain(is_stopping, keeps_quorums, status).await,
+        AdminRequest::Memory => AdminReply::Memory(resp.memory_report()),
+        AdminRequest::Slow { count } => AdminReply::Slow(resp.slow_entries(count)),
+        AdminRequest::SlowClear => AdminReply::SlowCleared(resp.clear_slow_entries()),
+        AdminRequest::RingStatus => AdminReply::RingStatus(status.ring()),
         AdminRequest::RingStaleness => {
             let coordinator = &status.coordinator;
             let report = coordinator.staleness().report(coordinator.node().quorum);
-            return AdminReply::RingStaleness(report);
+            AdminReply::RingStaleness(report)
         }
-        AdminRequest::Hints => return AdminReply::Hints(status.hints()),
-        AdminRequest::HintsFor { node } => return on_hints(&node, status, |_, _| {}),
+        AdminRequest::Hints => AdminReply::Hints(status.hints()),
+        AdminRequest::HintsFor { node } => on_hints(&node, status, |_, _| {}),
         AdminRequest::HintsReplay { node } => {
-            return on_hints(&node, status, |handoff, home| _ = handoff.replay_now(home));
+            on_hints(&node, status, |handoff, home| _ = handoff.replay_now(home))
         }
         AdminRequest::HintsDrop { node } => {
-            return on_hints(&node, status, |handoff, home| _ = handoff.drop_all(home));
+            on_hints(&node, status, |handoff, home| _ = handoff.drop_all(home))
         }
-        AdminRequest::Repairs => return AdminReply::Repairs(status.repairs()),
+        AdminRequest::Repairs => AdminReply::Repairs(status.repairs()),
         AdminRequest::RepairRun { partition, peer } => {
-            return on_repair(partition, peer.as_deref(), status);
+            on_repair(partition, peer.as_deref(), status)
         }
-        AdminRequest::RepairStop => {
-            return AdminReply::RepairCount(status.anti_entropy.cancel_wanted());
-        }
+        AdminRequest::RepairStop => AdminReply::RepairCount(status.anti_entropy.cancel_wanted()),
         AdminRequest::Ring(request) => {
             let changed = status.ring_admin().change_ring(request).await;
-            return or_error(changed, |()| AdminReply::RingRequested);
+            or_error(changed, |()| AdminReply::RingRequested)
         }
         AdminRequest::RingLoss(names) => {
-            return AdminReply::RingLoss(status.ring_admin().ring_loss(&names));
+            AdminReply::RingLoss(status.ring_admin().ring_loss(&names))
         }
-        AdminRequest::ValueLimit => {
-            return AdminReply::ValueLimit(desk.resp.value_bytes_max() as u64);
-        }
-        AdminRequest::Started => return AdminReply::Started(*status.has_started.borrow()),
-        AdminRequest::Joined => return AdminReply::Joined(status.has_joined()),
-        AdminRequest::Depart => return AdminReply::Departure(status.ring_admin().depart().await),
-        AdminRequest::Addresses => return AdminReply::Addresses(desk.addresses.clone()),
-        AdminRequest::TakeOver => return AdminReply::Error(TAKE_OVER_HERE.to_owned()),
+        AdminRequest::ValueLimit => AdminReply::ValueLimit(desk.resp.value_bytes_max() as u64),
+        AdminRequest::Started => AdminReply::Started(*status.has_started.borrow()),
+        AdminRequest::Joined => AdminReply::Joined(status.has_joined()),
+        AdminRequest::Depart => AdminReply::Departure(status.ring_admin().depart().await),
+        AdminRequest::Addresses => AdminReply::Addresses(desk.addresses.clone()),
+        AdminRequest::TakeOver => AdminReply::Error(TAKE_OVER_HERE.to_owned()),
         AdminRequest::RingPlan(request) => {
             let planned = status.ring_admin().plan_ring(request).await;
-            return or_error(planned, AdminReply::RingPlan);
+            or_error(planned, AdminReply::RingPlan)
         }
         AdminRequest::RingOwners { key } => {
             let owners = check_key_name(key.as_bytes()).map(|()| status.owners(&key));
-            return or_error(owners, AdminReply::RingOwners);
+            or_error(owners, AdminReply::RingOwners)
         }
-        AdminRequest::Get { key } => (key, Action::Get),
-        AdminRequest::Delete { key } => (key, Action::Delete),
+        AdminRequest::Get { key } => carry_out(key, Action::Get, status).await,
+        AdminRequest::Delete { key } => carry_out(key, Action::Delete, status).await,
         AdminRequest::Set { key, value, ttl_ms } => {
-            let now = status.env.clock.wall();
+            let (now, value) = (status.env.clock.wall(), Bytes::from(value));
             let expires_at = ttl_ms.map(|ms| now.saturating_add(Duration::from_millis(ms)));
-            (
-                key,
-                Action::Set {
-                    value: Bytes::from(value),
-                    expires_at,
-                },
-            )
+            carry_out(key, Action::Set { value, expires_at }, status).await
         }
-    };
-    carry_out(key, action, status).await
+    }
 }
 
 async fn on_drain(is_stopping: bool, keeps_quorums: bool, status: &NodeStatus) -> AdminReply {

@@ -7,7 +7,7 @@ use crate::cluster::epoch::keeper::TWO_RINGS_ADVICE;
 use crate::cluster::membership::{Absence, IncompatiblePeer};
 use crate::cluster::status::NotReady;
 use crate::model::{NodeId, NodeTag, PartitionId, Quorum};
-use crate::net::{Identity, RefusedConnection};
+use crate::net::RefusedConnection;
 use crate::ring::{Member, MemberState, Phase, View};
 
 impl Doctor {
@@ -315,7 +315,7 @@ fn refusal_advice(refused: &RefusedConnection, own: &NodeId, is_alone: bool) -> 
                 or another name; if it is not, block its access to this port"
             .to_owned();
     }
-    let what = match refused.who.as_ref().map(Identity::name) == Some(own) {
+    let what = match refused.who.as_ref().is_some_and(|who| who.covers(own)) {
         true => "this node's certificate is signed by another authority than that node's ca_file",
         false => "its certificate is signed by another authority than this node's ca_file",
     };
