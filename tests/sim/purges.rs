@@ -114,13 +114,7 @@ async fn churn(seed: u64) {
             cluster.kill(first);
             cluster.start_node(first, &Memory::Kept);
         }
-        // Until hints are replayed, a delete may miss a sloppy write.
-        for _ in 0..60 {
-            sleep(SECOND).await;
-            if cluster.hints() == 0 && cluster.is_complete() {
-                break;
-            }
-        }
+        settle(&cluster).await;
     }
     sleep(60 * SECOND).await;
     assert_eq!(
@@ -134,6 +128,16 @@ async fn churn(seed: u64) {
             value,
             "{key} in seed {seed}"
         );
+    }
+}
+
+/// Until hints are replayed, a delete may miss a sloppy write.
+async fn settle(cluster: &Cluster) {
+    for _ in 0..60 {
+        sleep(SECOND).await;
+        if cluster.hints() == 0 && cluster.is_complete() {
+            break;
+        }
     }
 }
 
