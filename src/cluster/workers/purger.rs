@@ -53,6 +53,7 @@ pub struct Purger {
 struct Pass {
     view: Arc<View>,
     up_to: HlcTime,
+    lane: Lane,
     examined: usize,
     purged: usize,
 }
@@ -66,22 +67,40 @@ impl Purger {
         let replica = &self.service.replica;
         loop {
             let _elapsed = timeout(INTERVAL, replica.scarce()).await;
-            let mut age = self.request_timeout;
-            if replica.memory().is_scarce(self.store.bytes()) {
-                self.trim_lineages().await;
+            let is_scarce = replica.memory().is_scarce(self.store.bytes());
+            let age = if is_scarce {
+                self.request_timeout
             } else {
-                age = age.max(AGE);
-            }
+                self.request_timeout.max(AGE)
+            };
             let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
             let mut pass = Pass {
                 view: Arc::clone(&self.node.view.borrow()),
                 up_to: HlcTime::from_millis(Millis(self.now().0.saturating_sub(age_ms))),
+                // On a busy machine, background work would fall behind the deletes.
+                lane: if is_scarce {
+                    Lane::Foreground
+                } else {
+                    Lane::Bulk
+                },
                 examined: 0,
                 purged: 0,
             };
-            // If it fails, the next pass finds the same tombstones.
-            let _completed = self.purge_all(&mut pass).await;
-            sleep(pass.pause()).await;
+            let purging = async {
+                // If it fails, the next pass finds the same tombstones.
+                let _completed = self.purge_all(&mut pass).await;
+                sleep(pass.pause()).await;
+            };
+            // This must not wait for other nodes.
+            let trimming = async {
+                loop {
+                    if replica.memory().is_scarce(self.store.bytes()) {
+                        self.trim_lineages().await;
+                    }
+                    sleep(PAUSE_MIN).await;
+                }
+            };
+            tokio::select! { biased; () = purging => {} () = trimming => {} }
         }
     }
 
@@ -213,7 +232,7 @@ impl Purger {
             let (transport, deadline) = (&self.node.transport, now.monotonic + CALL_MAX);
             calls.push((
                 to,
-                call(transport, to, Lane::Bulk, &operations, deadline, read).ok()?,
+                call(transport, to, pass.lane, &operations, deadline, read).ok()?,
             ));
         }
         for (from, reply) in calls {

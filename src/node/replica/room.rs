@@ -392,7 +392,8 @@ impl Replica {
             Err(NoRoom::NoEviction)
         } else if self.memory.is_too_big(growth) {
             Err(NoRoom::TooBig)
-        } else if self.room.has_no_victims.load(Ordering::Relaxed) {
+        } else if self.room.has_no_victims.load(Ordering::Relaxed) && !self.store.is_churning(wall)
+        {
             Err(NoRoom::NoVictims)
         } else {
             // The credit is this write's own meanwhile: many small writes would use it up before a large one has enough.
