@@ -21,6 +21,7 @@ pub mod run;
 pub mod slowlog;
 mod sockets;
 mod table;
+pub mod transfer;
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -32,7 +33,7 @@ use crate::app::Unusable;
 use crate::cluster::membership::MembershipError;
 use crate::config::ConfigErrors;
 use crate::env::{Clock, SystemClock};
-use crate::text::{Escaping, escaped};
+use crate::text::{Escaping, escaped, excerpt};
 
 /// A leaderless peer-to-peer cache that speaks the Redis protocol.
 #[derive(Debug, Parser)]
@@ -86,6 +87,10 @@ enum Command {
     Set(kv::SetArgs),
     /// Delete keys.
     Del(kv::DelArgs),
+    /// Copy keys from a running Redis or Valkey, or from an export, into the cluster.
+    Import(transfer::ImportArgs),
+    /// Write the keys of the whole cluster to a file that Quorate and Redis can load.
+    Export(transfer::ExportArgs),
     /// Print a completion script for a shell.
     Completions(generate::CompletionsArgs),
     /// Write the manual pages.
@@ -117,6 +122,18 @@ fn corrected(mut error: clap::Error) -> clap::Error {
     error
 }
 
+/// Hides the credentials of a URL that was given in the wrong place.
+fn without_password(mut error: clap::Error) -> clap::Error {
+    for kind in [ContextKind::InvalidArg, ContextKind::InvalidSubcommand] {
+        if let Some(ContextValue::String(given)) = error.get(kind)
+            && given.contains("://")
+        {
+            error.insert(kind, ContextValue::String(excerpt(given)));
+        }
+    }
+    error
+}
+
 /// Allows one mistake in a name of three letters.
 const LIKENESS_MIN: f64 = 0.6;
 
@@ -125,7 +142,7 @@ const LIKENESS_MIN: f64 = 0.6;
 pub fn main() -> ExitCode {
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
-        Err(error) => return usage(&corrected(error)),
+        Err(error) => return usage(&without_password(corrected(error))),
     };
     let out = &mut Escaping(io::stdout().lock());
     let done = match cli.command {
@@ -157,6 +174,8 @@ pub fn main() -> ExitCode {
         Command::Get(args) => kv::get(&args, out),
         Command::Set(args) => kv::set(&args, out),
         Command::Del(args) => kv::del(&args, out),
+        Command::Import(args) => transfer::import(&args, out),
+        Command::Export(args) => transfer::export(&args, out),
     };
     let Err(error) = done else {
         return ExitCode::SUCCESS;

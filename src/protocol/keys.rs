@@ -106,6 +106,14 @@ impl KeysReplies {
             .all(|(complete, _)| *complete >= self.need)
     }
 
+    /// Whether enough complete homes have replied for a partition. Otherwise keys may be missing.
+    #[must_use]
+    pub fn is_complete(&self, partition: PartitionId) -> bool {
+        self.counts
+            .get(&partition)
+            .is_some_and(|(complete, _)| *complete >= self.need)
+    }
+
     /// For when no further reply will come: whether enough homes have replied for a partition. Homes
     /// that are not complete are counted too.
     pub fn check(&self, partition: PartitionId) -> Result<(), QuorumNotMet> {

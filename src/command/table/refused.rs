@@ -11,13 +11,17 @@ pub(crate) fn refused(name: &[u8]) -> Option<(&'static str, &'static str)> {
 /// Names, and why they are not supported.
 #[rustfmt::skip]
 const REFUSED: &[(&[&str], &str)] = &[
-    (&["DUMP", "RESTORE", "MIGRATE"], "the format is that of Redis's own memory"),
+    (&["DUMP", "RESTORE", "RESTORE-ASKING", "MIGRATE"], "copy keys with `quorate import` and `quorate export`"),
     (&["MOVE"], "read the value and set it in the other database"),
     (&["SWAPDB"], "databases are prefixes of keys in one ring"),
     (&["DEBUG"], "it would stop a node that others count on"),
-    (&["SAVE", "BGSAVE", "BGREWRITEAOF", "LASTSAVE", "WAITAOF"], "contents live in memory, on several nodes"),
+    (
+        &["SAVE", "BGSAVE", "BGREWRITEAOF", "LASTSAVE", "WAITAOF"],
+        "back up with `quorate export`; the setting `persist` keeps data across restarts",
+    ),
+    (&["SYNC", "PSYNC", "REPLCONF"], "`quorate export` writes a file that Redis can load"),
     (&["SHUTDOWN"], "stop it with SIGTERM, as `systemctl stop quorate` does"),
-    (&["REPLICAOF", "SLAVEOF", "FAILOVER"], "every node takes writes, none is a primary"),
+    (&["REPLICAOF", "SLAVEOF", "FAILOVER"], "every node takes writes, none is a primary; copy from Redis with `quorate import`"),
     (
         &["BLPOP", "BRPOP", "BLMOVE", "BRPOPLPUSH", "BLMPOP", "BZPOPMIN", "BZPOPMAX", "BZMPOP"],
         "no command waits for an element; subscribe to a channel, or retry after a pause",

@@ -136,7 +136,10 @@ impl Coordinator {
     /// Lists the keys of the ring.
     #[must_use]
     pub fn keyspace(&self) -> Keyspace<'_> {
-        Keyspace { node: &self.0.node }
+        Keyspace {
+            node: &self.0.node,
+            incomplete_reads: &self.0.stats.incomplete_reads,
+        }
     }
 
     /// Reaches the subscribers on other nodes.

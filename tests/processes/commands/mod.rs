@@ -14,4 +14,5 @@ pub(crate) mod replies;
 pub(crate) mod scripts;
 pub(crate) mod tracking;
 pub(crate) mod transactions;
+pub(crate) mod transfer;
 pub(crate) mod updates;

@@ -20,11 +20,17 @@ pub(crate) struct Redis {
 impl Redis {
     /// `None`: it is not installed.
     pub(crate) fn start() -> Option<Self> {
+        Self::start_with(&[])
+    }
+
+    /// Starts it with additional arguments.
+    pub(crate) fn start_with(args: &[&str]) -> Option<Self> {
         let port = free_ports(1);
         let dir = TempDir::new().expect("a directory");
         let process = Command::new("redis-server")
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1"])
             .args(["--save", "", "--appendonly", "no"])
+            .args(args)
             .arg("--dir")
             .arg(dir.path())
             .stdout(Stdio::null())

@@ -281,6 +281,10 @@ fn quorate(shared: &Shared, text: &mut String) {
         load(&counted.superseded_writes)
     );
     line!(text, "quorums_not_met:{}", load(&counted.quorums_not_met));
+    line!(text, "incomplete_reads:{}", load(&counted.incomplete_reads));
+    line!(text, "max_value_bytes:{}", shared.config().value_bytes_max);
+    let has_mergeable = !config.merging.conflicts.keyspaces.is_empty();
+    line!(text, "mergeable_enabled:{}", u8::from(has_mergeable));
 }
 
 pub(crate) fn load(counter: &std::sync::atomic::AtomicU64) -> u64 {

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 use serde_bytes::Bytes as ByteSlice;
@@ -36,6 +37,8 @@ pub struct KeyPage {
 #[derive(Debug, Clone, Copy)]
 pub struct Keyspace<'a> {
     pub(crate) node: &'a NodeContext,
+    /// Counts each partition that is listed by too few complete homes.
+    pub(crate) incomplete_reads: &'a AtomicU64,
 }
 
 impl Keyspace<'_> {
@@ -168,6 +171,9 @@ impl Keyspace<'_> {
             match replies.check(partition) {
                 Err(_) if place > 0 => return Ok(first_hash(u32::from(partition.0), count)),
                 enough => enough.map_err(RequestError::Read)?,
+            }
+            if !replies.is_complete(partition) {
+                self.incomplete_reads.fetch_add(1, Ordering::Relaxed);
             }
             let merged = replies.merge(partition, now, |key| self.node.hasher.hash(key));
             page.keys.extend(merged.keys);

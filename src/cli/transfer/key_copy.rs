@@ -1,0 +1,125 @@
+//! A key on its way from a source to a target, as the commands that create it.
+
+use std::io::Write;
+
+/// What a source has found.
+pub(super) enum Scanned {
+    Copy(KeyCopy),
+    Skipped {
+        database: u32,
+        key: Vec<u8>,
+        reason: String,
+    },
+}
+
+/// A key, and the commands that replace whatever a server has under its name.
+pub(super) struct KeyCopy {
+    pub(super) database: u32,
+    pub(super) key: Vec<u8>,
+    /// Unix time in milliseconds.
+    pub(super) expires_at: Option<u64>,
+    /// Each is encoded as RESP.
+    pub(super) commands: Vec<(Verb, Vec<u8>)>,
+}
+
+impl KeyCopy {
+    pub(super) fn new(database: u32, key: &[u8]) -> Self {
+        Self {
+            database,
+            key: key.to_vec(),
+            expires_at: None,
+            commands: Vec::new(),
+        }
+    }
+
+    /// Adds a command with these arguments after the key.
+    pub(super) fn push(&mut self, verb: Verb, args: &[&[u8]]) {
+        let words = [&[verb.name().as_bytes(), &self.key[..]][..], args].concat();
+        self.commands.push((verb, encoded(&words)));
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.commands.iter().map(|(_, command)| command.len()).sum()
+    }
+
+    pub(super) fn skipped(self, reason: String) -> Scanned {
+        Scanned::Skipped {
+            database: self.database,
+            key: self.key,
+            reason,
+        }
+    }
+}
+
+/// The commands that create keys, in the order in which one key needs them.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Verb {
+    Delete,
+    Set,
+    SetFields,
+    AddMembers,
+    AddScores,
+    Push,
+    ExpireFields,
+    Expire,
+}
+
+impl Verb {
+    pub(super) fn parse(name: &[u8]) -> Option<Self> {
+        let all = [
+            Self::Delete,
+            Self::Set,
+            Self::SetFields,
+            Self::AddMembers,
+            Self::AddScores,
+            Self::Push,
+            Self::ExpireFields,
+            Self::Expire,
+        ];
+        all.into_iter().find(|verb| verb.name().as_bytes() == name)
+    }
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Delete => "DEL",
+            Self::Set => "SET",
+            Self::SetFields => "HSET",
+            Self::AddMembers => "SADD",
+            Self::AddScores => "ZADD",
+            Self::Push => "RPUSH",
+            Self::ExpireFields => "HPEXPIREAT",
+            Self::Expire => "PEXPIREAT",
+        }
+    }
+}
+
+/// A command as RESP.
+pub(super) fn encoded(words: &[&[u8]]) -> Vec<u8> {
+    let framed = |length: usize| length.max(1).ilog10() as usize + "$0\r\n\r\n".len();
+    let bytes: usize = words
+        .iter()
+        .map(|word| framed(word.len()) + word.len())
+        .sum();
+    let mut command = Vec::with_capacity(framed(words.len()) + bytes);
+    write!(command, "*{}\r\n", words.len()).expect("a vector grows");
+    for word in words {
+        write!(command, "${}\r\n", word.len()).expect("a vector grows");
+        command.extend_from_slice(word);
+        command.extend_from_slice(b"\r\n");
+    }
+    command
+}
+
+/// A key for a message: quoted, escaped and of limited length.
+pub(super) fn quoted(database: u32, key: &[u8]) -> String {
+    let (start, rest) = key.split_at(key.len().min(QUOTED_BYTES_MAX));
+    let more = if rest.is_empty() { "" } else { "..." };
+    format!("\"{}\"{more} in database {database}", start.escape_ascii())
+}
+
+const QUOTED_BYTES_MAX: usize = 200;
+/// A batch ends with this many keys, or with [`BATCH_BYTES`].
+pub(super) const BATCH_KEYS: usize = 1000;
+pub(super) const BATCH_BYTES: usize = 1 << 20;
+/// The number of databases that Quorate has.
+pub(super) const DATABASES: u32 = 16;

@@ -1,0 +1,15 @@
+//! `quorate import` and `quorate export`: copy keys between servers and files. Both are ordinary Redis clients, and know
+//! nothing of the ring. They hold one batch of keys at a time, or one large value.
+
+mod export;
+mod file;
+mod import;
+mod key_copy;
+mod progress;
+mod server;
+mod source;
+mod target;
+mod values;
+
+pub use export::{ExportArgs, export};
+pub use import::{ImportArgs, import};

@@ -1,0 +1,134 @@
+//! Lists the keys of a running server: all databases, and all primaries of a Redis Cluster.
+
+use std::collections::BTreeMap;
+
+use anyhow::{Context, ensure};
+use redis::Value;
+
+use super::key_copy::{BATCH_KEYS, DATABASES, Scanned};
+use super::server::{RespClient, ServerLogin, parsed};
+use super::values::ValueReader;
+use crate::text::HostPort;
+
+/// A server to copy from. It is only read.
+pub(super) struct LiveSource {
+    servers: Vec<RespClient>,
+    slots: Slots,
+    database: Option<u32>,
+}
+
+/// The primary of each range of slots. Empty: it is no Redis Cluster.
+type Slots = BTreeMap<(u16, u16), HostPort>;
+
+impl LiveSource {
+    pub(super) fn connect(login: &ServerLogin) -> anyhow::Result<Self> {
+        let mut first = login.connect()?;
+        let slots = slots(&mut first)?;
+        let mut primaries = Vec::from_iter(slots.values());
+        primaries.sort_by_key(|primary| (primary.host.clone(), primary.port));
+        primaries.dedup();
+        let servers = primaries.iter().map(|primary| login.at(primary)?.connect());
+        let mut servers = servers.collect::<anyhow::Result<Vec<_>>>()?;
+        if servers.is_empty() {
+            servers.push(first);
+        }
+        Ok(Self {
+            servers,
+            slots,
+            database: login.database,
+        })
+    }
+
+    /// About how many keys there are.
+    pub(super) fn keys(&self) -> u64 {
+        let all = self.servers.iter().flat_map(key_counts);
+        let wanted = all.filter(|(database, _)| self.database.is_none_or(|only| only == *database));
+        wanted.fold(0, |sum, (_, keys)| sum.saturating_add(keys))
+    }
+
+    /// Visits each matching key that exists all the time, at least once.
+    pub(super) fn read(
+        mut self,
+        pattern: &[u8],
+        value_bytes_max: usize,
+        visit: &mut dyn FnMut(Scanned) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let count = BATCH_KEYS.to_string();
+        for server in &mut self.servers {
+            let databases = match self.database {
+                Some(only) => vec![only],
+                // Its `INFO` does not tell databases apart.
+                None if server.is_quorate() => (0..DATABASES).collect(),
+                None => key_counts(server).map(|(database, _)| database).collect(),
+            };
+            let mut reader = ValueReader::new(server, value_bytes_max)?;
+            for database in databases {
+                reader.select(database)?;
+                let mut cursor = b"0".to_vec();
+                loop {
+                    let scan: [&[u8]; 6] = [
+                        b"SCAN",
+                        &cursor,
+                        b"MATCH",
+                        pattern,
+                        b"COUNT",
+                        count.as_bytes(),
+                    ];
+                    let (next, keys): (Vec<u8>, Vec<Vec<u8>>) = reader.server.query(&scan)?;
+                    reader.read(keys, visit)?;
+                    cursor = next;
+                    if cursor == b"0" {
+                        break;
+                    }
+                }
+            }
+        }
+        let last = self.servers.last_mut().expect("there is a server");
+        let incomplete_reads = last.info_number("incomplete_reads");
+        last.refresh_info()?;
+        ensure!(
+            last.info_number("incomplete_reads") == incomplete_reads,
+            "too many nodes are syncing or down, so keys may have been missed: see `quorate ring status`"
+        );
+        ensure!(
+            slots(last)? == self.slots,
+            "slots of the Redis Cluster have moved, so keys may have been missed"
+        );
+        Ok(())
+    }
+}
+
+/// The databases that have keys, and how many.
+fn key_counts(server: &RespClient) -> impl Iterator<Item = (u32, u64)> {
+    server.info().filter_map(|(name, value)| {
+        let keys = value.strip_prefix("keys=")?.split(',').next()?;
+        Some((name.strip_prefix("db")?.parse().ok()?, keys.parse().ok()?))
+    })
+}
+
+fn slots(server: &mut RespClient) -> anyhow::Result<Slots> {
+    let mut slots = Slots::new();
+    if server.info_number("cluster_enabled") != Some(1) {
+        return Ok(slots);
+    }
+    for range in server.query::<Vec<Vec<Value>>>(&[b"CLUSTER", b"SLOTS"])? {
+        let [first, last, primary] = range
+            .first_chunk()
+            .cloned()
+            .context("a slot has no primary")?;
+        let primary: Vec<Value> = parsed(primary)?;
+        let [host, port] = primary
+            .first_chunk()
+            .cloned()
+            .context("a primary has no address")?;
+        let host = parsed::<Option<String>>(host)?.unwrap_or_default();
+        slots.insert(
+            (parsed(first)?, parsed(last)?),
+            HostPort {
+                host,
+                port: parsed(port)?,
+            },
+        );
+    }
+    Ok(slots)
+}

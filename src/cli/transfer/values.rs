@@ -1,0 +1,402 @@
+//! Reads values and their expiry from a server: small ones in pipelines, large ones in pages.
+
+use anyhow::{Context, bail, ensure};
+use redis::Value;
+
+use super::key_copy::{BATCH_BYTES, KeyCopy, Scanned, Verb, encoded, quoted};
+use super::server::{RespClient, ServerRefusal, parsed, with_retries};
+use crate::env::{Clock, SystemClock};
+use crate::text::excerpt;
+
+/// Turns the names of keys into copies.
+pub(super) struct ValueReader<'a> {
+    pub(super) server: &'a mut RespClient,
+    database: u32,
+    value_bytes_max: usize,
+    /// `PEXPIRETIME` came with Redis 7.0.
+    has_expiry_time: bool,
+    /// `HPEXPIRETIME` came with Redis 7.4.
+    has_field_expiry: bool,
+    has_siblings: bool,
+}
+
+/// The commands for one type of value.
+struct Shape {
+    name: &'static str,
+    length: &'static [u8],
+    /// The command that reads all of it, without the key.
+    whole: &'static [&'static [u8]],
+    scan: Option<&'static [u8]>,
+    verb: Verb,
+}
+
+/// The siblings of a string, or the elements of a collection as the server lists them.
+type Items = Vec<Vec<u8>>;
+
+impl<'a> ValueReader<'a> {
+    pub(super) fn new(server: &'a mut RespClient, value_bytes_max: usize) -> anyhow::Result<Self> {
+        let mut knows = |name: &[u8]| {
+            let refusal = ServerRefusal::of(&server.call(&[name])?);
+            anyhow::Ok(refusal.is_none_or(|it| !it.to_string().contains("unknown command")))
+        };
+        Ok(Self {
+            has_expiry_time: knows(b"PEXPIRETIME")?,
+            has_field_expiry: knows(b"HPEXPIRETIME")?,
+            has_siblings: server.may_have_siblings(),
+            server,
+            database: 0,
+            value_bytes_max,
+        })
+    }
+
+    pub(super) fn select(&mut self, database: u32) -> anyhow::Result<()> {
+        self.database = database;
+        self.server.select(database)
+    }
+
+    /// Visits those of the keys that still exist.
+    pub(super) fn read(
+        &mut self,
+        keys: Items,
+        visit: &mut dyn FnMut(Scanned) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let types = Vec::from_iter(keys.iter().map(|key| encoded(&[b"TYPE", key])));
+        let sizes = Vec::from_iter(keys.iter().map(|key| encoded(&[b"MEMORY", b"USAGE", key])));
+        let facts = self
+            .server
+            .pipeline(&types)?
+            .into_iter()
+            .zip(self.server.pipeline(&sizes)?);
+        let (mut batch, mut batch_bytes) = (Vec::new(), 0);
+        for (key, (name, size)) in keys.into_iter().zip(facts) {
+            let shape = parsed::<String>(name)
+                .ok()
+                .and_then(|name| Shape::named(&name));
+            match (shape, parsed::<usize>(size)) {
+                (Some(shape), Ok(bytes)) if bytes <= PAGE_BYTES => {
+                    batch.push((key, shape));
+                    batch_bytes += bytes;
+                }
+                _ => self.read_alone(&key)?.map_or(Ok(()), &mut *visit)?,
+            }
+            if batch_bytes >= BATCH_BYTES {
+                self.read_batch(&std::mem::take(&mut batch), visit)?;
+                batch_bytes = 0;
+            }
+        }
+        self.read_batch(&batch, visit)
+    }
+
+    fn read_batch(
+        &mut self,
+        batch: &[(Vec<u8>, &Shape)],
+        visit: &mut dyn FnMut(Scanned) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let values = Vec::from_iter(batch.iter().map(|(key, shape)| shape.read_whole(key)));
+        let expiries = Vec::from_iter(
+            batch
+                .iter()
+                .map(|(key, _)| encoded(&[self.expiry_command(), key])),
+        );
+        let values = Vec::from_iter(self.server.pipeline(&values)?.into_iter().map(items_of));
+        let expiries = self.server.pipeline(&expiries)?;
+        let requests = batch
+            .iter()
+            .zip(&values)
+            .map(|((key, shape), items)| self.details_request(key, shape, items.as_ref().ok()?));
+        let requests = Vec::from_iter(requests);
+        let mut details = self
+            .server
+            .pipeline(&Vec::from_iter(requests.iter().flatten()))?
+            .into_iter();
+        for (place, (items, expiry)) in values.into_iter().zip(expiries).enumerate() {
+            let (key, shape) = &batch[place];
+            let details = requests[place].as_ref().and_then(|_| details.next());
+            let scanned = items.and_then(|items| {
+                let mut copy = KeyCopy::new(self.database, key);
+                if !self.set_expiry(&mut copy, parsed(expiry)?) {
+                    return Ok(None);
+                }
+                shape.add(&mut copy, items, details)?;
+                Ok(shape.finish(copy))
+            });
+            // After an error, such as a change of the type, the key is read again.
+            scanned
+                .or_else(|_| self.read_alone(key))?
+                .map_or(Ok(()), &mut *visit)?;
+        }
+        Ok(())
+    }
+
+    /// Reads a key of any size. `None`: it no longer exists.
+    fn read_alone(&mut self, key: &[u8]) -> anyhow::Result<Option<Scanned>> {
+        let has_new_type = |refusal: &ServerRefusal| refusal.code == "WRONGTYPE";
+        for _ in 0..TYPE_CHANGES_MAX {
+            match with_retries(|| self.try_read_alone(key)) {
+                Err(error) if error.downcast_ref().is_some_and(has_new_type) => {}
+                done => {
+                    return done.with_context(|| {
+                        format!(
+                            "cannot read {} from {}",
+                            quoted(self.database, key),
+                            self.server.name
+                        )
+                    });
+                }
+            }
+        }
+        Ok(Some(
+            KeyCopy::new(self.database, key).skipped("its type keeps changing".to_owned()),
+        ))
+    }
+
+    fn try_read_alone(&mut self, key: &[u8]) -> anyhow::Result<Option<Scanned>> {
+        let mut copy = KeyCopy::new(self.database, key);
+        let name: String = parsed(self.server.call(&[b"TYPE", key])?)?;
+        let Some(shape) = Shape::named(&name) else {
+            let reason = format!("the type {} is not supported", excerpt(&name));
+            return Ok((name != "none").then(|| copy.skipped(reason)));
+        };
+        let length: usize = parsed(self.server.call(&[shape.length, key])?)?;
+        let is_paged = shape.verb != Verb::Set;
+        let is_watched = is_paged && self.server.call(&[b"WATCH", key])? == Value::Okay;
+        let fits =
+            length <= self.value_bytes_max && (!is_paged || self.read_pages(&mut copy, shape)?);
+        let is_consistent = is_watched && self.is_unchanged(key)?;
+        if !fits {
+            let reason = format!(
+                "the value is larger than the node's limit of {} bytes (max_value_bytes)",
+                self.value_bytes_max
+            );
+            return Ok(Some(copy.skipped(reason)));
+        }
+        // Pages of a changing collection may not fit together. One reply always does, but takes more memory.
+        let mut whole = Items::new();
+        if !is_consistent {
+            copy.commands.clear();
+            whole = items_of(self.server.pipeline(&[shape.read_whole(key)])?.remove(0))?;
+        }
+        let expiry = parsed(self.server.call(&[self.expiry_command(), key])?)?;
+        if !self.set_expiry(&mut copy, expiry) {
+            return Ok(None);
+        }
+        self.add(&mut copy, shape, whole)?;
+        Ok(shape.finish(copy))
+    }
+
+    /// Returns whether the collection fits. Otherwise it stops at the limit.
+    fn read_pages(&mut self, copy: &mut KeyCopy, shape: &Shape) -> anyhow::Result<bool> {
+        let (mut cursor, mut count, mut bytes) = (0u64, PAGE_ITEMS_FIRST, 0);
+        loop {
+            let from = cursor.to_string();
+            let items: Items;
+            if let Some(scan) = shape.scan {
+                let count = count.to_string();
+                (cursor, items) = parsed(self.server.call(&[
+                    scan,
+                    &copy.key,
+                    from.as_bytes(),
+                    b"COUNT",
+                    count.as_bytes(),
+                ])?)?;
+            } else {
+                let end = cursor + count as u64;
+                let last = (end - 1).to_string();
+                items = items_of(self.server.call(&[
+                    b"LRANGE",
+                    &copy.key,
+                    from.as_bytes(),
+                    last.as_bytes(),
+                ])?)?;
+                cursor = if items.len() < count { 0 } else { end };
+            }
+            // Scores are not stored as text.
+            let stored = items
+                .iter()
+                .step_by(if shape.verb == Verb::AddScores { 2 } else { 1 });
+            let page_bytes: usize = stored.map(|item| item.len() + 1).sum();
+            bytes += page_bytes;
+            if bytes > self.value_bytes_max {
+                return Ok(false);
+            }
+            self.add(copy, shape, items)?;
+            if cursor == 0 {
+                return Ok(true);
+            }
+            count = (count.saturating_mul(PAGE_BYTES) / page_bytes.max(1))
+                .clamp(1, PAGE_ITEMS_MAX.min(count * 8));
+        }
+    }
+
+    /// Ends a `WATCH`.
+    fn is_unchanged(&mut self, key: &[u8]) -> anyhow::Result<bool> {
+        let commands = [
+            encoded(&[b"MULTI"]),
+            encoded(&[b"EXISTS", key]),
+            encoded(&[b"EXEC"]),
+        ];
+        Ok(matches!(
+            self.server.pipeline(&commands)?.pop(),
+            Some(Value::Array(_))
+        ))
+    }
+
+    fn add(&mut self, copy: &mut KeyCopy, shape: &Shape, items: Items) -> anyhow::Result<()> {
+        let mut items = items.into_iter();
+        while items.len() > 0 {
+            let page = Items::from_iter(items.by_ref().take(PAGE_ITEMS_MAX));
+            let request = self.details_request(&copy.key, shape, &page);
+            let details = self.server.pipeline(request.as_slice())?.pop();
+            shape.add(copy, page, details)?;
+        }
+        Ok(())
+    }
+
+    /// The request for what a plain read hides: older siblings, or the expiry of fields.
+    fn details_request(&self, key: &[u8], shape: &Shape, items: &Items) -> Option<Vec<u8>> {
+        if shape.verb == Verb::Set && self.has_siblings {
+            return Some(encoded(&[b"QUORATE", b"SGET", key]));
+        }
+        (shape.verb == Verb::SetFields && self.has_field_expiry && !items.is_empty()).then(|| {
+            let count = (items.len() / 2).to_string();
+            let mut words: Vec<&[u8]> = vec![b"HPEXPIRETIME", key, b"FIELDS", count.as_bytes()];
+            words.extend(items.iter().step_by(2).map(Vec::as_slice));
+            encoded(&words)
+        })
+    }
+
+    const fn expiry_command(&self) -> &'static [u8] {
+        if self.has_expiry_time {
+            b"PEXPIRETIME"
+        } else {
+            b"PTTL"
+        }
+    }
+
+    /// Returns whether the key still exists.
+    fn set_expiry(&self, copy: &mut KeyCopy, reply: i64) -> bool {
+        let since = if self.has_expiry_time {
+            0
+        } else {
+            SystemClock.wall().0
+        };
+        copy.expires_at = u64::try_from(reply).ok().map(|millis| since + millis);
+        reply != MISSING
+    }
+}
+
+impl Shape {
+    fn named(name: &str) -> Option<&'static Self> {
+        SHAPES.iter().find(|shape| shape.name == name)
+    }
+
+    fn read_whole(&self, key: &[u8]) -> Vec<u8> {
+        encoded(&[&[self.whole[0], key][..], &self.whole[1..]].concat())
+    }
+
+    /// Adds the commands for some items. A string's expiry must be known by now.
+    fn add(&self, copy: &mut KeyCopy, items: Items, details: Option<Value>) -> anyhow::Result<()> {
+        if self.verb == Verb::Set {
+            return add_string(copy, items, details);
+        }
+        let width = if matches!(self.verb, Verb::SetFields | Verb::AddScores) {
+            2
+        } else {
+            1
+        };
+        let expiries: Vec<i64> = details.map(parsed).transpose()?.unwrap_or_default();
+        ensure!(
+            items.len().is_multiple_of(width),
+            "the reply has an odd length"
+        );
+        let (mut words, mut bytes) = (Vec::<&[u8]>::new(), 0);
+        for (place, element) in items.chunks(width).enumerate() {
+            match expiries.get(place) {
+                Some(&MISSING) => continue,
+                Some(at @ 0..) => copy.push(
+                    Verb::ExpireFields,
+                    &[at.to_string().as_bytes(), b"FIELDS", b"1", &element[0]],
+                ),
+                _ => {}
+            }
+            if bytes >= PAGE_BYTES || words.len() >= PAGE_ITEMS_MAX {
+                copy.push(self.verb, &std::mem::take(&mut words));
+                bytes = 0;
+            }
+            bytes += element.iter().map(Vec::len).sum::<usize>();
+            if self.verb == Verb::AddScores {
+                words.extend(element.iter().rev().map(Vec::as_slice));
+            } else {
+                words.extend(element.iter().map(Vec::as_slice));
+            }
+        }
+        if !words.is_empty() {
+            copy.push(self.verb, &words);
+        }
+        Ok(())
+    }
+
+    /// `None`: there was no value.
+    fn finish(&self, mut copy: KeyCopy) -> Option<Scanned> {
+        if copy.commands.is_empty() {
+            return None;
+        }
+        if self.verb != Verb::Set {
+            copy.push(Verb::Delete, &[]);
+            if let Some(at) = copy.expires_at {
+                copy.push(Verb::Expire, &[at.to_string().as_bytes()]);
+            }
+        }
+        copy.commands.sort_by_key(|(verb, _)| *verb);
+        Some(Scanned::Copy(copy))
+    }
+}
+
+/// Siblings are set from the oldest to the newest: a keyspace with siblings keeps all, any other the newest.
+fn add_string(
+    copy: &mut KeyCopy,
+    mut values: Items,
+    siblings: Option<Value>,
+) -> anyhow::Result<()> {
+    if let Some(reply) = siblings {
+        match ServerRefusal::of(&reply) {
+            None => values = parsed::<(Vec<u8>, Items)>(reply)?.1,
+            // It is an ordinary string or a counter.
+            Some(refusal) if matches!(&*refusal.code, "ERR" | "WRONGTYPE") => {}
+            Some(refusal) => bail!(refusal),
+        }
+    }
+    for value in values.iter().rev() {
+        match copy.expires_at {
+            Some(at) => copy.push(Verb::Set, &[value, b"PXAT", at.to_string().as_bytes()]),
+            None => copy.push(Verb::Set, &[value]),
+        }
+    }
+    Ok(())
+}
+
+fn items_of(reply: Value) -> anyhow::Result<Items> {
+    match reply {
+        Value::BulkString(value) => Ok(vec![value]),
+        Value::Nil => Ok(Items::new()),
+        other => parsed(other),
+    }
+}
+
+#[rustfmt::skip]
+static SHAPES: [Shape; 5] = [
+    Shape { name: "string", length: b"STRLEN", whole: &[b"GET"], scan: None, verb: Verb::Set },
+    Shape { name: "hash", length: b"HLEN", whole: &[b"HGETALL"], scan: Some(b"HSCAN"), verb: Verb::SetFields },
+    Shape { name: "set", length: b"SCARD", whole: &[b"SMEMBERS"], scan: Some(b"SSCAN"), verb: Verb::AddMembers },
+    Shape { name: "zset", length: b"ZCARD", whole: &[b"ZRANGE", b"0", b"-1", b"WITHSCORES"], scan: Some(b"ZSCAN"), verb: Verb::AddScores },
+    Shape { name: "list", length: b"LLEN", whole: &[b"LRANGE", b"0", b"-1"], scan: None, verb: Verb::Push },
+];
+/// The expiry of a key or field that does not exist.
+const MISSING: i64 = -2;
+/// The intended size of a page, and of a command.
+const PAGE_BYTES: usize = 256 << 10;
+/// Few, because the size of the elements is not known yet.
+const PAGE_ITEMS_FIRST: usize = 8;
+/// Even, so that pairs stay together.
+const PAGE_ITEMS_MAX: usize = 16_384;
+const TYPE_CHANGES_MAX: usize = 32;

@@ -1,0 +1,435 @@
+//! `quorate import` and `quorate export`, with Redis as the source and as the judge.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use redis::{Commands, Connection, FromRedisValue};
+use tempfile::TempDir;
+
+use super::replies::Redis;
+use crate::common::{
+    Cluster, FEW_PARTITIONS, LONG_TIMEOUT, PATIENCE, QUORATE, connect, eventually, free_ports,
+    quorate, skipped,
+};
+
+#[test]
+fn data_is_equal_after_redis_quorate_file_and_redis() {
+    let (Some(first), Some(last)) = (Redis::start(), Redis::start()) else {
+        return skipped("import and export", NO_REDIS);
+    };
+    let cluster = Cluster::start(3, &[LONG_TIMEOUT, FEW_PARTITIONS]);
+    let (_dir, file) = temporary("all.resp");
+    let source = &mut connect(&first.address);
+    fill(source);
+    let expected = contents(source);
+    run::<()>(&mut cluster.connect(0), "SET list another-type EX 5000");
+    for _ in 0..2 {
+        let text = succeeds(&cluster, 0, &format!("import redis://{}", first.address));
+        assert!(
+            text.contains(&format!("imported {} keys, 0 skipped", expected.len())),
+            "{text}"
+        );
+    }
+    succeeds(&cluster, 1, &format!("export {file}"));
+    assert_eq!(
+        fs::metadata(&file).unwrap().permissions().mode() & 0o777,
+        0o600
+    );
+    let mut pipe = Command::new("redis-cli");
+    pipe.args(["-u", &format!("redis://{}", last.address), "--pipe"]);
+    assert!(
+        pipe.stdin(File::open(&file).unwrap())
+            .output()
+            .unwrap()
+            .status
+            .success()
+    );
+    assert!(contents(&mut connect(&last.address)) == expected);
+
+    run::<()>(&mut cluster.connect(0), "FLUSHALL");
+    let text = succeeds(&cluster, 2, &format!("import {file} --match l?st"));
+    assert!(text.contains("imported 2 keys"), "{text}");
+    succeeds(&cluster, 2, &format!("import {file}"));
+    assert!(contents(&mut cluster.connect(0)) == expected);
+}
+
+#[test]
+fn a_truncated_or_damaged_export_is_refused_before_anything_is_written() {
+    let cluster = Cluster::start(1, &[FEW_PARTITIONS]);
+    let node = &mut cluster.connect(0);
+    let (_dir, file) = temporary("all.resp");
+    // More than one batch.
+    let pairs = Vec::from_iter((0..1100).map(|number| (number, number)));
+    pairs
+        .chunks(100)
+        .for_each(|pairs| node.mset::<_, _, ()>(pairs).unwrap());
+    succeeds(&cluster, 0, &format!("export {file}"));
+    run::<()>(node, "FLUSHALL");
+    let whole = fs::read(&file).unwrap();
+    let trailer = whole.iter().rposition(|&byte| byte == b'*').unwrap();
+    for place in [
+        0,
+        20,
+        whole.len() / 2,
+        trailer - 3,
+        trailer,
+        whole.len() - 1,
+    ] {
+        let mut flipped = whole.clone();
+        flipped[place] ^= 1;
+        for bytes in [&whole[..place], &flipped[..]] {
+            fs::write(&file, bytes).unwrap();
+            fails(&cluster, &format!("import {file}"), "truncated or damaged");
+        }
+    }
+    fs::write(
+        &file,
+        String::from_utf8(whole)
+            .unwrap()
+            .replace("export 1", "export 2"),
+    )
+    .unwrap();
+    fails(&cluster, &format!("import {file}"), "format 2");
+    assert_eq!(run::<u64>(node, "DBSIZE"), 0);
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn a_failed_export_keeps_the_previous_file() {
+    let mut cluster = Cluster::start(3, &[FEW_PARTITIONS]);
+    let (dir, file) = temporary("all.resp");
+    cluster
+        .connect(0)
+        .set::<_, _, ()>("long", "x".repeat(20_000))
+        .unwrap();
+    fs::write(&file, "previous").unwrap();
+    // Writes fail at this limit as they do on a full disk.
+    let mut limited = Command::new("sh");
+    limited.args([
+        "-c",
+        "trap '' XFSZ; ulimit -f 1; exec \"$@\"",
+        "sh",
+        QUORATE,
+    ]);
+    let output = limited
+        .args(["export", &file, "--node", &cluster.nodes[0].resp])
+        .output()
+        .unwrap();
+    assert!(!output.status.success());
+    assert!(String::from_utf8_lossy(&output.stderr).contains("too large"));
+
+    // The only node with the data is down, and the others reply without it.
+    (0..3).for_each(|node| cluster.kill(node));
+    cluster.restart(0);
+    eventually("it listens", PATIENCE, || {
+        std::net::TcpStream::connect(&cluster.nodes[0].resp).is_ok()
+    });
+    fails(&cluster, &format!("export {file}"), "NOQUORUM");
+    cluster.restart(1);
+    eventually("two nodes reply", PATIENCE, || {
+        cluster.connect(0).get::<_, ()>("long").is_ok()
+    });
+    fails(
+        &cluster,
+        &format!("export {file}"),
+        "keys may have been missed",
+    );
+    assert_eq!(fs::read_to_string(&file).unwrap(), "previous");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn skipped_keys_are_listed_with_the_reason() {
+    let Some(redis) = Redis::start_with(&["--databases", "20"]) else {
+        return skipped("skipped keys", NO_REDIS);
+    };
+    let cluster = Cluster::start(1, &["max_value_bytes=1MiB", LONG_TIMEOUT, FEW_PARTITIONS]);
+    let source = &mut connect(&redis.address);
+    source
+        .rpush::<_, _, ()>("queue", vec!["x".repeat(1000); 2000])
+        .unwrap();
+    for line in [
+        "XADD \x1b[2J\n * a b",
+        "SET  empty",
+        "SETRANGE long 2000000 x",
+        "SET fine 1",
+        "SELECT 17",
+        "SET far 1",
+    ] {
+        run::<()>(source, line);
+    }
+    let text = succeeds(&cluster, 0, &format!("import redis://{}", redis.address));
+    for part in [
+        r#""\x1b[2J\n" in database 0: the type stream"#,
+        r#""" in database 0: ERR key is empty"#,
+        r#""long" in database 0: the value is larger"#,
+        r#""queue" in database 0: the value is larger"#,
+        r#""far" in database 17: there are only 16"#,
+        "imported 1 keys, 5 skipped",
+    ] {
+        assert!(text.contains(part), "{part}: {text}");
+    }
+    assert_eq!(
+        run::<Vec<String>>(&mut cluster.connect(0), "KEYS *"),
+        ["fine"]
+    );
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn mergeable_values_and_the_expiry_of_fields_survive() {
+    let rules = "keyspace_conflict=cart:=siblings,views:=counter,tags:=set";
+    let cluster = Cluster::start(1, &[rules, LONG_TIMEOUT, FEW_PARTITIONS]);
+    let node = &mut cluster.connect(0);
+    let (_dir, file) = temporary("all.resp");
+    eventually("the rules apply", PATIENCE, || {
+        redis::cmd("QUORATE")
+            .arg("SGET")
+            .arg("cart:1")
+            .exec(node)
+            .is_ok()
+    });
+    for line in [
+        "SET cart:1 a",
+        "SET cart:1 b",
+        "INCRBY views:1 7",
+        "SADD tags:1 a b",
+        "SET plain 1",
+        "HSET h a 1 b 2",
+        "HPEXPIREAT h 9000000000000 FIELDS 1 b",
+    ] {
+        run::<()>(node, line);
+    }
+    let expected = contents(node);
+    succeeds(&cluster, 0, &format!("export {file}"));
+    run::<()>(node, "FLUSHALL");
+    for _ in 0..2 {
+        succeeds(&cluster, 0, &format!("import {file}"));
+        assert_eq!(contents(node), expected);
+        assert_eq!(
+            run::<(Vec<u8>, Vec<String>)>(node, "QUORATE SGET cart:1").1,
+            ["b", "a"]
+        );
+        assert_eq!(
+            run::<Vec<i64>>(node, "HPEXPIRETIME h FIELDS 2 a b"),
+            [-1, 9_000_000_000_000]
+        );
+    }
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn tls_and_passwords_work_on_both_sides_and_no_password_is_shown() {
+    let issued = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+    let hash = quorate::front::resp_server::Password::hash(SECRET).unwrap();
+    let files = [
+        issued.cert.pem(),
+        issued.signing_key.serialize_pem(),
+        format!("{SECRET}\n"),
+        hash,
+    ]
+    .map(|text| {
+        let file = temporary("file");
+        fs::write(&file.1, text).unwrap();
+        file
+    });
+    let [cert, key, password, hash] = files.each_ref().map(|file| &file.1);
+    let port = free_ports(1);
+    let options = format!(
+        "--tls-port {port} --tls-cert-file {cert} --tls-key-file {key} --tls-auth-clients no --requirepass {SECRET}"
+    );
+    let Some(redis) = Redis::start_with(&Vec::from_iter(options.split(' '))) else {
+        return skipped("import with TLS", NO_REDIS);
+    };
+    run::<()>(
+        &mut connect(&format!(":{SECRET}@{}", redis.address)),
+        "SET a 1",
+    );
+    let mut cluster = Cluster::start(
+        1,
+        &[
+            &format!("resp_tls_cert={cert}"),
+            &format!("resp_tls_key={key}"),
+            &format!("resp_password_file={hash}"),
+        ],
+    );
+    cluster.nodes[0].resp.insert_str(0, "rediss://");
+    let import = format!("import --password-file {password} --ca-file {cert}");
+    let url = format!("rediss://:{SECRET}@127.0.0.1:{port}");
+    let trusting = format!("{import} --source-ca-file {cert}");
+    assert!(succeeds(&cluster, 0, &format!("{trusting} {url}")).contains("imported 1 keys"));
+    fails(&cluster, &format!("{import} {url}"), "certificate");
+    fails(
+        &cluster,
+        &format!("{trusting} {}", url.replace('@', "x@")),
+        "authentication",
+    );
+    fails(&cluster, &format!("{import} {url}x"), "URL is invalid");
+    fails(
+        &cluster,
+        &format!("{import} {url} {url}"),
+        "unexpected argument",
+    );
+    fails(
+        &cluster,
+        &format!("{import} {}", url.replace("//", "/")),
+        "neither a file",
+    );
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn a_long_list_that_rotates_meanwhile_arrives_whole() {
+    let Some(redis) = Redis::start() else {
+        return skipped("import of a changing list", NO_REDIS);
+    };
+    let cluster = Cluster::start(1, &[LONG_TIMEOUT, FEW_PARTITIONS]);
+    let source = &mut connect(&redis.address);
+    let elements = Vec::from_iter((0..5000).map(|number| format!("{number:0100}")));
+    source.rpush::<_, _, ()>("list", &elements).unwrap();
+    let stop = AtomicBool::new(false);
+    let (text, is_done) = std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !stop.load(Ordering::Relaxed) {
+                run::<()>(source, "RPOPLPUSH list list");
+            }
+        });
+        let result = transfer(&cluster, 0, &format!("import redis://{}", redis.address));
+        stop.store(true, Ordering::Relaxed);
+        result
+    });
+    assert!(is_done, "{text}");
+    let mut copied: Vec<String> = run(&mut cluster.connect(0), "LRANGE list 0 -1");
+    copied.sort();
+    assert!(copied == elements);
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn all_primaries_of_a_redis_cluster_are_read() {
+    let buses = [free_ports(1), free_ports(1)];
+    let start = |bus: u16| {
+        Redis::start_with(&[
+            "--cluster-enabled",
+            "yes",
+            "--cluster-port",
+            &bus.to_string(),
+        ])
+    };
+    let [Some(low), Some(high)] = buses.map(start) else {
+        return skipped("import from a Redis Cluster", NO_REDIS);
+    };
+    let mut servers = [&low, &high].map(|redis| connect(&redis.address));
+    run::<()>(&mut servers[0], "CLUSTER ADDSLOTSRANGE 0 8191");
+    run::<()>(&mut servers[1], "CLUSTER ADDSLOTSRANGE 8192 16383");
+    run::<()>(
+        &mut servers[0],
+        &format!(
+            "CLUSTER MEET {} {}",
+            high.address.replace(':', " "),
+            buses[1]
+        ),
+    );
+    let cluster = Cluster::start(1, &[FEW_PARTITIONS]);
+    for (server, key) in servers.iter_mut().zip(["bar", "foo"]) {
+        eventually("it takes writes", PATIENCE, || {
+            server.set::<_, _, ()>(key, key).is_ok()
+        });
+    }
+    succeeds(&cluster, 0, &format!("import redis://{}", low.address));
+    assert_eq!(
+        run::<Vec<String>>(&mut cluster.connect(0), "MGET bar foo"),
+        ["bar", "foo"]
+    );
+}
+
+/// All types, with and without expiry. The collections of database 15 need several pages.
+fn fill(server: &mut Connection) {
+    let binary = Vec::from_iter(0..=u8::MAX);
+    for (database, length) in [(0, 3), (15, 1500)] {
+        run::<()>(server, &format!("SELECT {database}"));
+        let mut pipe = redis::pipe();
+        pipe.set(&binary, &binary)
+            .set("empty", "")
+            .set_ex("string", binary.repeat(length), 5000);
+        for number in 0..length {
+            let element = [&binary, number.to_string().as_bytes()].concat();
+            pipe.rpush("list", &element)
+                .sadd("set", &element)
+                .hset("hash", &element, number);
+            pipe.zadd("zset", &element, format!("{number}.25"));
+        }
+        pipe.zadd("zset", "", "-inf")
+            .expire("hash", 6000)
+            .exec(server)
+            .unwrap();
+    }
+}
+
+/// The type, expiry and elements of each key of each database.
+type Contents = BTreeMap<(u32, Vec<u8>), (String, i64, Vec<Vec<u8>>)>;
+
+fn contents(server: &mut Connection) -> Contents {
+    let mut all = Contents::new();
+    for database in (0..16).rev() {
+        run::<()>(server, &format!("SELECT {database}"));
+        for key in run::<Vec<Vec<u8>>>(server, "KEYS *") {
+            let kind: String = redis::cmd("TYPE").arg(&key).query(server).unwrap();
+            let expiry = redis::cmd("PEXPIRETIME").arg(&key).query(server).unwrap();
+            let mut items: Vec<Vec<u8>> = match &*kind {
+                "string" => vec![server.get(&key).unwrap()],
+                "list" => server.lrange(&key, 0, -1).unwrap(),
+                "set" => server.smembers(&key).unwrap(),
+                "hash" => server.hgetall(&key).unwrap(),
+                _ => server.zrange_withscores(&key, 0, -1).unwrap(),
+            };
+            match &*kind {
+                "set" => items.sort(),
+                "hash" => items.as_chunks_mut::<2>().0.sort(),
+                _ => {}
+            }
+            all.insert((database, key), (kind, expiry, items));
+        }
+    }
+    all
+}
+
+fn run<T: FromRedisValue>(server: &mut Connection, line: &str) -> T {
+    redis::Cmd::new()
+        .arg(Vec::from_iter(line.split(' ')))
+        .query(server)
+        .expect(line)
+}
+
+fn transfer(cluster: &Cluster, node: usize, line: &str) -> (String, bool) {
+    let output = quorate(&Vec::from_iter(
+        line.split(' ').chain(["--node", &cluster.nodes[node].resp]),
+    ));
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(!text.contains(SECRET), "{text}");
+    (text, output.status.success())
+}
+
+fn succeeds(cluster: &Cluster, node: usize, line: &str) -> String {
+    let (text, is_done) = transfer(cluster, node, line);
+    assert!(is_done, "{line}: {text}");
+    text
+}
+
+fn fails(cluster: &Cluster, line: &str, reason: &str) {
+    let (text, is_done) = transfer(cluster, 0, line);
+    assert!(!is_done && text.contains(reason), "{reason}: {text}");
+}
+
+fn temporary(name: &str) -> (TempDir, String) {
+    let dir = TempDir::new().unwrap();
+    let path = dir.path().join(name).display().to_string();
+    (dir, path)
+}
+
+const SECRET: &str = "open-sesame";
+const NO_REDIS: &str = "redis-server is not installed";
