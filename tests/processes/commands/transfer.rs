@@ -121,7 +121,7 @@ fn a_failed_export_keeps_the_previous_file() {
     assert!(!output.status.success());
     assert!(String::from_utf8_lossy(&output.stderr).contains("too large"));
 
-    // The only node with the data is down, and the others reply without it.
+    // Two nodes come back empty. For all they know, the third still has the data.
     (0..3).for_each(|node| cluster.kill(node));
     cluster.restart(0);
     eventually("it listens", PATIENCE, || {
@@ -154,7 +154,7 @@ fn skipped_keys_are_listed_with_the_reason() {
         .unwrap();
     for line in [
         "XADD \x1b[2J\n * a b",
-        "SET  empty",
+        &format!("SET {} 1", "k".repeat(70_000)),
         "SETRANGE long 2000000 x",
         "SET fine 1",
         "SELECT 17",
@@ -165,7 +165,7 @@ fn skipped_keys_are_listed_with_the_reason() {
     let text = succeeds(&cluster, 0, &format!("import redis://{}", redis.address));
     for part in [
         r#""\x1b[2J\n" in database 0: the type stream"#,
-        r#""" in database 0: ERR key is empty"#,
+        r#"kk"... in database 0: ERR"#,
         r#""long" in database 0: the value is larger"#,
         r#""queue" in database 0: the value is larger"#,
         r#""far" in database 17: there are only 16"#,
@@ -235,6 +235,7 @@ fn tls_and_passwords_work_on_both_sides_and_no_password_is_shown() {
     .map(|text| {
         let file = temporary("file");
         fs::write(&file.1, text).unwrap();
+        fs::set_permissions(&file.1, fs::Permissions::from_mode(0o600)).unwrap();
         file
     });
     let [cert, key, password, hash] = files.each_ref().map(|file| &file.1);
@@ -354,7 +355,7 @@ fn fill(server: &mut Connection) {
         run::<()>(server, &format!("SELECT {database}"));
         let mut pipe = redis::pipe();
         pipe.set(&binary, &binary)
-            .set("empty", "")
+            .set("", "")
             .set_ex("string", binary.repeat(length), 5000);
         for number in 0..length {
             let element = [&binary, number.to_string().as_bytes()].concat();
