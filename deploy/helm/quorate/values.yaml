@@ -47,6 +47,19 @@ members:
   replicas: 3
   # false lets members share a host, as they must in a cluster with fewer hosts than members.
   onePerHost: true
+  # Members save their data to a volume when they stop, and stay in the ring. Choose this when you install.
+  persistence:
+    enabled: false
+    # At least twice the memory.
+    size: 4Gi
+    # Empty: the default class.
+    storageClassName: ""
+    # How long saving may take (shutdown_timeout). The grace period is at least five times this.
+    saveSeconds: 60
+    # These override `settings` on all nodes, so that the ring does not give up a member that will be back.
+    settings:
+      on_loss: wait
+      auto_remove_after: 15m
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""

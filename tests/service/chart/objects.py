@@ -114,6 +114,7 @@ def check_values() -> None:
         for values in (f"layout={layout}", f"layout={layout},certManager.enabled=true,{OPTIONS}"):
             run("helm", "lint", "--strict", CHART, f"--set={values}")
     for values, reason in {
+        "layout=member,members.persistence.enabled=true": "needs the layout proxy",
         "layout=both": "layout",
         "members.replica=5": "replica",
         "members.resources.limits.memory=1Gi": "limits",
@@ -183,6 +184,23 @@ def check_as_dependency(parent: Path) -> None:
         dry_run(objects)
 
 
+def check_persistence() -> None:
+    objects = render("members.persistence.enabled=true,members.persistence.saveSeconds=100")
+    dry_run(objects)
+    [members] = of_kind(objects, "StatefulSet")
+    [application] = of_kind(objects, "Deployment")
+    [claim] = members["spec"]["volumeClaimTemplates"]
+    pod = members["spec"]["template"]["spec"]
+    member, proxy = node_container(members), node_container(application)
+    mounts = sorted(mount["name"] for mount in member["volumeMounts"])
+    assert mounts == sorted(volume["name"] for volume in [*pod["volumes"], claim["metadata"]])
+    assert pod["terminationGracePeriodSeconds"] == 500
+    persist = {"name": "QUORATE_PERSIST", "value": "shutdown"}
+    assert persist in member["env"] and "lifecycle" not in member
+    assert persist not in proxy["env"] and "lifecycle" in proxy
+    assert 'on_loss = "wait"' in str(of_kind(objects, "ConfigMap"))
+
+
 def check_plain_manifests() -> None:
     kubectl("create", "--dry-run=server", "--validate=strict", "-f", DEPLOY / "kubernetes")
     overlay = kubectl("kustomize", "--load-restrictor=LoadRestrictionsNone", DEPLOY / "kubernetes/cert-manager")
@@ -197,6 +215,7 @@ def main() -> None:
             for layout in LAYOUTS:
                 check_layout(layout, family)
             check_as_dependency(Path(work, "parent"))
+            check_persistence()
             check_plain_manifests()
         print(f"{family}: the API server accepts both layouts and the plain manifests")
 

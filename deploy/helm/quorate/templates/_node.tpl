@@ -9,17 +9,22 @@
   "key_file" "/etc/quorate/certs/tls.key"
   "quic_background_port" 7480
 -}}
-{{- range concat (keys $fixed) (list "node" "role" "zone" "join_only" "quic_listen" "admin_socket") -}}
-{{- if hasKey $.Values.settings . }}{{ fail (printf "settings.%s: the chart sets this itself" .) }}{{ end -}}
+{{- $chosen := .Values.settings -}}
+{{- if (.Values.members.persistence).enabled -}}
+{{- if ne .Values.layout "proxy" }}{{ fail "members.persistence needs the layout proxy" }}{{ end -}}
+{{- $chosen = mergeOverwrite (deepCopy $chosen) .Values.members.persistence.settings -}}
 {{- end -}}
-{{- range $settings := list $fixed .Values.settings -}}
+{{- range concat (keys $fixed) (list "node" "role" "zone" "join_only" "quic_listen" "admin_socket") -}}
+{{- if hasKey $chosen . }}{{ fail (printf "settings.%s: the chart sets this itself" .) }}{{ end -}}
+{{- end -}}
+{{- range $settings := list $fixed $chosen -}}
 {{- range $key, $value := $settings -}}
 {{ $key }} = {{ toJson $value }}
 {{ end -}}
 {{- end -}}
 {{- end }}
 
-{{/* The container of a node. Takes `chart` (this chart's context) and `role`. */}}
+{{/* The container of a node. Takes `chart` (this chart's context), `role` and optionally `persistence`. */}}
 {{- define "quorate.container" -}}
 {{- $values := .chart.Values -}}
 {{- $resources := ternary $values.members.resources $values.proxies.resources (eq .role "member") -}}
@@ -39,6 +44,10 @@ env:
     valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
   - {name: QUORATE_ROLE, value: {{ .role }}}
   - {name: QUORATE_JOIN_ONLY, value: "{{ eq .role "proxy" }}"}
+  {{- with .persistence }}
+  - {name: QUORATE_PERSIST, value: shutdown}
+  - {name: QUORATE_SHUTDOWN_TIMEOUT, value: {{ int .saveSeconds }}s}
+  {{- end }}
 ports:
   - {name: quorate-quic, containerPort: 7479, protocol: UDP}
   - {name: quorate-bulk, containerPort: 7480, protocol: UDP}
@@ -60,9 +69,11 @@ livenessProbe:
   periodSeconds: 10
   timeoutSeconds: 5
   terminationGracePeriodSeconds: 15
+{{- if not .persistence }}
 lifecycle:
   preStop:
     exec: {command: [/usr/bin/quorate, ring, leave, --before-stop]}
+{{- end }}
 resources:
   requests: {{- toYaml $resources | nindent 4 }}
   limits: {{- toYaml $resources | nindent 4 }}
@@ -73,7 +84,7 @@ volumeMounts:
   - {name: quorate-data, mountPath: /var/lib/quorate}
 {{- end }}
 
-{{/* What a node needs in the spec of its pod. Takes `chart`, `role` and the workload's `name`. */}}
+{{/* What a node needs in the spec of its pod. Takes `chart`, `role`, the workload's `name` and optionally `persistence`. */}}
 {{- define "quorate.podSpec" -}}
 volumes:
   - name: quorate-config
@@ -81,8 +92,10 @@ volumes:
   - name: quorate-certs
     # Mode 0440.
     secret: {secretName: {{ include "quorate.secret" .name }}, defaultMode: 288}
+  {{- if not .persistence }}
   - name: quorate-data
     emptyDir: {}
+  {{- end }}
 {{- with .chart.Values.image.pullSecrets }}
 imagePullSecrets:
   {{- range . }}
@@ -90,7 +103,7 @@ imagePullSecrets:
   {{- end }}
 {{- end }}
 {{- if eq .role "member" }}
-terminationGracePeriodSeconds: {{ int .chart.Values.members.terminationGracePeriodSeconds }}
+terminationGracePeriodSeconds: {{ max .chart.Values.members.terminationGracePeriodSeconds (mul 5 ((.persistence).saveSeconds | default 0)) }}
 topologySpreadConstraints:
   - topologyKey: kubernetes.io/hostname
     maxSkew: 1

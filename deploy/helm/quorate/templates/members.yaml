@@ -1,5 +1,6 @@
 {{- if eq .Values.layout "proxy" }}
 {{- $node := dict "chart" . "role" "member" "name" (include "quorate.name" .) }}
+{{- if (.Values.members.persistence).enabled }}{{ $_ := set $node "persistence" .Values.members.persistence }}{{ end }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -42,4 +43,17 @@ spec:
       containers:
         - {{ include "quorate.container" $node | indent 10 | trim }}
       {{- include "quorate.podSpec" $node | nindent 6 }}
+  {{- with $node.persistence }}
+      # Makes a new volume writable. The policy keeps saved data private when the volume is mounted again.
+      securityContext: {fsGroup: 65532, fsGroupChangePolicy: OnRootMismatch}
+  volumeClaimTemplates:
+    - metadata: {name: quorate-data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: {{ quote .size }}}
+        {{- with .storageClassName }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+  {{- end }}
 {{- end }}
