@@ -9,11 +9,14 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use quorate::app::{Doors, Memory, assemble};
+use quorate::cluster::image::{Image, RecordSet};
 use quorate::cluster::membership;
 use quorate::command::{Change, Context, Limit, Pattern, State};
 use quorate::config::{Settings, Sources};
 use quorate::env::{Env, MemoryDisk, SeededRng, SystemClock, Tasks};
-use quorate::model::{Database, HlcTime, Kind, Mergeable, Millis, NodeTag, Record, Version};
+use quorate::model::{
+    Database, HlcTime, KeyHasher, Kind, Mergeable, Millis, NodeTag, PartitionId, Record, Version,
+};
 use quorate::net::{MemoryNetwork, PeerService};
 use quorate::node::handoff;
 use quorate::protocol::{ContextKey, Description, Lineage};
@@ -41,7 +44,23 @@ pub const TARGETS: &[Target] = &[
     ("glob", glob),
     ("causal_context", causal_context),
     ("client_frame", client_frame),
+    ("image", image),
 ];
+
+/// An image file. Checksums would keep altered records from their decoder, so it also gets each end of the input.
+pub fn image(input: &[u8]) {
+    let hasher = KeyHasher::new("dev");
+    let ends = (0..input.len().min(512)).map(|bytes| input[input.len() - 1 - bytes..].to_vec());
+    let mut sets =
+        Vec::from_iter(ends.filter_map(|end| RecordSet::new(end, Version::default(), hasher)));
+    if let Ok((image, _)) = Image::open(Box::new(input.to_vec())) {
+        sets.extend((0..16).filter_map(|number| image.read(PartitionId(number), hasher).ok()));
+    }
+    for (state, saved) in sets.iter().flat_map(RecordSet::records) {
+        assert!(!saved.key.is_empty(), "a record without a key");
+        assert_eq!(state.hash, hasher.hash(saved.key), "a wrong index");
+    }
+}
 
 /// The parser of requests. The first byte is the size of the pieces in which the rest arrives; the
 /// requests must not depend on it. The same bytes are decoded as replies too.

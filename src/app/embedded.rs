@@ -9,7 +9,7 @@ use std::time::Duration;
 use thiserror::Error;
 use tokio::time::{sleep, timeout};
 
-use super::joined::Joined;
+use super::joined::{Joined, stop_and_persist};
 use super::parts;
 use super::service::leave;
 use crate::client::{Certificates, Client, Error};
@@ -213,10 +213,7 @@ impl Node {
         }
         drop(timeout(wait_max, self.status.drain(true)).await);
         drop(timeout(wait_max, self.status.handoff.compact()).await);
-        self.membership.stop();
-        let _have_ended = self.status.env.tasks.shutdown(wait_max).await;
-        // Closed last, so that no task opens new connections.
-        self.endpoint.close().await;
+        stop_and_persist(&self.status, &self.membership, &self.endpoint, wait_max).await;
     }
 }
 

@@ -8,6 +8,7 @@ use tokio::time::timeout_at;
 
 use super::{Doors, Memory, Node, Work, assemble, parts};
 use crate::cluster::membership::{Membership, PreparedRing};
+use crate::cluster::status::NodeStatus;
 use crate::config::Settings;
 use crate::env::{Clock, Env, bind_when_free};
 use crate::model::{MemoryLimit, NodeTag, Quorum};
@@ -71,6 +72,25 @@ impl Joined {
             until,
         })
     }
+}
+
+/// Ends all work of a node, and then writes its image if it persists. Each takes `wait_max` at most.
+pub(super) async fn stop_and_persist(
+    status: &NodeStatus,
+    membership: &Membership,
+    endpoint: &Endpoint,
+    wait_max: Duration,
+) {
+    membership.stop();
+    let _have_ended = status.env.tasks.shutdown(wait_max).await;
+    // Closed last, so that no task opens new connections.
+    endpoint.close().await;
+    let records = status.saving();
+    let _logged = status
+        .env
+        .tasks
+        .offload(move || records.persist(wait_max, drop))
+        .await;
 }
 
 /// Waits for the connections to the nodes that are up: a client that came earlier would not get what they hold. Nothing

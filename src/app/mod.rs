@@ -27,8 +27,10 @@ pub use self::service::{Preloaded, Service, Stopped};
 use self::versions::PeerVersions;
 use crate::cluster::anti_entropy::{self, AntiEntropy, DigestGossip, Responder};
 use crate::cluster::change::driver::{self, RingChanges};
+use crate::cluster::image::{self, Restart};
 use crate::cluster::membership::{Directory, Load};
 use crate::cluster::status::{Mismatch, NodeStatus};
+use crate::cluster::sync::restore::Restorer;
 use crate::cluster::sync::transfers::Transfers;
 use crate::cluster::sync::{SyncTask, head_start};
 use crate::cluster::workers::clock_probe::ClockProbe;
@@ -36,7 +38,7 @@ use crate::cluster::workers::evictor::Evictor;
 use crate::cluster::workers::notifier::Notifier;
 use crate::cluster::workers::purger::Purger;
 use crate::cluster::workers::sweeper::sweep;
-use crate::config::{OnLoss, Settings};
+use crate::config::{OnLoss, Persist, Settings};
 use crate::env::{Clock, DiskError, Env, until_tick};
 use crate::front::peer_server::PeerServer;
 use crate::front::peer_server::client_server::{self, ClientServer};
@@ -131,6 +133,9 @@ pub enum AssembleError {
     /// The stored hints cannot be read.
     #[error("cannot read the stored hints: {0}")]
     Hints(#[from] DiskError),
+    /// The image cannot be opened, or its seal cannot be broken.
+    #[error("{0}; to start without the saved records, remove that file")]
+    Image(DiskError),
     /// `max_value_bytes` does not fit into the address space.
     #[error("max_value_bytes is more than this machine can address")]
     ValueBytes(#[from] std::num::TryFromIntError),
@@ -198,10 +203,10 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
         epoch: watch::Sender::default(),
         transfers: Arc::new(Transfers::new(settings.transfer_bytes_per_s.0)),
     };
-    let status = plan.status(agreed, doors.certificate_until);
+    let status = plan.status(agreed, doors.certificate_until, plan.restart()?);
     let channels = Arc::clone(&plan.channels);
     let peer_server = peer_server(&status, Arc::clone(&plan.service), Arc::clone(&channels));
-    let sync = plan.sync(Arc::clone(&peer_server));
+    let sync = plan.sync(Arc::clone(&peer_server), Arc::clone(&status.restart));
     let client_settings = watch::Sender::new(parts::client_settings(settings)?);
     Ok(Node {
         client_server: Arc::new(ClientServer::new(client_server::Parts {
@@ -245,6 +250,7 @@ impl Plan<'_> {
         &self,
         agreed: Arc<AgreedClock>,
         certificate_until: watch::Receiver<Option<CertificateEnd>>,
+        restart: Arc<Restart>,
     ) -> NodeStatus {
         let settings = self.settings;
         let status = NodeStatus {
@@ -269,6 +275,7 @@ impl Plan<'_> {
             compared: Arc::default(),
             has_started: watch::Sender::default(),
             joined: Arc::default(),
+            restart,
             change_timer: Arc::default(),
             change_watch: Arc::default(),
             sync_progress: Arc::default(),
@@ -291,7 +298,21 @@ impl Plan<'_> {
         })
     }
 
-    fn sync(&self, peer_server: Arc<PeerServer>) -> SyncTask {
+    fn restart(&self) -> Result<Arc<Restart>, AssembleError> {
+        let config = image::Config {
+            persists: self.settings.persist == Persist::Shutdown,
+            age_max: self.settings.restore_max_age,
+        };
+        Restart::open(
+            &self.node,
+            Arc::clone(&self.held.replica),
+            &*self.directory,
+            config,
+        )
+        .map_err(AssembleError::Image)
+    }
+
+    fn sync(&self, peer_server: Arc<PeerServer>, restart: Arc<Restart>) -> SyncTask {
         let head_start = head_start(
             self.settings.request_timeout,
             self.held.replica.value_bytes_max(),
@@ -303,6 +324,7 @@ impl Plan<'_> {
             node: self.node.clone(),
             replica: Arc::clone(&self.held.replica),
             transfers: Arc::clone(&self.transfers),
+            restart: Some(restart),
             frames_served: Box::new(move || peer_server.frames_served()),
             begins_at: self.node.env.clock.monotonic() + head_start,
         }
@@ -377,6 +399,7 @@ fn peer_server(
         status.env.tasks.clone(),
     );
     server.set_channels(channels);
+    server.set_restart(Arc::clone(&status.restart));
     server.set_proposer(status.coordinator.updater().proposer().clone());
     Arc::new(server)
 }
@@ -401,6 +424,16 @@ impl Node {
         )
     }
 
+    fn restorer(&self) -> Arc<Restorer> {
+        let status = &self.status;
+        Arc::new(Restorer {
+            node: status.coordinator.node().clone().exchanging_flushes(),
+            replica: Arc::clone(&status.replica),
+            restart: Arc::clone(&status.restart),
+            transfers: Arc::clone(&status.transfers),
+        })
+    }
+
     fn notifier(&self) -> Notifier {
         let status = &self.status;
         Notifier {
@@ -421,11 +454,11 @@ impl Node {
             match work {
                 Work::Sync => {
                     if let Some(sync) = self.sync.take() {
-                        let handoff = Arc::clone(&status.handoff);
+                        let (handoff, restorer) = (Arc::clone(&status.handoff), self.restorer());
                         tasks.spawn(async move {
                             // A complete home knows the flushes that it has acknowledged.
                             handoff.loaded().await;
-                            sync.run().await;
+                            tokio::join!(Box::pin(restorer.run()), Box::pin(sync.run()));
                         });
                     }
                 }

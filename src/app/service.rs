@@ -10,12 +10,13 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::{debug, error, info, warn};
 
-use super::joined::Joined;
+use super::joined::{Joined, stop_and_persist};
 use super::trust::{TrustFiles, reread};
 use super::{Node, parts};
+use crate::cluster::image::Saving;
 use crate::cluster::membership::{Membership, PreparedRing};
 use crate::cluster::status::{Departure, NodeStatus};
-use crate::config::{MemorySize, OnShutdown, Settings};
+use crate::config::{MemorySize, OnShutdown, Persist, Settings};
 use crate::env::{
     Disk, Env, Listeners, MovedConnection, SchedulerWatch, available_bytes, hurry_background,
     resident_bytes, trim_after_growth, trim_memory, until_tick,
@@ -31,7 +32,7 @@ use crate::net::{CertificateEnd, Credentials, Endpoint, utc_text};
 use crate::node::pubsub::Channels;
 use crate::protocol::ClientSettings;
 use crate::ring::Share;
-use crate::store::{EvictionReport, HitEstimate, Store};
+use crate::store::{EvictionReport, HitEstimate};
 
 /// A running node with its servers: QUIC, RESP, HTTP and the admin socket.
 #[derive(Debug)]
@@ -77,7 +78,8 @@ impl Preloaded {
 /// A node that has stopped. Its records are freed when this is dropped, which takes long if there are many.
 #[derive(Debug)]
 pub struct Stopped {
-    _records: Arc<Store>,
+    /// Its records, which are not saved yet.
+    pub records: Saving,
     /// The connections of clients. `None`: no other process takes over.
     connections: Option<Vec<MovedConnection>>,
 }
@@ -121,7 +123,7 @@ impl Service {
         env.tasks.spawn(node.status.clone().finish_start());
         let certificates = Arc::new(CertificateWatch::default());
         let takeover = Arc::new(Takeover::new(Arc::clone(&listeners)));
-        let (resp, reloads) = start_servers(
+        let started = start_servers(
             settings,
             &node,
             &endpoint,
@@ -129,7 +131,18 @@ impl Service {
             &takeover,
             &listeners,
         )
-        .await?;
+        .await;
+        if started.is_err() && settings.persist == Persist::Shutdown {
+            // The seal is broken already, and a port that is in use must not cost the records.
+            stop_and_persist(
+                &node.status,
+                &membership,
+                &endpoint,
+                settings.shutdown_timeout,
+            )
+            .await;
+        }
+        let (resp, reloads) = started?;
         listeners.close_unused();
         info!(
             node = %settings.node,
@@ -180,7 +193,13 @@ impl Service {
     #[must_use]
     pub fn stop_time_max(&self) -> Duration {
         let leaves = self.settings.on_shutdown == OnShutdown::Leave;
-        5 * self.settings.shutdown_timeout + u32::from(leaves) * self.settings.leave_timeout
+        // An image is written, and then synced.
+        let steps = if self.settings.persist == Persist::Shutdown {
+            10
+        } else {
+            5
+        };
+        steps * self.settings.shutdown_timeout + u32::from(leaves) * self.settings.leave_timeout
     }
 
     /// The state of the node, in one line.
@@ -191,6 +210,10 @@ impl Service {
         let reachable = members.iter().filter(|member| member.reachable).count();
         let ready = match self.status.readiness() {
             Ok(()) => "ready".to_owned(),
+            Err(why) if self.status.replica.seals.count() > 0 => format!(
+                "restoring, {} partitions left; not ready: {why}",
+                self.status.replica.seals.count()
+            ),
             Err(why) => format!("not ready: {why}"),
         };
         format!(
@@ -360,7 +383,7 @@ impl Service {
             false => self.endpoint.close().await,
         }
         Stopped {
-            _records: Arc::clone(&status.store),
+            records: status.saving(),
             // The request may have come while this node was stopping.
             connections: self.takeover.is_requested().then_some(connections),
         }

@@ -5,6 +5,7 @@
 pub mod anti_entropy;
 pub mod change;
 pub mod epoch;
+pub mod image;
 pub mod membership;
 pub mod status;
 pub mod sync;

@@ -27,4 +27,6 @@ pub use log_filter::LogFilter;
 pub use problem::{ConfigErrors, Fault, Place, Problem, Warning};
 pub use settings::{Settings, TlsFiles};
 pub use source::Sources;
-pub use value::{HintSync, LogFormat, MemorySize, OnLoss, OnShutdown, PipelineOrder, Replies};
+pub use value::{
+    HintSync, LogFormat, MemorySize, OnLoss, OnShutdown, Persist, PipelineOrder, Replies,
+};

@@ -12,7 +12,7 @@ use super::rules;
 use super::source::Given;
 use super::table::{Check, explain, is_default, read, settings};
 use super::value::{
-    HintSync, LogFormat, MemorySize, OnLoss, OnShutdown, PipelineOrder, Replies, Value,
+    HintSync, LogFormat, MemorySize, OnLoss, OnShutdown, Persist, PipelineOrder, Replies, Value,
 };
 use crate::model::{EvictionPolicy, EvictionTurn, Kind, Levels, NodeId, Quorum};
 use crate::ring::Role;
@@ -275,8 +275,17 @@ settings! {
         /// further ahead are refused, counted and logged.
         pub max_clock_drift: Duration = "10s", like "1s", within "1ms" to "1d";
 
-        /// How long a node that is stopped waits for running requests to finish.
+        /// How long a node that is stopped waits for running requests to finish. It may take as long again
+        /// to write its records (`persist`).
         pub shutdown_timeout: Duration = "10s", like "30s", within "0s" to "1h";
+
+        /// "shutdown": a clean stop writes the records to data_dir, unencrypted, and the next start restores
+        /// them. "off": they are only in memory.
+        pub persist: Persist = "off", like "shutdown";
+
+        /// After a longer stop than this, records on disk are used only where a running node has the same.
+        /// Applications could not delete keys while the cluster was down.
+        pub restore_max_age: Duration = "10m", like "1h", within "1s" to "365d";
     }
 
     "Limits" {

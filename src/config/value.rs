@@ -144,6 +144,15 @@ pub enum OnShutdown {
     Leave,
 }
 
+/// When a node writes its records to disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Persist {
+    /// Never.
+    Off,
+    /// At a clean stop.
+    Shutdown,
+}
+
 /// What a ring does when it has lost a majority.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OnLoss {
@@ -230,6 +239,7 @@ one_of_words! {
     HintSync = "\"always\" or \"interval\"" { "always" => Always, "interval" | "everysec" => Interval }
     OnLoss = "\"wait\" or \"continue\"" { "wait" => Wait, "continue" => Continue }
     OnShutdown = "\"stay\" or \"leave\"" { "stay" => Stay, "leave" => Leave }
+    Persist = "\"off\" or \"shutdown\"" { "off" => Off, "shutdown" => Shutdown }
     PipelineOrder = "\"barriers\" or \"strict\"" { "barriers" => Barriers, "strict" => Strict }
     Role = "\"member\" or \"proxy\"" { "member" => Member, "proxy" => Proxy }
 }

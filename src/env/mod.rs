@@ -11,6 +11,8 @@ mod byte_limits;
 mod clock;
 mod discovery;
 mod disk;
+#[cfg(feature = "server")]
+mod handed_file;
 mod journal;
 #[cfg(feature = "server")]
 mod listeners;
@@ -36,7 +38,9 @@ pub use background::{become_background, give_way, hurry_background};
 pub use byte_limits::{BudgetShare, ByteBudget, BytePermit, ByteSemaphore};
 pub use clock::{Clock, Now, SystemClock};
 pub use discovery::{Discovery, SystemDiscovery};
-pub use disk::{Disk, DiskError};
+pub use disk::{AwaitedFile, Disk, DiskError, LongFile};
+#[cfg(feature = "server")]
+pub use handed_file::HandedFile;
 #[cfg(any(test, feature = "testing"))]
 pub use journal::MemoryJournal;
 #[doc(hidden)]

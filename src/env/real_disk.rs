@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io::ErrorKind::{QuotaExceeded, StorageFull};
 use std::io::{self, Write};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,6 +14,7 @@ use tracing::warn;
 
 use super::disk::{Disk, DiskError};
 use super::journal::{Found, Journal, JournalThread, LsmJournal};
+use super::{AwaitedFile, HandedFile, LongFile};
 use crate::model::{lock, read_lock};
 
 /// A directory of the real file system.
@@ -22,6 +24,7 @@ pub struct RealDisk {
     journals: Mutex<Vec<JournalThread>>,
     /// By name: see [`Self::inherit_journal`].
     inherited: Mutex<BTreeMap<String, UnixStream>>,
+    handed_image: Mutex<Option<HandedFile>>,
     /// Each write of a file holds it for reading.
     writing: RwLock<()>,
     is_closed: AtomicBool,
@@ -36,6 +39,7 @@ impl RealDisk {
             dir: dir.to_owned(),
             journals: Mutex::default(),
             inherited: Mutex::default(),
+            handed_image: Mutex::default(),
             writing: RwLock::default(),
             is_closed: AtomicBool::new(false),
         };
@@ -60,6 +64,11 @@ impl RealDisk {
         lock(&self.inherited).insert(name.to_owned(), until_closed);
     }
 
+    /// See [`Disk::take_handed_image`].
+    pub fn inherit_image(&self, image: Option<HandedFile>) {
+        *lock(&self.handed_image) = image;
+    }
+
     /// Refuses further writes of files. Returns whether none is in progress. Journals may still be open.
     #[must_use]
     pub fn close_files(&self) -> bool {
@@ -72,6 +81,12 @@ impl RealDisk {
     #[must_use]
     pub fn close(&self) -> bool {
         self.close_files() && lock(&self.journals).iter().all(JournalThread::has_ended)
+    }
+
+    /// Lets a rename survive a power failure.
+    fn sync_names(&self) -> Result<(), DiskError> {
+        let dir = File::open(&self.dir).map_err(failed("open", &self.dir))?;
+        dir.sync_all().map_err(failed("sync", &self.dir))
     }
 
     /// The file that a new content is written to, before it gets the name of the old one.
@@ -118,9 +133,55 @@ impl Disk for RealDisk {
             // Takes the room for the next write. Without it, that one needs free space.
             let _reserved = fs::write(&spare, content);
         }
-        // The rename itself must survive a power failure, so the directory is synced as well.
-        let dir = File::open(&self.dir).map_err(failed("open", &self.dir))?;
-        dir.sync_all().map_err(failed("sync", &self.dir))
+        self.sync_names()
+    }
+
+    fn write_long(
+        &self,
+        name: &str,
+        fill: &mut dyn FnMut(&mut dyn Write) -> io::Result<()>,
+    ) -> Result<(), DiskError> {
+        // A file that exists would keep its mode.
+        self.remove_long(name)?;
+        let path = self.dir.join(name);
+        let mut file = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&path)
+            .map_err(failed("create", &path))?;
+        fill(&mut file).map_err(failed("write", &path))?;
+        file.sync_all().map_err(failed("sync", &path))
+    }
+
+    fn open_long(&self, name: &str) -> Result<Option<Box<dyn LongFile>>, DiskError> {
+        let path = self.dir.join(name);
+        match File::open(&path) {
+            Ok(file) => Ok(Some(Box::new(file))),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(cause) => Err(failed("open", &path)(cause)),
+        }
+    }
+
+    fn rename_long(&self, from: &str, to: &str) -> Result<(), DiskError> {
+        let path = self.dir.join(from);
+        fs::rename(&path, self.dir.join(to)).map_err(failed("rename", &path))?;
+        self.sync_names()
+    }
+
+    fn remove_long(&self, name: &str) -> Result<(), DiskError> {
+        let path = self.dir.join(name);
+        match fs::remove_file(&path) {
+            Err(cause) if cause.kind() != io::ErrorKind::NotFound => {
+                Err(failed("remove", &path)(cause))
+            }
+            Ok(()) | Err(_) => Ok(()),
+        }
+    }
+
+    fn take_handed_image(&self) -> Option<AwaitedFile> {
+        let image = lock(&self.handed_image).take()?;
+        Some(Box::new(move || image.wait()))
     }
 
     fn journal(&self, name: &str) -> Result<(Arc<dyn Journal>, Found), DiskError> {
@@ -136,6 +197,16 @@ impl Disk for RealDisk {
         };
         lock(&self.journals).push(journal.thread());
         Ok((Arc::new(journal), found))
+    }
+}
+
+impl LongFile for File {
+    fn bytes(&self) -> io::Result<u64> {
+        Ok(self.metadata()?.len())
+    }
+
+    fn read_part(&self, offset: u64, part: &mut [u8]) -> io::Result<()> {
+        self.read_exact_at(part, offset)
     }
 }
 

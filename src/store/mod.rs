@@ -12,6 +12,7 @@ mod cache_line;
 mod changes;
 mod compare;
 mod digests;
+mod dump;
 mod evict;
 mod expired;
 mod expiry;
@@ -55,6 +56,7 @@ use crate::model::{
 };
 pub use acceptor::{Accepted, Floors, Promised, PromisedRecord, Proposal};
 pub use compare::{Rolled, Scrubbed, States};
+pub use dump::PartitionDump;
 pub use evict::{
     EvictedRecords, Eviction, EvictionCheck, EvictionReport, Exemption, HitEstimate, KeyFilter,
     Scope, Staying,
@@ -66,7 +68,7 @@ pub use observed::ChangeObserver;
 pub use packed::ReadyRecord;
 pub use prefetch::{PREFETCH_KEYS, PrefetchedHashes};
 pub use purge::{CopySource, Origin, PurgeVote, TombstoneId};
-pub use scan::{KeyList, ListedRecord, ScanSlice, SizedRecord};
+pub use scan::{KeyList, KeyState, ListedRecord, ScanSlice, SizedRecord};
 
 /// All records of one node.
 #[derive(Debug)]

@@ -24,6 +24,41 @@ pub struct KeyList {
     pub hashes: Vec<u64>,
     /// Their records do not add up to the digest of the partition: damage has altered or hidden some.
     pub has_gaps: bool,
+    /// Their records that are not flushed, in any order.
+    pub states: Vec<KeyState>,
+}
+
+/// What two copies compare of a record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct KeyState {
+    /// The hash of its key.
+    pub hash: u64,
+    /// Equal for equal records.
+    pub digest: u64,
+    /// From then on a replica may free it without a trace.
+    pub ends: Millis,
+}
+
+impl KeyState {
+    /// The inverse of [`Self::new`].
+    #[must_use]
+    pub fn share(&self, record: RecordRef<'_>) -> Digest {
+        Digest(self.digest.wrapping_sub(record.covers.into()))
+    }
+
+    /// `share`: that of the record in the digest of its partition.
+    #[must_use]
+    pub fn new(hash: u64, share: Digest, record: RecordRef<'_>) -> Self {
+        let ends = record
+            .expiry
+            .at
+            .filter(|_| !record.covers && record.hides_from().is_none());
+        Self {
+            hash,
+            digest: share.0.wrapping_add(record.covers.into()),
+            ends: ends.unwrap_or(Millis(u64::MAX)),
+        }
+    }
 }
 
 /// The present record of a key in a [`KeyList`].
@@ -123,7 +158,13 @@ impl Store {
                 let partition = self.partition_of(hash);
                 for at in (0..partitions.len()).filter(|at| partitions[*at] == partition) {
                     lists[at].hashes.push(hash);
-                    let share = self.share(hash, packed.record());
+                    let record = packed.record();
+                    let share = self.share(hash, record);
+                    if !self.flushes.covers(packed.key(), record.stamp()) {
+                        lists[at]
+                            .states
+                            .push(KeyState::new(hash, share.digest, record));
+                    }
                     if share.is_counted(epoch) {
                         sums[at] = sums[at].plus(share.digest);
                     }

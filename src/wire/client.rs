@@ -62,6 +62,8 @@ impl Operation<'_> {
             Self::Members
             | Self::Clock
             | Self::Scan(..)
+            | Self::ScanDiffering(_)
+            | Self::HasLost(..)
             | Self::Compare(..)
             | Self::Symbols(..)
             | Self::States(..)

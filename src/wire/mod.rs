@@ -8,6 +8,7 @@
 
 mod census;
 mod client;
+mod comparison;
 mod frame;
 mod lease;
 mod merge;
@@ -15,6 +16,7 @@ mod purge;
 
 pub use census::NodeCensus;
 pub use client::{LogPosition, WireRelay};
+pub use comparison::{COMPARISON_SINCE, WireComparison};
 pub use frame::{
     FrameError, FrameReader, LENGTH_BYTES, OPERATIONS_MAX, ResponseFrame, encode, encode_to,
     finish_frame, split_frame, start_frame,
@@ -306,6 +308,12 @@ pub enum Operation<'a> {
     /// Confirm that no epoch after this one was accepted by the voter with this data directory. Since wire version 13.
     #[serde(rename = "J")]
     Permit(u64, u64),
+    /// Like `Scan`, without the records that the caller has. Since wire version 13.
+    #[serde(rename = "pd", borrow)]
+    ScanDiffering(WireComparison<'a>),
+    /// Answer `Differs` if writes of this partition since that time may be lost, otherwise `Kept`. Since wire version 13.
+    #[serde(rename = "pl")]
+    HasLost(PartitionId, HlcTime),
     /// Report a [`NodeCensus`]. This is the only operation in its frame. Since wire version 13.
     #[serde(rename = "K")]
     Census,
@@ -605,7 +613,7 @@ pub enum Refusal {
     #[serde(rename = "b")]
     TooBig,
     /// It sees another ring: what it holds may differ from what a home in the sender's ring holds.
-    #[error("the replica sees another ring")]
+    #[error("the replica sees another ring or is not ready")]
     #[serde(rename = "r")]
     OtherRing,
     /// It stores as many hints as it may, or none at all.

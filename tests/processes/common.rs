@@ -234,8 +234,12 @@ impl Cluster {
     }
 
     fn signal_and_wait(&self, node: usize, which: &str) {
+        signal(self.nodes[node].pid, which);
+        self.await_end(node);
+    }
+
+    pub(crate) fn await_end(&self, node: usize) {
         let pid = self.nodes[node].pid;
-        signal(pid, which);
         eventually("it has ended", PATIENCE, || {
             // A zombie until its parent waits for it. Its ports are free once all of its threads have ended.
             let process = Path::new("/proc").join(pid.to_string());

@@ -47,6 +47,8 @@ mod releases;
 #[cfg(test)]
 mod repair;
 #[cfg(test)]
+mod restarts;
+#[cfg(test)]
 mod ring;
 #[cfg(test)]
 mod sequences;

@@ -126,6 +126,8 @@ pub(crate) struct Node {
     view: watch::Sender<Arc<View>>,
     /// What it held when it was killed, and what it held some time before.
     kept: Option<Arc<Store>>,
+    /// It restarts from that instead.
+    has_image: bool,
     earlier: Option<Arc<Store>>,
 }
 
@@ -365,6 +367,7 @@ impl Cluster {
                     learns_from: started,
                     view: watch::Sender::new(Arc::clone(&view)),
                     kept: None,
+                    has_image: false,
                     earlier: None,
                 })
                 .collect(),
@@ -376,7 +379,7 @@ impl Cluster {
             choices,
             board: MemoryBoard::default(),
             is_scarce: plan.breakage.is_none() && seed % 3 == 1,
-            more_settings: Vec::new(),
+            more_settings: Vec::from_iter((seed % 4 == 1).then(|| "persist=shutdown".into())),
             contacts: Contacts::new(&gossip::SEEDS, &[]),
             plan,
         }
@@ -426,14 +429,9 @@ impl Cluster {
             doors.memory_limit.set(Some(5 << 40));
             doors.memory_limit.on_measured(4 << 40, 0);
         }
-        let settings = self.plan.settings(&node.id, &self.more_settings);
-        let mut started = app::assemble(&settings, doors).expect("the journal opens");
-        if self.breakage.is_some() {
-            // Breakages rebuild responses without the marks of leases, and would be noticed for that alone.
-            let leases = started.status.coordinator.node().leases().unwrap();
-            leases.set_keyspaces([("", false)].into_iter().collect());
-        }
+        let mut started = self.assemble(node, doors);
         let held = match memory {
+            _ if node.has_image => None,
             Memory::Nothing => None,
             Memory::Kept => node.kept.clone(),
             Memory::Earlier => node.earlier.clone(),
@@ -453,6 +451,24 @@ impl Cluster {
             tasks,
             membership,
         });
+    }
+
+    fn assemble(&self, node: &Node, doors: Doors) -> app::Node {
+        let mut settings = self.plan.settings(&node.id, &self.more_settings);
+        if self.breakage.is_some() || self.plan.quorum.w() < self.plan.quorum.majority_of_n() {
+            settings.persist = quorate::config::Persist::Off;
+        }
+        // A node that cannot break its seal does not start.
+        let is_failing = node.disk.is_failing();
+        node.disk.set_failing(false);
+        let started = app::assemble(&settings, doors).expect("the journal opens");
+        node.disk.set_failing(is_failing);
+        if self.breakage.is_some() {
+            // Breakages rebuild responses without the marks of leases, and would be noticed for that alone.
+            let leases = started.status.coordinator.node().leases().unwrap();
+            leases.set_keyspaces([("", false)].into_iter().collect());
+        }
+        started
     }
 
     fn new_store(&self) -> Arc<Store> {
@@ -563,7 +579,15 @@ impl Cluster {
         }
     }
 
-    /// Kills a node immediately.
+    /// Kills a node that persists before it can write an image.
+    pub(crate) fn crash(&mut self, number: usize) {
+        self.nodes[number].disk.set_failing(true);
+        self.kill(number);
+        self.nodes[number].disk.set_failing(false);
+        self.nodes[number].kept = None;
+    }
+
+    /// Ends a node immediately. With `persist`, it leaves an image.
     pub(crate) fn kill(&mut self, number: usize) {
         let node = &mut self.nodes[number];
         if let Some(running) = node.running.take() {
@@ -573,6 +597,12 @@ impl Cluster {
             }
             running.membership.iter().for_each(RealMembership::stop);
             running.tasks.stop();
+            running
+                .node
+                .status
+                .saving()
+                .persist(Duration::from_secs(10), drop);
+            node.has_image = matches!(node.disk.open_long("image.sealed"), Ok(Some(_)));
             let store = running.node.status.store;
             // A real node restarts empty. Old data is harmless only while the tombstones for it exist.
             let mut partitions = (0..store.groups()).flat_map(Store::partitions_of);

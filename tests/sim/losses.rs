@@ -73,6 +73,9 @@ async fn simulate(seed: u64) -> Result<usize, String> {
             [1, 4, 8][usize::try_from(seed % 3).unwrap()]
         ),
     ];
+    cluster
+        .more_settings
+        .extend((seed % 8 == 5 && seed % 3 == 2).then(|| "persist=shutdown".into()));
     let fleet = Fleet {
         cluster: Mutex::new(cluster),
         pods,

@@ -26,6 +26,8 @@ mod outages;
 mod pages;
 mod purges;
 mod races;
+#[cfg(test)]
+mod restarts;
 mod ring;
 mod run;
 mod scale;

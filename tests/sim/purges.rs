@@ -163,12 +163,12 @@ fn isolate(cluster: &Cluster, node: usize, is_cut: bool) {
     }
 }
 
-fn set(value: &str, expires_at: Option<Millis>) -> Action {
+pub(crate) fn set(value: &str, expires_at: Option<Millis>) -> Action {
     let value = Bytes::from(value.to_owned());
     Action::Set { value, expires_at }
 }
 
-fn held(cluster: &Cluster, node: usize, key: &str) -> Option<Record> {
+pub(crate) fn held(cluster: &Cluster, node: usize, key: &str) -> Option<Record> {
     let replica = &cluster.status(node)?.replica;
     replica.read(cluster.hashed(key.as_bytes()), |record| {
         Some(record?.to_record())
@@ -186,7 +186,7 @@ fn request(key: &str, action: Action, level: Level) -> Request {
 }
 
 /// Returns whether it was acknowledged.
-async fn write(cluster: &Cluster, node: usize, key: &str, action: Action) -> bool {
+pub(crate) async fn write(cluster: &Cluster, node: usize, key: &str, action: Action) -> bool {
     let outcome = cluster
         .door(node)
         .unwrap()
@@ -196,7 +196,7 @@ async fn write(cluster: &Cluster, node: usize, key: &str, action: Action) -> boo
 }
 
 /// Retries, because the network sometimes loses a message.
-async fn read(cluster: &Cluster, node: usize, key: &str, level: Level) -> Option<Bytes> {
+pub(crate) async fn read(cluster: &Cluster, node: usize, key: &str, level: Level) -> Option<Bytes> {
     for _ in 0..5 {
         let outcome = cluster
             .door(node)

@@ -708,6 +708,10 @@ fn state(node: &NodeRow, ring: &RingStatus) -> String {
     match (node.state, node.down_s) {
         (NodeState::Down, Some(seconds)) => format!("down {}", duration(seconds)),
         (NodeState::Up, _) if node.id == ring.self_id && awaits_ring(ring) => "waiting".to_owned(),
+        (NodeState::Syncing, _) if node.restoring > 0 => format!(
+            "restoring {} %",
+            100 * node.partitions.saturating_sub(node.restoring) / node.partitions.max(1)
+        ),
         (state, _) => state.to_string(),
     }
 }

@@ -88,7 +88,13 @@ pub fn run(args: &RunArgs) -> anyhow::Result<()> {
             false => suggest_take_over(error, &settings),
         })?;
         if let Some(connections) = stopped.take_connections() {
-            release(&settings, &process.disk, connections);
+            release(&settings, &process.disk, connections, &stopped.records);
+        } else {
+            stopped
+                .records
+                .persist(settings.shutdown_timeout, |percent| {
+                    notify::status(&format!("stopping: saving records, {percent} %"))
+                });
         }
         Ok(())
     });

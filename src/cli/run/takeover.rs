@@ -11,8 +11,9 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use crate::app::{admin_socket, listen_addresses};
+use crate::cluster::image::Saving;
 use crate::config::Settings;
-use crate::env::{Clock, Listeners, MovedConnection, RealDisk, SystemClock};
+use crate::env::{Clock, HandedFile, Listeners, MovedConnection, RealDisk, SystemClock};
 use crate::front::admin::{self, AdminReply, AdminRequest};
 use crate::front::listen::takeover::{Takeover, receive_connections, receive_sockets};
 use crate::net::NetError;
@@ -100,12 +101,20 @@ pub(super) fn take_over(
         stream.read_to_end(&mut Vec::new())?;
     }
     disk.inherit_journal(JOURNAL, stream);
+    disk.inherit_image(HandedFile::accept(&mut connections, wait_max));
     Ok(Some(Listeners::inherited(sockets).with_moved(connections)))
 }
 
 /// The old process's side, after its node has stopped: lets the new one begin as soon as the ports and files are free.
 /// Otherwise clients would also wait until the memory of this process is freed, which takes long if it has much.
-pub(super) fn release(settings: &Settings, disk: &RealDisk, connections: Vec<MovedConnection>) {
+pub(super) fn release(
+    settings: &Settings,
+    disk: &RealDisk,
+    mut connections: Vec<MovedConnection>,
+    records: &Saving,
+) {
+    let image = HandedFile::offer(&mut connections)
+        .inspect_err(|error| warn!(%error, "cannot hand over the records"));
     let are_sent = Takeover::send_connections(connections);
     let background = u16::try_from(settings.quic_background_port).unwrap_or(0);
     let addresses = [
@@ -114,17 +123,21 @@ pub(super) fn release(settings: &Settings, disk: &RealDisk, connections: Vec<Mov
     ];
     let is_free = |addr: &SocketAddr| addr.port() == 0 || UdpSocket::bind(addr).is_ok();
     let deadline = SystemClock.monotonic() + RELEASE_MAX;
-    if !wait_until(deadline, || {
+    let is_unused = wait_until(deadline, || {
         disk.close_files() && addresses.iter().all(is_free)
-    }) {
-        return;
-    }
-    if are_sent {
+    });
+    if is_unused && are_sent {
         Takeover::send_begin();
     }
-    if wait_until(deadline, || disk.close()) {
+    let is_released = is_unused && wait_until(deadline, || disk.close());
+    if is_released {
         Takeover::release();
         info!("the new process can read the hints");
+    }
+    if let Ok(mut image) = image {
+        records.hand_over(&mut image.file, settings.shutdown_timeout);
+    }
+    if is_released {
         std::thread::park_timeout(EXIT_DELAY);
     }
 }

@@ -92,7 +92,8 @@ pub(crate) fn own_census(service: &ReplicaService, keeper: &RingKeeper) -> NodeC
     let (view, replica) = (Arc::clone(&service.view.borrow()), &service.replica);
     let epoch = view.version();
     let has = |of| {
-        (replica.is_fresh(of, epoch) && view.homes(of).contains(&service.self_tag))
+        replica.seals.has(of)
+            || (replica.is_fresh(of, epoch) && view.homes(of).contains(&service.self_tag))
             || replica.is_source(of, epoch)
     };
     let byte = |some: &[PartitionId]| {

@@ -74,6 +74,11 @@ pub trait Directory: DigestGossip {
         false
     }
 
+    /// The incarnation that this node has stored before this start; 0: none.
+    fn last_incarnation(&self) -> u64 {
+        0
+    }
+
     /// The nodes that could be in the ring, or could leave it.
     fn candidates(&self) -> Vec<Candidate> {
         Vec::new()

@@ -146,6 +146,7 @@ struct Inner {
     digests: Mutex<DigestPages>,
     refusals: Arc<Refusals>,
     is_first_start: bool,
+    last_incarnation: u64,
     keeper: Arc<RingKeeper>,
     table_file: TableFile,
     table_changed: Notify,
@@ -184,6 +185,7 @@ impl Membership {
         let remembered = read_table(&*env.disk, params)?;
         let is_first_start = remembered.is_none();
         let mut table = plausible(&remembered.unwrap_or_default(), env.clock.wall());
+        let last_incarnation = table.get(&config.id).map_or(0, |own| own.incarnation);
         let own = own_entry(&config, next_incarnation(env, &config.id, &table));
         table.merge_entry(own.clone());
         let mut roster = Roster::new(config.id.clone(), params, table);
@@ -226,6 +228,7 @@ impl Membership {
             load: Mutex::new(Load::at_start()),
             refusals,
             is_first_start,
+            last_incarnation,
             keeper,
             table_file,
             table_changed: Notify::new(),
@@ -237,15 +240,7 @@ impl Membership {
             needs_digests: AtomicBool::new(false),
             is_comparing: AtomicBool::new(false),
         });
-        env.tasks.spawn(Arc::clone(&inner).save_changes());
-        env.tasks.spawn(Rounds::new(Arc::clone(&inner)).run());
-        env.tasks.spawn(Arc::clone(&inner).supervise());
-        env.tasks.spawn(Arc::clone(&inner).follow_seeds());
-        env.tasks.spawn(Arc::clone(&inner).warn_without_ring());
-        if let Some(discovery) = inner.config.discovery.clone() {
-            env.tasks
-                .spawn(Arc::clone(&inner).follow_discovery(discovery));
-        }
+        inner.spawn_tasks();
         Ok(Self(inner))
     }
 
@@ -275,6 +270,10 @@ impl Directory for Membership {
 
     fn incarnation(&self) -> u64 {
         self.0.gossip().incarnation
+    }
+
+    fn last_incarnation(&self) -> u64 {
+        self.0.last_incarnation
     }
 
     fn is_first_start(&self) -> bool {
@@ -523,6 +522,19 @@ enum Ended {
 }
 
 impl Inner {
+    fn spawn_tasks(self: &Arc<Self>) {
+        let env = &self.env;
+        env.tasks.spawn(Arc::clone(self).save_changes());
+        env.tasks.spawn(Rounds::new(Arc::clone(self)).run());
+        env.tasks.spawn(Arc::clone(self).supervise());
+        env.tasks.spawn(Arc::clone(self).follow_seeds());
+        env.tasks.spawn(Arc::clone(self).warn_without_ring());
+        if let Some(discovery) = self.config.discovery.clone() {
+            env.tasks
+                .spawn(Arc::clone(self).follow_discovery(discovery));
+        }
+    }
+
     /// Restarts gossip when it has ended, with a new incarnation. The new incarnation also invalidates anything
     /// that other nodes have published in the name of the previous one.
     async fn supervise(self: Arc<Self>) {

@@ -117,6 +117,8 @@ pub struct Details {
     pub certificate_due: Option<Millis>,
     /// It has just started, and does not vote on updates yet.
     pub abstains: bool,
+    /// How many of its partitions are still in a sealed image.
+    pub restoring: usize,
     /// Further settings that must be the same on all nodes. A long value ends in its hash.
     pub settings: BTreeMap<String, String>,
     /// The hashes of its rules in `keyspace_conflict`; `None`: they are not known, or too many.

@@ -30,6 +30,7 @@ use super::change::progress::{ChangeTimer, Stored, SyncProgress};
 use super::membership::{BirthWait, Details, Directory, HINTS_FOR_MAX, Load, Shared};
 use super::sync::transfers::Transfers;
 use super::workers::clock_probe::ClockProbe;
+use crate::cluster::image::{Restart, Saving};
 use crate::env::Env;
 use crate::model::{
     Database, HlcTime, KeyHasher, Millis, NodeId, NodeTag, PartitionId, Version, lock,
@@ -79,6 +80,8 @@ pub struct NodeStatus {
     pub has_started: watch::Sender<bool>,
     /// See [`Self::has_joined`].
     pub joined: Arc<AtomicBool>,
+    /// What it has brought along from its last run.
+    pub restart: Arc<Restart>,
     /// How long the present change of the ring takes.
     pub change_timer: Arc<ChangeTimer>,
     /// How the last change of the ring has ended.
@@ -116,6 +119,7 @@ impl NodeStatus {
                 certificate_due: certificate.map(|end| end.due),
                 settings: lock(&self.compared).clone(),
                 conflict_rules: self.coordinator.merging().published_rules(),
+                restoring: self.replica.seals.count(),
                 abstains: !self.replica.has_waited(self.env.clock.monotonic()),
             },
             settings: self.settings,
@@ -156,6 +160,16 @@ impl NodeStatus {
                 let _refused = self.replica.flushes.flush_shared(database, up_to, wall);
             }
         }
+    }
+
+    /// The records of this node, once it has stopped.
+    #[must_use]
+    pub fn saving(&self) -> Saving {
+        Saving::new(
+            Arc::clone(&self.restart),
+            Arc::clone(&self.store),
+            &*self.membership,
+        )
     }
 
     /// Changes of the ring through this node.

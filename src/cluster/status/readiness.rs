@@ -222,7 +222,7 @@ impl NodeStatus {
         // Rolling restarts wait for this. There is a time limit, because the nodes to copy from may be down.
         match (self.syncing_partitions(), self.has_votes()) {
             (0, true) => Ok(()),
-            _ if self.stuck_for() >= STUCK_MAX => Ok(()),
+            _ if self.stuck_for() >= STUCK_MAX && self.replica.seals.count() == 0 => Ok(()),
             (0, false) => Err(NotReady::NoVoter),
             (partitions, _) => Err(NotReady::Syncing { partitions }),
         }

@@ -91,6 +91,9 @@ pub struct NodeRow {
     /// Partitions that it is yet to copy in the present change of the ring.
     #[serde(default)]
     pub moving: u64,
+    /// Partitions that it is yet to restore from its image.
+    #[serde(default)]
+    pub restoring: usize,
     /// How many partitions it is a home node of.
     pub partitions: usize,
     /// Hints it holds for others.
@@ -209,6 +212,7 @@ impl RingStatus {
                 memory: load.memory,
                 max_memory: load.max_memory,
                 moving: load.missing,
+                restoring: load.details.restoring,
                 partitions: view.homes_held(member.tag),
                 hints_held: load.hints_held,
                 uptime_s: started_at

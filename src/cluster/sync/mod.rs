@@ -27,14 +27,20 @@
 //! than n nodes, the rule above applies, and copies of all present homes are enough too. If w is less than a majority, it
 //! takes n - w + 1 of them.
 //!
+//! Only the first source sends all its records. The others are compared with them: see [`buckets`].
+//!
 //! Nothing is missed on the way: see [`record_pages`] for how a copy is verified.
 //!
 //! A ring may have fewer homes than that. Then all of them are copied from, once the ring is decided and has more than one
 //! member. Until then a node does not become complete. This matters after the loss of a disk: such a node starts like the
 //! first node of a new cluster, and it must not conclude from finding no other nodes that there are none.
 
+pub mod buckets;
+mod known;
 pub(crate) mod received_pages;
 pub mod record_pages;
+pub mod restore;
+mod sealed;
 pub mod transfers;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,17 +51,19 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tracing::{debug, info, warn};
 
+use self::buckets::REQUEST_BYTES_MAX;
 use self::received_pages::{Copied, PageOutcome, Storing};
 use self::record_pages::RecordPage;
 use self::transfers::{CopyRounds, LONG_BYTES, PagePatience, Transfers};
+use crate::cluster::image::Restart;
 use crate::model::{Backoff, HlcTime, NodeTag, PartitionId, majority_u8};
 use crate::net::{CallError, Lane, Response, time_budget};
 use crate::node::context::NodeContext;
 use crate::node::peers::call::call;
 use crate::node::replica::Replica;
 use crate::ring::{LossState, Member, MemberState, Phase, Role, View};
-use crate::store::Store;
-use crate::wire::{FrameError, Operation};
+use crate::store::{ScanSlice, Store};
+use crate::wire::{COMPARISON_SINCE, FrameError, Operation};
 
 /// The task that keeps the partitions of one node complete.
 pub struct SyncTask {
@@ -69,6 +77,8 @@ pub struct SyncTask {
     pub replica: Arc<Replica>,
     /// How fast it copies.
     pub transfers: Arc<Transfers>,
+    /// What it has brought along from its last run.
+    pub restart: Option<Arc<Restart>>,
     /// Returns how many frames of peers this node has answered. If that grows fast, copying gives way to them.
     pub frames_served: Box<dyn Fn() -> u64 + Send + Sync>,
     /// When copying begins. Before that, writes that this node acknowledged before its restart may still be
@@ -98,6 +108,12 @@ struct Progress {
     /// The view that was followed last.
     followed: Option<View>,
     patience: PagePatience,
+    /// Whether all sources can compare.
+    compares: bool,
+    /// Chooses the first source of each group. It changes whenever copying gets stuck.
+    turn: usize,
+    /// Partitions were left to [`restore`] when the view was followed.
+    has_sealed: bool,
     /// See [`View::collects`]: the partitions that are done in this ring. `None`: this node need not.
     collected: Option<BTreeSet<PartitionId>>,
 }
@@ -128,6 +144,21 @@ impl Progress {
         others.chain(&self.holders).copied().collect()
     }
 
+    /// The only source to ask until one has been copied; `None`: all are asked.
+    fn first_source(&self, partition: PartitionId, copying: &Copying) -> Option<NodeTag> {
+        if !self.compares || !copying.copied.is_empty() {
+            return None;
+        }
+        let reachable = || {
+            copying
+                .missing(&self.holders)
+                .filter(|home| self.holders.contains(home))
+        };
+        reachable().nth(
+            (self.turn + usize::from(Store::group(partition))).checked_rem(reachable().count())?,
+        )
+    }
+
     /// The partitions to request from each source in the next round.
     fn wanted(
         &self,
@@ -144,7 +175,11 @@ impl Progress {
                 break;
             }
             last_group = group;
-            for home in copying.missing(&self.holders) {
+            let first = self.first_source(partition, copying);
+            for home in copying
+                .missing(&self.holders)
+                .filter(|home| first.is_none_or(|first| first == *home))
+            {
                 let partitions = wanted.entry(home).or_default();
                 let has_room = partitions.len() < rounds.partitions_max(home);
                 // Whole groups: the source reads all keys of one to find those of any of its partitions.
@@ -207,6 +242,13 @@ impl Copying {
         }
         let has_every_home = self.is_next && self.others.is_subset(&self.complete);
         has_replaced || has_every_home || (is_known && (has_all || self.complete.len() >= needed))
+    }
+
+    /// Whether it is done only because there is nothing else to copy.
+    fn may_lack_writes(&self, n: u8) -> bool {
+        !self.is_next
+            && self.sources_min.is_none()
+            && self.complete.len() < sources_needed(n).min(self.others.len()).max(1)
     }
 
     fn has_all_homes(&self) -> bool {
@@ -333,28 +375,21 @@ impl SyncTask {
         let with_data = view.members().iter().filter(|of| of.role == Role::Member);
         let is_agreed = view.epoch() > Some(1) || (view.epoch().is_some() && with_data.count() > 1);
         let lost_nodes = progress.lost_nodes(view, self.node.env.clock.monotonic());
+        progress.has_sealed = self.replica.seals.count() > 0;
         let followed = progress.followed.replace(view.clone());
         for partition in view.params().partitions.all() {
             let homes = view.writers(partition);
             if !homes.contains(&self.node.self_tag) {
-                let stays = followed
-                    .as_ref()
-                    .is_some_and(|of| of.writers(partition) == homes);
-                // After an ordinary change the new homes are complete, and this copy only gets outdated.
-                let is_replaced = view.loss_state() == LossState::Continues
-                    && self.replica.is_complete(partition);
-                self.replica.set_former(partition, view.version(), stays);
-                if is_replaced {
-                    self.replica.set_no_source(partition);
-                }
+                self.give_up(partition, view, followed.as_ref());
                 progress.homes.remove(&partition);
                 continue;
             }
-            if self.replica.is_complete(partition)
-                && progress
-                    .collected
-                    .as_ref()
-                    .is_none_or(|done| done.contains(&partition))
+            let is_collected = progress
+                .collected
+                .as_ref()
+                .is_none_or(|done| done.contains(&partition));
+            if self.replica.seals.has(partition)
+                || (self.replica.is_complete(partition) && is_collected)
             {
                 progress.homes.remove(&partition);
                 continue;
@@ -393,6 +428,18 @@ impl SyncTask {
         self.conclude(progress, progress.homes.keys().copied().collect());
     }
 
+    /// This node is no home of a partition.
+    fn give_up(&self, partition: PartitionId, view: &View, followed: Option<&View>) {
+        let stays = followed.is_some_and(|of| of.writers(partition) == view.writers(partition));
+        // After an ordinary change the new homes are complete, and this copy only gets outdated.
+        let is_replaced =
+            view.loss_state() == LossState::Continues && self.replica.is_complete(partition);
+        self.replica.set_former(partition, view.version(), stays);
+        if is_replaced {
+            self.replica.set_no_source(partition);
+        }
+    }
+
     /// See [`Copying::sources_min`].
     fn sources_min(&self, view: &View, partition: PartitionId) -> Option<usize> {
         if !view.continues() || self.n == 1 {
@@ -409,10 +456,22 @@ impl SyncTask {
     /// Marks those of these partitions as complete that have been copied.
     fn conclude(&self, progress: &mut Progress, partitions: BTreeSet<PartitionId>) {
         for partition in partitions {
-            if let Some(copying) = progress.homes.get(&partition)
-                && copying.is_done(self.n, self.w, &progress.holders)
-                // During one round a change may have been aborted, and the next one may have cleared the partition.
-                && self.replica.set_copied(partition, copying.begun, self.node.env.clock.wall())
+            let Some(copying) = progress
+                .homes
+                .get(&partition)
+                .filter(|of| of.is_done(self.n, self.w, &progress.holders))
+            else {
+                continue;
+            };
+            if let Some(restart) = &self.restart
+                && copying.may_lack_writes(self.n)
+            {
+                restart.on_loss(partition);
+            }
+            // During one round a change may have been aborted, and the next one may have cleared the partition.
+            if self
+                .replica
+                .set_copied(partition, copying.begun, self.node.env.clock.wall())
             {
                 if !copying.others.is_empty() && copying.complete.is_empty() {
                     debug!(partition = partition.0, "no other home was complete either");
@@ -423,10 +482,11 @@ impl SyncTask {
                 }
             }
         }
-        if progress.collected.is_some() && progress.homes.is_empty() {
+        let is_done = progress.homes.is_empty() && !progress.has_sealed;
+        if progress.collected.is_some() && is_done {
             self.replica.set_collected(progress.ring);
         }
-        self.replica.set_copying(!progress.homes.is_empty());
+        self.replica.set_copying(!is_done);
     }
 
     /// Requests pages of several partitions from every source in rounds, until all is copied or there is no more progress.
@@ -437,7 +497,13 @@ impl SyncTask {
         let (mut received, mut took) = (0, Duration::ZERO);
         loop {
             let begun = clock.monotonic();
-            let wanted = progress.wanted(&sources, &rounds);
+            progress.compares = self.node.versions.oldest() >= COMPARISON_SINCE;
+            let mut wanted = progress.wanted(&sources, &rounds);
+            if progress.compares {
+                for (source, partitions) in &mut wanted {
+                    self.prepare(*source, partitions, progress).await;
+                }
+            }
             let requested = wanted.values().flatten().copied().collect();
             let (mut has_moved, mut bytes) = (false, 0);
             for sources in Vec::from_iter(wanted).chunks(rounds.sources_max()) {
@@ -469,6 +535,7 @@ impl SyncTask {
             self.transfers.on_progress(received, took);
             sleep_until(self.transfers.on_received(bytes, now)).await;
             if !has_moved || self.waits_for_room() {
+                progress.turn += 1;
                 return;
             }
         }
@@ -484,7 +551,16 @@ impl SyncTask {
         for partition in partitions {
             let at = progress.homes.get(partition).and_then(|c| c.at.get(&home));
             let after = at.and_then(|copied| copied.after);
-            operations.push(&Operation::Scan(*partition, after, progress.ring));
+            let (partition, known) = (*partition, at.and_then(|copied| copied.known.as_ref()));
+            operations.push(&match known.filter(|_| progress.compares) {
+                Some(known) => known
+                    .buckets
+                    .request(ScanSlice { partition, after }, progress.ring),
+                None => Operation::Scan(partition, after, progress.ring),
+            });
+            if operations.bytes() > REQUEST_BYTES_MAX {
+                break;
+            }
         }
         let time = progress.patience.time(home, self.replica.value_bytes_max());
         let deadline = self.node.env.clock.monotonic() + time;
@@ -633,6 +709,7 @@ mod tests {
             watch::Sender::new(Arc::new(view.clone())).subscribe(),
         );
         SyncTask {
+            restart: None,
             node: NodeContext::for_tests(
                 self_tag,
                 &replica,

@@ -7,14 +7,16 @@ use serde_bytes::Bytes as ByteSlice;
 use thiserror::Error;
 use tracing::{debug, warn};
 
+use super::buckets::{Buckets, is_in_page};
 use super::record_pages::{BrokenSeal, RecordPage, range_digest};
+use crate::cluster::image::{Restart, SavedRecord};
 use crate::env::give_way;
 use crate::model::{
     Digest, HashedKey, HlcTime, KeyHasher, Millis, PartitionId, RecordRef, Stamp, check_key,
 };
 use crate::node::replica::{Replica, Written};
 use crate::ring::Partitions;
-use crate::store::ScanSlice;
+use crate::store::{KeyState, ScanSlice};
 use crate::wire::{FrameError, FrameReader, Refusal, WireRecord};
 
 /// What is needed to store the pages of one response.
@@ -38,6 +40,25 @@ pub(crate) struct Copied {
     pub(super) is_partial: bool,
     /// The hashes of the keys in all pages.
     keys: HashSet<u64>,
+    /// What need not be sent.
+    pub(super) known: Option<Known>,
+}
+
+/// The records of a partition that this node has already.
+#[derive(Debug)]
+pub(super) struct Known {
+    pub(super) buckets: Buckets,
+    pub(super) states: Vec<KeyState>,
+    /// They are in this image, not in the store. Only those that the source has too are used.
+    pub(super) image: Option<Arc<Restart>>,
+}
+
+/// The verified content of a page.
+pub(super) struct PageContent<'a> {
+    /// With the hashes of their keys.
+    pub(super) records: Vec<(u64, SavedRecord<'a>)>,
+    /// After a comparison: the equal buckets, and whether the sender's copy is complete or sealed.
+    pub(super) compared: Option<(&'a [u8], bool)>,
 }
 
 /// What has become of a page.
@@ -53,7 +74,7 @@ pub(crate) enum PageOutcome {
 
 /// Why a page is requested again.
 #[derive(Debug, Error)]
-enum BadPage {
+pub(super) enum BadPage {
     #[error(transparent)]
     Altered(#[from] BrokenSeal),
     #[error(transparent)]
@@ -82,7 +103,7 @@ impl Storing {
             return PageOutcome::Rejected;
         }
         let after = copied.after;
-        match self.store(ScanSlice { partition, after }, page) {
+        match self.store(ScanSlice { partition, after }, page, &mut copied.known) {
             Ok((keys, true)) => copied.keys.extend(keys),
             // Some records could not be stored.
             Ok((_, false)) => return PageOutcome::Rejected,
@@ -110,58 +131,124 @@ impl Storing {
         PageOutcome::Last
     }
 
-    /// Stores the records of a page. Returns the hashes of their keys, and whether this node now holds each of them, or a
-    /// newer version that the sender would accept as well, judging by its `clock`.
-    fn store(&self, from: ScanSlice, page: RecordPage) -> Result<(Vec<u64>, bool), BadPage> {
-        let RecordPage {
-            count,
-            records,
-            next,
-            ..
-        } = page.open()?;
-        let (mut keys, mut has_all) = (Vec::new(), true);
-        let (mut names, mut sum) = (Vec::new(), Digest::default());
-        let mut records = FrameReader::new(&records);
-        for _ in 0..count {
+    /// Stores the records of a page. Returns the hashes of the keys that the sender holds in its range, and whether this node
+    /// now holds each of them.
+    fn store(
+        &self,
+        from: ScanSlice,
+        page: RecordPage,
+        known: &mut Option<Known>,
+    ) -> Result<(Vec<u64>, bool), BadPage> {
+        let page = page.open()?;
+        let PageContent { records, compared } = PageContent::of(&page, from, self.hasher)?;
+        let mut keys = Vec::from_iter(records.iter().map(|(hash, _)| *hash));
+        let mut has_all = self.store_all(records);
+        if let Some((own, (equal, _))) = known.as_ref().zip(compared) {
+            let is_common = |state: &KeyState| {
+                is_in_page(state, from.after, page.next) && own.buckets.is_common(equal, state)
+            };
+            keys.extend(
+                own.states
+                    .iter()
+                    .filter(|state| is_common(state))
+                    .map(|state| state.hash),
+            );
+            match own.image.as_ref().map(|image| image.read(from.partition)) {
+                Some(Some(saved)) => {
+                    has_all &= self.store_all(
+                        saved
+                            .records()
+                            .filter(|(state, _)| is_common(state))
+                            .map(|(state, saved)| (state.hash, saved)),
+                    )
+                }
+                Some(None) => (*known, has_all) = (None, false),
+                None => {}
+            }
+        }
+        Ok((keys, has_all))
+    }
+
+    /// Returns whether this node now holds each of these records, or a newer one that the sender would accept as well, judging
+    /// by its `clock`.
+    pub(super) fn store_all<'a, R: IntoIterator<Item = (u64, SavedRecord<'a>)>>(
+        &self,
+        records: R,
+    ) -> bool {
+        let mut has_all = true;
+        for (hash, SavedRecord { key, record, uses }) in records {
             give_way();
-            let (key, record): (&ByteSlice, WireRecord<'_>) = records.read()?;
-            check_key(key).map_err(FrameError::from)?;
-            let hash = self.hasher.hash(key);
-            keys.push(hash);
-            names.push(key);
             // Computed here, because the peer may send records of another partition.
             let key = HashedKey {
                 bytes: key,
                 hash,
                 partition: self.partitions.of(hash),
             };
-            let record = RecordRef::from(record);
-            sum = sum.plus(self.hasher.digest_of(hash, record.stamp()));
             // Newer wins, as for every write.
             match self.replica.copy(key, record, self.wall) {
-                Ok(Written::Applied(_)) => {}
                 Ok(Written::Superseded(by)) => {
                     let held = by.stamp.unwrap_or_default().newest();
                     has_all &= self.replica.clock.is_acceptable(held, self.clock);
                 }
                 // An update of this key is in progress: the page is requested again.
                 Ok(Written::Promised(_)) => has_all = false,
-                // This node never stores such a value, so it is as complete as it can be.
-                Err(Refusal::TooBig) => {}
+                // This node never stores a value that is too big, so it is as complete as it can be.
+                Ok(Written::Applied(_)) | Err(Refusal::TooBig) => {}
                 Err(refusal) => {
                     debug!(%refusal, "skipped a record");
                     has_all = false;
                 }
             }
+            if uses > 0 {
+                self.replica.raise_uses(key.bytes, uses);
+            }
         }
-        let uses = records.read::<&ByteSlice>().map_or(&[][..], |uses| uses);
-        for (name, &uses) in names.iter().zip(uses).filter(|(_, uses)| **uses > 0) {
-            self.replica.raise_uses(name, uses);
+        has_all
+    }
+}
+
+impl<'a> PageContent<'a> {
+    /// Decodes a page that is [open](RecordPage::open).
+    pub(super) fn of(
+        page: &'a RecordPage,
+        from: ScanSlice,
+        hasher: KeyHasher,
+    ) -> Result<Self, BadPage> {
+        let (mut reader, mut records, mut sum) = (
+            FrameReader::new(&page.records),
+            Vec::new(),
+            Digest::default(),
+        );
+        for _ in 0..page.count {
+            give_way();
+            let (key, record): (&ByteSlice, WireRecord<'_>) = reader.read()?;
+            check_key(key).map_err(FrameError::from)?;
+            let (hash, record) = (hasher.hash(key), RecordRef::from(record));
+            sum = sum.plus(hasher.digest_of(hash, record.stamp()));
+            records.push((
+                hash,
+                SavedRecord {
+                    key,
+                    record,
+                    uses: 0,
+                },
+            ));
+        }
+        let uses = reader.read::<&ByteSlice>().map_or(&[][..], |uses| uses);
+        for ((_, saved), uses) in records.iter_mut().zip(uses) {
+            saved.uses = *uses;
         }
         // Nodes of earlier versions send none.
-        match records.read::<u64>() {
-            Ok(digest) if digest != range_digest(from, next, sum) => Err(BadPage::OtherRecords),
-            Ok(_) | Err(_) => Ok((keys, has_all)),
+        if reader
+            .read::<u64>()
+            .is_ok_and(|digest| digest != range_digest(from, page.next, sum))
+        {
+            return Err(BadPage::OtherRecords);
         }
+        let compared = reader
+            .read::<(&ByteSlice, bool)>()
+            .ok()
+            .map(|(equal, is_intact)| (&**equal, is_intact));
+        Ok(Self { records, compared })
     }
 }

@@ -15,7 +15,7 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex, OnceLock};
 
 use serde_bytes::Bytes as ByteSlice;
 use thiserror::Error;
@@ -23,6 +23,8 @@ use tracing::warn;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 use zstd::bulk::Compressor;
 
+use super::buckets::Buckets;
+use crate::cluster::image::{RecordSet, Restart};
 use crate::env::give_way;
 use crate::model::{Digest, PartitionId, Version, lock};
 use crate::node::replica::Replica;
@@ -35,7 +37,7 @@ pub struct RecordPage {
     /// How many records there are.
     pub count: u32,
     /// The encoded records. A string follows, with a byte for each if any is in use (see [`Store::uses`]), and then the
-    /// [`range_digest`].
+    /// [`range_digest`]. After a comparison there are also the equal buckets, and whether the copy is complete or sealed.
     pub records: Vec<u8>,
     /// The hash to continue after; `None` at the end of the partition.
     pub next: Option<u64>,
@@ -168,7 +170,12 @@ pub struct RecordPages {
 pub struct PageReader {
     /// Locked while pages are read, so that no list replaces a newer one. Requests never wait for it.
     unfinished: Mutex<Listings>,
+    /// Where sealed partitions are read.
+    pub restart: OnceLock<Arc<Restart>>,
 }
+
+/// What a receiver has of each partition.
+pub type Comparisons = BTreeMap<PartitionId, Buckets>;
 
 type Listings = BTreeMap<PartitionId, Listing>;
 
@@ -186,55 +193,165 @@ impl PageReader {
     /// It takes milliseconds, so it must not run on a thread that serves requests.
     #[must_use]
     pub fn read(&self, replica: &Replica, wanted: &[ScanSlice], ring: u64) -> RecordPages {
-        let mut read = read_pages(replica, wanted, ring, &mut lock(&self.unfinished));
+        self.read_differing(replica, wanted, &Comparisons::new(), ring)
+    }
+
+    /// The same, without the records that the receiver has. A sealed partition ends the response, unless the receiver's is
+    /// sealed too: an empty node would copy nothing, become complete, and then vouch for the seal.
+    #[must_use]
+    pub fn read_differing(
+        &self,
+        replica: &Replica,
+        wanted: &[ScanSlice],
+        compared: &Comparisons,
+        ring: u64,
+    ) -> RecordPages {
+        let mut read = self.read_pages(replica, wanted, compared, ring);
         seal(&mut read.pages);
+        read
+    }
+
+    fn read_pages(
+        &self,
+        replica: &Replica,
+        wanted: &[ScanSlice],
+        compared: &Comparisons,
+        ring: u64,
+    ) -> RecordPages {
+        let unfinished = &mut *lock(&self.unfinished);
+        let mut read = RecordPages {
+            pages: Vec::new(),
+            is_complete: true,
+        };
+        let mut room = PAGES_BYTES_MAX;
+        let is_same_group =
+            |a: &ScanSlice, b: &ScanSlice| Store::group(a.partition) == Store::group(b.partition);
+        let groups = wanted.chunk_by(is_same_group);
+        // Short pages can be much work too: for partitions that this node does not hold, all keys of their group are read.
+        let listings_max = (READ_KEYS_MAX / replica.records_per_group().max(1)).max(1);
+        let parts = groups.flat_map(|of_group| of_group.chunks(SLICES_MAX));
+        for some in parts.take(usize::try_from(listings_max).unwrap_or(usize::MAX)) {
+            // Before the lists, so that a partition which is restored meanwhile does not seem lost.
+            let sealed = Vec::from_iter(some.iter().map(|of| replica.seals.has(of.partition)));
+            for ((&slice, is_sealed), listing) in some
+                .iter()
+                .zip(sealed)
+                .zip(listings(replica, some, ring, unfinished))
+            {
+                let buckets = compared.get(&slice.partition);
+                let of_sealed = buckets.filter(|of| of.is_sealed);
+                if is_sealed {
+                    let page = self
+                        .restart
+                        .get()
+                        .zip(of_sealed)
+                        .and_then(|(restart, buckets)| {
+                            Some(sealed_page(
+                                &restart.with_newer(slice.partition, &listing.keys.hashes)?,
+                                slice,
+                                buckets,
+                                &mut room,
+                            ))
+                        });
+                    let Some(page) = page else { return read };
+                    read.pages.push(page);
+                    continue;
+                }
+                let equal = buckets
+                    .map(|of| of.equal_in(&listing.keys.states))
+                    .unwrap_or_default();
+                let keys = match buckets {
+                    Some(_) if of_sealed.is_some() && !listing.is_of_source => &KeyList::default(),
+                    Some(buckets) => &differing(&listing.keys, buckets, &equal),
+                    None => &listing.keys,
+                };
+                let (mut page, has_gaps) = read_page(replica, slice, keys, &mut room);
+                if has_gaps && !read.pages.is_empty() {
+                    return read;
+                }
+                // It may have lost or deleted the partition since it was listed.
+                let is_source = listing.is_of_source && replica.is_source(slice.partition, ring);
+                read.is_complete &= is_source && !has_gaps;
+                if buckets.is_some() {
+                    encode(
+                        &(ByteSlice::new(&equal), is_source && !has_gaps),
+                        &mut page.records,
+                    );
+                }
+                if page.next.is_some() {
+                    keep(unfinished, slice.partition, listing);
+                }
+                read.pages.push(page);
+                if has_gaps {
+                    warn!(
+                        partition = slice.partition.0,
+                        "damaged records are left out of a copy"
+                    );
+                    return read;
+                }
+            }
+            if room == 0 {
+                break;
+            }
+        }
         read
     }
 }
 
-fn read_pages(
-    replica: &Replica,
-    wanted: &[ScanSlice],
-    ring: u64,
-    unfinished: &mut Listings,
-) -> RecordPages {
-    let mut read = RecordPages {
-        pages: Vec::new(),
-        is_complete: true,
+/// The keys whose records the receiver may lack.
+fn differing(keys: &KeyList, buckets: &Buckets, equal: &[u8]) -> KeyList {
+    let mut hashes = Vec::from_iter(
+        keys.states
+            .iter()
+            .filter(|state| !buckets.is_common(equal, state))
+            .map(|state| state.hash),
+    );
+    hashes.sort_unstable();
+    hashes.dedup();
+    KeyList {
+        hashes,
+        has_gaps: keys.has_gaps,
+        states: Vec::new(),
+    }
+}
+
+/// Like [`read_page`], from a sealed copy.
+fn sealed_page(
+    sealed: &RecordSet,
+    slice: ScanSlice,
+    buckets: &Buckets,
+    room: &mut usize,
+) -> RecordPage {
+    let equal = buckets.equal_in(&sealed.states());
+    let mut page = RecordPage {
+        floor: sealed.floor,
+        ..RecordPage::default()
     };
-    let mut room = PAGES_BYTES_MAX;
-    let is_same_group =
-        |a: &ScanSlice, b: &ScanSlice| Store::group(a.partition) == Store::group(b.partition);
-    let groups = wanted.chunk_by(is_same_group);
-    // Short pages can be much work too: for partitions that this node does not hold, all keys of their group are read.
-    let listings_max = (READ_KEYS_MAX / replica.records_per_group().max(1)).max(1);
-    let parts = groups.flat_map(|of_group| of_group.chunks(SLICES_MAX));
-    for some in parts.take(usize::try_from(listings_max).unwrap_or(usize::MAX)) {
-        for (&slice, listing) in some.iter().zip(listings(replica, some, ring, unfinished)) {
-            let (page, has_gaps) = read_page(replica, slice, &listing.keys, &mut room);
-            if has_gaps && !read.pages.is_empty() {
-                return read;
-            }
-            // It may have lost or deleted the partition since it was listed.
-            let is_source = listing.is_of_source && replica.is_source(slice.partition, ring);
-            read.is_complete &= is_source && !has_gaps;
-            if page.next.is_some() {
-                keep(unfinished, slice.partition, listing);
-            }
-            read.pages.push(page);
-            if has_gaps {
-                warn!(
-                    partition = slice.partition.0,
-                    "damaged records are left out of a copy"
-                );
-                return read;
-            }
-        }
-        if room == 0 {
+    let (mut sum, mut uses, mut last) = (Digest::default(), Vec::new(), 0);
+    for (state, saved) in sealed
+        .records()
+        .filter(|(state, _)| Some(state.hash) > slice.after && !buckets.is_common(&equal, state))
+    {
+        if page.records.len() >= *room && state.hash != last {
+            page.next = Some(state.hash - 1);
             break;
         }
+        encode(
+            &(ByteSlice::new(saved.key), WireRecord::from(saved.record)),
+            &mut page.records,
+        );
+        uses.push(saved.uses);
+        (page.count, sum, last) = (
+            page.count + 1,
+            sum.plus(state.share(saved.record)),
+            state.hash,
+        );
     }
-    read
+    *room = room.saturating_sub(page.records.len());
+    encode(&ByteSlice::new(&uses), &mut page.records);
+    encode(&range_digest(slice, page.next, sum), &mut page.records);
+    encode(&(ByteSlice::new(&equal), true), &mut page.records);
+    page
 }
 
 /// The list for each of these slices of one group. Those that were kept are taken out of `unfinished`.

@@ -23,8 +23,10 @@ use self::load::FrameLoad;
 use crate::cluster::anti_entropy::Responder;
 use crate::cluster::epoch::keeper::ring_ballot;
 use crate::cluster::epoch::permits::own_census;
+use crate::cluster::image::Restart;
 use crate::cluster::membership::Directory;
-use crate::cluster::sync::record_pages::{PageReader, RecordPages};
+use crate::cluster::sync::buckets::Buckets;
+use crate::cluster::sync::record_pages::{Comparisons, PageReader, RecordPages};
 use crate::command::{Change, Reply};
 use crate::env::{ByteSemaphore, Now, Tasks};
 use crate::model::{ChannelKind, Database, DatabaseSet, MemoryShare, Millis, NodeTag, Stamp};
@@ -83,6 +85,11 @@ impl PeerServer {
         }
     }
 
+    /// Lets it answer from a sealed image. Only the first call has an effect.
+    pub fn set_restart(&self, restart: Arc<Restart>) {
+        self.page_reader.restart.get_or_init(|| restart);
+    }
+
     /// Answers one operation. Returns whether the answer is complete: see [`ResponseHeader::is_complete`].
     #[expect(clippy::too_many_lines, reason = "it names every operation")]
     fn answer(&self, operation: &Operation<'_>, context: &Context<'_>, out: &mut Vec<u8>) -> bool {
@@ -98,6 +105,17 @@ impl PeerServer {
                 if context.room == 0 =>
             {
                 encode(&Answer::Refused(Refusal::Busy), out);
+            }
+            Operation::HasLost(partition, since) => {
+                let has_lost = self.service.replica.seals.lost_until(partition) > since;
+                encode(
+                    &if has_lost {
+                        Answer::Differs
+                    } else {
+                        Answer::Kept
+                    },
+                    out,
+                );
             }
             Operation::Members => {
                 let table = self.directory.table_bytes();
@@ -164,6 +182,7 @@ impl PeerServer {
             | Operation::RingAccept(..)
             | Operation::Keys(..)
             | Operation::Scan(..)
+            | Operation::ScanDiffering(_)
             | Operation::Hint(..)
             | Operation::HintExpiry(..)
             | Operation::Update(..)
@@ -199,7 +218,9 @@ impl PeerServer {
             }
             Operation::Keys(..) | Operation::Count(_) if self.service.is_barred() => Late::No,
             Operation::Keys(..) => Late::Response(self.keys(frame, header)?),
-            Operation::Scan(..) => Late::Response(self.pages(frame, header)?),
+            Operation::Scan(..) | Operation::ScanDiffering(_) => {
+                Late::Response(self.pages(frame, header)?)
+            }
             Operation::Update(..) => Late::Response(self.update(frame, header)?),
             Operation::Flush(databases, up_to, number) if is_alone => {
                 let (databases, up_to) = (DatabaseSet::from_bits(databases), from_wire(up_to));
@@ -468,10 +489,15 @@ impl PeerServer {
         frame: &Bytes,
         mut header: ResponseHeader<'static>,
     ) -> Result<LateResponse, FrameError> {
-        let (mut wanted, mut ring) = (Vec::new(), 0);
+        let (mut wanted, mut compared, mut ring) = (Vec::new(), Comparisons::new(), 0);
         for operation in deferred::operations(frame)? {
-            let Operation::Scan(partition, after, of_ring) = operation? else {
-                return Err(FrameError::Mixed);
+            let (partition, after, of_ring) = match operation? {
+                Operation::Scan(partition, after, ring) => (partition, after, ring),
+                Operation::ScanDiffering(of) => {
+                    compared.insert(of.partition, Buckets::received(&of));
+                    (of.partition, of.after, of.ring)
+                }
+                _ => return Err(FrameError::Mixed),
             };
             if !wanted.is_empty() && of_ring != ring {
                 return Err(FrameError::Mixed);
@@ -488,7 +514,8 @@ impl PeerServer {
             let begun = clock.monotonic();
             let read = move || {
                 let is_same_ring = ring == service.view.borrow().version();
-                is_same_ring.then(|| reader.read(&service.replica, &wanted, ring))
+                is_same_ring
+                    .then(|| reader.read_differing(&service.replica, &wanted, &compared, ring))
             };
             // An error: the node is stopping.
             let read = tasks.offload(read).await.ok().flatten();
@@ -715,7 +742,12 @@ impl PeerService for PeerServer {
     fn is_bulk(&self, frame: &Bytes) -> bool {
         matches!(
             first_operation(frame),
-            Some(Operation::Scan(..) | Operation::Keys(..) | Operation::Count(_))
+            Some(
+                Operation::Scan(..)
+                    | Operation::ScanDiffering(_)
+                    | Operation::Keys(..)
+                    | Operation::Count(_)
+            )
         )
     }
 

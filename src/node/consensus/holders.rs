@@ -50,7 +50,8 @@ enum Status {
         is_blocked: bool,
     },
     /// It is decided, and has written this. An aborted one has written nothing.
-    Ended(Arc<BTreeMap<Bytes, Write>>),
+    /// All its other keys get the second field.
+    Ended(Arc<BTreeMap<Bytes, Write>>, Write),
 }
 
 /// The latest status of a transaction, and when it was learned. All tasks of a node that wait for it share one.
@@ -139,8 +140,8 @@ impl Updater {
                         return Waited::HolderBlocked;
                     }
                 }
-                Status::Ended(writes) => {
-                    if self.unlock_for(keys, lock.id, &writes).await {
+                Status::Ended(writes, rest) => {
+                    if self.unlock_for(keys, lock.id, &writes, &rest).await {
                         holder.alive_at = node.env.clock.monotonic();
                     }
                 }
@@ -168,8 +169,8 @@ impl Updater {
     pub(in crate::node) async fn settle(&self, key: &Bytes, lock: KeyLock, until: Instant) {
         let inquiry = self.0.inquiries.about(lock.id);
         let status = self.inquire(lock, &inquiry, Duration::MAX, until).await;
-        if let Status::Ended(writes) = status {
-            self.unlock_for(std::slice::from_ref(key), lock.id, &writes)
+        if let Status::Ended(writes, rest) = status {
+            self.unlock_for(std::slice::from_ref(key), lock.id, &writes, &rest)
                 .await;
         }
     }
@@ -206,7 +207,7 @@ impl Updater {
             return Status::Unknown;
         };
         match &*latest {
-            Some((status @ Status::Ended(_), _)) => return status.clone(),
+            Some((status @ Status::Ended(..), _)) => return status.clone(),
             Some((status, learned_at)) if asked_at < *learned_at + PAUSE_MIN => {
                 return status.clone();
             }
@@ -245,8 +246,13 @@ impl Updater {
             Ok(Reply::Step(StepReply::Committed(_))) => {
                 self.recover(lock).await.unwrap_or(Status::Unknown)
             }
-            Ok(Reply::Step(StepReply::Aborted | StepReply::Finished)) => {
-                Status::Ended(Arc::default())
+            Ok(Reply::Step(StepReply::Finished)) => Status::Ended(Arc::default(), Write::Nothing),
+            Ok(Reply::Step(StepReply::Aborted)) => {
+                match Box::pin(self.is_decision_lost(lock)).await {
+                    Some(true) => Status::Ended(Arc::default(), Write::Delete),
+                    Some(false) => Status::Ended(Arc::default(), Write::Nothing),
+                    None => Status::Unknown,
+                }
             }
             Ok(_) | Err(_) => Status::Unknown,
         }
@@ -269,7 +275,7 @@ impl Updater {
         let tasks = &self.0.node.env.tasks;
         let decode = move || committed_writes(&decision, lock.id.number);
         let writes = tasks.offload(decode).await.ok()??;
-        let status = Status::Ended(Arc::new(writes.iter().cloned().collect()));
+        let status = Status::Ended(Arc::new(writes.iter().cloned().collect()), Write::Nothing);
         if self.is_overdue(lock) {
             let (this, inquiry) = (self.clone(), self.0.inquiries.about(lock.id));
             tasks.spawn(async move {
@@ -286,8 +292,9 @@ impl Updater {
         keys: &[Bytes],
         id: TransactionId,
         writes: &BTreeMap<Bytes, Write>,
+        rest: &Write,
     ) -> bool {
-        let write = |key| writes.get(key).cloned().unwrap_or(Write::Nothing);
+        let write = |key| writes.get(key).unwrap_or(rest).clone();
         let writes = Vec::from_iter(keys.iter().map(|key| (key.clone(), write(key))));
         self.unlock(id, &writes).await != Unlocked::Unknown
     }

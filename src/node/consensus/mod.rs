@@ -14,6 +14,7 @@ mod budget;
 
 mod forward;
 mod holders;
+mod lost_decisions;
 pub(crate) mod proposer;
 mod reach;
 mod references;

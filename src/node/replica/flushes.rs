@@ -25,7 +25,7 @@ impl Replica {
         if !self.holds.begin(databases, number, now) {
             return Err(Refusal::Busy);
         }
-        Ok(self.clock.read(wall).max(self.holds.newest_ballot()))
+        Ok(self.newest_time(wall))
     }
 
     /// Flushes databases that were held for this flush; see [`Replica::hold`].

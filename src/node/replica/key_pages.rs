@@ -25,6 +25,7 @@ pub struct KeysWanted {
 /// A page of each of these partitions, in the same order. Returns fewer pages, but at least one, if all of
 /// them would be too much work. Yields to other tasks between two groups of partitions.
 ///
+/// Sealed partitions get no page.
 /// Examines each record of a group once, and stops after [`LOOKED_AT_BYTES_MAX`].
 pub async fn key_pages(replica: &Replica, wanted: &[KeysWanted]) -> Vec<KeysPage> {
     let (mut pages, mut spent) = (Vec::new(), 0);
@@ -32,7 +33,9 @@ pub async fn key_pages(replica: &Replica, wanted: &[KeysWanted]) -> Vec<KeysPage
         |a: &KeysWanted, b: &KeysWanted| Store::group(a.partition) == Store::group(b.partition);
     for of_group in wanted.chunk_by(is_same_group) {
         for some in of_group.chunks(SLICES_MAX) {
-            if spent >= LOOKED_AT_BYTES_MAX {
+            if spent >= LOOKED_AT_BYTES_MAX
+                || some.iter().any(|of| replica.seals.holds_back(of.partition))
+            {
                 return pages;
             }
             if !pages.is_empty() {

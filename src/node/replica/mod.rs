@@ -11,6 +11,7 @@ pub(crate) mod own;
 mod permit;
 mod purge;
 mod room;
+mod seals;
 pub mod serve;
 mod sync_state;
 mod unlocks;
@@ -28,14 +29,15 @@ pub use self::merge::Merging;
 pub use self::permit::RingPermit;
 use self::room::Room;
 pub use self::room::{Evicted, EvictionTurns, Followed};
+pub use self::seals::Seals;
 pub use self::sync_state::{SyncState, Voting, voting_delay};
 use super::clock::NodeClock;
 use super::flushes::KnownFlushes;
 use super::peers::versions::WireVersions;
 use crate::env::{Now, give_way};
 use crate::model::{
-    Database, Expiry, HashedKey, Hlc, KeyLock, Kind, MemoryLimit, Millis, PartitionId, Prior,
-    Record, RecordRef, Stamp, Summary, Version,
+    Database, Expiry, HashedKey, Hlc, HlcTime, KeyLock, Kind, MemoryLimit, Millis, PartitionId,
+    Prior, Record, RecordRef, Stamp, Summary, Version,
 };
 use crate::protocol::MissedExpiry;
 use crate::store::{
@@ -55,6 +57,8 @@ pub struct Replica {
     pub flushes: Arc<KnownFlushes>,
     /// Whether it may answer.
     pub permit: RingPermit,
+    /// What waits in an image.
+    pub seals: Seals,
 
     store: Arc<Store>,
     value_bytes_max: usize,
@@ -94,6 +98,7 @@ impl Replica {
         store.set_copying(!sync_state.is_complete.iter().all(is_complete));
         let clock = Arc::new(NodeClock::new(clock));
         Self {
+            seals: Seals::new(sync_state.is_complete.len()),
             versions: Arc::default(),
             flushes: Arc::new(KnownFlushes::new(
                 Arc::clone(&store.flushes),
@@ -140,6 +145,12 @@ impl Replica {
             return None;
         }
         self.store.hold_still(key, look)
+    }
+
+    /// Nothing that it has accepted or promised is newer.
+    #[must_use]
+    pub fn newest_time(&self, wall: Millis) -> HlcTime {
+        self.clock.read(wall).max(self.holds.newest_ballot())
     }
 
     /// See [`Store::touch`].
@@ -228,6 +239,13 @@ impl Replica {
     #[must_use]
     pub fn records_per_group(&self) -> u64 {
         (self.store.keys() + self.store.tombstones()) / u64::from(self.store.groups().max(1))
+    }
+
+    /// How long its records are on average.
+    #[must_use]
+    pub fn bytes_per_record(&self) -> usize {
+        usize::try_from(self.store.bytes() / (self.store.keys() + self.store.tombstones()).max(1))
+            .unwrap_or(usize::MAX)
     }
 
     /// See [`Store::list`].

@@ -503,6 +503,22 @@ impl Replica {
         self.store.merge_floor(partition, floor, stays, epoch);
     }
 
+    /// Whether this key is never evicted.
+    #[must_use]
+    pub fn never_evicts(&self, key: &[u8]) -> bool {
+        lock(&self.room.turns).of(key) == EvictionTurn::Never
+    }
+
+    /// The prefixes that decide [`Self::never_evicts`].
+    #[must_use]
+    pub fn exemptions(&self) -> Vec<(Vec<u8>, bool)> {
+        lock(&self.room.turns)
+            .0
+            .iter()
+            .map(|(prefix, turn)| (prefix.clone(), *turn == EvictionTurn::Never))
+            .collect()
+    }
+
     /// See [`Store::uses`](crate::store::Store::uses).
     #[must_use]
     pub fn uses(&self, key: &[u8]) -> u8 {

@@ -56,6 +56,8 @@ macro_rules! not_on_one_key {
             | Operation::AwaitRecalls(_)
             | Operation::Touch(_)
             | Operation::Permit(..)
+            | Operation::ScanDiffering(_)
+            | Operation::HasLost(..)
             | Operation::Census
     };
 }
@@ -568,6 +570,19 @@ impl ReplicaService {
         key: HashedKey<'_>,
     ) -> bool {
         if self.is_barred() && !matches!(operation, Operation::Release(..) | Operation::Decided(..))
+        {
+            return true;
+        }
+        // Callers of all versions ask the other homes then, and retry.
+        if self.replica.seals.holds_back(key.partition)
+            && matches!(
+                operation,
+                Operation::Read(_)
+                    | Operation::ReadLarge(_)
+                    | Operation::Summary(_)
+                    | Operation::State(..)
+                    | Operation::Expire(..)
+            )
         {
             return true;
         }

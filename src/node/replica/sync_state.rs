@@ -179,6 +179,7 @@ impl Replica {
     fn restart_copy(&self, partition: PartitionId) {
         if let Some(mut begun) = self.sync_state.begun(partition) {
             *begun += 1;
+            self.seals.set(partition, false);
             lock(&self.sync_state.fresh).remove(&partition);
             self.set_complete(partition, false, Millis(0));
         }
@@ -262,6 +263,11 @@ impl Replica {
     /// Records of a partition were lost: it must be synced again.
     pub fn set_lost(&self, partition: PartitionId) {
         self.restart_copy(partition);
+        self.lost.notify_one();
+    }
+
+    /// Seals have ended, so the sync may have partitions to copy.
+    pub fn wake_sync(&self) {
         self.lost.notify_one();
     }
 

@@ -67,7 +67,11 @@ pub(super) fn of(ring: &HintedRing) -> BTreeSet<String> {
     let page = |route| http_get(&ring.address(200), route).unwrap();
     let routes = ["/", "/healthz", "/readyz", "/metrics"]
         .into_iter()
-        .filter(|route| page(route).starts_with("HTTP/1.1 200"));
+        // Two of the four nodes are down.
+        .filter(|route| {
+            page(route).starts_with("HTTP/1.1 200")
+                || (*route == "/readyz" && page(route).contains("partitions have no quorum"))
+        });
     found.extend(routes.map(|route| format!("route {route}")));
     let metrics = page("/metrics");
     for series in first_words(metrics.split_once("\r\n\r\n").unwrap().1, ' ') {

@@ -494,7 +494,7 @@ fn serve_copying(
         }
         (
             Breakage::RingFloorUncopied,
-            Operation::Scan(..),
+            Operation::Scan(..) | Operation::ScanDiffering(_),
             Ok(Answer::PageOfRest(count, records, next, _)),
         ) => encoded(&Answer::Page(count, records, next)),
         (Breakage::RingFloorUncopied, _, Ok(Answer::SealedPage(count, records, next, _, seal))) => {

@@ -69,8 +69,8 @@ impl Disk for SimDisk {
                 cause: io::Error::other("the simulated disk is full"),
             });
         }
-        // No consensus is safe if votes that were synced can be lost.
-        if name != "ring" {
+        // No consensus is safe if votes that were synced can be lost, and no seal is either.
+        if name != "ring" && !name.starts_with("image") {
             *self.lock() = Some((name.to_owned(), self.files.read(name)?));
         }
         self.files.write(name, content)

@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 
 pub use self::reloads::ReloadWatch;
 use super::certificates::{CertificateWatch, ending, ignored};
+use crate::cluster::image::REJECTED;
 use crate::cluster::membership::Load;
 use crate::cluster::status::NodeStatus;
 use crate::env::SchedulerWatch;
@@ -134,6 +135,7 @@ impl Doctor {
         findings.extend(self.clocks());
         findings.extend(self.certificates());
         findings.extend(self.disk());
+        findings.extend(self.image());
         findings.extend(self.limits());
         findings.extend(self.ports().await);
         findings.extend(self.memory());
@@ -220,6 +222,20 @@ impl Doctor {
             findings.push(Finding::ok(CHECK, found));
         }
         findings
+    }
+
+    fn image(&self) -> Option<Finding> {
+        let path = self.config.data_dir.join(REJECTED);
+        let found = path.exists().then(|| self.status.restart.problem())?;
+        let advice = format!(
+            "the records concerned came from other nodes, or are lost; delete {} to free its space",
+            path.display()
+        );
+        Some(Finding::warning(
+            "image",
+            found.unwrap_or_else(|| "an earlier start has rejected an image".to_owned()),
+            advice,
+        ))
     }
 
     fn replicas(&self) -> Vec<Finding> {

@@ -1,0 +1,309 @@
+//! The file format of an image. Numbers are little endian, and checksums are XXH3.
+//!
+//! ```text
+//! "QUORATE\0" | format 4 | label | section | records | section | records | ... | nil
+//! ```
+//!
+//! The label, each section and the final nil are *blocks*: length 4, checksum 8, then `MessagePack`. The checksum of the label
+//! seeds those of the others, so parts of two images do not fit together.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+
+use bytes::Buf;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use thiserror::Error;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use super::records::RecordSet;
+use crate::env::LongFile;
+use crate::model::{HlcTime, KeyHasher, Millis, NodeTag, PartitionId, Version};
+use crate::wire::encode;
+
+/// Whose image it is, and what holds for all its partitions.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Label {
+    pub(super) owner: Owner,
+    pub(super) epoch: u64,
+    pub(super) incarnation: u64,
+    /// No record and no promise is newer.
+    pub(super) clock: HlcTime,
+    /// By the number of the database.
+    pub(super) flushes: Vec<(u8, Version)>,
+    /// See `Replica::exemptions`.
+    pub(super) exemptions: Vec<(Vec<u8>, bool)>,
+}
+
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Owner {
+    pub(super) cluster: String,
+    pub(super) partitions: u32,
+    pub(super) node: NodeTag,
+    pub(super) ring: u64,
+    pub(super) disk: u64,
+}
+
+/// What is known of one partition besides its records.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+pub(super) struct Section {
+    pub(super) partition: PartitionId,
+    /// `None`: it may lack something that the node has acknowledged.
+    pub(super) sealed_at: Option<Millis>,
+    pub(super) floor: Version,
+    /// See `Seals::lost_until`.
+    pub(super) lost_until: HlcTime,
+}
+
+/// Why an image, or a part of it, is not trusted.
+#[derive(Debug, Error)]
+pub enum Flaw {
+    /// The disk has failed.
+    #[error("cannot be read: {0}")]
+    Unreadable(#[from] io::Error),
+    /// A checksum is wrong at this offset.
+    #[error("is damaged at byte {0}")]
+    Damaged(u64),
+    /// Its end is missing.
+    #[error("is truncated")]
+    Truncated,
+    /// It has this format.
+    #[error("is damaged, or of a later version (format {0})")]
+    Format(u32),
+    /// It was copied from somewhere else.
+    #[error("belongs to another node, ring or data directory")]
+    Foreign,
+    /// The node may have acknowledged something since.
+    #[error("is outdated: the node has run since, or has stored another epoch of the ring")]
+    Outdated,
+    /// It is so many seconds old.
+    #[error("is too old: {0} s (restore_max_age)")]
+    Old(u64),
+    /// The clock was set back.
+    #[error("was written in the future: check the clock")]
+    Future,
+    /// Too few copies are left.
+    #[error("may have missed deletes: too few other homes have kept their records")]
+    Unconfirmed,
+}
+
+/// An image that is open for reading.
+#[derive(Debug)]
+pub struct Image {
+    file: Box<dyn LongFile>,
+    pub(super) label: Label,
+    pub(super) sections: BTreeMap<PartitionId, Located>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Located {
+    pub(super) section: Section,
+    pub(super) bytes: u64,
+    offset: u64,
+    checksum: u64,
+}
+
+impl Image {
+    /// Finds the partitions. If there is a flaw after the label, the image has those before it.
+    pub fn open(file: Box<dyn LongFile>) -> Result<(Self, Option<Flaw>), Flaw> {
+        let mut reader = Reader {
+            file: &*file,
+            at: 0,
+            end: file.bytes()?,
+        };
+        if reader.take(8)? != MAGIC {
+            return Err(Flaw::Damaged(0));
+        }
+        let format = reader.take(4)?.as_slice().get_u32_le();
+        if format != FORMAT {
+            return Err(Flaw::Format(format));
+        }
+        let (label, seed) = reader.block(0)?;
+        let mut sections = BTreeMap::new();
+        let flaw = reader.sections(seed, &mut sections).err();
+        Ok((
+            Self {
+                file,
+                label,
+                sections,
+            },
+            flaw,
+        ))
+    }
+
+    /// Reads and verifies the records of a partition.
+    pub fn read(&self, partition: PartitionId, hasher: KeyHasher) -> Result<RecordSet, Flaw> {
+        let of = self.sections.get(&partition).ok_or(Flaw::Truncated)?;
+        let bytes = Reader {
+            file: &*self.file,
+            at: of.offset,
+            end: u64::MAX,
+        }
+        .take(of.bytes)?;
+        let intact = Some(bytes).filter(|bytes| xxh3_64(bytes) == of.checksum);
+        intact
+            .and_then(|bytes| RecordSet::new(bytes, of.section.floor, hasher))
+            .ok_or(Flaw::Damaged(of.offset))
+    }
+
+    pub(super) fn release(&self, partition: PartitionId) {
+        if let Some(of) = self.sections.get(&partition).filter(|of| of.bytes > 0) {
+            self.file.release(of.offset, of.bytes);
+        }
+    }
+}
+
+struct Reader<'a> {
+    file: &'a dyn LongFile,
+    at: u64,
+    end: u64,
+}
+
+impl Reader<'_> {
+    fn sections(
+        &mut self,
+        seed: u64,
+        found: &mut BTreeMap<PartitionId, Located>,
+    ) -> Result<(), Flaw> {
+        while let (Some((section, bytes, checksum)), _) =
+            self.block::<Option<(Section, u64, u64)>>(seed)?
+        {
+            found.insert(
+                section.partition,
+                Located {
+                    section,
+                    bytes,
+                    offset: self.skip(bytes)?,
+                    checksum,
+                },
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns the checksum too.
+    fn block<T: DeserializeOwned>(&mut self, seed: u64) -> Result<(T, u64), Flaw> {
+        let (damaged, head) = (Flaw::Damaged(self.at), self.take(12)?);
+        let mut head = &head[..];
+        let (bytes, checksum) = (head.get_u32_le(), head.get_u64_le());
+        if bytes > BLOCK_BYTES_MAX {
+            return Err(damaged);
+        }
+        let intact =
+            Some(self.take(bytes.into())?).filter(|body| xxh3_64_with_seed(body, seed) == checksum);
+        Ok((
+            intact
+                .and_then(|body| rmp_serde::from_slice(&body).ok())
+                .ok_or(damaged)?,
+            checksum,
+        ))
+    }
+
+    fn take(&mut self, bytes: u64) -> Result<Vec<u8>, Flaw> {
+        let offset = self.skip(bytes)?;
+        let mut part = vec![0; usize::try_from(bytes).map_err(io::Error::other)?];
+        self.file.read_part(offset, &mut part)?;
+        Ok(part)
+    }
+
+    /// Returns where it was.
+    fn skip(&mut self, bytes: u64) -> Result<u64, Flaw> {
+        let next = self
+            .at
+            .checked_add(bytes)
+            .filter(|next| *next <= self.end)
+            .ok_or(Flaw::Truncated)?;
+        Ok(std::mem::replace(&mut self.at, next))
+    }
+}
+
+pub(super) struct ImageWriter<W> {
+    out: W,
+    seed: u64,
+}
+
+impl<W: Write> ImageWriter<W> {
+    pub(super) fn begin(mut out: W, label: &Label) -> io::Result<Self> {
+        out.write_all(&[MAGIC, &FORMAT.to_le_bytes()].concat())?;
+        let mut writer = Self { out, seed: 0 };
+        writer.seed = writer.block(label)?;
+        Ok(writer)
+    }
+
+    pub(super) fn add(&mut self, section: Section, records: &[u8]) -> io::Result<()> {
+        self.block(&(section, records.len() as u64, xxh3_64(records)))?;
+        self.out.write_all(records)
+    }
+
+    pub(super) fn finish(mut self) -> io::Result<()> {
+        self.block(&None::<Section>)?;
+        self.out.flush()
+    }
+
+    fn block(&mut self, content: &impl Serialize) -> io::Result<u64> {
+        let mut body = Vec::new();
+        encode(content, &mut body);
+        let (bytes, checksum) = (
+            u32::try_from(body.len()).map_err(io::Error::other)?,
+            xxh3_64_with_seed(&body, self.seed),
+        );
+        self.out
+            .write_all(&[&bytes.to_le_bytes()[..], &checksum.to_le_bytes(), &body].concat())?;
+        Ok(checksum)
+    }
+}
+
+const MAGIC: &[u8] = b"QUORATE\0";
+const FORMAT: u32 = 1;
+const BLOCK_BYTES_MAX: u32 = 4 * 1024 * 1024;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const STORED: &[u8] = include_bytes!("../../../fuzz/corpus-seeds/image/format-1");
+
+    /// The keys and values that can be read, and whether there was a flaw.
+    fn content(file: Vec<u8>) -> (BTreeMap<Vec<u8>, Option<Vec<u8>>>, bool) {
+        let mut all = BTreeMap::new();
+        let Ok((image, mut flaw)) = Image::open(Box::new(file)) else {
+            return (all, true);
+        };
+        for partition in image.sections.keys() {
+            match image.read(*partition, KeyHasher::new("dev")) {
+                Ok(set) => all.extend(
+                    set.records()
+                        .map(|(_, of)| (of.key.to_vec(), of.record.value.map(<[u8]>::to_vec))),
+                ),
+                Err(found) => flaw = Some(found),
+            }
+        }
+        (all, flaw.is_some())
+    }
+
+    #[test]
+    fn an_image_of_format_1_opens_whole() {
+        let (all, has_flaw) = content(STORED.to_vec());
+        assert_eq!((all.len(), has_flaw), (7, false));
+        assert_eq!(all[&b"string"[..]].as_deref(), Some(&b"value"[..]));
+        assert_eq!(all[&b"deleted"[..]], None);
+    }
+
+    #[test]
+    fn every_altered_byte_and_every_truncation_is_noticed() {
+        let (whole, _) = content(STORED.to_vec());
+        for at in 0..STORED.len() {
+            let mut flipped = STORED.to_vec();
+            flipped[at] ^= 1 << (at % 8);
+            for (left, has_flaw) in [flipped, STORED[..at].to_vec()].map(content) {
+                assert!(
+                    has_flaw
+                        && left
+                            .iter()
+                            .all(|(key, value)| whole.get(key) == Some(value)),
+                    "byte {at}"
+                );
+            }
+        }
+    }
+}

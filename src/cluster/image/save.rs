@@ -1,0 +1,175 @@
+//! Writes the image of a node that has stopped.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufWriter, Write};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tracing::{error, info, warn};
+
+use super::format::{ImageWriter, Label, Section};
+use super::records::SavedRecord;
+use super::{OPENED, Restart, SEALED, UNFINISHED, owner};
+use crate::cluster::membership::Directory;
+use crate::env::trim_memory;
+use crate::ring::View;
+use crate::store::Store;
+
+/// The records of a node that acknowledges nothing any more.
+#[derive(Debug)]
+pub struct Saving {
+    restart: Arc<Restart>,
+    store: Arc<Store>,
+    view: Arc<View>,
+    label: Label,
+}
+
+impl Saving {
+    /// The node must have stopped: a seal promises that the image has all that it has acknowledged.
+    #[must_use]
+    pub fn new(restart: Arc<Restart>, store: Arc<Store>, directory: &dyn Directory) -> Self {
+        let view = Arc::clone(&directory.view().borrow());
+        let label = Label {
+            owner: owner(restart.owner.node, &view, directory),
+            epoch: view.version(),
+            incarnation: directory.incarnation(),
+            ..Label::default()
+        };
+        Self {
+            restart,
+            store,
+            view,
+            label,
+        }
+    }
+
+    /// Writes and seals the image if the node persists, and logs the outcome. It blocks. `on_progress` gets a percentage.
+    pub fn persist(&self, time_max: Duration, on_progress: impl Fn(u32)) {
+        let Restart {
+            disk,
+            clock,
+            config,
+            ..
+        } = &*self.restart;
+        if !config.persists || self.view.homes_held(self.label.owner.node) == 0 {
+            return;
+        }
+        let begun = clock.monotonic();
+        let on_group = |group| on_progress(100 * u32::from(group) / u32::from(self.store.groups()));
+        let saved = disk
+            .write_long(UNFINISHED, &mut |out| self.write(out, time_max, on_group))
+            .and_then(|()| disk.rename_long(UNFINISHED, SEALED));
+        match &saved {
+            Ok(()) => info!(
+                file = SEALED,
+                keys = self.store.keys(),
+                ms = (clock.monotonic() - begun).as_millis(),
+                "saved this node's records"
+            ),
+            Err(error) => {
+                error!(%error, "cannot save this node's records: it will start without them (persist)")
+            }
+        }
+        // A later start would set it aside.
+        let _removed = disk.remove_long(if saved.is_ok() { OPENED } else { UNFINISHED });
+    }
+
+    /// Writes the image for the process that takes over, and frees each group of records that is written.
+    pub fn hand_over(&self, out: &mut dyn Write, time_max: Duration) {
+        let free = |group| {
+            self.store.abandon(group);
+            if group % GROUPS_PER_TRIM == 0 {
+                trim_memory();
+            }
+        };
+        if let Err(error) = self.write(out, time_max, free) {
+            warn!(%error, "cannot hand over the records: the new process copies them from other nodes");
+        }
+    }
+
+    fn write(
+        &self,
+        out: &mut dyn Write,
+        time_max: Duration,
+        on_group: impl Fn(u16),
+    ) -> io::Result<()> {
+        self.restart.await_image();
+        let Restart { replica, clock, .. } = &*self.restart;
+        let flushes = replica.flushes.all();
+        let label = Label {
+            clock: replica.newest_time(clock.wall()),
+            flushes: flushes
+                .iter()
+                .filter_map(|(database, up_to)| {
+                    Some((u8::try_from(database.number()).ok()?, up_to))
+                })
+                .collect(),
+            exemptions: replica.exemptions(),
+            ..self.label.clone()
+        };
+        let (mut writer, deadline) = (
+            ImageWriter::begin(BufWriter::new(out), &label)?,
+            clock.monotonic() + time_max,
+        );
+        for group in 0..self.store.groups() {
+            if clock.monotonic() > deadline {
+                warn!(
+                    "only {group} of {} groups of partitions were saved in time: raise shutdown_timeout",
+                    self.store.groups()
+                );
+                break;
+            }
+            self.write_group(group, &mut writer)?;
+            on_group(group);
+        }
+        writer.finish()
+    }
+
+    fn write_group(&self, group: u16, writer: &mut ImageWriter<impl Write>) -> io::Result<()> {
+        let (restart, replica, view) = (&self.restart, &self.restart.replica, &self.view);
+        let held = Store::partitions_of(group).filter(|of| {
+            u32::from(of.0) < self.label.owner.partitions
+                && view.writers(*of).contains(&self.label.owner.node)
+        });
+        // Before the records: work on other threads may outlive the node.
+        let states = BTreeMap::from_iter(held.map(|of| {
+            (
+                of,
+                (
+                    replica.seals.has(of) && view.homes(of) == restart.view.homes(of),
+                    replica.is_complete(of),
+                ),
+            )
+        }));
+        let mut records = Vec::new();
+        self.store.dump(group, |dump| {
+            let partition = dump.partition;
+            let Some(&(is_sealed, was_complete)) = states.get(&partition) else {
+                return Ok(());
+            };
+            let mut section = Section {
+                partition,
+                sealed_at: None,
+                floor: dump.floor,
+                lost_until: replica.seals.lost_until(partition),
+            };
+            records.clear();
+            dump.show(|key, record, uses| SavedRecord { key, record, uses }.write(&mut records));
+            if was_complete && replica.is_complete(partition) {
+                section.sealed_at = Some(restart.clock.wall());
+            } else if is_sealed
+                && let Some((image, sealed)) =
+                    restart.image_with(partition).zip(restart.read(partition))
+            {
+                // The node is stopped before it has restored this. The seal keeps its age.
+                restart.carry_over(&sealed, dump.floor, &mut records);
+                section.floor = dump.floor.max(sealed.floor);
+                section.sealed_at = image.sections[&partition].section.sealed_at;
+            }
+            section.sealed_at.take_if(|_| dump.has_gaps);
+            writer.add(section, &records)
+        })
+    }
+}
+
+const GROUPS_PER_TRIM: u16 = 16;

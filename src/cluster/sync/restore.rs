@@ -1,0 +1,355 @@
+//! Restores the sealed partitions of an [image](crate::cluster::image), each as soon as enough other homes are there.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::time::{sleep, sleep_until, timeout};
+use tracing::{info, warn};
+
+use super::buckets::REQUEST_BYTES_MAX;
+use super::read_pages;
+use super::received_pages::Storing;
+use super::record_pages::RecordPage;
+use super::sealed::{Next, SealedCopy};
+use super::transfers::{PagePatience, Transfers};
+use crate::cluster::image::{Flaw, Restart};
+use crate::model::{Backoff, Database, NodeTag, PartitionId, Stamp, lock};
+use crate::net::Lane;
+use crate::node::context::NodeContext;
+use crate::node::peers::call::call;
+use crate::node::replica::Replica;
+use crate::ring::View;
+use crate::store::Store;
+use crate::wire::COMPARISON_SINCE;
+
+/// The task that restores the image of one node.
+#[derive(Debug)]
+pub struct Restorer {
+    /// The node. It must exchange flushes.
+    pub node: NodeContext,
+    /// The replica to complete.
+    pub replica: Arc<Replica>,
+    /// The image.
+    pub restart: Arc<Restart>,
+    /// Counts and limits what comes from peers.
+    pub transfers: Arc<Transfers>,
+}
+
+/// One attempt at all sealed partitions.
+struct Pass<'a> {
+    view: Arc<View>,
+    left: Mutex<BTreeSet<PartitionId>>,
+    patience: &'a Mutex<PagePatience>,
+}
+
+impl Restorer {
+    /// Ends when the image is no longer needed.
+    pub async fn run(self: Arc<Self>) {
+        if self.replica.seals.count() > 0 {
+            self.aside(|this| this.restart.await_image()).await;
+            self.restore_all().await;
+        }
+        while self.aside(Self::release_unneeded).await == Some(false) {
+            sleep(RELEASE_INTERVAL).await;
+        }
+    }
+
+    async fn restore_all(self: &Arc<Self>) {
+        let (clock, seals) = (&self.node.env.clock, &self.replica.seals);
+        let (mut views, mut backoff, begun, patience) = (
+            self.node.view.clone(),
+            BACKOFF,
+            clock.monotonic(),
+            Mutex::default(),
+        );
+        loop {
+            let view = Arc::clone(&views.borrow_and_update());
+            let compares = self.node.versions.oldest() >= COMPARISON_SINCE;
+            let has_older = !compares && clock.monotonic() >= begun + VERSIONS_KNOWN_AFTER;
+            let mut left = BTreeSet::new();
+            for partition in view.params().partitions.all().filter(|of| seals.has(*of)) {
+                if has_older || view.homes(partition) != self.restart.view.homes(partition) {
+                    seals.set(partition, false);
+                } else if compares
+                    && view
+                        .homes(partition)
+                        .iter()
+                        .filter(|home| is_up(&view, **home))
+                        .count()
+                        >= self.need(&view)
+                {
+                    left.insert(partition);
+                }
+            }
+            let pass = Pass {
+                view,
+                left: Mutex::new(left),
+                patience: &patience,
+            };
+            // One stores records while the other waits for a peer.
+            tokio::join!(Box::pin(self.work(&pass)), Box::pin(self.work(&pass)));
+            self.replica.wake_sync();
+            if seals.count() == 0 {
+                break;
+            }
+            drop(timeout(backoff.take(), views.changed()).await);
+        }
+        let view = Arc::clone(&views.borrow());
+        if view
+            .params()
+            .partitions
+            .all()
+            .all(|of| !self.lacks(&view, of))
+        {
+            self.replica.set_copying(false);
+            self.replica.set_waiting_for_room(false);
+            info!(
+                ms = (clock.monotonic() - begun).as_millis(),
+                from_peers = self.transfers.bytes(),
+                "sync complete: restored this node's records"
+            );
+        }
+    }
+
+    /// How many copies must be intact, this one included, so that one of them has each acknowledged write.
+    fn need(&self, view: &View) -> usize {
+        let quorum = self.node.quorum;
+        usize::from(quorum.majority_of_n().max(quorum.n() - quorum.w() + 1))
+            .min(view.homes(PartitionId(0)).len())
+    }
+
+    async fn work(self: &Arc<Self>, pass: &Pass<'_>) -> Option<()> {
+        while self.node.view.borrow().version() == pass.view.version() {
+            let (batch, view) = (self.next_batch(pass)?, Arc::clone(&pass.view));
+            let mut copies = self
+                .aside(move |this| {
+                    Vec::from_iter(batch.into_iter().filter_map(|of| this.read(of, &view)))
+                })
+                .await?;
+            while let Some(Next::Ask(home)) = copies
+                .iter()
+                .map(SealedCopy::next)
+                .find(|next| matches!(next, Next::Ask(_)))
+            {
+                let pages = self.ask(home, &copies, pass).await.unwrap_or_default();
+                copies = self
+                    .aside(move |this| {
+                        let asked = copies
+                            .iter_mut()
+                            .filter(|copy| copy.next() == Next::Ask(home));
+                        if pages.is_empty() {
+                            asked.for_each(SealedCopy::on_silence);
+                        } else {
+                            asked
+                                .zip(pages)
+                                .for_each(|(copy, page)| copy.on_page(page, this.node.hasher));
+                        }
+                        copies
+                    })
+                    .await?;
+            }
+            self.aside(move |this| {
+                for copy in copies {
+                    this.conclude(&copy);
+                }
+            })
+            .await?;
+        }
+        None
+    }
+
+    /// Neighbouring partitions, from the group of one that a request waits for.
+    fn next_batch(&self, pass: &Pass<'_>) -> Option<Vec<PartitionId>> {
+        let mut left = lock(&pass.left);
+        let first = left
+            .iter()
+            .find(|of| self.replica.seals.is_wanted(**of))
+            .or(left.first())?;
+        let (mut batch, mut bytes) = (Vec::<PartitionId>::new(), 0);
+        for &partition in left.range(Store::partitions_of(Store::group(*first)).next()?..) {
+            let is_new_group = batch
+                .last()
+                .is_some_and(|last| Store::group(*last) != Store::group(partition));
+            if bytes >= BATCH_BYTES_MAX || (is_new_group && bytes >= BATCH_BYTES_MIN) {
+                break;
+            }
+            bytes += self.restart.bytes(partition).unwrap_or(0) + EMPTY_BYTES;
+            batch.push(partition);
+        }
+        for partition in &batch {
+            left.remove(partition);
+        }
+        Some(batch)
+    }
+
+    fn read(&self, partition: PartitionId, view: &View) -> Option<SealedCopy> {
+        let mut homes = Vec::from_iter(
+            view.homes(partition)
+                .iter()
+                .copied()
+                .filter(|home| *home != self.node.self_tag),
+        );
+        // The partitions of a group ask the same home if they can: it reads the whole group for any of them.
+        homes.sort_by_key(|home| {
+            (
+                is_up(view, *home),
+                home.0.rotate_left(Store::group(partition).into()),
+            )
+        });
+        Some(SealedCopy::new(
+            partition,
+            self.restart.read(partition)?,
+            homes,
+            self.need(view) - 1,
+            self.node.env.clock.wall(),
+        ))
+    }
+
+    /// The next pages of the first few copies that wait for this home.
+    async fn ask(
+        &self,
+        home: NodeTag,
+        copies: &[SealedCopy],
+        pass: &Pass<'_>,
+    ) -> Option<Vec<RecordPage>> {
+        let clock = &self.node.env.clock;
+        let mut operations = self.node.frame(clock.wall());
+        for copy in copies.iter().filter(|copy| copy.next() == Next::Ask(home)) {
+            operations.push(&copy.buckets.request(copy.slice(), pass.view.version()));
+            if operations.bytes() > REQUEST_BYTES_MAX {
+                break;
+            }
+        }
+        let deadline =
+            clock.monotonic() + lock(pass.patience).time(home, self.replica.value_bytes_max());
+        let reply = call(
+            &self.node.transport,
+            home,
+            Lane::Bulk,
+            &operations,
+            deadline,
+            read_pages,
+        )
+        .ok()?
+        .await;
+        lock(pass.patience).note(home, reply.as_ref().map(super::Pages::bytes));
+        let reply = reply.ok()?;
+        if reply.bytes() > 0 {
+            sleep_until(self.transfers.on_received(reply.bytes(), clock.monotonic())).await;
+        }
+        Some(reply.pages)
+    }
+
+    fn conclude(&self, copy: &SealedCopy) {
+        let (replica, partition) = (&self.replica, copy.partition);
+        let begun = replica.begun(partition);
+        match copy.next() {
+            Next::Restore if replica.seals.has(partition) => {
+                if self.store(copy)
+                    && replica.set_copied(partition, begun, self.node.env.clock.wall())
+                {
+                    replica.seals.set(partition, false);
+                    self.restart.release(partition);
+                } else if replica.begun(partition) != begun {
+                    // The ring has cleared it meanwhile, and must find it empty.
+                    replica.begin(&[partition]);
+                } else if !replica.has_room(1) && replica.set_waiting_for_room(true) {
+                    warn!(
+                        "the image does not fit into memory: stop this node, and raise max_memory"
+                    );
+                }
+            }
+            Next::Unseal => {
+                self.restart.report(&Flaw::Unconfirmed);
+                replica.seals.set(partition, false);
+            }
+            Next::Restore | Next::Wait | Next::Ask(_) => {}
+        }
+    }
+
+    /// Returns whether all records are stored.
+    fn store(&self, copy: &SealedCopy) -> bool {
+        let (replica, wall) = (&self.replica, self.node.env.clock.wall());
+        let is_same = self.restart.has_same_exemptions();
+        let merged = copy.merged(|key| {
+            if is_same {
+                replica.never_evicts(key)
+            } else {
+                Database::split(key).0 == Database::SYSTEM
+            }
+        });
+        let storing = Storing {
+            replica: Arc::clone(replica),
+            hasher: self.node.hasher,
+            partitions: self.restart.view.params().partitions,
+            clock: replica.clock.read(wall),
+            is_complete: true,
+            wall,
+        };
+        let has_all = replica
+            .clock
+            .admit(Stamp::fresh(copy.floor()), wall)
+            .is_ok()
+            && storing.store_all(merged.iter().copied());
+        if has_all {
+            replica.merge_floor(
+                copy.partition,
+                copy.floor(),
+                |hash| {
+                    merged
+                        .binary_search_by_key(&hash, |(hash, _)| *hash)
+                        .is_ok()
+                },
+                wall,
+            );
+        }
+        has_all
+    }
+
+    /// Frees what the sync has no more use for. Returns whether that is the whole image.
+    fn release_unneeded(&self) -> bool {
+        let view = Arc::clone(&self.node.view.borrow());
+        for partition in self
+            .restart
+            .left()
+            .into_iter()
+            .filter(|of| !self.lacks(&view, *of))
+        {
+            self.restart.release(partition);
+        }
+        let is_used_up = self.restart.left().is_empty();
+        if is_used_up {
+            self.restart.close();
+        }
+        is_used_up
+    }
+
+    fn lacks(&self, view: &View, partition: PartitionId) -> bool {
+        view.writers(partition).contains(&self.node.self_tag)
+            && !self.replica.is_complete(partition)
+    }
+
+    /// Runs work that blocks. `None`: the node is stopping.
+    async fn aside<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> Option<T> {
+        let this = Arc::clone(self);
+        self.node.env.tasks.offload(move || work(&this)).await.ok()
+    }
+}
+
+fn is_up(view: &View, home: NodeTag) -> bool {
+    view.member(home).is_some_and(|member| member.reachable)
+}
+
+/// A pass may read the whole image in vain. A node that comes up begins the next one at once.
+const BACKOFF: Backoff = Backoff::millis(20, 5_000);
+const RELEASE_INTERVAL: Duration = Duration::from_millis(250);
+/// A node that has just started may take its peers for older than they are.
+const VERSIONS_KNOWN_AFTER: Duration = Duration::from_secs(1);
+const BATCH_BYTES_MIN: u64 = 256 * 1024;
+const BATCH_BYTES_MAX: u64 = 4 * 1024 * 1024;
+/// What an empty partition counts for in a batch.
+const EMPTY_BYTES: u64 = 1_024;

@@ -1,0 +1,168 @@
+//! One sealed partition while it is compared with other homes, and the result of merging them. Pure.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use super::buckets::{Buckets, is_in_page};
+use super::received_pages::PageContent;
+use super::record_pages::RecordPage;
+use crate::cluster::image::{RecordSet, SavedRecord};
+use crate::model::{KeyHasher, Mergeable, Millis, NodeTag, PartitionId, Version};
+use crate::store::{KeyState, ScanSlice};
+
+pub(super) struct SealedCopy {
+    pub(super) partition: PartitionId,
+    pub(super) buckets: Buckets,
+    own: RecordSet,
+    states: Vec<KeyState>,
+    /// The homes that are still to be asked; the last one is being asked.
+    homes: Vec<NodeTag>,
+    /// How many of them must be *intact*: complete or sealed.
+    need: usize,
+    has_silent: bool,
+    receiving: Receiving,
+    /// Of each intact home: the records that differ, and the ascending hashes of the others.
+    intact: BTreeMap<NodeTag, (RecordSet, Vec<u64>)>,
+}
+
+#[derive(Default)]
+struct Receiving {
+    after: Option<u64>,
+    differing: Vec<u8>,
+    common: Vec<u64>,
+    floor: Version,
+}
+
+/// What to do next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Next {
+    Ask(NodeTag),
+    Restore,
+    /// A home that has not answered may be intact.
+    Wait,
+    /// Too few copies are intact, so a delete may be on none of them.
+    Unseal,
+}
+
+impl SealedCopy {
+    pub(super) fn new(
+        partition: PartitionId,
+        own: RecordSet,
+        homes: Vec<NodeTag>,
+        need: usize,
+        now: Millis,
+    ) -> Self {
+        let states = own.states();
+        let mut buckets = Buckets::new(&states, own.bytes(), now);
+        buckets.is_sealed = true;
+        Self {
+            partition,
+            buckets,
+            own,
+            states,
+            homes,
+            need,
+            has_silent: false,
+            receiving: Receiving::default(),
+            intact: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn next(&self) -> Next {
+        match self.homes.last() {
+            _ if self.intact.len() >= self.need => Next::Restore,
+            Some(home) => Next::Ask(*home),
+            None if self.has_silent => Next::Wait,
+            None => Next::Unseal,
+        }
+    }
+
+    pub(super) const fn slice(&self) -> ScanSlice {
+        ScanSlice {
+            partition: self.partition,
+            after: self.receiving.after,
+        }
+    }
+
+    /// The home that is being asked gives no usable answer.
+    pub(super) fn on_silence(&mut self) {
+        self.homes.pop();
+        (self.receiving, self.has_silent) = (Receiving::default(), true);
+    }
+
+    pub(super) fn on_page(&mut self, page: RecordPage, hasher: KeyHasher) {
+        if self.take(page, hasher).is_none() {
+            self.on_silence();
+        }
+    }
+
+    fn take(&mut self, page: RecordPage, hasher: KeyHasher) -> Option<()> {
+        let page = page.open().ok()?;
+        let content = PageContent::of(&page, self.slice(), hasher).ok()?;
+        let (equal, is_intact) = content.compared?;
+        let mut got = std::mem::take(&mut self.receiving);
+        for (_, saved) in content.records {
+            saved.write(&mut got.differing);
+        }
+        let common = self.states.iter().filter(|state| {
+            is_in_page(state, got.after, page.next) && self.buckets.is_common(equal, state)
+        });
+        got.common.extend(common.map(|state| state.hash));
+        (got.after, got.floor) = (page.next, got.floor.max(page.floor));
+        if !is_intact {
+            self.homes.pop();
+        } else if page.next.is_some() {
+            self.receiving = got;
+        } else {
+            let differing = RecordSet::new(got.differing, got.floor, hasher)?;
+            self.intact
+                .insert(self.homes.pop()?, (differing, got.common));
+        }
+        Some(())
+    }
+
+    /// The records to store, by the hashes of their keys, and the newest of a key first: an older one must never show.
+    ///
+    /// A record is left out if some copy lacks its key and may have evicted it, or the tombstone that has replaced it.
+    pub(super) fn merged(&self, is_exempt: impl Fn(&[u8]) -> bool) -> Vec<(u64, SavedRecord<'_>)> {
+        let copies = Vec::from_iter(self.copies());
+        let is_evicted = |hash: u64, SavedRecord { key, record, .. }: SavedRecord<'_>| {
+            let is_below = |floor: Version| {
+                record.version <= floor
+                    || (record.kind.is_mergeable()
+                        && floor > Version::default()
+                        && record
+                            .value
+                            .is_some_and(|state| Mergeable::is_value_older_than(state, floor.hlc)))
+            };
+            copies.iter().any(|(copy, common)| {
+                is_below(copy.floor) && !copy.has(hash) && common.binary_search(&hash).is_err()
+            }) && !is_exempt(key)
+        };
+        let mut all = Vec::with_capacity(self.states.len());
+        for (copy, _) in &copies {
+            all.extend(
+                copy.records()
+                    .map(|(state, saved)| (state.hash, saved))
+                    .filter(|(hash, saved)| !is_evicted(*hash, *saved)),
+            );
+        }
+        all.sort_by_key(|(hash, saved)| (*hash, Reverse(saved.record.stamp())));
+        all
+    }
+
+    /// The eviction floor of the result.
+    pub(super) fn floor(&self) -> Version {
+        self.copies()
+            .map(|(copy, _)| copy.floor)
+            .max()
+            .unwrap_or_default()
+    }
+
+    fn copies(&self) -> impl Iterator<Item = (&RecordSet, &[u64])> {
+        self.intact
+            .values()
+            .map(|(copy, common)| (copy, &common[..]))
+            .chain([(&self.own, &[][..])])
+    }
+}

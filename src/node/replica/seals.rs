@@ -1,0 +1,91 @@
+//! The partitions whose records are still in a sealed image: see `cluster::image`.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+
+use crate::model::{HlcTime, PartitionId};
+
+/// What a restart has left of each partition.
+#[derive(Debug)]
+pub struct Seals {
+    partitions: Box<[Restored]>,
+    count: AtomicUsize,
+}
+
+#[derive(Debug, Default)]
+struct Restored {
+    is_sealed: AtomicBool,
+    is_wanted: AtomicBool,
+    lost_until: AtomicU64,
+}
+
+impl Seals {
+    pub(super) fn new(partitions: usize) -> Self {
+        Self {
+            partitions: (0..partitions).map(|_| Restored::default()).collect(),
+            count: AtomicUsize::new(0),
+        }
+    }
+
+    /// How many partitions are sealed.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.count.load(Ordering::Acquire)
+    }
+
+    /// Whether a partition is sealed. Then this node answers no read of it: a miss would be wrong.
+    #[must_use]
+    pub fn has(&self, partition: PartitionId) -> bool {
+        self.count() > 0
+            && self
+                .of(partition)
+                .is_some_and(|of| of.is_sealed.load(Ordering::Acquire))
+    }
+
+    /// The same for a request. The partition is restored ahead of others.
+    pub(super) fn holds_back(&self, partition: PartitionId) -> bool {
+        self.has(partition)
+            && self
+                .of(partition)
+                .inspect(|of| of.is_wanted.store(true, Ordering::Relaxed))
+                .is_some()
+    }
+
+    /// Whether a request has been held back.
+    #[must_use]
+    pub fn is_wanted(&self, partition: PartitionId) -> bool {
+        self.of(partition)
+            .is_some_and(|of| of.is_wanted.load(Ordering::Relaxed))
+    }
+
+    /// Seals a partition, or ends that.
+    pub fn set(&self, partition: PartitionId, is_sealed: bool) {
+        match self
+            .of(partition)
+            .map(|of| of.is_sealed.swap(is_sealed, Ordering::AcqRel))
+        {
+            Some(false) if is_sealed => _ = self.count.fetch_add(1, Ordering::AcqRel),
+            Some(true) if !is_sealed => _ = self.count.fetch_sub(1, Ordering::AcqRel),
+            Some(_) | None => {}
+        }
+    }
+
+    /// What was acknowledged before this time may be lost, because too few copies of the partition were left.
+    #[must_use]
+    pub fn lost_until(&self, partition: PartitionId) -> HlcTime {
+        HlcTime(
+            self.of(partition)
+                .map_or(0, |of| of.lost_until.load(Ordering::Acquire)),
+        )
+    }
+
+    /// Raises [`Self::lost_until`].
+    pub fn note_loss(&self, partition: PartitionId, until: HlcTime) {
+        if let Some(of) = self.of(partition) {
+            of.lost_until.fetch_max(until.0, Ordering::AcqRel);
+        }
+    }
+
+    fn of(&self, partition: PartitionId) -> Option<&Restored> {
+        self.partitions.get(usize::from(partition.0))
+    }
+}

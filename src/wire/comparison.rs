@@ -1,0 +1,27 @@
+//! A request for the records in which two copies of a partition differ.
+
+use serde::{Deserialize, Serialize};
+use serde_bytes::Bytes;
+
+use crate::model::{Millis, PartitionId};
+
+/// The argument of [`Operation::ScanDiffering`](super::Operation::ScanDiffering).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WireComparison<'a> {
+    /// The partition.
+    pub partition: PartitionId,
+    /// Only keys with a greater hash.
+    pub after: Option<u64>,
+    /// It is refused unless both see the ring of this version.
+    pub ring: u64,
+    /// The caller's copy is sealed. It wants records only from a complete or a sealed one.
+    pub is_sealed: bool,
+    /// Records that have ended by then are in no sum.
+    pub horizon: Millis,
+    /// The sum of the caller's records in each bucket of keys: eight bytes each, little endian.
+    #[serde(borrow)]
+    pub sums: &'a Bytes,
+}
+
+/// The first version whose nodes compare before they copy.
+pub const COMPARISON_SINCE: u32 = 13;

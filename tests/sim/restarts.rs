@@ -1,0 +1,345 @@
+//! Restarts from images. In most tests node 2 has missed the delete of a key, and its value must not come back from disk.
+
+use std::time::Duration;
+
+use quorate::cluster::sync::record_pages::PageReader;
+use quorate::env::{Clock, Disk};
+use quorate::model::{
+    Epoch, KeyLock, Kind, Level, LockedValue, NodeTag, Quorum, RecordRef, TransactionId,
+};
+use quorate::node::coordinator::{Action, Outcome, Request};
+use quorate::store::ScanSlice;
+use tokio::time::sleep;
+
+use crate::cluster::{Cluster, Membership, Memory, Plan};
+use crate::decisions::{agree, check_keys, fill, until};
+use crate::merging::plain_plan;
+use crate::purges::{held, read, set, write};
+use crate::run::run_seed;
+
+#[test]
+fn an_image_has_tombstones_and_floors() {
+    for is_evicted in [false, true] {
+        run_seed(0, async move {
+            let mut cluster = with_missed_delete().await;
+            if is_evicted {
+                let (version, store) = (
+                    held(&cluster, 0, KEY).unwrap().version,
+                    &cluster.status(0).unwrap().store,
+                );
+                assert!(store.evict_key(
+                    cluster.hashed(KEY.as_bytes()),
+                    version,
+                    Epoch::of(version.hlc.millis())
+                ));
+            }
+            cluster.kill(0);
+            cluster.crash(1);
+            start_without_key(&mut cluster, &[2, 0, 1]).await;
+            check_keys(&cluster, 2).await;
+        });
+    }
+}
+
+#[test]
+fn a_node_that_stops_while_it_syncs_seals_nothing() {
+    run_seed(0, async {
+        let mut cluster = with_missed_delete().await;
+        (0..2).for_each(|node| cluster.crash(node));
+        cluster.start_node(0, &Memory::Kept);
+        cluster.kill(0);
+        start_without_key(&mut cluster, &[0, 2, 1]).await;
+    });
+}
+
+#[test]
+fn a_seal_is_broken_before_the_node_runs() {
+    run_seed(0, async {
+        let mut cluster = filled(3).await;
+        cluster.kill(0);
+        let disk = cluster.nodes[0].disk.clone();
+        assert!(disk.open_long("image.sealed").unwrap().is_some());
+        cluster.start_node(0, &Memory::Kept);
+        assert!(disk.open_long("image.sealed").unwrap().is_none());
+    });
+}
+
+#[test]
+fn an_image_from_before_the_last_run_is_no_seal() {
+    for name in ["image", "image.new", "image.sealed"] {
+        run_seed(0, async move {
+            let mut cluster = filled(3).await;
+            let earlier = restart_for_image(&mut cluster).await;
+            delete_without_last(&mut cluster).await;
+            (0..2).for_each(|node| cluster.crash(node));
+            cluster.nodes[0].disk.write(name, &earlier).unwrap();
+            start_without_key(&mut cluster, &[0, 2, 1]).await;
+            assert!(
+                cluster
+                    .status(0)
+                    .unwrap()
+                    .restart
+                    .problem()
+                    .unwrap()
+                    .contains(name)
+            );
+            assert_eq!(
+                cluster.nodes[0].disk.read("image.rejected").unwrap(),
+                Some(earlier)
+            );
+        });
+    }
+}
+
+#[test]
+fn an_unsealed_image_only_saves_downloads() {
+    run_seed(0, async {
+        let mut cluster = filled(3).await;
+        add_bulk(&cluster).await;
+        let earlier = restart_for_image(&mut cluster).await;
+        assert!(write(&cluster, 0, KEY, Action::Delete).await);
+        until(&mut cluster, "the tombstone is purged", |cluster| {
+            cluster.tombstones() == 0
+        })
+        .await;
+        cluster.crash(0);
+        cluster.nodes[0].disk.write("image", &earlier).unwrap();
+        start_without_key(&mut cluster, &[0]).await;
+        assert_eq!(cluster.difference(), None);
+        assert!(cluster.status(0).unwrap().transfers.bytes() < BULK_BYTES / 10);
+    });
+}
+
+#[test]
+fn a_cold_sync_copies_each_record_once() {
+    run_seed(0, async {
+        let mut cluster = filled(3).await;
+        add_bulk(&cluster).await;
+        cluster.crash(0);
+        cluster.start_node(0, &Memory::Kept);
+        agree(&mut cluster).await;
+        assert_eq!(cluster.difference(), None);
+        let copied = cluster.status(0).unwrap().transfers.bytes();
+        assert!(
+            (BULK_BYTES..BULK_BYTES * 12 / 10).contains(&copied),
+            "{copied}"
+        );
+    });
+}
+
+#[test]
+fn one_seal_is_not_trusted() {
+    run_seed(0, async {
+        let mut cluster = with_missed_delete().await;
+        (0..2).for_each(|node| cluster.crash(node));
+        start_without_key(&mut cluster, &[0, 1, 2]).await;
+        assert!(
+            cluster
+                .status(2)
+                .unwrap()
+                .restart
+                .problem()
+                .unwrap()
+                .contains("missed deletes")
+        );
+    });
+}
+
+#[test]
+fn a_seal_that_waits_shows_nothing_and_survives_another_stop() {
+    run_seed(0, async {
+        let mut cluster = filled(3).await;
+        (0..2).for_each(|node| cluster.kill(node));
+        cluster.crash(2);
+        for node in [0, 2] {
+            cluster.start_node(node, &Memory::Kept);
+        }
+        sleep(20 * SECOND).await;
+        let slice = ScanSlice {
+            partition: cluster.hashed(KEY.as_bytes()).partition,
+            after: None,
+        };
+        assert!(
+            PageReader::default()
+                .read(&cluster.status(0).unwrap().replica, &[slice], 1)
+                .pages
+                .is_empty()
+        );
+        let get = Request {
+            key: KEY.into(),
+            action: Action::Get,
+            level: Level::Quorum,
+            is_sloppy: true,
+        };
+        assert!(matches!(
+            cluster.door(0).unwrap().run(get).await,
+            Some(Outcome::Failed(_))
+        ));
+        cluster.kill(0);
+        (0..2).for_each(|node| cluster.start_node(node, &Memory::Kept));
+        agree(&mut cluster).await;
+        check_keys(&cluster, 2).await;
+    });
+}
+
+#[test]
+fn a_locked_key_is_deleted_only_if_its_decision_is_lost() {
+    for is_lost in [false, true] {
+        run_seed(0, async move {
+            let mut cluster = filled(5).await;
+            let homes = |key: &[u8]| {
+                Vec::from_iter((0..5).filter(|node| {
+                    cluster
+                        .view()
+                        .homes(cluster.hashed(key).partition)
+                        .contains(&cluster.tag(*node))
+                }))
+            };
+            let of_key = homes(KEY.as_bytes());
+            let mut ids = (0..).map(|slot| TransactionId {
+                coordinator: NodeTag(1),
+                slot,
+                number: 1,
+            });
+            let id = ids.find(|id| homes(&id.decision_key()) != of_key).unwrap();
+            let mut crashing = homes(&id.decision_key());
+            crashing.sort_by_key(|node| of_key.contains(node));
+            lock_key(&cluster, &of_key, id);
+            if is_lost {
+                crashing[..2].iter().for_each(|node| cluster.crash(*node));
+            }
+            (0..5).for_each(|node| cluster.kill(node));
+            (0..5).for_each(|node| cluster.start_node(node, &Memory::Kept));
+            agree(&mut cluster).await;
+            sleep(3 * SECOND).await;
+            assert_eq!(
+                read(&cluster, 0, KEY, Level::Quorum).await,
+                (!is_lost).then(|| "old".into())
+            );
+        });
+    }
+}
+
+fn lock_key(cluster: &Cluster, homes: &[usize], id: TransactionId) {
+    let old = held(cluster, homes[0], KEY).unwrap();
+    let value = [
+        &LockedValue::header(
+            &KeyLock {
+                id,
+                begun: old.version.hlc,
+            },
+            Some((Kind::String, None)),
+        )[..],
+        b"old",
+    ]
+    .concat();
+    let mut locked = RecordRef {
+        value: Some(&value),
+        kind: Kind::Locked,
+        ..RecordRef::from(&old)
+    };
+    locked.version.hlc.0 += 1;
+    locked.version.node = locked.version.node.of_updates();
+    locked.expiry.version = locked.version;
+    for &home in homes {
+        cluster
+            .status(home)
+            .unwrap()
+            .replica
+            .write(
+                cluster.hashed(KEY.as_bytes()),
+                locked,
+                cluster.nodes[home].clock.wall(),
+            )
+            .unwrap();
+        assert_eq!(
+            held(cluster, home, KEY).unwrap().summary().kind,
+            Kind::Locked
+        );
+    }
+}
+
+async fn filled(nodes: u8) -> Cluster {
+    let plan = Plan {
+        quorum: Quorum::majority(3).unwrap(),
+        membership: Membership::Gossip,
+        partitions: 16,
+        ..plain_plan()
+    };
+    let mut cluster = Cluster::new(0, nodes, plan);
+    cluster.more_settings.push("persist=shutdown".into());
+    (0..nodes).for_each(|node| cluster.start_node(node.into(), &Memory::Nothing));
+    agree(&mut cluster).await;
+    sleep(3 * SECOND).await;
+    fill(&cluster, 0).await;
+    assert!(write(&cluster, 0, KEY, set("old", None)).await);
+    until(&mut cluster, "all homes have all keys", |cluster| {
+        cluster.difference().is_none()
+    })
+    .await;
+    sleep(SECOND).await;
+    cluster
+}
+
+async fn add_bulk(cluster: &Cluster) {
+    for number in 0..100 {
+        assert!(
+            write(
+                cluster,
+                0,
+                &format!("bulk:{number}"),
+                set(&"v".repeat(2_000), None)
+            )
+            .await
+        );
+    }
+    sleep(20 * SECOND).await;
+}
+
+async fn with_missed_delete() -> Cluster {
+    let mut cluster = filled(3).await;
+    delete_without_last(&mut cluster).await;
+    cluster
+}
+
+/// Node 2 stops cleanly with the old value, and no hint will correct it.
+async fn delete_without_last(cluster: &mut Cluster) {
+    cluster.kill(2);
+    assert!(write(cluster, 0, KEY, Action::Delete).await);
+    sleep(3 * SECOND).await;
+    for handoff in (0..2).map(|node| &cluster.status(node).unwrap().handoff) {
+        handoff.drop_all(cluster.tag(2));
+        handoff.flush().await;
+    }
+}
+
+/// Restarts node 0, and returns the image that it had.
+async fn restart_for_image(cluster: &mut Cluster) -> Vec<u8> {
+    cluster.kill(0);
+    let image = cluster.nodes[0].disk.read("image.sealed").unwrap().unwrap();
+    cluster.start_node(0, &Memory::Kept);
+    agree(cluster).await;
+    sleep(3 * SECOND).await;
+    image
+}
+
+/// Starts nodes one after the other. None may hold the old value at any time.
+async fn start_without_key(cluster: &mut Cluster, nodes: &[usize]) {
+    for &node in nodes {
+        cluster.start_node(node, &Memory::Kept);
+        for _ in 0..2_000 {
+            sleep(SECOND / 200).await;
+            assert!(
+                (0..3)
+                    .filter_map(|node| held(cluster, node, KEY))
+                    .all(|record| record.whole().is_none())
+            );
+        }
+    }
+    agree(cluster).await;
+    assert_eq!(read(cluster, 2, KEY, Level::Quorum).await, None);
+}
+
+const KEY: &str = "deleted";
+const BULK_BYTES: u64 = 200_000;
+const SECOND: Duration = Duration::from_secs(1);
