@@ -279,7 +279,7 @@ settings! {
         /// to write its records (`persist`).
         pub shutdown_timeout: Duration = "10s", like "30s", within "0s" to "1h";
 
-        /// "shutdown": a clean stop writes the records to data_dir, unencrypted, and the next start restores
+        /// "shutdown": a clean stop writes the records to `data_dir`, unencrypted, and the next start restores
         /// them. "off": they are only in memory.
         pub persist: Persist = "off", like "shutdown";
 

@@ -93,7 +93,7 @@ pub fn run(args: &RunArgs) -> anyhow::Result<()> {
             stopped
                 .records
                 .persist(settings.shutdown_timeout, |percent| {
-                    notify::status(&format!("stopping: saving records, {percent} %"))
+                    notify::status(&format!("stopping: saving records, {percent} %"));
                 });
         }
         Ok(())

@@ -76,6 +76,9 @@ pub enum Flaw {
     /// The node may have acknowledged something since.
     #[error("is outdated: the node has run since, or has stored another epoch of the ring")]
     Outdated,
+    /// The ring has changed meanwhile.
+    #[error("is outdated: partitions have got other homes")]
+    Moved,
     /// It is so many seconds old.
     #[error("is too old: {0} s (restore_max_age)")]
     Old(u64),

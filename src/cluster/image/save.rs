@@ -67,7 +67,7 @@ impl Saving {
                 "saved this node's records"
             ),
             Err(error) => {
-                error!(%error, "cannot save this node's records: it will start without them (persist)")
+                error!(%error, "cannot save this node's records: it will start without them (persist)");
             }
         }
         // A later start would set it aside.

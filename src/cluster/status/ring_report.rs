@@ -4,7 +4,7 @@ use super::NodeStatus;
 use crate::cluster::change::outcome::EndedChange;
 use crate::cluster::change::outlook::waiting_joins;
 use crate::cluster::change::progress::RingChange;
-use crate::cluster::membership::{Absence, IncompatiblePeer};
+use crate::cluster::membership::{Absence, IncompatiblePeer, Load};
 use crate::model::NodeId;
 use crate::net::{days_left, utc_text};
 use crate::ring::{MemberState, View};
@@ -184,12 +184,13 @@ impl RingStatus {
         let node = status.coordinator.node();
         let (now, monotonic) = (status.env.clock.wall(), status.env.clock.monotonic());
         let copies = view.members().iter().map(|m| view.homes_held(m.tag)).sum();
+        let uptime_s = |load: &Load| now.0.saturating_sub(load.started_at.0) / 1_000;
         let nodes = view.members().iter().map(|member| {
             let load = match member.id == status.self_id {
                 true => Some(status.load()),
                 false => loads.get(&member.id).cloned(),
             };
-            let started_at = load.as_ref().map(|load| load.started_at);
+            let uptime_s = load.as_ref().map(uptime_s);
             let load = load.unwrap_or_default();
             let absence = absences.get(&member.id);
             let state = match member.id == status.self_id {
@@ -215,9 +216,7 @@ impl RingStatus {
                 restoring: load.details.restoring,
                 partitions: view.homes_held(member.tag),
                 hints_held: load.hints_held,
-                uptime_s: started_at
-                    .filter(|_| answers)
-                    .map(|started| now.0.saturating_sub(started.0) / 1_000),
+                uptime_s: uptime_s.filter(|_| answers),
                 certificate_due: load.certificate_end().is_some_and(|end| now > end.due),
                 version: load.version,
                 share: share(view.homes_held(member.tag), copies),

@@ -27,10 +27,11 @@ impl SyncTask {
                 .filter(|of| copying.copied.is_empty() && of.bytes(partition).is_some());
             match copying.at.get(&source) {
                 Some(begun) => {
-                    room = room.saturating_sub(begun.known.as_ref().map_or(0, |of| of.states.len()))
+                    room =
+                        room.saturating_sub(begun.known.as_ref().map_or(0, |of| of.states.len()));
                 }
                 None if image.is_some() || !copying.copied.is_empty() => {
-                    unknown.push((partition, image.cloned()))
+                    unknown.push((partition, image.cloned()));
                 }
                 None => {}
             }

@@ -160,7 +160,7 @@ impl Storing {
                             .records()
                             .filter(|(state, _)| is_common(state))
                             .map(|(state, saved)| (state.hash, saved)),
-                    )
+                    );
                 }
                 Some(None) => (*known, has_all) = (None, false),
                 None => {}

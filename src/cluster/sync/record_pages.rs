@@ -24,7 +24,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use zstd::bulk::Compressor;
 
 use super::buckets::Buckets;
-use crate::cluster::image::{RecordSet, Restart};
+use crate::cluster::image::Restart;
 use crate::env::give_way;
 use crate::model::{Digest, PartitionId, Version, lock};
 use crate::node::replica::Replica;
@@ -211,6 +211,49 @@ impl PageReader {
         read
     }
 
+    /// Like [`read_page`], from a sealed copy.
+    fn sealed_page(
+        &self,
+        slice: ScanSlice,
+        newer: &Listing,
+        buckets: &Buckets,
+        room: &mut usize,
+    ) -> Option<RecordPage> {
+        let sealed = self
+            .restart
+            .get()?
+            .with_newer(slice.partition, &newer.keys.hashes)?;
+        let equal = buckets.equal_in(&sealed.states());
+        let mut page = RecordPage {
+            floor: sealed.floor,
+            ..RecordPage::default()
+        };
+        let (mut sum, mut uses, mut last) = (Digest::default(), Vec::new(), 0);
+        for (state, saved) in sealed.records().filter(|(state, _)| {
+            Some(state.hash) > slice.after && !buckets.is_common(&equal, state)
+        }) {
+            if page.records.len() >= *room && state.hash != last {
+                page.next = Some(state.hash - 1);
+                break;
+            }
+            encode(
+                &(ByteSlice::new(saved.key), WireRecord::from(saved.record)),
+                &mut page.records,
+            );
+            uses.push(saved.uses);
+            (page.count, sum, last) = (
+                page.count + 1,
+                sum.plus(state.share(saved.record)),
+                state.hash,
+            );
+        }
+        *room = room.saturating_sub(page.records.len());
+        encode(&ByteSlice::new(&uses), &mut page.records);
+        encode(&range_digest(slice, page.next, sum), &mut page.records);
+        encode(&(ByteSlice::new(&equal), true), &mut page.records);
+        Some(page)
+    }
+
     fn read_pages(
         &self,
         replica: &Replica,
@@ -241,18 +284,8 @@ impl PageReader {
                 let buckets = compared.get(&slice.partition);
                 let of_sealed = buckets.filter(|of| of.is_sealed);
                 if is_sealed {
-                    let page = self
-                        .restart
-                        .get()
-                        .zip(of_sealed)
-                        .and_then(|(restart, buckets)| {
-                            Some(sealed_page(
-                                &restart.with_newer(slice.partition, &listing.keys.hashes)?,
-                                slice,
-                                buckets,
-                                &mut room,
-                            ))
-                        });
+                    let page =
+                        of_sealed.and_then(|of| self.sealed_page(slice, &listing, of, &mut room));
                     let Some(page) = page else { return read };
                     read.pages.push(page);
                     continue;
@@ -313,45 +346,6 @@ fn differing(keys: &KeyList, buckets: &Buckets, equal: &[u8]) -> KeyList {
         has_gaps: keys.has_gaps,
         states: Vec::new(),
     }
-}
-
-/// Like [`read_page`], from a sealed copy.
-fn sealed_page(
-    sealed: &RecordSet,
-    slice: ScanSlice,
-    buckets: &Buckets,
-    room: &mut usize,
-) -> RecordPage {
-    let equal = buckets.equal_in(&sealed.states());
-    let mut page = RecordPage {
-        floor: sealed.floor,
-        ..RecordPage::default()
-    };
-    let (mut sum, mut uses, mut last) = (Digest::default(), Vec::new(), 0);
-    for (state, saved) in sealed
-        .records()
-        .filter(|(state, _)| Some(state.hash) > slice.after && !buckets.is_common(&equal, state))
-    {
-        if page.records.len() >= *room && state.hash != last {
-            page.next = Some(state.hash - 1);
-            break;
-        }
-        encode(
-            &(ByteSlice::new(saved.key), WireRecord::from(saved.record)),
-            &mut page.records,
-        );
-        uses.push(saved.uses);
-        (page.count, sum, last) = (
-            page.count + 1,
-            sum.plus(state.share(saved.record)),
-            state.hash,
-        );
-    }
-    *room = room.saturating_sub(page.records.len());
-    encode(&ByteSlice::new(&uses), &mut page.records);
-    encode(&range_digest(slice, page.next, sum), &mut page.records);
-    encode(&(ByteSlice::new(&equal), true), &mut page.records);
-    page
 }
 
 /// The list for each of these slices of one group. Those that were kept are taken out of `unfinished`.

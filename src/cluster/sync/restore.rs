@@ -14,6 +14,7 @@ use super::record_pages::RecordPage;
 use super::sealed::{Next, SealedCopy};
 use super::transfers::{PagePatience, Transfers};
 use crate::cluster::image::{Flaw, Restart};
+use crate::cluster::membership::Directory;
 use crate::model::{Backoff, Database, NodeTag, PartitionId, Stamp, lock};
 use crate::net::Lane;
 use crate::node::context::NodeContext;
@@ -32,6 +33,8 @@ pub struct Restorer {
     pub replica: Arc<Replica>,
     /// The image.
     pub restart: Arc<Restart>,
+    /// Knows the versions of the peers.
+    pub directory: Arc<dyn Directory>,
     /// Counts and limits what comes from peers.
     pub transfers: Arc<Transfers>,
 }
@@ -65,19 +68,17 @@ impl Restorer {
         );
         loop {
             let view = Arc::clone(&views.borrow_and_update());
-            let compares = self.node.versions.oldest() >= COMPARISON_SINCE;
-            let has_older = !compares && clock.monotonic() >= begun + VERSIONS_KNOWN_AFTER;
             let mut left = BTreeSet::new();
             for partition in view.params().partitions.all().filter(|of| seals.has(*of)) {
-                if has_older || view.homes(partition) != self.restart.view.homes(partition) {
+                if view.homes(partition) != self.restart.view.homes(partition) {
+                    self.restart.report(&Flaw::Moved);
                     seals.set(partition, false);
-                } else if compares
-                    && view
-                        .homes(partition)
-                        .iter()
-                        .filter(|home| is_up(&view, **home))
-                        .count()
-                        >= self.need(&view)
+                } else if view
+                    .homes(partition)
+                    .iter()
+                    .filter(|home| is_up(&view, **home))
+                    .count()
+                    >= self.need(&view)
                 {
                     left.insert(partition);
                 }
@@ -165,7 +166,7 @@ impl Restorer {
         let first = left
             .iter()
             .find(|of| self.replica.seals.is_wanted(**of))
-            .or(left.first())?;
+            .or_else(|| left.first())?;
         let (mut batch, mut bytes) = (Vec::<PartitionId>::new(), 0);
         for &partition in left.range(Store::partitions_of(Store::group(*first)).next()?..) {
             let is_new_group = batch
@@ -184,12 +185,10 @@ impl Restorer {
     }
 
     fn read(&self, partition: PartitionId, view: &View) -> Option<SealedCopy> {
-        let mut homes = Vec::from_iter(
-            view.homes(partition)
-                .iter()
-                .copied()
-                .filter(|home| *home != self.node.self_tag),
-        );
+        let mut homes =
+            Vec::from_iter(view.homes(partition).iter().copied().filter(|home| {
+                *home != self.node.self_tag && self.can_compare(*home) != Some(false)
+            }));
         // The partitions of a group ask the same home if they can: it reads the whole group for any of them.
         homes.sort_by_key(|home| {
             (
@@ -206,6 +205,17 @@ impl Restorer {
         ))
     }
 
+    /// A home of the previous release cannot, and so confirms no seal. `None`: its version is not known yet.
+    fn can_compare(&self, home: NodeTag) -> Option<bool> {
+        if self.node.versions.oldest() >= COMPARISON_SINCE {
+            return Some(true);
+        }
+        let mut loads = self.directory.loads().into_iter();
+        loads
+            .find(|(id, load)| id.tag() == home && load.wire_version > 0)
+            .map(|(_, load)| load.wire_version >= COMPARISON_SINCE)
+    }
+
     /// The next pages of the first few copies that wait for this home.
     async fn ask(
         &self,
@@ -213,6 +223,7 @@ impl Restorer {
         copies: &[SealedCopy],
         pass: &Pass<'_>,
     ) -> Option<Vec<RecordPage>> {
+        self.can_compare(home)?.then_some(())?;
         let clock = &self.node.env.clock;
         let mut operations = self.node.frame(clock.wall());
         for copy in copies.iter().filter(|copy| copy.next() == Next::Ask(home)) {
@@ -347,8 +358,6 @@ fn is_up(view: &View, home: NodeTag) -> bool {
 /// A pass may read the whole image in vain. A node that comes up begins the next one at once.
 const BACKOFF: Backoff = Backoff::millis(20, 5_000);
 const RELEASE_INTERVAL: Duration = Duration::from_millis(250);
-/// A node that has just started may take its peers for older than they are.
-const VERSIONS_KNOWN_AFTER: Duration = Duration::from_secs(1);
 const BATCH_BYTES_MIN: u64 = 256 * 1024;
 const BATCH_BYTES_MAX: u64 = 4 * 1024 * 1024;
 /// What an empty partition counts for in a batch.

@@ -3,13 +3,24 @@
 //! S3-FIFO soon evicts what was written and not read. That suits a cached page, but a held lock looks the same. So results of
 //! updates, and values with an expiry, are spared while they are cheap. The *cost* of a record is its bytes times its age.
 
-use super::victims::Candidate;
 use crate::model::{HlcTime, Millis};
+
+/// A record that may be evicted.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Evictable {
+    pub(super) written: u64,
+    pub(super) bucket: usize,
+    pub(super) bytes: u64,
+    /// It is a value that results from an update.
+    pub(super) is_updated: bool,
+    pub(super) has_expiry: bool,
+    pub(super) is_used: bool,
+}
 
 /// The buckets of the records to spare, in order: the cheapest ones, up to a quarter of the window. `usual_bytes`: the size of
 /// other windows.
 pub(super) fn fresh_buckets(
-    window: [&[Candidate]; 3],
+    window: [&[Evictable]; 3],
     usual_bytes: u64,
     now: Millis,
 ) -> Vec<usize> {
@@ -29,7 +40,7 @@ pub(super) fn fresh_buckets(
         squares / bytes / 2
     };
     let is_eligible =
-        |one: &Candidate| one.is_updated || (one.has_expiry && one.bytes <= session_bytes_max);
+        |one: &Evictable| one.is_updated || (one.has_expiry && one.bytes <= session_bytes_max);
     if !window.clone().any(is_eligible) {
         return Vec::new();
     }
@@ -50,7 +61,7 @@ pub(super) fn fresh_buckets(
     buckets
 }
 
-fn cost(one: &Candidate, now: Millis) -> u64 {
+fn cost(one: &Evictable, now: Millis) -> u64 {
     let age_ms = now.0.saturating_sub(HlcTime(one.written).millis().0) + 1;
     let weight = if one.is_updated { 1 } else { PLAIN_WEIGHT };
     age_ms.saturating_mul(one.bytes * weight)
@@ -58,7 +69,7 @@ fn cost(one: &Candidate, now: Millis) -> u64 {
 
 /// The buckets of the first records that fit into so many bytes.
 fn within<'a>(
-    records: impl Iterator<Item = &'a (u64, &'a Candidate)>,
+    records: impl Iterator<Item = &'a (u64, &'a Evictable)>,
     bytes: u64,
 ) -> impl Iterator<Item = usize> {
     records.scan(bytes, |left, (_, one)| {

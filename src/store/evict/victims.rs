@@ -6,23 +6,11 @@ use std::ops::Range;
 
 use super::super::{Group, Slot};
 use super::Scope;
-use super::fresh::fresh_buckets;
+use super::fresh::{Evictable, fresh_buckets};
 use super::recent::RecentTurns;
 use crate::model::{EvictionTurn, HlcTime, Millis};
 
-/// A record that may be evicted.
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Candidate {
-    pub(super) written: u64,
-    pub(super) bucket: usize,
-    pub(super) bytes: u64,
-    /// It is a value that results from an update.
-    pub(super) is_updated: bool,
-    pub(super) has_expiry: bool,
-    is_used: bool,
-}
-
-impl Candidate {
+impl Evictable {
     const fn age(&self) -> Reverse<u64> {
         Reverse(self.written)
     }
@@ -32,24 +20,24 @@ impl Candidate {
 #[derive(Debug)]
 struct ByAge {
     /// The last `sorted` are the oldest ones, in ascending order.
-    candidates: Vec<Candidate>,
+    candidates: Vec<Evictable>,
     sorted: usize,
 }
 
 impl ByAge {
-    fn oldest(&mut self) -> Option<Candidate> {
+    fn oldest(&mut self) -> Option<Evictable> {
         if self.sorted == 0 && !self.candidates.is_empty() {
             self.sorted = (self.candidates.len() * 2).div_ceil(7);
             let from = self.candidates.len() - self.sorted;
             let (_, _, older) = self
                 .candidates
-                .select_nth_unstable_by_key(from, Candidate::age);
-            older.sort_unstable_by_key(Candidate::age);
+                .select_nth_unstable_by_key(from, Evictable::age);
+            older.sort_unstable_by_key(Evictable::age);
         }
         self.candidates.last().copied()
     }
 
-    fn remove_oldest(&mut self) -> Option<Candidate> {
+    fn remove_oldest(&mut self) -> Option<Evictable> {
         self.oldest()?;
         self.sorted -= 1;
         self.candidates.pop()
@@ -59,13 +47,13 @@ impl ByAge {
 /// The records of a window.
 #[derive(Debug, Default)]
 struct Window {
-    small: Vec<Candidate>,
+    small: Vec<Evictable>,
     /// In the order of their buckets.
-    main: Vec<Candidate>,
+    main: Vec<Evictable>,
     /// The oldest of the main records that are too young for the hand.
-    young_main: Option<Candidate>,
+    young_main: Option<Evictable>,
     /// They are among the small or main records too.
-    tombstones: Vec<Candidate>,
+    tombstones: Vec<Evictable>,
     bytes: u64,
 }
 
@@ -78,7 +66,7 @@ impl Window {
             now,
         );
         if !fresh.is_empty() {
-            let may_leave = |one: &Candidate| fresh.binary_search(&one.bucket).is_err();
+            let may_leave = |one: &Evictable| fresh.binary_search(&one.bucket).is_err();
             self.small.retain(may_leave);
             self.main.retain(may_leave);
             self.young_main = self.young_main.filter(may_leave);
@@ -269,7 +257,7 @@ fn examine(
             continue;
         }
         let is_first = turn == EvictionTurn::First;
-        let candidate = Candidate {
+        let candidate = Evictable {
             // As if it were the oldest.
             written: if is_first { 0 } else { written },
             bucket,
@@ -299,7 +287,7 @@ fn turn_hand(
     group: &mut Group,
     number: usize,
     first: usize,
-    main: &[Candidate],
+    main: &[Evictable],
     wanted: u64,
     victims: &mut Victims,
 ) {

@@ -67,11 +67,7 @@ pub(super) fn of(ring: &HintedRing) -> BTreeSet<String> {
     let page = |route| http_get(&ring.address(200), route).unwrap();
     let routes = ["/", "/healthz", "/readyz", "/metrics"]
         .into_iter()
-        // Two of the four nodes are down.
-        .filter(|route| {
-            page(route).starts_with("HTTP/1.1 200")
-                || (*route == "/readyz" && page(route).contains("partitions have no quorum"))
-        });
+        .filter(|route| is_served(&page(route)));
     found.extend(routes.map(|route| format!("route {route}")));
     let metrics = page("/metrics");
     for series in first_words(metrics.split_once("\r\n\r\n").unwrap().1, ' ') {
@@ -127,3 +123,8 @@ fn add_fields(path: &str, value: &Value, found: &mut BTreeSet<String>) {
 
 const WITH_JSON: &str = "ring status,ring owners a,ring staleness,ring plan --join 1,hints,hints replay node-3,repair status,\
     repair run --partition 1,doctor,health,memory,slowlog,slowlog --clear,set a b,get a,get hash,del a,drain --undo";
+
+/// `/readyz` fails, because one node is down and w is 3.
+fn is_served(page: &str) -> bool {
+    page.starts_with("HTTP/1.1 200") || page.contains("partitions have no quorum")
+}

@@ -103,9 +103,10 @@ fn a_flawed_image_is_reported_and_gives_no_wrong_value() {
         0
     );
     let foreign = |image: &mut Vec<u8>| {
-        *image =
-            fs::read(Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus-seeds/image/format-1"))
-                .unwrap()
+        *image = fs::read(
+            Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus-seeds/image/format-1"),
+        )
+        .unwrap();
     };
     assert_eq!(start_with("belongs to another", "10m", foreign), 0);
     assert_eq!(
