@@ -166,8 +166,8 @@ settings! {
         auto_remove_after: Duration = "0s", like "1h", within "0s" to "365d";
 
         /// What the ring does when most homes of a key are lost. "wait": it waits for them, or for `quorate
-        /// ring remove --force`. "continue": it empties those partitions and carries on, and a node that cannot
-        /// reach most voters stops serving. That needs `auto_remove_after`. The same on every node.
+        /// ring remove --force`. "continue": it empties those partitions and carries on, and a node that
+        /// cannot reach most voters stops serving. That needs `auto_remove_after`. The same on every node.
         pub on_loss: OnLoss = "wait", like "continue";
 
         /// How fast a node copies the data of partitions that it gets, in bytes per second.
@@ -248,15 +248,16 @@ settings! {
         /// Empty: any nodes that see each other begin one, so groups that do not may begin two.
         pub birth: Vec<NodeId> = [], like ["cache-1", "cache-2", "cache-3"];
 
-        /// In place of `birth`, for nodes whose names are not known in advance: a new ring begins when so many
-        /// nodes with data have met. Choose more than half of all that may run at once. 0: not used.
+        /// In place of `birth`, for nodes whose names are not known in advance: a new ring begins when so
+        /// many nodes with data have met. Choose more than half of all that may run at once. 0: not used.
         pub birth_count: u32 = 0, like 3, within 0 to 1000;
 
         /// Whether this node only joins a ring, and never begins one.
         pub join_only: bool = false, like true;
 
-        /// Names that resolve to every running node with data, such as a headless Service. They serve as seeds.
-        /// A ring begins, or carries on without most of its voters, only when all these nodes are reached.
+        /// Names that resolve to every running node with data, such as a headless Service. They serve as
+        /// seeds. A ring begins, or carries on without most of its voters, only when all these nodes are
+        /// reached.
         pub discovery: Vec<HostPort> = [], like ["quorate.shop.svc:7479"];
 
         /// Like `discovery`: a file of up to 1 MiB with one address:port per line. Replace it by renaming.
@@ -279,8 +280,8 @@ settings! {
         /// to write its records (`persist`).
         pub shutdown_timeout: Duration = "10s", like "30s", within "0s" to "1h";
 
-        /// "shutdown": a clean stop writes the records to `data_dir`, unencrypted, and the next start restores
-        /// them. "off": they are only in memory.
+        /// "shutdown": a clean stop writes the records to `data_dir`, unencrypted, and the next start
+        /// restores them. "off": they are only in memory.
         pub persist: Persist = "off", like "shutdown";
 
         /// After a longer stop than this, records on disk are used only where a running node has the same.

@@ -201,8 +201,11 @@ impl RingDesk<'_> {
         let Some(change) = RingChange::of(self.view, Stored::default(), None) else {
             return self.why_nothing_begins();
         };
-        if why_undecidable(self.view).is_some() {
-            return Some(StuckRing::without_voters(self.view));
+        if let Some(why) = why_undecidable(self.view) {
+            return Some(StuckRing {
+                why: format!("the {} cannot go on: {why}", change.title),
+                ..StuckRing::without_voters(self.view)
+            });
         }
         let is_lost = |member: &&Member| !member.reachable && member.state != MemberState::Leaving;
         let lost = self.view.members().iter().filter(is_lost);
@@ -731,7 +734,7 @@ mod tests {
             "{why}"
         );
         assert!(advice.starts_with("start n0, n1. "), "{advice}");
-        assert!(!advice.contains("quorate ring"), "{advice}");
+        assert!(advice.contains("--force n0 n1`"), "{advice}");
         assert!(stuck(&["n1"]).unwrap().advice.contains("--force n1`"));
     }
 

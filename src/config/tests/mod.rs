@@ -106,8 +106,9 @@ fn every_example_is_good_wherever_it_is_written() {
         let partner = match key.name {
             "resp_tls_cert" => "resp_tls_key = \"key\"\n",
             "resp_tls_key" => "resp_tls_cert = \"cert\"\n",
+            "on_loss" => "auto_remove_after = \"30s\"\n",
             // Nodes on other machines.
-            "seeds" => "quic_listen = \"10.0.0.5:7479\"\n",
+            "seeds" | "discovery" => "quic_listen = \"10.0.0.5:7479\"\n",
             _ => "",
         };
         let mut from_file = file(partner);
