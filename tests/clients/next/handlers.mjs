@@ -18,8 +18,8 @@ const page = (tags) => ({
 for (const [name, createHandler] of Object.entries({ neshca, fortedigital })) {
   const client = createClient({ url: `redis://${host}:${port}` });
   await client.connect();
-  // So that HSCAN needs several pages.
-  const handler = createHandler({ client, keyPrefix: `next:${name}:`, revalidateTagQuerySize: 10 });
+  // Small pages, so that HSCAN needs several. A timeout corrupts the queue of this node-redis even after the reply.
+  const handler = createHandler({ client, keyPrefix: `next:${name}:`, revalidateTagQuerySize: 10, timeoutMs: 120_000 });
   for (let i = 0; i < 100; i++) {
     await handler.set(`/page/${i}`, page(["all", `shelf-${i % 10}`]));
   }
