@@ -42,10 +42,7 @@ impl Store {
                     has_gaps = true;
                 } else if !self.flushes.covers(packed.key(), packed.stamp()) {
                     order.push((self.hasher.hash(packed.key()), records.len()));
-                    records.push((
-                        packed,
-                        u8::try_from(slot.uses()).unwrap_or(0) + u8::from(slot.is_main()),
-                    ));
+                    records.push((packed, slot.usefulness()));
                 }
             }
         }

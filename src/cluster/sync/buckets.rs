@@ -77,6 +77,22 @@ impl Buckets {
         })
     }
 
+    /// The ascending hashes of the records in the range of a page that both sides have.
+    pub(super) fn common(
+        &self,
+        equal: &[u8],
+        states: &[KeyState],
+        after: Option<u64>,
+        next: Option<u64>,
+    ) -> Vec<u64> {
+        let common = states
+            .iter()
+            .filter(|state| is_in_page(state, after, next) && self.is_common(equal, state));
+        let mut hashes = Vec::from_iter(common.map(|state| state.hash));
+        hashes.sort_unstable();
+        hashes
+    }
+
     fn sums_of(&self, states: &[KeyState]) -> Vec<u64> {
         let mut sums = vec![0u64; self.sums.len()];
         for state in states {

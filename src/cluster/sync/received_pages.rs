@@ -59,6 +59,8 @@ pub(super) struct PageContent<'a> {
     pub(super) records: Vec<(u64, SavedRecord<'a>)>,
     /// After a comparison: the equal buckets, and whether the sender's copy is complete or sealed.
     pub(super) compared: Option<(&'a [u8], bool)>,
+    /// The uses of the records in those buckets.
+    common_uses: &'a [u8],
 }
 
 /// What has become of a page.
@@ -140,19 +142,20 @@ impl Storing {
         known: &mut Option<Known>,
     ) -> Result<(Vec<u64>, bool), BadPage> {
         let page = page.open()?;
-        let PageContent { records, compared } = PageContent::of(&page, from, self.hasher)?;
+        let PageContent {
+            records,
+            compared,
+            common_uses,
+        } = PageContent::of(&page, from, self.hasher)?;
         let mut keys = Vec::from_iter(records.iter().map(|(hash, _)| *hash));
         let mut has_all = self.store_all(records);
         if let Some((own, (equal, _))) = known.as_ref().zip(compared) {
             let is_common = |state: &KeyState| {
                 is_in_page(state, from.after, page.next) && own.buckets.is_common(equal, state)
             };
-            keys.extend(
-                own.states
-                    .iter()
-                    .filter(|state| is_common(state))
-                    .map(|state| state.hash),
-            );
+            let common = own
+                .buckets
+                .common(equal, &own.states, from.after, page.next);
             match own.image.as_ref().map(|image| image.read(from.partition)) {
                 Some(Some(saved)) => {
                     has_all &= self.store_all(
@@ -165,6 +168,8 @@ impl Storing {
                 Some(None) => (*known, has_all) = (None, false),
                 None => {}
             }
+            self.replica.raise_uses_by_hashes(&common, common_uses);
+            keys.extend(common);
         }
         Ok((keys, has_all))
     }
@@ -249,6 +254,11 @@ impl<'a> PageContent<'a> {
             .read::<(&ByteSlice, bool)>()
             .ok()
             .map(|(equal, is_intact)| (&**equal, is_intact));
-        Ok(Self { records, compared })
+        let common_uses = reader.read::<&ByteSlice>().map_or(&[][..], |uses| uses);
+        Ok(Self {
+            records,
+            compared,
+            common_uses,
+        })
     }
 }

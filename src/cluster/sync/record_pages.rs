@@ -37,7 +37,8 @@ pub struct RecordPage {
     /// How many records there are.
     pub count: u32,
     /// The encoded records. A string follows, with a byte for each if any is in use (see [`Store::uses`]), and then the
-    /// [`range_digest`]. After a comparison there are also the equal buckets, and whether the copy is complete or sealed.
+    /// [`range_digest`]. After a comparison there are also the equal buckets, whether the copy is complete or sealed,
+    /// and the uses of the records in those buckets.
     pub records: Vec<u8>,
     /// The hash to continue after; `None` at the end of the partition.
     pub next: Option<u64>,
@@ -304,12 +305,11 @@ impl PageReader {
                 }
                 // It may have lost or deleted the partition since it was listed.
                 let is_source = listing.is_of_source && replica.is_source(slice.partition, ring);
-                read.is_complete &= is_source && !has_gaps;
-                if buckets.is_some() {
-                    encode(
-                        &(ByteSlice::new(&equal), is_source && !has_gaps),
-                        &mut page.records,
-                    );
+                let is_intact = is_source && !has_gaps;
+                read.is_complete &= is_intact;
+                if let Some(buckets) = buckets {
+                    encode(&(ByteSlice::new(&equal), is_intact), &mut page.records);
+                    add_common_uses(replica, slice, &listing.keys, buckets, &equal, &mut page);
                 }
                 if page.next.is_some() {
                     keep(unfinished, slice.partition, listing);
@@ -421,6 +421,24 @@ fn read_page(
     add_uses(replica, &mut page);
     encode(&range_digest(slice, page.next, sum), &mut page.records);
     (page, has_gaps)
+}
+
+/// Reads skip some homes, so the receiver's first source may not know what is in use. A sealed copy has its own counts.
+fn add_common_uses(
+    replica: &Replica,
+    slice: ScanSlice,
+    keys: &KeyList,
+    buckets: &Buckets,
+    equal: &[u8],
+    page: &mut RecordPage,
+) {
+    if !buckets.is_sealed {
+        let common = buckets.common(equal, &keys.states, slice.after, page.next);
+        encode(
+            &ByteSlice::new(&replica.uses_by_hashes(&common)),
+            &mut page.records,
+        );
+    }
 }
 
 fn add_uses(replica: &Replica, page: &mut RecordPage) {

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use super::buckets::{Buckets, is_in_page};
+use super::buckets::Buckets;
 use super::received_pages::PageContent;
 use super::record_pages::RecordPage;
 use crate::cluster::image::{RecordSet, SavedRecord};
@@ -104,10 +104,10 @@ impl SealedCopy {
         for (_, saved) in content.records {
             saved.write(&mut got.differing);
         }
-        let common = self.states.iter().filter(|state| {
-            is_in_page(state, got.after, page.next) && self.buckets.is_common(equal, state)
-        });
-        got.common.extend(common.map(|state| state.hash));
+        got.common.extend(
+            self.buckets
+                .common(equal, &self.states, got.after, page.next),
+        );
         (got.after, got.floor) = (page.next, got.floor.max(page.floor));
         if !is_intact {
             self.homes.pop();

@@ -530,6 +530,24 @@ impl Replica {
         self.store.raise_uses(key, uses);
     }
 
+    /// The uses of the keys with these hashes; empty if none is in use.
+    #[must_use]
+    pub fn uses_by_hashes(&self, hashes: &[u64]) -> Vec<u8> {
+        let uses = Vec::from_iter(hashes.iter().map(|hash| self.store.uses_by_hash(*hash)));
+        if uses.iter().any(|uses| *uses > 0) {
+            uses
+        } else {
+            Vec::new()
+        }
+    }
+
+    /// Takes over the result of [`Self::uses_by_hashes`] on another home.
+    pub fn raise_uses_by_hashes(&self, hashes: &[u64], uses: &[u8]) {
+        for (hash, uses) in hashes.iter().zip(uses).filter(|(_, uses)| **uses > 0) {
+            self.store.raise_uses_by_hash(*hash, *uses);
+        }
+    }
+
     /// The memory limit of this node.
     #[must_use]
     pub const fn memory(&self) -> &Arc<MemoryLimit> {
