@@ -60,7 +60,7 @@ pub(super) struct PageContent<'a> {
     /// After a comparison: the equal buckets, and whether the sender's copy is complete or sealed.
     pub(super) compared: Option<(&'a [u8], bool)>,
     /// The uses of the records in those buckets.
-    common_uses: &'a [u8],
+    common_uses: Vec<u8>,
 }
 
 /// What has become of a page.
@@ -168,7 +168,7 @@ impl Storing {
                 Some(None) => (*known, has_all) = (None, false),
                 None => {}
             }
-            self.replica.raise_uses_by_hashes(&common, common_uses);
+            self.replica.raise_uses_by_hashes(&common, &common_uses);
             keys.extend(common);
         }
         Ok((keys, has_all))
@@ -241,7 +241,7 @@ impl<'a> PageContent<'a> {
         }
         let uses = reader.read::<&ByteSlice>().map_or(&[][..], |uses| uses);
         for ((_, saved), uses) in records.iter_mut().zip(uses) {
-            saved.uses = *uses;
+            saved.uses = weighted(*uses);
         }
         // Nodes of earlier versions send none.
         if reader
@@ -255,10 +255,16 @@ impl<'a> PageContent<'a> {
             .ok()
             .map(|(equal, is_intact)| (&**equal, is_intact));
         let common_uses = reader.read::<&ByteSlice>().map_or(&[][..], |uses| uses);
+        let common_uses = common_uses.iter().copied().map(weighted).collect();
         Ok(Self {
             records,
             compared,
             common_uses,
         })
     }
+}
+
+/// A home sees only some of the reads of a key, and one lease stands for many. So any use makes a copied record a useful one.
+fn weighted(uses: u8) -> u8 {
+    uses.saturating_add((uses > 0).into())
 }
