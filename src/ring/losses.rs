@@ -22,7 +22,7 @@ pub struct Losses {
 /// Partitions that were given up together.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Emptied {
-    /// The epoch in which they began anew.
+    /// The epoch in which they were emptied.
     pub epoch: u64,
     /// Their records up to this time are void.
     pub up_to: HlcTime,

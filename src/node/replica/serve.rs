@@ -541,7 +541,7 @@ impl ReplicaService {
         })
     }
 
-    /// This node is about to act by an epoch, in which it must copy some partitions anew, and others begin empty.
+    /// This node is about to act by an epoch, in which it must copy some partitions again, and others begin empty.
     pub fn prepare_for(&self, record: &RingRecord, cleared: &[PartitionId], fresh: &[PartitionId]) {
         self.replica.begin(cleared);
         let Some(losses) = &record.losses else { return };
