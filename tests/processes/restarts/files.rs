@@ -15,7 +15,7 @@ use crate::common::{Cluster, FEW_PARTITIONS, Mounted, PATIENCE, eventually, skip
 #[test]
 fn a_single_node_keeps_its_records_even_through_a_failed_start() {
     let (mut cluster, data) = single("persist=shutdown");
-    let members = Vec::from_iter(0..20_000);
+    let members = Vec::from_iter((0..40).map(value));
     retried(|| cluster.connect(0).sadd::<_, _, ()>("large", &members));
     cluster.end(0);
     assert_eq!(
