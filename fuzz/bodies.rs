@@ -11,7 +11,7 @@ use bytes::{Bytes, BytesMut};
 use quorate::app::{Doors, Memory, assemble};
 use quorate::cluster::image::{Image, RecordSet};
 use quorate::cluster::membership;
-use quorate::command::{Change, Context, Limit, Pattern, State};
+use quorate::command::{Change, Command, Context, Limit, Pattern, Rights, State, User, Users};
 use quorate::config::{Settings, Sources};
 use quorate::env::{Env, MemoryDisk, SeededRng, SystemClock, Tasks};
 use quorate::model::{
@@ -20,7 +20,7 @@ use quorate::model::{
 use quorate::net::{MemoryNetwork, PeerService};
 use quorate::node::handoff;
 use quorate::protocol::{ContextKey, Description, Lineage};
-use quorate::resp::{Args, Limits, Parsed, Parser, decode};
+use quorate::resp::{Args, KeptRequest, Limits, Parsed, Parser, decode};
 use quorate::ring::{Member, MemberTable, Partitions, RingParams, View};
 use quorate::wire::{
     Answer, FrameReader, LENGTH_BYTES, Operation, RequestHeader, ResponseHeader, encode,
@@ -45,7 +45,40 @@ pub const TARGETS: &[Target] = &[
     ("causal_context", causal_context),
     ("client_frame", client_frame),
     ("image", image),
+    ("acl_file", acl_file),
 ];
+
+/// A file of users. Each must stay the same when it is listed or sent. Comments are tried as requests.
+pub fn acl_file(input: &[u8]) {
+    let text = String::from_utf8_lossy(&input[..input.len().min(1_024)]);
+    let narrow = Users::parse("user default on nopass ~a* +@all").expect("a valid file");
+    let narrow = &narrow.anonymous().expect("it has no password").rights;
+    for line in text.lines().filter_map(|line| line.strip_prefix("# ")) {
+        let request = KeptRequest::of_words(&Vec::from_iter(line.split(' ')));
+        let parsed = Command::parse(request.args());
+        if let (Ok(Command::Data(_, command)), Ok(())) =
+            (&parsed, narrow.check_parsed(&parsed, request.args()))
+        {
+            assert!(
+                command.keys().all(|key| key.starts_with(b"a")),
+                "an unchecked key"
+            );
+        }
+    }
+    let Ok(users) = Users::parse(&text) else {
+        return;
+    };
+    let listed = Vec::from_iter(users.iter().map(User::line)).join("\n");
+    assert_eq!(Users::parse(&listed).as_ref(), Ok(&users), "{listed}");
+    for user in users.iter() {
+        let mut sent = Vec::new();
+        encode(&user.rights, &mut sent);
+        assert_eq!(
+            FrameReader::new(&sent).read::<Rights>().ok().as_ref(),
+            Some(&user.rights)
+        );
+    }
+}
 
 /// An image file. Checksums would keep altered records from their decoder, so it also gets each end of the input.
 pub fn image(input: &[u8]) {

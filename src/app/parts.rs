@@ -12,6 +12,7 @@ use thiserror::Error;
 
 use crate::cluster::anti_entropy;
 use crate::cluster::membership::{self, Shared};
+use crate::command::{ACL_BYTES_MAX, Users};
 use crate::config::{self, Settings};
 use crate::env::{Discovery, Durability, SystemDiscovery};
 use crate::front::admin::doctor;
@@ -25,7 +26,7 @@ use crate::node::handoff;
 use crate::node::replica::EvictionTurns;
 use crate::protocol::{ClientSettings, HintLimits};
 use crate::ring::{Partitions, RingError, RingParams};
-use crate::text::escaped;
+use crate::text::{escaped, read_text};
 
 /// The files with the certificates of the node. If they are not set, they are looked for in the
 /// directory where systemd puts credentials (`LoadCredential=`).
@@ -267,7 +268,17 @@ pub(super) fn resp_config(settings: &Settings) -> anyhow::Result<resp_server::Co
         .as_deref()
         .map(read_password)
         .transpose()?;
-    Ok(resp_server::Config {
+    let mut users = settings
+        .acl_file
+        .as_deref()
+        .map(read_users)
+        .transpose()?
+        .unwrap_or_default();
+    if password.is_some() {
+        users.require_default_password();
+    }
+    let config = resp_server::Config {
+        users: Arc::new(users),
         listen: settings.resp_listen,
         socket: settings.resp_socket.clone(),
         tls: settings
@@ -287,7 +298,9 @@ pub(super) fn resp_config(settings: &Settings) -> anyhow::Result<resp_server::Co
         },
         levels: level_rules(settings),
         tryagain: settings.resp_tryagain,
-    })
+    };
+    config.check()?;
+    Ok(config)
 }
 
 /// The settings that apply to native clients too.
@@ -349,6 +362,16 @@ pub(super) fn eviction_turns(settings: &Settings) -> EvictionTurns {
     let turns = settings.keyspace_evict.iter();
     let turns = turns.map(|keyspace| (keyspace.prefix.clone().into_bytes(), keyspace.setting));
     EvictionTurns(turns.collect())
+}
+
+fn read_users(path: &Path) -> anyhow::Result<Users> {
+    let read = || {
+        anyhow::Ok(Users::parse(&read_text(
+            std::fs::File::open(path)?,
+            ACL_BYTES_MAX,
+        )?)?)
+    };
+    read().with_context(|| format!("cannot use {} (acl_file)", path.display()))
 }
 
 fn read_password(path: &Path) -> anyhow::Result<Password> {

@@ -15,7 +15,7 @@ use super::trust::{TrustFiles, reread};
 use super::{Node, parts};
 use crate::cluster::image::Saving;
 use crate::cluster::membership::{Membership, PreparedRing};
-use crate::cluster::status::{Departure, NodeStatus};
+use crate::cluster::status::{Departure, Mismatch, NodeStatus};
 use crate::config::{MemorySize, OnShutdown, Persist, Settings};
 use crate::env::{
     Disk, Env, Listeners, MovedConnection, SchedulerWatch, available_bytes, hurry_background,
@@ -143,6 +143,7 @@ impl Service {
             .await;
         }
         let (resp, reloads) = started?;
+        announce_users(&resp, settings, &node.status);
         listeners.close_unused();
         info!(
             node = %settings.node,
@@ -271,7 +272,6 @@ impl Service {
         watchdog.set_script_max(next.script_timeout);
         self.client_settings
             .send_replace(parts::client_settings(&next)?);
-        self.status.set_compared(next.compared());
         self.settings = next;
         self.trust.follow(trust);
         let pending = changes.iter().filter(|(_, is_reloadable)| !is_reloadable);
@@ -327,9 +327,11 @@ impl Service {
         let has_password = config.password.is_some();
         let is_same = self.resp.uses_password(config.password.as_ref());
         self.resp.reload(config)?;
+        announce_users(&self.resp, settings, &self.status);
         match (is_same, has_password) {
             (true, _) => {}
             (false, true) => info!("loaded a new password for Redis clients"),
+            (false, false) if self.resp.users().anonymous().is_none() => {}
             (false, false) => warn!("Redis clients need no password any more"),
         }
         let end = parts::resp_certificate_end(settings);
@@ -402,6 +404,28 @@ impl Service {
         }
         debug!("all clients are disconnected");
         moved
+    }
+}
+
+/// Publishes the settings that nodes compare, with the users among them. Warns if clients can bypass these.
+fn announce_users(resp: &RespServer, settings: &Settings, status: &NodeStatus) {
+    let (users, mut compared) = (resp.users(), settings.compared());
+    let has_file = settings.acl_file.is_some();
+    compared.push((
+        Mismatch::USERS,
+        if has_file {
+            users.fingerprint()
+        } else {
+            String::new()
+        },
+    ));
+    status.set_compared(compared);
+    if has_file
+        && users
+            .anonymous()
+            .is_some_and(|user| user.rights.are_unlimited())
+    {
+        warn!("clients that do not log in have all rights: add `user default off` to acl_file");
     }
 }
 

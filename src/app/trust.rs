@@ -42,6 +42,7 @@ impl TrustFiles {
             paths.extend([files.cert.to_owned(), files.key.to_owned()]);
         }
         paths.extend(settings.resp_password_file.clone());
+        paths.extend(settings.acl_file.clone());
         Ok(Self {
             seen: paths.iter().map(trace).collect(),
             paths,

@@ -29,6 +29,9 @@ pub enum CommandError {
     /// Too few or too many arguments.
     #[error("ERR wrong number of arguments for '{0}' command")]
     Arity(String),
+    /// The user has no right to it.
+    #[error("NOPERM {0}")]
+    Denied(Box<super::Denial>),
     /// Options that do not exist or cannot be combined.
     #[error("ERR syntax error")]
     Syntax,
@@ -268,6 +271,7 @@ impl CommandError {
             Self::Unknown { .. }
             | Self::UnknownSubcommand { .. }
             | Self::Arity(_)
+            | Self::Denied(_)
             | Self::TooManyOptions(..)
             | Self::Refused(..) => true,
             Self::Syntax

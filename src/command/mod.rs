@@ -13,6 +13,7 @@
     reason = "a new command must not compile until each dispatcher knows it"
 )]
 
+mod acl;
 mod control;
 mod data;
 
@@ -37,6 +38,11 @@ mod tests;
 
 use bytes::Bytes;
 
+pub use self::acl::{
+    ACL_BYTES_MAX, ACL_CATEGORIES, AclError, AclFault, DEFAULT_USER, Denial, Denied, Rights, User,
+    Users, commands_in,
+};
+pub use self::control::acl::AclQuery;
 pub use self::control::connection::{ClientCommand, ClientFilter, ClientType, KillFilter, Replies};
 use self::control::help;
 pub use self::control::pubsub::ChannelQuery;
@@ -209,6 +215,8 @@ pub enum SessionCommand<'a> {
         /// The password.
         password: &'a [u8],
     },
+    /// `ACL ...`
+    Acl(AclQuery<'a>),
     /// `QUIT`
     Quit,
     /// `RESET`

@@ -13,7 +13,7 @@ use super::{
 use crate::model::{
     Database, Flushes, HlcTime, KeyLock, Kind, Millis, StoredCollection, TransactionId, Version,
 };
-use crate::wire::ORDER_SINCE;
+use crate::wire::{ORDER_SINCE, RIGHTS_SINCE};
 
 /// The operation of a command on its key: a read or a change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -240,6 +240,9 @@ impl Update {
             Self::SortedSet(update) => update.wire_version(),
             Self::List(update) => update.wire_version(),
             Self::Siblings(update) => update.wire_version(),
+            Self::Script(Script {
+                rights: Some(_), ..
+            }) => RIGHTS_SINCE,
             Self::Script(_) => 12,
             Self::Reporting(_) => ORDER_SINCE,
         }

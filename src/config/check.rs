@@ -171,7 +171,9 @@ impl Checker<'_> {
         ) else {
             return;
         };
-        if address.ip().is_loopback() || (password.is_some() && cert.is_some()) {
+        // Whether all users have a password is checked when their file is read.
+        let has_users = draft.acl_file != Some(None);
+        if address.ip().is_loopback() || ((password.is_some() || has_users) && cert.is_some()) {
             return;
         }
         let reason = "other machines could reach it without password or encryption, which \

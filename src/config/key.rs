@@ -34,7 +34,7 @@ pub(super) fn is_reloadable(key: &str) -> bool {
     RELOADABLE.contains(&key)
 }
 
-pub(super) const RELOADABLE: [&str; 34] = [
+pub(super) const RELOADABLE: [&str; 35] = [
     "zone",
     "weight",
     "ca_file",
@@ -54,6 +54,7 @@ pub(super) const RELOADABLE: [&str; 34] = [
     "leave_timeout",
     "transfer_bytes_per_s",
     "resp_password_file",
+    "acl_file",
     "resp_tls_cert",
     "resp_tls_key",
     "resp_tryagain",

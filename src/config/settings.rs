@@ -186,6 +186,10 @@ settings! {
         /// by `quorate passwd`. Empty: no password.
         pub resp_password_file: Option<PathBuf> = "", like "/etc/quorate/resp.password";
 
+        /// A file of users with their passwords and rights, in the ACL format of Redis. Give all
+        /// nodes the same one. Empty: there is only the default user, with all rights.
+        pub acl_file: Option<PathBuf> = "", like "/etc/quorate/users.acl";
+
         /// The certificate chain for TLS on `resp_listen`, PEM. Empty: no TLS.
         resp_tls_cert: Option<PathBuf> = "", like "/etc/quorate/resp.crt";
 

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::Clock;
 use super::script_clock::ScriptClock;
-use crate::command::{Limit, Reply, ServerCommand, Watch};
+use crate::command::{Denial, Limit, Reply, ServerCommand, Watch};
 use crate::model::{Database, MemoryLimit, lock};
 use crate::resp::Args;
 
@@ -20,6 +20,9 @@ pub trait CallObserver: Debug + Send + Sync {
 
     /// Shows a command.
     fn show(&self, line: String);
+
+    /// See [`Watch::on_denial`].
+    fn on_denial(&self, denial: &Denial);
 
     /// See [`Watch::answer`].
     fn answer(&self, command: ServerCommand<'_>) -> Option<Reply>;
@@ -135,6 +138,12 @@ impl Watch for Running {
 
     fn answer(&self, command: ServerCommand<'_>) -> Option<Reply> {
         self.watchdog.observer.get()?.answer(command)
+    }
+
+    fn on_denial(&self, denial: &Denial) {
+        if let Some(observer) = self.watchdog.observer.get() {
+            observer.on_denial(denial);
+        }
     }
 
     fn on_begin(&self) {

@@ -51,6 +51,8 @@ pub const WIRE_VERSION_OLDEST: u32 = 12;
 pub const QUIET_SINCE: u32 = 13;
 /// The first version whose nodes put all writes of a key in one order.
 pub const ORDER_SINCE: u32 = 13;
+/// The first version in which a script carries the rights of its user.
+pub const RIGHTS_SINCE: u32 = 13;
 
 /// The first version with read leases.
 pub const LEASES_SINCE: u32 = 13;

@@ -20,8 +20,27 @@ pub struct Mismatch {
     ours: String,
 }
 
+impl Mismatch {
+    /// The key whose value is a fingerprint of the users. That is never shown: it could confirm a guessed password.
+    pub const USERS: &str = "acl_file";
+
+    /// How to end it.
+    #[must_use]
+    pub fn advice(&self) -> String {
+        match self.key.as_str() {
+            Self::USERS => "give all nodes the same acl_file, and send them SIGHUP".to_owned(),
+            key => format!(
+                "set {key} to the same value on all nodes, and restart those that you change"
+            ),
+        }
+    }
+}
+
 impl fmt::Display for Mismatch {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.key == Self::USERS {
+            return write!(f, "acl_file differs between {} and this node", self.node);
+        }
         write!(
             f,
             "{} is {} on {} and {} here",

@@ -92,6 +92,8 @@ pub struct KillFilter<'a> {
     pub local_address: Option<&'a [u8]>,
     /// Connections of this type.
     pub client_type: Option<ClientType>,
+    /// Connections of this user.
+    pub user: Option<&'a [u8]>,
     /// Whether the client's own connection is excluded.
     pub skips_own: bool,
     /// The old form of the command, which fails if there is no connection from the address.
@@ -272,9 +274,7 @@ fn kill_filter(call: Call<'_>) -> Result<KillFilter<'_>, CommandError> {
             b"SKIPME" if value.eq_ignore_ascii_case(b"no") => filter.skips_own = false,
             b"SKIPME" if value.eq_ignore_ascii_case(b"yes") => filter.skips_own = true,
             b"TYPE" => filter.client_type = Some(ClientType::parse(value)?),
-            // All connections have the same user.
-            b"USER" if value == b"default" => {}
-            b"USER" => return Err(CommandError::User(lossy(value))),
+            b"USER" => filter.user = Some(value),
             _ => return Err(CommandError::Syntax),
         }
     }

@@ -10,6 +10,30 @@ pub(crate) fn lines(kind: CommandKind) -> Option<&'static [&'static str]> {
 
 const HELP: &[(CommandKind, &[&str])] = &[
     (
+        CommandKind::Acl,
+        &[
+            "ACL <subcommand> [<arg> [value] [opt] ...]. Users come from acl_file. Subcommands are:",
+            "CAT [<category>]",
+            "    Return the categories of commands, or the commands in one.",
+            "DRYRUN <user> <command> [<arg> ...]",
+            "    Check whether a user may run a command.",
+            "GENPASS [<bits>]",
+            "    Return a random password.",
+            "GETUSER <user>",
+            "    Return the rights of a user.",
+            "LIST",
+            "    Return all users, as lines of the file.",
+            "LOG [<count> | RESET]",
+            "    Return or clear the denied commands and failed logins of this node.",
+            "USERS",
+            "    Return the names of all users.",
+            "WHOAMI",
+            "    Return the user of this connection.",
+            "HELP",
+            "    Print this help.",
+        ],
+    ),
+    (
         CommandKind::Client,
         &[
             "CLIENT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
@@ -26,7 +50,7 @@ const HELP: &[(CommandKind, &[&str])] = &[
             "LIST [TYPE (NORMAL|PUBSUB) | ID <id> [<id> ...]]",
             "    Return information about client connections.",
             "KILL <option> <value> [<option> <value> ...]",
-            "    Close the connections with this ID, TYPE, ADDR or LADDR; not the own one unless SKIPME no.",
+            "    Close the connections with this ID, TYPE, USER, ADDR or LADDR; not the own one unless SKIPME no.",
             "NO-EVICT (ON|OFF)",
             "    Accepted, has no effect.",
             "NO-TOUCH (ON|OFF)",

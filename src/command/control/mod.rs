@@ -1,5 +1,6 @@
 //! Commands on the connection, the server, channels and scripts.
 
+pub(crate) mod acl;
 pub(crate) mod connection;
 pub(crate) mod help;
 pub(crate) mod pubsub;

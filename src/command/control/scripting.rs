@@ -78,6 +78,7 @@ fn script_of<'a>(call: Call<'a>, access: Access) -> Result<(ScriptKeys<'a>, Scri
         key: (count == 1).then(|| call.bytes(3)),
         args: call.args.pack(3 + count),
         is_named: false,
+        rights: None,
     };
     Ok((keys, script))
 }

@@ -6,7 +6,7 @@ use mlua::{Error, MultiValue, Value};
 use super::limit::{Ended, Meter};
 use crate::command::number::general;
 use crate::command::{
-    Command, CommandError, CommandKind, Context, Host, KeysQuery, Reply, RingCommand,
+    Command, CommandError, CommandKind, Context, Host, KeysQuery, Reply, Rights, RingCommand,
     ServerCommand, SessionCommand, States,
 };
 use crate::model::Database;
@@ -19,6 +19,7 @@ pub(super) struct Calls<'a> {
     pub(super) context: Context<'a>,
     pub(super) meter: &'a Meter,
     pub(super) is_read_only: bool,
+    pub(super) rights: Option<&'a Rights>,
     /// The script's last reading of the clock, in microseconds.
     pub(super) time: Option<u64>,
 }
@@ -46,12 +47,26 @@ impl Calls<'_> {
         Ok(reply)
     }
 
+    /// Executes `redis.acl_check_cmd`. `None`: the words are not a command.
+    pub(super) fn allows(&self, words: MultiValue) -> mlua::Result<Option<bool>> {
+        let request = KeptRequest::of_words(&words_of(words, self.meter)?.unwrap_or_default());
+        let args = request.args();
+        Ok(CommandKind::of(args.word(0)).map(|kind| {
+            self.rights
+                .is_none_or(|rights| rights.check(kind, args).is_ok())
+        }))
+    }
+
     fn command(&mut self, args: Args<'_>) -> Result<Reply, Ended> {
         let is_write = |kind: CommandKind| {
             kind.is_write() || matches!(kind, CommandKind::Publish | CommandKind::SPublish)
         };
         let may_not = self.is_read_only && CommandKind::of(args.word(0)).is_some_and(is_write);
         let parsed = Command::parse(args);
+        if let Some(Err(denial)) = self.rights.map(|rights| rights.check_parsed(&parsed, args)) {
+            self.context.limit.on_denial(&denial);
+            return Ok(Reply::Error(format!("ERR ACL failure in script: {denial}")));
+        }
         if parsed.is_ok() {
             self.context.limit.on_call(self.states.database(), args);
         }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::command::draw::Draw;
-use crate::command::{Reply, ServerCommand};
+use crate::command::{Denial, Reply, ServerCommand};
 use crate::model::Database;
 use crate::resp::Args;
 
@@ -40,6 +40,9 @@ pub trait Watch: Debug + Send + Sync {
 
     /// Called for each command of a script.
     fn on_call(&self, _database: Database, _words: Args<'_>) {}
+
+    /// Called for a command that the script's user has no right to.
+    fn on_denial(&self, _denial: &Denial) {}
 
     /// Called when a script has ended. `is_repeated`: it starts again with more keys, and what it did does not count.
     fn on_end(&self, _is_repeated: bool) {}
@@ -193,6 +196,13 @@ impl Limit {
     pub(super) fn on_call(&self, database: Database, words: Args<'_>) {
         if let Some(watch) = &self.watch {
             watch.on_call(database, words);
+        }
+    }
+
+    /// See [`Watch::on_denial`].
+    pub(super) fn on_denial(&self, denial: &Denial) {
+        if let Some(watch) = &self.watch {
+            watch.on_denial(denial);
         }
     }
 

@@ -279,6 +279,7 @@ return function(environment, calls)
   strings.__metatable = closed({})
   rawset(redis, "call", calls.call)
   rawset(redis, "pcall", calls.pcall)
+  rawset(redis, "acl_check_cmd", calls.allows)
   shown.redis, shown.KEYS, shown.ARGV, shown._G = closed(redis), calls.KEYS, calls.ARGV, environment
   -- The environment itself stays empty: existing entries could be overwritten.
   setmetatable(environment, {__metatable = false, __index = shown,

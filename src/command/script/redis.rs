@@ -75,7 +75,7 @@ pub(super) fn library(lua: &Lua, meter: &Rc<Meter>) -> Result<Table> {
 }
 
 /// An error at the current line of the script.
-fn raise(lua: &Lua, text: &str) -> Error {
+pub(super) fn raise(lua: &Lua, text: &str) -> Error {
     Error::external(Raised(text.to_owned(), Some(lua_line(lua))))
 }
 

@@ -80,6 +80,7 @@ pub(in crate::command) fn run(
         context,
         meter: &meter,
         is_read_only,
+        rights: script.rights.as_ref(),
         time: None,
     };
     let outcome = run_in(&machine, program, invocation, calls);
@@ -307,11 +308,17 @@ fn call(
         })?;
         let pcall = scope
             .create_function(|lua, words: MultiValue| from_reply(lua, &carry_out(words)?, meter))?;
+        let allows = scope.create_function(|lua, words: MultiValue| {
+            let no_command =
+                || redis::raise(lua, "ERR Invalid command passed to redis.acl_check_cmd()");
+            calls.borrow().allows(words)?.ok_or_else(no_command)
+        })?;
         let (environment, calls) = (lua.create_table()?, lua.create_table()?);
         calls.raw_set("KEYS", sequence(lua, keys.iter(), meter)?)?;
         calls.raw_set("ARGV", sequence(lua, args.iter(), meter)?)?;
         calls.raw_set("call", call)?;
         calls.raw_set("pcall", pcall)?;
+        calls.raw_set("allows", allows)?;
         seal.call::<()>((&environment, calls))?;
         function.set_environment(environment)?;
         let value: Value = main.call(function)?;

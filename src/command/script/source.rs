@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::command::Rights;
 use crate::model::Packed;
 
 /// A script and its arguments.
@@ -19,6 +20,9 @@ pub struct Script {
     /// `source` is its name, and the source is not known yet.
     #[serde(skip)]
     pub is_named: bool,
+    /// What its commands may do; `None`: everything.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rights: Option<Rights>,
 }
 
 impl Script {
@@ -30,6 +34,9 @@ impl Script {
 
     /// Its approximate size in bytes.
     pub(in crate::command) fn bytes(&self) -> usize {
-        self.source.len() + self.key.as_ref().map_or(0, Bytes::len) + self.args.bytes()
+        self.source.len()
+            + self.key.as_ref().map_or(0, Bytes::len)
+            + self.args.bytes()
+            + self.rights.as_ref().map_or(0, Rights::bytes)
     }
 }

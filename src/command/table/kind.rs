@@ -68,6 +68,30 @@ impl CommandKind {
         args == count || (arity < 0 && args > count)
     }
 
+    /// The positions of the keys among its arguments.
+    pub(crate) fn key_places(self, args: Args<'_>) -> impl Iterator<Item = usize> + use<> {
+        let facts = self.facts();
+        let last = match facts.last_key {
+            last @ ..0 => args.len().saturating_sub(usize::from(last.unsigned_abs())),
+            last => usize::from(last.unsigned_abs()),
+        };
+        let step = usize::from(facts.key_step.unsigned_abs()).max(1);
+        let places = match facts.numkeys {
+            Some(place) => {
+                let count = integer(args.word(place)).and_then(|count| usize::try_from(count).ok());
+                // As in Redis, a wrong number means that there are no keys.
+                let words = count.and_then(|count| count.checked_mul(step));
+                let words = words.filter(|words| *words < args.len().saturating_sub(place));
+                place + 1..place + 1 + words.unwrap_or(0)
+            }
+            None if facts.first_key == 0 => super::subcommands::key_places(self, args),
+            None => usize::from(facts.first_key.unsigned_abs())..last + 1,
+        };
+        // The one that gets the result, if there are others.
+        let target = (facts.numkeys.is_some() && facts.first_key > 0).then_some(1);
+        target.into_iter().chain(places.step_by(step))
+    }
+
     /// The most arguments that it accepts.
     pub(crate) const fn args_max(self) -> usize {
         match self.facts().length {
@@ -97,34 +121,16 @@ pub fn commands() -> impl ExactSizeIterator<Item = &'static CommandFacts> + Clon
 pub fn keys_in(args: Args<'_>) -> Result<Vec<&[u8]>, CommandError> {
     let kind = CommandKind::of(args.word(0)).ok_or(CommandError::GetKeys(NO_COMMAND))?;
     let facts = kind.facts();
-    let numkeys = facts.numkeys;
-    let has_subcommands = matches!(kind, CommandKind::Object | CommandKind::Memory);
-    if facts.first_key == 0 && numkeys.is_none() && !(has_subcommands && args.len() > 2) {
+    if facts.first_key == 0 && facts.numkeys.is_none() && kind.key_places(args).next().is_none() {
         return Err(CommandError::GetKeys(NO_KEYS));
     }
     if !kind.takes(args.len()) {
         return Err(CommandError::GetKeys(WRONG_COUNT));
     }
-    let last = match facts.last_key {
-        last @ ..0 => args.len().saturating_sub(usize::from(last.unsigned_abs())),
-        last => usize::from(last.unsigned_abs()),
-    };
-    let step = usize::from(facts.key_step.unsigned_abs()).max(1);
-    let places = match numkeys {
-        Some(place) => {
-            let count = integer(args.word(place)).and_then(|count| usize::try_from(count).ok());
-            // As in Redis, a wrong number means that there are no keys.
-            let words = count.and_then(|count| count.checked_mul(step));
-            let words = words.filter(|words| *words < args.len() - place);
-            (place + 1..place + 1 + words.unwrap_or(0)).step_by(step)
-        }
-        None if has_subcommands => (2..3).step_by(1),
-        None => (usize::from(facts.first_key.unsigned_abs())..last + 1).step_by(step),
-    };
-    // The one that gets the result, if there are others.
-    let target = (numkeys.is_some() && facts.first_key > 0).then(|| args.word(1));
-    let keys = places.map(|place| args.word(place));
-    Ok(target.into_iter().chain(keys).collect())
+    Ok(kind
+        .key_places(args)
+        .map(|place| args.word(place))
+        .collect())
 }
 
 /// More than the keys of the largest transaction, each with a weight.

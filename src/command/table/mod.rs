@@ -5,9 +5,10 @@
 
 pub(crate) mod kind;
 pub(crate) mod refused;
+pub(crate) mod subcommands;
 
 use super::control::scripting::{self, Access};
-use super::control::{connection, pubsub, server, transactions};
+use super::control::{acl, connection, pubsub, server, transactions};
 use super::data::expiry::{self, Unit};
 use super::data::hashes::{self, HashSetReply};
 use super::data::lists::{self, End};
@@ -533,10 +534,10 @@ commands! {
     Del "del" -2 many (1 -1 1) [write] [keyspace write slow]
         generic "1.0.0" "O(N) where N is the number of keys" "Deletes one or more keys."
         => Data keys::delete();
-    DelEx "delex" -2 few (1 1 1) [write fast] [keyspace write fast]
+    DelEx "delex" -2 few (1 1 1) [write fast] [write string fast]
         generic "8.4.0" "O(1)" "Deletes a key if it has this value, or another."
         => Data keys::delete_conditionally();
-    DelIfEq "delifeq" 3 few (1 1 1) [write fast] [keyspace write fast]
+    DelIfEq "delifeq" 3 few (1 1 1) [write fast] [write string fast]
         string "9.0.0" "O(1)" "Deletes a key if it has this value."
         => Data keys::delete_if_equal();
     Exists "exists" -2 many (1 -1 1) [readonly fast] [keyspace read fast]
@@ -672,7 +673,7 @@ commands! {
     Auth "auth" -2 few (0 0 0) [noscript loading stale fast no_auth allow_busy] [fast connection]
         connection "1.0.0" "O(1)" "Authenticates the connection."
         => Session connection::auth();
-    Client "client" -2 few (0 0 0) [] [slow connection]
+    Client "client" -2 few (0 0 0) [] [slow]
         connection "2.4.0" "Depends on subcommand." "Shows, names and closes client connections."
         => Session connection::client();
     Echo "echo" 2 few (0 0 0) [loading stale fast] [fast connection]
@@ -712,10 +713,13 @@ commands! {
         => Server server::cluster();
 
     // The server
+    Acl "acl" -2 few (0 0 0) [] [slow]
+        server "6.0.0" "Depends on subcommand." "Shows the users and their rights."
+        => Session acl::acl();
     Command "command" -1 many (0 0 0) [loading stale] [slow connection]
         server "2.8.13" "O(N) where N is the number of commands" "Describes the commands."
         => Server server::command();
-    Config "config" -2 few (0 0 0) [] [admin slow dangerous]
+    Config "config" -2 few (0 0 0) [] [slow]
         server "2.0.0" "Depends on subcommand." "Shows and sets settings."
         => Server server::config();
     DbSize "dbsize" 1 few (0 0 0) [readonly fast] [keyspace read fast]
@@ -736,7 +740,7 @@ commands! {
     Monitor "monitor" 1 few (0 0 0) [admin noscript loading stale] [admin slow dangerous]
         server "1.0.0" "O(1)" "Shows the commands that clients of this node send."
         => Session server::monitor();
-    SlowLog "slowlog" -2 few (0 0 0) [] [admin slow dangerous]
+    SlowLog "slowlog" -2 few (0 0 0) [] [slow]
         server "2.2.12" "Depends on subcommand." "Shows the requests that were slow or failed."
         => Server server::slow_log();
     Time "time" 1 few (0 0 0) [loading stale fast] [fast]

@@ -43,5 +43,4 @@ const REFUSED: &[(&[&str], &str)] = &[
     (&["PFADD", "PFCOUNT", "PFMERGE"], "there are no HyperLogLogs; count the members of a set"),
     (&["FCALL", "FCALL_RO"], "send scripts with EVAL"),
     (&["SORT", "SORT_RO"], "sort in the application, or use a sorted set"),
-    (&["ACL"], "there is one user, whose password is in `resp_password_file`"),
 ];

@@ -40,6 +40,7 @@ mod plan;
 mod state;
 mod stats;
 mod tracking;
+mod users;
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -84,8 +85,10 @@ use self::state::scripts::Scripts;
 use self::stats::slowlog::SlowLog;
 pub use self::stats::slowlog::{SLOW_LOG_BYTES_MAX, SlowEntry, SlowRules};
 pub use self::stats::{BOUNDS_US, Latencies, RespStats};
+use self::users::log::DenialLog;
 use super::listen::places::{Places, Source};
 use super::listen::unix::bind_unix;
+use crate::command::{User, Users};
 use crate::env::{Env, Listeners, MovedConnection, RunsOn};
 use crate::model::{MemoryAccount, MemoryLimit, MemoryUse};
 use crate::net::listen_advice;
@@ -103,7 +106,9 @@ pub struct Config {
     pub socket: Option<PathBuf>,
     /// TLS for the TCP address.
     pub tls: Option<Arc<ServerConfig>>,
-    /// The password for `AUTH` and `HELLO`; `None`: no login is needed.
+    /// The users and their rights.
+    pub users: Arc<Users>,
+    /// One more password of the default user.
     pub password: Option<Password>,
     /// How many connections may be open. Further ones receive an error and are closed.
     pub connections_max: u64,
@@ -150,7 +155,8 @@ pub enum RespServerError {
     /// Without TLS and a password, the server only listens on a loopback address.
     #[error(
         "resp_listen = {addr} can be reached from other machines: set resp_tls_cert and \
-         resp_tls_key and a resp_password_file, or listen on 127.0.0.1"
+         resp_tls_key, and give every user a password, `default` too (resp_password_file or \
+         acl_file); or listen on 127.0.0.1"
     )]
     Unprotected {
         /// The address.
@@ -203,6 +209,7 @@ struct Shared {
     /// Wakes [`RespServer::drain`] when no connection is left.
     last_closed: Notify,
     logins: Logins,
+    denials: DenialLog,
     slow: SlowLog,
     env: Env,
     coordinator: Coordinator,
@@ -235,10 +242,8 @@ impl RespServer {
         channels: Arc<Channels>,
         listeners: &Listeners,
     ) -> Result<Self, RespServerError> {
+        config.check()?;
         let tcp = match config.listen {
-            Some(addr) if !addr.ip().is_loopback() && !config.is_protected() => {
-                return Err(RespServerError::Unprotected { addr });
-            }
             Some(addr) => {
                 let bound = listeners.tcp(addr).await;
                 Some(bound.map_err(|cause| RespServerError::Bind { addr, cause })?)
@@ -262,6 +267,7 @@ impl RespServer {
             last_closed: Notify::new(),
             logins: Logins::new().ok_or(RespServerError::NoRandomness)?,
             slow: SlowLog::default(),
+            denials: DenialLog::default(),
             env: env.clone(),
             coordinator,
             stats: RespStats::default(),
@@ -313,13 +319,14 @@ impl RespServer {
     /// Applies new settings. Open connections use them from their next command on. The listening addresses do not
     /// change.
     pub fn reload(&self, config: Config) -> Result<(), RespServerError> {
-        if let Some(addr) = config.listen
-            && !addr.ip().is_loopback()
-            && !config.is_protected()
-        {
-            return Err(RespServerError::Unprotected { addr });
+        config.check()?;
+        let users = Arc::clone(&config.users);
+        if self.0.config.send_replace(Arc::new(config)).users != users {
+            tracing::info!(users = users.iter().count(), "loaded new users");
+            for client in self.0.clients.all() {
+                self.0.close_if_revoked(&client, &users);
+            }
         }
-        self.0.config.send_replace(Arc::new(config));
         Ok(())
     }
 
@@ -375,6 +382,12 @@ impl RespServer {
         self.0.config.borrow().value_bytes_max
     }
 
+    /// The users and their rights.
+    #[must_use]
+    pub fn users(&self) -> Arc<Users> {
+        Arc::clone(&self.0.config.borrow().users)
+    }
+
     /// Whether this is the password in use; `None`: whether there is none.
     #[must_use]
     pub fn uses_password(&self, password: Option<&Password>) -> bool {
@@ -396,8 +409,15 @@ impl RespServer {
 }
 
 impl Config {
-    const fn is_protected(&self) -> bool {
-        self.tls.is_some() && self.password.is_some()
+    /// Refuses to serve other machines without TLS, or with a user that needs no password.
+    pub fn check(&self) -> Result<(), RespServerError> {
+        let is_protected = self.tls.is_some() && !self.users.iter().any(User::is_open);
+        match self.listen {
+            Some(addr) if !addr.ip().is_loopback() && !is_protected => {
+                Err(RespServerError::Unprotected { addr })
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     fn limits(&self, memory: &MemoryLimit) -> Limits {

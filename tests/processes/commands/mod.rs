@@ -16,3 +16,4 @@ pub(crate) mod tracking;
 pub(crate) mod transactions;
 pub(crate) mod transfer;
 pub(crate) mod updates;
+pub(crate) mod users;

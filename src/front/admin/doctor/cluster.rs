@@ -205,11 +205,11 @@ impl Doctor {
         const CHECK: &str = "parameters";
         let mut findings = Vec::new();
         for mismatch in self.status.mismatches(&self.status.membership.loads()) {
-            let advice = format!(
-                "set {} to the same value on all nodes, and restart those that you change",
-                mismatch.key
-            );
-            findings.push(Finding::problem(CHECK, mismatch.to_string(), advice));
+            findings.push(Finding::problem(
+                CHECK,
+                mismatch.to_string(),
+                mismatch.advice(),
+            ));
         }
         for member in self.others().into_iter().filter(|member| member.reachable) {
             let Some(load) = self.load_of(&member) else {

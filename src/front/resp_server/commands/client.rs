@@ -2,17 +2,16 @@
 
 use std::time::Duration;
 
-use crate::command::{ClientCommand, REDIS_VERSION, Replies};
+use crate::command::{ClientCommand, CommandError, REDIS_VERSION, Replies, Rights};
 use crate::front::resp_server::executor::Executor;
 use crate::front::resp_server::executor::replier::Replier;
-use crate::front::resp_server::state::login::Login;
-use crate::front::resp_server::state::session::{Next, Session};
+use crate::front::resp_server::state::session::{LoginError, Next, Session};
 use crate::resp::Protocol;
 
 /// Answers `HELLO`. `login` is the result of its `AUTH` option. Returns whether it succeeded.
 pub(super) fn hello(
     version: Option<i64>,
-    login: Option<Login>,
+    login: Option<Result<Rights, LoginError>>,
     name: Option<&[u8]>,
     session: &mut Session,
     mut out: Replier<'_>,
@@ -21,10 +20,10 @@ pub(super) fn hello(
     if let Some(error) = name.and_then(|name| name_error(CLIENT_NAMES, name)) {
         return out.error(&error);
     }
-    if let Some(login) = login
-        && let Err(error) = session.log_in(login)
-    {
-        return out.error(&error.to_string());
+    match login {
+        Some(Ok(rights)) => session.set_user(Some(&rights)),
+        Some(Err(error)) => return out.error(&error.to_string()),
+        None => {}
     }
     if !session.is_logged_in() {
         return out.error(HELLO_WITHOUT_AUTH);
@@ -101,6 +100,13 @@ pub(super) async fn run(command: ClientCommand<'_>, executor: &mut Executor<'_>)
         }
         // There is no client eviction as in Redis, and there are no idle times of keys.
         ClientCommand::NoEffect => out.simple("OK"),
+        ClientCommand::Kill(filter)
+            if let Some(user) = filter
+                .user
+                .filter(|user| shared.config().users.get(user).is_none()) =>
+        {
+            out.error(&CommandError::User(String::from_utf8_lossy(user).into()).to_string())
+        }
         ClientCommand::Kill(filter) => {
             let (killed, is_own) = shared.clients.kill(&filter, client.id);
             let is_ok = match (filter.is_old, killed) {

@@ -4,9 +4,10 @@ use std::fmt::{self, Write as _};
 use std::sync::{Arc, Weak};
 
 use super::{command_info, info};
-use crate::command::{Reply, ServerCommand};
+use crate::command::{Denial, Reply, ServerCommand};
 use crate::env::{CallObserver, Clock};
 use crate::front::resp_server::Shared;
+use crate::front::resp_server::users::log::Offence;
 use crate::model::{Database, Millis};
 use crate::node::pubsub::Channels;
 use crate::resp::Args;
@@ -36,6 +37,18 @@ impl CallObserver for ScriptCalls {
             ServerCommand::MemoryStats => shared.memory_stats(),
             _ => return None,
         })
+    }
+
+    fn on_denial(&self, denial: &Denial) {
+        if let Some(shared) = self.shared.upgrade() {
+            // Its client may be connected to another node.
+            let client = format!("cmd=eval user={}", denial.user);
+            shared.denials.push(
+                Offence::of_denial(denial, "lua"),
+                &client,
+                self.clock.wall(),
+            );
+        }
     }
 
     fn show(&self, line: String) {

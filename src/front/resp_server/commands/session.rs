@@ -1,13 +1,10 @@
 //! Commands about their own connection.
 
-use tracing::warn;
-
 use super::{client, transaction};
 use crate::command::SessionCommand;
 use crate::front::resp_server::executor::Executor;
 use crate::front::resp_server::executor::replier::Replier;
 use crate::front::resp_server::state::listening::Subscriber;
-use crate::front::resp_server::state::login::{Attempt, Login};
 use crate::front::resp_server::state::session::{Next, Session};
 use crate::model::{Database, Level};
 use crate::net::LARGE_BYTES;
@@ -49,14 +46,16 @@ impl Executor<'_> {
                 let (session, out) = self.session_and_replier();
                 client::hello(version, login, name, session, out)
             }
-            C::Auth { user, password } => {
-                let login = self.log_in(user, password).await;
-                let is_ok = !matches!(login, Login::Wrong | Login::Refused);
-                match self.session.log_in(login) {
-                    Ok(()) => self.reply().simple("OK"),
-                    Err(error) => self.reply().error(&error.to_string()),
+            C::Auth { user, password } => match self.log_in(user, password).await {
+                Ok(rights) => {
+                    self.session.set_user(Some(&rights));
+                    self.replier().simple("OK")
                 }
-                is_ok
+                Err(error) => self.replier().error(&error.to_string()),
+            },
+            C::Acl(query) => {
+                let reply = self.answer_acl(query);
+                self.replier().send(&reply).await
             }
             C::Quit => {
                 self.reply().simple("OK");
@@ -129,40 +128,13 @@ impl Executor<'_> {
     }
 
     /// Updates what `CLIENT LIST` shows of the subscriptions.
-    fn note_listening(&self) {
+    fn note_listening(&mut self) {
         let (subscriptions, is_monitor) = self.listening.shown();
         self.session
             .client()
             .set_listening(subscriptions, is_monitor);
-    }
-
-    /// Checks the password of a client.
-    async fn log_in(&mut self, user: Option<&[u8]>, password: &[u8]) -> Login {
-        let is_default = user.is_none_or(|user| user == b"default");
-        let Some(expected) = &self.config.password else {
-            return match (user, is_default) {
-                (Some(_), false) => Login::Wrong,
-                (user, _) => Login::NotRequired {
-                    is_default: user.is_some(),
-                },
-            };
-        };
-        let attempt = Attempt {
-            expected,
-            // A wrong user name is delayed like a wrong password.
-            given: if is_default { password } else { b"" },
-            from: self.peer_ip,
-        };
-        let shared = self.shared;
-        let mut login = Login::Refused;
-        let checking = async { login = shared.logins.check(attempt, &shared.env).await };
-        self.output.unless_over(checking).await;
-        shared.stats.count_login(login);
-        if login == Login::Wrong {
-            let client = self.session.client().address();
-            warn!(client, "a login failed");
-        }
-        login
+        // A listener may never send another command.
+        self.follow_settings();
     }
 }
 

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use tracing::warn;
 
 use crate::command::{
-    Change, ClientCommand, Command, CommandKind, Commands, DataCommand, Joint, Keys, Reply,
-    RingCommand, ScriptReads, SessionCommand, TrackingCommand,
+    Change, ClientCommand, Command, CommandError, CommandKind, Commands, DataCommand, Joint, Keys,
+    Reply, RingCommand, ScriptReads, SessionCommand, TrackingCommand,
 };
 use crate::front::resp_server::Shared;
 use crate::front::resp_server::buffers::output::{BYTES_PER_COMMAND, Closed};
@@ -17,7 +17,7 @@ use crate::front::resp_server::executor::retry::Retry;
 use crate::front::resp_server::executor::{Executor, replies};
 use crate::front::resp_server::state::levels::level_of;
 use crate::front::resp_server::state::scripts::NotRun;
-use crate::front::resp_server::state::session::{Next, Session};
+use crate::front::resp_server::state::session::{Next, Queue, Session};
 use crate::model::{Database, Level};
 use crate::net::LARGE_BYTES;
 use crate::node::consensus::UpdateError;
@@ -180,7 +180,8 @@ impl Executor<'_> {
     /// Those on keys are executed together. A command that is about the whole ring, such as `FLUSHDB`, runs between those
     /// before it and those behind it. The queue holds arguments and not commands, which take far more memory:
     /// millions may be queued.
-    pub(crate) async fn run_transaction(&mut self, queue: &RequestQueue) -> Next {
+    pub(crate) async fn run_transaction(&mut self, queued: &Queue) -> Next {
+        let queue = &queued.requests;
         self.flush().await;
         let mut watched = self.session.take_watched();
         // A client would repeat it without its `WATCH`.
@@ -204,7 +205,7 @@ impl Executor<'_> {
         let (mut is_first, mut next, mut reader) = (true, Next::Go, queue.reader());
         self.is_ordered = true;
         while is_first || (reader.remaining() > 0 && !self.is_stopping()) {
-            let (mut part, commands) = self.gather(reader.clone(), grouping).await;
+            let (mut part, commands) = self.gather(queued, reader.clone(), grouping).await;
             let count = commands.len();
             if count > 0 || grouping == Grouping::Whole {
                 part.replies = match self.transact(commands, std::mem::take(&mut watched)).await {
@@ -226,7 +227,7 @@ impl Executor<'_> {
             if std::mem::take(&mut is_first) {
                 self.reply().array(queue.len());
             }
-            next = next.max(self.reply_to_part(&mut reader, part).await);
+            next = next.max(self.reply_to_part(queued, &mut reader, part).await);
             self.flush().await;
         }
         self.output.release();
@@ -298,6 +299,7 @@ impl Executor<'_> {
     /// The next part, and its commands on keys. It ends with a command that is about the whole ring.
     async fn gather(
         &mut self,
+        queue: &Queue,
         mut reader: QueueReader<'_>,
         grouping: Grouping,
     ) -> (Part, Commands) {
@@ -309,7 +311,7 @@ impl Executor<'_> {
         let Shared { scripts, env, .. } = self.shared;
         let (mut uses, mut all_bytes, mut database) = (0, 0, self.session.database());
         while let Some(Received { args, bytes }) = reader.read() {
-            match Command::parse(args) {
+            match queue.parse(args) {
                 Ok(Command::Data(kind, command)) => {
                     uses += command.keys().take(PART_USES_MAX + 1).count().max(1);
                     all_bytes += bytes;
@@ -352,14 +354,24 @@ impl Executor<'_> {
     }
 
     /// Replies to the requests of a part. Those that have no result yet run now.
-    async fn reply_to_part(&mut self, reader: &mut QueueReader<'_>, mut part: Part) -> Next {
+    async fn reply_to_part(
+        &mut self,
+        queue: &Queue,
+        reader: &mut QueueReader<'_>,
+        mut part: Part,
+    ) -> Next {
         let mut next = Next::Go;
         for _ in 0..part.requests {
             let Some(Received { args, bytes }) = reader.read() else {
                 break;
             };
             self.begin_again();
-            match (Command::parse(args), &mut part.replies) {
+            match (queue.parse(args), &mut part.replies) {
+                (Err(CommandError::Denied(denial)), _) => {
+                    self.note_denial(&denial);
+                    self.refuse(format!("NOPERM ACLs rules changed since MULTI: {denial}"))
+                        .await;
+                }
                 (Err(error), _) => self.refuse(error.to_string()).await,
                 (Ok(Command::Data(kind, _)), Some(replies)) => {
                     self.flush().await;

@@ -102,7 +102,9 @@ impl<'a> Connection<'a> {
 
     /// Continues with the state of a connection that another process has served.
     pub(super) fn restore(&mut self, state: &SessionState, tracking: Option<TrackingOptions>) {
-        self.executor.session.restore(state);
+        self.executor
+            .session
+            .restore(state, &self.executor.config.users);
         if tracking.is_some_and(|options| self.executor.start_tracking(options).is_err()) {
             self.executor.session.client().kill();
         }
@@ -164,7 +166,7 @@ impl<'a> Connection<'a> {
             ..
         } = &self.executor;
         Moved {
-            session: session.state(config.password.is_some()),
+            session: session.state(&config.users),
             identity: session.client().identity(),
             peer_ip: *peer_ip,
             tracking: session.client().tracking(),
@@ -361,7 +363,8 @@ impl<'a> Connection<'a> {
                     };
                     executor.output.spend(consumed / BYTES_PER_COMMAND);
                     if !args.is_empty() {
-                        let command = Command::parse(args);
+                        let mut command = Command::parse(args);
+                        executor.authorize(&mut command, args);
                         *is_setting_up = is_setup(command.as_ref().ok());
                         if let Ok(command) = &command
                             && shared.pause.is_set()

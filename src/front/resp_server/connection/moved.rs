@@ -30,24 +30,24 @@ pub(crate) struct Moved {
     pub(crate) tracking: Option<TrackingOptions>,
 }
 
-/// The state of a connection with tracking on. A version that would ignore that field cannot decode this, and closes the
-/// connection.
+/// The state of a connection with tracking on, or with a user. A version that would ignore these fields cannot decode
+/// this, and closes the connection.
 #[derive(Serialize, Deserialize)]
-struct WithTracking<M> {
+struct Guarded<M> {
     connection: M,
 }
 
 impl Moved {
     fn encode(&self) -> Result<Vec<u8>, rmp_serde::encode::Error> {
-        match self.tracking {
-            Some(_) => rmp_serde::to_vec_named(&WithTracking { connection: self }),
-            None => rmp_serde::to_vec_named(self),
+        match self.tracking.is_some() || self.session.user.is_some() {
+            true => rmp_serde::to_vec_named(&Guarded { connection: self }),
+            false => rmp_serde::to_vec_named(self),
         }
     }
 
     fn decode(state: &[u8]) -> Result<Self, rmp_serde::decode::Error> {
         match rmp_serde::from_slice(state) {
-            Ok(WithTracking { connection }) => Ok(connection),
+            Ok(Guarded { connection }) => Ok(connection),
             Err(_) => rmp_serde::from_slice(state),
         }
     }

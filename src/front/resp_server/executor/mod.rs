@@ -43,6 +43,7 @@ use crate::model::{Kind, Millis};
 use crate::node::coordinator::Local;
 use crate::node::pubsub::{Delivery, KeyEvent};
 use crate::resp::{Args, Encoder, KeptRequest, Limits, ProtocolError, Received};
+use crate::wire::RIGHTS_SINCE;
 
 /// Runs the commands of a connection and collects their replies.
 pub(super) struct Executor<'a> {
@@ -92,7 +93,7 @@ impl<'a> Executor<'a> {
             config.write_max,
         );
         let listening = Listening::new(client.close_switch());
-        let session = Session::new(client, config.password.is_none(), levels);
+        let session = Session::new(client, &config.users, levels);
         Self {
             shared,
             config,
@@ -311,7 +312,7 @@ impl Executor<'_> {
                 Next::Go
             }
             // Boxed because the future is large and rarely needed.
-            Dispatch::Transaction(queue) => Box::pin(self.run_transaction(&queue.requests)).await,
+            Dispatch::Transaction(queue) => Box::pin(self.run_transaction(&queue)).await,
         }
     }
 
@@ -554,8 +555,11 @@ impl Executor<'_> {
         let Shared { scripts, env, .. } = self.shared;
         let reply = match scripts.load(&script.source, &env.tasks).await {
             Err(error) => Err(error),
-            // Only a transaction reports what a script has read, but it cannot use a mergeable key.
-            Ok(_) if self.tracks_reads() && key.is_some_and(|key| !self.is_mergeable(key)) => {
+            // A transaction cannot use a mergeable key.
+            Ok(_)
+                if self.needs_transaction(&script)
+                    && key.is_some_and(|key| !self.is_mergeable(key)) =>
+            {
                 return Box::pin(self.run_joint(kind, Joint::of_script(script))).await;
             }
             Ok(_) if key.is_some() => {
@@ -580,6 +584,12 @@ impl Executor<'_> {
         self.flush().await;
         self.count(kind, !matches!(reply, Reply::Error(_)));
         replies::send(&reply, &mut self.output, self.session.protocol()).await;
+    }
+
+    /// Only a transaction reports what a script has read, and never leaves it to a node that knows no rights.
+    fn needs_transaction(&self, script: &Script) -> bool {
+        self.tracks_reads()
+            || (script.rights.is_some() && self.shared.coordinator.oldest_peer() < RIGHTS_SINCE)
     }
 
     /// Decides what to do with a command. A script that is called by its name is queued with its source: this node may
@@ -777,6 +787,9 @@ impl Executor<'_> {
         // Only an atomic load if nothing has changed.
         if self.reloaded.has_changed().unwrap_or(false) {
             self.config = Arc::clone(&self.reloaded.borrow_and_update());
+            // It may have logged in or subscribed under the old settings while they were replaced.
+            self.shared
+                .close_if_revoked(self.session.client(), &self.config.users);
             self.session.on_reload(&self.config, self.door);
             self.output.write_max = self.config.write_max;
         }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, watch};
 
-use crate::command::{ClientFilter, ClientType, KillFilter, TrackingOptions};
+use crate::command::{ClientFilter, ClientType, DEFAULT_USER, KillFilter, TrackingOptions};
 use crate::front::resp_server::tracking::queue::InvalidationQueue;
 use crate::model::{Database, Millis, lock};
 use crate::node::pubsub::Subscriptions;
@@ -66,6 +66,8 @@ struct Details {
     name: String,
     library: String,
     library_version: String,
+    /// `None`: it is not logged in.
+    user: Option<String>,
     last_command: &'static str,
     last_at: Millis,
     protocol: Protocol,
@@ -111,6 +113,7 @@ impl Clients {
             name,
             library,
             library_version,
+            user: None,
             last_command: "NULL",
             last_at: now,
             protocol: Protocol::Resp2,
@@ -145,6 +148,10 @@ impl Clients {
         lock(&self.open).get(&u64::try_from(id).ok()?).cloned()
     }
 
+    pub(crate) fn all(&self) -> Vec<Arc<Client>> {
+        lock(&self.open).values().cloned().collect()
+    }
+
     /// The connections with `CLIENT TRACKING` on.
     pub(crate) fn tracking(&self) -> Vec<Arc<Client>> {
         let open = lock(&self.open);
@@ -175,6 +182,9 @@ impl Clients {
                 && filter
                     .local_address
                     .is_none_or(|address| address == client.local.as_bytes())
+                && filter
+                    .user
+                    .is_none_or(|user| user == client.details().user().as_bytes())
                 && !(filter.skips_own && client.id == own)
                 && filter
                     .client_type
@@ -295,6 +305,19 @@ impl Client {
         &self.peer
     }
 
+    /// `None`: it is not logged in.
+    pub(crate) fn user(&self) -> Option<String> {
+        self.details().user.clone()
+    }
+
+    pub(crate) fn set_user(&self, user: Option<&str>) {
+        self.details().user = user.map(str::to_owned);
+    }
+
+    pub(crate) fn is_monitor(&self) -> bool {
+        self.details().is_monitor
+    }
+
     pub(crate) fn name(&self) -> String {
         self.details().name.clone()
     }
@@ -382,7 +405,7 @@ impl Client {
             line,
             "id={} addr={} laddr={} fd=-1 name={} age={} idle={} flags={} db={} sub={} psub={} \
              ssub={} multi={multi} qbuf={} qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 \
-             tot-mem=0 events=r cmd={} user=default redir={} resp={protocol} lib-name={} lib-ver={}",
+             tot-mem=0 events=r cmd={} user={} redir={} resp={protocol} lib-name={} lib-ver={}",
             self.id,
             self.peer,
             self.local,
@@ -396,6 +419,7 @@ impl Client {
             details.subscriptions.shards,
             self.input_bytes.load(Ordering::Relaxed),
             details.last_command,
+            details.user(),
             self.redirect(),
             details.library,
             details.library_version,
@@ -410,6 +434,10 @@ impl Client {
 }
 
 impl Details {
+    fn user(&self) -> &str {
+        self.user.as_deref().unwrap_or(DEFAULT_USER)
+    }
+
     /// The flags of Redis: it monitors, has subscriptions, is in a transaction, tracks keys, redirects to a closed
     /// connection; or none of these.
     fn flags(&self) -> String {

@@ -78,10 +78,6 @@ pub(crate) enum Login {
     Wrong,
     /// The password was not checked: another one from the same address was wrong a moment ago.
     Refused,
-    /// No password is set: the default user logs in with any, as in Redis.
-    NotRequired {
-        is_default: bool,
-    },
 }
 
 impl Logins {

@@ -72,6 +72,9 @@ pub enum PasswordError {
 }
 
 impl Password {
+    /// One that nothing matches.
+    pub(crate) const NONE: &Self = &Self(Kept::Hash(String::new()));
+
     /// Reads a password file.
     pub fn read(path: &Path) -> Result<Self, PasswordError> {
         let text = File::open(path)
@@ -91,7 +94,9 @@ impl Password {
         match hashes.next() {
             Some(("argon2id", hash)) => {
                 if hashes.next().is_some() {
-                    warn!("resp_password_file contains several hashes: only the first one counts");
+                    warn!(
+                        "resp_password_file contains several hashes: only the first one counts; acl_file allows more"
+                    );
                 }
                 Self::of_hash(hash)
             }

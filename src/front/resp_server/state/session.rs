@@ -7,13 +7,15 @@ use thiserror::Error;
 
 use super::clients::Client;
 use super::levels::{ConnectionLevels, Door};
-use super::login::Login;
 use super::watch_list::WatchList;
-use crate::command::{Command, CommandError, CommandKind, DataCommand, Replies, SessionCommand};
+use crate::command::{
+    Command, CommandError, CommandKind, DEFAULT_USER, DataCommand, Replies, Rights, SessionCommand,
+    Users,
+};
 use crate::front::resp_server::Config;
 use crate::model::{Database, Level, Levels, Millis};
 use crate::node::transactions::WatchedKey;
-use crate::resp::{Protocol, Received, RequestQueue};
+use crate::resp::{Args, Protocol, Received, RequestQueue};
 
 /// Why a client is not logged in. The text is the error reply.
 #[derive(Debug, Clone, Copy, Error)]
@@ -54,11 +56,29 @@ pub(crate) enum Dispatch<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct Queue {
     pub(crate) requests: RequestQueue,
+    /// What the user may do; `None`: everything.
+    limits: Option<Rights>,
+    /// Whether that has changed since `MULTI`.
+    has_new_limits: bool,
     has_writes: bool,
     is_aborted: bool,
 }
 
 impl Queue {
+    /// Parses one of its requests for `EXEC`.
+    pub(crate) fn parse<'a>(&self, args: Args<'a>) -> Result<Command<'a>, CommandError> {
+        let mut command = Command::parse(args);
+        if let Some(rights) = &self.limits {
+            if self.has_new_limits {
+                rights
+                    .check_parsed(&command, args)
+                    .map_err(CommandError::Denied)?;
+            }
+            rights.confine(&mut command);
+        }
+        command
+    }
+
     /// A limit for short commands as well, because each is run and gets a reply.
     fn commands_max(bytes_max: usize) -> usize {
         (bytes_max / QUEUED_BYTES).max(QUEUED_MIN)
@@ -77,6 +97,8 @@ pub(crate) struct Session {
     client: Arc<Client>,
     protocol: Protocol,
     is_logged_in: bool,
+    /// What its user may do; `None`: everything, once it is logged in.
+    limits: Option<Rights>,
     queue: Option<Queue>,
     watched: WatchList,
     replies: Replies,
@@ -90,7 +112,10 @@ pub(crate) struct Session {
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SessionState {
     is_resp3: bool,
+    /// As the default user.
     is_logged_in: bool,
+    /// Any other user.
+    pub(crate) user: Option<String>,
     database: i64,
     /// The names of the levels.
     read: Option<String>,
@@ -98,18 +123,21 @@ pub(crate) struct SessionState {
 }
 
 impl Session {
-    pub(crate) fn new(client: Arc<Client>, is_logged_in: bool, door: Levels) -> Self {
-        Self {
+    pub(crate) fn new(client: Arc<Client>, users: &Users, door: Levels) -> Self {
+        let mut session = Self {
             levels: ConnectionLevels::of_door(door),
             client,
             protocol: Protocol::Resp2,
-            is_logged_in,
+            is_logged_in: false,
+            limits: None,
             queue: None,
             watched: WatchList::default(),
             replies: Replies::On,
             database: Database::default(),
             sloppy_writes: 0,
-        }
+        };
+        session.log_out(users);
+        session
     }
 
     /// Whether nothing has begun that only this process can finish.
@@ -117,13 +145,14 @@ impl Session {
         !self.is_in_transaction() && matches!(self.replies, Replies::On)
     }
 
-    /// What the client has set. `has_password`: the client needed one to log in. If the next process requires one for the
-    /// first time, others have to log in there.
-    pub(crate) fn state(&self, has_password: bool) -> SessionState {
+    /// What the client has set. If it needed no password, and the next process requires one, it has to log in there.
+    pub(crate) fn state(&self, users: &Users) -> SessionState {
+        let user = self.client.user().filter(|name| name != DEFAULT_USER);
         let (read, write) = self.levels.requested();
         SessionState {
             is_resp3: self.protocol == Protocol::Resp3,
-            is_logged_in: self.is_logged_in && has_password,
+            is_logged_in: self.is_logged_in && user.is_none() && users.anonymous().is_none(),
+            user,
             database: i64::try_from(self.database.number()).unwrap_or_default(),
             read: read.map(|level| level.to_string()),
             write: write.map(|level| level.to_string()),
@@ -131,7 +160,7 @@ impl Session {
     }
 
     /// Continues with what the client had set in another process.
-    pub(crate) fn restore(&mut self, state: &SessionState) {
+    pub(crate) fn restore(&mut self, state: &SessionState, users: &Users) {
         let level = |name: &Option<String>| name.as_ref()?.parse().ok();
         self.set_levels(level(&state.read), level(&state.write));
         self.set_database(Database::try_from(state.database).unwrap_or_default());
@@ -139,7 +168,13 @@ impl Session {
             true => Protocol::Resp3,
             false => Protocol::Resp2,
         });
-        self.is_logged_in |= state.is_logged_in;
+        if let Some(name) = state
+            .user
+            .as_deref()
+            .or_else(|| state.is_logged_in.then_some(DEFAULT_USER))
+        {
+            self.continue_as(name, users);
+        }
     }
 
     /// Records how many writes of the last plan counted acknowledgements of stand-ins.
@@ -200,17 +235,20 @@ impl Session {
         }
         match (command, &mut self.queue) {
             (Ok(Command::Session(_, C::Multi)), None) => {
-                self.queue = Some(Queue::default());
+                self.queue = Some(Queue {
+                    limits: self.limits.clone(),
+                    ..Queue::default()
+                });
                 Dispatch::Simple("OK")
             }
             (Ok(Command::Session(_, C::Multi)), Some(_)) => {
                 Dispatch::Refuse("ERR MULTI calls can not be nested".to_owned())
             }
-            (Err(CommandError::Arity(name)), queue) if name == CommandKind::Exec.name() => {
-                *queue = None;
-                self.watched.clear();
-                let why = "wrong number of arguments for 'exec' command";
-                Dispatch::Refuse(format!("EXECABORT Transaction discarded because of: {why}"))
+            (Err(CommandError::Arity(name)), _) if name == CommandKind::Exec.name() => {
+                self.refuse_exec("wrong number of arguments for 'exec' command")
+            }
+            (Err(CommandError::Denied(denial)), _) if denial.command == CommandKind::Exec => {
+                self.refuse_exec(&CommandError::Denied(denial).to_string())
             }
             (Ok(Command::Session(_, C::Exec)), queue) => match queue.take() {
                 None => Dispatch::Refuse("ERR EXEC without MULTI".to_owned()),
@@ -252,6 +290,12 @@ impl Session {
                 ))
             }
         }
+    }
+
+    fn refuse_exec(&mut self, why: &str) -> Dispatch<'static> {
+        self.queue = None;
+        self.watched.clear();
+        Dispatch::Refuse(format!("EXECABORT Transaction discarded because of: {why}"))
     }
 
     /// Watches a key, unless it is watched already. `false`: too many are.
@@ -327,14 +371,17 @@ impl Session {
         self.levels.reset();
         self.set_database(Database::default());
         self.set_protocol(Protocol::Resp2);
-        self.is_logged_in = config.password.is_none();
+        self.log_out(&config.users);
         self.client.set_name(b"");
     }
 
-    /// Applies changed settings. Clients that have logged in stay logged in, as in Redis.
+    /// Applies changed settings. A new password logs no client out, as in Redis.
     pub(crate) fn on_reload(&mut self, config: &Config, door: Door) {
         self.levels.set_door(config.levels.of_door(door));
-        self.is_logged_in |= config.password.is_none();
+        match self.client.user() {
+            Some(name) => self.continue_as(&name, &config.users),
+            None => self.log_out(&config.users),
+        }
     }
 
     /// The selected database.
@@ -359,17 +406,34 @@ impl Session {
                 .map_or(0, |queue| queue.requests.allocated_bytes())
     }
 
-    /// Applies the result of a login.
-    pub(crate) const fn log_in(&mut self, login: Login) -> Result<(), LoginError> {
-        match login {
-            Login::Right => {
-                self.is_logged_in = true;
-                Ok(())
-            }
-            Login::Wrong => Err(LoginError::Wrong),
-            Login::Refused => Err(LoginError::TooManyWrong),
-            Login::NotRequired { is_default: true } => Ok(()),
-            Login::NotRequired { is_default: false } => Err(LoginError::NoPassword),
+    /// What its user may do; `None`: nothing has to be checked.
+    pub(crate) const fn limits(&self) -> Option<&Rights> {
+        self.limits.as_ref()
+    }
+
+    /// Makes it the connection of a user, or of none.
+    pub(crate) fn set_user(&mut self, rights: Option<&Rights>) {
+        self.is_logged_in = rights.is_some();
+        self.limits = rights.filter(|rights| !rights.are_unlimited()).cloned();
+        self.client.set_user(rights.map(Rights::user));
+        if let Some(queue) = self
+            .queue
+            .as_mut()
+            .filter(|queue| queue.limits != self.limits)
+        {
+            (queue.limits, queue.has_new_limits) = (self.limits.clone(), true);
+        }
+    }
+
+    fn log_out(&mut self, users: &Users) {
+        self.set_user(users.anonymous().map(|user| &user.rights));
+    }
+
+    /// Takes the present rights of a user, or closes if it is gone or off.
+    fn continue_as(&mut self, name: &str, users: &Users) {
+        self.set_user(users.enabled(name.as_bytes()).map(|user| &user.rights));
+        if !self.is_logged_in {
+            self.client.kill();
         }
     }
 }

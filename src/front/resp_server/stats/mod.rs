@@ -126,7 +126,7 @@ impl RespStats {
         let counter = match login {
             Login::Wrong => &self.failed_logins,
             Login::Refused => &self.refused_logins,
-            Login::Right | Login::NotRequired { .. } => return,
+            Login::Right => return,
         };
         counter.fetch_add(1, Ordering::Relaxed);
     }

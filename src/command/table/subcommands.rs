@@ -1,0 +1,82 @@
+//! The subcommands that rights can name: ours, and those of Redis that a file of users may mention.
+
+use std::ops::Range;
+use std::sync::LazyLock;
+
+use super::CommandKind;
+use crate::resp::Args;
+
+/// A subcommand, such as `CLIENT LIST`.
+#[derive(Debug)]
+pub(crate) struct Subcommand {
+    pub(crate) parent: CommandKind,
+    /// In lower case.
+    pub(crate) name: &'static str,
+    /// Separated by spaces.
+    pub(crate) categories: &'static str,
+}
+
+/// All subcommands, in the order of their commands.
+pub(crate) static SUBCOMMANDS: LazyLock<Vec<Subcommand>> = LazyLock::new(|| {
+    let mut all = Vec::new();
+    for &(parent, categories, names) in ROWS {
+        all.extend(names.split(' ').map(|name| Subcommand {
+            parent,
+            name,
+            categories,
+        }));
+    }
+    all.sort_by_key(|of| of.parent as usize);
+    all
+});
+
+impl CommandKind {
+    /// Where its subcommands are in [`SUBCOMMANDS`].
+    pub(crate) fn subcommands(self) -> Range<usize> {
+        let before = |number| SUBCOMMANDS.partition_point(|of| (of.parent as usize) < number);
+        before(self as usize)..before(self as usize + 1)
+    }
+}
+
+/// The positions of the keys in a request whose command has none by itself.
+pub(super) fn key_places(kind: CommandKind, args: Args<'_>) -> Range<usize> {
+    let has_key = matches!(
+        kind,
+        CommandKind::Memory | CommandKind::Object | CommandKind::Quorate
+    ) && !args.word(1).eq_ignore_ascii_case(b"level");
+    if has_key { 2..args.len().min(3) } else { 0..0 }
+}
+
+const ADMIN: &str = "admin slow dangerous";
+
+/// A command, categories, and the subcommands that have these.
+#[rustfmt::skip]
+const ROWS: &[(CommandKind, &str, &str)] = &[
+    (CommandKind::Acl, "slow", "cat genpass help whoami"),
+    (CommandKind::Acl, ADMIN, "deluser dryrun getuser list load log save setuser users"),
+    (CommandKind::Client, "slow connection", "caching capa getname getredir help id info no-touch reply setinfo setname"),
+    (CommandKind::Client, "slow connection", "tracking trackinginfo"),
+    (CommandKind::Client, "admin slow dangerous connection", "kill list no-evict pause unblock unpause"),
+    (CommandKind::Cluster, "slow", "countkeysinslot getkeysinslot help info keyslot links myid myshardid nodes shards slots"),
+    (CommandKind::Cluster, ADMIN, "addslots addslotsrange bumpepoch count-failure-reports delslots delslotsrange failover"),
+    (CommandKind::Cluster, ADMIN, "flushslots forget meet replicas replicate reset saveconfig set-config-epoch setslot slaves"),
+    (CommandKind::Command, "slow connection", "count docs getkeys getkeysandflags help info list"),
+    (CommandKind::Config, "slow", "help"),
+    (CommandKind::Config, ADMIN, "get resetstat rewrite set"),
+    (CommandKind::Function, "slow scripting", "dump help kill list stats"),
+    (CommandKind::Function, "write slow scripting", "delete flush load restore"),
+    (CommandKind::Latency, "slow", "help"),
+    (CommandKind::Latency, ADMIN, "doctor graph histogram history latest reset"),
+    (CommandKind::Memory, "slow", "doctor help malloc-stats purge stats"),
+    (CommandKind::Memory, "read slow", "usage"),
+    (CommandKind::Object, "keyspace slow", "help"),
+    (CommandKind::Object, "keyspace read slow", "encoding freq idletime refcount"),
+    (CommandKind::PubSub, "slow", "help"),
+    (CommandKind::PubSub, "pubsub slow", "channels numpat numsub shardchannels shardnumsub"),
+    (CommandKind::Quorate, "fast connection", "help last level"),
+    (CommandKind::Quorate, "read string slow", "sget"),
+    (CommandKind::Quorate, "write string slow", "sdel sset"),
+    (CommandKind::Script, "slow scripting", "debug exists flush help kill load"),
+    (CommandKind::SlowLog, "slow", "help"),
+    (CommandKind::SlowLog, ADMIN, "get len reset"),
+];

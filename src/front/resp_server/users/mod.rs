@@ -1,0 +1,141 @@
+//! Holds connections to the rights of their users.
+
+mod commands;
+pub(crate) mod log;
+
+use tracing::{info, warn};
+
+use self::log::Offence;
+use super::executor::Executor;
+use super::state::clients::Client;
+use super::state::login::{Attempt, Login};
+use super::state::session::LoginError;
+use super::{Password, Shared};
+use crate::command::{Command, CommandError, CommandKind, DEFAULT_USER, Denial, Rights, Users};
+use crate::model::ChannelKind;
+use crate::resp::{Args, KeptRequest};
+
+impl Executor<'_> {
+    /// Replaces a command with an error if the user may not run it, and gives a script the user's rights.
+    #[inline]
+    pub(super) fn authorize(
+        &self,
+        command: &mut Result<Command<'_>, CommandError>,
+        args: Args<'_>,
+    ) {
+        let Some(rights) = self.session.limits() else {
+            return;
+        };
+        match rights.check_parsed(command, args) {
+            Ok(()) => rights.confine(command),
+            Err(denial) => {
+                self.note_denial(&denial);
+                *command = Err(CommandError::Denied(denial));
+            }
+        }
+    }
+
+    #[cold]
+    pub(super) fn note_denial(&self, denial: &Denial) {
+        self.session.note(denial.command, self.now);
+        self.note_offence(Offence::of_denial(denial, self.context()));
+    }
+
+    fn note_offence(&self, offence: Offence) {
+        let now = self.shared.env.clock.wall();
+        self.shared
+            .denials
+            .push(offence, &self.session.client().line(now), now);
+    }
+
+    const fn context(&self) -> &'static str {
+        if self.is_ordered || self.session.is_queueing() {
+            "multi"
+        } else {
+            "toplevel"
+        }
+    }
+
+    /// Checks the password of a client, and returns the rights of its user.
+    pub(super) async fn log_in(
+        &mut self,
+        named: Option<&[u8]>,
+        password: &[u8],
+    ) -> Result<Rights, LoginError> {
+        let (name, users) = (named.unwrap_or(DEFAULT_USER.as_bytes()), &self.config.users);
+        if named.is_none() && users.get(name).is_some_and(|user| user.hashes.is_none()) {
+            return Err(LoginError::NoPassword);
+        }
+        let user = users.enabled(name);
+        if let Some(user) = user.filter(|user| user.has_password(password)) {
+            return Ok(user.rights.clone());
+        }
+        // Only `resp_password_file` is left. A wrong name is delayed like a wrong password.
+        let user = user.filter(|user| user.rights.user() == DEFAULT_USER);
+        let attempt = Attempt {
+            expected: user
+                .and(self.config.password.as_ref())
+                .unwrap_or(Password::NONE),
+            given: password,
+            from: self.peer_ip,
+        };
+        let (shared, mut login) = (self.shared, Login::Refused);
+        let checking = async { login = shared.logins.check(attempt, &shared.env).await };
+        self.output.unless_over(checking).await;
+        shared.stats.count_login(login);
+        if let (Login::Right, Some(user)) = (login, user) {
+            return Ok(user.rights.clone());
+        }
+        self.note_offence(Offence::of_login(name, self.context()));
+        if login == Login::Refused {
+            return Err(LoginError::TooManyWrong);
+        }
+        warn!(client = self.session.client().address(), "a login failed");
+        Err(LoginError::Wrong)
+    }
+}
+
+impl Shared {
+    /// Closes a connection whose user is gone or off, or may no longer receive what it is waiting for.
+    pub(super) fn close_if_revoked(&self, client: &Client, users: &Users) {
+        let Some(name) = client.user() else {
+            return;
+        };
+        if !users
+            .enabled(name.as_bytes())
+            .is_some_and(|user| self.may_listen(client, &user.rights))
+        {
+            info!(
+                client = client.address(),
+                user = name,
+                "closed a connection whose user has lost its rights (acl_file)"
+            );
+            client.kill();
+        }
+    }
+
+    fn may_listen(&self, client: &Client, rights: &Rights) -> bool {
+        let may_monitor = || {
+            rights
+                .check(
+                    CommandKind::Monitor,
+                    KeptRequest::of_words(&["monitor"]).args(),
+                )
+                .is_ok()
+        };
+        let has_all = |kind| {
+            self.channels
+                .of_client(client.id, kind)
+                .iter()
+                .all(|name| rights.has_channel(name, kind == ChannelKind::Pattern))
+        };
+        (!client.is_monitor() || may_monitor())
+            && [
+                ChannelKind::Channel,
+                ChannelKind::Pattern,
+                ChannelKind::Shard,
+            ]
+            .into_iter()
+            .all(has_all)
+    }
+}
