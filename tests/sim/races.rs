@@ -139,7 +139,17 @@ async fn simulate(seed: u64, variant: Variant, setting: Setting, table: Table) -
         has_all_changes: true,
         ..plain_plan()
     };
-    let cluster = Cluster::start(seed, setting.nodes, plan);
+    let mut cluster = Cluster::start(seed, setting.nodes, plan);
+    if variant == Variant::Usual && seed % 4 == 2 {
+        cluster.more_settings.push(
+            concat!(
+                "acl_file=",
+                env!("CARGO_MANIFEST_DIR"),
+                "/tests/sim/races.acl"
+            )
+            .to_owned(),
+        );
+    }
     cluster.network.lock().weather = Weather {
         duplication: 0.0,
         delay_ms: 0,
