@@ -10,6 +10,7 @@ import multiprocessing
 import random
 import selectors
 import socket
+import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -70,6 +71,18 @@ def plain(args: argparse.Namespace) -> None:
                 options = f"--ratio {ratio} --no-populate --pipeline {depth} --duration {args.turn_ms}ms"
                 new, old = in_turns(args, [partial(load, args, ring, options) for ring in both])
                 report(f"{name}, pipelines of {depth}, new : old", new, old, "/s", "target >= 0.95")
+
+
+def rights(args: argparse.Namespace) -> None:
+    with tempfile.NamedTemporaryFile("w") as users:
+        print("user default on nopass ~other:* ~k* +@all -@dangerous", file=users, flush=True)
+        own = argparse.Namespace(program=args.new, port=args.port, cgroup=None)
+        with rings(args) as both, cluster(own, 3, 2048, 20, settings=[f"acl_file={users.name}"]) as limited:
+            for name, ratio in (("SET", "0:1"), ("GET", "1:0")):
+                options = f"--ratio {ratio} --keys 1000 --no-populate --pipeline 16 --duration {args.turn_ms}ms"
+                checked, new, old = in_turns(args, [partial(load, args, ring, options) for ring in (limited, *both)])
+                report(f"{name}, new : old", new, old, "/s", "")
+                report(f"{name}, new with a limited user : old", checked, old, "/s", "target >= 0.98")
 
 
 def send_all(ring: Cluster, template: bytes, count: int) -> tuple[float, Counter[bytes]]:
@@ -230,7 +243,7 @@ def sizes(args: argparse.Namespace) -> None:
 
 
 def main() -> None:
-    sections = {run.__name__: run for run in (plain, deletes, records, transactions, sizes)}
+    sections = {run.__name__: run for run in (plain, rights, deletes, records, transactions, sizes)}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("new", help="the program to measure")
     parser.add_argument("old", help="the program to compare it with")

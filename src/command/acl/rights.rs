@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
-use super::commands::rule_name;
+use super::commands::{rule_name, subcommand};
 use super::needs::KeyAccess;
 use super::selector::Selector;
 use crate::command::joint::JointOperation;
@@ -107,19 +107,21 @@ impl Rights {
     ) -> Result<(), Box<Denial>> {
         let first = &self.0.selectors[0];
         let kind = match parsed {
-            Ok(Command::Data(kind, DataCommand::Get { key }))
+            Ok(Command::Data(kind @ CommandKind::Get, DataCommand::Get { key }))
                 if first.allows_plain(*kind, key, KeyAccess::READ) =>
             {
                 None
             }
-            Ok(Command::Data(kind, DataCommand::Set { key, .. }))
+            Ok(Command::Data(kind @ CommandKind::Set, DataCommand::Set { key, .. }))
                 if first.allows_plain(*kind, key, KeyAccess::WRITE) =>
             {
                 None
             }
             Ok(command) => Some(command.kind()),
-            Err(CommandError::Arity(_) | CommandError::UnknownSubcommand { .. }) => None,
-            Err(_) => CommandKind::of(args.word(0)),
+            Err(CommandError::Arity(_)) => None,
+            Err(_) => CommandKind::of(args.word(0)).filter(|kind| {
+                kind.subcommands().is_empty() || subcommand(*kind, args.word(1)).is_some()
+            }),
         };
         kind.map_or(Ok(()), |kind| self.check(kind, args))
     }

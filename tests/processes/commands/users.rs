@@ -50,7 +50,7 @@ fn every_command_is_allowed_and_denied_as_in_redis() {
                 {
                     *connection = log_in(address, &format!("u{user}"));
                 }
-                reply.contains("NOPERM").then(|| {
+                (reply.contains("NOPERM") && reply.contains("permissions")).then(|| {
                     ["' command", "key", "channel"]
                         .into_iter()
                         .find(|word| reply.contains(word))
