@@ -150,6 +150,7 @@ impl Service {
             cluster = settings.cluster,
             resp_listen = settings.resp_listen.map(display),
             resp_socket = settings.resp_socket.as_ref().map(|path| display(path.display())),
+            page = settings.http_listen.map(|at| display(format!("http://{at}/"))),
             admin_socket = %parts::admin_socket(settings).display(),
             "started"
         );
@@ -497,7 +498,7 @@ async fn start_servers(
         addresses: addresses.map(|(_, address)| address).collect(),
         status: status.clone(),
         resp: resp.clone(),
-        doctor,
+        doctor: doctor.clone(),
         takeover: Arc::clone(takeover),
     };
     let admin_socket = parts::admin_socket(settings);
@@ -511,8 +512,12 @@ async fn start_servers(
             certificates: Arc::clone(certificates),
             scheduler,
         };
-        let status = status.clone();
-        http::serve(listen, listeners, http::Shown { status, metrics }, env).await?;
+        let shown = http::Shown {
+            status: status.clone(),
+            metrics,
+            doctor,
+        };
+        http::serve(listen, listeners, shown, env).await?;
     }
     Ok((resp, reloads))
 }

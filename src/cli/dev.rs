@@ -159,7 +159,7 @@ async fn serve(planned: Vec<Planned>, dir: &Path, out: &mut dyn Write) -> anyhow
         ring = wait_until_met(&mut running) => Some(ring),
     };
     let outcome = match ready {
-        Some(Ok(ring)) => announce(&ring, dir, out).map(|()| true),
+        Some(Ok(ring)) => announce(&ring, &running, dir, out).map(|()| true),
         Some(Err(error)) => Err(error),
         None => Ok(false),
     };
@@ -587,8 +587,19 @@ async fn seen_by(node: &Running) -> Option<RingStatus> {
     timeout(ANSWER_MAX, ask).await.ok().flatten()
 }
 
-fn announce(ring: &RingStatus, dir: &Path, out: &mut dyn Write) -> anyhow::Result<()> {
+fn announce(
+    ring: &RingStatus,
+    running: &[Running],
+    dir: &Path,
+    out: &mut dyn Write,
+) -> anyhow::Result<()> {
     print_ring(ring, out)?;
+    if let Some(http) = running
+        .first()
+        .and_then(|node| node.planned.settings.http_listen)
+    {
+        writeln!(out, "the ring page is at http://{http}/")?;
+    }
     writeln!(
         out,
         "files are in {}; Ctrl-C stops all nodes",
@@ -629,7 +640,7 @@ fn restart_command(node_dir: &Path) -> String {
 }
 
 /// A path, quoted for a shell if necessary.
-fn shell_word(path: &Path) -> String {
+pub(super) fn shell_word(path: &Path) -> String {
     let text = path.display().to_string();
     let is_plain = |c: char| c.is_alphanumeric() || "/._-+=:@%,".contains(c);
     if text.chars().all(is_plain) {

@@ -1,7 +1,8 @@
 //! HTTP server for monitoring: health, metrics and the ring. Read-only.
 
+mod page;
+
 use std::convert::Infallible;
-use std::fmt::Write as _;
 use std::future::ready as now;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
@@ -11,7 +12,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::body::Incoming;
-use hyper::header::{ACCEPT, CONTENT_TYPE};
+use hyper::header::{
+    ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, CONTENT_TYPE, HeaderValue,
+    X_CONTENT_TYPE_OPTIONS,
+};
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
@@ -22,8 +26,10 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tracing::{debug, warn};
 
+use self::page::checkup::Checkup;
+use super::doctor::Doctor;
 use super::metrics::{Metrics, TextFormat};
-use crate::cluster::status::{NodeStatus, RingStatus};
+use crate::cluster::status::NodeStatus;
 use crate::env::{BytePermit, ByteSemaphore, Env, Listeners, Tasks};
 use crate::front::listen::places::{Place, Places, Source};
 use crate::model::lock;
@@ -44,6 +50,8 @@ pub struct Shown {
     pub status: NodeStatus,
     /// The metrics.
     pub metrics: Metrics,
+    /// The checks.
+    pub doctor: Doctor,
 }
 
 /// Starts the server; it runs until the tasks of the environment end.
@@ -59,6 +67,7 @@ pub async fn serve(
         cause,
     })?;
     let desk = Arc::new(Desk {
+        checkup: Checkup::new(shown.doctor.clone()),
         shown,
         tasks: env.tasks.clone(),
         turn: Semaphore::new(1),
@@ -76,6 +85,7 @@ type Answering = Pin<Box<dyn Future<Output = Response<Full<Bytes>>> + Send>>;
 
 struct Desk {
     shown: Shown,
+    checkup: Arc<Checkup>,
     tasks: Tasks,
     /// Pages that take long to write are written one at a time.
     turn: Semaphore,
@@ -154,27 +164,39 @@ fn touch(place: &Mutex<Place>) {
 }
 
 fn answer(request: &Request<Incoming>, desk: &Arc<Desk>) -> Answering {
-    let page: fn(&Shown) -> Page = match request.uri().path() {
-        "/metrics" => match wanted_format(request) {
-            TextFormat::Prometheus => |shown| metrics(shown, TextFormat::Prometheus),
-            TextFormat::OpenMetrics => |shown| metrics(shown, TextFormat::OpenMetrics),
-        },
-        "/" => |shown| Page {
-            status: StatusCode::OK,
-            kind: HTML,
-            text: page(&shown.status.ring()),
-        },
-        _ => return Box::pin(now(at_once(request, &desk.shown))),
-    };
     if !is_read(request) {
         return Box::pin(now(at_once(request, &desk.shown)));
     }
+    let page: fn(&Desk) -> Page = match request.uri().path() {
+        "/metrics" => match wanted_format(request) {
+            TextFormat::Prometheus => |desk| metrics(&desk.shown, TextFormat::Prometheus),
+            TextFormat::OpenMetrics => |desk| metrics(&desk.shown, TextFormat::OpenMetrics),
+        },
+        "/" => |desk| Page {
+            status: StatusCode::OK,
+            kind: HTML,
+            text: page::html(&desk.shown.status, &desk.shown.metrics.resp, &desk.checkup),
+        },
+        "/status.json" => {
+            desk.checkup.refresh();
+            |desk| Page {
+                status: StatusCode::OK,
+                kind: JSON,
+                text: page::status_json(
+                    &desk.shown.status,
+                    &desk.shown.metrics.resp,
+                    &desk.checkup,
+                ),
+            }
+        }
+        _ => return Box::pin(now(at_once(request, &desk.shown))),
+    };
     let desk = Arc::clone(desk);
     Box::pin(async move {
         // The semaphore is never closed. Writing the page takes milliseconds, so a background thread does it.
         let _turn = desk.turn.acquire().await;
         let writer = Arc::clone(&desk);
-        match desk.tasks.offload(move || page(&writer.shown)).await {
+        match desk.tasks.offload(move || page(&writer)).await {
             Ok(page) => send(page, &desk.unsent).await,
             Err(ended) => respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{ended}\n")),
         }
@@ -224,6 +246,9 @@ fn at_once(request: &Request<Incoming>, shown: &Shown) -> Response<Full<Bytes>> 
             "this server is read-only\n".to_owned(),
         );
     }
+    if let Some((kind, text)) = page::asset(request.uri().path()) {
+        return respond(StatusCode::OK, kind, text);
+    }
     match request.uri().path() {
         "/healthz" => respond(StatusCode::OK, TEXT, "ok\n".to_owned()),
         "/readyz" => ready(&shown.status),
@@ -238,7 +263,8 @@ fn at_once(request: &Request<Incoming>, shown: &Shown) -> Response<Full<Bytes>> 
         _ => respond(
             StatusCode::NOT_FOUND,
             TEXT,
-            "not found; the pages are /, /healthz, /joinedz, /readyz and /metrics\n".to_owned(),
+            "not found; the pages are /, /status.json, /healthz, /joinedz, /readyz and /metrics\n"
+                .to_owned(),
         ),
     }
 }
@@ -262,60 +288,21 @@ fn respond(
 ) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(text.into()));
     *response.status_mut() = status;
+    let headers = [
+        (CONTENT_TYPE, kind),
+        (CONTENT_SECURITY_POLICY, page::POLICY),
+        (X_CONTENT_TYPE_OPTIONS, "nosniff"),
+        (CACHE_CONTROL, "no-store"),
+    ];
     response
         .headers_mut()
-        .insert(CONTENT_TYPE, hyper::header::HeaderValue::from_static(kind));
+        .extend(headers.map(|(name, value)| (name, HeaderValue::from_static(value))));
     response
-}
-
-fn page(ring: &RingStatus) -> String {
-    let mut rows = String::new();
-    for node in &ring.nodes {
-        let class = if node.reachable { "up" } else { "down" };
-        let uptime = node
-            .uptime_s
-            .map_or_else(|| "-".to_owned(), |s| format!("{s} s"));
-        // Writing to a String cannot fail.
-        let _written = write!(
-            rows,
-            "<tr class={class}><td>{}<td>{}<td>{}<td>{}<td>{}<td>{}<td>{}<td>{}<td>{uptime}",
-            escape(&node.id),
-            escape(&node.zone),
-            node.role,
-            node.state,
-            if node.reachable { "yes" } else { "no" },
-            node.partitions,
-            node.keys,
-            node.bytes,
-        );
-    }
-    format!(
-        "<!doctype html><html lang=en><meta charset=utf-8><meta http-equiv=refresh content=2>\
-         <title>Quorate: {cluster}</title><style>{STYLE}</style><h1>{cluster}</h1>\
-         <p>seen by {seen_by} &middot; {partitions} partitions &middot; n={n} r={r} w={w} &middot; \
-         balance {balance:.2} &middot; ring {version}</p><table><tr><th>node<th>zone<th>role\
-         <th>state<th>reachable<th>partitions<th>keys<th>bytes<th>uptime{rows}</table></html>\n",
-        cluster = escape(&ring.cluster),
-        seen_by = escape(&ring.self_id),
-        partitions = ring.partitions,
-        n = ring.n,
-        r = ring.r,
-        w = ring.w,
-        balance = ring.balance,
-        version = ring.ring_version,
-    )
-}
-
-fn escape(text: &str) -> String {
-    text.replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
 }
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const HTML: &str = "text/html; charset=utf-8";
-const STYLE: &str = "body{font:15px system-ui;margin:2em}td,th{padding:.3em .8em;text-align:left;\
-    border-bottom:1px solid #ddd}.down{color:#b00}";
+const JSON: &str = "application/json";
 const CONNECTIONS_MAX: usize = 128;
 /// Twice the minimum of hyper; the headers of any probe fit.
 const REQUEST_BYTES_MAX: usize = 16 * 1024;

@@ -1,0 +1,72 @@
+//! Whether the cache works, in one line.
+
+use serde::Serialize;
+
+use crate::cluster::status::{NodeState, NotReady, RingStatus};
+use crate::front::admin::doctor::{Finding, Severity};
+
+#[derive(Debug, Serialize)]
+pub(super) struct RingVerdict {
+    severity: Severity,
+    pub(super) title: &'static str,
+    pub(super) detail: String,
+}
+
+impl RingVerdict {
+    pub(super) fn of(
+        ring: &RingStatus,
+        not_ready: Option<&NotReady>,
+        findings: &[Finding],
+    ) -> Self {
+        let count = |state| ring.nodes.iter().filter(|node| node.state == state).count();
+        let (all, up) = (
+            ring.nodes.len(),
+            count(NodeState::Up) + count(NodeState::Syncing),
+        );
+        let (severity, title) = match not_ready {
+            Some(
+                NotReady::Alone { .. }
+                | NotReady::CutOff
+                | NotReady::ClockRefused { .. }
+                | NotReady::ClockWrong(_),
+            ) => (Severity::Problem, "Outage: requests fail"),
+            Some(NotReady::NoQuorum { .. }) => {
+                (Severity::Problem, "Outage: requests for some keys fail")
+            }
+            Some(NotReady::Forming | NotReady::Unborn(_)) => {
+                (Severity::Problem, "Waiting for the ring to form")
+            }
+            Some(NotReady::Stopping) => (Severity::Warning, "This node is stopping"),
+            Some(NotReady::NoVoter | NotReady::Joining | NotReady::Syncing { .. }) => {
+                (Severity::Warning, "This node is not ready yet")
+            }
+            None if up < all => (Severity::Warning, "Degraded, but serving all keys"),
+            None if findings
+                .iter()
+                .any(|finding| finding.severity == Severity::Problem) =>
+            {
+                (Severity::Warning, "Serving all keys, but needs attention")
+            }
+            None if ring.change.is_some() => {
+                (Severity::Ok, "Serving all keys while the ring changes")
+            }
+            None if count(NodeState::Syncing) > 0 => {
+                (Severity::Warning, "Serving all keys while nodes sync")
+            }
+            None => (Severity::Ok, "Healthy: serving all keys"),
+        };
+        let nodes = match (all - up, all) {
+            (0, 1) => "One node is up".to_owned(),
+            (0, _) => format!("All {all} nodes are up"),
+            (1, 1) => "The only node is unavailable".to_owned(),
+            (1, _) => format!("1 of {all} nodes is unavailable"),
+            (down, _) => format!("{down} of {all} nodes are unavailable"),
+        };
+        let why = not_ready.map(|why| format!("; {why}")).unwrap_or_default();
+        Self {
+            severity,
+            title,
+            detail: format!("{nodes}{why}."),
+        }
+    }
+}
