@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio::time::timeout_at;
 
 use super::{Doors, Memory, Node, Work, assemble, parts};
-use crate::cluster::membership::{Membership, PreparedRing};
+use crate::cluster::membership::{Directory, Membership, PreparedRing};
 use crate::cluster::status::NodeStatus;
 use crate::config::Settings;
 use crate::env::{Clock, Env, bind_when_free};
@@ -42,9 +42,13 @@ impl Joined {
         };
         let bind = async || Endpoint::bind(&net_config, credentials, env);
         let endpoint = bind_when_free(bind, NetError::is_in_use).await?;
-        let config = parts::membership_config(settings)?;
+        let mut config = parts::membership_config(settings)?;
+        if config.quic.port() == 0 {
+            config.quic.set_port(endpoint.local_addr()?.port());
+        }
         let membership = Membership::start(config, env, Arc::new(endpoint.clone()), ring).await?;
         let until = watch::Sender::new(Some(credentials.end()));
+        let is_alone = is_alone(&membership.view().borrow(), settings.node.tag());
         let mut node = assemble(
             settings,
             Doors {
@@ -53,7 +57,11 @@ impl Joined {
                 directory: Arc::new(membership.clone()),
                 certificate_until: until.subscribe(),
                 memory_limit: memory,
-                memory: Memory::Lost,
+                memory: if is_alone {
+                    Memory::Alone
+                } else {
+                    Memory::Lost
+                },
             },
         )?;
         endpoint.serve_clients(Arc::clone(&node.client_server) as Arc<dyn PeerService>);
@@ -72,6 +80,13 @@ impl Joined {
             until,
         })
     }
+}
+
+/// Whether a node serves all keys without any other.
+fn is_alone(view: &View, own: NodeTag) -> bool {
+    view.params().n == 1
+        && !view.waits_for_ring()
+        && matches!(view.members(), [member] if member.tag == own)
 }
 
 /// Ends all work of a node, and then writes its image if it persists. Each takes `wait_max` at most.

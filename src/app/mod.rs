@@ -4,6 +4,7 @@
 //! machine; the simulator and the tests provide others. [`Node::start`] starts the background work of a node, all of
 //! it or only the part that a test needs.
 
+pub mod bundle;
 pub(crate) mod embedded;
 mod joined;
 mod parts;
@@ -82,6 +83,9 @@ pub enum Memory {
     /// Possibly nothing: the node is not counted in quorums until it has copied the data of the
     /// other home nodes.
     Lost,
+    /// Possibly nothing, but the node is alone in its ring, with one copy of each key. No other node has a promise from
+    /// it, so it votes at once.
+    Alone,
     /// All of it.
     Complete,
 }
@@ -181,7 +185,12 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
     };
     let held = Held::open(settings, &env, doors.memory, doors.memory_limit)?;
     let service = Arc::new(held.service(settings, &env, &*doors.directory));
-    if matches!(doors.memory, Memory::Lost) {
+    let may_have_granted = match doors.memory {
+        Memory::Lost => true,
+        Memory::Alone => !doors.directory.is_first_start(),
+        Memory::Complete => false,
+    };
+    if may_have_granted {
         service.leases.on_restart(service.self_tag);
     }
     let writer = settings.node.writer_tag(doors.directory.incarnation());
@@ -688,6 +697,7 @@ impl Held {
                 let votes_from = env.clock.monotonic() + voting_delay(settings.request_timeout);
                 SyncState::syncing(partitions).voting_from(votes_from)
             }
+            Memory::Alone => SyncState::syncing(partitions),
             Memory::Complete => SyncState::complete(partitions),
         };
         let replica = Arc::new(Replica::new(

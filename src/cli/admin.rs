@@ -13,6 +13,7 @@ use clap::Args;
 
 use super::sockets::{
     DEV_DIR, NoReply, SOCKET_VARIABLE, default_sockets, first_live, socket_of_config,
+    socket_of_port,
 };
 use crate::client::{Certificates, Client};
 use crate::cluster::status::KeyOwners;
@@ -26,9 +27,16 @@ use crate::text::{HostPort, QUIC_PORT};
 #[derive(Debug, Clone, Args)]
 pub struct AdminArgs {
     /// The node's admin socket [default: environment variable `QUORATE_SOCKET`; else the first with a
-    /// running node of ./quorate-dev/*/admin.sock, /run/quorate/admin.sock and /var/lib/quorate/admin.sock]
+    /// running node of ./quorate-dev, a bundle here, `quorate run` without a configuration, /run/quorate/admin.sock and
+    /// /var/lib/quorate/admin.sock]
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
+    /// The configuration file or the bundle of the node: it says where the admin socket is
+    #[arg(long, value_name = "FILE")]
+    pub(super) config: Option<PathBuf>,
+    /// The port of a node that runs without a configuration (`quorate run --port`)
+    #[arg(long, conflicts_with_all = ["socket", "config", "connect"])]
+    port: Option<u16>,
     /// QUIC address of a node on another machine; needs an admin certificate, or that of a client for `get`,
     /// `set`, `del` and `ring owners`
     #[arg(long, value_name = "HOST:PORT", conflicts_with = "socket")]
@@ -60,17 +68,8 @@ pub struct AdminArgs {
 impl AdminArgs {
     /// Sends a request to the node. A refusal is returned as an error.
     pub(super) fn request(&self, request: &AdminRequest) -> anyhow::Result<AdminReply> {
-        self.request_with(None, request)
-    }
-
-    /// The same, to the node with this configuration file, unless the arguments name another one.
-    pub(super) fn request_with(
-        &self,
-        config: Option<&Path>,
-        request: &AdminRequest,
-    ) -> anyhow::Result<AdminReply> {
         match &self.connect {
-            None => send_to_socket(&self.socket(config)?, request),
+            None => send_to_socket(&self.socket()?, request),
             Some(address) => checked(self.send_to_address(address, request)?),
         }
     }
@@ -82,17 +81,20 @@ impl AdminArgs {
 
     /// The one socket to use. It stays the same if its node ends: a command that has begun with one
     /// cluster must not go on with another.
-    fn socket(&self, config: Option<&Path>) -> Result<PathBuf, NoReply> {
+    fn socket(&self) -> Result<PathBuf, NoReply> {
         if let Some(given) = self.socket.as_ref().or_else(|| self.found.get()) {
             return Ok(given.clone());
         }
         let named = std::env::var_os(SOCKET_VARIABLE).filter(|path| !path.is_empty());
-        if let Some(named) = named {
+        if let Some(named) = named
+            && self.port.is_none()
+        {
             return Ok(named.into());
         }
-        let found = match config {
-            Some(config) => socket_of_config(config)?,
-            None => first_live(default_sockets(&Path::new(".").join(DEV_DIR)))?,
+        let found = match (&self.config, self.port) {
+            (Some(config), _) => socket_of_config(config)?,
+            (None, Some(port)) => socket_of_port(port)?,
+            (None, None) => first_live(default_sockets(&Path::new(".").join(DEV_DIR)))?,
         };
         Ok(self.found.get_or_init(|| found).clone())
     }

@@ -7,8 +7,9 @@ use anyhow::Context;
 use clap::{Args, Subcommand};
 
 use super::bounds::Bounds;
+use crate::app::bundle::read_settings;
 use crate::app::check_files_of_service;
-use crate::config::{Checked, Settings, Sources};
+use crate::config::{Checked, Settings};
 use crate::env::available_bytes;
 use crate::env::{Clock, SystemClock};
 
@@ -32,7 +33,7 @@ pub enum ConfigCommand {
 /// Arguments of `config check`.
 #[derive(Debug, Args)]
 pub struct CheckArgs {
-    /// The configuration file
+    /// The configuration file, or a bundle
     #[arg(required_unless_present = "config")]
     file: Option<PathBuf>,
     /// The same, written as for `quorate run`
@@ -53,8 +54,7 @@ pub fn run(command: &ConfigCommand, out: &mut dyn Write) -> anyhow::Result<()> {
         ConfigCommand::Check(args) => {
             let file = args.file.as_ref().or(args.config.as_ref());
             let file = file.context("name the configuration file")?;
-            let sources = Sources::read(Some(file), args.set.clone())?;
-            let Checked { warnings, settings } = Settings::load(&sources)?;
+            let Checked { warnings, settings } = read_settings(Some(file), args.set.clone())?;
             for warning in &warnings {
                 writeln!(out, "warning: {warning}")?;
             }

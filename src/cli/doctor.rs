@@ -1,7 +1,7 @@
 //! `quorate doctor`: finds problems and suggests what to do about them.
 
 use std::io::{IsTerminal, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use anyhow::bail;
 use clap::Args;
@@ -9,8 +9,9 @@ use clap::Args;
 use super::admin::AdminArgs;
 use super::sockets::{NoReply, SERVICE_CONFIG};
 use super::table::write_styled;
+use crate::app::bundle::read_settings;
 use crate::app::check_files;
-use crate::config::{Checked, Settings, Sources};
+use crate::config::Checked;
 use crate::env::{Clock, SystemClock};
 use crate::front::admin::doctor::{DoctorReport, Finding, Severity};
 use crate::front::admin::{AdminReply, AdminRequest};
@@ -21,7 +22,7 @@ use crate::text::escaped;
 #[command(
     after_help = "Checks: reachability, refused connections, parameters, quorums, agreement on the ring, clocks, \
     certificates, disk, file limits, UDP buffers, ports, memory, replicas, failed requests. \
-    If no node replies, it checks the configuration and the files it refers to.\n\nExamples:\n  \
+    If no node replies, it checks the configuration (--config, or /etc/quorate/quorate.toml) and the files it refers to.\n\nExamples:\n  \
     quorate doctor\n  quorate doctor --json\n  quorate doctor --all --socket \
     ./quorate-dev/node-0/admin.sock\n  quorate doctor --connect 10.0.0.6:7479 --certs ./certs --as \
     ops"
@@ -32,16 +33,12 @@ pub struct DoctorArgs {
     /// Also show the checks that found no problem
     #[arg(long)]
     all: bool,
-    /// The configuration of the node: it says where the admin socket is, and is checked if the node does not reply
-    /// [default: only check /etc/quorate/quorate.toml]
-    #[arg(long, value_name = "FILE")]
-    config: Option<PathBuf>,
 }
 
 /// Runs the subcommand.
 pub fn run(args: &DoctorArgs, out: &mut dyn Write) -> anyhow::Result<()> {
-    let config = args.config.as_deref();
-    let report = match args.admin.request_with(config, &AdminRequest::Doctor) {
+    let config = args.admin.config.as_deref();
+    let report = match args.admin.request(&AdminRequest::Doctor) {
         Ok(AdminReply::Doctor(report)) => report,
         Ok(_) => bail!("unexpected reply: the node runs another version of quorate"),
         // The configuration on this machine is not that of a node on another one.
@@ -79,8 +76,7 @@ fn without_node(error: &anyhow::Error, config: Option<&Path>) -> DoctorReport {
 fn without_node_from(config: &Path) -> Vec<Finding> {
     const CHECK: &str = "configuration";
     let advice = "correct the configuration, then check it with `quorate config check FILE`";
-    let loaded = Sources::read(Some(config), Vec::new());
-    let Checked { settings, warnings } = match loaded.and_then(|sources| Settings::load(&sources)) {
+    let Checked { settings, warnings } = match read_settings(Some(config), Vec::new()) {
         Ok(checked) => checked,
         Err(error) => {
             return error

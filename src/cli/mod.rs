@@ -12,9 +12,11 @@ mod flags;
 pub mod generate;
 pub mod health;
 pub mod hints;
+pub mod init;
 pub mod kv;
 pub mod memory;
 pub mod passwd;
+mod private_dir;
 pub mod repair;
 pub mod ring;
 pub mod run;
@@ -52,6 +54,8 @@ pub struct Cli {
 enum Command {
     /// Run one node in the foreground.
     Run(run::RunArgs),
+    /// Write one bundle per machine for a new cluster, or for machines that are added.
+    Init(init::InitArgs),
     /// Run a test cluster on this machine.
     Dev(dev::DevArgs),
     /// Show the nodes of the ring, the home nodes of a key, or how fresh reads are.
@@ -147,6 +151,7 @@ pub fn main() -> ExitCode {
     let out = &mut Escaping(io::stdout().lock());
     let done = match cli.command {
         Command::Run(args) => run::run(&args),
+        Command::Init(args) => init::run(&args, SystemClock.wall(), out),
         Command::Dev(args) => dev::run(&args, out),
         Command::Ring(command) => ring::run(&command, out),
         Command::Hints(args) => hints::run(&args, out),

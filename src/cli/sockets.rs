@@ -2,12 +2,14 @@
 
 use std::fs::{self, File, TryLockError};
 use std::io::ErrorKind;
+use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 
 use thiserror::Error;
 
-use crate::config::{Settings, Sources};
+use crate::app::bundle::{CONFIG_FILE, DATA_DIR, is_bundle, read_settings};
+use crate::text::RESP_PORT;
 
 /// Why there is no reply from a node on this machine.
 #[derive(Debug, PartialEq, Eq, Error)]
@@ -19,6 +21,11 @@ pub(super) enum NoReply {
         any_of(.0)
     )]
     NotRunning(Vec<PathBuf>),
+    /// This user runs no node without a configuration on this port.
+    #[error(
+        "this user runs no `quorate run --port {0}`; for a node with a configuration, use --config or --socket"
+    )]
+    NoStandalone(u16),
     /// The permissions of this socket keep the user out.
     #[error(
         "this user may not administer the node at {0}: use sudo, or join the group of the node (`quorate`)"
@@ -41,9 +48,10 @@ impl NoReply {
                  `quorate dev` has printed, or start `quorate dev` again"
             }
             Self::NotRunning(_) => {
-                "start a node, or a test cluster with `quorate dev`; if it is a service, `systemctl status \
+                "start a node with `quorate run`, or a test cluster with `quorate dev`; if it is a service, `systemctl status \
                  quorate` and `journalctl -u quorate` show why it is not running"
             }
+            Self::NoStandalone(_) => "start it, or leave out --port",
             Self::Forbidden(_) => "run `sudo quorate doctor`",
             Self::Silent(_) => {
                 "if `ps -C quorate -o pid,stat,args` shows the state T, continue the process with \
@@ -65,8 +73,8 @@ pub(super) fn first_live(sockets: Vec<PathBuf>) -> Result<PathBuf, NoReply> {
     live.ok_or(NoReply::NotRunning(sockets))
 }
 
-/// The sockets to try if none is named: those of the test cluster in `dev_dir`, that of a service, and that of a node
-/// that was started by hand.
+/// The sockets to try if none is named: those of the test cluster in `dev_dir`, those of this user's bundles beside it
+/// and of nodes without a configuration, that of a service, and that in the default `data_dir`.
 pub(super) fn default_sockets(dev_dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dev_dir).into_iter().flatten().flatten();
     let sockets = entries.map(|entry| entry.path().join(SOCKET_FILE));
@@ -78,6 +86,12 @@ pub(super) fn default_sockets(dev_dir: &Path) -> Vec<PathBuf> {
     }
     // Also if all its nodes are down: a command that is meant for a test cluster must not change a real one.
     if !is_dev_running(dev_dir) {
+        sockets.extend(dev_dir.parent().into_iter().flat_map(bundle_sockets));
+        sockets.extend(
+            standalone_dirs()
+                .into_iter()
+                .map(|(_, dir)| dir.join(SOCKET_FILE)),
+        );
         sockets.extend([SERVICE_DIR, DEFAULT_DATA_DIR].map(|dir| Path::new(dir).join(SOCKET_FILE)));
     }
     sockets
@@ -85,16 +99,77 @@ pub(super) fn default_sockets(dev_dir: &Path) -> Vec<PathBuf> {
 
 /// The socket of the running node that has this configuration file.
 pub(super) fn socket_of_config(config: &Path) -> Result<PathBuf, NoReply> {
-    let loaded = Sources::read(Some(config), Vec::new()).and_then(|from| Settings::load(&from));
+    let loaded = read_settings(Some(config), Vec::new());
     let mut sockets = Vec::from_iter(loaded.ok().map(|it| it.settings.admin_socket(None)));
     // The service has its socket in a directory that systemd chooses, not the file.
-    if std::path::absolute(config).is_ok_and(|path| path == Path::new(SERVICE_CONFIG)) {
+    if std::path::absolute(config)
+        .is_ok_and(|path| [path.join(CONFIG_FILE), path].contains(&SERVICE_CONFIG.into()))
+    {
         sockets.push(Path::new(SERVICE_DIR).join(SOCKET_FILE));
     }
     if sockets.is_empty() {
         return Err(NoReply::UnknownSocket(config.to_owned()));
     }
     first_live(sockets)
+}
+
+/// The socket of the node that runs on this port without a configuration.
+pub(super) fn socket_of_port(port: u16) -> Result<PathBuf, NoReply> {
+    let dirs = standalone_dirs().into_iter().filter(|(of, _)| *of == port);
+    first_live(dirs.map(|(_, dir)| dir.join(SOCKET_FILE)).collect())
+        .or(Err(NoReply::NoStandalone(port)))
+}
+
+/// Where a node without a configuration may create its directory, the best place first.
+pub(super) fn temporary_dirs() -> Vec<PathBuf> {
+    let mut dirs = vec![std::env::temp_dir(), "/tmp".into(), "/dev/shm".into()];
+    dirs.retain(|dir| dir.is_absolute());
+    dirs.dedup();
+    dirs
+}
+
+/// The directories of this user's nodes without a configuration: first that with the default port, then by port.
+pub(super) fn standalone_dirs() -> Vec<(u16, PathBuf)> {
+    let with_port = |dir: PathBuf| {
+        let name = dir.file_name()?.to_str()?.strip_prefix(STANDALONE_PREFIX)?;
+        let port = name.split_once('-')?.0.parse().ok()?;
+        is_own(&dir).then_some((port, dir))
+    };
+    let mut dirs: Vec<_> = temporary_dirs()
+        .iter()
+        .flat_map(|dir| entries(dir))
+        .filter_map(with_port)
+        .collect();
+    dirs.sort_by_key(|(port, _)| (*port != RESP_PORT, *port));
+    dirs
+}
+
+/// The sockets of this user's bundles: the directory itself, and those in it.
+fn bundle_sockets(dir: &Path) -> Vec<PathBuf> {
+    let mut bundles: Vec<_> = entries(dir)
+        .chain([dir.to_owned()])
+        .filter(|dir| is_bundle(dir) && is_own(dir))
+        .collect();
+    bundles.sort();
+    bundles
+        .iter()
+        .map(|dir| dir.join(DATA_DIR).join(SOCKET_FILE))
+        .collect()
+}
+
+fn entries(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .take(ENTRIES_MAX)
+        .flatten()
+        .map(|entry| entry.path())
+}
+
+/// In a shared directory, another user could pose as a node.
+fn is_own(dir: &Path) -> bool {
+    dir.symlink_metadata()
+        .is_ok_and(|found| found.is_dir() && found.uid() == rustix::process::geteuid().as_raw())
 }
 
 fn is_dev_running(dev_dir: &Path) -> bool {
@@ -121,6 +196,10 @@ pub(super) const DEV_DIR: &str = "quorate-dev";
 pub(super) const LOCK_FILE: &str = "dev.lock";
 /// The configuration of a node that runs as a service.
 pub(super) const SERVICE_CONFIG: &str = "/etc/quorate/quorate.toml";
+/// The directory of a node without a configuration is named with this, its port, a dash and a random number.
+pub(super) const STANDALONE_PREFIX: &str = "quorate-run-";
+/// How much of a directory is searched for nodes.
+const ENTRIES_MAX: usize = 100_000;
 const SERVICE_DIR: &str = "/run/quorate";
 const DEFAULT_DATA_DIR: &str = "/var/lib/quorate";
 

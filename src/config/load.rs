@@ -1,5 +1,7 @@
 //! Loads settings from a file, the environment and the command line, and writes them as TOML.
 
+use std::fmt::Display;
+
 use super::check::{Finding, across_keys};
 use super::problem::{ConfigErrors, Problem, Warning};
 use super::render::{chosen, defaults};
@@ -13,6 +15,24 @@ pub struct Checked {
     pub settings: Settings,
     /// What is allowed but probably a mistake.
     pub warnings: Vec<Warning>,
+}
+
+impl Sources {
+    /// The value of a key, unchecked. `None`: it is not given or empty, or the file is not TOML.
+    pub(crate) fn given(&self, key: &str) -> Option<String> {
+        let given = Given::gather(self, SECTIONS, &mut Vec::new()).ok()?;
+        given
+            .text(key)
+            .filter(|text| !text.is_empty())
+            .map(str::to_owned)
+    }
+
+    /// Sets a key unless it has a value.
+    pub(crate) fn imply(&mut self, key: &str, value: impl Display) {
+        if self.given(key).is_none() {
+            self.set.push(format!("{key}={value}"));
+        }
+    }
 }
 
 impl Settings {

@@ -26,10 +26,11 @@ settings! {
 
     "Identity of this node" {
         /// The name of the cluster: 1 to 63 characters of a-z A-Z 0-9 . _ -. Connections from nodes
-        /// whose certificate names another cluster are refused.
+        /// whose certificate names another cluster are refused. If not set: the one in `cert_file`.
         pub cluster: String = "quorate", like "shop", check rules::name;
 
-        /// The name of this node. Required. It must be unique in the cluster and must not change: a
+        /// The name of this node. Empty: the one in `cert_file`.
+        /// It must be unique in the cluster and must not change: a
         /// node that starts with another name joins as a new node.
         pub node: NodeId = "", like "cache-1";
 
@@ -48,6 +49,7 @@ settings! {
     "Files" {
         /// The directory for the state that must survive a restart: the member table and hints, not
         /// the data itself. Created if it does not exist. Each node needs its own.
+        /// If not set in a bundle of `quorate init` that is outside /etc: `data` in the bundle.
         pub data_dir: PathBuf = "/var/lib/quorate", like "/var/lib/quorate";
 
         /// The certificate of the cluster's certificate authority (CA), PEM. Required. Created by
@@ -55,6 +57,7 @@ settings! {
         pub ca_file: PathBuf = "", like "/etc/quorate/ca.pem";
 
         /// The certificate of this node, PEM. Required. Created by `quorate certs issue`.
+        /// In a bundle, the four files default to ca.pem, node.pem, node.key and ca.crl beside the configuration.
         pub cert_file: PathBuf = "", like "/etc/quorate/node-0.pem";
 
         /// The private key of `cert_file`, PEM. Required. Only its owner may have access (mode 0600).

@@ -43,6 +43,15 @@ impl Sources {
             .collect();
         Ok(Self { file, env, set })
     }
+
+    /// The first environment variable that is meant as a setting, even if it is misspelled.
+    pub(crate) fn first_variable(&self) -> Option<&str> {
+        let mut settings = self
+            .env
+            .iter()
+            .filter(|(name, value)| is_for_node(name, value));
+        settings.next().map(|(name, _)| name.as_str())
+    }
 }
 
 /// The value in effect for each key that was given.
@@ -139,6 +148,12 @@ impl Given {
         entry.map_or_else(|| Raw::from_toml(key.default), |entry| entry.raw.clone())
     }
 
+    /// The given value of a key. One that is no text is returned as it was written.
+    pub(super) fn text(&self, key: &str) -> Option<&str> {
+        let entry = self.entries.get(key)?;
+        Some(entry.raw.text().unwrap_or(&entry.text))
+    }
+
     /// Where a key was given.
     pub(super) fn place(&self, key: &str) -> Place {
         match (self.entries.get(key), &self.file) {
@@ -215,9 +230,7 @@ impl Given {
                 self.put(key, Raw::word(value), value, Place::Environment);
                 continue;
             }
-            let belongs_to_our_programs =
-                OTHER_VARIABLES.contains(&suffix) || suffix.starts_with(SIMULATOR_VARIABLES);
-            if !belongs_to_our_programs && !is_service_link(name, value) {
+            if is_for_node(name, value) {
                 let like = suffix.to_ascii_lowercase();
                 let Problem { place, fault } = self.unknown_key(name, &like, Place::Environment);
                 let text = format!("{fault} (ignored)");
@@ -281,6 +294,15 @@ impl Given {
         let text = excerpt(as_written);
         self.entries.insert(key.name, Entry { raw, text, place });
     }
+}
+
+/// Whether a variable has our prefix, and is not known to belong to another program.
+fn is_for_node(name: &str, value: &str) -> bool {
+    name.strip_prefix(VARIABLE_PREFIX).is_some_and(|suffix| {
+        !OTHER_VARIABLES.contains(&suffix)
+            && !suffix.starts_with(SIMULATOR_VARIABLES)
+            && !is_service_link(name, value)
+    })
 }
 
 /// Whether Kubernetes sets a variable for a Service whose name begins with `quorate`, as Docker did

@@ -3,9 +3,11 @@
 mod log;
 mod log_targets;
 mod notify;
+mod standalone;
 mod takeover;
 
-use std::path::PathBuf;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,20 +20,27 @@ use tokio::signal::unix::{SignalKind, signal};
 use tracing::{Level, debug, error, info, warn};
 
 use self::log::Log;
+use self::standalone::Standalone;
 use self::takeover::{check_addresses, release, suggest_take_over, take_over};
+use crate::app::bundle::{load_settings, read_settings};
 use crate::app::{Preloaded, Service, Stopped, admin_socket, check_files};
 use crate::config::{Checked, LogFormat, Settings, Sources};
 use crate::env::{
     Clock, Env, Listeners, RealDisk, SeededRng, SystemClock, Tasks, become_background,
     limit_arenas, reuse_freed_blocks, until_tick,
 };
+use crate::text::{RESP_PORT, excerpt};
 
 /// Arguments of `run`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Exit codes: 0 after SIGTERM or SIGINT; 78 if the configuration or a file that it refers \
+    after_help = "Without a file, --set and QUORATE_* variables, it serves a single node on 127.0.0.1 at once.\n\n\
+    Exit codes: 0 after SIGTERM or SIGINT; 78 if the configuration or a file that it refers \
     to is wrong, so that a restart does not help; 1 after any other error, also if a certificate is not \
     valid yet.\n\nExamples:\n  \
+    quorate run\n  \
+    quorate run --port 6379\n  \
+    quorate run cache-1\n  \
     quorate run --config /etc/quorate/quorate.toml\n  \
     quorate run --config quorate.toml --set log=debug\n  \
     quorate run --config quorate.toml --take-over\n  \
@@ -40,9 +49,15 @@ use crate::env::{
     QUORATE_KEY_FILE=node-3.key quorate run"
 )]
 pub struct RunArgs {
-    /// The configuration file. Without it, all settings come from the environment and --set.
-    #[arg(long, value_name = "FILE")]
+    /// The configuration file, or a bundle of `quorate init`. Without it, settings come from the environment and --set.
+    #[arg(value_name = "FILE")]
+    file: Option<PathBuf>,
+    /// The same as FILE.
+    #[arg(long, value_name = "FILE", conflicts_with = "file")]
     config: Option<PathBuf>,
+    /// The TCP port for Redis clients [default: 7379, or that of the configuration]
+    #[arg(long, short, value_parser = clap::value_parser!(u16).range(1..))]
+    port: Option<u16>,
     /// Override a key of the file and the environment; can be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     set: Vec<String>,
@@ -52,6 +67,75 @@ pub struct RunArgs {
     take_over: bool,
 }
 
+impl RunArgs {
+    fn path(&self) -> Option<&Path> {
+        self.file.as_deref().or(self.config.as_deref())
+    }
+
+    /// What shows that a configured node is meant. A node that misses a part of its configuration must not serve alone.
+    fn configured_by(&self) -> Option<String> {
+        let flags = [
+            (self.path().is_some(), "FILE"),
+            (!self.set.is_empty(), "--set"),
+            (self.take_over, "--take-over"),
+        ];
+        let flag = flags
+            .into_iter()
+            .find_map(|(is_given, flag)| is_given.then(|| flag.to_owned()));
+        flag.or_else(|| {
+            Sources::read(None, Vec::new())
+                .ok()?
+                .first_variable()
+                .map(excerpt)
+        })
+    }
+}
+
+/// How the node was started.
+struct Launch<'a> {
+    args: &'a RunArgs,
+    /// `None`: it has a configuration.
+    standalone: Option<Standalone>,
+}
+
+impl<'a> Launch<'a> {
+    fn new(args: &'a RunArgs) -> anyhow::Result<Self> {
+        let standalone = args
+            .configured_by()
+            .is_none()
+            .then(|| Standalone::prepare(args.port.unwrap_or(RESP_PORT)));
+        Ok(Self {
+            args,
+            standalone: standalone.transpose()?,
+        })
+    }
+
+    fn load(&self) -> anyhow::Result<Checked> {
+        if let Some(standalone) = &self.standalone {
+            return Ok(load_settings(standalone.sources())?);
+        }
+        let (path, mut set) = (self.args.path(), self.args.set.clone());
+        let checked = match read_settings(path, set.clone()) {
+            Err(errors) if path.is_none() => {
+                let cause = self.args.configured_by().unwrap_or_default();
+                return Err(errors).context(format!(
+                    "with {cause}, the configuration must be complete {SINGLE_NODE_ADVICE}"
+                ));
+            }
+            checked => checked?,
+        };
+        let Some(port) = self.args.port else {
+            return Ok(checked);
+        };
+        let ip = checked
+            .settings
+            .resp_listen
+            .map_or_else(|| Ipv4Addr::LOCALHOST.into(), |at| at.ip());
+        set.push(format!("resp_listen={}", SocketAddr::new(ip, port)));
+        Ok(read_settings(path, set)?)
+    }
+}
+
 /// An error that has been logged and must not be printed again.
 #[derive(Debug, Error)]
 #[error("the node has stopped")]
@@ -59,7 +143,8 @@ pub struct Logged;
 
 /// Runs a node until SIGTERM or SIGINT.
 pub fn run(args: &RunArgs) -> anyhow::Result<()> {
-    let Checked { settings, warnings } = load(args)?;
+    let launch = Launch::new(args)?;
+    let Checked { settings, warnings } = launch.load()?;
     // Before the log starts a thread.
     limit_arenas();
     let log = Log::start(settings.log.as_str(), settings.log_format)?;
@@ -71,8 +156,8 @@ pub fn run(args: &RunArgs) -> anyhow::Result<()> {
     let served = prepare(&settings).and_then(|process| {
         let preloaded = Preloaded::read(&settings, &*process.disk, SystemClock.wall())?;
         // Only now, so that the old process goes on if this one cannot start.
-        let listeners = listeners(args, &settings, &process.disk)?;
-        let serving = serve(args, &settings, &log, &process, preloaded, listeners);
+        let listeners = listeners(&launch, &settings, &process.disk)?;
+        let serving = serve(&launch, &settings, &log, &process, preloaded, listeners);
         let stopped = process.runtime.block_on(serving);
         // Nobody waits for the results of computations that still run.
         let wait_max = match &stopped {
@@ -129,14 +214,16 @@ fn prepare(settings: &Settings) -> anyhow::Result<Process> {
     })
 }
 
-fn load(args: &RunArgs) -> anyhow::Result<Checked> {
-    let sources = Sources::read(args.config.as_deref(), args.set.clone())?;
-    Ok(Settings::load(&sources)?)
-}
-
 /// The listening sockets that other processes hold for this one.
-fn listeners(args: &RunArgs, settings: &Settings, disk: &RealDisk) -> anyhow::Result<Listeners> {
-    if !args.take_over {
+fn listeners(
+    launch: &Launch<'_>,
+    settings: &Settings,
+    disk: &RealDisk,
+) -> anyhow::Result<Listeners> {
+    if let Some(standalone) = &launch.standalone {
+        return Ok(standalone.listeners()?);
+    }
+    if !launch.args.take_over {
         return Ok(Listeners::from_systemd());
     }
     let socket = admin_socket(settings);
@@ -156,7 +243,7 @@ fn listeners(args: &RunArgs, settings: &Settings, disk: &RealDisk) -> anyhow::Re
 }
 
 async fn serve(
-    args: &RunArgs,
+    launch: &Launch<'_>,
     settings: &Settings,
     log: &Log,
     process: &Process,
@@ -177,7 +264,7 @@ async fn serve(
     ))
     .await?;
     log.report_suppressed(&env.tasks);
-    if args.take_over {
+    if launch.args.take_over || launch.standalone.is_some() {
         node.skip_start();
     }
     let mut has_started = false;
@@ -192,6 +279,9 @@ async fn serve(
             () = node.taken_over() => break info!("stopping: another process takes over"),
             () = node.started(), if !has_started => {
                 has_started = true;
+                if let Some(standalone) = &launch.standalone {
+                    standalone.announce();
+                }
                 notify::ready(&node.summary());
             }
             _ = hangup.recv() => {
@@ -199,7 +289,7 @@ async fn serve(
                 if has_started {
                     notify::reloading();
                 }
-                if let Err(error) = reload(args, &mut node, log) {
+                if let Err(error) = reload(launch, &mut node, log) {
                     node.on_refused_reload(&error);
                 }
                 if has_started {
@@ -218,8 +308,8 @@ async fn serve(
     Ok(stopped)
 }
 
-fn reload(args: &RunArgs, node: &mut Service, log: &Log) -> anyhow::Result<()> {
-    let Checked { settings, warnings } = load(args)?;
+fn reload(launch: &Launch<'_>, node: &mut Service, log: &Log) -> anyhow::Result<()> {
+    let Checked { settings, warnings } = launch.load()?;
     for warning in &warnings {
         warn!("{warning}");
     }
@@ -296,6 +386,8 @@ fn thread_count(setting: u32) -> anyhow::Result<usize> {
     })
 }
 
+const SINGLE_NODE_ADVICE: &str =
+    "(a single node needs none: `quorate run`, or `quorate dev --nodes 1 --set KEY=VALUE`)";
 /// How long running computations may take to finish after the node has stopped.
 const COMPUTING_MAX: Duration = Duration::from_secs(1);
 /// How often certificate files are checked for changes, and the status is sent to systemd.

@@ -490,7 +490,8 @@ fn incomplete_copies(view: &View, is_syncing: impl Fn(&Member) -> bool) -> Optio
 
 const ALONE_ADVICE: &str = "this node is alone. If it is the first of its cluster, start more nodes with its \
     address in their `seeds`. If it should join a ring that exists, stop it, set `seeds` to nodes of that ring, empty \
-    its data_dir (its keys are lost), and start it. Until then, requests fail with NOQUORUM";
+    its data_dir (its keys are lost), and start it. If it should stay alone, stop it, set `n = 1`, empty its data_dir, and \
+    start it. Until then, requests fail with NOQUORUM";
 /// Where partitions are few, a node may hold nearly so many more than its share without zones too.
 const SPARE_PARTITIONS: u64 = 16;
 /// Synchronised clocks differ by milliseconds.

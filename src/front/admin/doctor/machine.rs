@@ -75,7 +75,8 @@ impl Doctor {
             size(receive as u64),
             size(send as u64)
         );
-        if receive.min(send) < wanted {
+        let is_alone = self.status.coordinator.node().quorum.n() == 1 && self.others().is_empty();
+        if receive.min(send) < wanted && !is_alone {
             let advice = format!(
                 "`sysctl -w net.core.rmem_max={wanted} net.core.wmem_max={wanted}`, and the same in \
                  /etc/sysctl.d, then restart: with smaller buffers, bursts of traffic between nodes lose \

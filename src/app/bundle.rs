@@ -1,0 +1,115 @@
+//! Bundles: directories with a configuration and its certificates, and the settings that follow from them.
+
+use std::path::{Path, PathBuf};
+
+use crate::config::{Checked, ConfigErrors, Fault, Settings, Sources};
+use crate::net::{Identity, load_chain};
+
+/// Reads and loads the configuration in a file or a bundle, with the environment and `--set`.
+pub fn read_settings(path: Option<&Path>, set: Vec<String>) -> Result<Checked, ConfigErrors> {
+    let file = path.map(|path| {
+        if path.is_dir() {
+            path.join(CONFIG_FILE)
+        } else {
+            path.to_owned()
+        }
+    });
+    load_settings(Sources::read(file.as_deref(), set)?)
+}
+
+/// Loads settings. Certificate files that are not set are those from systemd (`LoadCredential=`), or else those beside the
+/// configuration. `cluster` and `node` default to the names in the certificate.
+pub fn load_settings(mut sources: Sources) -> Result<Checked, ConfigErrors> {
+    imply_files(&mut sources);
+    let unnamed = imply_names(&mut sources).err();
+    Settings::load(&sources).map_err(|mut errors| {
+        for problem in &mut errors.0 {
+            if let (
+                Fault::Missing {
+                    key: "node", write, ..
+                },
+                Some(why),
+            ) = (&problem.fault, &unnamed)
+            {
+                problem.fault = Fault::BadValue {
+                    given: "node is not set, and cannot be taken from cert_file".to_owned(),
+                    reason: why.to_string(),
+                    write: format!("for example {write}, or provide the certificate of this node"),
+                };
+            }
+        }
+        errors
+    })
+}
+
+/// Whether a directory has the certificate or the key of a node, under the names of a bundle.
+#[must_use]
+pub fn is_bundle(dir: &Path) -> bool {
+    [CERT_FILE, KEY_FILE]
+        .iter()
+        .any(|name| dir.join(name).exists())
+}
+
+fn imply_files(sources: &mut Sources) {
+    if sources.given("cert_file").is_some() {
+        return;
+    }
+    let of_systemd = std::env::var_os("CREDENTIALS_DIRECTORY").map(PathBuf::from);
+    let beside = sources
+        .file
+        .as_ref()
+        .and_then(|(file, _)| file.parent())
+        .map(Path::to_owned);
+    let Some(dir) = of_systemd.iter().chain(&beside).find(|dir| is_bundle(dir)) else {
+        return;
+    };
+    let mut files = vec![
+        ("ca_file", CA_FILE),
+        ("cert_file", CERT_FILE),
+        ("key_file", KEY_FILE),
+    ];
+    if dir.join(CRL_FILE).exists() {
+        files.push(("crl_file", CRL_FILE));
+    }
+    // State does not belong in /etc, and the service cannot write there.
+    let is_installed =
+        std::path::absolute(dir.join(CONFIG_FILE)).is_ok_and(|file| file.starts_with("/etc"));
+    if Some(dir) != of_systemd.as_ref() && !is_installed {
+        files.push(("data_dir", DATA_DIR));
+    }
+    for (key, name) in files {
+        sources.imply(key, dir.join(name).display());
+    }
+}
+
+fn imply_names(sources: &mut Sources) -> anyhow::Result<()> {
+    let is_needed = ["cluster", "node"]
+        .iter()
+        .any(|key| sources.given(key).is_none());
+    let Some(file) = sources.given("cert_file").filter(|_| is_needed) else {
+        return Ok(());
+    };
+    // A chain is never empty.
+    let identity = Identity::from_certificate(&load_chain(Path::new(&file))?[0])?;
+    sources.imply("cluster", identity.cluster());
+    anyhow::ensure!(
+        !identity.is_prefix(),
+        "it is shared by the nodes `{}`",
+        identity.pattern()
+    );
+    sources.imply("node", identity.name());
+    Ok(())
+}
+
+/// The configuration in a bundle.
+pub const CONFIG_FILE: &str = "quorate.toml";
+/// The certificate of the authority.
+pub const CA_FILE: &str = "ca.pem";
+/// The revocation list.
+pub const CRL_FILE: &str = "ca.crl";
+/// The certificate of the node.
+pub const CERT_FILE: &str = "node.pem";
+/// The private key of the node.
+pub const KEY_FILE: &str = "node.key";
+/// The default `data_dir` of a bundle that is not in `/etc`.
+pub const DATA_DIR: &str = "data";

@@ -1,0 +1,162 @@
+//! The directory that `quorate init` writes. Everything is written under a temporary name, and then moved into place.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, bail, ensure};
+
+use super::AUTHORITY_DIR;
+use super::inventory::{BundlePlan, Inventory};
+use crate::app::bundle::{CONFIG_FILE, CRL_FILE};
+use crate::cli::private_dir::PrivateDir;
+use crate::model::Millis;
+use crate::net::{CertificateAuthority, Identity, Role};
+use crate::text::read_text;
+
+/// A directory with the authority of a cluster and its bundles. It need not exist yet.
+#[derive(Debug)]
+pub(super) struct ClusterDir {
+    dir: PathBuf,
+    pub(super) authority: CertificateAuthority,
+    pub(super) inventory: Inventory,
+    /// Keeps other calls out. `None`: the cluster is new, and only one call can move its authority into place.
+    lock: Option<File>,
+}
+
+impl ClusterDir {
+    /// Writes nothing.
+    pub(super) fn open(dir: &Path, cluster: Option<&str>, now: Millis) -> anyhow::Result<Self> {
+        let certs = dir.join(AUTHORITY_DIR);
+        let cannot = || format!("cannot use {}", certs.display());
+        if !certs.try_exists().with_context(cannot)? {
+            let authority =
+                CertificateAuthority::create(cluster.unwrap_or("quorate"), AUTHORITY_DAYS, now)?;
+            return Ok(Self {
+                dir: dir.to_owned(),
+                authority,
+                inventory: Inventory::default(),
+                lock: None,
+            });
+        }
+        let lock = File::open(&certs).with_context(cannot)?;
+        ensure!(
+            lock.try_lock().is_ok(),
+            "another `quorate init` is writing to {}: try again",
+            dir.display()
+        );
+        let file = certs.join(INVENTORY_FILE);
+        ensure!(
+            file.exists(),
+            "{} was not written by `quorate init`: choose another --dir",
+            certs.display()
+        );
+        let inventory = serde_json::from_str(&read(&file)?)
+            .with_context(|| format!("cannot read {}", file.display()))?;
+        let authority = CertificateAuthority::load(&certs)?;
+        ensure!(
+            cluster.is_none_or(|name| name == authority.cluster()),
+            "{} holds the cluster `{}`: choose another --dir for a new one",
+            dir.display(),
+            authority.cluster()
+        );
+        Ok(Self {
+            dir: dir.to_owned(),
+            authority,
+            inventory,
+            lock: Some(lock),
+        })
+    }
+
+    pub(super) const fn is_new(&self) -> bool {
+        self.lock.is_none()
+    }
+
+    /// Writes all of these bundles, or none. Returns when their certificates expire.
+    pub(super) fn write(
+        &self,
+        plans: &[BundlePlan],
+        days: u32,
+        now: Millis,
+    ) -> anyhow::Result<Millis> {
+        fs::create_dir_all(&self.dir)
+            .with_context(|| format!("cannot create {}", self.dir.display()))?;
+        let certs = self.dir.join(AUTHORITY_DIR);
+        let new_certs = PrivateDir::create(&self.dir, UNFINISHED)?;
+        let mut revocations = certs.join(CRL_FILE);
+        if self.is_new() {
+            self.authority.save(new_certs.path())?;
+            // Empty. Nodes watch it from their start, so a revocation needs no change of their configuration.
+            revocations = self
+                .authority
+                .revoke(&[], new_certs.path(), AUTHORITY_DAYS, now)?;
+        }
+        let revocations = read(&revocations)?;
+        new_certs.write(
+            INVENTORY_FILE,
+            &(serde_json::to_string_pretty(&self.inventory)? + "\n"),
+        )?;
+
+        let (mut bundles, mut moves, mut until) = (Vec::new(), Vec::new(), now);
+        for BundlePlan {
+            machine, config, ..
+        } in plans
+        {
+            let identity =
+                Identity::new(self.authority.cluster(), Role::Node, machine.name.clone())?;
+            let issued = self.authority.issue(&identity, &[], days, now)?;
+            until = issued.not_after;
+            let bundle = PrivateDir::create(&self.dir, UNFINISHED)?;
+            bundle.write_certificates(&self.authority, &issued)?;
+            bundle.write(CRL_FILE, &revocations)?;
+            bundle.write(CONFIG_FILE, config)?;
+            moves.push((
+                bundle.path().to_owned(),
+                self.dir.join(machine.name.as_str()),
+            ));
+            bundles.push(bundle);
+            // For `quorate certs revoke --node`.
+            let copy = format!("{}.pem", machine.name);
+            new_certs.write(&copy, &issued.cert_pem)?;
+            if !self.is_new() {
+                moves.push((new_certs.path().join(&copy), certs.join(copy)));
+            }
+        }
+        if let Some((_, taken)) = moves.iter().find(|(_, to)| to.symlink_metadata().is_ok()) {
+            bail!("{} exists already and is not overwritten", taken.display());
+        }
+        moves.push(if self.is_new() {
+            (new_certs.path().to_owned(), certs)
+        } else {
+            (
+                new_certs.path().join(INVENTORY_FILE),
+                certs.join(INVENTORY_FILE),
+            )
+        });
+        move_all(&moves)?;
+        drop(bundles);
+        Ok(until)
+    }
+}
+
+/// Renames all, or takes back those that it has renamed.
+fn move_all(moves: &[(PathBuf, PathBuf)]) -> anyhow::Result<()> {
+    for (done, (from, to)) in moves.iter().enumerate() {
+        if let Err(error) = fs::rename(from, to) {
+            for (from, to) in &moves[..done] {
+                drop(fs::rename(to, from));
+            }
+            return Err(error).with_context(|| format!("cannot create {}", to.display()));
+        }
+    }
+    Ok(())
+}
+
+fn read(path: &Path) -> anyhow::Result<String> {
+    let read = || anyhow::Ok(read_text(File::open(path)?, FILE_BYTES_MAX)?);
+    read().with_context(|| format!("cannot read {}", path.display()))
+}
+
+const INVENTORY_FILE: &str = "machines.json";
+const UNFINISHED: &str = ".unfinished-";
+const AUTHORITY_DAYS: u32 = 3650;
+const FILE_BYTES_MAX: u64 = 1 << 20;

@@ -1,0 +1,235 @@
+//! The machines of a cluster, and the configuration of each. Writes no files.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+
+use anyhow::{Context, bail, ensure};
+use serde::{Deserialize, Serialize};
+
+use super::machine::Machine;
+use crate::config::{Checked, Settings, Sources};
+
+/// What `quorate init` remembers for the machines that are added later.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub(super) struct Inventory {
+    machines: Vec<Machine>,
+    /// The `--set` of the first call.
+    set: Vec<String>,
+}
+
+/// A bundle that is not written yet.
+#[derive(Debug)]
+pub(super) struct BundlePlan {
+    pub(super) machine: Machine,
+    /// The text of its configuration file.
+    pub(super) config: String,
+    /// What that file means, apart from names, paths and `quic_listen`.
+    pub(super) checked: Checked,
+}
+
+impl Inventory {
+    /// Adds the machines that it does not have yet, and plans their bundles.
+    pub(super) fn add(
+        &mut self,
+        machines: &[Machine],
+        set: &[String],
+    ) -> anyhow::Result<Vec<BundlePlan>> {
+        let before = self.machines.len();
+        for machine in machines {
+            if !self.machines[..before].contains(machine) {
+                ensure!(
+                    self.machines.len() < MACHINES_MAX,
+                    "at most {MACHINES_MAX} machines are supported"
+                );
+                self.machines
+                    .iter()
+                    .try_for_each(|other| machine.check_beside(other))?;
+                self.machines.push(machine.clone());
+            }
+        }
+        ensure!(
+            self.machines.len() > before,
+            "these machines have their bundles already, and nothing is overwritten"
+        );
+        if before == 0 {
+            self.set = set.to_vec();
+        }
+        let given = Sources {
+            set: [&self.set, set].concat(),
+            ..Sources::default()
+        };
+        if let Some(key) = OWN_KEYS.iter().find(|key| given.given(key).is_some()) {
+            bail!("--set cannot change {key}: it follows from NAME=ADDRESS and --cluster");
+        }
+        let plans =
+            (before..self.machines.len()).map(|place| self.plan(place, before == 0, &given));
+        let plans = plans.collect::<anyhow::Result<Vec<_>>>()?;
+
+        let first = Sources {
+            set: self.set.clone(),
+            ..Sources::default()
+        };
+        let earlier = (0..before).map(|place| self.plan(place, true, &first));
+        let earlier = earlier.collect::<anyhow::Result<Vec<_>>>()?;
+        check_ports(&earlier, &plans)?;
+        let settings = &plans[0].checked.settings;
+        if let Some(founder) = earlier.first() {
+            let fixed = |of: &Settings| (of.quorum().n(), of.partitions);
+            ensure!(
+                fixed(settings) == fixed(&founder.checked.settings),
+                "n and partitions cannot change once a cluster exists"
+            );
+        } else {
+            ensure!(
+                plans.len() > 1 || given.given("n").is_some(),
+                "one machine cannot keep 3 copies of each key: name more machines, or add --set n=1. To add a machine to \
+                 a cluster, give the --dir that its `quorate init` wrote"
+            );
+        }
+        Ok(plans)
+    }
+
+    fn plan(&self, place: usize, is_founder: bool, given: &Sources) -> anyhow::Result<BundlePlan> {
+        let machine = &self.machines[place];
+        // A host name may resolve only on its own machine, so it is not looked up here.
+        let quic = SocketAddr::new(machine.ip().unwrap_or(EXAMPLE_IP), machine.address.port);
+        let mut set = vec![format!("quic_listen={quic}")];
+        set.extend(
+            ["node", "ca_file", "cert_file", "key_file"].map(|key| format!("{key}=implied")),
+        );
+        set.extend(self.membership(place, is_founder));
+        set.extend(self.listeners(place)?);
+        set.extend(given.set.iter().cloned());
+        let checked = Settings::load(&Sources {
+            set,
+            ..Sources::default()
+        })?;
+
+        let mut config = format!("{HEADER}quic_listen = \"{}\"\n", machine.address);
+        let chosen = checked.settings.chosen();
+        for entry @ (key, value) in &checked.settings.all() {
+            if !OWN_KEYS.contains(key) && (chosen.contains(entry) || given.given(key).is_some()) {
+                config += &format!("{key} = {value}\n");
+            }
+        }
+        for (key, advice) in SUGGESTED {
+            if given.given(key).is_none() {
+                config += advice;
+            }
+        }
+        Ok(BundlePlan {
+            machine: machine.clone(),
+            config,
+            checked,
+        })
+    }
+
+    /// How a node finds its ring. One that is added never begins a second ring, even if all others are down.
+    fn membership(&self, place: usize, is_founder: bool) -> Vec<String> {
+        if self.machines.len() == 1 {
+            return Vec::new();
+        }
+        // The first machines may be retired one day, so the latest ones are seeds too.
+        let seeds = self.machines.iter().enumerate();
+        let seeds = seeds.filter(|(at, _)| *at < FOUNDERS_MAX || at.abs_diff(place) < FOUNDERS_MAX);
+        let seeds: Vec<_> = seeds
+            .map(|(_, seed)| format!("\"{}\"", seed.address))
+            .collect();
+        let founders: Vec<_> = self
+            .machines
+            .iter()
+            .take(FOUNDERS_MAX)
+            .map(|of| format!("\"{}\"", of.name))
+            .collect();
+        let start = if is_founder {
+            format!("birth=[{}]", founders.join(","))
+        } else {
+            "join_only=true".to_owned()
+        };
+        vec![format!("seeds=[{}]", seeds.join(",")), start]
+    }
+
+    /// Nodes on one machine cannot all have the default addresses for clients and HTTP.
+    fn listeners(&self, place: usize) -> anyhow::Result<Vec<String>> {
+        let machine = &self.machines[place];
+        let is_second = self.machines[..place]
+            .iter()
+            .any(|other| other.address.host == machine.address.host);
+        let Some(ip) = machine
+            .loopback()
+            .or_else(|| is_second.then_some(Ipv4Addr::LOCALHOST.into()))
+        else {
+            return Ok(Vec::new());
+        };
+        let port = machine.address.port;
+        let ports = port
+            .checked_sub(PORT_DISTANCE)
+            .filter(|port| *port > 0)
+            .zip(port.checked_add(PORT_DISTANCE));
+        let (resp, http) = ports.with_context(|| {
+            format!("{machine} also needs the ports {PORT_DISTANCE} below and above its own: choose another port")
+        })?;
+        Ok(vec![
+            format!("resp_listen={}", SocketAddr::new(ip, resp)),
+            format!("http_listen={}", SocketAddr::new(ip, http)),
+        ])
+    }
+}
+
+/// Checks that no two nodes of one machine have the same TCP address.
+fn check_ports(earlier: &[BundlePlan], plans: &[BundlePlan]) -> anyhow::Result<()> {
+    let mut taken = BTreeMap::new();
+    for BundlePlan {
+        machine, checked, ..
+    } in earlier.iter().chain(plans)
+    {
+        let host = machine
+            .loopback()
+            .is_none()
+            .then_some(&machine.address.host);
+        for address in [checked.settings.resp_listen, checked.settings.http_listen]
+            .into_iter()
+            .flatten()
+        {
+            if let Some(other) = taken.insert((host, address), machine)
+                && address.port() != 0
+            {
+                bail!(
+                    "{other} and {machine} would both listen on TCP {address}: choose other ports"
+                );
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Keys that follow from the arguments and from the files of a bundle.
+const OWN_KEYS: [&str; 6] = [
+    "cluster",
+    "node",
+    "ca_file",
+    "cert_file",
+    "key_file",
+    "quic_listen",
+];
+const HEADER: &str = "\
+# A Quorate node. Its name and its cluster are those in node.pem, beside this file.
+# `quorate config default` shows all keys and what they do.
+";
+const SUGGESTED: [(&str, &str); 2] = [
+    (
+        "max_memory",
+        "\n# What the application leaves free. The default is 80 % of the machine.\n# max_memory = \"4GiB\"\n",
+    ),
+    (
+        "zone",
+        "\n# The copies of a key are placed in different zones.\n# zone = \"zone-a\"\n",
+    ),
+];
+/// Reserved for documentation (RFC 5737).
+const EXAMPLE_IP: IpAddr = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+/// As between the default ports: 7379, 7479 and 7579.
+const PORT_DISTANCE: u16 = 100;
+/// As many as a ring has voters.
+const FOUNDERS_MAX: usize = 7;
+const MACHINES_MAX: usize = 1_000;

@@ -1,0 +1,157 @@
+//! `quorate init`: one bundle per machine, with all that its node needs.
+
+mod files;
+mod inventory;
+mod machine;
+
+use std::io::{self, Write};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+
+use self::files::ClusterDir;
+use self::inventory::BundlePlan;
+use self::machine::Machine;
+use super::dev::shell_word;
+use super::flags;
+use crate::model::Millis;
+use crate::net::utc_text;
+
+/// Arguments of `init`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "A bundle is a directory with the configuration and the certificate of one node. Copy it to its \
+    machine, and start it there with `quorate run NAME`. To add machines later, run this command again with the same \
+    --dir.\n\nExamples:\n  \
+    quorate init cache-1=10.0.0.5 cache-2=10.0.0.6 cache-3=10.0.0.7\n  \
+    quorate init cache-4=10.0.0.8\n  \
+    quorate init --cluster blue --set max_memory=4GiB a=fd00::5 b=fd00::6 'c=[fd00::7]:7480'"
+)]
+pub struct InitArgs {
+    /// The name of each node, and the IP address or host name at which the others reach it, with its UDP port if that is
+    /// not 7479
+    #[arg(value_name = "NAME=ADDRESS", required = true)]
+    machines: Vec<Machine>,
+    /// Directory for the bundles and the certificate authority
+    #[arg(long, value_name = "DIR", default_value = DIR)]
+    dir: PathBuf,
+    /// Name of a new cluster [default: quorate]
+    #[arg(long, value_name = "NAME")]
+    cluster: Option<String>,
+    /// Set a key in each new bundle; can be repeated. Those of the first call also apply to machines that are added later
+    #[arg(long = "set", value_name = "KEY=VALUE")]
+    set: Vec<String>,
+    /// Days until the certificates of the nodes expire
+    #[arg(long, default_value_t = 365, value_parser = flags::days)]
+    days: u32,
+}
+
+/// Runs the subcommand.
+pub fn run(args: &InitArgs, now: Millis, out: &mut dyn Write) -> anyhow::Result<()> {
+    let mut cluster = ClusterDir::open(&args.dir, args.cluster.as_deref(), now)?;
+    let plans = cluster.inventory.add(&args.machines, &args.set)?;
+    let until = cluster.write(&plans, args.days, now)?;
+
+    let done = if cluster.is_new() {
+        "Created"
+    } else {
+        "Added to"
+    };
+    writeln!(
+        out,
+        "{done} the cluster `{}`. One bundle per machine, valid until {}:",
+        cluster.authority.cluster(),
+        utc_text(until)
+    )?;
+    for BundlePlan {
+        machine, checked, ..
+    } in &plans
+    {
+        let shown = |address: Option<SocketAddr>| {
+            address.map_or_else(|| "off".to_owned(), |at| at.to_string())
+        };
+        let (resp, http) = (
+            shown(checked.settings.resp_listen),
+            shown(checked.settings.http_listen),
+        );
+        writeln!(
+            out,
+            "  {}  peers {} (UDP), Redis clients {resp}, ring page {http}",
+            machine.name, machine.address
+        )?;
+    }
+    print_steps(&args.dir, &plans, out)?;
+
+    let checked = &plans[0].checked;
+    for warning in &checked.warnings {
+        writeln!(out, "warning: {warning}")?;
+    }
+    let quorum = checked.settings.quorum();
+    let need = quorum.r().max(quorum.w());
+    if cluster.is_new() && plans.len() < need.into() {
+        writeln!(
+            out,
+            "warning: with n = {}, requests fail until {need} machines run",
+            quorum.n()
+        )?;
+    }
+    Ok(())
+}
+
+fn print_steps(dir: &Path, plans: &[BundlePlan], out: &mut dyn Write) -> io::Result<()> {
+    let machines = || plans.iter().map(|plan| &plan.machine);
+    let bundle = |machine: &Machine| shell_word(&dir.join(machine.name.as_str()));
+    let first = &plans[0].machine;
+    if first.loopback().is_some() {
+        writeln!(out, "\nNext, start each node in a terminal of its own:")?;
+        for machine in machines() {
+            writeln!(out, "  quorate run {}", bundle(machine))?;
+        }
+        writeln!(
+            out,
+            "Then check the cluster:\n  quorate doctor --config {}",
+            bundle(first)
+        )?;
+    } else {
+        writeln!(out, "\nNext, copy each bundle to its machine:")?;
+        for machine in machines() {
+            let host = &machine.address.host;
+            let target = if host.contains(':') {
+                format!("'[{host}]:'")
+            } else {
+                format!("{host}:")
+            };
+            writeln!(out, "  scp -rp {} {target}", bundle(machine))?;
+        }
+        let name = &first.name;
+        writeln!(
+            out,
+            "Start each one there, for example:\n  quorate run {name}\n\
+             Or as a service, with the Debian package:\n  \
+             sudo install -o quorate -m 600 {name}/*.* /etc/quorate/ && sudo systemctl enable --now quorate\n\
+             Then check the cluster, on any of the machines:\n  quorate doctor"
+        )?;
+    }
+    if machines().any(|machine| machine.ip().is_none()) {
+        writeln!(
+            out,
+            "\nA host name must resolve to the same address on its own machine: check that /etc/hosts has no 127.0.1.1 for it."
+        )?;
+    }
+    let option = if dir == Path::new(DIR) {
+        String::new()
+    } else {
+        format!(" --dir {}", shell_word(dir))
+    };
+    writeln!(
+        out,
+        "\nKeep {} secret: anyone who has it can join the cluster.\n\
+         You need it to renew certificates, and to add a machine: quorate init{option} NAME=ADDRESS",
+        shell_word(&dir.join(AUTHORITY_DIR))
+    )
+}
+
+const DIR: &str = "quorate-cluster";
+/// Beside the bundles. It is the default directory of `quorate certs`.
+const AUTHORITY_DIR: &str = "certs";
