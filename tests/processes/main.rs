@@ -41,6 +41,8 @@ mod operation;
 #[path = "../oracle/mod.rs"]
 mod oracle;
 #[cfg(test)]
+mod page;
+#[cfg(test)]
 mod relay;
 #[cfg(test)]
 mod releases;
@@ -52,6 +54,8 @@ mod restarts;
 mod ring;
 #[cfg(test)]
 mod sequences;
+#[cfg(test)]
+mod setup;
 #[cfg(test)]
 mod sloppy;
 #[cfg(test)]

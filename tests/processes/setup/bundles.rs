@@ -1,0 +1,246 @@
+//! `quorate init`, and nodes that run from its bundles.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
+use std::process::Command;
+
+use quorate::app::bundle::read_settings;
+use redis::Commands;
+
+use super::{Started, assert_serves_at_once, command, expect, names};
+use crate::common::{PATIENCE, connect, eventually, free_ports};
+
+/// Each machine is a loopback address with a home directory, and `scp` is `cp`.
+#[test]
+#[ignore = "slow: real processes"]
+fn the_steps_of_the_readme_make_a_cluster() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let (_, section) = include_str!("../../../README.md")
+        .split_once("## Run on several machines")
+        .unwrap();
+    let section = section
+        .split("\n## ")
+        .next()
+        .unwrap()
+        .replace("10.0.0.", "127.0.0.");
+    let (mut hosts, mut nodes) = (Vec::new(), Vec::new());
+    for block in section.split("```sh\n").skip(1) {
+        let steps = block.lines().take_while(|line| *line != "```");
+        let steps: Vec<_> = steps
+            .map(|line| line.split('#').next().unwrap().trim())
+            .collect();
+        let [init, copy, run] = steps[..] else {
+            panic!("{steps:?}")
+        };
+        expect(
+            &mut command(dir, init.strip_prefix("quorate ").unwrap()),
+            0,
+            "quorate run",
+        );
+        let machines: Vec<_> = init
+            .split(' ')
+            .filter_map(|word| word.split_once('='))
+            .collect();
+        for &(name, host) in &machines {
+            let adapted = |step: &str| {
+                step.replace(machines[0].0, name)
+                    .replace(machines[0].1, host)
+            };
+            let home = dir.join(format!("{host}:"));
+            fs::create_dir(&home).unwrap();
+            let copy = adapted(copy.strip_prefix("scp ").unwrap());
+            expect(
+                Command::new("cp").args(copy.split(' ')).current_dir(dir),
+                0,
+                "",
+            );
+            fs::remove_dir_all(dir.join("quorate-cluster").join(name)).unwrap();
+            let mut run = command(&home, &adapted(run.strip_prefix("quorate ").unwrap()));
+            // Other tests keep the processors busy.
+            nodes.push(Started::new(
+                run.env("QUORATE_BACKGROUND_NICE", "1")
+                    .env("QUORATE_PARTITIONS", "256"),
+            ));
+            hosts.push((host, home));
+        }
+        eventually("all are members", PATIENCE, || {
+            hosts.iter().all(|(_, home)| has_members(home, hosts.len()))
+        });
+        // The count goes on after the join.
+        for (at, (host, _)) in hosts.iter().enumerate().skip(hosts.len() - machines.len()) {
+            let count: usize = connect(&format!("{host}:7379"))
+                .incr("machines", 1)
+                .unwrap();
+            assert_eq!(count, at + 1);
+        }
+    }
+    assert_eq!(nodes.len(), 4);
+}
+
+fn has_members(home: &Path, count: usize) -> bool {
+    let output = command(home, "ring status --json").output().unwrap();
+    let ring: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
+    let up = ring["nodes"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter(|node| node["state"] == "up");
+    ring["ready"] == true && ring["change"].is_null() && up.count() == count
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn a_single_machine_serves_at_once_also_after_a_restart() {
+    let temporary = tempfile::tempdir().unwrap();
+    let (dir, port) = (temporary.path(), free_ports(2));
+    expect(
+        &mut command(
+            dir,
+            &format!("init --dir . --set n=1 a=localhost:{}", port + 100),
+        ),
+        0,
+        "Created",
+    );
+    for port in [port, port + 1] {
+        let node = Started::new(&mut command(
+            dir,
+            &format!("run a/quorate.toml --port {port}"),
+        ));
+        assert_serves_at_once(&format!("127.0.0.1:{port}"));
+        eventually("it has its ring", PATIENCE, || {
+            command(dir, "health --joined --config a")
+                .output()
+                .unwrap()
+                .status
+                .success()
+        });
+        node.stop();
+    }
+}
+
+#[test]
+fn a_bundle_has_only_its_own_key_and_needs_no_names() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let init =
+        "init --dir . --cluster blue --set partitions=64 a=fd00::1 b=[fd00::1]:7480 c=c.invalid";
+    expect(&mut command(dir, init), 0, "scp -rp ./a '[fd00::1]:'");
+    expect(&mut command(dir, "certs revoke --node c"), 0, "Revoked");
+    expect(
+        &mut command(dir, "init --dir . a=fd00::1 d=fd00::4 --set zone=west"),
+        0,
+        "Added",
+    );
+    assert_eq!(names(dir), ["a", "b", "c", "certs", "d"]);
+    assert_eq!(
+        names(&dir.join("d")),
+        ["ca.crl", "ca.pem", "node.key", "node.pem", "quorate.toml"]
+    );
+    let read = |path| fs::read(dir.join(path)).unwrap();
+    assert_ne!(read("d/node.key"), read("certs/ca.key"));
+    assert_eq!(read("d/ca.crl"), read("certs/ca.crl"));
+    for private in ["d", "d/node.key", "certs", "certs/ca.key"] {
+        assert_eq!(
+            dir.join(private).metadata().unwrap().permissions().mode() & 0o077,
+            0
+        );
+    }
+
+    let load = |name| {
+        read_settings(Some(&dir.join(name)), Vec::new())
+            .unwrap()
+            .settings
+    };
+    let (second, added) = (load("b"), load("d"));
+    assert_eq!(
+        (second.resp_listen.unwrap().port(), second.birth.len()),
+        (7380, 3)
+    );
+    assert_eq!(
+        [
+            added.cluster.as_str(),
+            added.node.as_str(),
+            added.zone.as_str()
+        ],
+        ["blue", "d", "west"]
+    );
+    assert_eq!(
+        (added.partitions, added.join_only, added.data_dir),
+        (64, true, dir.join("d/data"))
+    );
+    expect(&mut command(dir, "config check d"), 0, "is good");
+    expect(
+        &mut command(dir, "config check d --set cluster=quorate"),
+        78,
+        "of cluster `blue`",
+    );
+
+    // As systemd passes them with `LoadCredential=`.
+    fs::write(dir.join("unit.toml"), "data_dir = \"state\"").unwrap();
+    expect(
+        command(dir, "config check unit.toml").env("CREDENTIALS_DIRECTORY", dir.join("d")),
+        0,
+        "is good",
+    );
+    fs::remove_file(dir.join("d/node.pem")).unwrap();
+    expect(&mut command(dir, "run d"), 78, "cannot read d/node.pem");
+}
+
+#[test]
+fn init_writes_nothing_if_anything_is_wrong() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    let refused = |args: &str, code, why| {
+        expect(
+            &mut command(dir, &format!("init --dir . a=10.0.0.1 {args}")),
+            code,
+            why,
+        )
+    };
+    for (args, code, why) in [
+        ("b", 2, "NAME=ADDRESS"),
+        ("b/c=10.0.0.2", 2, "a name has"),
+        ("..=10.0.0.2", 2, "cannot begin"),
+        ("certs=10.0.0.2", 2, "reserved"),
+        ("b=7480", 2, "is missing"),
+        ("b=10.0.0.256", 2, "four numbers"),
+        ("b=0.0.0.0", 2, "cannot connect"),
+        ("b=10.0.0.2:0", 2, "port"),
+        ("b=fd00::2:7479", 2, "brackets"),
+        ("", 1, "--set n=1"),
+        ("A=10.0.0.2", 1, "same name"),
+        ("b=10.0.0.1:7479", 1, "same address"),
+        ("b=localhost", 1, "loopback"),
+        ("b=fd00::2", 1, "IPv6 for all"),
+        ("b=10.0.0.1:7679", 1, "both listen"),
+        ("b=10.0.0.2 --set node=x", 1, "cannot change node"),
+        ("b=10.0.0.2 --set r=9", 78, "r = 9"),
+    ] {
+        refused(args, code, why);
+    }
+    fs::write(dir.join("taken"), "").unwrap();
+    refused("taken=10.0.0.9", 1, "not overwritten");
+    assert_eq!(names(dir), ["taken"]);
+
+    expect(
+        &mut command(dir, "init --dir . a=10.0.0.1 b=10.0.0.2"),
+        0,
+        "Created",
+    );
+    let state = || {
+        (
+            names(dir),
+            names(&dir.join("certs")),
+            ["a/node.key", "certs/machines.json"].map(|file| fs::read(dir.join(file)).unwrap()),
+        )
+    };
+    let before = state();
+    refused("b=10.0.0.2", 1, "already");
+    refused("b=10.0.0.3", 1, "same name");
+    refused("c=10.0.0.3 taken=10.0.0.9", 1, "not overwritten");
+    refused("c=10.0.0.3 --cluster other", 1, "holds the cluster");
+    refused("c=10.0.0.3 --set n=5", 1, "cannot change");
+    assert_eq!(state(), before);
+}

@@ -1,0 +1,96 @@
+//! The first steps of a user: `quorate run` without a configuration, and `quorate init`.
+
+mod bundles;
+mod standalone;
+
+use std::fs;
+use std::net::TcpStream;
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use crate::common::{PATIENCE, connect, eventually, program, signal};
+
+/// A node that is killed when this is dropped.
+struct Started(Child);
+
+impl Started {
+    fn new(command: &mut Command) -> Self {
+        Self(
+            command
+                .stdout(Stdio::piped())
+                .stderr(Stdio::null())
+                .spawn()
+                .unwrap(),
+        )
+    }
+
+    fn stop(mut self) {
+        signal(self.0.id(), "-TERM");
+        assert!(self.0.wait().unwrap().success());
+    }
+}
+
+impl Drop for Started {
+    fn drop(&mut self) {
+        drop(self.0.kill());
+        drop(self.0.wait());
+    }
+}
+
+/// The program, with this directory as its working directory and for its temporary files.
+fn command(dir: &Path, args: &str) -> Command {
+    let mut command = program();
+    command
+        .args(args.split_whitespace())
+        .current_dir(dir)
+        .env("TMPDIR", dir);
+    command
+}
+
+/// Runs a command, and checks its exit code and a part of its output.
+#[track_caller]
+fn expect(command: &mut Command, code: i32, part: &str) {
+    let output = command.output().unwrap();
+    let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(
+        output.status.code() == Some(code) && text.contains(part),
+        "{command:?}: {}: {text}",
+        output.status
+    );
+}
+
+fn names(dir: &Path) -> Vec<String> {
+    let entries = fs::read_dir(dir).unwrap();
+    let mut names: Vec<_> = entries
+        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
+        .collect();
+    names.sort();
+    names
+}
+
+/// Sends each kind of write as soon as the port is open, without retries.
+fn assert_serves_at_once(address: &str) {
+    eventually("it listens", PATIENCE, || {
+        TcpStream::connect(address).is_ok()
+    });
+    let client = &mut connect(address);
+    if cfg!(feature = "scripts") {
+        let script = redis::cmd("EVAL")
+            .arg(("return redis.call('incr', KEYS[1])", 1, "script"))
+            .query::<i64>(client);
+        assert_eq!(script.unwrap(), 1);
+    }
+    let both: (i64, i64) = redis::pipe()
+        .atomic()
+        .incr("a", 1)
+        .incr("b", 2)
+        .query(client)
+        .unwrap();
+    assert_eq!(both, (1, 2));
+    let plain: (String, i64) = redis::pipe()
+        .set("c", 4)
+        .incr("c", 1)
+        .query(client)
+        .unwrap();
+    assert_eq!(plain, ("OK".to_owned(), 5));
+}

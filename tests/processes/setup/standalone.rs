@@ -1,0 +1,85 @@
+//! `quorate run` without a configuration.
+
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+
+use super::{Started, assert_serves_at_once, command, expect, names};
+use crate::common::{free_ports, http_get};
+
+fn start(temporary: &Path, port: u16) -> Started {
+    let mut run = command(temporary, &format!("run --port {port}"));
+    // Not even root can write there. The variable is one that Kubernetes sets, not a setting.
+    let mut node = Started::new(
+        run.current_dir("/proc")
+            .env("QUORATE_SERVICE_HOST", "10.0.0.1"),
+    );
+    assert_serves_at_once(&format!("127.0.0.1:{port}"));
+    let mut lines = BufReader::new(node.0.stdout.take().unwrap())
+        .lines()
+        .map(Result::unwrap);
+    let page = lines.find_map(|line| Some(line.split_once("http://")?.1.replace('/', "")));
+    assert!(
+        http_get(&page.unwrap(), "/")
+            .unwrap()
+            .contains("One node is up")
+    );
+    node
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn nodes_without_a_configuration_serve_at_once_and_leave_nothing() {
+    let temporary = tempfile::tempdir().unwrap();
+    let (dir, port) = (temporary.path(), free_ports(1));
+    let other = port + 200;
+    let (first, second) = (start(dir, port), start(dir, other));
+    expect(&mut command(dir, "ring status"), 0, "standalone");
+    expect(
+        &mut command(dir, &format!("ring status --port {other}")),
+        0,
+        &format!("local-{other}"),
+    );
+    expect(
+        &mut command(dir, &format!("run --port {port}")),
+        1,
+        "another port with --port",
+    );
+
+    // The next start cleans up after a node that was killed, and leaves a running one alone.
+    drop(first);
+    expect(
+        &mut command(dir, &format!("get c --port {port}")),
+        1,
+        "runs no `quorate run",
+    );
+    start(dir, port).stop();
+    expect(&mut command(dir, &format!("get c --port {other}")), 0, "5");
+    second.stop();
+    assert_eq!(names(dir), [""; 0]);
+}
+
+#[test]
+fn a_partial_configuration_is_refused() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    std::fs::write(dir.join("empty.toml"), "").unwrap();
+    for args in [
+        "run empty.toml",
+        "run --config empty.toml --port 7000",
+        "run --set n=1",
+        "run --take-over",
+    ] {
+        expect(&mut command(dir, args), 78, "cert_file is not set");
+    }
+    for args in ["run missing.toml", "run ."] {
+        expect(&mut command(dir, args), 78, "cannot read the configuration");
+    }
+    for (name, value) in [
+        ("QUORATE_NODE", "a"),
+        ("QUORATE_SEEDS", ""),
+        ("QUORATE_SEDS", "a"),
+    ] {
+        expect(command(dir, "run").env(name, value), 78, name);
+    }
+    assert_eq!(names(dir), ["empty.toml"]);
+}
