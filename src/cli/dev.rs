@@ -554,7 +554,8 @@ async fn wait_until_met(running: &mut [Running]) -> anyhow::Result<RingStatus> {
             // With fewer nodes, none ever becomes ready.
             let least = first.r.max(first.w).max(first.n.min(2));
             let can_be_ready = all >= usize::from(least) && met.elapsed() < READY_MAX;
-            if !can_be_ready || seen.iter().all(|ring| ring.ready) {
+            // A single node serves before it has its ring, but no other should be added until then.
+            if !can_be_ready || seen.iter().all(|ring| ring.ready && ring.ring_epoch > 0) {
                 return Ok(first.clone());
             }
         }
