@@ -57,7 +57,7 @@ settings! {
         pub ca_file: PathBuf = "", like "/etc/quorate/ca.pem";
 
         /// The certificate of this node, PEM. Required. Created by `quorate certs issue`.
-        /// In a bundle, the four files default to ca.pem, node.pem, node.key and ca.crl beside the configuration.
+        /// In a bundle, the four files default to its ca.pem, node.pem, node.key and ca.crl.
         pub cert_file: PathBuf = "", like "/etc/quorate/node-0.pem";
 
         /// The private key of `cert_file`, PEM. Required. Only its owner may have access (mode 0600).
