@@ -23,6 +23,7 @@ pub mod run;
 pub mod slowlog;
 mod sockets;
 mod table;
+pub mod top;
 pub mod transfer;
 
 use std::io::{self, Write};
@@ -73,6 +74,8 @@ enum Command {
     Drain(health::DrainArgs),
     /// Show what a node uses its memory for, and the hit ratio with more or less of it.
     Memory(memory::MemoryArgs),
+    /// Watch the nodes of the ring, and its hottest and largest keys.
+    Top(top::TopArgs),
     /// Show the requests that were slow or failed.
     Slowlog(slowlog::SlowlogArgs),
     /// Create, revoke and show certificates.
@@ -160,6 +163,7 @@ pub fn main() -> ExitCode {
         Command::Health(args) => health::health(&args, out),
         Command::Drain(args) => health::drain(&args, out),
         Command::Memory(args) => memory::run(&args, out),
+        Command::Top(args) => top::run(&args, out),
         Command::Slowlog(args) => slowlog::run(&args, out),
         Command::Passwd(args) => passwd::run(&args, out),
         Command::Completions(args) => {

@@ -17,6 +17,7 @@ mod acl;
 mod control;
 mod data;
 
+mod call_counts;
 mod cursor;
 mod draw;
 mod error;
@@ -42,6 +43,7 @@ pub use self::acl::{
     ACL_BYTES_MAX, ACL_CATEGORIES, AclError, AclFault, DEFAULT_USER, Denial, Denied, Rights, User,
     Users, commands_in,
 };
+pub use self::call_counts::{CallCounts, CallName, CallTally};
 pub use self::control::acl::AclQuery;
 pub use self::control::connection::{ClientCommand, ClientFilter, ClientType, KillFilter, Replies};
 use self::control::help;

@@ -15,6 +15,12 @@ pub fn resident_bytes() -> Option<u64> {
     kib_of(&text, "VmRSS:")
 }
 
+/// The most resident memory that this process has had.
+#[must_use]
+pub fn peak_resident_bytes() -> Option<u64> {
+    kib_of(&fs::read_to_string("/proc/self/status").ok()?, "VmHWM:")
+}
+
 /// The memory that this process can use: that of the machine, or of its control group if that has less.
 #[must_use]
 pub fn available_bytes() -> Option<u64> {

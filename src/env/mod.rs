@@ -9,6 +9,7 @@ mod allocator;
 mod background;
 mod byte_limits;
 mod clock;
+mod cpu_time;
 mod discovery;
 mod disk;
 #[cfg(feature = "server")]
@@ -22,6 +23,7 @@ mod memory;
 mod memory_disk;
 mod moving;
 mod no_disk;
+mod rationed;
 #[cfg(feature = "server")]
 mod real_disk;
 mod rng;
@@ -37,6 +39,7 @@ pub use allocator::{Allocator, reuse_freed_blocks};
 pub use background::{become_background, give_way, hurry_background};
 pub use byte_limits::{BudgetShare, ByteBudget, BytePermit, ByteSemaphore};
 pub use clock::{Clock, Now, SystemClock};
+pub use cpu_time::CpuTime;
 pub use discovery::{Discovery, SystemDiscovery};
 pub use disk::{AwaitedFile, Disk, DiskError, LongFile};
 #[cfg(feature = "server")]
@@ -56,13 +59,14 @@ pub use journal::{JOURNAL_BYTES_MAX, JOURNAL_QUEUE_BYTES_MAX};
 pub use listeners::{Listeners, MovedConnection, bind_when_free, overlap};
 pub use long_turns::LongTurns;
 pub use memory::{
-    available_bytes, control_group_bytes, limit_arenas, resident_bytes, trim_after_growth,
-    trim_memory,
+    available_bytes, control_group_bytes, limit_arenas, peak_resident_bytes, resident_bytes,
+    trim_after_growth, trim_memory,
 };
 #[cfg(any(test, feature = "testing"))]
 pub use memory_disk::MemoryDisk;
 pub use moving::RunsOn;
 pub(crate) use no_disk::NoDisk;
+pub use rationed::Rationed;
 #[cfg(feature = "server")]
 pub use real_disk::RealDisk;
 pub use rng::SeededRng;

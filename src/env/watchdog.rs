@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::Clock;
 use super::script_clock::ScriptClock;
-use crate::command::{Denial, Limit, Reply, ServerCommand, Watch};
+use crate::command::{CallTally, Denial, Limit, Reply, ServerCommand, Watch};
 use crate::model::{Database, MemoryLimit, lock};
 use crate::resp::Args;
 
@@ -23,6 +23,9 @@ pub trait CallObserver: Debug + Send + Sync {
 
     /// See [`Watch::on_denial`].
     fn on_denial(&self, denial: &Denial);
+
+    /// Counts the commands that a script has called.
+    fn count_calls(&self, calls: &CallTally);
 
     /// See [`Watch::answer`].
     fn answer(&self, command: ServerCommand<'_>) -> Option<Reply>;
@@ -159,6 +162,12 @@ impl Watch for Running {
             if calls.len() < CALLS_MAX {
                 calls.push(line);
             }
+        }
+    }
+
+    fn count_calls(&self, calls: &CallTally) {
+        if let Some(observer) = self.watchdog.observer.get() {
+            observer.count_calls(calls);
         }
     }
 

@@ -37,7 +37,7 @@ impl KeyUsage {
             / 1000
     }
 
-    /// For `OBJECT FREQ`: from 0 (evicted first) to 3.
+    /// For `OBJECT FREQ` of a key with few requests: from 0 (evicted first) to 3.
     #[must_use]
     pub fn frequency(&self) -> u64 {
         u64::from(self.is_used) + 2 * u64::from(self.is_main)

@@ -14,5 +14,5 @@ pub use args::{Args, KeptRequest};
 pub use decode::{Reply, ReplyError, decode};
 pub use parser::{Limits, Parsed, Parser, ProtocolError, integer};
 pub use queue::{QueueReader, Received, RequestQueue};
-pub use reply::{Encoder, Protocol};
+pub use reply::{Encoder, ErrorSink, Protocol};
 pub use short::LookAhead;

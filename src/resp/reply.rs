@@ -10,18 +10,38 @@ pub enum Protocol {
     Resp3,
 }
 
+/// Learns of the errors that an [`Encoder`] writes.
+pub trait ErrorSink: std::fmt::Debug + Send + Sync {
+    /// Called with the text of each error.
+    fn on_error(&mut self, text: &str);
+}
+
 /// Appends replies to an output.
 #[derive(Debug)]
 pub struct Encoder<'a> {
     out: &'a mut Vec<u8>,
     protocol: Protocol,
+    errors: Option<&'a mut dyn ErrorSink>,
 }
 
 impl<'a> Encoder<'a> {
     /// An encoder for a connection that speaks `protocol`.
     #[must_use]
     pub const fn new(out: &'a mut Vec<u8>, protocol: Protocol) -> Self {
-        Self { out, protocol }
+        Self {
+            out,
+            protocol,
+            errors: None,
+        }
+    }
+
+    /// Passes its errors to `sink` as well.
+    #[must_use]
+    pub fn reporting_to(self, sink: &'a mut dyn ErrorSink) -> Self {
+        Self {
+            errors: Some(sink),
+            ..self
+        }
     }
 
     /// The version of the connection.
@@ -42,6 +62,9 @@ impl<'a> Encoder<'a> {
 
     /// An error: an upper-case code, then a sentence.
     pub fn error(&mut self, text: &str) {
+        if let Some(errors) = &mut self.errors {
+            errors.on_error(text);
+        }
         self.line(b'-', text);
     }
 

@@ -93,6 +93,7 @@ impl Store {
             if record.covers && record.is_expired(epoch.end()) {
                 // This depends on the digest epoch and not on the clock, so that all replicas do it in
                 // the same epoch.
+                group.expired += u64::from(self.counts_as_expired(packed, epoch.end()));
                 let held = Held::of(packed);
                 let tombstone = record.ended().to_record();
                 let tombstone = RecordRef::from(&tombstone);
@@ -107,6 +108,7 @@ impl Store {
                 return true;
             }
             if !record.covers && record.is_expired(expired_by) && !share.is_counted(epoch) {
+                group.expired += u64::from(self.counts_as_expired(packed, now));
                 self.count(&mut group.total, Held::of(packed), Held::default());
                 group.promises.forget(record.stamp().newest());
                 if let Some(evictions) = &mut group.evictions {

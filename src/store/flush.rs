@@ -218,6 +218,7 @@ impl Store {
             let is_over =
                 !packed.is_unreadable() && self.flushes.covers(packed.key(), packed.stamp());
             if is_over {
+                group.expired += u64::from(self.counts_as_expired(packed, Millis(u64::MAX)));
                 self.count(&mut group.total, Held::of(packed), Held::default());
                 group.promises.forget(packed.stamp().newest());
                 group.slab.remove(slot.place());

@@ -17,6 +17,7 @@ mod evict;
 mod expired;
 mod expiry;
 mod flush;
+mod inventory;
 mod merge;
 mod observed;
 mod packed;
@@ -63,6 +64,7 @@ pub use evict::{
 };
 pub use expired::{ExpiredKey, ExpiryObserver};
 pub use expiry::ExpiryChange;
+pub use inventory::Inventory;
 pub use merge::Merge;
 pub use observed::ChangeObserver;
 pub use packed::ReadyRecord;
@@ -328,13 +330,12 @@ impl Store {
         let Group {
             table,
             slab,
-            due,
             digests,
-            has_aged,
             promises,
-            total,
             evictions,
             purges,
+            expired,
+            ..
         } = group;
         let record = arriving.record;
         self.note_kind(record.kind);
@@ -378,6 +379,7 @@ impl Store {
                     slab,
                     digests,
                     promises,
+                    expired,
                 };
                 match self.replace_in(of_group, occupied.get_mut(), key, arriving, now) {
                     Ok(changed) => changed,
@@ -386,13 +388,13 @@ impl Store {
             }
         };
         if let Some(share) = changed.share {
-            due.note(share, record, digests.epoch());
-            *has_aged |= record.hides_from().is_some() && !share.is_counted(digests.epoch());
+            group.due.note(share, record, digests.epoch());
+            group.has_aged |= record.hides_from().is_some() && !share.is_counted(digests.epoch());
         }
         self.on_written(key.hash, record, changed.after.bytes);
         promises.on_taken(key.hash, record.stamp());
         self.compact(table, slab);
-        self.count(total, changed.before, changed.after);
+        self.count(&mut group.total, changed.before, changed.after);
         let prior = changed.prior;
         Applied::Applied { prior }
     }
@@ -430,6 +432,7 @@ impl Store {
             slab,
             digests,
             promises,
+            expired,
         }: GroupParts<'_>,
         slot: &mut Slot,
         key: HashedKey<'_>,
@@ -458,6 +461,9 @@ impl Store {
         }
         if !prior.live {
             self.note_overwritten(key, packed, record, now);
+            // A record that keeps the expiry is counted when it is freed.
+            let is_gone = record.value.is_none() || record.expiry.at != held.expiry.at;
+            *expired += u64::from(is_gone && self.counts_as_expired(packed, now));
         }
         let before = Held::of(packed);
         let share = if packed.is_plain() && record.is_plain() {
@@ -702,6 +708,7 @@ struct GroupParts<'a> {
     slab: &'a mut Slab,
     digests: &'a mut Digests,
     promises: &'a Promises,
+    expired: &'a mut u64,
 }
 
 fn insert(
@@ -759,6 +766,8 @@ struct Group {
     evictions: Option<Box<Evictions>>,
     /// `None`: no tombstone was ever purged early.
     purges: Option<Box<Purges>>,
+    /// How many values were freed or replaced after their expiry.
+    expired: u64,
 }
 
 impl Group {
@@ -773,6 +782,7 @@ impl Group {
             total: Held::default(),
             evictions: None,
             purges: None,
+            expired: 0,
         }
     }
 

@@ -190,6 +190,7 @@ impl Store {
                     .get_or_insert_default()
                     .raise(partition, hash, up_to);
                 gone = gone.plus(Held::of(packed));
+                group.expired += u64::from(self.counts_as_expired(packed, up_to.millis()));
                 group.slab.remove(place);
             }
             self.purged

@@ -75,6 +75,7 @@ impl Operation<'_> {
             | Self::Lease(..)
             | Self::Permit(..)
             | Self::Census
+            | Self::Survey(_)
             | Self::Channels(..)
             | Self::Subscribers(..)
             | Self::Interest

@@ -551,6 +551,7 @@ mod tests {
             Operation::Touch(key),
             Operation::Permit(4, 5),
             Operation::Census,
+            Operation::Survey(crate::wire::SurveyTopic::Keyspace),
         ];
         let answers = [
             Answer::Stored,
@@ -559,6 +560,7 @@ mod tests {
             Answer::PreparedLarge(tombstone.summary(), lineage),
             Answer::Renewed(key),
             Answer::Census(key),
+            Answer::Survey(key),
         ];
         let text: String = operations
             .iter()

@@ -13,6 +13,7 @@ mod frame;
 mod lease;
 mod merge;
 mod purge;
+mod survey;
 
 pub use census::NodeCensus;
 pub use client::{LogPosition, WireRelay};
@@ -24,6 +25,7 @@ pub use frame::{
 pub use lease::{Granted, LeaseMarks, LeaseRequest, Renewal, Renewed, pack_hashes, unpack_hashes};
 pub use merge::{DotsWanted, StatePart, StateWanted};
 pub use purge::{PURGE_KEYS_MAX, PURGE_SINCE, PurgeStep, WirePurge};
+pub use survey::{NodeTraffic, SURVEY_SINCE, SurveyTopic};
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes;
@@ -319,6 +321,9 @@ pub enum Operation<'a> {
     /// Report a [`NodeCensus`]. This is the only operation in its frame. Since wire version 13.
     #[serde(rename = "K")]
     Census,
+    /// Report statistics. This is the only operation in its frame. Since [`SURVEY_SINCE`].
+    #[serde(rename = "sv")]
+    Survey(SurveyTopic),
 }
 
 /// Records that a home has evicted from a group of neighbouring partitions.
@@ -598,6 +603,9 @@ pub enum Answer<'a> {
     /// To `Census`: an encoded [`NodeCensus`].
     #[serde(rename = "J", borrow)]
     Census(&'a Bytes),
+    /// To `Survey`: the encoded report that the [`SurveyTopic`] names.
+    #[serde(rename = "sv", borrow)]
+    Survey(&'a Bytes),
     /// To any operation: refused.
     #[serde(rename = "f")]
     Refused(Refusal),

@@ -57,7 +57,7 @@ impl LiveSource {
         for server in &mut self.servers {
             let databases = match self.database {
                 Some(only) => vec![only],
-                // Its `INFO` does not tell databases apart.
+                // The `INFO` of earlier versions does not tell databases apart.
                 None if server.is_quorate() => (0..DATABASES).collect(),
                 None => key_counts(server).map(|(database, _)| database).collect(),
             };

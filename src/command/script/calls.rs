@@ -4,6 +4,7 @@ use bytes::Bytes;
 use mlua::{Error, MultiValue, Value};
 
 use super::limit::{Ended, Meter};
+use super::tally::ScriptTally;
 use crate::command::number::general;
 use crate::command::{
     Command, CommandError, CommandKind, Context, Host, KeysQuery, Reply, Rights, RingCommand,
@@ -18,6 +19,7 @@ pub(super) struct Calls<'a> {
     pub(super) host: &'a mut Host,
     pub(super) context: Context<'a>,
     pub(super) meter: &'a Meter,
+    pub(super) tally: &'a mut ScriptTally,
     pub(super) is_read_only: bool,
     pub(super) rights: Option<&'a Rights>,
     /// The script's last reading of the clock, in microseconds.
@@ -39,7 +41,10 @@ impl Calls<'_> {
         };
         let request = KeptRequest::of_words(&words);
         drop(words);
+        let begun = self.context.limit.elapsed();
         let reply = self.command(request.args()).map_err(Error::external)?;
+        let took = self.context.limit.elapsed().saturating_sub(begun);
+        self.tally.add(request.args(), &reply, took);
         if self.states.must_stop() || self.host.is_incomplete() {
             return Err(Error::external(self.meter.end(Ended::OtherKey)));
         }

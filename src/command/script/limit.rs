@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::command::draw::Draw;
-use crate::command::{Denial, Reply, ServerCommand};
+use crate::command::{CallTally, Denial, Reply, ServerCommand};
 use crate::model::Database;
 use crate::resp::Args;
 
@@ -43,6 +43,9 @@ pub trait Watch: Debug + Send + Sync {
 
     /// Called for a command that the script's user has no right to.
     fn on_denial(&self, _denial: &Denial) {}
+
+    /// Called with the commands of a script that does not start again.
+    fn count_calls(&self, _calls: &CallTally) {}
 
     /// Called when a script has ended. `is_repeated`: it starts again with more keys, and what it did does not count.
     fn on_end(&self, _is_repeated: bool) {}
@@ -206,6 +209,13 @@ impl Limit {
         }
     }
 
+    /// See [`Watch::count_calls`].
+    pub(super) fn count_calls(&self, calls: &CallTally) {
+        if let Some(watch) = &self.watch {
+            watch.count_calls(calls);
+        }
+    }
+
     /// Subtracts the steps of a script from those of the batch.
     pub(super) fn end(&self, meter: &Meter) {
         // Only one thread works on a batch.
@@ -244,7 +254,7 @@ impl Limit {
         self.is_undone.swap(false, Ordering::Relaxed)
     }
 
-    fn elapsed(&self) -> Duration {
+    pub(super) fn elapsed(&self) -> Duration {
         let watch = self.watch.as_ref();
         watch.map_or(Duration::ZERO, |watch| watch.elapsed())
     }

@@ -44,6 +44,8 @@ mod shebang;
 mod source;
 #[cfg(feature = "scripts")]
 mod structs;
+#[cfg(feature = "scripts")]
+mod tally;
 #[cfg(test)]
 #[cfg(feature = "scripts")]
 mod tests;

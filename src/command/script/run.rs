@@ -21,6 +21,7 @@ use super::fault::{
 };
 use super::limit::{Ended, Meter};
 use super::shebang::{Program, compile, program};
+use super::tally::ScriptTally;
 use super::{bit, json, library, msgpack, redis, script_name, structs};
 use crate::command::{Context, Host, Reply, Script, State, States};
 use crate::model::Packed;
@@ -74,11 +75,13 @@ pub(in crate::command) fn run(
         args: &script.args,
     };
     meter.randomize(host.next_seed(context.seed.rotate_left(32) ^ context.limit.nonce()));
+    let mut tally = ScriptTally::default();
     let calls = Calls {
         states,
         host,
         context,
         meter: &meter,
+        tally: &mut tally,
         is_read_only,
         rights: script.rights.as_ref(),
         time: None,
@@ -98,7 +101,8 @@ pub(in crate::command) fn run(
     };
     meter.finish();
     machine.recycle();
-    match outcome {
+    let is_repeated = matches!(outcome, Err(Ended::OtherKey));
+    let reply = match outcome {
         Ok(Ok(reply)) => reply,
         Ok(Err(error)) => Reply::Error(error_text(&error, &script_name(&script.source))),
         Err(ended) => {
@@ -106,7 +110,11 @@ pub(in crate::command) fn run(
             host.truncate_events(events);
             Reply::Error(format!("ERR {ended}; nothing that it did is applied"))
         }
+    };
+    if !is_repeated {
+        context.limit.count_calls(&tally.finish(&reply));
     }
+    reply
 }
 
 /// What a script is called with.

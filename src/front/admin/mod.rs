@@ -6,6 +6,7 @@ pub mod certificates;
 pub mod doctor;
 pub mod http;
 pub mod metrics;
+pub mod top;
 
 use std::io::{self, Read, Write};
 use std::path::Path;
@@ -24,6 +25,7 @@ use tokio::time::timeout;
 use tracing::{debug, warn};
 
 use self::doctor::{Doctor, DoctorReport};
+use self::top::TopSample;
 use super::listen::address::ListenAddress;
 use super::listen::takeover::Takeover;
 use super::listen::unix::bind_unix;
@@ -159,6 +161,8 @@ pub enum AdminRequest {
     Joined,
     /// The node is about to be stopped for good, and leaves the ring if it can. To be repeated while it waits.
     Depart,
+    /// The traffic of all nodes, and the hottest and largest keys.
+    Top,
 }
 
 /// The answer to an [`AdminRequest`].
@@ -221,6 +225,8 @@ pub enum AdminReply {
     Joined(bool),
     /// How far the node has left.
     Departure(Departure),
+    /// To `Top`.
+    Top(TopSample),
 }
 
 /// Starts the server; it runs until the tasks of the environment end.
@@ -361,6 +367,7 @@ async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
             keeps_quorums,
         } => on_drain(is_stopping, keeps_quorums, status).await,
         AdminRequest::Memory => AdminReply::Memory(resp.memory_report()),
+        AdminRequest::Top => AdminReply::Top(top::sample(status, resp).await),
         AdminRequest::Slow { count } => AdminReply::Slow(resp.slow_entries(count)),
         AdminRequest::SlowClear => AdminReply::SlowCleared(resp.clear_slow_entries()),
         AdminRequest::RingStatus => AdminReply::RingStatus(status.ring()),

@@ -7,6 +7,7 @@ mod flushes;
 mod large;
 mod leases;
 mod load;
+mod survey;
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -196,6 +197,7 @@ impl PeerServer {
             | Operation::AwaitRecalls(_)
             | Operation::Permit(..)
             | Operation::Census
+            | Operation::Survey(_)
             | Operation::Count(_) => encode(&Answer::Refused(Refusal::Busy), out),
         }
         true
@@ -229,6 +231,7 @@ impl PeerServer {
             Operation::AwaitRecalls(hashes) if is_alone => {
                 Late::Response(self.await_recalls(hashes, header))
             }
+            Operation::Survey(topic) if is_alone => Late::Response(self.survey(topic, header)),
             Operation::Count(database) if is_alone => Late::Response(self.count(database, header)),
             Operation::Ring(_) | Operation::RingPromise(..) | Operation::RingAccept(..)
                 if is_alone =>

@@ -61,6 +61,7 @@ use tracing::{debug, warn};
 use self::buffers::budget::Memory;
 pub use self::buffers::budget::{BUFFERS_BYTES_MAX, PLANS_BYTES_MAX};
 use self::buffers::inputs::Inputs;
+use self::buffers::metered::Metered;
 pub use self::buffers::output::OWN_BUFFER_BYTES;
 use self::buffers::read_ahead::ReadAhead;
 use self::buffers::socket::Socket;
@@ -69,6 +70,7 @@ use self::commands::keys::Listings;
 pub use self::commands::keys::{KEYS_BYTES_MAX, PAGES_BYTES_MAX};
 pub use self::commands::memory::MemoryReport;
 use self::commands::monitor::ScriptCalls;
+use self::commands::statistics::Surveys;
 use self::connection::Connection;
 use self::connection::closing::Closing;
 use self::connection::ending::CLOSES_AFTER;
@@ -82,6 +84,7 @@ pub use self::state::password::{PASSWORD_BYTES_MAX, Password, PasswordError};
 use self::state::pause::Pause;
 pub use self::state::scripts::BYTES_MAX as SCRIPTS_KEPT_BYTES_MAX;
 use self::state::scripts::Scripts;
+use self::stats::recent::RecentTraffic;
 use self::stats::slowlog::SlowLog;
 pub use self::stats::slowlog::{SLOW_LOG_BYTES_MAX, SlowEntry, SlowRules};
 pub use self::stats::{BOUNDS_US, Latencies, RespStats};
@@ -215,6 +218,8 @@ struct Shared {
     coordinator: Coordinator,
     facts: Arc<dyn NodeFacts>,
     stats: RespStats,
+    recent: RecentTraffic,
+    surveys: Surveys,
     clients: Clients,
     inputs: Inputs,
     /// Places for connections that have not logged in.
@@ -271,6 +276,8 @@ impl RespServer {
             env: env.clone(),
             coordinator,
             stats: RespStats::default(),
+            recent: RecentTraffic::new(env.clock.monotonic()),
+            surveys: Surveys::default(),
             clients: Clients::default(),
             inputs: Inputs::default(),
             unauthenticated: Places::new(UNAUTHENTICATED_MAX, UNAUTHENTICATED_OF_SOURCE_MAX),
@@ -285,6 +292,9 @@ impl RespServer {
             closing: Arc::default(),
             moving: Moving::default(),
         });
+        shared
+            .coordinator
+            .report_traffic(&(Arc::clone(&shared) as _));
         env.tasks.watchdog().observe_calls(Box::new(ScriptCalls {
             shared: Arc::downgrade(&shared),
             channels: Arc::clone(&shared.channels),
@@ -576,6 +586,7 @@ impl Shared {
                 shared: Arc::clone(&shared),
                 client: Arc::clone(&client),
             };
+            let stream = Metered(stream, Arc::clone(&shared.stats.net));
             let stream = Box::new(ReadAhead::new(stream));
             let mut connection = Connection::new(&shared, client, ends.door, ends.peer_ip, stream);
             connection.set_threads(runs_on);

@@ -41,6 +41,7 @@ use self::request::{change, is_update};
 pub use self::ring_wide::channels::{Broadcast, ChannelNames};
 pub use self::ring_wide::databases::Databases;
 pub use self::ring_wide::keyspace::{KeyPage, Keyspace, PAGE_RECEIVED_BYTES_MAX};
+pub use self::ring_wide::survey::RingKeys;
 use self::staleness::StalenessMeter;
 pub use self::stats::{CoordinatorStats, QuorumOutcomes};
 pub use self::stream::{Stream, WINDOW_MAX};

@@ -343,6 +343,19 @@ impl Channels {
         subscribed.map_or_else(Subscriptions::default, Subscribed::count)
     }
 
+    /// How many channels, patterns and sharded channels have subscribers, and how many clients these are.
+    pub fn totals(&self) -> (Subscriptions, usize) {
+        let listeners = read_lock(&self.listeners);
+        let names = Subscriptions {
+            channels: listeners.channels.len(),
+            patterns: listeners.patterns.len(),
+            shards: listeners.shards.len(),
+        };
+        let listens =
+            |of: &&Subscribed| of.channels.len() + of.patterns.len() + of.shards.len() > 0;
+        (names, listeners.clients.values().filter(listens).count())
+    }
+
     /// Removes a client that has disconnected.
     pub fn forget(&self, client: u64) {
         let mut listeners = self.listeners_mut();

@@ -13,6 +13,7 @@ mod purge;
 mod room;
 mod seals;
 pub mod serve;
+pub mod survey;
 mod sync_state;
 mod unlocks;
 
@@ -30,6 +31,7 @@ pub use self::permit::RingPermit;
 use self::room::Room;
 pub use self::room::{Evicted, EvictionTurns, Followed};
 pub use self::seals::Seals;
+use self::survey::SurveySources;
 pub use self::sync_state::{SyncState, Voting, voting_delay};
 use super::clock::NodeClock;
 use super::flushes::KnownFlushes;
@@ -59,6 +61,8 @@ pub struct Replica {
     pub permit: RingPermit,
     /// What waits in an image.
     pub seals: Seals,
+    /// What it reports in surveys.
+    pub survey: SurveySources,
 
     store: Arc<Store>,
     value_bytes_max: usize,
@@ -98,6 +102,7 @@ impl Replica {
         store.set_copying(!sync_state.is_complete.iter().all(is_complete));
         let clock = Arc::new(NodeClock::new(clock));
         Self {
+            survey: SurveySources::default(),
             seals: Seals::new(sync_state.is_complete.len()),
             versions: Arc::default(),
             flushes: Arc::new(KnownFlushes::new(

@@ -59,6 +59,7 @@ macro_rules! not_on_one_key {
             | Operation::ScanDiffering(_)
             | Operation::HasLost(..)
             | Operation::Census
+            | Operation::Survey(_)
     };
 }
 

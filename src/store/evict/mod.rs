@@ -501,6 +501,8 @@ impl Store {
             evicted.up_to = evicted.up_to.max(newest);
             evicted.bytes += packed.bytes();
             gone = gone.plus(Held::of(packed));
+            group.expired +=
+                u64::from(is_expired && self.counts_as_expired(packed, Millis(u64::MAX)));
             // More memory would not have kept what has expired.
             if !is_expired {
                 evictions.ghosts.note(hash);

@@ -44,6 +44,7 @@ impl Metrics {
             status.metrics(),
             self.endpoint.metrics(),
             self.resp.stats().metrics(),
+            self.resp.denial_metrics(),
             self.resp.memory().metrics(),
             self.certificates
                 .metrics(&credentials, status.env.clock.wall()),

@@ -2,6 +2,7 @@
 
 pub(crate) mod budget;
 pub(crate) mod inputs;
+pub(crate) mod metered;
 pub(crate) mod output;
 pub(crate) mod read_ahead;
 pub(crate) mod socket;

@@ -22,6 +22,7 @@ use super::socket::Socket;
 use super::unread::Reserved;
 use crate::env::{BudgetShare, Clock, RunsOn};
 use crate::front::resp_server::state::clients::Client;
+use crate::front::resp_server::stats::calls::CallMeter;
 use crate::net::LARGE_BYTES;
 use crate::resp::{Encoder, Protocol};
 
@@ -30,6 +31,8 @@ pub(crate) struct Output {
     pub(crate) stream: Box<dyn Socket>,
     /// On which threads the connection's task runs.
     pub(crate) runs_on: RunsOn,
+    /// It is here because every error reply passes through the output.
+    pub(crate) calls: CallMeter,
     buffer: Vec<u8>,
     /// Output after this position is not sent: the client wants no reply.
     muted_from: Option<usize>,
@@ -111,6 +114,7 @@ impl Output {
         Self {
             stream,
             runs_on: RunsOn::default(),
+            calls: CallMeter::default(),
             buffer: Vec::new(),
             muted_from: None,
             client,
@@ -147,7 +151,7 @@ impl Output {
 
     /// Appends replies.
     pub(crate) fn encoder(&mut self, protocol: Protocol) -> Encoder<'_> {
-        Encoder::new(&mut self.buffer, protocol)
+        Encoder::new(&mut self.buffer, protocol).reporting_to(&mut self.calls)
     }
 
     /// Bytes that wait to be sent.

@@ -3,36 +3,78 @@
 use std::fmt::Write as _;
 use std::sync::atomic::Ordering;
 
-use crate::command::{CommandKind, Pattern, REDIS_VERSION};
+use crate::command::{CallCounts, CallName, Pattern, REDIS_VERSION, script_name};
+use crate::env::{CpuTime, peak_resident_bytes, resident_bytes};
 use crate::front::resp_server::Shared;
 use crate::front::resp_server::plan::VALUES_BYTES_MAX;
-use crate::model::{Database, EvictionPolicy};
+use crate::front::resp_server::stats::DENIAL_REASONS;
+use crate::model::{Database, EvictionPolicy, KeyCounts};
 use crate::node::pubsub::{MAILBOX_BYTES_MAX, MAILBOX_SOFT_BYTES, MAILBOX_SOFT_MAX};
 use crate::resp::Args;
+use crate::wire::SURVEY_SINCE;
 
 /// The requested sections: the default ones for none or `default`, all for `all` or `everything`.
-pub(crate) fn text(shared: &Shared, wanted: &[&[u8]]) -> String {
-    let is_wanted = |(name, by_default, _): &&Section| {
-        let is_requested = |word: &str| {
-            wanted
-                .iter()
-                .any(|w| w.eq_ignore_ascii_case(word.as_bytes()))
-        };
-        is_requested(name)
-            || is_requested("all")
-            || is_requested("everything")
-            || (*by_default && (wanted.is_empty() || is_requested("default")))
+pub(crate) async fn text(shared: &Shared, wanted: &[&[u8]]) -> String {
+    let mut keys = None;
+    if is_wanted(KEYSPACE, wanted) {
+        let own = shared.collect_counters().await;
+        keys = Some(shared.ring_keys(&own).await);
+    } else if is_wanted(STATS, wanted) {
+        shared.collect_counters().await;
+    }
+    render(
+        shared,
+        wanted,
+        keys.and_then(|keys| keys.databases()).as_ref(),
+    )
+}
+
+/// The requested sections for a script, which cannot wait for other nodes or for a long scan.
+pub(crate) fn text_at_once(shared: &Shared, wanted: &[&[u8]]) -> String {
+    let keys = is_wanted(KEYSPACE, wanted).then(|| {
+        let own = shared.coordinator.ring_keys_at_once().databases();
+        own.or_else(|| shared.surveys.keys.last()?.databases())
+    });
+    render(shared, wanted, keys.flatten().as_ref())
+}
+
+fn is_wanted(title: &str, wanted: &[&[u8]]) -> bool {
+    let is_requested = |word: &str| {
+        wanted
+            .iter()
+            .any(|w| w.eq_ignore_ascii_case(word.as_bytes()))
     };
-    let sections = SECTIONS.iter().filter(is_wanted).map(|(name, _, fields)| {
-        let mut title = (*name).to_owned();
-        if let Some(first) = title.get_mut(..1) {
-            first.make_ascii_uppercase();
-        }
+    is_requested(title)
+        || is_requested("all")
+        || is_requested("everything")
+        || (title != COMMAND_STATS && (wanted.is_empty() || is_requested("default")))
+}
+
+fn render(shared: &Shared, wanted: &[&[u8]], keys: Option<&DatabaseCounts>) -> String {
+    let sections: [Section<'_>; _] = [
+        ("Server", &server),
+        ("Clients", &clients),
+        ("Memory", &memory),
+        ("Persistence", &persistence),
+        (STATS, &stats),
+        ("Replication", &replication),
+        ("CPU", &cpu),
+        ("Modules", &|_, _| {}),
+        (COMMAND_STATS, &command_stats),
+        ("Errorstats", &error_stats),
+        ("Cluster", &cluster),
+        (KEYSPACE, &|shared, text| keyspace(shared, keys, text)),
+        ("Quorate", &quorate),
+    ];
+    let sections = sections
+        .iter()
+        .filter(|(title, _)| is_wanted(title, wanted));
+    let texts = sections.map(|(title, fields)| {
         let mut text = format!("# {title}\r\n");
         fields(shared, &mut text);
         text
     });
-    sections.collect::<Vec<_>>().join("\r\n")
+    texts.collect::<Vec<_>>().join("\r\n")
 }
 
 /// Settings under the names that they have in Redis.
@@ -90,22 +132,12 @@ fn memory_limit(shared: &Shared) -> u64 {
     shared.facts.memory_limit().bytes().unwrap_or(0)
 }
 
-type Section = (&'static str, bool, fn(&Shared, &mut String));
+type Section<'a> = (&'static str, &'a dyn Fn(&Shared, &mut String));
+type DatabaseCounts = [KeyCounts; Database::COUNT];
 
-const SECTIONS: &[Section] = &[
-    ("server", true, server),
-    ("clients", true, clients),
-    ("memory", true, memory),
-    ("persistence", true, persistence),
-    ("stats", true, stats),
-    ("replication", true, replication),
-    ("cpu", true, cpu),
-    ("commandstats", false, command_stats),
-    ("errorstats", true, error_stats),
-    ("cluster", true, cluster),
-    ("keyspace", true, keyspace),
-    ("quorate", true, quorate),
-];
+const STATS: &str = "Stats";
+const COMMAND_STATS: &str = "Commandstats";
+const KEYSPACE: &str = "Keyspace";
 
 /// Writing to a String cannot fail.
 macro_rules! line {
@@ -124,6 +156,9 @@ fn server(shared: &Shared, text: &mut String) {
     );
     line!(text, "arch_bits:{}", usize::BITS);
     line!(text, "process_id:{}", std::process::id());
+    // Forty hexadecimal digits, from a number that differs with each start.
+    let writer = shared.coordinator.node().writer.0.to_le_bytes();
+    line!(text, "run_id:{}", script_name(&writer));
     line!(
         text,
         "tcp_port:{}",
@@ -144,6 +179,7 @@ fn clients(shared: &Shared, text: &mut String) {
     line!(text, "maxclients:{}", shared.config().connections_max);
     line!(text, "blocked_clients:0");
     line!(text, "tracking_clients:{}", shared.clients.tracking().len());
+    line!(text, "pubsub_clients:{}", shared.channels.totals().1);
 }
 
 fn memory(shared: &Shared, text: &mut String) {
@@ -151,12 +187,28 @@ fn memory(shared: &Shared, text: &mut String) {
     let limit = memory_limit(shared);
     // As in Redis, this is what is compared with the limit.
     let used = shared.facts.memory_limit().used(records);
-    line!(text, "used_memory:{used}");
-    line!(text, "used_memory_human:{:.2}M", bytes_to_mib(used));
-    line!(text, "used_memory_rss:{used}");
+    let resident = resident_bytes();
+    let seen = used.max(peak_resident_bytes().max(resident).unwrap_or(0));
+    let peak = shared
+        .surveys
+        .memory_peak
+        .fetch_max(seen, Ordering::Relaxed)
+        .max(seen);
+    size("used_memory", used, text);
+    size("used_memory_rss", resident.unwrap_or(used), text);
+    size("used_memory_peak", peak, text);
+    line!(
+        text,
+        "used_memory_peak_perc:{:.2}%",
+        100.0 * ratio(used, peak)
+    );
+    line!(
+        text,
+        "used_memory_overhead:{}",
+        used.saturating_sub(records)
+    );
     line!(text, "used_memory_dataset:{records}");
-    line!(text, "maxmemory:{limit}");
-    line!(text, "maxmemory_human:{:.2}M", bytes_to_mib(limit));
+    size("maxmemory", limit, text);
     line!(text, "maxmemory_policy:{}", memory_policy(shared));
     for (of, bytes) in shared.recent_memory_account().uses {
         line!(text, "mem_quorate_{}:{bytes}", of.name());
@@ -184,33 +236,38 @@ fn persistence(shared: &Shared, text: &mut String) {
 
 fn stats(shared: &Shared, text: &mut String) {
     let stats = &shared.stats;
-    line!(
-        text,
-        "total_connections_received:{}",
-        stats.since_reset(&stats.connections_accepted)
+    let count = |counter| stats.since_reset(counter);
+    let (accepted, rate) = (
+        count(&stats.connections_accepted),
+        shared.present_traffic().commands_per_second(),
     );
-    line!(
-        text,
-        "total_commands_processed:{}",
-        stats.commands_since_reset()
-    );
-    line!(
-        text,
-        "rejected_connections:{}",
-        stats.since_reset(&stats.connections_refused)
-    );
-    line!(text, "keyspace_hits:{}", stats.since_reset(&stats.hits));
-    line!(text, "keyspace_misses:{}", stats.since_reset(&stats.misses));
+    line!(text, "total_connections_received:{accepted}");
+    line!(text, "total_commands_processed:{}", stats.calls.total());
+    line!(text, "instantaneous_ops_per_sec:{}", rate.floor());
+    for (name, counter) in [
+        ("total_net_input_bytes", &stats.net.input),
+        ("total_net_output_bytes", &stats.net.output),
+        ("rejected_connections", &stats.connections_refused),
+        ("expired_keys", &stats.expired),
+        ("evicted_keys", &stats.evicted),
+        ("keyspace_hits", &stats.hits),
+        ("keyspace_misses", &stats.misses),
+    ] {
+        line!(text, "{name}:{}", count(counter));
+    }
+    let (names, _) = shared.channels.totals();
+    line!(text, "pubsub_channels:{}", names.channels);
+    line!(text, "pubsub_patterns:{}", names.patterns);
+    line!(text, "pubsubshard_channels:{}", names.shards);
     let (keys, items) = shared.coordinator.followed();
     line!(text, "tracking_total_keys:{keys}");
     line!(text, "tracking_total_items:{items}");
     line!(text, "tracking_total_prefixes:0");
-    let evictions = shared.facts.evictions();
-    line!(
-        text,
-        "evicted_keys:{}",
-        evictions.evicted + evictions.followed
-    );
+    let errors: u64 = stats.calls.errors().iter().map(|(_, count)| count).sum();
+    line!(text, "total_error_replies:{errors}");
+    for ((_, field), counter) in DENIAL_REASONS.iter().zip(&stats.denied) {
+        line!(text, "acl_access_denied_{field}:{}", count(counter));
+    }
 }
 
 fn replication(_: &Shared, text: &mut String) {
@@ -219,25 +276,36 @@ fn replication(_: &Shared, text: &mut String) {
     line!(text, "connected_slaves:0");
 }
 
-fn cpu(_: &Shared, _: &mut String) {}
+fn cpu(_: &Shared, text: &mut String) {
+    if let Some(time) = CpuTime::of_process() {
+        line!(text, "used_cpu_sys:{:.6}", time.system.as_secs_f64());
+        line!(text, "used_cpu_user:{:.6}", time.user.as_secs_f64());
+    }
+}
 
 fn command_stats(shared: &Shared, text: &mut String) {
-    for kind in CommandKind::ALL {
-        let (answered, failed) = shared.stats.of_since_reset(kind);
-        if answered + failed > 0 {
-            let (name, calls) = (kind.name(), answered + failed);
+    for name in CallName::all() {
+        let CallCounts {
+            calls,
+            time,
+            rejected,
+            failed,
+        } = shared.stats.calls.of(name);
+        if calls + rejected + failed > 0 {
+            let usec = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
             line!(
                 text,
-                "cmdstat_{name}:calls={calls},rejected_calls=0,failed_calls={failed}"
+                "cmdstat_{}:calls={calls},usec={usec},usec_per_call={:.2},rejected_calls={rejected},failed_calls={failed}",
+                name.text(),
+                ratio(usec, calls)
             );
         }
     }
 }
 
 fn error_stats(shared: &Shared, text: &mut String) {
-    let refused = load(&shared.stats.refused);
-    if refused > 0 {
-        line!(text, "errorstat_ERR:count={refused}");
+    for (code, count) in shared.stats.calls.errors() {
+        line!(text, "errorstat_{code}:count={count}");
     }
 }
 
@@ -246,10 +314,26 @@ fn cluster(_: &Shared, text: &mut String) {
     line!(text, "cluster_enabled:0");
 }
 
-fn keyspace(shared: &Shared, text: &mut String) {
-    let keys = shared.facts.ring_keys();
-    if keys > 0 {
-        line!(text, "db0:keys={keys},expires=0,avg_ttl=0");
+fn keyspace(shared: &Shared, databases: Option<&DatabaseCounts>, text: &mut String) {
+    // While only nodes of an earlier version hold data, their figure is the only one.
+    let is_older = databases.is_none() && shared.coordinator.oldest_peer() < SURVEY_SINCE;
+    let gossiped = is_older.then(|| KeyCounts {
+        keys: shared.facts.ring_keys(),
+        ..KeyCounts::default()
+    });
+    for (number, counts) in databases.into_iter().flatten().chain(&gossiped).enumerate() {
+        let KeyCounts {
+            keys,
+            expires,
+            ttl_ms,
+        } = *counts;
+        if keys > 0 {
+            let average = ttl_ms.checked_div(expires).unwrap_or(0);
+            line!(
+                text,
+                "db{number}:keys={keys},expires={expires},avg_ttl={average}"
+            );
+        }
     }
 }
 
@@ -291,7 +375,23 @@ pub(crate) fn load(counter: &std::sync::atomic::AtomicU64) -> u64 {
     counter.load(Ordering::Relaxed)
 }
 
+/// A number of bytes, and the same for people.
+fn size(name: &str, bytes: u64, text: &mut String) {
+    line!(text, "{name}:{bytes}");
+    match bytes.max(1).ilog2() / 10 {
+        0 => line!(text, "{name}_human:{bytes}B"),
+        power => {
+            let unit = char::from(b"BKMGTPE"[power as usize]);
+            line!(
+                text,
+                "{name}_human:{:.2}{unit}",
+                ratio(bytes, 1 << (10 * power))
+            );
+        }
+    }
+}
+
 #[expect(clippy::cast_precision_loss, reason = "for people to read, two digits")]
-fn bytes_to_mib(bytes: u64) -> f64 {
-    bytes as f64 / f64::from(1 << 20)
+fn ratio(part: u64, whole: u64) -> f64 {
+    part as f64 / whole.max(1) as f64
 }

@@ -10,4 +10,5 @@ pub(crate) mod ring_wide;
 pub(crate) mod script;
 pub(crate) mod server;
 pub(crate) mod session;
+pub(crate) mod statistics;
 pub(crate) mod transaction;

@@ -2,9 +2,10 @@
 
 use std::fmt::{self, Write as _};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use super::{command_info, info};
-use crate::command::{Denial, Reply, ServerCommand};
+use crate::command::{CallTally, Denial, Reply, ServerCommand};
 use crate::env::{CallObserver, Clock};
 use crate::front::resp_server::Shared;
 use crate::front::resp_server::users::log::Offence;
@@ -31,7 +32,7 @@ impl CallObserver for ScriptCalls {
             ServerCommand::Command(query) => command_info::whole(query),
             ServerCommand::Info { sections } => {
                 let wanted: Vec<&[u8]> = sections.iter().collect();
-                Reply::Bulk(info::text(shared, &wanted).into())
+                Reply::Bulk(info::text_at_once(shared, &wanted).into())
             }
             ServerCommand::SlowLog(query) => shared.slow.answer(query),
             ServerCommand::MemoryStats => shared.memory_stats(),
@@ -48,6 +49,12 @@ impl CallObserver for ScriptCalls {
                 &client,
                 self.clock.wall(),
             );
+        }
+    }
+
+    fn count_calls(&self, calls: &CallTally) {
+        if let Some(shared) = self.shared.upgrade() {
+            shared.stats.calls.add(calls, Duration::ZERO);
         }
     }
 

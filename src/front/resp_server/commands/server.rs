@@ -26,7 +26,8 @@ pub(crate) async fn run(command: ServerCommand<'_>, shared: &Shared, mut out: Re
         }
         C::Info { sections } => {
             let wanted: Vec<&[u8]> = sections.iter().collect();
-            out.encoder().verbatim(&info::text(shared, &wanted));
+            let text = info::text(shared, &wanted).await;
+            out.encoder().verbatim(&text);
         }
         C::ConfigGet { patterns } => {
             let found = info::config(shared, patterns);
@@ -42,6 +43,7 @@ pub(crate) async fn run(command: ServerCommand<'_>, shared: &Shared, mut out: Re
             Err(error) => return out.error(&error.to_string()),
         },
         C::ConfigResetStat => {
+            shared.collect_counters().await;
             shared.stats.reset();
             out.encoder().simple("OK");
         }

@@ -366,7 +366,9 @@ impl Executor<'_> {
                 break;
             };
             self.begin_again();
-            match (queue.parse(args), &mut part.replies) {
+            let command = queue.parse(args);
+            self.meter_queued(&command, Received { args, bytes });
+            match (command, &mut part.replies) {
                 (Err(CommandError::Denied(denial)), _) => {
                     self.note_denial(&denial);
                     self.refuse(format!("NOPERM ACLs rules changed since MULTI: {denial}"))

@@ -1,6 +1,7 @@
 //! Runs the commands of a connection and collects their replies.
 
 pub(crate) mod local;
+mod metering;
 pub(crate) mod prefetched;
 pub(crate) mod replier;
 pub(crate) mod replies;
@@ -10,12 +11,12 @@ use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use tokio::sync::watch;
 use tracing::warn;
 
 use self::local::{RequestFacts, run_local};
+use self::metering::Metering;
 use self::prefetched::Prefetched;
 use self::replier::Replier;
 use self::retry::Retry;
@@ -31,7 +32,6 @@ use super::state::scripts::NotRun;
 use super::state::session::{Dispatch, Next, Session};
 use super::stats::Tally;
 use super::stats::counters::Counters;
-use super::stats::slowlog::SlowEntry;
 use super::tracking::state::{Tracking, read_level};
 use super::{Config, Shared};
 use crate::command::{
@@ -54,6 +54,7 @@ pub(super) struct Executor<'a> {
     pub(super) peer_ip: Option<IpAddr>,
     pub(super) session: Session,
     pub(super) tally: Tally,
+    metering: Metering,
     pub(super) plan: Plan,
     pub(super) output: Output,
     /// A transaction runs: each command waits for the previous one, and runs even if the client has left.
@@ -92,6 +93,7 @@ impl<'a> Executor<'a> {
             Arc::clone(&shared.env.clock),
             config.write_max,
         );
+        let metering = Metering::new(client.id);
         let listening = Listening::new(client.close_switch());
         let session = Session::new(client, &config.users, levels);
         Self {
@@ -102,6 +104,7 @@ impl<'a> Executor<'a> {
             peer_ip,
             session,
             tally: Tally::default(),
+            metering,
             plan: Plan::new(Arc::clone(&shared.memory.plans)),
             output,
             is_ordered: false,
@@ -123,6 +126,7 @@ impl Executor<'_> {
         let now = self.shared.env.clock.now();
         (self.now, self.begun) = (now.wall, Some(now));
         self.polled = self.output.polled();
+        self.meter_input(now.monotonic);
         self.local = self.shared.coordinator.local();
         self.select();
         now
@@ -147,6 +151,7 @@ impl Executor<'_> {
     /// Replies to the earlier commands, then reports the error.
     pub(super) async fn on_protocol_error(&mut self, error: &ProtocolError) {
         self.flush().await;
+        self.output.calls.current = None;
         let stats = &self.shared.stats;
         stats.protocol_errors.fetch_add(1, Ordering::Relaxed);
         if *error == ProtocolError::Http {
@@ -191,6 +196,7 @@ impl Executor<'_> {
         if self.shared.channels.is_monitored() {
             return false;
         }
+        self.meter_plain(*kind, &command, bytes);
         let hash = self.prefetched.hash();
         if !self.run_here(*kind, &command, RequestFacts { bytes, hash }) {
             self.plan.push(*kind, command, self.now);
@@ -275,6 +281,7 @@ impl Executor<'_> {
         command: Result<Command<'_>, CommandError>,
         request: Received<'_>,
     ) -> Next {
+        let is_call = self.meter_received(&command, request);
         if let Err(error) = &command {
             self.shared.stats.refused.fetch_add(1, Ordering::Relaxed);
             if let CommandError::Unknown { name, .. } = error {
@@ -297,7 +304,9 @@ impl Executor<'_> {
             self.session.note_queued_write();
         }
         let kind = command.as_ref().ok().map(Command::kind);
-        match self.next_step(command, request) {
+        let dispatch = self.next_step(command, request);
+        self.meter_dispatch(&dispatch, is_call, request.bytes);
+        match dispatch {
             Dispatch::Run(command) => self.run(command, request.bytes).await,
             Dispatch::Simple(text) => {
                 self.flush().await;
@@ -365,6 +374,7 @@ impl Executor<'_> {
                 if !self.begin_alone(kind, WORK_OF_OTHERS).await {
                     return Next::Close;
                 }
+                self.publish_earlier_calls();
                 let is_ok = Box::pin(server::run(command, self.shared, self.replier())).await;
                 self.count(kind, is_ok);
             }
@@ -404,7 +414,11 @@ impl Executor<'_> {
         let figure = if query == ObjectQuery::IdleTime {
             usage.idle_seconds(self.shared.env.clock.wall())
         } else {
-            usage.frequency()
+            let recent = self
+                .shared
+                .key_frequency(self.session.database(), key)
+                .await;
+            usage.frequency().max(recent.into())
         };
         self.replier().integer(figure);
         self.count(kind, true);
@@ -608,6 +622,7 @@ impl Executor<'_> {
                 true => CommandKind::EvalRo,
                 false => CommandKind::Eval,
             };
+            self.metering.on_script_resolved(script.is_read_only);
             let mut words = vec![kind.name().as_bytes(), &source];
             words.extend(request.args.from(2).iter());
             let with_source = KeptRequest::of_words(&words);
@@ -698,6 +713,7 @@ impl Executor<'_> {
 
     /// Refuses a request before it becomes a command. A transaction that it belongs to does not run.
     async fn refuse_request(&mut self, text: String) {
+        self.output.calls.current = None;
         match self.session.replies() {
             Replies::On => self.refuse(text).await,
             Replies::Skip => self.session.set_replies(Replies::On),
@@ -708,6 +724,7 @@ impl Executor<'_> {
 
     /// Adds an error to the replies, in the order of the commands.
     pub(super) async fn refuse(&mut self, text: String) {
+        self.output.calls.on_failure();
         self.plan.push_error(self.retry().refusal(text));
         if self.plan.is_full() {
             self.flush().await;
@@ -748,11 +765,14 @@ impl Executor<'_> {
             stats: &self.shared.stats,
             tally: &mut self.tally,
             slow: &self.shared.slow,
+            slow_key: &mut self.metering.slow_key,
             rules: self.config.slow,
             client: self.session.client(),
             clock: &*self.shared.env.clock,
             started: now.monotonic,
         };
+        // The errors of the plan are not those of the request that waits for it.
+        let waiting = self.output.calls.current.take();
         let ran = {
             let context = RunContext {
                 coordinator: &self.shared.coordinator,
@@ -776,6 +796,7 @@ impl Executor<'_> {
                 }
             }
         };
+        self.output.calls.current = waiting;
         match ran {
             Some(sloppy_writes) => self.session.note_sloppy_writes(sloppy_writes),
             None => self.output.close(Closed::Killed),
@@ -793,32 +814,6 @@ impl Executor<'_> {
             self.session.on_reload(&self.config, self.door);
             self.output.write_max = self.config.write_max;
         }
-    }
-
-    /// Records how long the commands of one input took together.
-    pub(super) fn note_time(&mut self, took: Duration) {
-        self.shared.stats.took(took, &self.tally);
-        if took > self.config.slow.threshold && !self.tally.counts().is_empty() {
-            self.note_slow(took);
-        }
-        self.tally.clear();
-    }
-
-    fn note_slow(&self, took: Duration) {
-        let counts = self.tally.counts();
-        let commands = counts.iter().map(|(kind, _, count)| match count {
-            1 => kind.name().to_owned(),
-            count => format!("{} x {count}", kind.name()),
-        });
-        let level = counts.iter().find_map(|(_, level, _)| *level);
-        self.shared.slow.push(SlowEntry {
-            at_ms: self.shared.env.clock.wall().0,
-            took_us: u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
-            commands: commands.collect::<Vec<_>>().join(", "),
-            level: level.map(|level| level.name().to_owned()),
-            client: self.session.client().address().to_owned(),
-            ..SlowEntry::default()
-        });
     }
 
     pub(super) fn replier(&mut self) -> Replier<'_> {

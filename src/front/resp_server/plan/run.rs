@@ -9,7 +9,9 @@ use crate::front::resp_server::executor::replies::{
     self, Outcomes, Shape, count_read, counts, encode, encode_value, value_bytes,
 };
 use crate::front::resp_server::executor::retry::Retry;
-use crate::front::resp_server::stats::counters::Failed;
+use crate::front::resp_server::stats::calls::CallStage;
+use crate::front::resp_server::stats::counters::{FEW_BYTES, Failed};
+use crate::model::Database;
 use crate::node::coordinator::{Action, Outcome, Request, RequestError};
 use crate::resp::Encoder;
 
@@ -24,6 +26,8 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
     /// Runs a command and adds its reply to the output.
     pub(super) async fn command(&mut self, kind: CommandKind, shape: Shape, steps: Range<usize>) {
         let count = steps.len();
+        let bytes_before = self.read_bytes + self.replied_bytes;
+        self.output.calls.current = Some(CallStage::Running(kind.into()));
         let failed = match shape {
             Shape::Values => self.values(steps.clone()).await,
             Shape::Value => self.value().await,
@@ -54,7 +58,13 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
                 encode(&outcomes, shape, now, stats, self.retry, &mut self.reply())
             }
         };
+        self.output.calls.current = None;
         let first = self.steps.get(steps.start);
+        let bytes = self.read_bytes + self.replied_bytes - bytes_before;
+        if let Some(step) = first.filter(|_| bytes > FEW_BYTES) {
+            let (database, key) = Database::split(&self.buffer[step.key.clone()]);
+            self.counters.slow_key.offer(database, key, bytes);
+        }
         let level = first.map(|step| step.level(self.buffer, self.levels).0);
         self.counters.stats.count(kind, failed.is_none());
         self.counters.tally.add(kind, level);

@@ -7,7 +7,7 @@ use super::{RespStats, Tally};
 use crate::command::CommandKind;
 use crate::env::Clock;
 use crate::front::resp_server::state::clients::Client;
-use crate::model::{Level, Millis};
+use crate::model::{Database, Level, Millis};
 use crate::node::coordinator::{Coordinator, RequestError, error_text};
 
 /// The counters and the slow log, for the commands of one client that run together.
@@ -15,6 +15,7 @@ pub(crate) struct Counters<'a> {
     pub(crate) stats: &'a RespStats,
     pub(crate) tally: &'a mut Tally,
     pub(crate) slow: &'a SlowLog,
+    pub(crate) slow_key: &'a mut SlowKey,
     pub(crate) rules: SlowRules,
     pub(crate) client: &'a Client,
     pub(crate) clock: &'a dyn Clock,
@@ -35,9 +36,6 @@ impl Counters<'_> {
         if !self.slow.wants_failure(now) {
             return;
         }
-        let (partition, homes) = coordinator.homes_of(failed.key);
-        let key = &failed.key[..failed.key.len().min(KEY_BYTES_SHOWN)];
-        let key = String::from_utf8_lossy(key);
         let took = self
             .clock
             .monotonic()
@@ -48,17 +46,67 @@ impl Counters<'_> {
             commands: failed.kind.name().to_owned(),
             level: Some(failed.level.name().to_owned()),
             client: self.client.address().to_owned(),
-            partition: Some(partition.0),
-            key: self.rules.with_keys.then(|| key.into_owned()),
-            homes: homes
-                .into_iter()
-                .map(|(name, is_reachable)| match is_reachable {
-                    true => name,
-                    false => format!("{name} (unreachable)"),
-                })
-                .collect(),
             error: Some(error_text(failed.error)),
-            ..SlowEntry::default()
+            ..entry_of_key(failed.key, coordinator, self.rules)
         });
     }
 }
+
+/// The key that the slow log names for commands that ran together. They are not timed one by one, so it is the first
+/// key, unless a later command moves far more bytes.
+#[derive(Debug, Default)]
+pub(crate) struct SlowKey {
+    database: Database,
+    key: Vec<u8>,
+    /// A command with more bytes replaces it. 0: there is no key.
+    bytes_to_beat: usize,
+}
+
+impl SlowKey {
+    #[inline]
+    pub(crate) fn offer(&mut self, database: Database, key: &[u8], bytes: usize) {
+        if bytes > self.bytes_to_beat {
+            (self.database, self.bytes_to_beat) = (database, 2 * bytes + FEW_BYTES);
+            key.clone_into(&mut self.key);
+        }
+    }
+
+    pub(crate) fn clear(&mut self) {
+        self.bytes_to_beat = 0;
+        self.key.clear();
+        self.key.shrink_to(KEY_BYTES_SHOWN);
+    }
+
+    /// An entry with the fields that describe the key.
+    pub(crate) fn entry(&self, coordinator: &Coordinator, rules: SlowRules) -> SlowEntry {
+        if self.bytes_to_beat == 0 {
+            return SlowEntry::default();
+        }
+        entry_of_key(&self.database.key(&self.key), coordinator, rules)
+    }
+}
+
+/// `key` is as the ring uses it.
+fn entry_of_key(key: &[u8], coordinator: &Coordinator, rules: SlowRules) -> SlowEntry {
+    let (partition, homes) = coordinator.homes_of(key);
+    let homes = homes.into_iter().map(|(name, is_reachable)| {
+        if is_reachable {
+            name
+        } else {
+            format!("{name} (unreachable)")
+        }
+    });
+    let name = Database::split(key).1;
+    let name = &name[..name.len().min(KEY_BYTES_SHOWN)];
+    SlowEntry {
+        partition: Some(partition.0),
+        key: rules
+            .with_keys
+            .then(|| String::from_utf8_lossy(name).into_owned()),
+        homes: homes.collect(),
+        ..SlowEntry::default()
+    }
+}
+
+/// So many bytes make no command slower than another.
+pub(crate) const FEW_BYTES: usize = 1_024;

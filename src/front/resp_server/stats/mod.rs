@@ -1,15 +1,20 @@
 //! Counters of the RESP server. They are plain atomics, because every request updates some of them.
 
+pub(crate) mod calls;
 pub(crate) mod counters;
+pub(crate) mod recent;
+pub(crate) mod sketch;
 pub(crate) mod slowlog;
 
 use std::collections::BTreeMap;
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use smallvec::SmallVec;
 
+use self::calls::CallStats;
+use super::buffers::metered::NetBytes;
 use super::state::login::Login;
 use crate::command::CommandKind;
 use crate::model::{HistogramFamily, HistogramSeries, Level, Metric, lock};
@@ -37,6 +42,13 @@ pub struct RespStats {
     pub hits: AtomicU64,
     /// Reads that found no value.
     pub misses: AtomicU64,
+    /// Calls as Redis counts them.
+    pub(super) calls: CallStats,
+    pub(super) net: Arc<NetBytes>,
+    /// Counters of the store and of the ACL log, as `INFO` has last read them.
+    pub(super) expired: AtomicU64,
+    pub(super) evicted: AtomicU64,
+    pub(super) denied: [AtomicU64; DENIAL_REASONS.len()],
     /// Commands that do not exist, by name.
     unknown: Mutex<BTreeMap<String, u64>>,
     /// The counters that `INFO` shows, as they were at the last reset by a client.
@@ -49,12 +61,19 @@ pub struct RespStats {
     seconds: Box<[[Latencies; LEVELS]; CommandKind::COUNT]>,
 }
 
+/// Why access can be denied: as `ACL LOG` and the metric name it, and as `INFO` does.
+pub(super) const DENIAL_REASONS: [(&str, &str); 4] = [
+    ("auth", "auth"),
+    ("command", "cmd"),
+    ("key", "key"),
+    ("channel", "channel"),
+];
+
 /// Earlier values of the counters.
 #[derive(Debug, Default)]
 struct Baseline {
     /// By the place of the counter in [`RespStats`].
     counters: Vec<u64>,
-    commands: Vec<(u64, u64)>,
 }
 
 /// All levels, and one place for commands without a level, which are those about the connection.
@@ -103,6 +122,11 @@ impl Default for RespStats {
             replies_truncated: AtomicU64::new(0),
             hits: AtomicU64::new(0),
             misses: AtomicU64::new(0),
+            calls: CallStats::default(),
+            net: Arc::default(),
+            expired: AtomicU64::new(0),
+            evicted: AtomicU64::new(0),
+            denied: Default::default(),
             unknown: Mutex::default(),
             reset: Mutex::default(),
             failed_logins: AtomicU64::new(0),
@@ -139,9 +163,9 @@ impl RespStats {
                 .iter()
                 .map(|c| c.load(Ordering::Relaxed))
                 .collect(),
-            commands: CommandKind::ALL.iter().map(|kind| self.of(*kind)).collect(),
         };
         *lock(&self.reset) = now;
+        self.calls.reset();
     }
 
     /// A counter that `INFO` shows, since it was reset.
@@ -156,32 +180,21 @@ impl RespStats {
         counter.load(Ordering::Relaxed).saturating_sub(before)
     }
 
-    /// How many commands of a kind were answered and failed since the reset.
-    pub(super) fn of_since_reset(&self, kind: CommandKind) -> (u64, u64) {
-        let baseline = lock(&self.reset);
-        let before = baseline.commands.get(kind as usize);
-        let before = before.copied().unwrap_or_default();
-        let now = self.of(kind);
-        (
-            now.0.saturating_sub(before.0),
-            now.1.saturating_sub(before.1),
-        )
-    }
-
-    /// All commands since the reset.
-    pub(super) fn commands_since_reset(&self) -> u64 {
-        let of = CommandKind::ALL
-            .iter()
-            .map(|kind| self.of_since_reset(*kind));
-        of.map(|(answered, failed)| answered + failed).sum()
-    }
-
-    const fn shown(&self) -> [&AtomicU64; 4] {
+    fn shown(&self) -> [&AtomicU64; 12] {
+        let [auth, command, key, channel] = &self.denied;
         [
             &self.connections_accepted,
             &self.connections_refused,
             &self.hits,
             &self.misses,
+            &self.net.input,
+            &self.net.output,
+            &self.expired,
+            &self.evicted,
+            auth,
+            command,
+            key,
+            channel,
         ]
     }
 

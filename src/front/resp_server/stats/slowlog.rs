@@ -24,7 +24,7 @@ pub struct SlowEntry {
     pub level: Option<String>,
     /// The client's name or address.
     pub client: String,
-    /// The partition of the key, of a single command or of the one that failed.
+    /// The partition of the key, of the command that failed or has moved the most bytes.
     pub partition: Option<u16>,
     /// The key, if `slowlog_keys` allows it.
     pub key: Option<String>,

@@ -107,6 +107,7 @@ impl ReplicaReply {
             | Answer::Usage(_)
             | Answer::Renewed(_)
             | Answer::Census(_)
+            | Answer::Survey(_)
             | Answer::Symbols(..)
             | Answer::States(..) => Self::Failed(None),
         }

@@ -3,4 +3,5 @@
 pub(crate) mod channels;
 pub(crate) mod databases;
 pub(crate) mod keyspace;
+pub(crate) mod survey;
 pub(crate) mod usage;

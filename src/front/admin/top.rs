@@ -1,0 +1,205 @@
+//! One sample for `quorate top`: the traffic and the keys of all nodes.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::status::{NodeRow, NodeState, NodeStatus};
+use crate::front::resp_server::RespServer;
+use crate::model::{HotKey, KeyLabel, LargeKey, NodeId, TOP_KEYS};
+use crate::wire::{NodeTraffic, SURVEY_SINCE, SurveyTopic};
+
+/// This is the JSON of `quorate top`: its names must stay stable.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct TopSample {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The node that has collected it.
+    #[serde(rename = "self")]
+    pub self_id: String,
+    /// When, in milliseconds since 1970.
+    pub at_ms: u64,
+    /// All nodes, by name.
+    pub nodes: Vec<TopNode>,
+    /// The keys with the most requests, the hottest first.
+    pub hottest: Vec<TopHotKey>,
+    /// The keys with the longest values, the largest first.
+    pub largest: Vec<TopLargeKey>,
+}
+
+/// One node of a [`TopSample`].
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct TopNode {
+    /// Its name.
+    pub id: String,
+    /// Its zone.
+    pub zone: String,
+    /// Its role.
+    pub role: String,
+    /// Whether it serves, and if not, why.
+    pub state: NodeState,
+    /// Whether the sample includes its traffic.
+    pub report: TopReport,
+    /// Commands per second; `null` without a report.
+    pub ops_per_s: Option<f64>,
+    /// The part of its recent reads that found a value; `null` without a report or without reads.
+    pub hit_ratio: Option<f64>,
+    /// Its Redis connections; `null` without a report.
+    pub clients: Option<u64>,
+    /// The values that it holds, as in `quorate ring status`.
+    pub keys: u64,
+    /// Bytes of memory that its process uses.
+    pub memory: u64,
+    /// The limit for that; `null` if there is none.
+    pub max_memory: Option<u64>,
+}
+
+/// Whether a node has reported, and if not, why.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TopReport {
+    /// It has.
+    Ok,
+    /// It was not asked, because it cannot be reached.
+    Unreachable,
+    /// Its program cannot report.
+    OlderVersion,
+    /// It has not replied in time.
+    NoReply,
+}
+
+/// A key in a [`TopSample`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopKey {
+    /// Its name. Bytes that are not UTF-8 are written as `\xff`.
+    pub key: String,
+    /// Whether that is only the start of a long name.
+    pub truncated: bool,
+    /// Its database.
+    pub db: usize,
+}
+
+/// One of the hottest keys.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct TopHotKey {
+    /// The key.
+    #[serde(flatten)]
+    pub name: TopKey,
+    /// Reads per second, on all nodes together.
+    pub reads_per_s: f64,
+    /// Writes per second, on all nodes together.
+    pub writes_per_s: f64,
+}
+
+/// One of the largest keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TopLargeKey {
+    /// The key.
+    #[serde(flatten)]
+    pub name: TopKey,
+    /// The type of its value, as in `TYPE`.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// The length of its value.
+    pub bytes: u64,
+}
+
+/// Asks all nodes. Those that do not reply delay it by two seconds at most.
+pub(super) async fn sample(status: &NodeStatus, resp: &RespServer) -> TopSample {
+    let coordinator = &status.coordinator;
+    let mut traffic_replies = coordinator.survey::<NodeTraffic>(SurveyTopic::Traffic);
+    let mut large_replies = coordinator.survey::<Vec<LargeKey>>(SurveyTopic::Largest);
+    let mut traffic = BTreeMap::from([(status.self_id.tag(), resp.traffic())]);
+    let mut large = coordinator.inventory().await.largest.clone();
+    while let Some((node, report)) = traffic_replies.recv().await {
+        traffic.extend(report.map(|report| (node, report)));
+    }
+    while let Some((_, report)) = large_replies.recv().await {
+        large.extend(report.into_iter().flatten());
+    }
+    let (ring, loads) = (status.ring(), status.membership.loads());
+    let nodes = ring.nodes.into_iter().map(|row| {
+        let id = row.id.parse::<NodeId>().ok();
+        let load = id.as_ref().and_then(|id| loads.get(id));
+        let is_older = load.is_some_and(|load| load.wire_version < SURVEY_SINCE);
+        node(row, id.and_then(|id| traffic.get(&id.tag())), is_older)
+    });
+    TopSample {
+        nodes: nodes.collect(),
+        cluster: ring.cluster,
+        self_id: ring.self_id,
+        at_ms: status.env.clock.wall().0,
+        hottest: hottest(traffic.into_values().flat_map(|of| of.hottest)),
+        largest: largest(large),
+    }
+}
+
+fn node(row: NodeRow, traffic: Option<&NodeTraffic>, is_older: bool) -> TopNode {
+    TopNode {
+        report: match traffic {
+            Some(_) => TopReport::Ok,
+            None if !row.reachable => TopReport::Unreachable,
+            None if is_older => TopReport::OlderVersion,
+            None => TopReport::NoReply,
+        },
+        id: row.id,
+        zone: row.zone,
+        role: row.role,
+        state: row.state,
+        ops_per_s: traffic.map(|of| rounded(of.commands)),
+        hit_ratio: traffic.and_then(|of| of.hit_ratio),
+        clients: traffic.map(|of| of.clients),
+        keys: row.keys,
+        memory: row.memory,
+        max_memory: row.max_memory,
+    }
+}
+
+/// Each request is counted by the node that its client is connected to, so the rates of the nodes add up.
+fn hottest(keys: impl Iterator<Item = HotKey>) -> Vec<TopHotKey> {
+    let mut sums = BTreeMap::<KeyLabel, HotKey>::new();
+    for key in keys {
+        let sum = sums.entry(key.label).or_default();
+        sum.reads += key.reads;
+        sum.writes += key.writes;
+    }
+    let mut sums = Vec::from_iter(sums);
+    sums.sort_by(|a, b| b.1.rate().total_cmp(&a.1.rate()));
+    let rows = sums.iter().take(TOP_KEYS).map(|(label, sum)| TopHotKey {
+        name: name(label),
+        reads_per_s: rounded(sum.reads),
+        writes_per_s: rounded(sum.writes),
+    });
+    rows.collect()
+}
+
+/// Each home of a key reports it.
+fn largest(mut keys: Vec<LargeKey>) -> Vec<TopLargeKey> {
+    keys.sort_by(|a, b| (Reverse(a.bytes), &a.label).cmp(&(Reverse(b.bytes), &b.label)));
+    let mut seen = BTreeSet::new();
+    let distinct = keys.iter().filter(|key| seen.insert(key.label.hash));
+    let rows = distinct.take(TOP_KEYS).map(|key| TopLargeKey {
+        name: name(&key.label),
+        kind: key.kind.name().to_owned(),
+        bytes: key.bytes,
+    });
+    rows.collect()
+}
+
+fn name(label: &KeyLabel) -> TopKey {
+    let mut key = String::new();
+    for chunk in label.start.utf8_chunks() {
+        key.push_str(chunk.valid());
+        key.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    TopKey {
+        key,
+        truncated: label.length > label.start.len(),
+        db: label.database,
+    }
+}
+
+fn rounded(rate: f64) -> f64 {
+    (rate * 100.0).round() / 100.0
+}

@@ -1,0 +1,58 @@
+//! Answers the surveys of other nodes.
+
+use std::sync::{Arc, Weak};
+
+use serde_bytes::Bytes as ByteSlice;
+
+use super::PeerServer;
+use super::deferred::DeferredReply;
+use crate::env::Tasks;
+use crate::net::LateResponse;
+use crate::node::replica::serve::ReplicaService;
+use crate::wire::{Answer, Refusal, ResponseHeader, SurveyTopic, encode};
+
+impl PeerServer {
+    /// This may need a scan of the store: responses to later frames can be sent before it.
+    pub(super) fn survey(
+        &self,
+        topic: SurveyTopic,
+        header: ResponseHeader<'static>,
+    ) -> LateResponse {
+        let (service, tasks) = (Arc::clone(&self.service), self.tasks.clone());
+        Box::pin(async move {
+            let mut reply = DeferredReply::new(&header);
+            match report(topic, &service, &tasks).await {
+                Some(report) => reply.push(&Answer::Survey(ByteSlice::new(&report))),
+                None => reply.push(&Answer::Refused(Refusal::Busy)),
+            }
+            reply.finish(&service.replica, true)
+        })
+    }
+}
+
+/// `None`: this node cannot report on that now.
+async fn report(topic: SurveyTopic, service: &ReplicaService, tasks: &Tasks) -> Option<Vec<u8>> {
+    let (replica, mut out) = (&service.replica, Vec::new());
+    let source = || replica.survey.traffic.get().and_then(Weak::upgrade);
+    match topic {
+        SurveyTopic::Traffic => encode(&source()?.traffic(), &mut out),
+        SurveyTopic::Frequencies => encode(&source()?.frequencies(), &mut out),
+        SurveyTopic::Keyspace | SurveyTopic::Largest if service.is_barred() => return None,
+        SurveyTopic::Largest => {
+            encode(
+                &replica.inventory(&service.clock, tasks).await.largest,
+                &mut out,
+            );
+        }
+        SurveyTopic::Keyspace => {
+            let inventory = replica.inventory(&service.clock, tasks).await;
+            let view = Arc::clone(&service.view.borrow());
+            let keys = replica.complete_keys(&inventory, &view, service.self_tag);
+            // Even with all databases in use, so many fit into a frame.
+            encode(&Vec::from_iter(keys.take(PARTITIONS_MAX)), &mut out);
+        }
+    }
+    Some(out)
+}
+
+const PARTITIONS_MAX: usize = 16_384;

@@ -1,0 +1,211 @@
+//! What a connection records about its commands: calls, times, hot keys and slow entries.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Executor;
+use crate::command::{CallName, Command, CommandError, CommandKind, DataCommand};
+use crate::front::resp_server::state::session::Dispatch;
+use crate::front::resp_server::stats::calls::CallStage;
+use crate::front::resp_server::stats::counters::SlowKey;
+use crate::front::resp_server::stats::recent::KeySampler;
+use crate::front::resp_server::stats::sketch::KeyAccess;
+use crate::front::resp_server::stats::slowlog::SlowEntry;
+use crate::resp::Received;
+
+/// A connection's state for that.
+#[derive(Debug)]
+pub(crate) struct Metering {
+    sampler: KeySampler,
+    pub(super) slow_key: SlowKey,
+    /// When the current input began.
+    started: Option<Instant>,
+    /// How much of its time was attributed to calls already.
+    published: Duration,
+    /// How many queued `EVAL` and `EVAL_RO` the client has sent as `EVALSHA` and `EVALSHA_RO`.
+    named_scripts: [u32; 2],
+}
+
+impl Metering {
+    pub(super) fn new(client: u64) -> Self {
+        Self {
+            sampler: KeySampler::new(client),
+            slow_key: SlowKey::default(),
+            started: None,
+            published: Duration::ZERO,
+            named_scripts: [0; 2],
+        }
+    }
+
+    /// A script that was called by its name is queued with its source.
+    pub(super) fn on_script_resolved(&mut self, is_read_only: bool) {
+        let count = &mut self.named_scripts[usize::from(is_read_only)];
+        *count = count.saturating_add(1);
+    }
+}
+
+impl Executor<'_> {
+    /// An input begins, or continues after a wait.
+    pub(super) fn meter_input(&mut self, now: Instant) {
+        self.metering.started.get_or_insert(now);
+        self.shared.advance_traffic(now);
+        self.metering.sampler.follow(&self.shared.recent);
+    }
+
+    /// Counts a plain read or write.
+    #[inline(always)]
+    pub(super) fn meter_plain(
+        &mut self,
+        kind: CommandKind,
+        command: &DataCommand<'_>,
+        bytes: usize,
+    ) {
+        self.output.calls.on_call(kind.into());
+        if let DataCommand::Get { key } | DataCommand::Set { key, .. } = *command {
+            self.meter_key(key, matches!(command, DataCommand::Get { .. }), bytes);
+        }
+    }
+
+    /// Notes any other request. Returns whether Redis would count it as a call even if the session refuses it.
+    pub(super) fn meter_received(
+        &mut self,
+        command: &Result<Command<'_>, CommandError>,
+        request: Received<'_>,
+    ) -> bool {
+        use CommandKind as K;
+        let (name, is_call) = match command.as_ref().map(Command::kind) {
+            Ok(kind) => (
+                CallName::of_kind(kind, request.args),
+                matches!(kind, K::Multi | K::Exec | K::Discard | K::Watch),
+            ),
+            Err(error) => (CallName::of(request.args), !error.discards_transaction()),
+        };
+        self.output.calls.current = name.map(CallStage::Received);
+        if !self.session.is_queueing() {
+            self.metering.named_scripts = [0; 2];
+        }
+        is_call
+    }
+
+    /// Counts the request that was received, unless it is queued or rejected. `is_call`: see [`Self::meter_received`].
+    pub(super) fn meter_dispatch(&mut self, dispatch: &Dispatch<'_>, is_call: bool, bytes: usize) {
+        match dispatch {
+            Dispatch::Run(command) => self.meter_keys(command, bytes),
+            Dispatch::Transaction(_) => self.tally.add(CommandKind::Exec, None),
+            Dispatch::Simple("QUEUED") => return,
+            Dispatch::Refuse(_) if !is_call || !self.session.is_logged_in() => return,
+            Dispatch::Simple(_) | Dispatch::Refuse(_) => {}
+        }
+        self.output.calls.on_accepted();
+    }
+
+    /// Counts a request that `EXEC` runs.
+    pub(crate) fn meter_queued(
+        &mut self,
+        command: &Result<Command<'_>, CommandError>,
+        request: Received<'_>,
+    ) {
+        let name = match (
+            command.as_ref().map(Command::kind),
+            &mut self.metering.named_scripts,
+        ) {
+            (Ok(CommandKind::Eval), [named @ (1..), _]) => {
+                *named -= 1;
+                Some(CommandKind::EvalSha.into())
+            }
+            (Ok(CommandKind::EvalRo), [_, named @ (1..)]) => {
+                *named -= 1;
+                Some(CommandKind::EvalShaRo.into())
+            }
+            _ => CallName::of(request.args),
+        };
+        self.output.calls.current = name.map(CallStage::Received);
+        if !matches!(command, Err(CommandError::Denied(_))) {
+            self.output.calls.on_accepted();
+        }
+        if let Ok(command) = command {
+            self.meter_keys(command, request.bytes);
+        }
+    }
+
+    /// Publishes the calls before the running one, which may be `INFO` or `CONFIG RESETSTAT`.
+    pub(super) fn publish_earlier_calls(&mut self) {
+        let now = self.shared.env.clock.monotonic();
+        let took = now.saturating_duration_since(self.metering.started.unwrap_or(now));
+        let before = std::mem::replace(&mut self.metering.published, took);
+        self.output
+            .calls
+            .publish_earlier(&self.shared.stats.calls, took.saturating_sub(before));
+    }
+
+    /// Records how long the commands of one input took together.
+    pub(crate) fn note_time(&mut self, took: Duration) {
+        let stats = &self.shared.stats;
+        stats.took(took, &self.tally);
+        let published = std::mem::take(&mut self.metering.published);
+        self.output
+            .calls
+            .publish(&stats.calls, took.saturating_sub(published));
+        if took > self.config.slow.threshold && !self.tally.counts().is_empty() {
+            self.note_slow(took);
+        }
+        self.tally.clear();
+        self.metering.slow_key.clear();
+        self.metering.started = None;
+    }
+
+    fn meter_keys(&mut self, command: &Command<'_>, bytes: usize) {
+        use CommandKind as K;
+        let Command::Data(kind, command) = command else {
+            return;
+        };
+        let work = match kind {
+            // To look for hot keys must not make any.
+            K::Object | K::Memory => return,
+            K::Eval | K::EvalRo | K::EvalSha | K::EvalShaRo => bytes + SCRIPT_WORK_BYTES,
+            _ => bytes,
+        };
+        let is_read = command.is_read();
+        for key in command.keys().take(KEYS_MAX) {
+            self.meter_key(key, is_read, work);
+        }
+    }
+
+    #[inline(always)]
+    fn meter_key(&mut self, key: &[u8], is_read: bool, work: usize) {
+        let database = self.session.database();
+        self.metering.slow_key.offer(database, key, work);
+        let access = KeyAccess {
+            database,
+            key,
+            is_read,
+        };
+        self.metering.sampler.offer(access, &self.shared.recent);
+    }
+
+    fn note_slow(&self, took: Duration) {
+        let counts = self.tally.counts();
+        let commands = counts.iter().map(|(kind, _, count)| match count {
+            1 => kind.name().to_owned(),
+            count => format!("{} x {count}", kind.name()),
+        });
+        let level = counts.iter().find_map(|(_, level, _)| *level);
+        self.shared.slow.push(SlowEntry {
+            at_ms: self.shared.env.clock.wall().0,
+            took_us: u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
+            commands: commands.collect::<Vec<_>>().join(", "),
+            level: level.map(|level| level.name().to_owned()),
+            client: self.session.client().address().to_owned(),
+            ..self
+                .metering
+                .slow_key
+                .entry(&self.shared.coordinator, self.config.slow)
+        });
+    }
+}
+
+/// Further keys of one command are not sampled.
+const KEYS_MAX: usize = 1_024;
+/// A script is as likely to be the slow command of a pipeline as a value of this length.
+const SCRIPT_WORK_BYTES: usize = 16 * 1024;

@@ -1,0 +1,131 @@
+//! What this node reports in surveys. Nothing here runs unless somebody asks.
+
+use std::fmt::Debug;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use super::Replica;
+use crate::env::{Clock, Rationed, Tasks};
+use crate::model::{Flushes, Millis, NodeTag, PartitionKeys};
+use crate::ring::View;
+use crate::store::Inventory;
+use crate::wire::NodeTraffic;
+
+/// Knows what the Redis clients of this node do.
+pub trait TrafficSource: Debug + Send + Sync {
+    /// Their present rates and hottest keys.
+    fn traffic(&self) -> NodeTraffic;
+
+    /// The hashes of their hot keys, each with its recent requests.
+    fn frequencies(&self) -> Vec<(u64, f64)>;
+}
+
+/// The sources of this node's reports.
+#[derive(Debug, Default)]
+pub struct SurveySources {
+    /// Set when the RESP server has started.
+    pub traffic: OnceLock<Weak<dyn TrafficSource>>,
+    scans: Rationed<Scan>,
+}
+
+#[derive(Debug, Default)]
+struct Scan {
+    inventory: Arc<Inventory>,
+    begun: Millis,
+    /// The flushes that were known, and the partitions that were complete. A change of either outdates the scan.
+    basis: (Flushes, Vec<u8>),
+}
+
+impl Replica {
+    /// What the store holds. Frequent callers share a scan, and nobody waits for that of a large store if there is a recent
+    /// one.
+    pub async fn inventory(
+        self: &Arc<Self>,
+        clock: &Arc<dyn Clock>,
+        tasks: &Tasks,
+    ) -> Arc<Inventory> {
+        let (replica, own_clock) = (Arc::clone(self), Arc::clone(clock));
+        let scanning = async move { replica.scan_if_due(&*own_clock).await };
+        let recent = self.survey.scans.last().filter(|last| {
+            last.inventory.records.min(self.store.keys()) > AWAITED_RECORDS_MAX
+                && clock.wall() < last.begun.saturating_add(AGE_MAX)
+                && last.basis == self.scan_basis()
+        });
+        let Some(recent) = recent else {
+            return scanning.await;
+        };
+        if !self.survey.scans.is_busy() {
+            tasks.spawn(async move { drop(scanning.await) });
+        }
+        Arc::clone(&recent.inventory)
+    }
+
+    /// For a caller that cannot wait: the inventory of as many partitions as can be scanned in a few milliseconds.
+    #[must_use]
+    pub fn partial_inventory(&self, wall: Millis) -> Inventory {
+        let (now, mut inventory) = (self.clock.read(wall).millis(), Inventory::default());
+        for group in 0..self.store.groups() {
+            if inventory.records < PARTIAL_RECORDS {
+                self.store.take_inventory(group, now, &mut inventory);
+            }
+        }
+        inventory
+    }
+
+    /// The partitions of an inventory of which this node, with this tag, is a complete home.
+    pub fn complete_keys<'a>(
+        &self,
+        inventory: &'a Inventory,
+        view: &View,
+        own: NodeTag,
+    ) -> impl Iterator<Item = &'a PartitionKeys> {
+        let all = inventory.partitions.iter();
+        all.filter(move |keys| {
+            view.homes(keys.partition).contains(&own) && self.is_complete(keys.partition)
+        })
+    }
+
+    async fn scan_if_due(&self, clock: &dyn Clock) -> Arc<Inventory> {
+        let records = self.store.keys() + self.store.tombstones();
+        let interval = INTERVAL_MIN + Duration::from_micros(records * INTERVAL_US_PER_RECORD);
+        let scan = async {
+            let (begun, basis) = (clock.wall(), self.scan_basis());
+            let now = self.clock.read(begun).millis();
+            let (mut inventory, mut yielded_at) = (Inventory::default(), 0);
+            for group in 0..self.store.groups() {
+                self.store.take_inventory(group, now, &mut inventory);
+                if inventory.records >= yielded_at + RECORDS_PER_TURN {
+                    yielded_at = inventory.records;
+                    tokio::task::yield_now().await;
+                }
+            }
+            let inventory = Arc::new(inventory);
+            Scan {
+                inventory,
+                begun,
+                basis,
+            }
+        };
+        let is_valid = |last: &Scan| last.basis == self.scan_basis();
+        let scan = self
+            .survey
+            .scans
+            .get(clock, interval, is_valid, Box::pin(scan))
+            .await;
+        Arc::clone(&scan.inventory)
+    }
+
+    fn scan_basis(&self) -> (Flushes, Vec<u8>) {
+        (self.store.flushes.all(), self.complete_bits())
+    }
+}
+
+/// The time between scans grows with their cost, so that constant polling takes a small, fixed part of one processor.
+const INTERVAL_US_PER_RECORD: u64 = 2;
+const INTERVAL_MIN: Duration = Duration::from_millis(10);
+/// Many clients send `INFO` when they connect, and must not wait for a longer scan.
+const AWAITED_RECORDS_MAX: u64 = 2_000_000;
+/// Longer than the usual intervals between scrapes.
+const AGE_MAX: Duration = Duration::from_secs(150);
+const PARTIAL_RECORDS: u64 = 50_000;
+const RECORDS_PER_TURN: u64 = 2_000;

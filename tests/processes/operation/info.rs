@@ -1,0 +1,218 @@
+//! `INFO`, as monitoring tools read it.
+
+use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::process::{Child, Command, Stdio};
+
+use redis::Commands;
+
+use crate::commands::replies::Redis;
+use crate::common::{
+    Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, SCRIPT_TIMEOUT, connect, eventually,
+    free_ports, skipped,
+};
+
+#[test]
+#[ignore = "slow: real processes"]
+fn the_exporter_reports_the_same_counts_as_for_redis() {
+    let Some((redis, exporter)) = Redis::start().zip(Exporter::start()) else {
+        return skipped(
+            "INFO against Redis",
+            "redis-server or prometheus-redis-exporter is not installed",
+        );
+    };
+    let calls = run_workload(&redis.address);
+    let expected = exporter.counts(&redis.address);
+    assert_eq!(expected["redis_db_keys_expiring{db=\"db0\"}"], "100");
+    assert_eq!(expected["redis_expired_keys_total"], "5");
+    let order = field_names(&redis.address);
+    for nodes in [1, 3] {
+        let cluster = Cluster::start(nodes, &[FEW_PARTITIONS, LOAD_TIMEOUT, SCRIPT_TIMEOUT]);
+        let address = &cluster.nodes[0].resp;
+        let own_calls = run_workload(address);
+        assert_eq!(own_calls, calls, "{nodes} nodes");
+        assert_eq!(exporter.counts(address), expected, "{nodes} nodes");
+        // In a ring, a script runs and is counted again if its round of consensus is repeated.
+        if nodes == 1 {
+            assert_eq!(counted(address, SCRIPTS), counted(&redis.address, SCRIPTS));
+        }
+        let names = field_names(address);
+        let places = names
+            .iter()
+            .filter_map(|name| order.iter().position(|known| known == name));
+        assert!(
+            places.clone().count() > 50 && places.is_sorted(),
+            "{names:?}"
+        );
+    }
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn info_counts_bytes_time_and_subscribers() {
+    let cluster = Cluster::start(1, &[]);
+    let (address, mut client) = (&cluster.nodes[0].resp, cluster.connect(0));
+    let mut listener = cluster.connect(0);
+    let mut listener = listener.as_pubsub();
+    listener.subscribe(&["a", "b"]).unwrap();
+    listener.psubscribe("c*").unwrap();
+    let () = client.set("k", "v".repeat(100_000)).unwrap();
+    let () = client.mget(&["k", "k"]).unwrap();
+    let text = info(address, "all");
+    let number = |name| field(&text, name).parse::<u64>().unwrap();
+    assert!((100_000..102_000).contains(&number("total_net_input_bytes")));
+    assert!((200_000..202_000).contains(&number("total_net_output_bytes")));
+    assert_eq!(
+        ["pubsub_clients", "pubsub_channels", "pubsub_patterns"].map(number),
+        [1, 2, 1]
+    );
+    assert!(number("used_memory_peak") >= number("used_memory_rss"));
+    assert!(!field(&text, "cmdstat_set").contains("usec=0,"));
+    assert_eq!(field(&text, "run_id").len(), 40);
+    eventually("there is a rate", PATIENCE, || {
+        field(&info(address, "stats"), "instantaneous_ops_per_sec") != "0"
+    });
+}
+
+/// Returns what `INFO` has counted, once the short-lived keys have expired.
+fn run_workload(address: &str) -> Vec<String> {
+    let lasting = (0..100).map(|key| format!("SET ttl:{key} v EX 1000;"));
+    let expiring = (0..5).map(|key| format!("SET short:{key} v PX 300;"));
+    let calls = counted(
+        address,
+        &(lasting.chain(expiring).collect::<String>() + WORKLOAD),
+    );
+    eventually("keys have expired", PATIENCE, || {
+        field(&info(address, "stats"), "expired_keys") == "5"
+    });
+    // This does not count as another expiry.
+    let () = connect(address).set("short:0", "again").unwrap();
+    eventually("all keys are counted", PATIENCE, || {
+        info(address, "keyspace").contains("db0:keys=105,")
+    });
+    calls
+}
+
+/// Sends commands as one pipeline. Returns the lines of `INFO` about them, without times.
+fn counted(address: &str, commands: &str) -> Vec<String> {
+    let mut stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    let requests = format!("CONFIG RESETSTAT;{commands};INFO all;QUIT;");
+    stream
+        .write_all(requests.replace(';', "\r\n").as_bytes())
+        .unwrap();
+    let mut replies = String::new();
+    stream.read_to_string(&mut replies).unwrap();
+    let starts = ["cmdstat_", "errorstat_", "total_commands", "total_error"];
+    let lines = replies
+        .lines()
+        .filter(|line| starts.iter().any(|start| line.starts_with(start)));
+    let untimed = |line: &str| {
+        Vec::from_iter(line.split(',').filter(|part| !part.starts_with("usec"))).join(",")
+    };
+    let mut lines = Vec::from_iter(lines.map(untimed));
+    lines.sort();
+    lines
+}
+
+pub(super) fn info(address: &str, section: &str) -> String {
+    redis::cmd("INFO")
+        .arg(section)
+        .query(&mut connect(address))
+        .unwrap()
+}
+
+/// Empty if there is no such field.
+pub(super) fn field<'a>(info: &'a str, name: &str) -> &'a str {
+    let value = info
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+    value.unwrap_or_default()
+}
+
+/// With the titles of the sections.
+fn field_names(address: &str) -> Vec<String> {
+    let text = info(address, "default");
+    let names = text.lines().filter_map(|line| line.split(':').next());
+    names
+        .filter(|name| !name.is_empty())
+        .map(str::to_owned)
+        .collect()
+}
+
+struct Exporter {
+    process: Child,
+    address: String,
+}
+
+impl Exporter {
+    /// `None`: it is not installed.
+    fn start() -> Option<Self> {
+        let address = format!("127.0.0.1:{}", free_ports(1));
+        let process = Command::new("prometheus-redis-exporter")
+            .args(["-redis.addr=", "-web.listen-address", &address])
+            .stderr(Stdio::null())
+            .spawn()
+            .ok()?;
+        let exporter = Self { process, address };
+        eventually("the exporter listens", PATIENCE, || {
+            TcpStream::connect(&exporter.address).is_ok()
+        });
+        Some(exporter)
+    }
+
+    /// The counts of keys, expiries and calls, except those of the commands with which the test polls.
+    fn counts(&self, target: &str) -> BTreeMap<String, String> {
+        // HTTP/1.0 has no chunks.
+        let mut stream = TcpStream::connect(&self.address).unwrap();
+        write!(
+            stream,
+            "GET /scrape?target=redis://{target} HTTP/1.0\r\n\r\n"
+        )
+        .unwrap();
+        let page = std::io::read_to_string(stream).unwrap();
+        assert!(
+            page.contains("\nredis_up 1") && page.contains("\nredis_cpu_user_seconds_total"),
+            "{page}"
+        );
+        let starts = [
+            "db_keys",
+            "expired_keys",
+            "commands_total",
+            "commands_failed",
+            "commands_rejected",
+        ];
+        let series = page.lines().filter_map(|line| line.split_once(' '));
+        series
+            .filter(|(name, _)| {
+                starts
+                    .iter()
+                    .any(|start| name.starts_with(&format!("redis_{start}")))
+            })
+            .filter(|(name, _)| !name.contains("info\""))
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .collect()
+    }
+}
+
+impl Drop for Exporter {
+    fn drop(&mut self) {
+        self.process.kill().unwrap();
+        self.process.wait().unwrap();
+    }
+}
+
+const WORKLOAD: &str = "SET a 1;GET a;GET none;HSET h f v;GET h;INCR h;HGET a f;GET;SET a b c;NOSUCH;PING;\
+    MSET b 1 c 2;MGET a b;CLIENT ID;CLIENT NOSUCH;CLIENT;CONFIG GET;OBJECT ENCODING a;SELECT 99;\
+    MULTI;INCR a;INCR b;INCR h;SET a b c;PING;MULTI;EXEC;MULTI;INCR h;EXEC;\
+    MULTI;GET a;GET;EXEC;MULTI;GET a;DISCARD;EXEC;DISCARD;EVAL 'return 1' 0;\
+    MULTI;EVALSHA e0e1f9fabfc9d4800c877a703b823ac0578ff8db 0;EXEC;EVALSHA ffff 0;\
+    SELECT 3;SET x 1;SET y 1 EX 500;SET z 1;DEL z;SELECT 4;SET x 1;FLUSHDB";
+
+const SCRIPTS: &str = r#"EVAL "redis.call('incr', KEYS[1]) return redis.call('get', KEYS[1])" 1 a
+EVAL "redis.call('incr', KEYS[1]) return redis.call('get', 'b')" 1 a
+EVAL "return redis.call('incr', KEYS[1])" 1 h
+EVAL "return redis.pcall('incr', KEYS[1])" 1 h
+EVAL "redis.pcall('incr', KEYS[1]) redis.pcall('get') redis.pcall('multi') return 1" 1 h
+EVAL "return redis.error_reply('MINE text')" 0"#;
