@@ -18,6 +18,7 @@ mod control;
 mod data;
 
 mod call_counts;
+mod call_name;
 mod cursor;
 mod draw;
 mod error;
