@@ -71,10 +71,8 @@ pub fn acl_file(input: &[u8]) {
     let listed = Vec::from_iter(users.iter().map(User::line)).join("\n");
     assert_eq!(Users::parse(&listed).as_ref(), Ok(&users), "{listed}");
     for user in users.iter() {
-        let mut sent = Vec::new();
-        encode(&user.rights, &mut sent);
         assert_eq!(
-            FrameReader::new(&sent).read::<Rights>().ok().as_ref(),
+            Rights::decode(user.rights.encoded()).as_ref(),
             Some(&user.rights)
         );
     }

@@ -279,9 +279,7 @@ async fn serve(
             () = node.taken_over() => break info!("stopping: another process takes over"),
             () = node.started(), if !has_started => {
                 has_started = true;
-                if let Some(standalone) = &launch.standalone {
-                    standalone.announce();
-                }
+                launch.standalone.iter().for_each(Standalone::announce);
                 notify::ready(&node.summary());
             }
             _ = hangup.recv() => {

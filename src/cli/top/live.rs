@@ -35,7 +35,8 @@ pub(super) fn run(
     // This also restores the terminal on a panic.
     let shown =
         ratatui::try_init().and_then(|terminal| show(terminal, Screen::new(first), &events));
-    Ok(shown.and(ratatui::try_restore())?)
+    let restored = ratatui::try_restore();
+    Ok(shown.and(restored)?)
 }
 
 fn show(

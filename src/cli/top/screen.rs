@@ -38,7 +38,7 @@ impl Screen {
             _ if self.is_paused => {}
             Ok(sample) => (self.sample, self.error) = (sample, None),
             Err(error) => {
-                self.error = Some(format!("Not current: {}", escaped(&error.to_string())))
+                self.error = Some(format!("Not current: {}", escaped(&error.to_string())));
             }
         }
     }

@@ -79,7 +79,7 @@ impl CommandSet {
                 self.subcommands[kind.subcommands()].fill(allows);
             }
             Some(first) if allows && kind.subcommands().is_empty() => {
-                self.first_arguments.push((kind, first.to_owned()))
+                self.first_arguments.push((kind, first.to_owned()));
             }
             Some(name) => self.subcommands[subcommand(kind, name.as_bytes())?] = allows,
         }

@@ -1,6 +1,7 @@
 //! Users and their rights, in the ACL format of Redis. `docs/users.md` describes it.
 
 mod commands;
+mod denial;
 mod error;
 mod needs;
 mod rights;
@@ -10,6 +11,7 @@ mod tests;
 mod users;
 
 pub use self::commands::{ACL_CATEGORIES, commands_in};
+pub use self::denial::{Denial, Denied};
 pub use self::error::{AclError, AclFault};
-pub use self::rights::{Denial, Denied, Rights};
+pub use self::rights::Rights;
 pub use self::users::{ACL_BYTES_MAX, DEFAULT_USER, User, Users};

@@ -4,9 +4,9 @@ use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
 use super::commands::{rule_name, subcommand};
+use super::denial::{Denial, Denied};
 use super::needs::KeyAccess;
 use super::selector::Selector;
 use crate::command::joint::JointOperation;
@@ -24,41 +24,18 @@ struct Granted {
     user: String,
     /// There is at least one.
     selectors: Vec<Selector>,
-    /// The rules of each selector.
-    rules: Vec<String>,
-}
-
-/// What a user has no right to. Of several selectors, the one that got furthest gives the reason.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Denied {
-    /// The command.
-    Command,
-    /// One of its keys.
-    Key,
-    /// One of its channels.
-    Channel,
-}
-
-/// Why a request is not allowed.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Denial {
-    /// The name of the user.
-    pub user: String,
-    /// The command of the request.
-    pub command: CommandKind,
-    /// What is denied.
-    pub what: Denied,
-    /// Its name, or the beginning of a long one.
-    pub name: Bytes,
+    /// See [`Rights::encoded`].
+    encoded: Bytes,
 }
 
 impl Rights {
     pub(super) fn new(user: String, selectors: Vec<Selector>) -> Self {
-        let rules = selectors.iter().map(Selector::to_string).collect();
+        let lines = std::iter::once(user.clone()).chain(selectors.iter().map(Selector::to_string));
+        let encoded = Vec::from_iter(lines).join("\n").into();
         Self(Arc::new(Granted {
             user,
             selectors,
-            rules,
+            encoded,
         }))
     }
 
@@ -92,7 +69,7 @@ impl Rights {
         };
         Err(Box::new(Denial {
             user: self.0.user.clone(),
-            command,
+            command: command.name(),
             what,
             name,
         }))
@@ -139,7 +116,7 @@ impl Rights {
             ..
         }) = command
         {
-            script.rights = Some(self.clone());
+            script.rights = Some(Box::new(self.encoded().clone()));
         }
     }
 
@@ -157,20 +134,36 @@ impl Rights {
         self.0.selectors.iter().map(Selector::parts)
     }
 
-    /// About how long they are on the wire.
-    pub(in crate::command) fn bytes(&self) -> usize {
-        self.0
-            .rules
-            .iter()
-            .chain([&self.0.user])
-            .map(String::len)
-            .sum()
+    /// The form in which a script carries them: a line with the name, and one for each selector.
+    #[must_use]
+    pub fn encoded(&self) -> &Bytes {
+        &self.0.encoded
+    }
+
+    /// `None`: they are malformed, or have rules of a later version.
+    #[must_use]
+    pub fn decode(encoded: &[u8]) -> Option<Self> {
+        let (user, text) = str::from_utf8(encoded).ok()?.split_once('\n')?;
+        // A selector is written with up to two more rules than it was given.
+        if text.split([' ', '\n']).count() > 3 * RULES_MAX + 2 {
+            return None;
+        }
+        let mut selectors = Vec::new();
+        for rules in text.split('\n') {
+            let mut selector = Selector::new(false);
+            rules
+                .split(' ')
+                .try_for_each(|rule| selector.apply(rule))
+                .ok()?;
+            selectors.push(selector);
+        }
+        Some(Self::new(user.to_owned(), selectors))
     }
 }
 
 impl PartialEq for Rights {
     fn eq(&self, other: &Self) -> bool {
-        self.0.user == other.0.user && self.0.rules == other.0.rules
+        self.encoded() == other.encoded()
     }
 }
 
@@ -179,70 +172,10 @@ impl Eq for Rights {}
 /// The rules, as in a file.
 impl fmt::Display for Rights {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0.rules[0])?;
-        self.0.rules[1..]
+        self.0.selectors[0].fmt(f)?;
+        self.0.selectors[1..]
             .iter()
             .try_for_each(|rules| write!(f, " ({rules})"))
-    }
-}
-
-impl Serialize for Rights {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        (&self.0.user, self.0.rules.join("\n")).serialize(serializer)
-    }
-}
-
-impl<'de> Deserialize<'de> for Rights {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let (user, text) = <(String, String)>::deserialize(deserializer)?;
-        // A selector is written with up to two more rules than it was given.
-        if text.split([' ', '\n']).count() > 3 * RULES_MAX + 2 {
-            return Err(de::Error::custom("too many rules"));
-        }
-        let mut selectors = Vec::new();
-        for rules in text.split('\n') {
-            let mut selector = Selector::new(false);
-            rules
-                .split(' ')
-                .try_for_each(|rule| selector.apply(rule))
-                .map_err(de::Error::custom)?;
-            selectors.push(selector);
-        }
-        Ok(Self::new(user, selectors))
-    }
-}
-
-impl Denied {
-    /// The word for it in `ACL LOG`.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Command => "command",
-            Self::Key => "key",
-            Self::Channel => "channel",
-        }
-    }
-}
-
-/// The text of Redis. Only the alternate form names a key or a channel.
-impl fmt::Display for Denial {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (user, what, name) = (
-            &self.user,
-            self.what.name(),
-            String::from_utf8_lossy(&self.name),
-        );
-        match (self.what, f.alternate()) {
-            (Denied::Command, _) => write!(
-                f,
-                "User {user} has no permissions to run the '{name}' command"
-            ),
-            (_, true) => write!(
-                f,
-                "User {user} has no permissions to access the '{name}' {what}"
-            ),
-            (_, false) => write!(f, "No permissions to access a {what}"),
-        }
     }
 }
 

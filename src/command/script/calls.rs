@@ -1,5 +1,7 @@
 //! The commands that a script calls.
 
+use std::cell::RefCell;
+
 use bytes::Bytes;
 use mlua::{Error, MultiValue, Value};
 
@@ -21,7 +23,7 @@ pub(super) struct Calls<'a> {
     pub(super) meter: &'a Meter,
     pub(super) tally: &'a mut ScriptTally,
     pub(super) is_read_only: bool,
-    pub(super) rights: Option<&'a Rights>,
+    pub(super) rights: Option<Rights>,
     /// The script's last reading of the clock, in microseconds.
     pub(super) time: Option<u64>,
 }
@@ -58,6 +60,7 @@ impl Calls<'_> {
         let args = request.args();
         Ok(CommandKind::of(args.word(0)).map(|kind| {
             self.rights
+                .as_ref()
                 .is_none_or(|rights| rights.check(kind, args).is_ok())
         }))
     }
@@ -68,7 +71,11 @@ impl Calls<'_> {
         };
         let may_not = self.is_read_only && CommandKind::of(args.word(0)).is_some_and(is_write);
         let parsed = Command::parse(args);
-        if let Some(Err(denial)) = self.rights.map(|rights| rights.check_parsed(&parsed, args)) {
+        if let Some(Err(denial)) = self
+            .rights
+            .as_ref()
+            .map(|rights| rights.check_parsed(&parsed, args))
+        {
             self.context.limit.on_denial(&denial);
             return Ok(Reply::Error(format!("ERR ACL failure in script: {denial}")));
         }
@@ -210,6 +217,22 @@ impl Calls<'_> {
     }
 }
 
+/// Decodes the rights of a script. That takes as long as a short script, so each thread remembers the last ones.
+pub(super) fn rights_of(encoded: &Bytes) -> Result<Rights, Reply> {
+    thread_local! {
+        static RECENT: RefCell<Vec<Rights>> = const { RefCell::new(Vec::new()) };
+    }
+    RECENT.with_borrow_mut(|recent| {
+        if let Some(rights) = recent.iter().find(|rights| rights.encoded() == encoded) {
+            return Ok(rights.clone());
+        }
+        let rights = Rights::decode(encoded).ok_or_else(|| Reply::error(UNKNOWN_RIGHTS))?;
+        recent.truncate(RECENT_RIGHTS_MAX - 1);
+        recent.insert(0, rights.clone());
+        Ok(rights)
+    })
+}
+
 /// The words of a command. `None`: one of them is neither a string nor a number.
 fn words_of(words: MultiValue, meter: &Meter) -> mlua::Result<Option<Vec<Bytes>>> {
     let mut bytes = 0;
@@ -236,6 +259,9 @@ fn words_of(words: MultiValue, meter: &Meter) -> mlua::Result<Option<Vec<Bytes>>
     Ok(Some(args))
 }
 
+const RECENT_RIGHTS_MAX: usize = 8;
+const UNKNOWN_RIGHTS: &str =
+    "NOPERM the node that runs the script does not understand the rules of its user";
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 const READ_ONLY: &str = "ERR Write commands are not allowed from read-only scripts.";
 const NO_SERVER: &str = "ERR the node that runs the script does not serve Redis clients, so it cannot answer this command";

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use mlua::chunk::ChunkMode;
 use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, MultiValue, StdLib, Value, VmState};
 
-use super::calls::Calls;
+use super::calls::{Calls, rights_of};
 use super::convert::{DEPTH_MAX, from_reply, sequence, shown, to_reply};
 use super::error::ScriptError;
 use super::fault::{
@@ -59,6 +59,10 @@ pub(in crate::command) fn run(
         Ok(program) => program,
         Err(error) => return Reply::Error(error.to_string()),
     };
+    let rights = match script.rights.as_deref().map(rights_of).transpose() {
+        Ok(rights) => rights,
+        Err(reply) => return reply,
+    };
     let is_read_only = script.is_read_only || program.is_read_only;
     let meter = match context.limit.begin() {
         Ok(meter) => meter,
@@ -83,7 +87,7 @@ pub(in crate::command) fn run(
         meter: &meter,
         tally: &mut tally,
         is_read_only,
-        rights: script.rights.as_ref(),
+        rights,
         time: None,
     };
     let outcome = run_in(&machine, program, invocation, calls);

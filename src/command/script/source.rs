@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::command::Rights;
 use crate::model::Packed;
 
 /// A script and its arguments.
@@ -20,9 +19,9 @@ pub struct Script {
     /// `source` is its name, and the source is not known yet.
     #[serde(skip)]
     pub is_named: bool,
-    /// What its commands may do; `None`: everything.
+    /// The encoded rights of its user; `None`: all. Boxed, to keep every update small.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub rights: Option<Rights>,
+    pub rights: Option<Box<Bytes>>,
 }
 
 impl Script {
@@ -37,6 +36,6 @@ impl Script {
         self.source.len()
             + self.key.as_ref().map_or(0, Bytes::len)
             + self.args.bytes()
-            + self.rights.as_ref().map_or(0, Rights::bytes)
+            + self.rights.as_deref().map_or(0, Bytes::len)
     }
 }

@@ -104,39 +104,7 @@ fn rights_hold_in_transactions_and_in_scripts_on_any_node() {
     });
     expect(&mut admin, "GET shop:count", "400");
     let mut shop = log_in(&cluster.nodes[1].resp, "shop");
-    for keys in ["0", "1 shop:a", "2 shop:a shop:b"] {
-        for words in [
-            "'get','secret'",
-            "'set','secret',1",
-            "'copy','secret','shop:a'",
-            "'flushall'",
-            "'publish','blog',1",
-        ] {
-            let script = format!("return(redis.call({words}))");
-            let name = quorate::command::script_name(script.as_bytes());
-            for request in [
-                format!("EVAL {script} {keys}"),
-                format!("EVALSHA {name} {keys}"),
-            ] {
-                for (before, after) in [
-                    ("", ""),
-                    ("MULTI;", ";EXEC"),
-                    ("MULTI;INCR shop:n;", ";EXEC"),
-                ] {
-                    expect(
-                        &mut shop,
-                        &format!("{before}{request}{after}"),
-                        "ACL failure",
-                    );
-                }
-            }
-        }
-        expect(
-            &mut shop,
-            &format!("EVAL return(redis.call('get','shop:count')) {keys}"),
-            "400",
-        );
-    }
+    try_scripts(&mut shop);
     expect(
         &mut shop,
         "EVAL return(tostring(redis.acl_check_cmd('get','secret'))) 0",
@@ -212,6 +180,7 @@ fn a_new_file_applies_to_open_connections() {
     );
     expect(&mut admin, "ACL DRYRUN shop GET b", "'b' key");
     expect(&mut admin, "ACL LOG 1", "multi");
+    expect(&mut admin, "INFO stats", "acl_access_denied_key:1");
 
     cluster.take_over(0);
     eventually("it has taken over", PATIENCE, || {
@@ -221,6 +190,39 @@ fn a_new_file_applies_to_open_connections() {
     expect(&mut shop, "GET b", "NOPERM");
     expect(&mut shop, "RESET;GET a", "NOAUTH");
     expect(&mut admin, "CLIENT KILL USER shop", "int(1)");
+}
+
+/// Forbidden commands, on each path that a script can take.
+fn try_scripts(shop: &mut Connection) {
+    for keys in ["0", "1 shop:a", "2 shop:a shop:b"] {
+        for words in [
+            "'get','secret'",
+            "'set','secret',1",
+            "'copy','secret','shop:a'",
+            "'flushall'",
+            "'publish','blog',1",
+        ] {
+            let script = format!("return(redis.call({words}))");
+            let name = quorate::command::script_name(script.as_bytes());
+            for request in [
+                format!("EVAL {script} {keys}"),
+                format!("EVALSHA {name} {keys}"),
+            ] {
+                for (before, after) in [
+                    ("", ""),
+                    ("MULTI;", ";EXEC"),
+                    ("MULTI;INCR shop:n;", ";EXEC"),
+                ] {
+                    expect(shop, &format!("{before}{request}{after}"), "ACL failure");
+                }
+            }
+        }
+        expect(
+            shop,
+            &format!("EVAL return(redis.call('get','shop:count')) {keys}"),
+            "400",
+        );
+    }
 }
 
 /// Requests for all commands and subcommands that Redis has too, with the keys or channels `a` and `b` in each place.

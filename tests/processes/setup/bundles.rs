@@ -197,7 +197,7 @@ fn init_writes_nothing_if_anything_is_wrong() {
             &mut command(dir, &format!("init --dir . a=10.0.0.1 {args}")),
             code,
             why,
-        )
+        );
     };
     for (args, code, why) in [
         ("b", 2, "NAME=ADDRESS"),

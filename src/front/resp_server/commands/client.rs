@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::command::{ClientCommand, CommandError, REDIS_VERSION, Replies, Rights};
+use crate::command::{ClientCommand, CommandError, KillFilter, REDIS_VERSION, Replies, Rights};
+use crate::front::resp_server::Shared;
 use crate::front::resp_server::executor::Executor;
 use crate::front::resp_server::executor::replier::Replier;
 use crate::front::resp_server::state::session::{LoginError, Next, Session};
@@ -100,23 +101,7 @@ pub(super) async fn run(command: ClientCommand<'_>, executor: &mut Executor<'_>)
         }
         // There is no client eviction as in Redis, and there are no idle times of keys.
         ClientCommand::NoEffect => out.simple("OK"),
-        ClientCommand::Kill(filter)
-            if let Some(user) = filter
-                .user
-                .filter(|user| shared.config().users.get(user).is_none()) =>
-        {
-            out.error(&CommandError::User(String::from_utf8_lossy(user).into()).to_string())
-        }
-        ClientCommand::Kill(filter) => {
-            let (killed, is_own) = shared.clients.kill(&filter, client.id);
-            let is_ok = match (filter.is_old, killed) {
-                (true, 0) => out.error("ERR No such client"),
-                (true, _) => out.simple("OK"),
-                (false, killed) => out.integer(killed),
-            };
-            // It closes after this reply and the earlier ones, as in Redis.
-            return (is_ok, if is_own { Next::Close } else { Next::Go });
-        }
+        ClientCommand::Kill(filter) => return kill(&filter, client.id, shared, out),
         ClientCommand::Pause { ms, is_of_all } => {
             // Not the wall clock, which may be set back.
             let now = shared.env.clock.monotonic();
@@ -139,6 +124,24 @@ pub(super) async fn run(command: ClientCommand<'_>, executor: &mut Executor<'_>)
         }
     };
     (is_ok, Next::Go)
+}
+
+fn kill(filter: &KillFilter<'_>, own: u64, shared: &Shared, mut out: Replier<'_>) -> (bool, Next) {
+    if let Some(user) = filter
+        .user
+        .filter(|user| shared.config().users.get(user).is_none())
+    {
+        let error = CommandError::User(String::from_utf8_lossy(user).into());
+        return (out.error(&error.to_string()), Next::Go);
+    }
+    let (killed, is_own) = shared.clients.kill(filter, own);
+    let is_ok = match (filter.is_old, killed) {
+        (true, 0) => out.error("ERR No such client"),
+        (true, _) => out.simple("OK"),
+        (false, killed) => out.integer(killed),
+    };
+    // It closes after this reply and the earlier ones, as in Redis.
+    (is_ok, if is_own { Next::Close } else { Next::Go })
 }
 
 fn set_info(attribute: &[u8], value: &[u8], session: &Session, mut out: Replier<'_>) -> bool {

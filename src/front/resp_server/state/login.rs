@@ -351,7 +351,6 @@ mod tests {
                 Login::Wrong => wrong += 1,
                 // At once, because the first of them was wrong.
                 Login::Refused => refused += 1,
-                Login::NotRequired { .. } => unreachable!("there is a password"),
             }
             assert_eq!(checked == Login::Right, from == client);
             let in_time = checked == Login::Wrong || at - begun < DELAY_MIN;

@@ -247,7 +247,9 @@ impl Session {
             (Err(CommandError::Arity(name)), _) if name == CommandKind::Exec.name() => {
                 self.refuse_exec("wrong number of arguments for 'exec' command")
             }
-            (Err(CommandError::Denied(denial)), _) if denial.command == CommandKind::Exec => {
+            (Err(CommandError::Denied(denial)), _)
+                if denial.command == CommandKind::Exec.name() =>
+            {
                 self.refuse_exec(&CommandError::Denied(denial).to_string())
             }
             (Ok(Command::Session(_, C::Exec)), queue) => match queue.take() {

@@ -37,7 +37,9 @@ impl Executor<'_> {
 
     #[cold]
     pub(super) fn note_denial(&self, denial: &Denial) {
-        self.session.note(denial.command, self.now);
+        if let Some(kind) = CommandKind::of(denial.command.as_bytes()) {
+            self.session.note(kind, self.now);
+        }
         self.note_offence(Offence::of_denial(denial, self.context()));
     }
 
