@@ -48,7 +48,8 @@ impl Joined {
         }
         let membership = Membership::start(config, env, Arc::new(endpoint.clone()), ring).await?;
         let until = watch::Sender::new(Some(credentials.end()));
-        let is_alone = is_alone(&membership.view().borrow(), settings.node.tag());
+        let is_alone = membership.is_first_start()
+            && is_alone(&membership.view().borrow(), settings.node.tag());
         let mut node = assemble(
             settings,
             Doors {

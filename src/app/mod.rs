@@ -83,8 +83,8 @@ pub enum Memory {
     /// Possibly nothing: the node is not counted in quorums until it has copied the data of the
     /// other home nodes.
     Lost,
-    /// Possibly nothing, but the node is alone in its ring, with one copy of each key. No other node has a promise from
-    /// it, so it votes at once.
+    /// Nothing: the node is new and alone in its ring, with one copy of each key. It has made no promises, so it votes at
+    /// once.
     Alone,
     /// All of it.
     Complete,
@@ -185,12 +185,7 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
     };
     let held = Held::open(settings, &env, doors.memory, doors.memory_limit)?;
     let service = Arc::new(held.service(settings, &env, &*doors.directory));
-    let may_have_granted = match doors.memory {
-        Memory::Lost => true,
-        Memory::Alone => !doors.directory.is_first_start(),
-        Memory::Complete => false,
-    };
-    if may_have_granted {
+    if matches!(doors.memory, Memory::Lost) {
         service.leases.on_restart(service.self_tag);
     }
     let writer = settings.node.writer_tag(doors.directory.incarnation());
