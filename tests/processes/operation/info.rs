@@ -37,6 +37,7 @@ fn the_exporter_reports_the_same_counts_as_for_redis() {
         if nodes == 1 {
             assert_eq!(counted(address, SCRIPTS), counted(&redis.address, SCRIPTS));
         }
+        assert_eq!(lookups(address), lookups(&redis.address), "{nodes} nodes");
         let names = field_names(address);
         let places = names
             .iter()
@@ -92,6 +93,16 @@ fn run_workload(address: &str) -> Vec<String> {
         info(address, "keyspace").contains("db0:keys=105,")
     });
     calls
+}
+
+/// The hits and misses of some reads.
+fn lookups(address: &str) -> [String; 2] {
+    counted(
+        address,
+        "GET ttl:0;EXISTS ttl:0 ttl:1 absent;TTL absent;TYPE ttl:0;STRLEN ttl:0;MEMORY USAGE ttl:0;HGET absent f",
+    );
+    let text = info(address, "stats");
+    ["keyspace_hits", "keyspace_misses"].map(|name| field(&text, name).to_owned())
 }
 
 /// Sends commands as one pipeline. Returns the lines of `INFO` about them, without times.

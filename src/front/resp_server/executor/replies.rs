@@ -70,6 +70,11 @@ pub(crate) fn encode(
         reply.error(&retry.error(error));
         return failed;
     }
+    if !matches!(shape, Shape::Known(MetadataQuery::Usage(_))) {
+        outcomes
+            .iter()
+            .for_each(|outcome| count_lookup(stats, outcome));
+    }
     match shape {
         Shape::Value => outcomes
             .iter()
@@ -266,6 +271,13 @@ pub(crate) fn encode_reply(given: &Reply, reply: &mut Encoder<'_>) {
 pub(crate) fn count_read(stats: &RespStats, is_hit: bool) {
     let counter = if is_hit { &stats.hits } else { &stats.misses };
     counter.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+}
+
+/// Counts a read of metadata, such as `EXISTS` or `TTL`, as a hit or a miss.
+pub(crate) fn count_lookup(stats: &RespStats, outcome: &Outcome) {
+    if let Outcome::Summary(found) = outcome {
+        count_read(stats, found.is_some());
+    }
 }
 
 pub(crate) const fn counts(outcome: &Outcome) -> bool {

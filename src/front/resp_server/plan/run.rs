@@ -294,6 +294,7 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
                     folded.failed = folded.failed.or(Some((place, error)));
                 }
                 Some(outcome) => {
+                    replies::count_lookup(self.counters.stats, &outcome);
                     folded.counted += i64::from(counts(&outcome));
                 }
                 None => break,
