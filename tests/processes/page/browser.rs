@@ -20,7 +20,7 @@ pub(super) struct Browser {
     pipe: BufReader<UnixStream>,
     session: Value,
     calls: u64,
-    _home: TempDir,
+    home: TempDir,
 }
 
 impl Browser {
@@ -48,7 +48,7 @@ impl Browser {
             pipe: BufReader::new(ours),
             session: Value::Null,
             calls: 0,
-            _home: home,
+            home,
         };
         let tab = browser.call("Target.createTarget", &json!({ "url": "about:blank" }));
         let attach = json!({ "targetId": tab["targetId"], "flatten": true });
@@ -141,6 +141,14 @@ impl Drop for Browser {
     fn drop(&mut self) {
         _ = kill_process_group(Pid::from_child(&self.process), Signal::KILL);
         drop(self.process.wait());
+        // Its other processes may write to the directory until they have ended too.
+        eventually("Chromium has ended", PATIENCE, || {
+            let left = Command::new("pgrep")
+                .arg("-f")
+                .arg(self.home.path())
+                .output();
+            !left.is_ok_and(|left| left.status.success())
+        });
     }
 }
 

@@ -92,7 +92,7 @@ fn has_members(home: &Path, count: usize) -> bool {
 
 #[test]
 #[ignore = "slow: real processes"]
-fn a_single_machine_serves_at_once_also_after_a_restart() {
+fn a_single_machine_serves_at_once_and_restarts() {
     let temporary = tempfile::tempdir().unwrap();
     let (dir, port) = (temporary.path(), free_ports(2));
     expect(
@@ -103,11 +103,20 @@ fn a_single_machine_serves_at_once_also_after_a_restart() {
         0,
         "Created",
     );
-    for port in [port, port + 1] {
+    for (port, is_new) in [(port, true), (port + 1, false)] {
         let node = Started::new(&mut command(
             dir,
             &format!("run a/quorate.toml --port {port}"),
         ));
+        // After a restart, it waits until its earlier promises have run out.
+        eventually("it votes", PATIENCE, || {
+            is_new
+                || command(dir, "health --ready --config a")
+                    .output()
+                    .unwrap()
+                    .status
+                    .success()
+        });
         assert_serves_at_once(&format!("127.0.0.1:{port}"));
         eventually("it has its ring", PATIENCE, || {
             command(dir, "health --joined --config a")
