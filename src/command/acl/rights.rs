@@ -75,25 +75,29 @@ impl Rights {
         }))
     }
 
-    /// Checks a request that was parsed from `args`. As in Redis, a wrong name or number of arguments is reported first.
+    /// The fast path for a plain `GET` or `SET`. `false`: [`Self::check_parsed`] has to decide.
     #[inline]
+    #[must_use]
+    pub fn allows_plain(&self, parsed: &Result<Command<'_>, CommandError>) -> bool {
+        let (kind, key, access) = match parsed {
+            Ok(Command::Data(kind @ CommandKind::Get, DataCommand::Get { key })) => {
+                (kind, key, KeyAccess::READ)
+            }
+            Ok(Command::Data(kind @ CommandKind::Set, DataCommand::Set { key, .. })) => {
+                (kind, key, KeyAccess::WRITE)
+            }
+            Ok(_) | Err(_) => return false,
+        };
+        self.0.selectors[0].allows_plain(*kind, key, access)
+    }
+
+    /// Checks a request that was parsed from `args`. As in Redis, a wrong name or number of arguments is reported first.
     pub fn check_parsed(
         &self,
         parsed: &Result<Command<'_>, CommandError>,
         args: Args<'_>,
     ) -> Result<(), Box<Denial>> {
-        let first = &self.0.selectors[0];
         let kind = match parsed {
-            Ok(Command::Data(kind @ CommandKind::Get, DataCommand::Get { key }))
-                if first.allows_plain(*kind, key, KeyAccess::READ) =>
-            {
-                None
-            }
-            Ok(Command::Data(kind @ CommandKind::Set, DataCommand::Set { key, .. }))
-                if first.allows_plain(*kind, key, KeyAccess::WRITE) =>
-            {
-                None
-            }
             Ok(command) => Some(command.kind()),
             Err(CommandError::Arity(_)) => None,
             Err(_) => CommandKind::of(args.word(0)).filter(|kind| {
@@ -104,7 +108,6 @@ impl Rights {
     }
 
     /// If the command is a script, limits it to these rights.
-    #[inline]
     pub fn confine(&self, parsed: &mut Result<Command<'_>, CommandError>) {
         let Ok(Command::Data(_, command)) = parsed else {
             return;

@@ -175,7 +175,7 @@ impl Names {
             .iter()
             .filter(|rule| rule.access.covers(needed))
             .any(|rule| match rule.is_prefix {
-                true => name.starts_with(rule.pattern.prefix()),
+                true => has_prefix(name, rule.pattern.prefix()),
                 false => rule.pattern.matches(name),
             })
     }
@@ -193,4 +193,10 @@ impl Names {
         };
         Vec::from_iter(rules.iter().map(rule)).join(" ")
     }
+}
+
+/// Prefixes are short, so a loop costs less than the call of `memcmp` in `starts_with`.
+#[inline]
+fn has_prefix(name: &[u8], prefix: &[u8]) -> bool {
+    name.len() >= prefix.len() && prefix.iter().zip(name).all(|(a, b)| a == b)
 }

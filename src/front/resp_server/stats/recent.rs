@@ -153,7 +153,7 @@ const TICK_MS: u64 = 100;
 const TICKS_PER_SECOND: u64 = 1_000 / TICK_MS;
 /// As for Redis's `instantaneous_ops_per_sec`.
 const WINDOW_TICKS: u64 = 16;
-const SAMPLES_PER_STRIDE: u32 = 1_024;
+const SAMPLES_PER_STRIDE: u32 = 512;
 const STRIDE_MAX: u32 = 256;
 
 #[cfg(test)]

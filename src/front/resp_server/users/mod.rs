@@ -23,9 +23,20 @@ impl Executor<'_> {
         command: &mut Result<Command<'_>, CommandError>,
         args: Args<'_>,
     ) {
-        let Some(rights) = self.session.limits() else {
-            return;
-        };
+        if let Some(rights) = self.session.limits()
+            && !rights.allows_plain(command)
+        {
+            self.apply_rights(rights, command, args);
+        }
+    }
+
+    #[inline(never)]
+    fn apply_rights(
+        &self,
+        rights: &Rights,
+        command: &mut Result<Command<'_>, CommandError>,
+        args: Args<'_>,
+    ) {
         match rights.check_parsed(command, args) {
             Ok(()) => rights.confine(command),
             Err(denial) => {
