@@ -1,4 +1,4 @@
-// For the scripts of the ring page. `.ci/run scripts` copies this file to where it installs the tools.
+// For the ring page and tests. `.ci/run scripts` copies this file to where it installs the tools.
 import js from "@eslint/js";
 
 // tsc reports undefined names, and knows those of the browser.

@@ -96,6 +96,7 @@ fn document(key: &str, reply: AdminReply) -> anyhow::Result<Value> {
                 Kind::Set => ("members", "member", None),
                 Kind::String | Kind::List | Kind::Locked => ("elements", "element", None),
                 Kind::Siblings | Kind::Counter | Kind::MergeableSet => bail!(OTHER_KEYSPACES),
+                Kind::Cached | Kind::Pending => bail!(ONLY_FETCHED),
             };
             let entry = |parts: &[ByteBuf]| {
                 let mut entry = Map::new();
@@ -125,6 +126,7 @@ fn shown(kind: Kind, parts: &[ByteBuf]) -> anyhow::Result<Value> {
                 .collect()
         }
         Kind::Siblings | Kind::Counter | Kind::MergeableSet => bail!(OTHER_KEYSPACES),
+        Kind::Cached | Kind::Pending => bail!(ONLY_FETCHED),
         Kind::String | Kind::Set | Kind::List | Kind::Locked => {
             parts.into_iter().map(Value::from).collect()
         }
@@ -201,6 +203,7 @@ pub fn del(args: &DelArgs, out: &mut dyn Write) -> anyhow::Result<()> {
 
 const OTHER_VERSION: &str = "unexpected reply: the node runs another version of quorate";
 
+const ONLY_FETCHED: &str = "only QUORATE FETCH can read this key: use a Redis client";
 const OTHER_KEYSPACES: &str =
     "the value is mergeable, but keyspace_conflict of this node does not say so";
 

@@ -8,8 +8,8 @@ use super::error::Error;
 use super::value::Value;
 use super::{Client, string};
 use crate::command::{
-    Change, Command, Condition, DataCommand, ExpiryArg, Known, Needs, NewExpiry, Reply, SetIf,
-    SetReply, StringUpdate, Update,
+    Change, Command, Condition, DataCommand, ExpiryArg, FillCommand, Known, Needs, NewExpiry,
+    Reply, SetIf, SetReply, StringUpdate, Update,
 };
 use crate::model::Database;
 use crate::node::coordinator::{Action, Outcome, Request, Together};
@@ -101,7 +101,10 @@ impl Client {
     /// ```
     pub async fn command<W: AsRef<[u8]>>(&self, words: &[W]) -> Result<Value, Error> {
         let words = KeptRequest::of_words(words);
-        let command = parse(&words)?;
+        let command = match parse(&words)? {
+            Command::Fill(_, command) => return Box::pin(self.run_fill(command)).await,
+            command => on_keys(command)?,
+        };
         if command.keys().count() == 1 && !matches!(command, DataCommand::Joint(_)) {
             let (request, question) = self.plan(command)?;
             return self.answer(self.run(request).await?, question);
@@ -137,7 +140,7 @@ impl Client {
         &self,
         commands: &[C],
     ) -> Result<Vec<Result<Value, Error>>, Error> {
-        let plan = |words: &C| self.plan(parse(&KeptRequest::of_words(words.as_ref()))?);
+        let plan = |words: &C| self.plan(on_keys(parse(&KeptRequest::of_words(words.as_ref()))?)?);
         let (requests, questions): (Vec<_>, Vec<_>) =
             commands.iter().map(plan).collect::<Result<_, _>>()?;
         let results = self.run_all(requests).await?.into_iter().zip(questions);
@@ -151,6 +154,26 @@ impl Client {
             .act(key, Action::Update(Change::Update(update)))
             .await?;
         self.answer(outcome, None)
+    }
+
+    async fn run_fill(&self, command: FillCommand<'_>) -> Result<Value, Error> {
+        let ring_key = |name| Ok(self.request(name, Action::Delete)?.key);
+        let written: Vec<_> = match command {
+            FillCommand::Fetch(_) => Vec::new(),
+            FillCommand::Fill(args) => {
+                self.check_length(args.value.len())?;
+                vec![ring_key(args.key)?]
+            }
+            FillCommand::Abandon(key, _) => vec![ring_key(key)?],
+            FillCommand::Invalidate(_, names) => {
+                names.iter().map(ring_key).collect::<Result<_, Error>>()?
+            }
+        };
+        let running = self
+            .shared
+            .coordinator
+            .run_fill(Database::default(), command);
+        Value::of(self.limited(&written, running).await?.map_err(Error::of)?)
     }
 
     /// The request for a command, and what has to be answered from the value that it reads.
@@ -199,17 +222,22 @@ impl Client {
     }
 }
 
-fn parse(words: &KeptRequest) -> Result<DataCommand<'_>, Error> {
-    let parsed = (!words.args().is_empty()).then(|| Command::parse(words.args()));
-    match parsed {
-        Some(Ok(Command::Data(_, command))) => Ok(command),
-        Some(Ok(Command::Ring(..) | Command::Session(..) | Command::Server(..))) | None => {
-            Err(Error::Refused(
-                "ERR the native client runs only commands on keys: use a Redis client for this one"
-                    .to_owned(),
-            ))
+fn parse(words: &KeptRequest) -> Result<Command<'_>, Error> {
+    if words.args().is_empty() {
+        return Err(Error::Refused(NOT_ON_KEYS.to_owned()));
+    }
+    Command::parse(words.args()).map_err(|error| Error::Refused(error.to_string()))
+}
+
+fn on_keys(command: Command<'_>) -> Result<DataCommand<'_>, Error> {
+    match command {
+        Command::Data(_, command) => Ok(command),
+        Command::Fill(..) => Err(Error::Refused(
+            "ERR this command cannot be part of a batch".to_owned(),
+        )),
+        Command::Ring(..) | Command::Session(..) | Command::Server(..) => {
+            Err(Error::Refused(NOT_ON_KEYS.to_owned()))
         }
-        Some(Err(error)) => Err(Error::Refused(error.to_string())),
     }
 }
 
@@ -217,6 +245,8 @@ pub(super) fn expiry(ttl: Duration) -> ExpiryArg {
     ExpiryArg::After(i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX))
 }
 
+const NOT_ON_KEYS: &str =
+    "ERR the native client runs only commands on keys: use a Redis client for this one";
 const NOT_ONE_KEY: &str =
     "ERR each command of a batch must have one key, and scripts must be sent with EVAL";
 const UPDATE_ATTEMPTS_MAX: u32 = 32;

@@ -10,13 +10,12 @@ use tokio::time::{sleep, timeout};
 use tracing::{Instrument, debug, debug_span};
 
 use super::Client;
-use super::compute::Computations;
 use super::error::Error;
 use super::near::NearCache;
 use crate::command::Change;
 use crate::env::Env;
 use crate::model::{Database, Level, check_key};
-use crate::node::coordinator::{Action, Coordinator, Outcome, Request};
+use crate::node::coordinator::{Action, Coordinator, Flights, Outcome, Request};
 use crate::protocol::ClientSettings;
 
 /// What the clones of a client share.
@@ -25,7 +24,7 @@ pub(super) struct Shared {
     pub(super) coordinator: Coordinator,
     pub(super) env: Env,
     pub(super) near: Option<Arc<NearCache>>,
-    pub(super) computations: Computations,
+    pub(super) computations: Flights<Bytes>,
     settings: watch::Receiver<ClientSettings>,
     in_flight: Semaphore,
     /// Each request adds one, and each retry costs [`RETRY_COST`].
@@ -51,7 +50,7 @@ impl Client {
             coordinator,
             env,
             near,
-            computations: Computations::default(),
+            computations: Flights::default(),
             settings,
             in_flight: Semaphore::new(in_flight_max.clamp(1, Semaphore::MAX_PERMITS)),
             retry_budget: AtomicU32::new(RETRY_BUDGET_MAX),

@@ -186,6 +186,9 @@ pub enum CommandError {
     /// A number that is too large or too small.
     #[error("ERR value is out of range")]
     OutOfRange,
+    /// A number outside its limits: what it is, the least and the most.
+    #[error("ERR {0} must be between {1} and {2}")]
+    Bounds(&'static str, u64, u64),
     /// A count below zero, or no number.
     #[error("ERR value is out of range, must be positive")]
     NotPositive,
@@ -318,6 +321,7 @@ impl CommandError {
             | Self::ScoreRange
             | Self::NameRange
             | Self::OutOfRange
+            | Self::Bounds(..)
             | Self::NotPositive
             | Self::Negative(_)
             | Self::RankZero

@@ -4,9 +4,9 @@
 //! may evaluate an update several times. It only returns the events with the reply, and the client's node sends them.
 
 use super::{
-    Change, Condition, Context, End, ExpiryUpdate, FieldsUpdate, HashUpdate, Host, KeyEvent,
-    KeyUpdate, ListUpdate, MetadataQuery, NewExpiry, Reply, Selection, SetIf, SetReply, SetUpdate,
-    SiblingsUpdate, SortedSetUpdate, State, StringUpdate, Update, script,
+    Change, Condition, Context, End, ExpiryUpdate, FieldsUpdate, FillUpdate, HashUpdate, Host,
+    KeyEvent, KeyUpdate, ListUpdate, MetadataQuery, NewExpiry, Reply, Selection, SetIf, SetReply,
+    SetUpdate, SiblingsUpdate, SortedSetUpdate, State, StringUpdate, Update, script,
 };
 use crate::model::Millis;
 
@@ -42,6 +42,7 @@ impl Update {
         state: &mut State,
         context: Context<'_>,
     ) -> (Reply, Vec<KeyEvent>) {
+        self.void_placeholder(state);
         let (existed, was_changed) = (!state.is_missing(), state.is_changed());
         state.set_changed(false);
         let reply = self.apply(state, context);
@@ -153,6 +154,7 @@ impl Update {
             _ if !effect.is_changed => &[],
             Self::Key(_) | Self::Siblings(SiblingsUpdate::Remove(_)) => &[E::Del],
             Self::Siblings(_) => &[E::Set],
+            Self::Fill(update) if matches!(**update, FillUpdate::Store(_)) => &[E::Set, E::Expire],
             Self::Expiry(ExpiryUpdate::Persist) => &[E::Persist],
             Self::Bits(_) => &[E::SetBit],
             Self::String(update) => of_string(update),
@@ -162,7 +164,7 @@ impl Update {
             Self::SortedSet(update) => of_sorted_set(update),
             Self::List(update) => of_list(update),
             Self::Expiry(ExpiryUpdate::Expire(..)) => &[],
-            Self::Metadata(_) | Self::Script(_) | Self::Reporting(_) => &[],
+            Self::Metadata(_) | Self::Fill(_) | Self::Script(_) | Self::Reporting(_) => &[],
         }
     }
 }

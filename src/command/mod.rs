@@ -23,6 +23,7 @@ mod cursor;
 mod draw;
 mod error;
 mod events;
+mod fill;
 mod glob;
 mod host;
 mod joint;
@@ -69,6 +70,8 @@ pub use self::data::sorted_sets::{
 };
 pub use self::data::strings::{NewExpiry, SetIf, SetReply, StringUpdate};
 pub use self::error::{CHANNEL_BYTES_MAX, CommandError, SCRIPT_SOURCE_BYTES_MAX};
+pub use self::fill::parse::{FetchArgs, FillArgs, FillCommand, Invalidated};
+pub use self::fill::update::{FillClaim, FillUpdate, FillValue};
 pub use self::glob::{PATTERN_BYTES_MAX, Pattern, PatternTooLong};
 pub use self::host::{Host, RingQuery, ScriptReads};
 use self::joint::JointOperation;
@@ -100,6 +103,8 @@ pub const REDIS_VERSION: &str = "7.4.0";
 pub enum Command<'a> {
     /// A command on keys.
     Data(CommandKind, DataCommand<'a>),
+    /// A command on a computed value and its tags.
+    Fill(CommandKind, FillCommand<'a>),
     /// A command on the whole ring.
     Ring(CommandKind, RingCommand<'a>),
     /// A command on the client's connection.
@@ -350,6 +355,7 @@ impl<'a> Command<'a> {
     pub const fn kind(&self) -> CommandKind {
         match self {
             Self::Data(kind, _)
+            | Self::Fill(kind, _)
             | Self::Ring(kind, _)
             | Self::Session(kind, _)
             | Self::Server(kind, _) => *kind,
@@ -361,6 +367,7 @@ impl<'a> Command<'a> {
     pub const fn may_write(&self) -> bool {
         match self {
             Self::Data(_, command) => !command.is_read(),
+            Self::Fill(..) => true,
             Self::Ring(_, command) => command.may_write(),
             Self::Session(..) | Self::Server(..) => false,
         }

@@ -21,6 +21,7 @@ fn parse(line: &[u8]) -> Result<String, String> {
     assert!(matches!(parser.parse(&input), Ok(Parsed::Request { .. })));
     match Command::parse(parser.args(&input)) {
         Ok(Command::Data(kind, command)) => Ok(format!("{} {}", kind.name(), show(command))),
+        Ok(Command::Fill(kind, command)) => Ok(format!("{} {command:?}", kind.name())),
         Ok(Command::Ring(kind, command)) => Ok(format!("{} {command:?}", kind.name())),
         Ok(Command::Session(kind, command)) => Ok(format!("{} {command:?}", kind.name())),
         Ok(Command::Server(kind, command)) => Ok(format!("{} {command:?}", kind.name())),

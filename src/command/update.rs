@@ -6,14 +6,14 @@ use serde::{Deserialize, Serialize};
 use super::data::siblings::{NO_SIBLINGS, SiblingsUpdate};
 use super::state::locks::LOCAL_BYTES;
 use super::{
-    BitsUpdate, Context, ExpiryArg, ExpiryUpdate, FieldsUpdate, HashUpdate, Held, Host, KeyUpdate,
-    Limit, ListUpdate, MetadataQuery, Reply, Script, SetUpdate, SortedSetUpdate, State, Step,
-    StepReply, StringUpdate, script,
+    BitsUpdate, Context, ExpiryArg, ExpiryUpdate, FieldsUpdate, FillUpdate, HashUpdate, Held, Host,
+    KeyUpdate, Limit, ListUpdate, MetadataQuery, Reply, Script, SetUpdate, SortedSetUpdate, State,
+    Step, StepReply, StringUpdate, script,
 };
 use crate::model::{
     Database, Flushes, HlcTime, KeyLock, Kind, Millis, StoredCollection, TransactionId, Version,
 };
-use crate::wire::{ORDER_SINCE, RIGHTS_SINCE};
+use crate::wire::{FILL_SINCE, ORDER_SINCE, RIGHTS_SINCE};
 
 /// The operation of a command on its key: a read or a change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -54,6 +54,9 @@ pub enum Update {
     /// An operation on siblings.
     #[serde(rename = "v")]
     Siblings(SiblingsUpdate),
+    /// An operation on a computed value or a tag.
+    #[serde(rename = "c")]
+    Fill(Box<FillUpdate>),
     /// Another operation, whose keyspace events are returned with its reply: see [`Reply::Reported`].
     #[serde(rename = "r")]
     Reporting(Box<Self>),
@@ -100,6 +103,7 @@ from_groups!(
 impl Update {
     /// Executes it.
     pub fn apply(&self, state: &mut State, context: Context<'_>) -> Reply {
+        self.void_placeholder(state);
         let replied = match self {
             Self::Metadata(query) => Ok(query.reply(state.known(), context.now)),
             Self::Key(update) => update.apply(state),
@@ -112,6 +116,7 @@ impl Update {
             Self::SortedSet(update) => update.apply(state, context),
             Self::List(update) => update.apply(state, context),
             Self::Siblings(_) => Err(Reply::error(NO_SIBLINGS)),
+            Self::Fill(update) => update.apply(state, context),
             Self::Script(script) => Ok(script::run_on_one(
                 script,
                 state,
@@ -121,6 +126,14 @@ impl Update {
             Self::Reporting(update) => Ok(update.apply_reporting(state, context)),
         };
         replied.unwrap_or_else(|error| error)
+    }
+
+    /// A write such as `GETDEL` finds no value while one is being computed, but must still keep that from being stored.
+    pub(super) fn void_placeholder(&self, state: &mut State) {
+        if !self.is_read() && !matches!(self, Self::Fill(_) | Self::Script(_) | Self::Reporting(_))
+        {
+            state.set_placeholder(None);
+        }
     }
 
     /// Executes a read on a value. `seed`: for random entries.
@@ -164,7 +177,7 @@ impl Update {
                 Self::Hash(_) | Self::Set(_) | Self::SortedSet(_) | Self::List(_) | Self::Key(_),
                 _,
             )
-            | (Self::Fields(_) | Self::Siblings(_) | Self::Reporting(_), _)
+            | (Self::Fields(_) | Self::Siblings(_) | Self::Fill(_) | Self::Reporting(_), _)
             | (Self::Expiry(_) | Self::Metadata(_) | Self::Script(_), _)
             | (
                 Self::String(_) | Self::Bits(_),
@@ -176,7 +189,9 @@ impl Update {
                 | Kind::TimedHash
                 | Kind::Siblings
                 | Kind::Counter
-                | Kind::MergeableSet,
+                | Kind::MergeableSet
+                | Kind::Cached
+                | Kind::Pending,
             ) => None,
         }
     }
@@ -191,7 +206,7 @@ impl Update {
                 Needs::Expiry(Some(*at))
             }
             // The coordinator gets the whole command.
-            Self::Siblings(_) | Self::Reporting(_) => Needs::Consensus,
+            Self::Siblings(_) | Self::Fill(_) | Self::Reporting(_) => Needs::Consensus,
             _ if self.is_read() => Needs::Value,
             Self::Expiry(_)
             | Self::Key(_)
@@ -213,7 +228,7 @@ impl Update {
             Self::Metadata(_) => true,
             Self::Siblings(update) => matches!(update, SiblingsUpdate::Get),
             Self::Key(update) => update.is_read(),
-            Self::Expiry(_) | Self::Script(_) => false,
+            Self::Fill(_) | Self::Expiry(_) | Self::Script(_) => false,
             Self::String(update) => update.is_read(),
             Self::Bits(update) => update.is_read(),
             Self::Hash(update) => update.is_read(),
@@ -244,6 +259,7 @@ impl Update {
                 rights: Some(_), ..
             }) => RIGHTS_SINCE,
             Self::Script(_) => 12,
+            Self::Fill(_) => FILL_SINCE,
             Self::Reporting(_) => ORDER_SINCE,
         }
     }
@@ -276,6 +292,7 @@ impl Update {
     pub const fn replies_value(&self) -> bool {
         match self {
             Self::Metadata(_) | Self::Key(_) | Self::Expiry(_) | Self::Bits(_) => false,
+            Self::Fill(_) => false,
             Self::String(update) => update.replies_value(),
             Self::Reporting(update) => update.replies_value(),
             Self::Hash(update) => update.is_read(),
@@ -300,6 +317,7 @@ impl Update {
             Self::List(update) => update.bytes(),
             Self::Reporting(update) => update.bytes(),
             Self::Siblings(update) => update.bytes(),
+            Self::Fill(update) => update.bytes(),
             Self::Script(script) => script.bytes(),
         }
     }
@@ -315,7 +333,7 @@ impl Update {
             Self::List(update) => update.is_local(),
             Self::Reporting(update) => update.is_local(),
             Self::Metadata(_) | Self::Fields(_) | Self::Expiry(_) => true,
-            Self::Key(_) | Self::Script(_) => false,
+            Self::Fill(_) | Self::Key(_) | Self::Script(_) => false,
             // They do not fit the type of the value.
             Self::String(_) | Self::Bits(_) => true,
         }
@@ -349,6 +367,7 @@ impl Update {
             }
             Self::Metadata(_) | Self::Key(_) | Self::Expiry(_) | Self::String(_) => false,
             Self::Bits(_) | Self::Fields(_) | Self::Script(_) | Self::Siblings(_) => false,
+            Self::Fill(_) => false,
         }
     }
 
@@ -371,6 +390,7 @@ impl Update {
             | Self::Key(_)
             | Self::Expiry(_)
             | Self::String(_)
+            | Self::Fill(_)
             | Self::Bits(_) => bytes > SLOW_BYTES,
         }
     }
@@ -517,13 +537,7 @@ impl Change {
                 }));
                 Reply::Integer(1)
             }
-            Self::Delete => {
-                let was_there = !state.is_missing();
-                if was_there {
-                    state.set(None);
-                }
-                was_there.into()
-            }
+            Self::Delete => state.delete().into(),
             Self::Expire(expires_at) => {
                 let Some(known) = state.known() else {
                     return Reply::Array(vec![Reply::Integer(0), Reply::Integer(0)]);

@@ -27,6 +27,24 @@ impl Database {
         (0..COUNT).map(Self)
     }
 
+    /// Where the tags of its entries are. No client sees them as keys, but they are evicted and flushed like keys.
+    #[must_use]
+    pub const fn tags(self) -> Self {
+        Self(self.0 | TAGS)
+    }
+
+    /// The database whose flush removes its records.
+    #[must_use]
+    pub const fn owner(self) -> Self {
+        Self(self.0 & !TAGS)
+    }
+
+    /// Whether it is none of those that clients can select.
+    #[must_use]
+    pub const fn is_hidden(self) -> bool {
+        self.0 >= COUNT
+    }
+
     /// Its number.
     #[must_use]
     pub const fn number(self) -> usize {
@@ -56,7 +74,7 @@ impl Database {
     #[must_use]
     pub fn split(key: &[u8]) -> (Self, &[u8]) {
         match key {
-            [MARKER, number, rest @ ..] if *number <= COUNT => (Self(*number), rest),
+            [MARKER, number, rest @ ..] if *number & !TAGS <= COUNT => (Self(*number), rest),
             key => (Self(0), key),
         }
     }
@@ -76,6 +94,8 @@ impl TryFrom<i64> for Database {
 }
 
 const COUNT: u8 = 16;
+/// The bit that marks the database of tags.
+const TAGS: u8 = 32;
 /// This byte never occurs in valid UTF-8.
 const MARKER: u8 = 0xfe;
 const PREFIX_BYTES: usize = 2;

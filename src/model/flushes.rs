@@ -23,7 +23,10 @@ impl Flushes {
     /// The newest flush of a database; the zero version if it was never flushed.
     #[must_use]
     pub fn of(&self, database: Database) -> Version {
-        self.0.get(database.number()).copied().unwrap_or_default()
+        self.0
+            .get(database.owner().number())
+            .copied()
+            .unwrap_or_default()
     }
 
     /// Removes flushes with a later version than this, which come from a wrong clock and which no other
@@ -147,7 +150,8 @@ impl DatabaseSet {
     /// Whether it contains a database.
     #[must_use]
     pub const fn contains(self, database: Database) -> bool {
-        database.number() < Database::COUNT && self.0 >> database.number() & 1 == 1
+        let number = database.owner().number();
+        number < Database::COUNT && self.0 >> number & 1 == 1
     }
 
     /// All databases in it.

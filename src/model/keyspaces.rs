@@ -57,6 +57,6 @@ impl Conflicts {
         }
         let (database, key) = Database::split(key);
         let kind = self.keyspaces.of(key)?;
-        kind.filter(|_| database != Database::SYSTEM)
+        kind.filter(|_| !database.is_hidden())
     }
 }

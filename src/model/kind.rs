@@ -38,11 +38,17 @@ pub enum Kind {
     /// As a set whose concurrent changes are merged.
     #[serde(rename = "E")]
     MergeableSet,
+    /// As an entry of `QUORATE FETCH`: see [`CacheEntry`](super::CacheEntry).
+    #[serde(rename = "c")]
+    Cached,
+    /// As an entry without a value, while a native client computes a string. To all commands, the key does not exist.
+    #[serde(rename = "p")]
+    Pending,
 }
 
 impl Kind {
     /// All kinds, in the order of their numbers in memory.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 12] = [
         Self::String,
         Self::Hash,
         Self::Set,
@@ -53,6 +59,8 @@ impl Kind {
         Self::Siblings,
         Self::Counter,
         Self::MergeableSet,
+        Self::Cached,
+        Self::Pending,
     ];
 
     /// Whether two records of this kind are merged. Of others, the newer one wins.
@@ -70,6 +78,7 @@ impl Kind {
             Self::TimedHash => has_value,
             Self::String | Self::Hash | Self::Set | Self::SortedSet | Self::List => true,
             Self::Siblings | Self::Counter | Self::MergeableSet => true,
+            Self::Cached | Self::Pending => true,
         }
     }
 
@@ -80,6 +89,7 @@ impl Kind {
             Self::Locked => LOCK_HEADER_BYTES,
             Self::String | Self::Hash | Self::Set | Self::SortedSet | Self::List => 0,
             Self::TimedHash | Self::Siblings | Self::Counter | Self::MergeableSet => 0,
+            Self::Cached | Self::Pending => 0,
         }
     }
 
@@ -91,6 +101,7 @@ impl Kind {
             Self::TimedHash => bytes.saturating_mul(8),
             Self::String | Self::Hash | Self::Set | Self::SortedSet | Self::List => bytes,
             Self::Locked | Self::Siblings | Self::Counter | Self::MergeableSet => bytes,
+            Self::Cached | Self::Pending => bytes,
         }
     }
 
@@ -104,6 +115,8 @@ impl Kind {
             Self::SortedSet => "zset",
             Self::List => "list",
             Self::Locked => "locked",
+            Self::Cached => "cached",
+            Self::Pending => "none",
         }
     }
 }

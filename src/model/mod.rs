@@ -7,6 +7,7 @@ mod backoff;
 mod channel;
 mod collection;
 mod database;
+mod fill;
 mod flushes;
 mod hash;
 mod hlc;
@@ -37,6 +38,7 @@ pub use collection::{
     changed_bytes_max, own_expiry,
 };
 pub use database::{Database, NoDatabase};
+pub use fill::{CacheEntry, FillId, FillLease, Filled, Tag, TagList};
 pub use flushes::{DatabaseSet, Flushes, NotFlushes};
 pub use hash::{Digest, HashedKey, KeyHasher, OwnedKey, PartitionId};
 pub use hlc::{ClockDrift, Epoch, Hlc, HlcTime, Millis};

@@ -368,7 +368,7 @@ impl Summary {
     /// Whether there is a value that a client may see at `now`.
     #[must_use]
     pub fn is_live(&self, now: Millis) -> bool {
-        self.value_bytes.is_some() && !self.is_over(now)
+        self.value_bytes.is_some() && !self.is_over(now) && self.kind != Kind::Pending
     }
 }
 

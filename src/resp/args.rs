@@ -132,6 +132,12 @@ impl<'a> Args<'a> {
         Self::new(self.input, self.ranges.get(number..).unwrap_or_default())
     }
 
+    /// The arguments at these positions; none if there are fewer.
+    #[must_use]
+    pub fn slice(&self, places: Range<usize>) -> Self {
+        Self::new(self.input, self.ranges.get(places).unwrap_or_default())
+    }
+
     /// All arguments, in order.
     pub fn iter(self) -> impl ExactSizeIterator<Item = &'a [u8]> + Clone {
         self.ranges

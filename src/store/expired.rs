@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::packed::Packed;
 use super::{Store, group_of};
-use crate::model::{HashedKey, Millis, PartitionId, RecordRef};
+use crate::model::{HashedKey, Kind, Millis, PartitionId, RecordRef};
 
 /// Learns of expired values that are overwritten before a scan has found them.
 pub trait ExpiryObserver: Debug + Send + Sync {
@@ -105,6 +105,7 @@ impl Store {
             *at > after
                 && *at <= until
                 && packed.is_value()
+                && packed.kind() != Kind::Pending
                 && !self.flushes.covers(packed.key(), packed.stamp())
         })
     }

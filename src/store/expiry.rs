@@ -79,7 +79,8 @@ impl Store {
         // Nothing changes: the stamp stays the same, so that no repair is needed.
         let no_change = (expired_at_before.is_none() && expiry.at.is_none())
             || of.is_some_and(|of| of < held.value)
-            // Only an update can change that.
+            || !now_held.is_live(now)
+// Only an update can change that.
             || !now_held.kind.is_clear(false);
         if packed.is_value() && !no_change {
             let before = Held::of(packed);

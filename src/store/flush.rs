@@ -249,8 +249,7 @@ impl Store {
         };
         for packed in group.slab.iter() {
             let key = packed.key();
-            let counts_here = packed.is_value()
-                && !packed.is_expired(now)
+            let counts_here = packed.is_live(now)
                 && Database::split(key).0 == database
                 && !self.flushes.covers(key, packed.stamp());
             if counts_here {

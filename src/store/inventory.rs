@@ -30,7 +30,7 @@ impl Store {
                 inventory.records += 1;
                 let key = packed.key();
                 let database = Database::split(key).0;
-                if database == Database::SYSTEM
+                if database.is_hidden()
                     || !packed.is_live(now)
                     || self.flushes.covers(key, packed.stamp())
                 {
@@ -70,9 +70,9 @@ impl Store {
         let (key, record) = (packed.key(), packed.record());
         let flush = self.flushes.of(key).filter(|by| record.version <= *by);
         // The expiries of these kinds also stand for deletions and for locks that end.
-        record.kind != Kind::Locked
+        !matches!(record.kind, Kind::Locked | Kind::Pending)
             && !record.kind.is_mergeable()
-            && Database::split(key).0 != Database::SYSTEM
+            && !Database::split(key).0.is_hidden()
             && flush.is_none_or(|by| at <= by.hlc.millis())
     }
 }

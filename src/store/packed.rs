@@ -114,7 +114,7 @@ impl<'a> Packed<'a> {
     }
 
     #[inline]
-    fn kind(self) -> Kind {
+    pub(super) fn kind(self) -> Kind {
         match self.has(HAS_KIND) {
             true => {
                 let number = usize::from(self.bytes[self.head.key_at - KIND_BYTES]);
@@ -160,8 +160,10 @@ impl<'a> Packed<'a> {
         let exists = |(_, _, at): (_, _, Option<Millis>)| at.is_none_or(|at| at > now);
         self.is_value()
             && !self.is_expired(now)
-            && (self.kind() != Kind::Locked
-                || self.locked().and_then(|of| of.value).is_some_and(exists))
+            && match self.kind() {
+                Kind::Locked => self.locked().and_then(|of| of.value).is_some_and(exists),
+                kind => kind != Kind::Pending,
+            }
     }
 
     /// The lock of a transaction, if it has one.

@@ -55,6 +55,8 @@ pub const QUIET_SINCE: u32 = 13;
 pub const ORDER_SINCE: u32 = 13;
 /// The first version in which a script carries the rights of its user.
 pub const RIGHTS_SINCE: u32 = 13;
+/// The first version with fill leases and tags.
+pub const FILL_SINCE: u32 = 13;
 
 /// The first version with read leases.
 pub const LEASES_SINCE: u32 = 13;

@@ -74,7 +74,7 @@ pub(super) fn split(line: &str) -> Words {
 pub(super) fn parse(words: &[String]) -> Option<Joint> {
     match Command::parse(KeptRequest::of_words(words).args()).ok()? {
         Command::Data(_, command) => command.joint(),
-        Command::Ring(..) | Command::Session(..) | Command::Server(..) => None,
+        Command::Fill(..) | Command::Ring(..) | Command::Session(..) | Command::Server(..) => None,
     }
 }
 

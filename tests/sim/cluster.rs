@@ -11,7 +11,7 @@ use quorate::cluster::membership::{
     Directory, Membership as RealMembership, MemoryBoard, MemoryDirectory,
 };
 use quorate::cluster::status::NodeStatus;
-use quorate::command::Reply;
+use quorate::command::{Command, FillCommand, Reply};
 use quorate::config::{Settings, Sources};
 use quorate::env::{Clock, Disk, Env, SeededRng, SystemClock, Tasks};
 use quorate::front::resp_server::RespServer;
@@ -21,10 +21,13 @@ use quorate::model::{
 };
 use quorate::net::MemoryGossip;
 use quorate::node::consensus::ProposerStats;
-use quorate::node::coordinator::{Coordinator, Outcome, Request, RequestError, Together};
+use quorate::node::coordinator::{
+    CheckedTags, Coordinator, Outcome, Request, RequestError, Together,
+};
 use quorate::node::leases::Follower;
 use quorate::node::transactions::WatchedKey;
 use quorate::protocol::RingProgress;
+use quorate::resp::KeptRequest;
 use quorate::ring::{Member, Partitions, Phase, RingParams, RingRecord, Share, View};
 use quorate::store::{Limits, Store};
 use tokio::sync::watch;
@@ -183,6 +186,37 @@ impl Door {
             biased;
             () = self.tasks.stopped() => None,
             reply = self.coordinator.run_commands(together) => Some(reply),
+        }
+    }
+
+    /// Runs a subcommand of `QUORATE` on fills, by the fast path if it can. `None`: it failed.
+    pub(crate) async fn fill_command(&self, line: &str) -> Option<Reply> {
+        let request = KeptRequest::of_words(&Vec::from_iter(
+            ["QUORATE"].into_iter().chain(line.split(' ')),
+        ));
+        let Ok(Command::Fill(_, command)) = Command::parse(request.args()) else {
+            panic!("{line}")
+        };
+        let hit = |value: &[u8]| {
+            Reply::Array(vec![
+                Reply::Bulk("hit".into()),
+                Reply::Bulk(value.to_vec().into()),
+                Reply::Nil,
+            ])
+        };
+        let wall = self.coordinator.node().env.clock.wall();
+        if let FillCommand::Fetch(args) = command
+            && self.is_open()
+            && let Some(reply) =
+                self.coordinator
+                    .fetch_local(args.key, None, wall, &mut CheckedTags::default(), hit)
+        {
+            return Some(reply);
+        }
+        tokio::select! {
+            biased;
+            () = self.tasks.stopped() => None,
+            reply = self.coordinator.run_fill(Database::default(), command) => reply.ok(),
         }
     }
 

@@ -14,6 +14,7 @@ mod cluster;
 mod decisions;
 mod entropy;
 mod evictions;
+mod fills;
 mod leases;
 mod losses;
 mod merging;
@@ -182,6 +183,7 @@ fn one_seed() {
         Family::Merging => seeds::show(merging::run(seed, breakage)),
         Family::Races => seeds::show(races::run(seed, variant)),
         Family::Losses => seeds::show(losses::run(seed)),
+        Family::Fills => seeds::show(fills::run(seed)),
         Family::Leases => seeds::show(leases::run(seed)),
         Family::Stalls => seeds::show(stalls::run(seed)),
         Family::Transfers => seeds::show(transfers::run(seed, breakage)),

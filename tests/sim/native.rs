@@ -22,7 +22,7 @@ use crate::world::network::SimTransport;
 
 /// The transport of a client. It counts the frames that requests wait for.
 #[derive(Debug)]
-struct Counting {
+pub(crate) struct Counting {
     transport: SimTransport,
     seed: NodeTag,
     frames: Mutex<Vec<NodeTag>>,
@@ -71,7 +71,7 @@ impl Clock for WrongClock {
 }
 
 /// A cluster whose nodes are complete, on a network that loses nothing.
-async fn start(seed: u64, nodes: u8, plan: Plan) -> Cluster {
+pub(crate) async fn start(seed: u64, nodes: u8, plan: Plan) -> Cluster {
     let cluster = Cluster::start(seed, nodes, plan);
     cluster.network.lock().weather.loss = 0.0;
     sleep(Duration::from_secs(8)).await;
@@ -79,7 +79,11 @@ async fn start(seed: u64, nodes: u8, plan: Plan) -> Cluster {
 }
 
 /// Connects the client that has this number as its tag in the network.
-async fn connect(cluster: &Cluster, number: u64, near_bytes_max: usize) -> (Client, Arc<Counting>) {
+pub(crate) async fn connect(
+    cluster: &Cluster,
+    number: u64,
+    near_bytes_max: usize,
+) -> (Client, Arc<Counting>) {
     let env = Env {
         clock: Arc::new(WrongClock),
         rng: SeededRng::from_seed(number),

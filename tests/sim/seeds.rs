@@ -33,10 +33,11 @@ pub(crate) enum Family {
     Races,
     Leases,
     Losses,
+    Fills,
 }
 
 impl Family {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 12] = [
         Self::Levels,
         Self::Zombies,
         Self::Updates,
@@ -48,6 +49,7 @@ impl Family {
         Self::Races,
         Self::Leases,
         Self::Losses,
+        Self::Fills,
     ];
 
     /// The family that `one_seed` runs.
@@ -117,6 +119,8 @@ impl Family {
             Self::Updates | Self::Mixed | Self::Transfers => seed % 10 == 9,
             // Connections wait for their server's settings and shutdown in the same way.
             Self::Stalls | Self::Races | Self::Losses => true,
+            // So do native clients for their own.
+            Self::Fills => true,
         };
         has_gossip || (self != Self::Zombies && ring::changes_in(seed, variant.target()))
     }
@@ -193,6 +197,7 @@ impl Family {
             Self::Merging => merging::run(seed, breakage).err(),
             Self::Transfers => transfers::run(seed, breakage).err(),
             Self::Races => races::run(seed, variant).err(),
+            Self::Fills => crate::fills::run(seed).err(),
             Self::Leases => crate::leases::run(seed).err(),
             Self::Losses => crate::losses::run(seed).err(),
             Self::Stalls => stalls::run(seed).err(),

@@ -39,7 +39,7 @@ pub fn export(args: &ExportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     );
     let mut progress = TransferProgress::new(out);
     write_file(args, &mut progress).with_context(|| format!("cannot export to {name}"))?;
-    Ok(progress.print(&format!("exported {} keys to {name}", progress.copied))?)
+    Ok(progress.finish(&format!("exported {} keys to {name}", progress.copied))?)
 }
 
 fn write_file(args: &ExportArgs, progress: &mut TransferProgress<'_>) -> anyhow::Result<()> {
@@ -53,6 +53,10 @@ fn write_file(args: &ExportArgs, progress: &mut TransferProgress<'_>) -> anyhow:
         usize::MAX,
         &mut |scanned| match scanned {
             Scanned::Copy(copy) => file.add(&copy).map(|()| progress.on_copied()),
+            Scanned::Computed => {
+                progress.computed += 1;
+                Ok(())
+            }
             Scanned::Skipped {
                 database,
                 key,

@@ -59,7 +59,7 @@ pub fn import(args: &ImportArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     target.flush().context(INCOMPLETE)?;
     target.node.refresh_info()?;
     let progress = &mut target.progress;
-    progress.print(&format!(
+    progress.finish(&format!(
         "imported {} keys, {} skipped, {} already expired",
         progress.copied, progress.skipped, progress.expired
     ))?;

@@ -5,6 +5,8 @@ use std::io::Write;
 /// What a source has found.
 pub(super) enum Scanned {
     Copy(KeyCopy),
+    /// An entry of `QUORATE FETCH`. A copy would miss its invalidations, and its application computes it again.
+    Computed,
     Skipped {
         database: u32,
         key: Vec<u8>,

@@ -14,6 +14,7 @@ pub(super) struct TransferProgress<'a> {
     pub(super) copied: u64,
     pub(super) skipped: u64,
     pub(super) expired: u64,
+    pub(super) computed: u64,
     /// An estimate; 0: unknown.
     pub(super) total: u64,
     out: &'a mut dyn Write,
@@ -28,6 +29,7 @@ impl<'a> TransferProgress<'a> {
             copied: 0,
             skipped: 0,
             expired: 0,
+            computed: 0,
             total: 0,
             out,
             draw_at,
@@ -40,7 +42,7 @@ impl<'a> TransferProgress<'a> {
             return;
         }
         self.draw_at = Some(SystemClock.monotonic() + INTERVAL);
-        let done = self.copied + self.skipped + self.expired;
+        let done = self.copied + self.skipped + self.expired + self.computed;
         if done > self.total {
             return self.draw(&format!("{done} keys"));
         }
@@ -64,6 +66,16 @@ impl<'a> TransferProgress<'a> {
         let printed = self.print(&format!("skipped {}: {reason}", quoted(database, key)));
         // Not as an I/O error: a closed pipe would end the program as a success.
         printed.map_err(|error| anyhow!("cannot list the skipped keys: {error}"))
+    }
+
+    pub(super) fn finish(&mut self, summary: &str) -> io::Result<()> {
+        if self.computed > 0 {
+            self.print(&format!(
+                "left out {} entries of QUORATE FETCH, which applications compute again",
+                self.computed
+            ))?;
+        }
+        self.print(summary)
     }
 
     pub(super) fn print(&mut self, line: &str) -> io::Result<()> {

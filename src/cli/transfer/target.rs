@@ -35,6 +35,10 @@ impl<'a> ImportTarget<'a> {
     pub(super) fn add(&mut self, scanned: Scanned) -> anyhow::Result<()> {
         let mut copy = match scanned {
             Scanned::Copy(copy) => copy,
+            Scanned::Computed => {
+                self.progress.computed += 1;
+                return Ok(());
+            }
             Scanned::Skipped {
                 database,
                 key,

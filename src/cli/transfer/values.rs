@@ -6,6 +6,7 @@ use redis::Value;
 use super::key_copy::{BATCH_BYTES, KeyCopy, Scanned, Verb, encoded, quoted};
 use super::server::{RespClient, ServerRefusal, parsed, with_retries};
 use crate::env::{Clock, SystemClock};
+use crate::model::Kind;
 use crate::text::excerpt;
 
 /// Turns the names of keys into copies.
@@ -69,10 +70,9 @@ impl<'a> ValueReader<'a> {
             .zip(self.server.pipeline(&sizes)?);
         let (mut batch, mut batch_bytes) = (Vec::new(), 0);
         for (key, (name, size)) in keys.into_iter().zip(facts) {
-            let shape = parsed::<String>(name)
-                .ok()
-                .and_then(|name| Shape::named(&name));
-            match (shape, parsed::<usize>(size)) {
+            let name = parsed::<String>(name).unwrap_or_default();
+            match (Shape::named(&name), parsed::<usize>(size)) {
+                _ if name == Kind::Cached.name() => visit(Scanned::Computed)?,
                 (Some(shape), Ok(bytes)) if bytes <= PAGE_BYTES => {
                     batch.push((key, shape));
                     batch_bytes += bytes;
@@ -153,6 +153,9 @@ impl<'a> ValueReader<'a> {
     fn try_read_alone(&mut self, key: &[u8]) -> anyhow::Result<Option<Scanned>> {
         let mut copy = KeyCopy::new(self.database, key);
         let name: String = parsed(self.server.call(&[b"TYPE", key])?)?;
+        if name == Kind::Cached.name() {
+            return Ok(Some(Scanned::Computed));
+        }
         let Some(shape) = Shape::named(&name) else {
             let reason = format!("the type {} is not supported", excerpt(&name));
             return Ok((name != "none").then(|| copy.skipped(reason)));

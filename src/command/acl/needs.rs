@@ -4,6 +4,7 @@
 
 use super::commands::subcommand;
 use crate::command::CommandKind;
+use crate::command::fill::parse::tag_places;
 use crate::command::table::subcommands::SUBCOMMANDS;
 use crate::resp::Args;
 
@@ -30,14 +31,22 @@ impl KeyAccess {
     }
 }
 
-/// The positions of the keys of a request, and what it does with each.
+/// The positions of the keys of a request, and what it does with each. Tags count as keys, so that applications with
+/// different prefixes cannot invalidate each other's entries.
 pub(super) fn keys(kind: CommandKind, args: Args<'_>) -> impl Iterator<Item = (usize, KeyAccess)> {
     let (first, others) = accesses(kind, args);
     // Sharded channels are where other commands have their keys.
     let places = kind
         .key_places(args)
         .take_while(move |_| kind.facts().group != "pubsub");
-    places.zip(std::iter::once(first).chain(std::iter::repeat(others)))
+    let tags = if kind == CommandKind::Quorate {
+        tag_places(args)
+    } else {
+        0..0
+    };
+    places
+        .chain(tags)
+        .zip(std::iter::once(first).chain(std::iter::repeat(others)))
 }
 
 /// The positions of the channels of a request. Anyone may unsubscribe.
@@ -74,6 +83,7 @@ fn accesses(kind: CommandKind, args: Args<'_>) -> (KeyAccess, KeyAccess) {
 
         K::Set => A::new(has_word(3, b"get"), true),
         K::BitField => A::new(true, !only_gets_fields(args)),
+        K::Quorate if args.word(1).eq_ignore_ascii_case(b"fetch") => return (A::BOTH, A::ANY),
         K::Quorate => of_subcommand(kind, args),
         _ => A::new(true, !kind.facts().flags.contains(&"readonly")),
     };

@@ -3,7 +3,7 @@
 use super::tracking::{self, TrackingCommand};
 use crate::command::data::siblings;
 use crate::command::error::lossy;
-use crate::command::{Args, Call, Command, CommandError, SessionCommand};
+use crate::command::{Args, Call, Command, CommandError, SessionCommand, fill};
 use crate::model::Level;
 use crate::resp::integer;
 
@@ -295,6 +295,9 @@ fn pause(call: Call<'_>) -> Result<ClientCommand<'_>, CommandError> {
 
 /// `QUORATE ...`
 pub(crate) fn quorate(call: Call<'_>) -> Result<Command<'_>, CommandError> {
+    if let Some(command) = fill::parse::parse(call)? {
+        return Ok(Command::Fill(call.kind, command));
+    }
     Ok(match siblings::parse(call)? {
         Some(command) => Command::Data(call.kind, command),
         None => Command::Session(call.kind, levels(call)?),

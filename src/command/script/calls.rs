@@ -9,8 +9,8 @@ use super::limit::{Ended, Meter};
 use super::tally::ScriptTally;
 use crate::command::number::general;
 use crate::command::{
-    Command, CommandError, CommandKind, Context, Host, KeysQuery, Reply, Rights, RingCommand,
-    ServerCommand, SessionCommand, States,
+    Command, CommandError, CommandKind, Context, FillCommand, Host, KeysQuery, Reply, Rights,
+    RingCommand, ServerCommand, SessionCommand, States,
 };
 use crate::model::Database;
 use crate::resp::{Args, KeptRequest};
@@ -103,6 +103,7 @@ impl Calls<'_> {
                 // A script cannot run another one.
                 Some(_) | None => Reply::error(NOT_ALLOWED),
             },
+            Ok(Command::Fill(..)) => Reply::error(FillCommand::NOT_ATOMIC),
             Ok(Command::Ring(_, command)) => self.on_ring(command, args)?,
             Ok(Command::Server(_, command)) => self.on_server(command),
             Ok(Command::Session(_, command)) => self.on_session(command),

@@ -4,6 +4,7 @@ pub(crate) mod content;
 pub(crate) mod content_version;
 pub(crate) mod held;
 pub(crate) mod locks;
+mod placeholder;
 
 use bytes::Bytes;
 
@@ -31,6 +32,8 @@ pub struct State {
     lock: Option<KeyLock>,
     /// The expiry was changed since the key was locked.
     has_new_expiry: bool,
+    /// A record of the kind [`Kind::Pending`]. Any write or lock removes it.
+    placeholder: Option<Box<Held>>,
 }
 
 /// The conditions under which a command is executed.
@@ -130,6 +133,13 @@ impl State {
             (value, kind, expires_at) = locked.value?;
         } else if kind == Kind::TimedHash {
             expires_at = own_expiry(&value);
+        } else if kind == Kind::Pending {
+            self.placeholder = Some(Box::new(Held {
+                value,
+                kind,
+                expires_at,
+            }));
+            return None;
         }
         if has_new_expiry {
             expires_at = record.expiry.at;
@@ -209,7 +219,7 @@ impl State {
     /// Locks the key.
     pub(super) fn set_lock(&mut self, lock: KeyLock) {
         if self.is_missing() {
-            self.written = None;
+            (self.written, self.placeholder) = (None, None);
         }
         (self.lock, self.has_new_expiry) = (Some(lock), false);
         self.is_changed = true;
@@ -357,6 +367,11 @@ impl State {
     pub fn record(&self, version: Version) -> Record {
         let (content, mut record) = (self.stored(), Record::tombstone(version));
         record.expiry.version = self.version.stamp(version).expiry;
+        if let Some(placeholder) = &self.placeholder {
+            (record.kind, record.expiry.at) = (placeholder.kind, placeholder.expires_at);
+            record.body = Body::Value(placeholder.value.clone());
+            return record;
+        }
         (record.kind, record.expiry.at) = match (self.lock, content.stored()) {
             (Some(_), value) => {
                 // If nobody ever unlocks it, it does not exist for much longer than without the lock.
@@ -605,7 +620,7 @@ impl State {
     }
 
     fn on_write(&mut self) {
-        (self.is_changed, self.written) = (true, None);
+        (self.is_changed, self.written, self.placeholder) = (true, None, None);
         self.version.on_write();
     }
 

@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::LazyLock;
 
 use super::CommandKind;
+use crate::command::fill::parse::invalidated_key_places;
 use crate::resp::Args;
 
 /// A subcommand, such as `CLIENT LIST`.
@@ -40,6 +41,9 @@ impl CommandKind {
 
 /// The positions of the keys in a request whose command has none by itself.
 pub(super) fn key_places(kind: CommandKind, args: Args<'_>) -> Range<usize> {
+    if kind == CommandKind::Quorate && args.word(1).eq_ignore_ascii_case(b"invalidate") {
+        return invalidated_key_places(args);
+    }
     let has_key = matches!(
         kind,
         CommandKind::Memory | CommandKind::Object | CommandKind::Quorate
@@ -75,7 +79,8 @@ const ROWS: &[(CommandKind, &str, &str)] = &[
     (CommandKind::PubSub, "pubsub slow", "channels numpat numsub shardchannels shardnumsub"),
     (CommandKind::Quorate, "fast connection", "help last level"),
     (CommandKind::Quorate, "read string slow", "sget"),
-    (CommandKind::Quorate, "write string slow", "sdel sset"),
+    (CommandKind::Quorate, "write string slow", "abandon fetch fill sdel sset"),
+    (CommandKind::Quorate, "keyspace write slow", "invalidate"),
     (CommandKind::Script, "slow scripting", "debug exists flush help kill load"),
     (CommandKind::SlowLog, "slow", "help"),
     (CommandKind::SlowLog, ADMIN, "get len reset"),

@@ -87,11 +87,21 @@ impl<'a> Local<'a> {
 
     /// Reads a live value in place: `read` runs under a lock and must be short.
     pub fn get<T>(&self, key: LocalKey<'_>, read: impl FnOnce(Option<(&[u8], Kind)>) -> T) -> T {
-        let bytes = self.database.key(key.name);
-        let key = self.hashed(&bytes, key.hash);
-        let now = self.now();
+        self.get_stored(&self.database.key(key.name), key.hash, read)
+    }
+
+    /// Like [`Self::get`], for a key as the ring names it.
+    #[inline]
+    pub(super) fn get_stored<T>(
+        &self,
+        key: &[u8],
+        hash: Option<u64>,
+        read: impl FnOnce(Option<(&[u8], Kind)>) -> T,
+    ) -> T {
+        let (key, now) = (self.hashed(key, hash), self.now());
         self.replica.read(key, |record| {
-            let live = record.filter(|record| !record.is_expired(now));
+            let live =
+                record.filter(|record| !record.is_expired(now) && record.kind != Kind::Pending);
             read(live.and_then(|record| Some((record.value?, record.kind))))
         })
     }
@@ -134,8 +144,8 @@ impl<'a> Local<'a> {
     ) -> Result<Option<bool>, Refusal> {
         let bytes = self.database.key(key.name);
         let key = self.hashed(&bytes, key.hash);
-        let is_live = |held: Summary| held.is_live(self.now());
-        if value.is_none() && !self.replica.summary(key).is_some_and(is_live) {
+        let is_held = |held: Summary| held.is_live(self.now()) || held.kind == Kind::Pending;
+        if value.is_none() && !self.replica.summary(key).is_some_and(is_held) {
             // No other copy needs a tombstone, and `WATCH` would take one for a change.
             return Ok(Some(false));
         }

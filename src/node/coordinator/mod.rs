@@ -10,6 +10,7 @@ pub(crate) mod backlog;
 mod batch;
 mod copies;
 mod errors;
+mod fill;
 mod leased;
 mod local;
 mod merge;
@@ -35,6 +36,12 @@ use self::admission::{Admission, Admitted, Overloaded};
 use self::batch::Batch;
 use self::batch::item::{Deferred, FollowUp, Mode};
 pub use self::errors::error_text;
+pub use self::fill::FillProgress;
+use self::fill::fetch::EntryState;
+pub use self::fill::fetch::Fetching;
+pub(crate) use self::fill::flights::{Flights, POLLS};
+pub use self::fill::local_hit::CheckedTags;
+pub use self::fill::stats::FillStats;
 pub use self::local::{Local, LocalKey};
 pub use self::request::{Action, Outcome, Request, RequestError};
 use self::request::{change, is_update};
@@ -98,6 +105,8 @@ pub(crate) struct Inner {
     transactions: Transactions,
     staleness: StalenessMeter,
     local_reads: Option<Arc<LocalReads>>,
+    fetches: Flights<Result<EntryState, RequestError>>,
+    fill_stats: FillStats,
     /// Sends the messages of scripts.
     channels: Arc<Channels>,
 }
@@ -124,6 +133,8 @@ impl Coordinator {
             stats: CoordinatorStats::default(),
             updater,
             staleness: StalenessMeter::default(),
+            fetches: Flights::default(),
+            fill_stats: FillStats::default(),
             channels,
         }))
     }
@@ -419,9 +430,21 @@ impl Coordinator {
         }
         rows.extend(self.updater().proposer().stats().metrics());
         rows.extend(self.0.transactions.metrics());
+        rows.extend(self.fill_stats().metrics());
+        rows.push(Metric::gauge(
+            "fill_waiters",
+            "Fetches that wait for a value",
+            self.fill_stats().waiters(),
+        ));
         rows.extend(self.node().leases().into_iter().flat_map(Leases::metrics));
         rows.extend(self.staleness().metrics(self.node().quorum));
         rows
+    }
+
+    /// What was counted about fills.
+    #[must_use]
+    pub fn fill_stats(&self) -> &FillStats {
+        &self.0.fill_stats
     }
 
     /// What was counted so far.

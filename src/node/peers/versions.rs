@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::wire::{LEASES_SINCE, ORDER_SINCE, WIRE_VERSION};
+use crate::wire::{FILL_SINCE, LEASES_SINCE, ORDER_SINCE, WIRE_VERSION};
 
 /// The oldest versions among the other nodes.
 #[derive(Debug)]
@@ -58,6 +58,12 @@ impl WireVersions {
         [&self.oldest_connection, &self.oldest_client]
             .iter()
             .all(|oldest| oldest.load(Ordering::Relaxed) >= LEASES_SINCE)
+    }
+
+    /// Whether all connected native clients know the records of fills.
+    #[must_use]
+    pub fn clients_have_fills(&self) -> bool {
+        self.oldest_client.load(Ordering::Relaxed) >= FILL_SINCE
     }
 
     /// Whether all nodes put plain writes and updates in one order.

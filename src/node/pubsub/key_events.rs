@@ -141,7 +141,7 @@ impl KeyEvents {
 
     /// Notes an event for the subscribers of some nodes.
     pub fn note_for(&self, audience: Audience, event: KeyEvent, key: &[u8]) {
-        if !self.wants(event) || Database::split(key).0 == Database::SYSTEM {
+        if !self.wants(event) || Database::split(key).0.is_hidden() {
             return;
         }
         let mut waiting = lock(&self.waiting);

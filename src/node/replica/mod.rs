@@ -6,6 +6,7 @@ pub mod key_pages;
 pub mod large;
 mod late_writes;
 mod merge;
+mod older_callers;
 mod order;
 pub(crate) mod own;
 mod permit;

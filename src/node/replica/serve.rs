@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::sync::watch;
 
 use super::merge::{Merging, reply_with_state};
+use super::older_callers::without_placeholder;
 use super::{Followed, Replica, Written};
 use crate::env::{Clock, Now};
 use crate::model::{
@@ -193,8 +194,22 @@ impl ReplicaService {
     ///
     /// Operations that wait for a disk or for other nodes, or that are not on one key, are answered with
     /// [`Refusal::Busy`].
-    #[warn(clippy::wildcard_enum_match_arm)]
     pub fn serve<T>(
+        &self,
+        operation: &Operation<'_>,
+        context: &Context<'_>,
+        mut reply: impl FnMut(Answer<'_>, bool) -> T,
+    ) -> T {
+        self.serve_as_held(operation, context, |mut answer, is_complete| {
+            if !self.replica.versions.clients_have_fills() {
+                answer = without_placeholder(answer);
+            }
+            reply(answer, is_complete)
+        })
+    }
+
+    #[warn(clippy::wildcard_enum_match_arm)]
+    fn serve_as_held<T>(
         &self,
         operation: &Operation<'_>,
         context: &Context<'_>,

@@ -2,6 +2,7 @@
 
 pub(crate) mod applications;
 pub(crate) mod clients;
+pub(crate) mod fills;
 pub(crate) mod idioms;
 pub(crate) mod isolation;
 pub(crate) mod keyspace;

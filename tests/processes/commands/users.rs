@@ -105,6 +105,12 @@ fn rights_hold_in_transactions_and_in_scripts_on_any_node() {
     expect(&mut admin, "GET shop:count", "400");
     let mut shop = log_in(&cluster.nodes[1].resp, "shop");
     try_scripts(&mut shop);
+    expect(&mut shop, "QUORATE FETCH shop:page TAGS 1 shop:all", "miss");
+    expect(
+        &mut shop,
+        "QUORATE INVALIDATE TAGS shop:all blog:all",
+        "NOPERM",
+    );
     expect(
         &mut shop,
         "EVAL return(tostring(redis.acl_check_cmd('get','secret'))) 0",
@@ -299,7 +305,7 @@ fn log_in(address: &str, user: &str) -> Connection {
     connection
 }
 
-fn call(connection: &mut Connection, request: &str) -> String {
+pub(super) fn call(connection: &mut Connection, request: &str) -> String {
     let packed = redis::Cmd::new()
         .arg(Vec::from_iter(request.split(' ')))
         .get_packed_command();
@@ -309,7 +315,7 @@ fn call(connection: &mut Connection, request: &str) -> String {
 
 /// Sends requests that are separated by `;`, and checks a part of the last reply.
 #[track_caller]
-fn expect(connection: &mut Connection, requests: &str, part: &str) {
+pub(super) fn expect(connection: &mut Connection, requests: &str, part: &str) {
     let replies = Vec::from_iter(requests.split(';').map(|request| call(connection, request)));
     assert!(
         replies.last().unwrap().contains(part),

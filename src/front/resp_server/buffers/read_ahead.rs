@@ -45,11 +45,11 @@ impl<S: Socket> ReadAhead<S> {
         }
     }
 
-    /// Reads what has arrived. The end of the stream, or an error, is found again by the next read or write.
+    /// Reads what has arrived. Returns whether the stream has ended or failed, which the next read or write finds again.
     #[cold]
-    fn fill(&mut self, context: &mut Context<'_>) {
+    fn fill(&mut self, context: &mut Context<'_>) -> bool {
         let Some(memory) = &self.memory else {
-            return;
+            return false;
         };
         let mut buffer = [0; PART_BYTES];
         loop {
@@ -71,12 +71,12 @@ impl<S: Socket> ReadAhead<S> {
                     .insert(Box::pin(sleep(RETRY_AFTER)))
                     .as_mut()
                     .poll(context);
-                return;
+                return false;
             }
             let mut read = ReadBuf::new(&mut buffer[..room]);
             let polled = Pin::new(&mut self.stream).poll_read(context, &mut read);
-            let (Poll::Ready(Ok(())), read @ [_, ..]) = (polled, read.filled()) else {
-                return;
+            let (Poll::Ready(Ok(())), read @ [_, ..]) = (&polled, read.filled()) else {
+                return polled.is_ready();
             };
             self.parts.extend(share.map(|share| Part {
                 bytes: BytesMut::with_capacity(PART_BYTES),
@@ -148,6 +148,14 @@ impl<S: Socket> Socket for ReadAhead<S> {
 
     fn has_read_ahead(&self) -> bool {
         !self.parts.is_empty()
+    }
+
+    fn poll_end(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        if self.fill(context) {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
+        }
     }
 
     fn hold_back(&self, is_held: bool) {

@@ -2,6 +2,7 @@
 
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
@@ -17,6 +18,11 @@ pub(crate) trait Socket: AsyncRead + AsyncWrite + Unpin + Send + Sync {
     /// Whether it has such input, which another process would not get.
     fn has_read_ahead(&self) -> bool {
         false
+    }
+
+    /// Reads ahead until the client has closed its side, if the stream can.
+    fn poll_end(&mut self, _context: &mut Context<'_>) -> Poll<()> {
+        Poll::Pending
     }
 
     /// Holds what is written from now on back until the stream is shut down, but not for long: the other side then gets

@@ -177,7 +177,11 @@ fn clients(shared: &Shared, text: &mut String) {
         load(&shared.stats.connections_open)
     );
     line!(text, "maxclients:{}", shared.config().connections_max);
-    line!(text, "blocked_clients:0");
+    line!(
+        text,
+        "blocked_clients:{}",
+        shared.coordinator.fill_stats().waiters()
+    );
     line!(text, "tracking_clients:{}", shared.clients.tracking().len());
     line!(text, "pubsub_clients:{}", shared.channels.totals().1);
 }

@@ -495,7 +495,10 @@ fn take_whole(input: &mut Vec<u8>, request: Range<usize>, executor: &mut Executo
 
 /// Whether a command is one that clients send before others.
 const fn is_setup(command: Option<&Command<'_>>) -> bool {
-    !matches!(command, Some(Command::Data(..) | Command::Ring(..)))
+    !matches!(
+        command,
+        Some(Command::Data(..) | Command::Fill(..) | Command::Ring(..))
+    )
 }
 
 /// What happens next on a connection.

@@ -225,7 +225,9 @@ fn expire(local: &Local<'_>, key: &[u8], at: Option<Millis>) -> Option<Outcome> 
     match local.change_expiry(key, at) {
         Ok((Some(held), _)) if !held.kind.is_clear(false) => None,
         Ok((held, before)) => Some(Outcome::Expiry {
-            existed: held.is_some_and(|summary| summary.value_bytes.is_some()),
+            existed: held.is_some_and(|summary| {
+                summary.value_bytes.is_some() && summary.kind != Kind::Pending
+            }),
             had_end: before.is_some(),
         }),
         Err(refusal) => Some(refused(refusal)),

@@ -1,18 +1,19 @@
 //! What a connection records about its commands: calls, times, hot keys and slow entries.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::Executor;
-use crate::command::{CallName, Command, CommandError, CommandKind, DataCommand};
+use crate::command::{CallName, Command, CommandError, CommandKind, DataCommand, FillCommand};
 use crate::front::resp_server::state::session::Dispatch;
 use crate::front::resp_server::stats::calls::CallStage;
 use crate::front::resp_server::stats::counters::SlowKey;
 use crate::front::resp_server::stats::recent::KeySampler;
 use crate::front::resp_server::stats::sketch::KeyAccess;
 use crate::front::resp_server::stats::slowlog::SlowEntry;
-use crate::resp::Received;
+use crate::resp::{KeptRequest, Received};
 
 /// A connection's state for that.
 #[derive(Debug)]
@@ -23,6 +24,8 @@ pub(crate) struct Metering {
     started: Option<Instant>,
     /// How much of its time was attributed to calls already.
     published: Duration,
+    /// How much of it was spent waiting for other clients. As in Redis, that makes no command slow.
+    blocked: Duration,
     /// How many queued `EVAL` and `EVAL_RO` the client has sent as `EVALSHA` and `EVALSHA_RO`.
     named_scripts: [u32; 2],
 }
@@ -34,8 +37,14 @@ impl Metering {
             slow_key: SlowKey::default(),
             started: None,
             published: Duration::ZERO,
+            blocked: Duration::ZERO,
             named_scripts: [0; 2],
         }
+    }
+
+    pub(super) fn on_blocked(&mut self, time: Duration) {
+        self.blocked += time;
+        self.started = self.started.map(|started| started + time);
     }
 
     /// A script that was called by its name is queued with its source.
@@ -65,6 +74,16 @@ impl Executor<'_> {
         if let DataCommand::Get { key } | DataCommand::Set { key, .. } = *command {
             self.meter_key(key, matches!(command, DataCommand::Get { .. }), bytes);
         }
+    }
+
+    /// Counts a `QUORATE FETCH` that was answered at once.
+    pub(super) fn meter_fetch(&mut self, key: &[u8], bytes: usize) {
+        static NAME: LazyLock<Option<CallName>> =
+            LazyLock::new(|| CallName::of(KeptRequest::of_words(&["quorate", "fetch"]).args()));
+        if let Some(name) = *NAME {
+            self.output.calls.on_call(name);
+        }
+        self.meter_key(key, true, bytes);
     }
 
     /// Notes any other request. Returns whether Redis would count it as a call even if the session refuses it.
@@ -142,6 +161,7 @@ impl Executor<'_> {
     /// Records how long the commands of one input took together.
     pub(crate) fn note_time(&mut self, took: Duration) {
         let stats = &self.shared.stats;
+        let took = took.saturating_sub(std::mem::take(&mut self.metering.blocked));
         stats.took(took, &self.tally);
         let published = std::mem::take(&mut self.metering.published);
         self.output
@@ -157,8 +177,17 @@ impl Executor<'_> {
 
     fn meter_keys(&mut self, command: &Command<'_>, bytes: usize) {
         use CommandKind as K;
-        let Command::Data(kind, command) = command else {
-            return;
+        let (kind, command) = match command {
+            Command::Data(kind, command) => (kind, command),
+            Command::Fill(_, FillCommand::Fetch(args)) => {
+                return self.meter_key(args.key, true, bytes);
+            }
+            Command::Fill(_, FillCommand::Fill(args)) => {
+                return self.meter_key(args.key, false, bytes);
+            }
+            Command::Fill(..) | Command::Ring(..) | Command::Session(..) | Command::Server(..) => {
+                return;
+            }
         };
         let work = match kind {
             // To look for hot keys must not make any.

@@ -1,5 +1,6 @@
 //! Runs the commands of a connection and collects their replies.
 
+mod fill;
 pub(crate) mod local;
 mod metering;
 pub(crate) mod prefetched;
@@ -35,12 +36,13 @@ use super::stats::counters::Counters;
 use super::tracking::state::{Tracking, read_level};
 use super::{Config, Shared};
 use crate::command::{
-    ClientCommand, Command, CommandError, CommandKind, DataCommand, Joint, KeyUpdate, ObjectQuery,
-    Replies, Reply, RingCommand, Script, SessionCommand, SetUpdate, Update, WRONG_TYPE,
+    ClientCommand, Command, CommandError, CommandKind, DataCommand, FillCommand, Joint, KeyUpdate,
+    ObjectQuery, Replies, Reply, RingCommand, Script, SessionCommand, SetUpdate, Update,
+    WRONG_TYPE,
 };
 use crate::env::Now;
 use crate::model::{Kind, Millis};
-use crate::node::coordinator::Local;
+use crate::node::coordinator::{CheckedTags, Local};
 use crate::node::pubsub::{Delivery, KeyEvent};
 use crate::resp::{Args, Encoder, KeptRequest, Limits, ProtocolError, Received};
 use crate::wire::RIGHTS_SINCE;
@@ -69,6 +71,7 @@ pub(super) struct Executor<'a> {
     /// Direct access to the store while the current input is processed, if this node is the only one in its ring.
     pub(super) local: Option<Local<'a>>,
     pub(super) prefetched: Prefetched,
+    checked_tags: CheckedTags,
 }
 
 impl<'a> Executor<'a> {
@@ -115,6 +118,7 @@ impl<'a> Executor<'a> {
             polled: 0,
             local: None,
             prefetched: Prefetched::default(),
+            checked_tags: CheckedTags::default(),
         }
     }
 }
@@ -128,6 +132,7 @@ impl Executor<'_> {
         self.polled = self.output.polled();
         self.meter_input(now.monotonic);
         self.local = self.shared.coordinator.local();
+        self.checked_tags.clear();
         self.select();
         now
     }
@@ -182,20 +187,24 @@ impl Executor<'_> {
         command: &Result<Command<'_>, CommandError>,
         bytes: usize,
     ) -> bool {
-        let Ok(Command::Data(kind, command)) = command else {
-            return false;
-        };
         let is_plain = self.session.is_plain()
             && !self.listening.is_active()
             && !self.is_tracking()
             && !self.is_ordered
-            && !self.is_strict();
-        let Some(command) = command.plain().filter(|_| is_plain) else {
-            return false;
+            && !self.is_strict()
+            && !self.shared.channels.is_monitored();
+        let (kind, command) = match command {
+            Ok(Command::Data(kind, command)) if is_plain && let Some(plain) = command.plain() => {
+                (kind, plain)
+            }
+            Ok(Command::Fill(_, FillCommand::Fetch(args)))
+                if is_plain && self.fetch_here(args.key) =>
+            {
+                self.meter_fetch(args.key, bytes);
+                return true;
+            }
+            Ok(_) | Err(_) => return false,
         };
-        if self.shared.channels.is_monitored() {
-            return false;
-        }
         self.meter_plain(*kind, &command, bytes);
         let hash = self.prefetched.hash();
         if !self.run_here(*kind, &command, RequestFacts { bytes, hash }) {
@@ -327,41 +336,14 @@ impl Executor<'_> {
 
     /// Runs a command of so many bytes, or adds it to the plan.
     pub(super) async fn run(&mut self, command: Command<'_>, bytes: usize) -> Next {
-        if let Command::Data(kind, command) = &command {
-            self.session.note_write(*kind, command);
-            self.track(self.session.database(), *kind, command);
-        }
         match command {
-            Command::Data(kind, DataCommand::Script { key, script }) => {
-                self.run_script(kind, key, script, bytes).await;
-            }
-            Command::Data(kind, DataCommand::NamedScript { key, script }) => {
-                match self.shared.scripts.resolve(script) {
-                    Some(script) => self.run_script(kind, key, script, bytes).await,
-                    None => {
-                        self.shared.stats.count(kind, false);
-                        self.refuse(NotRun::Unknown.to_string()).await;
-                    }
+            Command::Data(kind, command) => self.run_on_keys(kind, command, bytes).await,
+            Command::Fill(kind, command) => {
+                if !self.begin_alone(kind, WORK_OF_UPDATES).await {
+                    return Next::Close;
                 }
-            }
-            Command::Data(kind, DataCommand::Joint(joint)) => {
-                Box::pin(self.run_joint(kind, joint)).await;
-            }
-            Command::Data(
-                kind,
-                DataCommand::Update {
-                    key,
-                    update: Update::Key(KeyUpdate::Object(query)),
-                },
-            ) if query.is_about_use() => {
-                Box::pin(self.run_usage(kind, key, query)).await;
-            }
-            Command::Data(kind, command) => {
-                let has_run = self.must_be_atomic(&command)
-                    && Box::pin(self.run_atomically(kind, &command)).await;
-                if !has_run {
-                    self.run_data(kind, command, bytes).await;
-                }
+                let is_ok = Box::pin(self.run_fill(command)).await;
+                self.count(kind, is_ok);
             }
             Command::Ring(kind, command) => {
                 if !self.begin_alone(kind, WORK_OF_OTHERS).await {
@@ -389,6 +371,33 @@ impl Executor<'_> {
             }
         }
         Next::Go
+    }
+
+    async fn run_on_keys(&mut self, kind: CommandKind, command: DataCommand<'_>, bytes: usize) {
+        self.session.note_write(kind, &command);
+        self.track(self.session.database(), kind, &command);
+        match command {
+            DataCommand::Script { key, script } => self.run_script(kind, key, script, bytes).await,
+            DataCommand::NamedScript { key, script } => match self.shared.scripts.resolve(script) {
+                Some(script) => self.run_script(kind, key, script, bytes).await,
+                None => {
+                    self.shared.stats.count(kind, false);
+                    self.refuse(NotRun::Unknown.to_string()).await;
+                }
+            },
+            DataCommand::Joint(joint) => Box::pin(self.run_joint(kind, joint)).await,
+            DataCommand::Update {
+                key,
+                update: Update::Key(KeyUpdate::Object(query)),
+            } if query.is_about_use() => Box::pin(self.run_usage(kind, key, query)).await,
+            command => {
+                let has_run = self.must_be_atomic(&command)
+                    && Box::pin(self.run_atomically(kind, &command)).await;
+                if !has_run {
+                    self.run_data(kind, command, bytes).await;
+                }
+            }
+        }
     }
 
     async fn run_ring(&mut self, command: RingCommand<'_>) -> bool {

@@ -9,8 +9,8 @@ use super::clients::Client;
 use super::levels::{ConnectionLevels, Door};
 use super::watch_list::WatchList;
 use crate::command::{
-    Command, CommandError, CommandKind, DEFAULT_USER, DataCommand, Replies, Rights, SessionCommand,
-    Users,
+    Command, CommandError, CommandKind, DEFAULT_USER, DataCommand, FillCommand, Replies, Rights,
+    SessionCommand, Users,
 };
 use crate::front::resp_server::Config;
 use crate::model::{Database, Level, Levels, Millis};
@@ -279,6 +279,10 @@ impl Session {
             (Err(error), Some(queue)) if error.discards_transaction() => {
                 queue.is_aborted = true;
                 Dispatch::Refuse(error.to_string())
+            }
+            (Ok(Command::Fill(..)), Some(queue)) => {
+                queue.is_aborted = true;
+                Dispatch::Refuse(FillCommand::NOT_ATOMIC.to_owned())
             }
             // If the command is not valid, `EXEC` replies with its error.
             (_, Some(queue)) => {

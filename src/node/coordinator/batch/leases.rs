@@ -9,10 +9,11 @@ use crate::node::leases::TIMEOUT_MIN;
 use crate::protocol::{SESSION_AT_HOME, grants_needed};
 
 impl Batch {
-    /// Counts the reads at `quorum` towards a lease, and reports them to the homes that were spared.
+    /// Counts reads towards a lease, including the linearizable ones of `QUORATE FETCH`. Reports those at `quorum` to the
+    /// homes that were spared.
     pub(super) fn note_reads(&self, state: &State) {
         let found = state.items.iter().filter_map(|item| match &item.operation {
-            Op::Read(op) if item.level() == Level::Quorum => {
+            Op::Read(op) if matches!(item.level(), Level::Quorum | Level::Linearizable) => {
                 Some((item, op, *op.outcome()?.as_ref().ok()?))
             }
             _ => None,
@@ -24,17 +25,14 @@ impl Batch {
                     .map(|(item, _, held)| (item.hash, held.map(|held| held.stamp))),
             );
         }
-        self.shared
-            .node
-            .uses
-            .note(
-                found
-                    .filter(|(.., held)| held.is_some())
-                    .flat_map(|(item, op, _)| {
-                        op.spared()
-                            .map(|home| (self.homes(item.partition)[home], item.hash))
-                    }),
-            );
+        self.shared.node.uses.note(
+            found
+                .filter(|(item, _, held)| held.is_some() && item.level() == Level::Quorum)
+                .flat_map(|(item, op, _)| {
+                    op.spared()
+                        .map(|home| (self.homes(item.partition)[home], item.hash))
+                }),
+        );
     }
 
     /// When the outcomes may be returned, if leases that no home has recalled must run out first.

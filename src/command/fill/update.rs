@@ -1,0 +1,309 @@
+//! The updates of entries and tags. All are safe to repeat if their outcome is unknown.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::command::{Context, Held, Reply, State};
+use crate::model::{CacheEntry, FillId, FillLease, Filled, Kind, Millis, Tag, TagList};
+
+/// An update of an entry or a tag. Unless stated otherwise, the reply says whether it found what it was meant for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum FillUpdate {
+    /// Takes the lease if the entry [is due](CacheEntry::is_due). Replies with the token, or nil.
+    #[serde(rename = "c")]
+    Claim(FillClaim),
+    /// Exchanges the token for a value.
+    #[serde(rename = "s")]
+    Store(FillValue),
+    /// Removes the lease that has this token, or this caller.
+    #[serde(rename = "a")]
+    Abandon(FillId),
+    /// Deletes a key or a tag.
+    #[serde(rename = "i")]
+    Invalidate,
+    /// Removes the lease, and ends the freshness of the value. A value of another type cannot be stale, and is deleted.
+    #[serde(rename = "o")]
+    Outdate,
+    /// [Pins](Tag::pin) a tag for a key hash until a time. A new tag derives its ID from this one. Replies with the ID.
+    #[serde(rename = "p")]
+    PinTag(FillId, u64, Millis),
+    /// [Keeps](Tag::keep) a tag for a key hash until a time, if it has this ID.
+    #[serde(rename = "k")]
+    KeepTag(FillId, u64, Millis),
+}
+
+/// A request for the token of a key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FillClaim {
+    /// It stays the same in retries.
+    pub caller: FillId,
+    /// How long no other caller gets the token.
+    pub lease: Duration,
+    /// How long the token is accepted, from its creation.
+    pub token_life: Duration,
+    /// A [`TagList`] for the value.
+    pub tags: Bytes,
+    /// Tag IDs in the entry that the caller has found invalidated.
+    pub void: Vec<FillId>,
+    /// The value is to be a plain string, and the key does not exist until then.
+    pub is_for_string: bool,
+}
+
+/// A computed value.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FillValue {
+    /// It stays the same in retries.
+    pub caller: FillId,
+    /// The token that was given out before the computation.
+    pub token: FillId,
+    /// The client's bytes.
+    pub value: Bytes,
+    /// From then on it is stale.
+    pub fresh_until: Millis,
+    /// From then on it is not returned.
+    pub expires_at: Millis,
+}
+
+impl FillUpdate {
+    pub(in crate::command) fn apply(
+        &self,
+        state: &mut State,
+        context: Context<'_>,
+    ) -> Result<Reply, Reply> {
+        let record = state.entry_record().cloned();
+        let kind = record.as_ref().map(|record| record.kind);
+        let mut entry = record
+            .as_ref()
+            .map(decode)
+            .unwrap_or_default()
+            .valid(&[], context.now);
+        let is_found = match (self, kind) {
+            (Self::Claim(claim), _) if kind == Some(claim.kind()) => {
+                return claim.apply(entry, state, context);
+            }
+            (Self::Claim(claim), _) if state.is_missing() => {
+                return claim.apply(CacheEntry::default(), state, context);
+            }
+            (Self::Claim(claim), _) if claim.is_for_string => {
+                return state.string().map(|_| Reply::Nil);
+            }
+            (Self::Claim(_), _) => return Err(Reply::wrong_type()),
+            (Self::Store(value), Some(kind)) => value.apply(entry, kind, state, context)?,
+            (Self::Abandon(id), Some(kind))
+                if entry
+                    .lease
+                    .is_some_and(|lease| [lease.token, lease.caller].contains(id)) =>
+            {
+                write(
+                    CacheEntry {
+                        lease: None,
+                        ..entry
+                    },
+                    kind,
+                    state,
+                    context,
+                )?;
+                true
+            }
+            (Self::Store(_) | Self::Abandon(_), _) => false,
+            (Self::Outdate, Some(Kind::Cached)) => {
+                entry.lease = None;
+                entry.filled = entry.filled.map(|filled| Filled {
+                    fresh_until: Millis(0),
+                    ..filled
+                });
+                write(entry, Kind::Cached, state, context)?;
+                true
+            }
+            (Self::Invalidate | Self::Outdate, _) => {
+                // Also without a value: a home that was not asked may hold one that the others have evicted.
+                state.set_changed(true);
+                state.delete()
+            }
+            (&Self::PinTag(caller, key_hash, until), _) => {
+                let mut tag = tag_in(state)
+                    .unwrap_or_else(|| Tag::new(caller.salted(context.seed), context.now));
+                tag.pin(key_hash, until, context.now, context.value_bytes_max);
+                write_tag(&tag, state, context)?;
+                return Ok(tag.id.into());
+            }
+            (&Self::KeepTag(id, key_hash, until), _) => {
+                let Some(mut tag) = tag_in(state).filter(|tag| tag.id == id) else {
+                    return Ok(false.into());
+                };
+                tag.keep(key_hash, until, context.now);
+                write_tag(&tag, state, context)?;
+                true
+            }
+        };
+        Ok(is_found.into())
+    }
+
+    pub(in crate::command) fn bytes(&self) -> usize {
+        let varied = match self {
+            Self::Claim(claim) => claim.tags.len() + size_of_val(&claim.void[..]),
+            Self::Store(store) => store.value.len(),
+            Self::Abandon(_)
+            | Self::Invalidate
+            | Self::Outdate
+            | Self::PinTag(..)
+            | Self::KeepTag(..) => 0,
+        };
+        varied + size_of::<Self>()
+    }
+}
+
+impl FillClaim {
+    const fn kind(&self) -> Kind {
+        if self.is_for_string {
+            Kind::Pending
+        } else {
+            Kind::Cached
+        }
+    }
+
+    fn apply(
+        &self,
+        entry: CacheEntry<'_>,
+        state: &mut State,
+        context: Context<'_>,
+    ) -> Result<Reply, Reply> {
+        let (now, tags) = (context.now, TagList(&self.tags));
+        let mut entry = entry.valid(&self.void, now);
+        if !entry.is_due(now) {
+            let own = entry.lease.filter(|lease| lease.caller == self.caller);
+            return Ok(own.map_or(Reply::Nil, |lease| lease.token.into()));
+        }
+        // The token stays, or a computation that takes longer than a lease could never be stored. It cannot get other
+        // tags, because its first holder has read the source before they were captured.
+        let earlier = entry
+            .lease
+            .filter(|lease| tags.iter().all(|(_, id)| lease.tags.has_any(&[id])));
+        let mut lease = earlier.unwrap_or_else(|| FillLease {
+            token: self.caller.salted(context.seed),
+            caller: self.caller,
+            issued: now,
+            exclusive_until: now,
+            expires_at: now,
+            tags,
+        });
+        (lease.caller, lease.exclusive_until) = (self.caller, now.saturating_add(self.lease));
+        lease.expires_at = lease
+            .expires_at
+            .max(lease.issued.saturating_add(self.token_life));
+        entry.lease = Some(lease);
+        // A stale value that leaves no room for the lease must not prevent its own replacement.
+        write(entry, self.kind(), state, context).or_else(|_| {
+            write(
+                CacheEntry {
+                    filled: None,
+                    ..entry
+                },
+                self.kind(),
+                state,
+                context,
+            )
+        })?;
+        Ok(lease.token.into())
+    }
+}
+
+impl FillValue {
+    fn apply(
+        &self,
+        entry: CacheEntry<'_>,
+        kind: Kind,
+        state: &mut State,
+        context: Context<'_>,
+    ) -> Result<bool, Reply> {
+        let Some(lease) = entry.lease.filter(|lease| lease.token == self.token) else {
+            return Ok(entry
+                .filled
+                .is_some_and(|filled| filled.caller == self.caller));
+        };
+        if kind == Kind::Pending {
+            state.write(&self.value, Some(self.expires_at), context)?;
+            return Ok(true);
+        }
+        let filled = Some(Filled {
+            caller: self.caller,
+            fresh_until: self.fresh_until,
+            expires_at: self.expires_at,
+            tags: lease.tags,
+            value: &self.value,
+        });
+        write(
+            CacheEntry {
+                lease: None,
+                filled,
+            },
+            kind,
+            state,
+            context,
+        )?;
+        Ok(true)
+    }
+}
+
+impl From<FillId> for Reply {
+    fn from(id: FillId) -> Self {
+        Self::Bulk(id.to_string().into())
+    }
+}
+
+impl Reply {
+    /// The token or tag ID that it is.
+    #[must_use]
+    pub fn fill_id(&self) -> Option<FillId> {
+        if let Self::Bulk(text) = self {
+            FillId::parse(text)
+        } else {
+            None
+        }
+    }
+}
+
+/// `EXPIRE` may have shortened the life of the record, and a new lease must not undo that.
+fn decode(record: &Held) -> CacheEntry<'_> {
+    let mut entry = CacheEntry::decode(&record.value);
+    if let Some((filled, at)) = entry.filled.as_mut().zip(record.expires_at) {
+        filled.expires_at = filled.expires_at.min(at);
+    }
+    entry
+}
+
+fn write(
+    entry: CacheEntry<'_>,
+    kind: Kind,
+    state: &mut State,
+    context: Context<'_>,
+) -> Result<(), Reply> {
+    let (value, expires_at) = (entry.encode(), entry.expires_at());
+    if value.len() > context.value_bytes_max {
+        return Err(Reply::too_long(context.value_bytes_max));
+    }
+    let record = (expires_at > Some(context.now)).then_some(Held {
+        value,
+        kind,
+        expires_at,
+    });
+    if kind == Kind::Pending {
+        state.set_placeholder(record);
+    } else {
+        state.set(record);
+    }
+    Ok(())
+}
+
+fn tag_in(state: &State) -> Option<Tag> {
+    Tag::decode(&state.string().ok()??)
+}
+
+fn write_tag(tag: &Tag, state: &mut State, context: Context<'_>) -> Result<(), Reply> {
+    if tag_in(state).as_ref() == Some(tag) {
+        return Ok(());
+    }
+    state.write(&tag.encode(), Some(tag.expires_at()), context)
+}

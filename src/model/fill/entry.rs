@@ -1,0 +1,162 @@
+//! A computed value and the right to compute the next one, in one record: whatever removes the value voids the token.
+
+use bytes::Bytes;
+
+use super::id::{FillId, take_number};
+use super::tag::TagList;
+use crate::model::{Millis, put_part, split_part};
+
+/// The content of a record of the kind [`Cached`](crate::model::Kind::Cached) or [`Pending`](crate::model::Kind::Pending).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct CacheEntry<'a> {
+    /// The computation in progress.
+    pub lease: Option<FillLease<'a>>,
+    /// The result of the last one.
+    pub filled: Option<Filled<'a>>,
+}
+
+/// The right to fill a key.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FillLease<'a> {
+    /// What a fill must present.
+    pub token: FillId,
+    /// The request that got the token last, so that its retry gets it again.
+    pub caller: FillId,
+    /// When the token was created.
+    pub issued: Millis,
+    /// Until then, no other caller gets the token.
+    pub exclusive_until: Millis,
+    /// When the token expires.
+    pub expires_at: Millis,
+    /// The tags that the value will have.
+    pub tags: TagList<'a>,
+}
+
+/// A value that was stored with a token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Filled<'a> {
+    /// The request that stored it, so that its retry succeeds.
+    pub caller: FillId,
+    /// From then on it is stale.
+    pub fresh_until: Millis,
+    /// From then on it is not returned.
+    pub expires_at: Millis,
+    /// It is valid only while all of them have the same IDs.
+    pub tags: TagList<'a>,
+    /// The client's bytes.
+    pub value: &'a [u8],
+}
+
+impl<'a> CacheEntry<'a> {
+    /// Without the parts that have expired, or that depend on one of these invalidated tag IDs.
+    #[must_use]
+    pub fn valid(self, void: &[FillId], now: Millis) -> Self {
+        Self {
+            lease: self
+                .lease
+                .filter(|lease| lease.expires_at > now && !lease.tags.has_any(void)),
+            filled: self
+                .filled
+                .filter(|filled| filled.expires_at > now && !filled.tags.has_any(void)),
+        }
+    }
+
+    /// The value, if it is not stale. Its tags are not checked.
+    #[inline]
+    #[must_use]
+    pub fn fresh(&self, now: Millis) -> Option<Filled<'a>> {
+        self.filled.filter(|filled| filled.fresh_until > now)
+    }
+
+    /// Whether a caller should get a token: there is neither a fresh value nor a running lease.
+    #[must_use]
+    pub fn is_due(&self, now: Millis) -> bool {
+        self.fresh(now).is_none() && self.lease.is_none_or(|lease| lease.exclusive_until <= now)
+    }
+
+    /// The tags of both parts.
+    pub fn tags(&self) -> impl Iterator<Item = (&'a [u8], FillId)> + use<'a> {
+        let of_value = self.filled.map(|filled| filled.tags).unwrap_or_default();
+        let of_lease = self.lease.map(|lease| lease.tags).unwrap_or_default();
+        of_value.iter().chain(of_lease.iter())
+    }
+
+    /// When its last part expires. `None`: it is empty.
+    #[must_use]
+    pub fn expires_at(&self) -> Option<Millis> {
+        self.lease
+            .map(|lease| lease.expires_at)
+            .max(self.filled.map(|filled| filled.expires_at))
+    }
+
+    /// A byte that says whether there is a lease, then the fields of each part in their order.
+    #[must_use]
+    pub fn encode(&self) -> Bytes {
+        let mut out = vec![u8::from(self.lease.is_some())];
+        let mut put = |ids: &[FillId], times: &[Millis], tags: TagList<'_>| {
+            ids.iter().for_each(|id| id.put(&mut out));
+            out.extend(times.iter().flat_map(|time| time.0.to_le_bytes()));
+            put_part(tags.0, &mut out);
+        };
+        if let Some(lease) = self.lease {
+            put(
+                &[lease.token, lease.caller],
+                &[lease.issued, lease.exclusive_until, lease.expires_at],
+                lease.tags,
+            );
+        }
+        if let Some(filled) = self.filled {
+            put(
+                &[filled.caller],
+                &[filled.fresh_until, filled.expires_at],
+                filled.tags,
+            );
+            out.extend_from_slice(filled.value);
+        }
+        out.into()
+    }
+
+    /// Takes constant time. A damaged entry is empty, so it is computed again.
+    #[inline]
+    #[must_use]
+    pub fn decode(mut input: &'a [u8]) -> Self {
+        let lease = match input.split_off_first() {
+            Some(0) => None,
+            Some(1) if let Some(lease) = take_lease(&mut input) => Some(lease),
+            _ => return Self::default(),
+        };
+        Self {
+            lease,
+            filled: decode_filled(input),
+        }
+    }
+}
+
+fn take_lease<'a>(input: &mut &'a [u8]) -> Option<FillLease<'a>> {
+    Some(FillLease {
+        token: FillId::take(input)?,
+        caller: FillId::take(input)?,
+        issued: Millis(take_number(input)?),
+        exclusive_until: Millis(take_number(input)?),
+        expires_at: Millis(take_number(input)?),
+        tags: take_tags(input)?,
+    })
+}
+
+#[inline]
+fn decode_filled(mut input: &[u8]) -> Option<Filled<'_>> {
+    Some(Filled {
+        caller: FillId::take(&mut input)?,
+        fresh_until: Millis(take_number(&mut input)?),
+        expires_at: Millis(take_number(&mut input)?),
+        tags: take_tags(&mut input)?,
+        value: input,
+    })
+}
+
+#[inline]
+fn take_tags<'a>(input: &mut &'a [u8]) -> Option<TagList<'a>> {
+    let (tags, rest) = split_part(input)?;
+    *input = rest;
+    Some(TagList(tags))
+}
