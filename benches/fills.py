@@ -116,11 +116,16 @@ def replay(args: argparse.Namespace, clients: list[redis.Redis], lookup: Lookup,
 
 def source(args: argparse.Namespace, ring: Cluster) -> None:
     def connect(addresses: list[str]) -> list[redis.Redis]:
-        return [redis.from_url(f"redis://{address}", max_connections=CLIENTS) for address in addresses]
+        clients = [redis.from_url(f"redis://{address}", max_connections=CLIENTS) for address in addresses]
+        for pool in (client.connection_pool for client in clients):
+            for connection in [pool.get_connection() for _ in range(CLIENTS)]:
+                pool.release(connection)
+        return clients
 
     with contextlib.ExitStack() as stack:
         command = ["valkey-server", "--bind", "127.0.0.1", "--port", str(args.port - 1), "--save", ""]
         stack.callback(stack.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL)).terminate)
+        time.sleep(1)
         valkey, nodes = connect([f"127.0.0.1:{args.port - 1}"]), connect(ring.addresses)
         cases: list[tuple[str, list[redis.Redis], Lookup]] = [
             ("Valkey, GET and SET", valkey, get_and_set),
