@@ -9,8 +9,8 @@ use redis::{Connection, FromRedisValue};
 
 use super::users::{call, expect};
 use crate::common::{
-    Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, QUICK_RESTART, SCRIPT_TIMEOUT, eventually,
-    quorate, skipped,
+    Cluster, FEW_PARTITIONS, LOAD_TIMEOUT, PATIENCE, PREVIOUS, QUICK_RESTART, QUORATE,
+    SCRIPT_TIMEOUT, eventually, quorate, skipped,
 };
 
 type Fetched = (String, Option<String>, Option<String>);
@@ -121,6 +121,13 @@ fn no_other_command_bypasses_tags_or_sees_them() {
             "cmdstat_quorate|invalidate:calls=2",
         );
 
+        assert!(
+            cluster
+                .ask(0, &["get", "k"])
+                .0
+                .contains("only QUORATE FETCH")
+        );
+
         let long = "v".repeat(1 << 20);
         store(client, "long", "t", &long);
         assert!(run::<bool>(client, "INVALIDATE SOFT KEYS long"));
@@ -183,6 +190,37 @@ async fn a_key_that_a_native_client_computes_is_missing_until_then() {
             );
         }
     }
+}
+
+/// `tests/upgrade/run` repeats it with the client of the last release.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "slow: real processes"]
+async fn another_native_client_reads_a_key_that_is_being_computed() {
+    let cluster = Cluster::start(3, &[LOAD_TIMEOUT, FEW_PARTITIONS]);
+    let get = || {
+        let mut get = Command::new(std::env::var_os(PREVIOUS).unwrap_or_else(|| QUORATE.into()));
+        get.env_clear().args([
+            "get",
+            "k",
+            "--connect",
+            &cluster.nodes[0].quic,
+            "--as",
+            "client",
+            "--certs",
+        ]);
+        format!("{:?}", get.arg(cluster.certs()).output().unwrap())
+    };
+    let compute = async || {
+        let output = get();
+        assert!(output.contains("there is no key"), "{output}");
+        Ok::<_, quorate::Error>("computed")
+    };
+    crate::native::connect(&cluster)
+        .await
+        .get_or_compute("k", 10 * PATIENCE, compute)
+        .await
+        .unwrap();
+    assert!(get().contains("computed"));
 }
 
 #[test]
