@@ -74,6 +74,7 @@ pub fn get(args: &GetArgs, out: &mut dyn Write) -> anyhow::Result<()> {
         // Byte for byte, so that a stored file comes back unchanged.
         AdminReply::Value(Some(value)) => out.write_all(&value)?,
         AdminReply::Value(None) => bail!("there is no key `{}`", escaped(&args.key)),
+        AdminReply::Collection(Kind::Cached, _) => bail!(ONLY_FETCHED),
         AdminReply::Collection(kind, parts) => writeln!(out, "{}", shown(kind, &parts)?)?,
         _ => bail!(OTHER_VERSION),
     }
@@ -96,7 +97,7 @@ fn document(key: &str, reply: AdminReply) -> anyhow::Result<Value> {
                 Kind::Set => ("members", "member", None),
                 Kind::String | Kind::List | Kind::Locked => ("elements", "element", None),
                 Kind::Siblings | Kind::Counter | Kind::MergeableSet => bail!(OTHER_KEYSPACES),
-                Kind::Cached | Kind::Pending => bail!(ONLY_FETCHED),
+                Kind::Cached | Kind::Pending | Kind::Tag => bail!(ONLY_FETCHED),
             };
             let entry = |parts: &[ByteBuf]| {
                 let mut entry = Map::new();
@@ -126,7 +127,7 @@ fn shown(kind: Kind, parts: &[ByteBuf]) -> anyhow::Result<Value> {
                 .collect()
         }
         Kind::Siblings | Kind::Counter | Kind::MergeableSet => bail!(OTHER_KEYSPACES),
-        Kind::Cached | Kind::Pending => bail!(ONLY_FETCHED),
+        Kind::Cached | Kind::Pending | Kind::Tag => bail!(ONLY_FETCHED),
         Kind::String | Kind::Set | Kind::List | Kind::Locked => {
             parts.into_iter().map(Value::from).collect()
         }

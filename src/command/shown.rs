@@ -87,7 +87,7 @@ impl Shown {
             Kind::SortedSet => (Form::Pairs, Show::Pairs),
             Kind::String | Kind::List | Kind::Locked => (Form::Names, Show::Names),
             Kind::Siblings | Kind::Counter | Kind::MergeableSet => (Form::Names, Show::Names),
-            Kind::Cached | Kind::Pending => (Form::Names, Show::Names),
+            Kind::Cached | Kind::Pending | Kind::Tag => (Form::Names, Show::Names),
         };
         let count = Entries::of(form, value).count();
         Self::new(form, value.clone(), count, show)

@@ -191,7 +191,8 @@ impl Update {
                 | Kind::Counter
                 | Kind::MergeableSet
                 | Kind::Cached
-                | Kind::Pending,
+                | Kind::Pending
+                | Kind::Tag,
             ) => None,
         }
     }

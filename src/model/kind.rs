@@ -44,11 +44,14 @@ pub enum Kind {
     /// As an entry without a value, while a native client computes a string. To all commands, the key does not exist.
     #[serde(rename = "p")]
     Pending,
+    /// As the tag of some entries: see [`Tag`](super::Tag).
+    #[serde(rename = "g")]
+    Tag,
 }
 
 impl Kind {
     /// All kinds, in the order of their numbers in memory.
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 13] = [
         Self::String,
         Self::Hash,
         Self::Set,
@@ -61,6 +64,7 @@ impl Kind {
         Self::MergeableSet,
         Self::Cached,
         Self::Pending,
+        Self::Tag,
     ];
 
     /// Whether two records of this kind are merged. Of others, the newer one wins.
@@ -78,7 +82,7 @@ impl Kind {
             Self::TimedHash => has_value,
             Self::String | Self::Hash | Self::Set | Self::SortedSet | Self::List => true,
             Self::Siblings | Self::Counter | Self::MergeableSet => true,
-            Self::Cached | Self::Pending => true,
+            Self::Cached | Self::Pending | Self::Tag => true,
         }
     }
 
@@ -89,7 +93,7 @@ impl Kind {
             Self::Locked => LOCK_HEADER_BYTES,
             Self::String | Self::Hash | Self::Set | Self::SortedSet | Self::List => 0,
             Self::TimedHash | Self::Siblings | Self::Counter | Self::MergeableSet => 0,
-            Self::Cached | Self::Pending => 0,
+            Self::Cached | Self::Pending | Self::Tag => 0,
         }
     }
 
@@ -101,7 +105,7 @@ impl Kind {
             Self::TimedHash => bytes.saturating_mul(8),
             Self::String | Self::Hash | Self::Set | Self::SortedSet | Self::List => bytes,
             Self::Locked | Self::Siblings | Self::Counter | Self::MergeableSet => bytes,
-            Self::Cached | Self::Pending => bytes,
+            Self::Cached | Self::Pending | Self::Tag => bytes,
         }
     }
 
@@ -116,7 +120,7 @@ impl Kind {
             Self::List => "list",
             Self::Locked => "locked",
             Self::Cached => "cached",
-            Self::Pending => "none",
+            Self::Pending | Self::Tag => "none",
         }
     }
 }

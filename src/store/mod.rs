@@ -53,7 +53,7 @@ use self::slab::Arrival;
 use self::spread::Spread;
 use crate::model::{
     Body, Epoch, HashedKey, KeyHasher, KeyUsage, Kind, Millis, PartitionId, Prior, Record,
-    RecordRef, Summary, Version,
+    RecordRef, Summary, Tag, Version,
 };
 pub use acceptor::{Accepted, Floors, Promised, PromisedRecord, Proposal};
 pub use compare::{Rolled, Scrubbed, States};
@@ -744,7 +744,7 @@ fn covers(newer: RecordRef<'_>, older: RecordRef<'_>) -> bool {
     let Some(at) = newer.expiry.at else {
         return false;
     };
-    let is_other = newer.stamp() != older.stamp();
+    let is_other = newer.stamp() != older.stamp() && !Tag::is_same(newer, older);
     let outlasts = is_other && older.expiry.at.is_none_or(|end| end > at);
     newer.covers || older.covers || older.value.is_none() || outlasts
 }

@@ -182,7 +182,7 @@ fn encoding(held: &Held) -> &'static str {
         },
         Kind::List | Kind::Locked => "quicklist",
         Kind::Siblings | Kind::Counter | Kind::MergeableSet => "raw",
-        Kind::Cached | Kind::Pending => "raw",
+        Kind::Cached | Kind::Pending | Kind::Tag => "raw",
     }
 }
 

@@ -99,7 +99,7 @@ impl MetadataQuery {
                 Kind::Hash | Kind::Set | Kind::SortedSet | Kind::List => Reply::wrong_type(),
                 Kind::Locked | Kind::TimedHash => Reply::wrong_type(),
                 Kind::Siblings | Kind::Counter | Kind::MergeableSet => Reply::wrong_type(),
-                Kind::Cached | Kind::Pending => Reply::wrong_type(),
+                Kind::Cached | Kind::Pending | Kind::Tag => Reply::wrong_type(),
             },
             (Self::Usage(_), None) => Reply::Nil,
             (Self::Usage(key_bytes), Some(value)) => {

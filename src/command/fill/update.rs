@@ -126,7 +126,7 @@ impl FillUpdate {
                 let mut tag = tag_in(state)
                     .unwrap_or_else(|| Tag::new(caller.salted(context.seed), context.now));
                 tag.pin(key_hash, until, context.now, context.value_bytes_max);
-                write_tag(&tag, state, context)?;
+                write_tag(&tag, state, context.now);
                 return Ok(tag.id.into());
             }
             (&Self::KeepTag(id, key_hash, until), _) => {
@@ -134,7 +134,7 @@ impl FillUpdate {
                     return Ok(false.into());
                 };
                 tag.keep(key_hash, until, context.now);
-                write_tag(&tag, state, context)?;
+                write_tag(&tag, state, context.now);
                 true
             }
         };
@@ -297,13 +297,18 @@ fn write(
     Ok(())
 }
 
-fn tag_in(state: &State) -> Option<Tag> {
-    Tag::decode(&state.string().ok()??)
+fn tag_in(state: &mut State) -> Option<Tag> {
+    Tag::decode(&state.held()?.value)
 }
 
-fn write_tag(tag: &Tag, state: &mut State, context: Context<'_>) -> Result<(), Reply> {
-    if tag_in(state).as_ref() == Some(tag) {
-        return Ok(());
+/// A tag that nothing needs expires at once. If it were deleted, it would leave a tombstone.
+fn write_tag(tag: &Tag, state: &mut State, now: Millis) {
+    if tag_in(state).as_ref() != Some(tag) {
+        let expires_at = Some(tag.expires_at().max(Millis(now.0 + 1)));
+        state.set(Some(Held {
+            value: tag.encode(),
+            kind: Kind::Tag,
+            expires_at,
+        }));
     }
-    state.write(&tag.encode(), Some(tag.expires_at()), context)
 }

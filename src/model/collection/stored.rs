@@ -223,7 +223,7 @@ impl Layout {
             }),
             Kind::String | Kind::Locked => None,
             Kind::Siblings | Kind::Counter | Kind::MergeableSet => None,
-            Kind::Cached | Kind::Pending => None,
+            Kind::Cached | Kind::Pending | Kind::Tag => None,
         }
     }
 }

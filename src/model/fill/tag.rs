@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::id::{FillId, take_number};
-use crate::model::{Millis, put_part, split_part};
+use crate::model::{Kind, Millis, RecordRef, put_part, split_part};
 
 /// The record of a tag. It must outlive its entries and their tokens, but not by much.
 ///
@@ -116,6 +116,16 @@ impl Tag {
     #[must_use]
     pub fn id_in(mut input: &[u8]) -> Option<FillId> {
         FillId::take(&mut input)
+    }
+
+    /// Whether two records are tags with one ID. If the older one came back, it would undo no invalidation, so the newer one
+    /// needs no tombstone when it expires.
+    #[inline]
+    #[must_use]
+    pub fn is_same(one: RecordRef<'_>, other: RecordRef<'_>) -> bool {
+        let id =
+            |record: RecordRef<'_>| Self::id_in(record.value.filter(|_| record.kind == Kind::Tag)?);
+        id(one).is_some_and(|own| id(other) == Some(own))
     }
 
     /// Each write of a tag ends its local copies on all nodes. So the older it is, the further it is extended in advance.

@@ -4,11 +4,11 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate::model::{Database, Epoch, Level};
+use quorate::model::{Database, Epoch, Level, Record};
 use quorate::node::coordinator::{Action, Outcome, Request};
 use tokio::time::sleep;
 
-use crate::cluster::{Cluster, Memory, Plan, now};
+use crate::cluster::{Cluster, Memory, now};
 use crate::merging::plain_plan;
 use crate::native::start;
 use crate::purges::{set, write};
@@ -65,7 +65,6 @@ fn a_delete_on_two_homes_beats_a_concurrent_fill_at_any_skew() {
         let mut stored = 0;
         for round in 0..60_u32 {
             let key = &format!("k{round}");
-            // The hybrid clocks have not met since this step.
             let token = miss(cluster, 0, key).await;
             cluster.nodes[[0, 2][round as usize % 2]]
                 .clock
@@ -122,10 +121,27 @@ fn a_syncing_home_does_not_confirm_an_invalidated_value() {
         sleep(SECOND).await;
         split(&cluster, &[0], &[1, 2], true);
         assert!(ask(&cluster, 1, "INVALIDATE KEYS k").await);
-        (1..3).for_each(|node| cluster.crash(node));
-        split(&cluster, &[0], &[1, 2], false);
+        sleep(30 * SECOND).await;
+        cluster.crash(1);
+        split(&cluster, &[0], &[1], false);
+        split(&cluster, &[1], &[2], true);
+        cluster
+            .network
+            .believe_away(cluster.tag(0), cluster.tag(2), true);
         cluster.start_node(1, &Memory::Nothing);
-        assert_eq!(cluster.door(0).unwrap().fill_command("FETCH k").await, None);
+        let door = cluster.door(0).unwrap();
+        assert_eq!(door.fill_command("FETCH k").await, None);
+        let get = Request {
+            key: "k".into(),
+            action: Action::Get,
+            level: Level::Quorum,
+            is_sloppy: false,
+        };
+        let found = door.run(get).await;
+        assert!(
+            matches!(found, Some(Outcome::Collection(..))),
+            "a read at quorum finds it: {found:?}"
+        );
     });
 }
 
@@ -240,55 +256,35 @@ fn waiters_share_their_reads() {
 
 #[test]
 fn nothing_is_left_of_the_tags_of_expired_entries() {
-    run_seed_with(0, async || {
-        let plan = Plan {
-            hint_window: 60 * SECOND,
-            ..plain_plan()
-        };
-        let cluster = &start(0, 3, plan).await;
-        let records = |is_counted: fn(Option<&[u8]>) -> bool| {
-            let mut count = 0;
-            for (node, partition) in (0..3).flat_map(|node| {
-                cluster
-                    .view()
-                    .params()
-                    .partitions
-                    .all()
-                    .map(move |of| (node, of))
-            }) {
-                let now = quorate::env::Clock::wall(&*cluster.nodes[node].clock);
-                cluster
-                    .status(node)
-                    .unwrap()
-                    .store
-                    .scan(partition, None, |_, record| {
-                        count +=
-                            u32::from(is_counted(record.value.filter(|_| !record.is_expired(now))));
-                        true
-                    });
-            }
-            count
-        };
-        let client = async |number: usize| {
-            let key = number / 3;
-            let [.., token] =
-                fetch(cluster, number % 3, &format!("{key} TAGS 2 all of{key}")).await;
-            ask(
-                cluster,
-                0,
-                &format!("FILL {key} {token} v PX 2000 STALE 1000"),
-            )
-            .await;
-        };
-        join_all((0..60).map(client)).await;
-        let token = miss(cluster, 0, "failed TAGS 2 all unused").await;
-        assert!(ask(cluster, 0, &format!("ABANDON failed {token}")).await);
-        miss(cluster, 0, "forgotten LEASE 300 TAGS 1 lost").await;
-        assert!(records(|value| value.is_some()) > 100);
-        sleep(4 * SECOND).await;
-        assert_eq!(records(|value| value.is_some()), 0);
-        sleep(plan.tombstone_age() + 120 * SECOND).await;
-        assert_eq!(records(|_| true), 0);
+    on_three_nodes(async |cluster| {
+        for nodes in [1, 3] {
+            let client = async |number: usize| {
+                let key = number / 3;
+                let [.., token] = fetch(
+                    cluster,
+                    number % nodes,
+                    &format!("{key} TAGS 2 all of{key}"),
+                )
+                .await;
+                ask(
+                    cluster,
+                    0,
+                    &format!("FILL {key} {token} v PX 2000 STALE 1000"),
+                )
+                .await;
+            };
+            let token = miss(cluster, 0, "failed TAGS 2 all unused").await;
+            join_all((0..60).map(client)).await;
+            assert!(ask(cluster, 0, &format!("ABANDON failed {token}")).await);
+            miss(cluster, 0, "forgotten LEASE 300 TAGS 1 lost").await;
+            assert!(tag_records(cluster).len() > 60);
+            // Time to sweep, but less than the life of a token.
+            sleep(60 * SECOND).await;
+            let mut left = tag_records(cluster);
+            // If nodes race to create a tag, a tombstone may have to hide the losing ID.
+            left.retain(|record| nodes == 1 || record.is_value());
+            assert_eq!(left, []);
+        }
     });
 }
 
@@ -324,6 +320,24 @@ async fn ask(cluster: &Cluster, node: usize, line: &str) -> bool {
         .await
         .expect(line)
         == true.into()
+}
+
+fn tag_records(cluster: &Cluster) -> Vec<Record> {
+    let mut found = Vec::new();
+    for status in (0..3).filter_map(|node| cluster.status(node)) {
+        for partition in cluster.view().params().partitions.all() {
+            status.store.scan(partition, None, |key, record| {
+                found.extend(
+                    Database::split(key)
+                        .0
+                        .is_hidden()
+                        .then(|| record.to_record()),
+                );
+                true
+            });
+        }
+    }
+    found
 }
 
 async fn evict(cluster: &Cluster, key: &[u8]) {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::command::FillUpdate;
-use crate::model::{CacheEntry, FillId, Millis, Tag, TagList};
+use crate::model::{CacheEntry, FillId, Kind, Millis, Tag, TagList};
 use crate::node::coordinator::{Coordinator, Outcome, RequestError};
 
 impl Coordinator {
@@ -90,10 +90,10 @@ impl Coordinator {
         keys.dedup();
         let outcomes = self.read_latest(keys.clone()).await?;
         let found = keys.into_iter().zip(outcomes).filter_map(|(key, outcome)| {
-            let Outcome::Value(value) = outcome else {
+            let Outcome::Collection(Kind::Tag, value) = outcome else {
                 return None;
             };
-            Some((key, Tag::decode(&value?)?))
+            Some((key, Tag::decode(&value)?))
         });
         Ok(found.collect())
     }
