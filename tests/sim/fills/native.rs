@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use futures_util::future::join_all;
 use quorate::{Error, Value};
 use tokio::time::{sleep, timeout};
@@ -77,8 +78,11 @@ fn a_caller_after_an_invalidation_does_not_get_the_value_from_before() {
 fn a_mergeable_key_is_filled_without_a_lease() {
     on_three_nodes(async |cluster| {
         let (client, _) = connect(cluster, 1, 0).await;
+        // The future can be spawned even if the error cannot be sent between threads.
+        let compute = async || Ok::<_, Box<dyn std::error::Error>>("milk");
         client
-            .get_or_compute("siblings:1", TTL, async || Ok::<_, Error>("milk"))
+            .get_or_compute("siblings:1", TTL, compute)
+            .boxed()
             .await
             .unwrap();
         assert_eq!(client.get("siblings:1").await, Ok(Some("milk".into())));

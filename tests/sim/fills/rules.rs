@@ -158,8 +158,10 @@ fn a_tag_that_is_missing_or_was_created_again_validates_nothing() {
                 )
                 .await
             );
-            for _ in 0..10 {
+            for round in 0..20 {
+                let begun = now();
                 assert_eq!(fetch(cluster, 1, key).await, ["hit", "old", ""]);
+                assert!(round < 10 || now() == begun, "it is not local");
             }
         }
         assert!(ask(cluster, 2, "INVALIDATE TAGS red").await);

@@ -4,17 +4,20 @@ use tokio::time::Instant;
 
 use super::item::{Item, Op};
 use super::{Batch, State};
-use crate::model::Level;
+use crate::model::{Kind, Level};
 use crate::node::leases::TIMEOUT_MIN;
 use crate::protocol::{SESSION_AT_HOME, grants_needed};
 
 impl Batch {
-    /// Counts reads towards a lease, including the linearizable ones of `QUORATE FETCH`. Reports those at `quorum` to the
-    /// homes that were spared.
+    /// Counts the reads that a lease could answer, and reports them to the homes that were spared. These are the reads at
+    /// `quorum`, and those of `QUORATE FETCH`.
     pub(super) fn note_reads(&self, state: &State) {
         let found = state.items.iter().filter_map(|item| match &item.operation {
-            Op::Read(op) if matches!(item.level(), Level::Quorum | Level::Linearizable) => {
-                Some((item, op, *op.outcome()?.as_ref().ok()?))
+            Op::Read(op) => {
+                let held = *op.outcome()?.as_ref().ok()?;
+                let is_fetched =
+                    held.is_some_and(|held| matches!(held.kind, Kind::Cached | Kind::Tag));
+                (item.level() == Level::Quorum || is_fetched).then_some((item, op, held))
             }
             _ => None,
         });
@@ -25,14 +28,17 @@ impl Batch {
                     .map(|(item, _, held)| (item.hash, held.map(|held| held.stamp))),
             );
         }
-        self.shared.node.uses.note(
-            found
-                .filter(|(item, _, held)| held.is_some() && item.level() == Level::Quorum)
-                .flat_map(|(item, op, _)| {
-                    op.spared()
-                        .map(|home| (self.homes(item.partition)[home], item.hash))
-                }),
-        );
+        self.shared
+            .node
+            .uses
+            .note(
+                found
+                    .filter(|(.., held)| held.is_some())
+                    .flat_map(|(item, op, _)| {
+                        op.spared()
+                            .map(|home| (self.homes(item.partition)[home], item.hash))
+                    }),
+            );
     }
 
     /// When the outcomes may be returned, if leases that no home has recalled must run out first.
