@@ -80,7 +80,7 @@ impl Store {
         let no_change = (expired_at_before.is_none() && expiry.at.is_none())
             || of.is_some_and(|of| of < held.value)
             || !now_held.is_live(now)
-// Only an update can change that.
+            // Only an update can change that.
             || !now_held.kind.is_clear(false);
         if packed.is_value() && !no_change {
             let before = Held::of(packed);

@@ -109,7 +109,7 @@ macro_rules! collections {
                 match kind {
                     Kind::String | Kind::Locked | Kind::TimedHash => None,
                     Kind::Siblings | Kind::Counter | Kind::MergeableSet => None,
-Kind::Cached | Kind::Pending | Kind::Tag => None,
+                    Kind::Cached | Kind::Pending | Kind::Tag => None,
                     $(Kind::$kind => $of::find_entries(value).map(Self::$kind),)+
                 }
             }
