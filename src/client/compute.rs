@@ -96,7 +96,7 @@ impl Client {
     }
 }
 
-/// A caller's attempt to fill a key. If it is dropped with the lease, that is given back.
+/// A caller's attempt to fill a key. Dropping it abandons its lease.
 struct Computation<'a> {
     client: &'a Client,
     key: &'a [u8],
