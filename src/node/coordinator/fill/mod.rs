@@ -5,7 +5,7 @@
 //! one of them for good. A fill without its token is refused, and a value with an outdated ID is never returned.
 //!
 //! A lost record only causes a computation, so entries and tags need no special care in eviction, repair or ring changes.
-//! The idea of the token is from Nishtala et al., *Scaling Memcache at Facebook*, 2013.
+//! The token follows the idea of leases in Facebook's memcache.
 
 mod access;
 pub(super) mod fetch;
