@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate::command::Change;
 use quorate::model::{EvictionPolicy, HlcTime, Version};
 use quorate::protocol::QuorumNotMet;
 
@@ -52,6 +53,35 @@ impl Away {
         for node in &self.ring.nodes {
             node.view.send_replace(Arc::clone(&view));
         }
+    }
+
+    /// The first home is cut off, and misses an update, which leaves no hint. Returns that home.
+    async fn miss_update(&self) -> usize {
+        let node = self.homes[0];
+        self.ring.set(node, "old").await;
+        settle().await;
+        self.ring.isolate(node);
+        self.let_reach(node, &[]);
+        let update = Action::Update(Change::of("GETSET key new"));
+        self.ring.run(self.homes[1], update).await;
+        settle().await;
+        assert_eq!(self.value_at(self.homes[1]), value("new"));
+        node
+    }
+
+    /// Heals the links between a node and these peers. Its gossip reports only them as reachable.
+    fn let_reach(&self, node: usize, peers: &[usize]) {
+        let nodes = &self.ring.nodes;
+        peers.iter().for_each(|peer| self.link(node, *peer));
+        let is_reachable = |id: &NodeId| peers.iter().chain([&node]).any(|of| nodes[*of].id == *id);
+        let view = self.ring.view.with_reachability(is_reachable);
+        nodes[node].view.send_replace(Arc::new(view));
+    }
+
+    fn link(&self, one: usize, other: usize) {
+        let [one, other] = [one, other].map(|node| self.ring.nodes[node].tag);
+        self.ring.network.heal(one, other);
+        self.ring.network.heal(other, one);
     }
 
     /// Publishes which node holds hints for which home, as gossip does.
@@ -437,4 +467,36 @@ async fn a_delete_by_consensus_leaves_a_hint_for_a_home_that_is_down() {
         away.wait_until_replayed().await;
         assert_eq!(away.value_at(away.homes[1]), None, "without a read");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_that_reconnects_to_stand_ins_first_waits_for_a_home() {
+    let away = Away::new(2, 2);
+    let node = away.miss_update().await;
+    away.let_reach(node, &away.stand_ins);
+    let (read, ()) = tokio::join!(away.ring.get(node), async {
+        tokio::time::sleep(Duration::from_millis(150)).await;
+        away.reconnect(node);
+    });
+    assert_eq!(read, value("new"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn stand_ins_count_again_if_no_home_follows_them() {
+    let away = Away::new(2, 2);
+    let node = away.miss_update().await;
+    away.let_reach(node, &away.stand_ins);
+    let missed = QuorumNotMet {
+        need: 2,
+        got: 1,
+        refusal: None,
+    };
+    assert_eq!(
+        away.ring.run(node, Action::Get).await,
+        Outcome::Failed(RequestError::Read(missed))
+    );
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    assert_eq!(away.ring.get(node).await, value("old"));
+    let reads = &away.ring.nodes[node].coordinator.stats().sloppy_reads;
+    assert_eq!(reads.load(Ordering::Relaxed), 1);
 }

@@ -338,7 +338,7 @@ pub(crate) fn start(cluster: &mut Cluster, nodes: Range<usize>) {
 }
 
 /// Cuts these nodes off from all others, or connects them again.
-fn split(cluster: &Cluster, side: &[usize], is_cut: bool) {
+pub(crate) fn split(cluster: &Cluster, side: &[usize], is_cut: bool) {
     for other in (0..cluster.nodes.len()).filter(|node| !side.contains(node)) {
         for &node in side {
             cluster.cut(node, other, is_cut);

@@ -28,6 +28,7 @@ mod pages;
 mod purges;
 mod races;
 #[cfg(test)]
+mod reconnects;
 mod restarts;
 mod ring;
 mod run;

@@ -272,7 +272,7 @@ fn majority() -> Quorum {
 }
 
 /// A ring with some keys. One more node can be started.
-async fn ring_of(nodes: u8, quorum: Quorum) -> Cluster {
+pub(crate) async fn ring_of(nodes: u8, quorum: Quorum) -> Cluster {
     let plan = Plan {
         quorum,
         partitions: 64,

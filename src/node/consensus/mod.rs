@@ -130,7 +130,7 @@ impl Updater {
     pub(crate) fn new(node: Arc<NodeContext>) -> Self {
         Self(Arc::new(Inner {
             proposer: Proposer::new(Arc::clone(&node)),
-            last_change: LastChange::follow(node.view.clone(), &node.env),
+            last_change: LastChange::follow(&node),
             node,
             keys: Mutex::default(),
             fresh: Mutex::default(),

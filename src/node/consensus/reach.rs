@@ -7,10 +7,8 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::env::Env;
 use crate::model::{NodeTag, lock, majority};
 use crate::node::context::NodeContext;
 use crate::protocol::{QuorumNotMet, other_side_counts};
@@ -21,14 +19,25 @@ use crate::ring::View;
 pub(crate) struct LastChange(Arc<Mutex<Instant>>);
 
 impl LastChange {
-    /// Follows the ring for as long as the tasks of the node run.
-    pub(super) fn follow(mut view: watch::Receiver<Arc<View>>, env: &Env) -> Self {
-        let clock = Arc::clone(&env.clock);
+    /// Follows the ring for as long as the tasks of the node run, and notes which peers come back.
+    pub(super) fn follow(node: &NodeContext) -> Self {
+        let (clock, hedging) = (Arc::clone(&node.env.clock), Arc::clone(&node.hedging));
+        let (mut view, mut known) = (node.view.clone(), Arc::clone(&node.view.borrow()));
         let at = Arc::new(Mutex::new(clock.monotonic()));
         let noted = Arc::clone(&at);
-        env.tasks.spawn(async move {
+        node.env.tasks.spawn(async move {
             while view.changed().await.is_ok() {
-                *lock(&noted) = clock.monotonic();
+                let now = clock.monotonic();
+                *lock(&noted) = now;
+                let before = std::mem::replace(&mut known, Arc::clone(&view.borrow()));
+                for missed in before.members().iter().filter(|member| !member.reachable) {
+                    if known
+                        .member(missed.tag)
+                        .is_some_and(|member| member.reachable)
+                    {
+                        hedging.on_back(missed.tag, now);
+                    }
+                }
             }
         });
         Self(at)

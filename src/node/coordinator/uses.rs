@@ -17,8 +17,8 @@ pub(super) async fn report(node: Arc<NodeContext>) {
             operations.push(&Operation::Touch(serde_bytes::Bytes::new(&hashes)));
             node.hedging.on_sent(home, sent.monotonic);
             let on_answer = move |_: &mut Response<'_>| {
-                this.hedging
-                    .on_answer(home, this.env.clock.monotonic() - sent.monotonic);
+                let now = this.env.clock.monotonic();
+                this.hedging.on_answer(home, now - sent.monotonic, now);
                 Ok(())
             };
             let deadline = sent.monotonic + node.timeout;

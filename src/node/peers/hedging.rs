@@ -46,11 +46,30 @@ impl Hedging {
     }
 
     /// A peer replied after this time.
-    pub(crate) fn on_answer(&self, peer: NodeTag, took: Duration) {
+    pub(crate) fn on_answer(&self, peer: NodeTag, took: Duration, now: Instant) {
         let mut peers = self.peers();
         let peer = peers.entry(peer).or_default();
+        let since = peer.silent_since.and(peer.watched_since);
+        let silence = since.map_or(took, |since| took.max(now - since));
+        if silence > LATE_MAX && silence > peer.latency.p95() * LATE_FACTOR {
+            // The pauses between retransmissions double, so other connections may take as long again, or a little longer.
+            let until = now + RECONNECTED_WITHIN.min(2 * silence);
+            peer.just_back_until = peer.just_back_until.max(Some(until));
+        }
         peer.latency.add(took);
         (peer.silent_since, peer.unreachable) = (None, None);
+    }
+
+    /// Gossip reports a peer as reachable again.
+    pub(crate) fn on_back(&self, peer: NodeTag, now: Instant) {
+        self.peers().entry(peer).or_default().just_back_until = Some(now + RECONNECTED_WITHIN);
+    }
+
+    /// Whether contact with a peer has resumed so recently that others, which were lost with it, may still follow.
+    pub(crate) fn is_just_back(&self, peer: NodeTag, now: Instant) -> bool {
+        self.peers()
+            .get(&peer)
+            .is_some_and(|peer| peer.just_back_until > Some(now))
     }
 
     /// A peer replied, but the time that it took does not depend on the peer alone and is not recorded.
@@ -244,6 +263,7 @@ struct Peer {
     /// Until then it is not expected to vote.
     votes_from: Option<Instant>,
     syncs_until: Option<Instant>,
+    just_back_until: Option<Instant>,
 }
 
 impl Peer {
@@ -318,6 +338,8 @@ const STEP: f64 = 1.0 / 16.0;
 const FIRST_SAMPLES: u8 = 20;
 /// A node that restarts or resumes is connected again well within this time.
 const UNREACHABLE_NEWS: Duration = Duration::from_secs(5);
+/// When the network is back, a node has dialled all peers within two seconds, and gossip takes up to one more.
+const RECONNECTED_WITHIN: Duration = Duration::from_secs(3);
 /// A node that has started does not vote for some seconds.
 const NO_VOTE_FOR: Duration = Duration::from_secs(1);
 /// A peer that was not asked for longer may have been back meanwhile.
@@ -330,6 +352,7 @@ const LATE_MAX: Duration = Duration::from_millis(200);
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::env::{Clock, SystemClock};
 
     #[test]
     fn the_estimate_nears_the_95th_percentile() {
@@ -347,7 +370,7 @@ mod tests {
         let (hedging, new) = (Hedging::default(), NodeTag(1));
         assert_eq!(hedging.slow_after([new].into_iter()), SLOW_MAX);
         for ms in [2, 9, 3] {
-            hedging.on_answer(new, Duration::from_millis(ms));
+            hedging.on_answer(new, Duration::from_millis(ms), SystemClock.monotonic());
         }
         let slow_after = hedging.slow_after([new].into_iter());
         assert_eq!(slow_after, Duration::from_millis(9));
@@ -355,10 +378,9 @@ mod tests {
 
     #[test]
     fn a_new_or_silent_peer_does_not_prolong_a_refused_request() {
-        use crate::env::{Clock, SystemClock};
         let (hedging, now) = (Hedging::default(), SystemClock.monotonic());
         let (known, new) = (NodeTag(1), NodeTag(2));
-        hedging.on_answer(known, Duration::from_millis(2));
+        hedging.on_answer(known, Duration::from_millis(2), now);
         hedging.on_sent(new, now);
         let wait = |now| hedging.silent_from([known, new].into_iter(), now) - now;
         assert_eq!(wait(now), LATE_MIN);
@@ -369,18 +391,17 @@ mod tests {
         assert_eq!(wait(later + LATE_MIN / 5), LATE_MIN * 4 / 5);
         assert_eq!(wait(later + 2 * LATE_MIN), Duration::ZERO);
         // It was only paused.
-        hedging.on_answer(new, 2 * LATE_MAX);
+        hedging.on_answer(new, 2 * LATE_MAX, later);
         assert_eq!(wait(later), LATE_MAX);
     }
 
     #[test]
     fn the_fastest_peers_are_known_to_vote() {
-        use crate::env::{Clock, SystemClock};
         let (hedging, now) = (Hedging::default(), SystemClock.monotonic());
         let [slow, fast, new] = [1, 2, 3].map(NodeTag);
         let millis = Duration::from_millis;
-        hedging.on_answer(slow, millis(9));
-        hedging.on_answer(fast, millis(2));
+        hedging.on_answer(slow, millis(9), now);
+        hedging.on_answer(fast, millis(2), now);
         hedging.on_sent(new, now);
         let fastest = |count, now| {
             let (peers, slow_after) = hedging.fastest([slow, fast, new].into_iter(), count, now)?;
@@ -412,8 +433,8 @@ mod tests {
         let hedging = Hedging::default();
         let (fast, slow) = (NodeTag(1), NodeTag(2));
         for _ in 0..2_000 {
-            hedging.on_answer(fast, Duration::from_micros(300));
-            hedging.on_answer(slow, Duration::from_millis(8));
+            hedging.on_answer(fast, Duration::from_micros(300), SystemClock.monotonic());
+            hedging.on_answer(slow, Duration::from_millis(8), SystemClock.monotonic());
         }
         assert_eq!(hedging.slow_after([fast].into_iter()), SLOW_MIN);
         let both = hedging.slow_after([fast, slow].into_iter());
@@ -422,7 +443,6 @@ mod tests {
 
     #[test]
     fn a_peer_is_recently_unreachable_for_five_seconds() {
-        use crate::env::{Clock, SystemClock};
         let hedging = Hedging::default();
         let (peer, start) = (NodeTag(1), SystemClock.monotonic());
         let at = |ms| start + Duration::from_millis(ms);
@@ -433,7 +453,25 @@ mod tests {
         assert!(!hedging.on_unreachable(peer, at(9_900)));
         // A new period begins after a time without requests, or after a reply.
         assert!(hedging.on_unreachable(peer, at(15_000)));
-        hedging.on_answer(peer, Duration::from_millis(1));
+        hedging.on_answer(peer, Duration::from_millis(1), at(15_001));
         assert!(hedging.on_unreachable(peer, at(21_000)));
+    }
+
+    #[test]
+    fn a_peer_is_just_back_for_twice_an_unusual_silence() {
+        let (peer, start) = (NodeTag(1), SystemClock.monotonic());
+        let millis = Duration::from_millis;
+        for (usual, silence, expected) in
+            [(1, 200, 0), (1, 300, 600), (1, 9_000, 3_000), (300, 400, 0)]
+        {
+            let hedging = Hedging::default();
+            hedging.on_answer(peer, millis(usual), start);
+            let sent = start + RECONNECTED_WITHIN;
+            hedging.on_sent(peer, sent);
+            let back = sent + millis(silence);
+            hedging.on_answer(peer, millis(usual), back);
+            let lasts = (0..10_000).find(|ms| !hedging.is_just_back(peer, back + millis(*ms)));
+            assert_eq!(lasts, Some(expected), "after {silence} ms");
+        }
     }
 }

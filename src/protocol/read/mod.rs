@@ -420,6 +420,12 @@ impl ReadOp {
         self.replicas[replica].stand_in
     }
 
+    /// Whether this replica has reported its state.
+    #[must_use]
+    pub fn has_replied(&self, replica: usize) -> bool {
+        self.replicas[replica].has_replied()
+    }
+
     /// Whether this replica is known to hold the state of the reply, or a newer one.
     #[must_use]
     pub fn is_confirmed_by(&self, replica: usize) -> bool {
@@ -483,6 +489,15 @@ impl ReadOp {
             need: self.plan.need,
             got: 0,
             refusal: Some(refusal),
+        }));
+    }
+
+    /// The stand-ins of a [sloppy](Self::was_sloppy) read do not count after all, so it has failed.
+    pub fn discount_stand_ins(&mut self) {
+        self.outcome = Some(Err(QuorumNotMet {
+            need: self.plan.need,
+            got: self.count(Replica::has_replied),
+            refusal: self.refusal,
         }));
     }
 

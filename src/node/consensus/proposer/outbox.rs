@@ -270,7 +270,7 @@ impl ReplySink for BatchSink {
         let now = clock.monotonic();
         if is_timed {
             let took = now.saturating_duration_since(sent);
-            node.hedging.on_answer(to, took);
+            node.hedging.on_answer(to, took, now);
         }
         node.note_lease_marks(&response);
         node.clock.note_peer(to, response.clock, now);

@@ -538,7 +538,7 @@ impl ReplySink for CallSink {
         let deadline = now.monotonic + batch.timeout;
         if is_timed && reply.is_ok() {
             let took = now.monotonic.saturating_duration_since(sent);
-            batch.shared.node.hedging.on_answer(to, took);
+            batch.shared.node.hedging.on_answer(to, took, now.monotonic);
         }
         if let Ok(response) = &reply {
             batch.shared.node.note_lease_marks(response);

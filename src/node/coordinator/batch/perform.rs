@@ -75,6 +75,7 @@ impl Batch {
                 ReadAction::StandIns { home } => self.replace_reader(state, item, home),
                 ReadAction::Repair { replica } => self.repair(state, item, replica),
                 ReadAction::Finished => {
+                    self.retry_if_reconnecting(state, item);
                     if let Some(op) = state.items[item].read() {
                         let (is_evicted, is_ambiguous) = (op.is_evicted(), op.is_ambiguous());
                         count(&self.shared.stats.floor_misses, usize::from(is_evicted));

@@ -1,7 +1,7 @@
 //! Finds stand-ins for home nodes that are unreachable or slow.
 
 use super::{Batch, ExpireOp, Op, State};
-use crate::model::{NodeTag, PartitionId};
+use crate::model::{Level, NodeTag, PartitionId};
 use crate::protocol::{ReadAction, StandIn, WriteAction};
 
 impl Batch {
@@ -63,6 +63,39 @@ impl Batch {
             self.send_first(state, item, number);
         }
         self.perform_read(state, item, actions);
+    }
+
+    /// Retries a read that has finished with stand-ins, if all peers that replied were out of reach a moment ago. Then it was
+    /// probably this node that was cut off. Its connections come back one by one, and the homes that it still misses are up
+    /// and may have taken writes.
+    pub(super) fn retry_if_reconnecting(&self, state: &mut State, number: usize) {
+        let item = &state.items[number];
+        let Op::Read(op) = &item.operation else {
+            return;
+        };
+        if !op.was_sloppy() || item.level() == Level::One {
+            return;
+        }
+        let is_steady = |peer: NodeTag| {
+            self.view.member(peer).is_some_and(|of| of.reachable)
+                && !self
+                    .shared
+                    .node
+                    .hedging
+                    .is_just_back(peer, state.now.monotonic)
+        };
+        let mut peers = (0..op.replicas())
+            .filter(|replica| op.has_replied(*replica))
+            .map(|replica| self.replica(state, number, replica))
+            .filter(|node| !self.is_self(*node))
+            .peekable();
+        if peers.peek().is_some()
+            && !peers.any(is_steady)
+            && let Some(op) = state.items[number].read_mut()
+        {
+            op.discount_stand_ins();
+            state.items[number].is_to_retry = true;
+        }
     }
 
     /// Replaces homes that are known to be unreachable at once, without waiting for a timeout.
