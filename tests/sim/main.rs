@@ -29,6 +29,7 @@ mod purges;
 mod races;
 #[cfg(test)]
 mod reconnects;
+#[cfg(test)]
 mod restarts;
 mod ring;
 mod run;
