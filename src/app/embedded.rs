@@ -127,7 +127,7 @@ impl NodeBuilder {
             settings.max_memory.bytes(available_bytes()),
         ));
         let failure = env.tasks.stop_on_drop();
-        let joined = Joined::start(settings, &env, credentials, memory, None).await?;
+        let joined = Box::pin(Joined::start(settings, &env, credentials, memory, None)).await?;
         failure.disarm();
         let (status, for_clients) = (joined.node.status, joined.node.client_settings.subscribe());
         Ok(Node {

@@ -112,12 +112,15 @@ impl NodeContext {
     }
 
     /// The service of a node that is alone in its ring. With one copy, all consistency levels are the same.
+    ///
+    /// `None` while an image is restored: only the usual path waits for a partition.
     pub(crate) fn alone_in(&self, view: &View) -> Option<&ReplicaService> {
         let is_alone = self.quorum.n() == 1
             && self.merging.conflicts.keyspaces.is_empty()
             && matches!(view.members(), [member] if member.tag == self.self_tag)
             && !view.waits_for_ring();
-        self.service.as_deref().filter(|_| is_alone)
+        let service = self.service.as_deref()?;
+        (is_alone && service.replica.seals.count() == 0).then_some(service)
     }
 
     /// Begins a frame to a peer.

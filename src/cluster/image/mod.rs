@@ -126,6 +126,10 @@ impl Restart {
                 .inspect_err(|flaw| self.report(flaw))
                 .is_ok()
         });
+        if trusted.is_some() && self.view.params().n == 1 {
+            // The clock of the last run is back, and no other home could vote meanwhile.
+            self.replica.vote_at_once();
+        }
         let sealed = trusted
             .map(|image| self.sealed_in(image))
             .unwrap_or_default();

@@ -22,13 +22,14 @@ impl Updater {
             return Some(true);
         }
         let now = node.env.clock.now();
-        // Homes that have restarted since could not have voted sooner.
-        let may_be = lock
-            .begun
-            .millis()
-            .saturating_add(voting_delay(node.timeout))
-            <= now.wall
-            && node.versions.oldest() >= COMPARISON_SINCE;
+        // Homes that have restarted since could not have voted sooner, unless they have the only copy.
+        let may_be = node.quorum.n() == 1
+            || lock
+                .begun
+                .millis()
+                .saturating_add(voting_delay(node.timeout))
+                <= now.wall
+                && node.versions.oldest() >= COMPARISON_SINCE;
         let Some(replica) = node.replica().filter(|_| may_be) else {
             return Some(false);
         };

@@ -577,6 +577,23 @@ impl ReplicaService {
         })
     }
 
+    /// Whether an operation must wait until a sealed partition is restored.
+    fn needs_image(&self, operation: &Operation<'_>) -> bool {
+        match operation {
+            Operation::Read(_)
+            | Operation::ReadLarge(_)
+            | Operation::Summary(_)
+            | Operation::State(..)
+            | Operation::Expire(..) => true,
+            // Without votes, a `DEL` goes on as a plain write, which finds no value. That is better than waiting for other
+            // homes, but the only copy is restored without any.
+            Operation::Prepare(..) | Operation::Promise(..) | Operation::Write(..) => {
+                self.view.borrow().params().n == 1
+            }
+            _ => false,
+        }
+    }
+
     /// Whether an operation was sent to the homes that a key had in another ring, and the current
     /// homes must answer it instead.
     pub(super) fn has_other_homes(
@@ -590,16 +607,7 @@ impl ReplicaService {
             return true;
         }
         // Callers of all versions ask the other homes then, and retry.
-        if self.replica.seals.holds_back(key.partition)
-            && matches!(
-                operation,
-                Operation::Read(_)
-                    | Operation::ReadLarge(_)
-                    | Operation::Summary(_)
-                    | Operation::State(..)
-                    | Operation::Expire(..)
-            )
-        {
+        if self.replica.seals.holds_back(key.partition) && self.needs_image(operation) {
             return true;
         }
         match operation {

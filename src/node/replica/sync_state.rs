@@ -27,6 +27,8 @@ pub struct SyncState {
     /// under this lock, so that no copy from before counts.
     begun: Box<[Mutex<u64>]>,
     pub(super) votes_from: Option<Instant>,
+    /// See [`Replica::vote_at_once`].
+    votes_at_once: AtomicBool,
     /// Incremented after each change of `is_complete` or `former_in`.
     changes: AtomicU64,
     /// Partitions that are complete as soon as this node acts by the epoch in which they begin empty.
@@ -57,6 +59,7 @@ impl SyncState {
             former_in: partitions.all().map(|_| AtomicU64::new(0)).collect(),
             begun: partitions.all().map(|_| Mutex::new(0)).collect(),
             votes_from: None,
+            votes_at_once: AtomicBool::new(false),
             changes: AtomicU64::new(0),
             fresh: Mutex::default(),
             collected_in: AtomicU64::new(0),
@@ -288,6 +291,13 @@ impl Replica {
     #[must_use]
     pub fn has_waited(&self, now: Instant) -> bool {
         self.sync_state.votes_from.is_none_or(|from| from <= now)
+            || self.sync_state.votes_at_once.load(Ordering::Acquire)
+    }
+
+    /// Ends the [`voting_delay`]. The clock must have passed every ballot that this node promised before its restart: then
+    /// [`Self::set_complete`] voids those promises.
+    pub fn vote_at_once(&self) {
+        self.sync_state.votes_at_once.store(true, Ordering::Release);
     }
 }
 

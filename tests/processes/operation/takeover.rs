@@ -260,7 +260,7 @@ fn a_client_waits_at_the_socket_that_systemd_holds() {
 }
 
 /// Starts a node as systemd does: the socket is number 3, and the variables name the process.
-fn activate(cluster: &mut Cluster, node: usize, held: &TcpListener) {
+pub(crate) fn activate(cluster: &mut Cluster, node: usize, held: &TcpListener) {
     let start = "exec 3<&0 </dev/null; LISTEN_FDS=1 LISTEN_PID=$$ exec \"$0\" run --config \"$1\"";
     let child = Command::new("sh")
         .args(["-c", start, QUORATE])

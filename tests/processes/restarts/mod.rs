@@ -1,6 +1,7 @@
 //! Records survive a clean stop and a take-over. `QUORATE_RESTARTS` sets how often a whole cluster is stopped.
 
 mod files;
+mod single;
 
 use std::collections::BTreeMap;
 use std::thread;
