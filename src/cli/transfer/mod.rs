@@ -1,6 +1,7 @@
 //! `quorate import` and `quorate export`: copy keys between servers and files. Both are ordinary Redis clients, and know
 //! nothing of the ring. They hold one batch of keys at a time, or one large value.
 
+mod completeness;
 mod export;
 mod file;
 mod import;

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context, ensure};
+use anyhow::{Context, bail, ensure};
 use redis::Value;
 
+use super::completeness::{Incomplete, wait_until_complete};
 use super::key_copy::{BATCH_KEYS, DATABASES, Scanned};
 use super::server::{RespClient, ServerLogin, parsed};
 use super::values::ValueReader;
@@ -23,6 +24,10 @@ type Slots = BTreeMap<(u16, u16), HostPort>;
 impl LiveSource {
     pub(super) fn connect(login: &ServerLogin) -> anyhow::Result<Self> {
         let mut first = login.connect()?;
+        if Incomplete::of(&first) == Some(Incomplete::Loading) {
+            // It may not answer `CLUSTER SLOTS` yet.
+            wait_until_complete(&mut first)?;
+        }
         let slots = slots(&mut first)?;
         let mut primaries = Vec::from_iter(slots.values());
         primaries.sort_by_key(|primary| (primary.host.clone(), primary.port));
@@ -32,6 +37,7 @@ impl LiveSource {
         if servers.is_empty() {
             servers.push(first);
         }
+        servers.iter_mut().try_for_each(wait_until_complete)?;
         Ok(Self {
             servers,
             slots,
@@ -55,6 +61,7 @@ impl LiveSource {
     ) -> anyhow::Result<()> {
         let count = BATCH_KEYS.to_string();
         for server in &mut self.servers {
+            let incomplete_reads = server.info_number("incomplete_reads");
             let databases = match self.database {
                 Some(only) => vec![only],
                 // The `INFO` of earlier versions does not tell databases apart.
@@ -82,14 +89,16 @@ impl LiveSource {
                     }
                 }
             }
+            server.refresh_info()?;
+            if let Some(why) = Incomplete::of(server) {
+                bail!("keys may have been missed, because {} {why}", server.name);
+            }
+            ensure!(
+                server.info_number("incomplete_reads") == incomplete_reads,
+                "too many nodes are syncing or down, so keys may have been missed: see `quorate ring status`"
+            );
         }
         let last = self.servers.last_mut().expect("there is a server");
-        let incomplete_reads = last.info_number("incomplete_reads");
-        last.refresh_info()?;
-        ensure!(
-            last.info_number("incomplete_reads") == incomplete_reads,
-            "too many nodes are syncing or down, so keys may have been missed: see `quorate ring status`"
-        );
         ensure!(
             slots(last)? == self.slots,
             "slots of the Redis Cluster have moved, so keys may have been missed"
@@ -130,5 +139,10 @@ fn slots(server: &mut RespClient) -> anyhow::Result<Slots> {
             },
         );
     }
+    ensure!(
+        !slots.is_empty(),
+        "{} has not joined its Redis Cluster: it knows no slots",
+        server.name
+    );
     Ok(slots)
 }

@@ -27,7 +27,11 @@ impl Redis {
     pub(crate) fn start_with(args: &[&str]) -> Option<Self> {
         let port = free_ports(1);
         let dir = TempDir::new().expect("a directory");
+        // A Sentinel does not start without a file.
+        let config = dir.path().join("redis.conf");
+        std::fs::write(&config, "").unwrap();
         let process = Command::new("redis-server")
+            .arg(config)
             .args(["--port", &port.to_string(), "--bind", "127.0.0.1"])
             .args(["--save", "", "--appendonly", "no"])
             .args(args)

@@ -348,6 +348,60 @@ fn all_primaries_of_a_redis_cluster_are_read() {
     );
 }
 
+#[test]
+#[ignore = "slow: real processes"]
+fn a_source_that_is_loading_or_syncing_is_copied_whole() {
+    let slow = "--enable-debug-command yes --key-load-delay 500 --loading-process-events-interval-bytes 1024 --repl-diskless-sync-delay 2";
+    let Some(primary) = Redis::start_with(&Vec::from_iter(slow.split(' '))) else {
+        return skipped("import from a source that is loading", NO_REDIS);
+    };
+    let cluster = Cluster::start(1, &[FEW_PARTITIONS, LONG_TIMEOUT]);
+    let source = &mut connect(&primary.address);
+    for line in ["DEBUG POPULATE 3000", "SELECT 1", "DEBUG POPULATE 3000"] {
+        run::<()>(source, line);
+    }
+    let imports_all = |redis: &Redis| {
+        let text = succeeds(&cluster, 0, &format!("import redis://{}", redis.address));
+        assert!(text.contains("imported 6000 keys, 0 skipped"), "{text}");
+    };
+    let watching = &mut connect(&primary.address);
+    source.send_packed_command(b"DEBUG RELOAD\r\n").unwrap();
+    eventually("it is loading", PATIENCE, || {
+        run::<String>(watching, "INFO").contains("\nloading:1")
+    });
+    imports_all(&primary);
+
+    let (host, port) = primary.address.split_once(':').unwrap();
+    imports_all(&Redis::start_with(&["--replicaof", host, port]).unwrap());
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn a_source_without_the_data_is_refused() {
+    let cluster = Cluster::start(1, &[FEW_PARTITIONS]);
+    let unused = free_ports(1).to_string();
+    for (args, reason) in [
+        (&["--sentinel"][..], "is a Sentinel"),
+        (
+            &["--replicaof", "127.0.0.1", &unused],
+            "without a link to its primary",
+        ),
+        (
+            &["--cluster-enabled", "yes", "--cluster-port", &unused],
+            "knows no slots",
+        ),
+    ] {
+        let Some(redis) = Redis::start_with(args) else {
+            return skipped("import from a source without data", NO_REDIS);
+        };
+        fails(
+            &cluster,
+            &format!("import redis://{}", redis.address),
+            reason,
+        );
+    }
+}
+
 /// All types, with and without expiry. The collections of database 15 need several pages.
 fn fill(server: &mut Connection) {
     let binary = Vec::from_iter(0..=u8::MAX);
