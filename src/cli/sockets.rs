@@ -200,7 +200,7 @@ pub(super) const SERVICE_CONFIG: &str = "/etc/quorate/quorate.toml";
 pub(super) const STANDALONE_PREFIX: &str = "quorate-run-";
 /// How much of a directory is searched for nodes.
 const ENTRIES_MAX: usize = 100_000;
-const SERVICE_DIR: &str = "/run/quorate";
+pub(super) const SERVICE_DIR: &str = "/run/quorate";
 const DEFAULT_DATA_DIR: &str = "/var/lib/quorate";
 
 #[cfg(test)]

@@ -138,6 +138,16 @@ impl Listeners {
         Some(held.inherited.swap_remove(at))
     }
 
+    /// Copies of the inherited sockets that are not in use yet.
+    #[must_use]
+    pub fn unused(&self) -> Vec<Socket> {
+        self.held()
+            .inherited
+            .iter()
+            .flat_map(Socket::try_clone)
+            .collect()
+    }
+
     /// Closes inherited sockets that no setting names: clients would wait there for ever.
     pub fn close_unused(&self) {
         for unused in self.held().inherited.drain(..) {

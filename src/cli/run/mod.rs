@@ -1,5 +1,6 @@
 //! `quorate run`: one node in the foreground, as systemd and containers expect it.
 
+mod activation;
 mod log;
 mod log_targets;
 mod notify;
@@ -11,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context;
+use anyhow::{Context, bail};
 use clap::Args;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use thiserror::Error;
@@ -19,9 +20,10 @@ use tokio::runtime::Runtime;
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::{Level, debug, error, info, warn};
 
+use self::activation::Activation;
 use self::log::Log;
 use self::standalone::Standalone;
-use self::takeover::{check_addresses, release, suggest_take_over, take_over};
+use self::takeover::{check_addresses, explain_conflict, release, supervisor_of_node, take_over};
 use crate::app::bundle::{load_settings, read_settings};
 use crate::app::{Preloaded, Service, Stopped, admin_socket, check_files};
 use crate::config::{Checked, LogFormat, Settings, Sources};
@@ -62,7 +64,7 @@ pub struct RunArgs {
     #[arg(long = "set", value_name = "KEY=VALUE")]
     set: Vec<String>,
     /// Replace the process that runs this node now. It stops, and hands over the sockets on which clients connect, so
-    /// that none is refused.
+    /// that none is refused. For a systemd service, use `systemctl restart` instead.
     #[arg(long)]
     take_over: bool,
 }
@@ -96,10 +98,12 @@ struct Launch<'a> {
     args: &'a RunArgs,
     /// `None`: it has a configuration.
     standalone: Option<Standalone>,
+    activation: Activation,
 }
 
 impl<'a> Launch<'a> {
     fn new(args: &'a RunArgs) -> anyhow::Result<Self> {
+        let activation = Activation::from_systemd();
         let standalone = args
             .configured_by()
             .is_none()
@@ -107,6 +111,7 @@ impl<'a> Launch<'a> {
         Ok(Self {
             args,
             standalone: standalone.transpose()?,
+            activation,
         })
     }
 
@@ -145,6 +150,12 @@ pub struct Logged;
 pub fn run(args: &RunArgs) -> anyhow::Result<()> {
     let launch = Launch::new(args)?;
     let Checked { settings, warnings } = launch.load()?;
+    // Before this process, perhaps of another user, touches the files of the service.
+    if args.take_over
+        && let Some(supervisor) = supervisor_of_node(&settings)
+    {
+        bail!("cannot take over: {}", supervisor.advice());
+    }
     // Before the log starts a thread.
     limit_arenas();
     let log = Log::start(settings.log.as_str(), settings.log_format)?;
@@ -168,10 +179,8 @@ pub fn run(args: &RunArgs) -> anyhow::Result<()> {
         process.runtime.shutdown_timeout(wait_max);
         process.background.shutdown_timeout(wait_max);
         drop(process.env);
-        let mut stopped = stopped.map_err(|error| match args.take_over {
-            true => error,
-            false => suggest_take_over(error, &settings),
-        })?;
+        let mut stopped =
+            stopped.map_err(|error| explain_conflict(error, &settings, args.take_over))?;
         if let Some(connections) = stopped.take_connections() {
             release(&settings, &process.disk, connections, &stopped.records);
         } else {
@@ -224,7 +233,7 @@ fn listeners(
         return Ok(standalone.listeners()?);
     }
     if !launch.args.take_over {
-        return Ok(Listeners::from_systemd());
+        return Ok(launch.activation.take_listeners());
     }
     let socket = admin_socket(settings);
     // A stop waits for several things, each for up to `shutdown_timeout`.
@@ -237,7 +246,7 @@ fn listeners(
         Some(listeners) => listeners,
         None => {
             info!("there is no process to take over from");
-            Listeners::from_systemd()
+            launch.activation.take_listeners()
         }
     })
 }
@@ -263,6 +272,7 @@ async fn serve(
         Arc::new(listeners),
     ))
     .await?;
+    launch.activation.on_started();
     log.report_suppressed(&env.tasks);
     if launch.args.take_over || launch.standalone.is_some() {
         node.skip_start();

@@ -11,13 +11,54 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use crate::app::{admin_socket, listen_addresses};
+use crate::cli::sockets::{SERVICE_DIR, SOCKET_FILE};
 use crate::cluster::image::Saving;
 use crate::config::Settings;
-use crate::env::{Clock, HandedFile, Listeners, MovedConnection, RealDisk, SystemClock};
+use crate::env::{
+    Clock, HandedFile, Listeners, MovedConnection, RealDisk, Supervisor, SystemClock,
+};
 use crate::front::admin::{self, AdminReply, AdminRequest};
 use crate::front::listen::takeover::{Takeover, receive_connections, receive_sockets};
 use crate::net::NetError;
 use crate::node::handoff::JOURNAL;
+
+/// The supervisor of the process that runs this node now. A process of 0.1.0 would hand over in spite of it.
+pub(super) fn supervisor_of_node(settings: &Settings) -> Option<Supervisor> {
+    // Only the service itself knows the directory that systemd has chosen for its socket.
+    let sockets = [
+        admin_socket(settings),
+        Path::new(SERVICE_DIR).join(SOCKET_FILE),
+    ];
+    sockets.iter().find_map(|socket| {
+        let stream = UnixStream::connect(socket).ok()?;
+        let supervisor = Supervisor::of(process_at(&stream)?)?;
+        stream
+            .set_read_timeout(Some(settings.shutdown_timeout))
+            .ok()?;
+        let AdminReply::RingStatus(ring) = admin::ask(&stream, &AdminRequest::RingStatus).ok()?
+        else {
+            return None;
+        };
+        (ring.cluster == settings.cluster && ring.self_id == settings.node.as_str())
+            .then_some(supervisor)
+    })
+}
+
+/// The process at the other end. The standard library cannot tell yet, so this goes through Tokio.
+fn process_at(stream: &UnixStream) -> Option<u32> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_io()
+        .build()
+        .ok()?;
+    let _entered = runtime.enter();
+    stream.set_nonblocking(true).ok()?;
+    let credentials = tokio::net::UnixStream::from_std(stream.try_clone().ok()?)
+        .ok()?
+        .peer_cred()
+        .ok()?;
+    stream.set_nonblocking(false).ok()?;
+    credentials.pid()?.try_into().ok()
+}
 
 /// Checks that this process can listen on its addresses once the one that serves this admin socket has stopped.
 pub(super) fn check_addresses(
@@ -46,10 +87,30 @@ pub(super) fn check_addresses(
 }
 
 /// Replaces the error of a start if its cause is that the node runs already: another port would not help.
-pub(super) fn suggest_take_over(error: anyhow::Error, settings: &Settings) -> anyhow::Error {
+pub(super) fn explain_conflict(
+    error: anyhow::Error,
+    settings: &Settings,
+    takes_over: bool,
+) -> anyhow::Error {
+    if !error.downcast_ref().is_some_and(NetError::is_in_use) {
+        return error;
+    }
+    if let Some(supervisor) = supervisor_of_node(settings) {
+        return anyhow!(
+            "node `{}` is running already; {}",
+            settings.node,
+            supervisor.advice()
+        );
+    }
     let socket = admin_socket(settings);
-    let is_in_use = error.downcast_ref().is_some_and(NetError::is_in_use);
-    if !is_in_use || UnixStream::connect(&socket).is_err() {
+    if takes_over {
+        return anyhow!(
+            "the node's address (quic_listen) is in use by a process that does not answer at {}. If systemd runs \
+             the node, use `systemctl restart quorate`; otherwise set admin_socket as that process does",
+            socket.display()
+        );
+    }
+    if UnixStream::connect(&socket).is_err() {
         return error;
     }
     anyhow!(

@@ -35,7 +35,7 @@ use crate::cluster::change::plan::{PlanRequest, RingPlan};
 use crate::cluster::change::requests::{RingLoss, RingRequest, check_drain};
 use crate::cluster::status::{Departure, KeyOwners, NodeStatus, RingStatus};
 use crate::command::{Held, Part, Shown};
-use crate::env::Env;
+use crate::env::{Env, Supervisor};
 use crate::model::{
     Database, Kind, Millis, NodeId, NodeTag, PartitionId, check_key, check_key_name,
 };
@@ -338,9 +338,12 @@ async fn talk(mut stream: UnixStream, desk: &AdminDesk, turns: &Semaphore) -> io
             message.read_to_end(&mut body).await?;
             // Long requests are not decoded twice.
             if turn.is_none() && matches!(decode(&body), Ok(AdminRequest::TakeOver)) {
-                let reply = encode_body(&AdminReply::TakenOver)?;
-                stream.write_all(&framed(reply)?).await?;
-                return Ok(true);
+                let supervisor = Supervisor::of(std::process::id());
+                let reply = supervisor.map_or(AdminReply::TakenOver, |by| {
+                    AdminReply::Error(by.advice().to_owned())
+                });
+                stream.write_all(&framed(encode_body(&reply)?)?).await?;
+                return Ok(supervisor.is_none());
             }
             if turn.is_none() && matches!(decode(&body), Ok(AdminRequest::Get { .. })) {
                 turn = turns.acquire().await.ok();

@@ -259,6 +259,54 @@ fn a_client_waits_at_the_socket_that_systemd_holds() {
     assert_eq!(clients.finish(), Vec::<String>::new());
 }
 
+#[test]
+#[ignore = "slow: real processes"]
+fn a_waiting_client_gets_an_error_if_the_node_cannot_start() {
+    let mut cluster = Cluster::start(1, &[]);
+    cluster.end(0);
+    let node = cluster.nodes[0].clone();
+    let held = TcpListener::bind(&node.resp).unwrap();
+    let _in_use = std::net::UdpSocket::bind(&node.quic).unwrap();
+    for config in [
+        &std::fs::read_to_string(&node.config).unwrap(),
+        "unknown = 1",
+    ] {
+        std::fs::write(&node.config, config).unwrap();
+        let mut client = TcpStream::connect(&node.resp).unwrap();
+        client.set_read_timeout(Some(PATIENCE)).unwrap();
+        client.write_all(b"PING\r\n").unwrap();
+        activate(&mut cluster, 0, &held);
+        assert_eq!(
+            io::read_to_string(client).unwrap(),
+            "-ERR the node cannot start: see its log\r\n"
+        );
+        cluster.await_end(0);
+    }
+}
+
+#[test]
+#[ignore = "slow: real processes"]
+fn a_supervised_node_is_not_taken_over() {
+    let mut cluster = Cluster::start(1, &[]);
+    cluster.end(0);
+    let config = cluster.nodes[0].config.display().to_string();
+    cluster.restart_with(0, &[("NOTIFY_SOCKET", &format!("{config}.notify"))]);
+    eventually("it is ready", PATIENCE, || cluster.settled());
+    let elsewhere = format!("--set=admin_socket={config}.sock");
+    for args in [&["--take-over"][..], &["--take-over", &elsewhere], &[]] {
+        let refused = quorate(&[&["run", &config], args].concat());
+        let text = String::from_utf8_lossy(&refused.stderr);
+        assert!(
+            !refused.status.success() && text.contains("systemctl restart"),
+            "{text}"
+        );
+    }
+    // An earlier program asks without looking.
+    let reply = cluster.request(0, &AdminRequest::TakeOver);
+    assert!(matches!(reply, Some(AdminReply::Error(why)) if why.contains("systemctl restart")));
+    assert!(cluster.settled());
+}
+
 /// Starts a node as systemd does: the socket is number 3, and the variables name the process.
 pub(crate) fn activate(cluster: &mut Cluster, node: usize, held: &TcpListener) {
     let start = "exec 3<&0 </dev/null; LISTEN_FDS=1 LISTEN_PID=$$ exec \"$0\" run --config \"$1\"";
