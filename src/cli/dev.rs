@@ -23,6 +23,7 @@ use crate::env::{Clock, SystemClock};
 use crate::front::admin::{AdminReply, AdminRequest, ask, ask_async};
 use crate::model::NodeId;
 use crate::net::{CertificateAuthority, Existing, Identity, Role};
+use crate::ring;
 
 /// Arguments of `dev`.
 #[derive(Debug, Args)]
@@ -31,14 +32,17 @@ use crate::net::{CertificateAuthority, Existing, Identity, Role};
     after_help = "All nodes listen on 127.0.0.1. With the default --resp-port, node-0 uses port 7379 \
     for Redis clients, 7479 for other nodes and 7579 for HTTP; node-1 uses 7380, 7480 and 7580, and so \
     on. Each start begins with an empty cluster.\n\nExamples:\n  quorate dev\n  \
-    quorate dev --nodes 5 --set n=3 --set w=3\n  quorate dev add\n  redis-cli -p 7380 set greeting hello"
+    quorate dev --nodes 5 --set n=3 --set w=3\n  quorate dev --proxies 2\n  quorate dev add\n  redis-cli -p 7380 set greeting hello"
 )]
 pub struct DevArgs {
     #[command(subcommand)]
     command: Option<DevCommand>,
-    /// Number of nodes.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=100))]
-    nodes: u16,
+    /// Number of members: nodes that hold data [default: 3, or 5 with --proxies]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=100))]
+    nodes: Option<u16>,
+    /// Number of proxies: nodes without data, as beside each application. They are numbered after the members.
+    #[arg(long, default_value_t = 0, value_parser = clap::value_parser!(u16).range(..100))]
+    proxies: u16,
     /// Directory for certificates, configurations, sockets and logs.
     #[arg(long, default_value = DEV_DIR)]
     dir: PathBuf,
@@ -48,6 +52,35 @@ pub struct DevArgs {
     /// Set a key in the configuration of every node; can be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     set: Vec<String>,
+    /// Set a key in the configuration of one node; can be repeated.
+    #[arg(long, value_name = "NODE:KEY=VALUE")]
+    set_on: Vec<String>,
+}
+
+impl DevArgs {
+    /// Proxies come with five members, so that no node holds every key.
+    fn members(&self) -> u16 {
+        self.nodes.unwrap_or(if self.proxies > 0 { 5 } else { 3 })
+    }
+
+    fn processes(&self) -> u16 {
+        self.members() + self.proxies
+    }
+
+    fn check(&self) -> anyhow::Result<()> {
+        ensure!(
+            self.processes() <= QUIC_OFFSET,
+            "--nodes and --proxies may be {QUIC_OFFSET} together"
+        );
+        let last = self.processes() - 1;
+        for setting in &self.set_on {
+            ensure!(
+                (0..=last).any(|number| setting.starts_with(&format!("node-{number}:"))),
+                "--set-on needs one of node-0 to node-{last}, as in node-0:threads=4"
+            );
+        }
+        Ok(())
+    }
 }
 
 /// What can be done with a cluster that runs.
@@ -117,7 +150,8 @@ pub fn run(args: &DevArgs, out: &mut dyn Write) -> anyhow::Result<()> {
     }
     // Absolute, so that the paths in the configurations work from any directory.
     let dir = std::path::absolute(&args.dir)?;
-    let planned: anyhow::Result<Vec<_>> = (0..args.nodes)
+    args.check()?;
+    let planned: anyhow::Result<Vec<_>> = (0..args.processes())
         .map(|number| plan(args, &dir, number))
         .collect();
     // Wrong settings are reported before anything is written.
@@ -142,7 +176,10 @@ async fn serve(planned: Vec<Planned>, dir: &Path, out: &mut dyn Write) -> anyhow
     let mut added = signal(SignalKind::user_defined1())?;
     let mut dirs: Vec<_> = planned.iter().map(|node| node.dir.clone()).collect();
     let mut running = Vec::new();
-    let founders = planned.iter().take(FOUNDERS_MAX);
+    let founders = planned
+        .iter()
+        .filter(|node| node.settings.role == ring::Role::Member)
+        .take(FOUNDERS_MAX);
     let birth: Vec<_> = founders.map(|node| node.id.to_string()).collect();
     for planned in planned {
         // A single node needs no list, and serves at once without one.
@@ -431,16 +468,16 @@ fn plan(args: &DevArgs, dir: &Path, number: u16) -> anyhow::Result<Planned> {
             .and_then(|port| port.checked_add(number));
         port.context("the ports of the last node would exceed 65535: choose a lower --resp-port")
     };
-    let n = args.nodes.min(3);
+    let n = args.members().min(3);
     let quic_port = port(QUIC_OFFSET)?;
     let cert = |name: String| dir.join(CERTS_DIR).join(name).display().to_string();
     let mut set = vec![
         format!("cluster={CLUSTER}"),
         format!("node={id}"),
         format!("n={n}"),
-        format!("threads={}", threads_each(args.nodes)),
+        format!("threads={}", threads_each(args.processes())),
         // The nodes share the memory of this machine.
-        format!("max_memory={}%", (80 / args.nodes).max(1)),
+        format!("max_memory={}%", (80 / args.processes()).max(1)),
         format!("data_dir={}", node_dir.join(DATA_DIR).display()),
         format!("ca_file={}", cert("ca.pem".to_owned())),
         format!("cert_file={}", cert(format!("{id}.pem"))),
@@ -450,12 +487,18 @@ fn plan(args: &DevArgs, dir: &Path, number: u16) -> anyhow::Result<Planned> {
         format!("http_listen=127.0.0.1:{}", port(HTTP_OFFSET)?),
         format!("admin_socket={}", node_dir.join(SOCKET_FILE).display()),
     ];
-    if args.nodes > 1 {
+    if args.members() > 1 || number > 0 {
         // The first node too: without seeds it would begin a ring of its own if it lost its data.
         let seed = quic_port - number + u16::from(number == 0);
         set.push(format!("seeds=[\"127.0.0.1:{seed}\"]"));
     }
     set.extend(args.set.iter().cloned());
+    set.extend((number >= args.members()).then(|| "role=proxy".to_owned()));
+    let own = args
+        .set_on
+        .iter()
+        .filter_map(|setting| setting.strip_prefix(&format!("{id}:")));
+    set.extend(own.map(str::to_owned));
     let Checked { settings, .. } = Settings::load(&Sources {
         file: None,
         env: Vec::new(),
@@ -555,7 +598,11 @@ async fn wait_until_met(running: &mut [Running]) -> anyhow::Result<RingStatus> {
             let least = first.r.max(first.w).max(first.n.min(2));
             let can_be_ready = all >= usize::from(least) && met.elapsed() < READY_MAX;
             // A single node serves before it has its ring, but no other should be added until then.
-            if !can_be_ready || seen.iter().all(|ring| ring.ready && ring.ring_epoch > 0) {
+            if !can_be_ready
+                || seen
+                    .iter()
+                    .all(|ring| ring.ready && ring.ring_epoch > 0 && ring.change.is_none())
+            {
                 return Ok(first.clone());
             }
         }
@@ -595,6 +642,13 @@ fn announce(
     out: &mut dyn Write,
 ) -> anyhow::Result<()> {
     print_ring(ring, out)?;
+    let proxies = running
+        .iter()
+        .filter(|node| node.planned.settings.role == ring::Role::Proxy);
+    let proxies = Vec::from_iter(proxies.map(|node| node.planned.id.as_str()));
+    if !proxies.is_empty() {
+        writeln!(out, "proxies, without data: {}", proxies.join(", "))?;
+    }
     if let Some(http) = running
         .first()
         .and_then(|node| node.planned.settings.http_listen)
