@@ -215,7 +215,7 @@ mod tests {
             tasks: Tasks::new(),
             disk: Arc::new(MemoryDisk::default()),
         };
-        let joined = Joined::start(&settings, &env, &own, Arc::default(), None).await;
+        let joined = Box::pin(Joined::start(&settings, &env, &own, Arc::default(), None)).await;
         let Joined { node, endpoint, .. } = &joined.unwrap();
         let oldest = || node.status.replica.versions.oldest();
         assert_eq!(oldest(), WIRE_VERSION);
@@ -226,7 +226,7 @@ mod tests {
             let connecting = socket.connect_with(earlier, address, SERVER_NAME);
             let connection = connecting.unwrap().await.unwrap();
             let _first_lane = connection.accept_bi().await.unwrap();
-            assert_eq!(oldest(), 12);
+            assert_eq!(oldest(), 13);
             connection.close(0_u8.into(), b"");
             while oldest() != WIRE_VERSION {
                 tokio::time::sleep(Duration::from_millis(5)).await;

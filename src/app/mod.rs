@@ -431,7 +431,6 @@ impl Node {
     fn restorer(&self) -> Arc<Restorer> {
         let status = &self.status;
         Arc::new(Restorer {
-            directory: Arc::clone(&status.membership),
             node: status.coordinator.node().clone().exchanging_flushes(),
             replica: Arc::clone(&status.replica),
             restart: Arc::clone(&status.restart),

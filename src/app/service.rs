@@ -117,7 +117,7 @@ impl Service {
             membership,
             endpoint,
             until,
-        } = Joined::start(settings, env, &credentials, memory, ring).await?;
+        } = Box::pin(Joined::start(settings, env, &credentials, memory, ring)).await?;
         env.tasks.spawn(trim_after_growth(env.tasks.clone()));
         env.tasks.spawn(measure_memory(node.status.clone()));
         env.tasks.spawn(node.status.clone().finish_start());
@@ -560,10 +560,6 @@ struct Facts {
 }
 
 impl NodeFacts for Facts {
-    fn ring_keys(&self) -> u64 {
-        self.status.ring_keys()
-    }
-
     fn memory_limit(&self) -> &Arc<MemoryLimit> {
         self.status.replica.memory()
     }

@@ -22,8 +22,9 @@ use crate::node::coordinator::Coordinator;
 use crate::node::flushes::KnownFlushes;
 use crate::node::pubsub::Channels;
 use crate::node::replica::Merging;
+use crate::protocol::Description;
 use crate::text::{HostPort, QUIC_PORT};
-use crate::wire::WIRE_VERSION;
+use crate::wire::{UPGRADE_PATH, WIRE_VERSION, WIRE_VERSION_OLDEST};
 
 /// The certificate of a client or node, with its key and the authority of its cluster. `quorate certs issue` makes them.
 ///
@@ -202,9 +203,7 @@ async fn assemble(
         .map_err(ConnectError::Unreachable)?;
     let settings = seed.description.settings.clone();
 
-    if seed.description.oldest_client > WIRE_VERSION {
-        return Err(ConnectError::Version);
-    }
+    check_versions(&seed.description)?;
     let hasher = KeyHasher::new(&settings.cluster);
     let clock = Arc::new(NodeClock::new(Arc::new(Hlc::new(settings.drift_max))));
     let versions = Arc::default();
@@ -261,6 +260,17 @@ async fn assemble(
         near,
         in_flight_max,
     ))
+}
+
+fn check_versions(cluster: &Description) -> Result<(), ConnectError> {
+    if cluster.oldest_client > WIRE_VERSION {
+        return Err(ConnectError::Version);
+    }
+    if cluster.oldest_peer < WIRE_VERSION_OLDEST {
+        let why = format!("a node is too old for this client: {UPGRADE_PATH}");
+        return Err(ConnectError::Unreachable(vec![why]));
+    }
+    Ok(())
 }
 
 /// The default of `quic_listen`.

@@ -11,7 +11,6 @@ use super::{Client, string};
 use crate::command::{FetchArgs, FillClaim, FillUpdate, FillValue, Reply};
 use crate::model::{Database, FillId};
 use crate::node::coordinator::{Action, POLLS};
-use crate::wire::FILL_SINCE;
 
 impl Client {
     /// Reads a string. If there is none, computes it and stores it for `ttl`.
@@ -23,7 +22,7 @@ impl Client {
     /// The value is not stored if the key is [invalidated](Self::invalidate), deleted or written during the computation, if
     /// that takes more than an hour, or if no majority of the key's home nodes replies. It is returned all the same.
     ///
-    /// Mergeable keys, and rings with a node of an earlier release, have no fill leases. There, only the clones of this client
+    /// Mergeable keys have no fill leases. There, only the clones of this client
     /// share a computation, and its value is always stored.
     ///
     /// ```no_run
@@ -174,8 +173,7 @@ impl Computation<'_> {
 
     fn has_leases(&self) -> bool {
         let coordinator = &self.client.shared.coordinator;
-        coordinator.oldest_peer() >= FILL_SINCE
-            && !coordinator.is_mergeable(&Database::default().key(self.key))
+        !coordinator.is_mergeable(&Database::default().key(self.key))
     }
 }
 

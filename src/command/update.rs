@@ -13,7 +13,6 @@ use super::{
 use crate::model::{
     Database, Flushes, HlcTime, KeyLock, Kind, Millis, StoredCollection, TransactionId, Version,
 };
-use crate::wire::{FILL_SINCE, ORDER_SINCE, RIGHTS_SINCE};
 
 /// The operation of a command on its key: a read or a change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -256,12 +255,8 @@ impl Update {
             Self::SortedSet(update) => update.wire_version(),
             Self::List(update) => update.wire_version(),
             Self::Siblings(update) => update.wire_version(),
-            Self::Script(Script {
-                rights: Some(_), ..
-            }) => RIGHTS_SINCE,
-            Self::Script(_) => 12,
-            Self::Fill(_) => FILL_SINCE,
-            Self::Reporting(_) => ORDER_SINCE,
+            Self::Script(_) | Self::Fill(_) => 13,
+            Self::Reporting(update) => update.wire_version(),
         }
     }
 
@@ -577,10 +572,10 @@ impl Change {
     #[must_use]
     pub fn wire_version(&self) -> u32 {
         let own = match self {
-            Self::Plain(_) => ORDER_SINCE,
-            Self::ReadUpTo(..) => ORDER_SINCE,
             Self::Step(step) => step.wire_version(),
-            Self::LiveTransaction(..)
+            Self::Plain(_)
+            | Self::ReadUpTo(..)
+            | Self::LiveTransaction(..)
             | Self::Together(_)
             | Self::ReadAfter(_)
             | Self::Read
@@ -589,20 +584,10 @@ impl Change {
             | Self::Put(_)
             | Self::Expire(_)
             | Self::Update(_)
-            | Self::Transaction(..) => 12,
+            | Self::Transaction(..) => 13,
         };
         let versions = self.updates().iter().map(Update::wire_version);
         versions.fold(own, u32::max)
-    }
-
-    /// The same change for a node of wire version 12.
-    #[must_use]
-    pub fn without_order(self) -> Self {
-        if let Self::Plain(write) = self {
-            write.change
-        } else {
-            self
-        }
     }
 
     /// Whether it runs a script.

@@ -292,16 +292,6 @@ impl RecordRef<'_> {
         }
     }
 
-    /// The record for nodes that know no content versions. In a locked record or a hash with fields that expire, they would
-    /// take one for a change of the expiry. The result is newer, so it replaces the other copies.
-    #[must_use]
-    pub fn for_older_nodes(mut self) -> Self {
-        if !self.kind.is_clear(false) {
-            self.expiry.version = self.expiry.version.max(self.version);
-        }
-        self
-    }
-
     /// An owned copy.
     #[must_use]
     pub fn to_record(&self) -> Record {

@@ -224,8 +224,7 @@ pub trait Transport: Debug + Send + Sync + 'static {
     ) -> Result<(), CallError>;
 
     /// Identifies the connection to a peer. Once either side has restarted or lost the connection, no call gets through
-    /// until this number has changed. `None`: there is no connection, the peer is older than
-    /// [`QUIET_SINCE`](wire::QUIET_SINCE), or this transport cannot promise that.
+    /// until this number has changed. `None`: there is no connection, or this transport cannot promise that.
     fn connection(&self, _to: NodeTag) -> Option<u64> {
         None
     }

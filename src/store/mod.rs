@@ -23,7 +23,6 @@ mod observed;
 mod packed;
 mod prefetch;
 mod purge;
-mod rewritten;
 mod scan;
 mod slab;
 mod spread;

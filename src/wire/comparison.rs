@@ -22,6 +22,3 @@ pub struct WireComparison<'a> {
     #[serde(borrow)]
     pub sums: &'a Bytes,
 }
-
-/// The first version whose nodes compare before they copy.
-pub const COMPARISON_SINCE: u32 = 13;

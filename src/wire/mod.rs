@@ -17,15 +17,15 @@ mod survey;
 
 pub use census::NodeCensus;
 pub use client::{LogPosition, WireRelay};
-pub use comparison::{COMPARISON_SINCE, WireComparison};
+pub use comparison::WireComparison;
 pub use frame::{
     FrameError, FrameReader, LENGTH_BYTES, OPERATIONS_MAX, ResponseFrame, encode, encode_to,
     finish_frame, split_frame, start_frame,
 };
 pub use lease::{Granted, LeaseMarks, LeaseRequest, Renewal, Renewed, pack_hashes, unpack_hashes};
 pub use merge::{DotsWanted, StatePart, StateWanted};
-pub use purge::{PURGE_KEYS_MAX, PURGE_SINCE, PurgeStep, WirePurge};
-pub use survey::{NodeTraffic, SURVEY_SINCE, SurveyTopic};
+pub use purge::{PURGE_KEYS_MAX, PurgeStep, WirePurge};
+pub use survey::{NodeTraffic, SurveyTopic};
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes;
@@ -41,20 +41,21 @@ use crate::model::{
 /// Nodes of different versions are in one ring if each is at least the [`WIRE_VERSION_OLDEST`] of the other, so that a
 /// cluster can be upgraded node by node. `frames_stay_the_same` fails when the encoding changes.
 ///
-/// A new operation, answer or field raises this version, and is sent only when all nodes know it: see the constants that end
-/// in `_SINCE`. Structs are encoded as arrays, so a new field comes last, and is left out while it has its default. Only a
+/// All new operations, answers and fields of a release share one version, and are sent only when all nodes
+/// know it. Structs are encoded as arrays, so a new field comes last, and is left out while it has its default. Only a
 /// change that cannot wait for that raises the oldest version too. A field of the JSON in gossip needs no new version, if it
 /// has a default and earlier nodes can do without it.
-pub const WIRE_VERSION: u32 = 13;
-/// The oldest version that this one works with.
-pub const WIRE_VERSION_OLDEST: u32 = 12;
+pub const WIRE_VERSION: u32 = 14;
+/// The oldest version of a node that this one works with: that of the previous release.
+pub const WIRE_VERSION_OLDEST: u32 = 13;
+/// The oldest version of a native client that is served. Applications are upgraded on their own schedule, so this stays. Such
+/// a client is a full proposer: every operation that it sends, and the encodings of changes and lineages, must stay too.
+pub const CLIENT_VERSION_OLDEST: u32 = 12;
+/// What to do about a node that is older than [`WIRE_VERSION_OLDEST`].
+pub const UPGRADE_PATH: &str = "upgrade all nodes to release 6ac89314 (protocol 13) first, and then to 0.2.0: see docs/upgrades.md";
 
-/// The first version whose nodes probe and park idle connections, and exchange filters of their channels.
-pub const QUIET_SINCE: u32 = 13;
-/// The first version whose nodes put all writes of a key in one order.
+/// The first version whose native clients put all writes of a key in one order.
 pub const ORDER_SINCE: u32 = 13;
-/// The first version in which a script carries the rights of its user.
-pub const RIGHTS_SINCE: u32 = 13;
 /// The first version with fill leases and tags.
 pub const FILL_SINCE: u32 = 13;
 
@@ -239,16 +240,16 @@ pub enum Operation<'a> {
     /// Return how many subscribers each of these channels has. They are encoded as a list.
     #[serde(rename = "S")]
     Subscribers(ChannelKind, #[serde(borrow)] &'a Bytes),
-    /// Return a filter of the channels that have subscribers, and recall it when it is outdated. Since [`QUIET_SINCE`].
+    /// Return a filter of the channels that have subscribers, and recall it when it is outdated. Since wire version 13.
     #[serde(rename = "si")]
     Interest,
-    /// Drop the sender's filter of channels. Since [`QUIET_SINCE`].
+    /// Drop the sender's filter of channels. Since wire version 13.
     #[serde(rename = "sw")]
     RecallInterest,
     /// Apply these updates to the key, in order, each once.
     #[serde(rename = "u")]
     Update(#[serde(borrow)] &'a Bytes, WireUpdates<'a>),
-    /// Take part in a purge of tombstones. Since [`PURGE_SINCE`].
+    /// Take part in a purge of tombstones. Since wire version 13.
     #[serde(rename = "X", borrow)]
     Purge(WirePurge<'a>),
     /// Drop records that the sender has evicted.
@@ -323,7 +324,7 @@ pub enum Operation<'a> {
     /// Report a [`NodeCensus`]. This is the only operation in its frame. Since wire version 13.
     #[serde(rename = "K")]
     Census,
-    /// Report statistics. This is the only operation in its frame. Since [`SURVEY_SINCE`].
+    /// Report statistics. This is the only operation in its frame. Since wire version 13.
     #[serde(rename = "sv")]
     Survey(SurveyTopic),
 }

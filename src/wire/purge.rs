@@ -32,5 +32,3 @@ pub enum PurgeStep {
 
 /// About a millisecond of work, and 64 KiB.
 pub const PURGE_KEYS_MAX: usize = 4_096;
-/// The first version whose nodes purge tombstones early.
-pub const PURGE_SINCE: u32 = 13;

@@ -4,9 +4,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::HotKey;
 
-/// The first version with [`Operation::Survey`](super::Operation::Survey).
-pub const SURVEY_SINCE: u32 = 13;
-
 /// What a survey asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SurveyTopic {

@@ -294,12 +294,11 @@ fn a_difference_without_sections_applies_only_to_the_encoded_value() {
 }
 
 #[test]
-fn older_nodes_get_no_content_version_that_they_would_take_for_an_expiry() {
+fn a_rewrite_keeps_the_content_version_of_a_hash_whose_fields_expire() {
     let mut key = Key::with(&["HSETEX k PX 10 FIELDS 1 f v"]);
     key.watch();
     let record = RecordRef::from(key.record.as_ref().unwrap());
     assert!(record.expiry.version < record.version);
-    assert_eq!(record.for_older_nodes().expiry.version, record.version);
 }
 
 proptest! {

@@ -25,9 +25,7 @@ impl Proposing {
         let mut attempts = FuturesUnordered::new();
         loop {
             let record = epochs.borrow_and_update().clone();
-            let record = record.filter(|record| {
-                record.losses.is_some() || (continues && self.node.versions.has_leases())
-            });
+            let record = record.filter(|record| record.losses.is_some() || continues);
             permit.require(record.is_some());
             let pause = match record {
                 Some(record) => {

@@ -659,7 +659,6 @@ impl Inner {
                 *newest = (*newest).max((id.incarnation, port));
             }
             let live = liveness.is_live(id);
-            // Nodes of wire version 12 always compare.
             is_comparing |= live && state.get(COMPARING_KEY) != Some("false");
             let gossiped = Gossiped {
                 id,

@@ -190,20 +190,14 @@ impl Rounds {
         {
             self.liveness.on_reply(peer);
         }
-        let mut has_older = false;
         if events.news.is_some() || now < self.awake_until || has_changed {
-            for (id, state) in states.iter().filter(|(id, _)| *id != self.gossip.id) {
-                match state.get(SUSPECTS_KEY) {
-                    Some(suspects) => self.liveness.on_suspects(suspects, now),
-                    None => has_older |= state.max_version() > 0 && self.liveness.is_live(*id),
+            for (_, state) in states.iter().filter(|(id, _)| *id != self.gossip.id) {
+                if let Some(suspects) = state.get(SUSPECTS_KEY) {
+                    self.liveness.on_suspects(suspects, now);
                 }
             }
         }
         has_changed |= self.liveness.conclude(now);
-        if has_older {
-            // Nodes of wire version 12 take slow heartbeats for failures.
-            return Some(Urgency::Urgent);
-        }
         has_changed.then_some(Urgency::Normal)
     }
 

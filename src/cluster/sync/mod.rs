@@ -63,7 +63,7 @@ use crate::node::peers::call::call;
 use crate::node::replica::Replica;
 use crate::ring::{LossState, Member, MemberState, Phase, Role, View};
 use crate::store::{ScanSlice, Store};
-use crate::wire::{COMPARISON_SINCE, FrameError, Operation};
+use crate::wire::{FrameError, Operation};
 
 /// The task that keeps the partitions of one node complete.
 pub struct SyncTask {
@@ -108,8 +108,6 @@ struct Progress {
     /// The view that was followed last.
     followed: Option<View>,
     patience: PagePatience,
-    /// Whether all sources can compare.
-    compares: bool,
     /// Chooses the first source of each group. It changes whenever copying gets stuck.
     turn: usize,
     /// Partitions were left to [`restore`] when the view was followed.
@@ -146,7 +144,7 @@ impl Progress {
 
     /// The only source to ask until one has been copied; `None`: all are asked.
     fn first_source(&self, partition: PartitionId, copying: &Copying) -> Option<NodeTag> {
-        if !self.compares || !copying.copied.is_empty() {
+        if !copying.copied.is_empty() {
             return None;
         }
         let reachable = || {
@@ -497,12 +495,9 @@ impl SyncTask {
         let (mut received, mut took) = (0, Duration::ZERO);
         loop {
             let begun = clock.monotonic();
-            progress.compares = self.node.versions.oldest() >= COMPARISON_SINCE;
             let mut wanted = progress.wanted(&sources, &rounds);
-            if progress.compares {
-                for (source, partitions) in &mut wanted {
-                    self.prepare(*source, partitions, progress).await;
-                }
+            for (source, partitions) in &mut wanted {
+                self.prepare(*source, partitions, progress).await;
             }
             let requested = wanted.values().flatten().copied().collect();
             let (mut has_moved, mut bytes) = (false, 0);
@@ -552,7 +547,7 @@ impl SyncTask {
             let at = progress.homes.get(partition).and_then(|c| c.at.get(&home));
             let after = at.and_then(|copied| copied.after);
             let (partition, known) = (*partition, at.and_then(|copied| copied.known.as_ref()));
-            operations.push(&match known.filter(|_| progress.compares) {
+            operations.push(&match known {
                 Some(known) => known
                     .buckets
                     .request(ScanSlice { partition, after }, progress.ring),

@@ -14,7 +14,6 @@ use super::record_pages::RecordPage;
 use super::sealed::{Next, SealedCopy};
 use super::transfers::{PagePatience, Transfers};
 use crate::cluster::image::{Flaw, Restart};
-use crate::cluster::membership::Directory;
 use crate::model::{Backoff, Database, NodeTag, PartitionId, Stamp, lock};
 use crate::net::Lane;
 use crate::node::context::NodeContext;
@@ -22,7 +21,6 @@ use crate::node::peers::call::call;
 use crate::node::replica::Replica;
 use crate::ring::View;
 use crate::store::Store;
-use crate::wire::COMPARISON_SINCE;
 
 /// The task that restores the image of one node.
 #[derive(Debug)]
@@ -33,8 +31,6 @@ pub struct Restorer {
     pub replica: Arc<Replica>,
     /// The image.
     pub restart: Arc<Restart>,
-    /// Knows the versions of the peers.
-    pub directory: Arc<dyn Directory>,
     /// Counts and limits what comes from peers.
     pub transfers: Arc<Transfers>,
 }
@@ -185,10 +181,12 @@ impl Restorer {
     }
 
     fn read(&self, partition: PartitionId, view: &View) -> Option<SealedCopy> {
-        let mut homes =
-            Vec::from_iter(view.homes(partition).iter().copied().filter(|home| {
-                *home != self.node.self_tag && self.can_compare(*home) != Some(false)
-            }));
+        let mut homes = Vec::from_iter(
+            view.homes(partition)
+                .iter()
+                .copied()
+                .filter(|home| *home != self.node.self_tag),
+        );
         // The partitions of a group ask the same home if they can: it reads the whole group for any of them.
         homes.sort_by_key(|home| {
             (
@@ -205,17 +203,6 @@ impl Restorer {
         ))
     }
 
-    /// A home of the previous release cannot, and so confirms no seal. `None`: its version is not known yet.
-    fn can_compare(&self, home: NodeTag) -> Option<bool> {
-        if self.node.versions.oldest() >= COMPARISON_SINCE {
-            return Some(true);
-        }
-        let mut loads = self.directory.loads().into_iter();
-        loads
-            .find(|(id, load)| id.tag() == home && load.wire_version > 0)
-            .map(|(_, load)| load.wire_version >= COMPARISON_SINCE)
-    }
-
     /// The next pages of the first few copies that wait for this home.
     async fn ask(
         &self,
@@ -223,7 +210,6 @@ impl Restorer {
         copies: &[SealedCopy],
         pass: &Pass<'_>,
     ) -> Option<Vec<RecordPage>> {
-        self.can_compare(home)?.then_some(())?;
         let clock = &self.node.env.clock;
         let mut operations = self.node.frame(clock.wall());
         for copy in copies.iter().filter(|copy| copy.next() == Next::Ask(home)) {

@@ -16,7 +16,6 @@ use crate::node::pubsub::{Audience, Channels, KeyEvent};
 use crate::node::replica::Replica;
 use crate::ring::View;
 use crate::store::{ExpiredKey, ExpiryObserver, Store};
-use crate::wire::ORDER_SINCE;
 
 /// The tasks that send the notifications of one node.
 #[derive(Debug)]
@@ -89,10 +88,7 @@ impl Notifier {
         };
         let homes = view.homes(partition);
         let is_first = homes.iter().find(|&&home| is_there(home)) == Some(&self.node.self_tag);
-        if self.replica.versions.oldest() < ORDER_SINCE {
-            // Older nodes leave it all to the first home.
-            is_first.then_some(Audience::Ring)
-        } else if is_first {
+        if is_first {
             Some(Audience::NonHomes(partition))
         } else {
             homes.contains(&self.node.self_tag).then_some(Audience::Own)

@@ -34,7 +34,7 @@ use crate::node::peers::call::call;
 use crate::node::replica::serve::ReplicaService;
 use crate::ring::{Phase, View};
 use crate::store::{PurgeVote, Store, TombstoneId};
-use crate::wire::{Answer, Operation, PURGE_KEYS_MAX, PURGE_SINCE, PurgeStep, WirePurge};
+use crate::wire::{Answer, Operation, PURGE_KEYS_MAX, PurgeStep, WirePurge};
 
 /// The task that purges the tombstones of one node.
 #[derive(Debug)]
@@ -162,8 +162,7 @@ impl Purger {
         let homes = view.homes(partition);
         // A ring that is decided may have fewer nodes than n.
         let has_all_homes = view.epoch().is_some() || homes.len() == usize::from(view.params().n);
-        let is_known = self.service.replica.versions.oldest() >= PURGE_SINCE;
-        if !has_all_homes || !is_known || view.phase() != Phase::Stable {
+        if !has_all_homes || view.phase() != Phase::Stable {
             return None;
         }
         let members = homes.iter().copied().chain(view.stand_ins(partition));

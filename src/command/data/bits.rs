@@ -128,7 +128,7 @@ impl BitsUpdate {
             | Self::Position(..)
             | Self::PositionWrong(..)
             | Self::ReadFields(..)
-            | Self::Fields(..) => 12,
+            | Self::Fields(..) => 13,
         }
     }
 }

@@ -248,7 +248,7 @@ impl HashUpdate {
             | Self::Delete(..)
             | Self::Add(..)
             | Self::AddDecimal(..)
-            | Self::Pick(..) => 12,
+            | Self::Pick(..) => 13,
         }
     }
 }

@@ -160,7 +160,7 @@ impl KeyUpdate {
     /// The oldest supported wire version that has it.
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
-            Self::Delete(..) | Self::Object(..) => 12,
+            Self::Delete(..) | Self::Object(..) => 13,
         }
     }
 }

@@ -205,7 +205,7 @@ impl ListUpdate {
             | Self::Insert(..)
             | Self::Remove(..)
             | Self::Trim(..)
-            | Self::Find(..) => 12,
+            | Self::Find(..) => 13,
         }
     }
 }

@@ -112,7 +112,7 @@ impl MetadataQuery {
     /// The oldest supported wire version that has it.
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
-            Self::Ttl(..) | Self::Type | Self::Length | Self::Usage(..) | Self::Exists(..) => 12,
+            Self::Ttl(..) | Self::Type | Self::Length | Self::Usage(..) | Self::Exists(..) => 13,
         }
     }
 }

@@ -111,7 +111,7 @@ impl SetUpdate {
             | Self::Length
             | Self::Take(..)
             | Self::Pick(..)
-            | Self::Scan(..) => 12,
+            | Self::Scan(..) => 13,
         }
     }
 }

@@ -249,7 +249,7 @@ impl StringUpdate {
             | Self::Add(..)
             | Self::AddDecimal(..)
             | Self::Append(..)
-            | Self::SetRange(..) => 12,
+            | Self::SetRange(..) => 13,
         }
     }
 }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::LOCKED_MS_MAX;
 use crate::command::{Context, Held, Reply, State, StepReply, Write};
 use crate::model::{KeyLock, Kind, Millis, TransactionId, changes};
-use crate::wire::{FrameReader, ORDER_SINCE, encode};
+use crate::wire::{FrameReader, encode};
 
 /// A step of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -92,9 +92,8 @@ impl Step {
     /// The oldest supported wire version that has it.
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
-            Self::LockUpTo(..) => ORDER_SINCE,
-            Self::Lock(_) | Self::Unlock(..) | Self::Commit(..) => 12,
-            Self::Abort(..) | Self::Finish(_) | Self::Inspect(..) => 12,
+            Self::LockUpTo(..) | Self::Lock(_) | Self::Unlock(..) | Self::Commit(..) => 13,
+            Self::Abort(..) | Self::Finish(_) | Self::Inspect(..) => 13,
         }
     }
 

@@ -202,8 +202,7 @@ impl State {
         self.keeping_content(is_kept)
     }
 
-    /// The same state in a ring whose nodes all keep the content of a key, with its version, until it is written. Nodes
-    /// before [`ORDER_SINCE`](crate::wire::ORDER_SINCE) do not.
+    /// The same state, which keeps the version of its content until it is written. The epochs of a ring do without that.
     #[must_use]
     pub const fn keeping_content(mut self, is_kept: bool) -> Self {
         self.version.is_kept = is_kept;

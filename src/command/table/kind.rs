@@ -24,18 +24,6 @@ impl CommandKind {
         &ALL[self as usize]
     }
 
-    /// Whether it may create a key. Others only delete keys, or change when they expire.
-    #[must_use]
-    pub const fn may_create(self) -> bool {
-        !matches!(
-            self,
-            Self::Del | Self::Unlink | Self::GetDel | Self::DelEx | Self::DelIfEq | Self::Persist
-        ) && !matches!(
-            self,
-            Self::Expire | Self::PExpire | Self::ExpireAt | Self::PExpireAt | Self::GetEx
-        )
-    }
-
     /// Its name, in lower case.
     #[must_use]
     pub const fn name(self) -> &'static str {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::status::{NodeRow, NodeState, NodeStatus};
 use crate::front::resp_server::RespServer;
 use crate::model::{HotKey, KeyLabel, LargeKey, NodeId, TOP_KEYS};
-use crate::wire::{NodeTraffic, SURVEY_SINCE, SurveyTopic};
+use crate::wire::{NodeTraffic, SurveyTopic};
 
 /// This is the JSON of `quorate top`: its names must stay stable.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -118,12 +118,10 @@ pub(super) async fn sample(status: &NodeStatus, resp: &RespServer) -> TopSample 
     while let Some((_, report)) = large_replies.recv().await {
         large.extend(report.into_iter().flatten());
     }
-    let (ring, loads) = (status.ring(), status.membership.loads());
+    let ring = status.ring();
     let nodes = ring.nodes.into_iter().map(|row| {
         let id = row.id.parse::<NodeId>().ok();
-        let load = id.as_ref().and_then(|id| loads.get(id));
-        let is_older = load.is_some_and(|load| load.wire_version < SURVEY_SINCE);
-        node(row, id.and_then(|id| traffic.get(&id.tag())), is_older)
+        node(row, id.and_then(|id| traffic.get(&id.tag())))
     });
     TopSample {
         nodes: nodes.collect(),
@@ -135,12 +133,11 @@ pub(super) async fn sample(status: &NodeStatus, resp: &RespServer) -> TopSample 
     }
 }
 
-fn node(row: NodeRow, traffic: Option<&NodeTraffic>, is_older: bool) -> TopNode {
+fn node(row: NodeRow, traffic: Option<&NodeTraffic>) -> TopNode {
     TopNode {
         report: match traffic {
             Some(_) => TopReport::Ok,
             None if !row.reachable => TopReport::Unreachable,
-            None if is_older => TopReport::OlderVersion,
             None => TopReport::NoReply,
         },
         id: row.id,

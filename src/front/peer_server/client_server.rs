@@ -22,8 +22,8 @@ use crate::node::handoff::Owed;
 use crate::node::replica::Replica;
 use crate::protocol::{ClientSettings, Description};
 use crate::wire::{
-    Answer, FrameError, FrameReader, LogPosition, OPERATIONS_MAX, Operation, Refusal,
-    RequestHeader, ResponseFrame, ResponseHeader, StateWanted, WIRE_VERSION_OLDEST, encode,
+    Answer, CLIENT_VERSION_OLDEST, FrameError, FrameReader, LogPosition, OPERATIONS_MAX, Operation,
+    Refusal, RequestHeader, ResponseFrame, ResponseHeader, StateWanted, encode,
 };
 
 /// Runs the operations that native clients request.
@@ -157,7 +157,7 @@ impl Parts {
             members: view.members().to_vec(),
             hints: self.owed.borrow().pairs().collect(),
             oldest_peer: status.replica.versions.oldest(),
-            oldest_client: WIRE_VERSION_OLDEST,
+            oldest_client: CLIENT_VERSION_OLDEST,
             is_stopping: status.is_stopping.load(Ordering::Relaxed),
         }
     }

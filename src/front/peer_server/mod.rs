@@ -759,7 +759,6 @@ impl PeerService for PeerServer {
             .replica
             .versions
             .set_oldest_connection(wire_version);
-        self.service.on_callers_changed();
     }
 
     fn on_oldest_client(&self, wire_version: u32) {

@@ -169,8 +169,6 @@ pub enum RespServerError {
 
 /// What `INFO` and `DBSIZE` report about the whole node.
 pub trait NodeFacts: fmt::Debug + Send + Sync + 'static {
-    /// Keys in the whole ring, as far as gossip knows.
-    fn ring_keys(&self) -> u64;
     /// How much memory this node may use.
     fn memory_limit(&self) -> &Arc<MemoryLimit>;
     /// Keys, bytes of records and uptime of this node.

@@ -18,7 +18,7 @@ use crate::model::{NodeId, lock};
 use crate::net::quic::alpn::{Protocol, no_common_version};
 use crate::net::quic::tls::{SERVER_NAME, admit, negotiated, negotiated_alpn, peer_identity};
 use crate::net::trust::Identity;
-use crate::wire::WIRE_VERSION;
+use crate::wire::{WIRE_VERSION, WIRE_VERSION_OLDEST};
 
 impl Hub {
     pub(super) async fn accept_all(self: Arc<Self>, endpoint: quinn::Endpoint) {
@@ -97,7 +97,14 @@ impl Hub {
 
     pub(super) async fn dial(self: Arc<Self>, addr: SocketAddr, expected: Option<NodeId>) {
         let connected = self.connect(addr).await;
-        self.dialled(addr, connected.is_some());
+        // A node that is too old is retried as slowly as one that is down.
+        let agreed = connected
+            .as_ref()
+            .and_then(|(connection, _)| negotiated(connection));
+        self.dialled(
+            addr,
+            agreed.is_some_and(|agreed| agreed.wire_version >= WIRE_VERSION_OLDEST),
+        );
         if let Some((connection, generation)) = connected {
             self.admit(connection, generation, Some(expected)).await;
         }

@@ -47,7 +47,7 @@ use super::transport::{
 use super::trust::{Credentials, Identity, TlsError};
 use crate::env::Env;
 use crate::model::{MemoryLimit, Metric, NodeId, NodeTag, lock, write_lock};
-use crate::wire::{Answer, Operation, QUIET_SINCE, frame_bytes_max};
+use crate::wire::{Answer, Operation, frame_bytes_max};
 
 /// Settings of the endpoint.
 #[derive(Debug, Clone)]
@@ -338,8 +338,7 @@ impl Transport for Endpoint {
     }
 
     fn connection(&self, to: NodeTag) -> Option<u64> {
-        let link = self.0.peers.link(to)?;
-        (link.wire_version >= QUIET_SINCE).then_some(link.number)
+        Some(self.0.peers.link(to)?.number)
     }
 
     fn disconnect(&self, from: NodeTag) {

@@ -15,7 +15,6 @@ use tokio::time::{sleep, timeout};
 use super::hub::Hub;
 use super::peers::{CloseCode, Link};
 use crate::model::{NodeTag, lock};
-use crate::wire::QUIET_SINCE;
 
 impl Hub {
     /// Sets the peers whose connections may be parked.
@@ -31,7 +30,7 @@ impl Hub {
 
     /// Parks a connection that this node has dialled, once it is optional and unused.
     pub(super) async fn park_when_unused(self: Arc<Self>, link: Arc<Link>) {
-        if link.dialler != self.self_id.tag() || link.wire_version < QUIET_SINCE {
+        if link.dialler != self.self_id.tag() {
             return;
         }
         let (peer, mut optional) = (link.id.tag(), self.optional.subscribe());

@@ -23,6 +23,8 @@ pub struct RefusedConnection {
     pub reason: String,
     /// Whether the reason is a certificate from an authority that the refusing side does not trust.
     pub is_of_other_authority: bool,
+    /// Its wire version, if the reason is that this is too old.
+    pub outdated: Option<u32>,
     /// When it last happened for this reason.
     pub at: Millis,
 }
@@ -33,6 +35,7 @@ pub(crate) struct RefusalReason {
     pub(crate) text: String,
     who: Option<Identity>,
     is_of_other_authority: bool,
+    outdated: Option<u32>,
 }
 
 impl RefusalReason {
@@ -42,6 +45,7 @@ impl RefusalReason {
             text: text.into(),
             who: None,
             is_of_other_authority: false,
+            outdated: None,
         }
     }
 
@@ -56,6 +60,7 @@ impl RefusalReason {
         Self {
             who: named_in(&text),
             is_of_other_authority: text.contains(OTHER_AUTHORITY),
+            outdated: None,
             text,
         }
     }
@@ -63,9 +68,16 @@ impl RefusalReason {
 
 impl From<AdmitError> for RefusalReason {
     fn from(error: AdmitError) -> Self {
-        let plain = Self::plain(error.to_string());
+        let mut plain = Self::plain(error.to_string());
         let who = match error {
             AdmitError::Protocol { .. } => None,
+            AdmitError::Outdated {
+                identity,
+                wire_version,
+            } => {
+                plain.outdated = Some(wire_version);
+                Some(identity)
+            }
             AdmitError::Cluster { identity, .. }
             | AdmitError::NotANode { identity }
             | AdmitError::NotAClient { identity }
@@ -82,6 +94,7 @@ impl From<rustls::Error> for RefusalReason {
             text: error.to_string(),
             who: refused.and_then(|refused| refused.who.clone()),
             is_of_other_authority: refused.is_some_and(|refused| refused.is_of_other_authority),
+            outdated: None,
         }
     }
 }
@@ -104,6 +117,7 @@ impl Refusals {
             with,
             who: reason.who.clone(),
             is_of_other_authority: reason.is_of_other_authority,
+            outdated: reason.outdated,
             reason: text,
             at,
         });

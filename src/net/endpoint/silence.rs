@@ -12,15 +12,10 @@ use tracing::info;
 
 use super::hub::Hub;
 use super::peers::{CloseCode, Link};
-use crate::wire::QUIET_SINCE;
 
 impl Hub {
     /// Closes the connection if no packet arrives for two seconds after a [`Link::probe`].
     pub(super) async fn watch_silence(self: Arc<Self>, link: Arc<Link>) {
-        if link.wire_version < QUIET_SINCE {
-            // The peer sends keep-alives, and has negotiated a short idle timeout.
-            return;
-        }
         let received = || link.connection.stats().udp_rx.datagrams;
         'probes: loop {
             link.probed.notified().await;

@@ -1,9 +1,9 @@
 //! The names of the protocols in TLS (ALPN). With them, the two sides of a connection agree on its wire version.
 //!
-//! Each side lists a name for each version that it works with, such as `quorate-peer/12`, and the accepting side chooses
+//! Each side lists a name for each version that it works with, such as `quorate-peer/13`, and the accepting side chooses
 //! the newest that both have.
 
-use crate::wire::{WIRE_VERSION, WIRE_VERSION_OLDEST};
+use crate::wire::{CLIENT_VERSION_OLDEST, UPGRADE_PATH, WIRE_VERSION, WIRE_VERSION_OLDEST};
 
 /// What a connection is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,7 +34,8 @@ impl Protocol {
 
     fn wire_versions(self) -> impl Iterator<Item = u32> {
         let oldest = match self {
-            Self::Peer | Self::Second | Self::Client => WIRE_VERSION_OLDEST,
+            // A node that is too old is refused after the handshake, when it has a name and can read the reason.
+            Self::Peer | Self::Second | Self::Client => CLIENT_VERSION_OLDEST,
             Self::Admin => WIRE_VERSION,
         };
         (oldest..=WIRE_VERSION).rev()
@@ -81,13 +82,13 @@ pub(crate) fn no_common_version(error: &quinn::ConnectionError) -> Option<String
     let alert = rustls::AlertDescription::NoApplicationProtocol;
     (code == quinn::TransportErrorCode::crypto(alert.into())).then(|| {
         format!(
-            "no protocol version in common: this program works with {WIRE_VERSION_OLDEST} to {WIRE_VERSION}"
+            "no protocol version in common: this program works with {WIRE_VERSION_OLDEST} to {WIRE_VERSION}; {UPGRADE_PATH}"
         )
     })
 }
 
 /// The protocol between nodes, in the oldest version that this program works with.
-pub const PEER_ALPN: &[u8] = b"quorate-peer/12";
+pub const PEER_ALPN: &[u8] = b"quorate-peer/13";
 
 /// The protocol for administrators of the cluster.
 pub const ADMIN_ALPN: &[u8] = b"quorate-admin/1";
@@ -103,9 +104,9 @@ mod tests {
             (Protocol::Second, "quorate-background"),
             (Protocol::Client, "quorate-client"),
         ] {
-            let names = [13, 12].map(|number| format!("{name}/{number}").into_bytes());
+            let names = [14, 13, 12].map(|number| format!("{name}/{number}").into_bytes());
             assert_eq!(protocol.alpns(), names);
-            for (alpn, wire_version) in names.iter().zip([13, 12]) {
+            for (alpn, wire_version) in names.iter().zip([14, 13, 12]) {
                 let parsed = Negotiated::parse(alpn).unwrap();
                 assert_eq!(parsed.protocol, protocol);
                 assert_eq!(parsed.wire_version, wire_version);

@@ -73,7 +73,7 @@ pub(super) fn transport_config(local: Option<SocketAddr>) -> TransportConfig {
 }
 
 /// The settings of a node, which probes a connection only when it needs it. QUIC uses the shorter idle timeout of the two
-/// sides, so clients and older nodes keep theirs, with their own keep-alives.
+/// sides, so clients keep theirs, with their own keep-alives.
 pub(super) fn node_transport_config(local: Option<SocketAddr>) -> TransportConfig {
     let mut config = transport_config(local);
     config

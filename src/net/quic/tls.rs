@@ -24,6 +24,7 @@ use super::alpn::{Negotiated, PEER_ALPN, Protocol};
 use crate::net::trust::claim::presenter;
 use crate::net::trust::verifier::{Authorities, Refused, check_revocation, refused};
 use crate::net::trust::{Credentials, Identity, IdentityError, Role, TlsError};
+use crate::wire::{UPGRADE_PATH, WIRE_VERSION_OLDEST};
 
 /// The server name that `quinn` requires. It is neither sent nor checked.
 pub const SERVER_NAME: &str = "quorate";
@@ -122,6 +123,14 @@ pub enum AdmitError {
         /// The cluster of this node.
         cluster: String,
     },
+    /// A node of a release before the previous one.
+    #[error("{identity} speaks protocol {wire_version}, which is too old: {UPGRADE_PATH}")]
+    Outdated {
+        /// The peer.
+        identity: Identity,
+        /// The newest version that it speaks.
+        wire_version: u32,
+    },
     /// The peer uses the protocol between nodes but is not a node.
     #[error("{identity} is not a node: the peer protocol is for nodes only")]
     NotANode {
@@ -145,7 +154,11 @@ pub enum AdmitError {
 /// Decides whether a peer is accepted: nodes, admins and clients of the cluster, each with the protocols of its role.
 /// Returns the identity of an accepted peer.
 pub fn admit(identity: Identity, alpn: &[u8], cluster: &str) -> Result<Identity, AdmitError> {
-    let Some(Negotiated { protocol, .. }) = Negotiated::parse(alpn) else {
+    let Some(Negotiated {
+        protocol,
+        wire_version,
+    }) = Negotiated::parse(alpn)
+    else {
         return Err(AdmitError::Protocol {
             alpn: String::from_utf8_lossy(alpn).into_owned(),
         });
@@ -157,6 +170,12 @@ pub fn admit(identity: Identity, alpn: &[u8], cluster: &str) -> Result<Identity,
         });
     }
     match (protocol, identity.role()) {
+        (Protocol::Peer | Protocol::Second, Role::Node) if wire_version < WIRE_VERSION_OLDEST => {
+            Err(AdmitError::Outdated {
+                identity,
+                wire_version,
+            })
+        }
         (Protocol::Peer | Protocol::Second, Role::Node)
         | (Protocol::Client, Role::Client)
         | (Protocol::Admin, Role::Admin) => Ok(identity),
@@ -593,6 +612,9 @@ mod tests {
         let who = |uri: &str| uri.parse::<Identity>().unwrap();
         let table = [
             ("quorate://blue/node/a", PEER_ALPN, true),
+            ("quorate://blue/node/a", b"quorate-peer/12", false),
+            ("quorate://blue/node/a", b"quorate-background/12", false),
+            ("quorate://blue/client/a", b"quorate-client/12", true),
             ("quorate://blue/client/a", PEER_ALPN, false),
             ("quorate://blue/admin/a", PEER_ALPN, false),
             ("quorate://green/node/a", PEER_ALPN, false),

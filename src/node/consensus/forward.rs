@@ -11,7 +11,6 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Updater;
 use super::attempt::{Attempt, CallOutcome, Replied, read_updated};
-use crate::command::Change;
 use crate::model::NodeTag;
 use crate::net::{CallError, LARGE_BYTES, Lane, Operations, Response};
 use crate::node::peers::call::call;
@@ -171,11 +170,7 @@ impl Updater {
     /// The request to a home. `None`: this node is stopping.
     async fn update_request(&self, key: &Bytes, attempt: &Attempt) -> Option<Operations> {
         let node = &self.0.node;
-        let mut all = attempt.updates.changes.clone();
-        if !node.versions.is_ordered() {
-            // A node may have been rolled back since they were queued.
-            all = all.into_iter().map(Change::without_order).collect();
-        }
+        let all = attempt.updates.changes.clone();
         let encode_all = move || {
             let mut changes = Vec::new();
             encode(&all, &mut changes);

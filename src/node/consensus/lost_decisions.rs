@@ -8,7 +8,7 @@ use super::Updater;
 use crate::model::{KeyLock, majority};
 use crate::node::peers::call::Collector;
 use crate::node::replica::voting_delay;
-use crate::wire::{Answer, COMPARISON_SINCE, Operation};
+use crate::wire::{Answer, Operation};
 
 impl Updater {
     /// `None`: too few homes of the decision have replied.
@@ -28,8 +28,7 @@ impl Updater {
                 .begun
                 .millis()
                 .saturating_add(voting_delay(node.timeout))
-                <= now.wall
-                && node.versions.oldest() >= COMPARISON_SINCE;
+                <= now.wall;
         let Some(replica) = node.replica().filter(|_| may_be) else {
             return Some(false);
         };

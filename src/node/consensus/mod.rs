@@ -611,16 +611,11 @@ impl Updater {
         let node = &self.0.node;
         let mut before = self.begun();
         let now = node.clock.tick(node.env.clock.wall());
-        // In wire version 12, nothing is known of updates that began before the last plain write. Nor is it after a flush.
-        let behind = if node.versions.is_ordered() {
-            BEGUN_BEHIND
-        } else {
-            0
-        };
+        // Nothing is known of updates that began before the last flush.
         let flushed = node.flushes.of(key).unwrap_or_default().hlc;
         let earliest = now
             .0
-            .saturating_sub(behind)
+            .saturating_sub(BEGUN_BEHIND)
             .max(flushed.0.saturating_add(1));
         let begun = before.begin_at(now.min(HlcTime(earliest)));
         let id = UpdateId {

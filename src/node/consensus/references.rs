@@ -73,8 +73,7 @@ impl Updater {
                 }
             };
         }
-        let is_kept = self.0.node.versions.is_ordered();
-        Ok(State::of_reply(&reply, None).map(|state| state.keeping_content(is_kept)))
+        Ok(State::of_reply(&reply, None).map(|state| state.keeping_content(true)))
     }
 
     /// The state of a key in this node's copy, which may be outdated or locked. `None`: the node is no home of the key, or
@@ -103,8 +102,7 @@ impl Updater {
     }
 
     fn has_large_copy(&self, key: &Bytes) -> bool {
-        self.0.node.versions.is_ordered()
-            && self.0.proposer.held_bytes(key) >= LARGE_COLLECTION_BYTES
+        self.0.proposer.held_bytes(key) >= LARGE_COLLECTION_BYTES
     }
 
     /// This node's record of a key, if it has this content version. A copy that is behind gets a moment to catch up: the

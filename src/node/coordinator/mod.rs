@@ -169,12 +169,6 @@ impl Coordinator {
         self.0.node.flushes.all().of(database)
     }
 
-    /// The earliest version of the wire format that a member uses.
-    #[must_use]
-    pub fn oldest_peer(&self) -> u32 {
-        self.0.node.versions.oldest()
-    }
-
     /// Runs requests, together as far as their order allows, and returns their outcomes in the same
     /// order. Requests on the same key take effect in the order given. All values that are read are
     /// held in memory at once, so use it for few or small requests.

@@ -244,9 +244,7 @@ impl Coordinator {
 
     fn submit_plain(&self, update: &AsUpdate, may_give_up: bool) -> Submitted {
         let AsUpdate { request, tried, .. } = update;
-        let may_give_up = may_give_up
-            && request.level != Level::Linearizable
-            && self.0.node.versions.is_ordered();
+        let may_give_up = may_give_up && request.level != Level::Linearizable;
         let until = may_give_up.then(|| {
             let (now, patience) = (self.0.node.env.clock.now(), self.patience(request));
             let end = self
@@ -259,7 +257,7 @@ impl Coordinator {
             (now.monotonic + patience, HlcTime::from_millis(end))
         });
         let mut change = self.change_of(request);
-        if !is_read(request) && self.0.node.versions.is_ordered() {
+        if !is_read(request) {
             let (tried, until) = (*tried, until.map(|(_, until)| until));
             change = Change::Plain(Box::new(PlainWrite {
                 change,
@@ -422,7 +420,7 @@ impl Coordinator {
     pub(super) fn change_of(&self, request: &Request) -> Change {
         if matches!(request.action, Action::Get) {
             self.0.updater.read_change(&request.key)
-        } else if matches!(request.action, Action::Summary) && self.0.node.versions.is_ordered() {
+        } else if matches!(request.action, Action::Summary) {
             Change::ReadUpTo(0, None)
         } else {
             change(request.action.clone()).0

@@ -11,7 +11,6 @@ use crate::command::{
 use crate::model::{Database, lock};
 use crate::node::consensus::UpdateError;
 use crate::node::transactions::{KEYS_MAX, Transactions, WatchedKey, Work};
-use crate::wire::ORDER_SINCE;
 
 /// Commands that are executed together.
 #[derive(Debug)]
@@ -91,15 +90,10 @@ impl Coordinator {
             return Err(RequestError::Overloaded);
         };
         let sightings = self.0.transactions.sightings(&keys).await?;
-        let is_upgraded = self.oldest_peer() >= ORDER_SINCE;
         let watched = keys
             .into_iter()
             .zip(sightings)
-            .map(|(key, seen)| WatchedKey {
-                key,
-                seen,
-                ignores_tombstones: !is_upgraded && !seen.is_live,
-            });
+            .map(|(key, seen)| WatchedKey { key, seen });
         Ok(watched.collect())
     }
 

@@ -11,7 +11,7 @@ use crate::wire::{Operation, pack_hashes};
 pub(super) async fn report(node: Arc<NodeContext>) {
     loop {
         let unsent = node.uses.take().await;
-        for (home, hashes) in unsent.into_iter().filter(|_| node.versions.has_leases()) {
+        for (home, hashes) in unsent {
             let (sent, this) = (node.env.clock.now(), Arc::clone(&node));
             let (mut operations, hashes) = (node.frame(sent.wall), pack_hashes(&hashes));
             operations.push(&Operation::Touch(serde_bytes::Bytes::new(&hashes)));

@@ -58,7 +58,6 @@ impl ReplicaService {
         let mut grantor = lock(&leases.grantor);
         if leases.is_stopping.load(Ordering::SeqCst)
             || self.is_barred()
-            || !versions.has_leases()
             || !versions.callers_have_leases()
         {
             return None;
@@ -145,7 +144,7 @@ impl ReplicaService {
         Ok(held)
     }
 
-    /// Recalls everything if a node or a native client of an earlier version is connected.
+    /// Recalls everything if a native client that knows no leases is connected.
     pub fn on_callers_changed(&self) {
         if !self.replica.versions.callers_have_leases() {
             self.leases.revoke_all();

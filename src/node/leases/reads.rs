@@ -112,9 +112,7 @@ impl LocalReads {
 
     /// Whether this node may have a copy of a key.
     pub(crate) fn allows(&self, key: &[u8]) -> bool {
-        self.node.versions.has_leases()
-            && self.leases().allows(key)
-            && self.node.merging.conflicts.kind_of(key).is_none()
+        self.leases().allows(key) && self.node.merging.conflicts.kind_of(key).is_none()
     }
 
     /// Asks the homes for copies of these keys, unless they are there or on their way.
@@ -187,7 +185,7 @@ impl LocalReads {
 
     pub(super) fn renew(&self, home: NodeTag) {
         let leases = self.leases();
-        if self.is_owed(home) || !self.node.versions.has_leases() {
+        if self.is_owed(home) {
             return leases.with_holder(|holder| holder.end_session(home));
         }
         let call = leases.with_holder(|holder| {

@@ -87,7 +87,7 @@ impl LocalReads {
 
     fn end_sessions(&self) {
         for (home, session) in self.leases().with_holder(Holder::end_all) {
-            if home != self.node.self_tag && self.node.versions.has_leases() {
+            if home != self.node.self_tag {
                 let _else_it_runs_out =
                     self.request(home, &LeaseRequest::End(self.node.writer, session), |_| {
                         Ok(())

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::wire::{FILL_SINCE, LEASES_SINCE, ORDER_SINCE, WIRE_VERSION};
+use crate::wire::{FILL_SINCE, LEASES_SINCE, WIRE_VERSION, WIRE_VERSION_OLDEST};
 
 /// The oldest versions among the other nodes.
 #[derive(Debug)]
@@ -38,13 +38,9 @@ impl WireVersions {
 
     /// Sets what the other nodes have published.
     pub fn set_oldest_peer(&self, wire_version: u32) {
-        self.oldest_peer.store(wire_version, Ordering::Relaxed);
-    }
-
-    /// Whether all nodes know read leases.
-    #[must_use]
-    pub fn has_leases(&self) -> bool {
-        self.oldest() >= LEASES_SINCE
+        // An older member is kept out, but gossip and the disk may still name it.
+        self.oldest_peer
+            .store(wire_version.max(WIRE_VERSION_OLDEST), Ordering::Relaxed);
     }
 
     /// Sets the least version that was negotiated with the connected native clients.
@@ -52,23 +48,15 @@ impl WireVersions {
         self.oldest_client.store(wire_version, Ordering::Relaxed);
     }
 
-    /// Whether all connected nodes and native clients can read the marks of leases in a response.
+    /// Whether all connected native clients can read the marks of leases in a response.
     #[must_use]
     pub fn callers_have_leases(&self) -> bool {
-        [&self.oldest_connection, &self.oldest_client]
-            .iter()
-            .all(|oldest| oldest.load(Ordering::Relaxed) >= LEASES_SINCE)
+        self.oldest_client.load(Ordering::Relaxed) >= LEASES_SINCE
     }
 
     /// Whether all connected native clients know the records of fills.
     #[must_use]
     pub fn clients_have_fills(&self) -> bool {
         self.oldest_client.load(Ordering::Relaxed) >= FILL_SINCE
-    }
-
-    /// Whether all nodes put plain writes and updates in one order.
-    #[must_use]
-    pub fn is_ordered(&self) -> bool {
-        self.oldest() >= ORDER_SINCE
     }
 }

@@ -47,7 +47,7 @@ use crate::store::{
     Accepted, Applied, CopySource, ExpiryChange, Floors, KeyList, ListedRecord, Origin, Promised,
     PromisedRecord, Proposal, ReadyRecord, ScanSlice, Store,
 };
-use crate::wire::{ORDER_SINCE, Refusal};
+use crate::wire::Refusal;
 
 /// The local copy. Every write must follow its rules, wherever it comes from.
 #[derive(Debug)]
@@ -265,14 +265,9 @@ impl Replica {
         &self,
         partition: PartitionId,
         hashes: &[u64],
-        mut show: impl FnMut(Option<ListedRecord<'_>>) -> bool,
+        show: impl FnMut(Option<ListedRecord<'_>>) -> bool,
     ) -> usize {
-        if self.versions.oldest() >= ORDER_SINCE {
-            return self.store.read_listed(partition, hashes, show);
-        }
-        self.store.read_listed(partition, hashes, |listed| {
-            show(listed.map(|listed| self.store.listed_for_older_nodes(listed)))
-        })
+        self.store.read_listed(partition, hashes, show)
     }
 
     /// Applies a record if it is newer and its version is not too far ahead of the clock.
@@ -411,9 +406,6 @@ impl Replica {
         if self.is_held(key, ballot, now) {
             // The flush arrives within a round trip, so the proposer should retry.
             return Ok(Promised::Refused { by: ballot });
-        }
-        if self.versions.oldest() < ORDER_SINCE {
-            self.store.convert_for_older_nodes(key);
         }
         Ok(self.store.promise(key, ballot, self.clock.read(wall), show))
     }

@@ -46,12 +46,9 @@ impl CommitGroup<'_> {
     /// Ends when each transaction has its reply or is in a queue again.
     async fn run(&mut self) {
         let inner = &self.transactions.0;
-        let keys_max = if self.transactions.is_upgraded() {
-            GROUP_KEYS_MAX
-        } else {
-            OPEN_KEYS_MAX
-        };
-        inner.queues.fill(self.queue, &mut self.tickets, keys_max);
+        inner
+            .queues
+            .fill(self.queue, &mut self.tickets, GROUP_KEYS_MAX);
         loop {
             let now = inner.node.env.clock.monotonic();
             self.fail(UpdateError::Overloaded, |ticket| now >= ticket.until);
@@ -134,8 +131,7 @@ impl CommitGroup<'_> {
         if is_aged {
             lease.renew();
         }
-        let is_serial = self.conflicts > 0 && !transactions.is_upgraded();
-        let mut locks = LockSet::new(transactions, &lease, is_serial);
+        let mut locks = LockSet::new(transactions, &lease);
         let attempt = Box::pin(async {
             match self.prepare(&mut locks).await {
                 Ok(replies) => {
@@ -167,11 +163,9 @@ impl CommitGroup<'_> {
             if locks.advance().await? {
                 break;
             }
-            if self.transactions.is_upgraded() {
-                inner
-                    .queues
-                    .fill(self.queue, &mut self.tickets, OPEN_KEYS_MAX);
-            }
+            inner
+                .queues
+                .fill(self.queue, &mut self.tickets, OPEN_KEYS_MAX);
         }
         let clock = &inner.node.env.clock;
         let end = clock.monotonic() + inner.node.timeout / EVALUATIONS_PER_TIMEOUT;

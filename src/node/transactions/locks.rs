@@ -9,9 +9,6 @@
 //! An attempt that waits for a younger one says so in its lease. An attempt that waits for an older one with such a lease
 //! releases its locks and starts again, keeping its age. The oldest member of a cycle waits for a younger one, so the
 //! member that waits for it gives way. Nobody aborts a transaction whose coordinator is alive.
-//!
-//! Nodes of wire version 12 have no leases. While there is one, an attempt waits as they do: only for a key that is
-//! greater than all that it holds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -83,8 +80,6 @@ pub(super) struct LockSet<'a> {
     /// The size of the keys and values in `states` when they were locked.
     pub(super) bytes: usize,
     wanted: BTreeMap<Bytes, WantedKey>,
-    /// Whether it locks one key after the other.
-    is_serial: bool,
     /// The last key of the window, and how many keys the next window has.
     window_end: Option<Bytes>,
     window_keys: usize,
@@ -101,11 +96,7 @@ struct WantedKey {
 }
 
 impl<'a> LockSet<'a> {
-    pub(super) fn new(
-        transactions: &'a Transactions,
-        lease: &'a Lease<'a>,
-        is_serial: bool,
-    ) -> Self {
+    pub(super) fn new(transactions: &'a Transactions, lease: &'a Lease<'a>) -> Self {
         Self {
             transactions,
             lease,
@@ -113,7 +104,6 @@ impl<'a> LockSet<'a> {
             states: States::new(Database::default()),
             bytes: 0,
             wanted: BTreeMap::new(),
-            is_serial,
             window_end: None,
             window_keys: WINDOW_KEYS_MIN,
             wait: LockWait::default(),
@@ -179,9 +169,6 @@ impl<'a> LockSet<'a> {
     /// How many of the first wanted keys may be locked now. The window moves on when all its keys are held.
     fn window(&mut self) -> usize {
         let inner = &self.transactions.0;
-        if self.is_serial {
-            return 1;
-        }
         if self.held.len() + self.wanted.len() <= FEW_KEYS {
             return FEW_KEYS;
         }
@@ -207,7 +194,7 @@ impl<'a> LockSet<'a> {
         let updater = &transactions.0.updater;
         while let Some(round) = transactions.next_round(&mut keys) {
             let steps = Vec::from_iter(round.iter().map(|(key, need)| {
-                let step = if transactions.omits_value(*need) {
+                let step = if *need == Need::Version {
                     Step::LockUpTo(lock, 0)
                 } else {
                     updater.lock_step(key, lock)
@@ -267,9 +254,6 @@ impl<'a> LockSet<'a> {
 
     async fn wait_for(&mut self, key: Bytes, holder: KeyLock) -> Result<(), Setback> {
         let node = &self.transactions.0.node;
-        if !self.transactions.is_upgraded() && self.held.keys().next_back() > Some(&key) {
-            return Err(Setback::Conflict);
-        }
         let now = node.env.clock.monotonic();
         self.window_keys = WINDOW_KEYS_MIN;
         for (key, _) in self

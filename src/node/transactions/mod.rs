@@ -76,7 +76,6 @@ use super::replica::Replica;
 use crate::command::Reply;
 use crate::model::{MemoryPart, MemoryShare, Metric, counters};
 use crate::node::context::NodeContext;
-use crate::wire::ORDER_SINCE;
 
 counters! {
     /// What is counted about transactions.
@@ -206,11 +205,6 @@ impl Transactions {
     fn memory_share(&self) -> usize {
         let memory = &self.0.node.memory;
         MemoryPart::new(memory, MemoryShare::Updates, UPDATED_BYTES_MAX).bytes()
-    }
-
-    /// Whether all nodes respect leases, and can leave values out of their replies.
-    fn is_upgraded(&self) -> bool {
-        self.0.node.versions.oldest() >= ORDER_SINCE
     }
 
     /// The deadline of a step that begins now.

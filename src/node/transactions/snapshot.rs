@@ -70,7 +70,6 @@ impl Transactions {
                     seen.push(WatchedKey {
                         key: key.clone(),
                         seen: state.sighting(),
-                        ignores_tombstones: false,
                     });
                     states.insert(key.clone(), state, Millis(0));
                 }
@@ -92,16 +91,11 @@ impl Transactions {
     ) -> Option<&'a [(Bytes, Need)]> {
         let (values_max, mut values) = (self.values_at_once(), 0);
         let fitting = rest.iter().take(KEYS_AT_ONCE).take_while(|(_, need)| {
-            values += usize::from(!self.omits_value(*need));
+            values += usize::from(*need != Need::Version);
             values <= values_max
         });
         rest.split_off(..fitting.count())
             .filter(|round| !round.is_empty())
-    }
-
-    /// Whether the homes are asked to leave the value out.
-    pub(super) fn omits_value(&self, need: Need) -> bool {
-        need == Need::Version && self.is_upgraded()
     }
 
     /// The state that a read, or this lock, has found.
@@ -126,7 +120,7 @@ impl Transactions {
     async fn read_round(&self, keys: &[(Bytes, Need)]) -> Result<Vec<Reply>, UpdateError> {
         let (node, until) = (&self.0.node, self.step_deadline());
         let submit = |(key, need): &(Bytes, Need)| {
-            let change = if self.omits_value(*need) {
+            let change = if *need == Need::Version {
                 Change::ReadUpTo(0, None)
             } else {
                 self.0.updater.read_change(key)

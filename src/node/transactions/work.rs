@@ -60,9 +60,6 @@ pub struct WatchedKey {
     pub key: Bytes,
     /// What `WATCH` has found.
     pub seen: Sighting,
-    /// It did not exist, and counts as unchanged if it still does not. Nodes of wire version 12 write a new tombstone when
-    /// a missing key is deleted.
-    pub ignores_tombstones: bool,
 }
 
 impl Work {
@@ -136,7 +133,7 @@ impl Work {
 
 impl WatchedKey {
     pub(super) fn is_unchanged(&self, now: Sighting) -> bool {
-        is_unchanged(self.seen, now) || (self.ignores_tombstones && !now.is_live)
+        is_unchanged(self.seen, now)
     }
 }
 

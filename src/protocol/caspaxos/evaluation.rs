@@ -106,14 +106,11 @@ impl Evaluation {
         let outcomes = outcomes.collect();
         let Progress {
             state,
-            mut lineage,
+            lineage,
             is_news,
             uses_lineage,
             ..
         } = progress;
-        if !self.is_ordered {
-            lineage.shorten();
-        }
         let proposed = Proposed {
             record: state.record(self.ballot),
             lineage,

@@ -196,15 +196,6 @@ impl Lineage {
         self.limit_replies(ALL_REPLIES_BYTES_MAX);
     }
 
-    /// Makes it so short that homes of wire version 12 store it.
-    pub(super) fn shorten(&mut self) {
-        self.plain.clear();
-        while self.applied.len() > COORDINATORS_MAX {
-            self.forget_oldest();
-        }
-        self.limit_replies(REPLIES_BYTES_MAX / 2);
-    }
-
     fn forget_oldest(&mut self) {
         let forgotten = self.applied.remove(0);
         self.known_from = self.known_from.max(forgotten.at);

@@ -14,7 +14,7 @@ type Votes = [Option<Vote<Promise>>];
 /// The lineages that homes have returned, with the numbers of these homes.
 pub(super) struct HomeLineages(Replicas<(usize, Lineage)>);
 
-/// Takes the lineages out of the promises. `None`: each belongs to the record beside it, as in wire version 12.
+/// Takes the lineages out of the promises. `None`: each belongs to the record beside it.
 pub(super) fn take_lineages(votes: &mut Votes, plan: &UpdatePlan) -> Option<HomeLineages> {
     let lineages = votes
         .iter_mut()

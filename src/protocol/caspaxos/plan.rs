@@ -20,7 +20,7 @@ pub struct UpdatePlan {
     pub value_bytes_max: usize,
     /// The ring whose homes these are.
     pub ring: u64,
-    /// All nodes have at least the wire version [`ORDER_SINCE`](crate::wire::ORDER_SINCE).
+    /// Plain writes may replace results, so lineages are kept apart from records. Only the epochs of a ring have none.
     pub is_ordered: bool,
 }
 

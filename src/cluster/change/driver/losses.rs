@@ -39,8 +39,7 @@ impl RingChanges {
                 )
             });
         let first = wishes.next()??;
-        (wishes.all(|wish| wish == Some(first)) && self.proposing.node.versions.has_leases())
-            .then_some(first)
+        wishes.all(|wish| wish == Some(first)).then_some(first)
     }
 
     /// A node that was removed while it was cut off joins again.

@@ -191,7 +191,7 @@ impl SortedSetUpdate {
             | Self::RemoveRange(..)
             | Self::Pop(..)
             | Self::Pick(..)
-            | Self::Scan(..) => 12,
+            | Self::Scan(..) => 13,
         }
     }
 }

@@ -608,6 +608,7 @@ mod tests {
     #[test]
     fn a_node_that_trusts_no_peer_suspects_its_own_ca_file() {
         let refused = RefusedConnection {
+            outdated: None,
             with: ([10, 0, 0, 1], 7479).into(),
             who: "quorate://blue/node/a".parse().ok(),
             reason: String::new(),

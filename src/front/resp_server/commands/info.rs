@@ -11,7 +11,6 @@ use crate::front::resp_server::stats::DENIAL_REASONS;
 use crate::model::{Database, EvictionPolicy, KeyCounts};
 use crate::node::pubsub::{MAILBOX_BYTES_MAX, MAILBOX_SOFT_BYTES, MAILBOX_SOFT_MAX};
 use crate::resp::Args;
-use crate::wire::SURVEY_SINCE;
 
 /// The requested sections: the default ones for none or `default`, all for `all` or `everything`.
 pub(crate) async fn text(shared: &Shared, wanted: &[&[u8]]) -> String {
@@ -63,7 +62,7 @@ fn render(shared: &Shared, wanted: &[&[u8]], keys: Option<&DatabaseCounts>) -> S
         (COMMAND_STATS, &command_stats),
         ("Errorstats", &error_stats),
         ("Cluster", &cluster),
-        (KEYSPACE, &|shared, text| keyspace(shared, keys, text)),
+        (KEYSPACE, &|_, text| keyspace(keys, text)),
         ("Quorate", &quorate),
     ];
     let sections = sections
@@ -318,14 +317,8 @@ fn cluster(_: &Shared, text: &mut String) {
     line!(text, "cluster_enabled:0");
 }
 
-fn keyspace(shared: &Shared, databases: Option<&DatabaseCounts>, text: &mut String) {
-    // While only nodes of an earlier version hold data, their figure is the only one.
-    let is_older = databases.is_none() && shared.coordinator.oldest_peer() < SURVEY_SINCE;
-    let gossiped = is_older.then(|| KeyCounts {
-        keys: shared.facts.ring_keys(),
-        ..KeyCounts::default()
-    });
-    for (number, counts) in databases.into_iter().flatten().chain(&gossiped).enumerate() {
+fn keyspace(databases: Option<&DatabaseCounts>, text: &mut String) {
+    for (number, counts) in databases.into_iter().flatten().enumerate() {
         let KeyCounts {
             keys,
             expires,

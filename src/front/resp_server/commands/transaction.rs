@@ -24,7 +24,6 @@ use crate::node::consensus::UpdateError;
 use crate::node::coordinator::{Action, Outcome, Request, RequestError, Together, error_text};
 use crate::node::transactions::{KEYS_MAX, SLICE_COMMANDS, WatchedKey};
 use crate::resp::{QueueReader, Received, RequestQueue};
-use crate::wire::ORDER_SINCE;
 
 /// How the commands on keys of a `MULTI` are executed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -129,18 +128,17 @@ impl Executor<'_> {
         kind: CommandKind,
         command: &DataCommand<'_>,
     ) -> bool {
-        let keys_max = self.atomic_keys_max();
         let copy = if let DataCommand::MGet { keys } = *command {
-            (keys.len() <= keys_max).then_some(DataCommand::MGet { keys })
+            (keys.len() <= KEYS_MAX).then_some(DataCommand::MGet { keys })
         } else if let DataCommand::MSet { pairs } = *command {
-            (pairs.len() <= keys_max).then_some(DataCommand::MSet { pairs })
+            (pairs.len() <= KEYS_MAX).then_some(DataCommand::MSet { pairs })
         } else {
             None
         };
         let reply = match copy.and_then(DataCommand::joint) {
             Some(joint) => self.transact_one(joint).await,
             None => Err(NotExecuted::Unfit(format!(
-                "it has more than {keys_max} keys"
+                "it has more than {KEYS_MAX} keys"
             ))),
         };
         if let Err(NotExecuted::Unfit(why)) = &reply {
@@ -254,18 +252,8 @@ impl Executor<'_> {
         );
     }
 
-    /// Nodes of wire version 12 abort a transaction that takes long, even if it makes progress.
-    fn atomic_keys_max(&self) -> usize {
-        if self.shared.coordinator.oldest_peer() >= ORDER_SINCE {
-            KEYS_MAX
-        } else {
-            PART_USES_MAX
-        }
-    }
-
     /// Takes time linear in the queue, and memory linear in the limit for keys.
     async fn measure(&mut self, queue: &RequestQueue) -> Extent {
-        let keys_max = self.atomic_keys_max();
         // Commands are longer than what they write. If that does not fit, the commit says so.
         let bytes_max = PART_BYTES_MAX.max(2 * self.limits().value_bytes_max);
         let (mut extent, mut hashes) = (Extent::default(), HashSet::new());
@@ -283,8 +271,8 @@ impl Executor<'_> {
                 extent.bytes += bytes;
                 extent.has_writes |= !command.is_read();
             }
-            if hashes.len() > keys_max || uses > KEYS_MAX {
-                extent.excess = Some(format!("it has more than {keys_max} keys"));
+            if hashes.len() > KEYS_MAX || uses > KEYS_MAX {
+                extent.excess = Some(format!("it has more than {KEYS_MAX} keys"));
                 break;
             }
             if extent.bytes > bytes_max {
@@ -521,8 +509,7 @@ fn only_key(Together { commands, watched }: &Together) -> Option<Bytes> {
     let fits = commands.len() <= SLICE_COMMANDS
         // A script may use other keys than the one that it names.
         && joints().all(|joint| joint.has_one_key() && joint.script().is_none())
-        && joints().map(Joint::bytes).sum::<usize>() <= PART_BYTES_MAX
-        && watched.iter().all(|watched| !watched.ignores_tombstones);
+        && joints().map(Joint::bytes).sum::<usize>() <= PART_BYTES_MAX;
     if !fits {
         return None;
     }

@@ -45,7 +45,6 @@ use crate::model::{Kind, Millis};
 use crate::node::coordinator::{CheckedTags, Local};
 use crate::node::pubsub::{Delivery, KeyEvent};
 use crate::resp::{Args, Encoder, KeptRequest, Limits, ProtocolError, Received};
-use crate::wire::RIGHTS_SINCE;
 
 /// Runs the commands of a connection and collects their replies.
 pub(super) struct Executor<'a> {
@@ -374,7 +373,6 @@ impl Executor<'_> {
     }
 
     async fn run_on_keys(&mut self, kind: CommandKind, command: DataCommand<'_>, bytes: usize) {
-        self.session.note_write(kind, &command);
         self.track(self.session.database(), kind, &command);
         match command {
             DataCommand::Script { key, script } => self.run_script(kind, key, script, bytes).await,
@@ -579,10 +577,7 @@ impl Executor<'_> {
         let reply = match scripts.load(&script.source, &env.tasks).await {
             Err(error) => Err(error),
             // A transaction cannot use a mergeable key.
-            Ok(_)
-                if self.needs_transaction(&script)
-                    && key.is_some_and(|key| !self.is_mergeable(key)) =>
-            {
+            Ok(_) if self.tracks_reads() && key.is_some_and(|key| !self.is_mergeable(key)) => {
                 return Box::pin(self.run_joint(kind, Joint::of_script(script))).await;
             }
             Ok(_) if key.is_some() => {
@@ -607,12 +602,6 @@ impl Executor<'_> {
         self.flush().await;
         self.count(kind, !matches!(reply, Reply::Error(_)));
         replies::send(&reply, &mut self.output, self.session.protocol()).await;
-    }
-
-    /// Only a transaction reports what a script has read, and never leaves it to a node that knows no rights.
-    fn needs_transaction(&self, script: &Script) -> bool {
-        self.tracks_reads()
-            || (script.rights.is_some() && self.shared.coordinator.oldest_peer() < RIGHTS_SINCE)
     }
 
     /// Decides what to do with a command. A script that is called by its name is queued with its source: this node may

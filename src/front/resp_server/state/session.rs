@@ -9,8 +9,8 @@ use super::clients::Client;
 use super::levels::{ConnectionLevels, Door};
 use super::watch_list::WatchList;
 use crate::command::{
-    Command, CommandError, CommandKind, DEFAULT_USER, DataCommand, FillCommand, Replies, Rights,
-    SessionCommand, Users,
+    Command, CommandError, CommandKind, DEFAULT_USER, FillCommand, Replies, Rights, SessionCommand,
+    Users,
 };
 use crate::front::resp_server::Config;
 use crate::model::{Database, Level, Levels, Millis};
@@ -307,16 +307,6 @@ impl Session {
     /// Watches a key, unless it is watched already. `false`: too many are.
     pub(crate) fn watch(&mut self, key: WatchedKey) -> bool {
         self.watched.add(key)
-    }
-
-    /// Records that a command runs that may create keys that are watched.
-    pub(crate) fn note_write(&mut self, kind: CommandKind, command: &DataCommand<'_>) {
-        if self.watched.is_empty() || command.is_read() || !kind.may_create() {
-            return;
-        }
-        for key in command.keys() {
-            self.watched.on_own_write(&self.database.key(key));
-        }
     }
 
     /// Ends the watch and returns the keys.

@@ -27,13 +27,6 @@ impl WatchList {
         true
     }
 
-    /// The connection itself sends a command that may create this key.
-    pub(super) fn on_own_write(&mut self, key: &[u8]) {
-        if let Some(watched) = self.keys.get_mut(key) {
-            watched.ignores_tombstones = false;
-        }
-    }
-
     pub(crate) fn clear(&mut self) {
         *self = Self::default();
     }

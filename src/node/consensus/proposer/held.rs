@@ -19,7 +19,7 @@ impl Proposer {
             let queue = keys.get(round.key);
             queue.is_some_and(|queue| !queue.waiting.is_empty())
         };
-        if !round.homes.is_ordered || (!round.is_busy && !is_waited_for()) {
+        if !round.is_busy && !is_waited_for() {
             return None;
         }
         let node = &self.0.node;

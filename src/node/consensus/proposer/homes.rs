@@ -31,8 +31,6 @@ pub(crate) struct Homes<'a> {
     voters: JointVoters,
     /// The ring in which these are the homes.
     ring: u64,
-    /// See [`UpdatePlan::is_ordered`](crate::protocol::UpdatePlan::is_ordered).
-    pub(crate) is_ordered: bool,
     /// The time of the present step. It is read once for all keys that are decided together.
     pub(crate) now: Now,
 }
@@ -53,7 +51,6 @@ impl<'a> Homes<'a> {
             voters: voters(view, key.partition),
             key,
             ring: view.version(),
-            is_ordered: node.versions.is_ordered(),
         }
     }
 
@@ -110,12 +107,7 @@ impl<'a> Homes<'a> {
         queue: &ReplyQueue,
     ) -> Option<HomeReply> {
         let key = ByteSlice::new(self.key.bytes);
-        let prepare = if self.is_ordered {
-            Operation::Prepare
-        } else {
-            Operation::Promise
-        };
-        let request = prepare(key, to_wire(ballot), self.ring);
+        let request = Operation::Prepare(key, to_wire(ballot), self.ring);
         let to = self.waiting_for(asked, ballot, queue);
         self.outbox.send(to, &request, &NO_VALUE, deadline);
         self.own().filter(|home| asked.contains(*home))?;
@@ -296,11 +288,9 @@ impl<'a> Homes<'a> {
 
     /// Informs the homes that the result of this ballot is decided.
     pub(super) fn announce(&self, ballot: Version) {
-        if self.node.versions.is_ordered() {
-            let decided = Operation::Decided(ByteSlice::new(self.key.bytes), to_wire(ballot));
-            let to = self.peers(Voters::EVERYONE).map(|(_, tag)| tag);
-            self.outbox.send_along(to, &decided, self.node);
-        }
+        let decided = Operation::Decided(ByteSlice::new(self.key.bytes), to_wire(ballot));
+        let to = self.peers(Voters::EVERYONE).map(|(_, tag)| tag);
+        self.outbox.send_along(to, &decided, self.node);
         if let Some(replica) = self.node.replica() {
             replica.on_decided(self.key, ballot);
         }

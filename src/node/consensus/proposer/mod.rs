@@ -30,7 +30,7 @@ use self::homes::{Homes, held_bytes, is_large};
 use self::large::{LargePromise, LargePromises, LargeTurns};
 use self::outbox::Outbox;
 use self::reply_queue::ReplyQueue;
-use self::rivals::{Retry, Rival};
+use self::rivals::Rival;
 use self::round::Round;
 use self::routes::Routes;
 use super::budget::Budget;
@@ -314,7 +314,7 @@ impl Proposer {
             database: homes.database(),
             value_bytes_max: self.0.node.result_bytes_max(),
             ring: homes.ring(),
-            is_ordered: homes.is_ordered,
+            is_ordered: true,
         }
     }
 
@@ -322,9 +322,7 @@ impl Proposer {
     fn follow_ring<'a>(&'a self, op: &mut UpdateOp, round: &mut Round<'a>) {
         let node = &self.0.node;
         let view = Arc::clone(&node.view.borrow());
-        if view.version() != round.homes.ring()
-            || node.versions.is_ordered() != round.homes.is_ordered
-        {
+        if view.version() != round.homes.ring() {
             let key = self.hashed(round.key, &view);
             round.need = reach(&view, key.hash, node.self_tag).need;
             round.homes = Homes::new(node, &self.0.outbox, &view, key, round.homes.now);
@@ -346,16 +344,14 @@ impl Proposer {
             round.homes.now = clock.now();
             let own = match action {
                 UpdateAction::Finished => return,
-                UpdateAction::Retry { mut past, pause } => {
+                UpdateAction::Retry { past, pause } => {
                     if round.is_own && op.is_preempted() {
                         self.on_preempted(round.key);
                     }
                     let leaves = self.leaves_to_others(op, round);
                     if !is_first && !leaves {
                         self.0.stats.retries.fetch_add(1, Ordering::Relaxed);
-                        past = self
-                            .back_off(op, round, Retry { past, pause }, &mut rival)
-                            .await;
+                        self.back_off(op, round, pause, &mut rival).await;
                     }
                     if leaves || clock.monotonic() >= round.budget.deadline() {
                         op.on_deadline();

@@ -9,13 +9,13 @@ use super::Proposer;
 use super::homes::is_large;
 use super::round::Round;
 use super::routes::Route;
-use crate::model::{HlcTime, Stamp, Version, lock};
+use crate::model::{Stamp, Version, lock};
 use crate::node::consensus::budget::ROUNDS;
 use crate::node::consensus::reach::is_preferred_elsewhere;
 use crate::node::context::NodeContext;
 use crate::node::peers::hedging::late_after;
 use crate::node::peers::ring_wait::wait_for_ring;
-use crate::protocol::{UpdateOp, Voters};
+use crate::protocol::UpdateOp;
 
 impl Proposer {
     /// Sets whether this node is about to stop.
@@ -100,48 +100,25 @@ impl Proposer {
         wait_for_ring(&self.0.node.view, until).await;
     }
 
-    /// Pauses before another round. Returns what its ballot must exceed.
+    /// Pauses before another round.
     ///
     /// Pauses double so that proposers that preempt each other get out of step. That does not help against one that keeps
-    /// succeeding: it would only keep the key for longer. In wire version 12 it reserves ballots ahead of the clock, so one
-    /// that exceeds only what was seen would lose every round.
+    /// succeeding: it would only keep the key for longer.
     pub(super) async fn back_off(
         &self,
         op: &UpdateOp,
         round: &Round<'_>,
-        retry: Retry,
+        pause: Duration,
         rival: &mut Rival,
-    ) -> Version {
-        let Retry { past, pause } = retry;
-        let node = &self.0.node;
+    ) {
         let has_won = op.is_preempted() && rival.has_won(round.homes.held(), op.ballot());
-        let is_reserved = op.is_preempted() && past.hlc.millis() > node.env.clock.wall();
-        let pause = match has_won {
-            true => pause.min(PAUSE_AFTER_LOSS),
-            false => pause,
+        let pause = if has_won {
+            pause.min(PAUSE_AFTER_LOSS)
+        } else {
+            pause
         };
         self.pause(pause, round).await;
-        if round.homes.is_ordered || !(is_reserved || (has_won && op.rounds() > 1)) {
-            return past;
-        }
-        // Above what the rival will have reserved when the request reaches the homes.
-        let peers = round.homes.peers(Voters::EVERYONE).map(|(_, tag)| tag);
-        let on_the_way = node.hedging.slow_after(peers);
-        let ahead = RESERVED_AHEAD + on_the_way.clamp(ON_THE_WAY_MIN, ON_THE_WAY_MAX);
-        let wall = node.env.clock.wall();
-        let hlc = HlcTime::from_millis(wall.saturating_add(ahead));
-        match node.clock.hlc.check(hlc, wall) {
-            Ok(()) => past.max(Version { hlc, ..past }),
-            Err(_too_far_ahead) => past,
-        }
     }
-}
-
-/// See [`UpdateAction::Retry`](crate::protocol::UpdateAction::Retry).
-#[derive(Debug, Clone, Copy)]
-pub(super) struct Retry {
-    pub(super) past: Version,
-    pub(super) pause: Duration,
 }
 
 /// The last result of another proposer that this node's copy has shown.
@@ -157,11 +134,5 @@ impl Rival {
 
 /// Rounds of pauses that double: some ten milliseconds.
 const PREEMPTED_MAX: u32 = 5;
-/// How far ahead of the clock proposers of wire version 12 reserve their ballots.
-const RESERVED_AHEAD: Duration = Duration::from_millis(20);
 /// As long as the first pause.
 const PAUSE_AFTER_LOSS: Duration = Duration::from_millis(2);
-/// About how long a request takes to reach a busy home.
-const ON_THE_WAY_MIN: Duration = Duration::from_millis(3);
-/// A ballot moves the hybrid clock ahead, and keys expire that much early.
-const ON_THE_WAY_MAX: Duration = Duration::from_millis(20);

@@ -172,7 +172,7 @@ impl Item {
         } = shared.node.hashed(view, &key);
         let homes = Homes {
             is_sloppy: is_sloppy && level != Level::Linearizable,
-            is_ordered: start.mode != Mode::Unordered && shared.node.versions.is_ordered(),
+            is_ordered: start.mode != Mode::Unordered,
             owed: owed_homes(owed, view.homes(partition)),
             ..Homes::of(shared, view, partition)
         };
@@ -615,7 +615,7 @@ impl<'a> Homes<'a> {
     /// So many homes that are likely to reply first, with this node if it is one. `None`: all have to be asked.
     fn fastest(&self, start: &Start<'_>, need: u8) -> Option<Voters> {
         let node = &start.shared.node;
-        if self.others.is_some() || self.owed != Voters::NOBODY || !node.versions.has_leases() {
+        if self.others.is_some() || self.owed != Voters::NOBODY {
             return None;
         }
         let is_up = |home: &NodeTag| {
@@ -733,7 +733,7 @@ impl BothSides {
 pub(crate) fn beyond_majority(shared: &Inner, view: &View, request: &Request) -> Option<usize> {
     let partition = shared.node.hashed(view, &request.key).partition;
     let homes = Homes {
-        is_ordered: shared.node.versions.is_ordered(),
+        is_ordered: true,
         ..Homes::of(shared, view, partition)
     };
     let need = view.needed(

@@ -228,9 +228,7 @@ impl Batch {
             is_urgent: stood_in_for.is_none() || op.outcome().is_none(),
             operation: match stood_in_for {
                 Some(home) => Operation::Hint(home, key, record.into()),
-                None if op.is_undecided() && self.shared.node.versions.is_ordered() => {
-                    Operation::WriteOnce(key, record.into())
-                }
+                None if op.is_undecided() => Operation::WriteOnce(key, record.into()),
                 None => Operation::Write(key, record.into()),
             },
             value: payload.value.as_ref().unwrap_or(&NO_VALUE),

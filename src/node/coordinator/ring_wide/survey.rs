@@ -12,7 +12,7 @@ use crate::node::coordinator::Coordinator;
 use crate::node::peers::call::Collector;
 use crate::node::replica::survey::TrafficSource;
 use crate::store::Inventory;
-use crate::wire::{Answer, FrameReader, Operation, SURVEY_SINCE, SurveyTopic};
+use crate::wire::{Answer, FrameReader, Operation, SurveyTopic};
 
 /// The live keys of the ring. Each partition is counted on one of its homes.
 #[derive(Debug, Default)]
@@ -97,12 +97,8 @@ impl Coordinator {
         let deadline = now.monotonic + node.timeout.min(WAIT_MAX);
         let is_about_records = matches!(topic, SurveyTopic::Keyspace | SurveyTopic::Largest);
         for member in view.members() {
-            // Connections to earlier versions have no number.
-            let knows_surveys = node.versions.oldest() >= SURVEY_SINCE
-                || node.transport.connection(member.tag).is_some();
             if member.reachable
                 && member.tag != node.self_tag
-                && knows_surveys
                 && (!is_about_records || view.homes_held(member.tag) > 0)
             {
                 collector.call(&node.transport, member.tag, &operations, deadline);

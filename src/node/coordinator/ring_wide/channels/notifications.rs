@@ -8,7 +8,7 @@ use crate::node::consensus::UpdateError;
 use crate::node::coordinator::batch::item::beyond_majority;
 use crate::node::coordinator::{Action, Coordinator, Outcome, Request, RequestError};
 use crate::protocol::QuorumNotMet;
-use crate::wire::{ORDER_SINCE, Refusal};
+use crate::wire::Refusal;
 
 impl Coordinator {
     /// Whether a client of any node wants the events of commands.
@@ -35,7 +35,7 @@ impl Coordinator {
         request: &mut Request,
     ) -> (Bytes, Action) {
         let key = request.key.clone();
-        let can_report = self.oldest_peer() >= ORDER_SINCE && !self.is_mergeable(&key);
+        let can_report = !self.is_mergeable(&key);
         let reports_new = can_report && self.reports_new(request);
         match &mut request.action {
             Action::Update(change) if can_report => {
