@@ -88,7 +88,7 @@ spec:
                   matchLabels: {app.kubernetes.io/name: app}
       initContainers:
         - name: quorate
-          image: quorate:0.1.0
+          image: quorate:0.2.0
           restartPolicy: Always
           args: ["run", "--config", "/etc/quorate/quorate.toml"]
           env:

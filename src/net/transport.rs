@@ -333,8 +333,9 @@ pub trait PeerService: Debug + Send + Sync + 'static {
     /// not wait.
     fn on_oldest_connection(&self, _wire_version: u32) {}
 
-    /// The same for the connections of native clients.
-    fn on_oldest_client(&self, _wire_version: u32) {}
+    /// These connected native clients have an older wire version than this node, the oldest first. It is called before a new
+    /// one is served, and must not wait.
+    fn on_older_clients(&self, _clients: Vec<wire::OlderClient>) {}
 }
 
 /// A response frame that waits for a disk. Later responses may be sent before it.

@@ -12,6 +12,7 @@ mod comparison;
 mod frame;
 mod lease;
 mod merge;
+mod older_client;
 mod purge;
 mod survey;
 
@@ -24,6 +25,7 @@ pub use frame::{
 };
 pub use lease::{Granted, LeaseMarks, LeaseRequest, Renewal, Renewed, pack_hashes, unpack_hashes};
 pub use merge::{DotsWanted, StatePart, StateWanted};
+pub use older_client::OlderClient;
 pub use purge::{PURGE_KEYS_MAX, PurgeStep, WirePurge};
 pub use survey::{NodeTraffic, SurveyTopic};
 

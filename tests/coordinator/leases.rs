@@ -294,7 +294,13 @@ async fn a_client_of_an_earlier_version_ends_all_leases() {
     let mut leased = Leased::new().await.cut_off();
     leased.ring.is_sloppy = false;
     for node in &leased.ring.nodes {
-        node.parts.peer_server.on_oldest_client(12);
+        node.parts
+            .peer_server
+            .on_older_clients(vec![quorate::wire::OlderClient {
+                wire_version: 12,
+                name: "shop".to_owned(),
+                address: [127, 0, 0, 1].into(),
+            }]);
     }
     assert_eq!(
         leased.ring.set(leased.outsider, "old").await,

@@ -632,6 +632,11 @@ fn write_ring(ring: &RingStatus, style: TableStyle, out: &mut dyn Write) -> anyh
         );
     }
     table.print(style, out)?;
+    write_remarks(ring, out)
+}
+
+/// Writes what the table does not show.
+fn write_remarks(ring: &RingStatus, out: &mut dyn Write) -> anyhow::Result<()> {
     if let Some(outside) = outside_text(ring) {
         writeln!(out, "{outside}")?;
     }
@@ -643,6 +648,9 @@ fn write_ring(ring: &RingStatus, style: TableStyle, out: &mut dyn Write) -> anyh
                 node.id
             )?;
         }
+    }
+    for older in &ring.older {
+        writeln!(out, "{older}\n  {}", older.advice())?;
     }
     for refused in &ring.refused {
         if refused.other_ring {

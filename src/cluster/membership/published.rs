@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::model::{Millis, NodeId, NodeTag};
 use crate::net::CertificateEnd;
 use crate::ring::{MemberEntry, RingParams};
-use crate::wire::{WIRE_VERSION, WIRE_VERSION_OLDEST};
+use crate::wire::{OlderClient, WIRE_VERSION, WIRE_VERSION_OLDEST};
 
 /// A node's entry in the member table, as JSON.
 pub(super) const RING_KEY: &str = "ring";
@@ -123,6 +123,12 @@ pub struct Details {
     pub settings: BTreeMap<String, String>,
     /// The hashes of its rules in `keyspace_conflict`; `None`: they are not known, or too many.
     pub conflict_rules: Option<Vec<u32>>,
+    /// Its native clients with an older protocol, the oldest first.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub older_clients: Vec<OlderClient>,
+    /// There are more of them than gossip has room for.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_more_clients: bool,
 }
 
 /// The nodes that act by this version of the ring, and are not syncing.
@@ -229,7 +235,17 @@ pub(super) fn parse_entry(text: &str) -> Option<MemberEntry> {
 }
 
 pub(super) fn details_text(details: &Details) -> String {
-    serde_json::to_string(details).unwrap_or_default()
+    let mut details = details.clone();
+    loop {
+        let text = serde_json::to_string(&details).unwrap_or_default();
+        if text.len() <= ENTRY_BYTES_MAX || details.older_clients.is_empty() {
+            return text;
+        }
+        details
+            .older_clients
+            .truncate(details.older_clients.len() / 2);
+        details.has_more_clients = true;
+    }
 }
 
 pub(super) fn parse_details(text: &str) -> Option<Details> {
@@ -315,6 +331,22 @@ mod tests {
             ..Load::default()
         };
         assert_eq!(parse_load(&load_text(&load)), Some(load));
+    }
+
+    #[test]
+    fn many_clients_do_not_make_the_details_unreadable() {
+        let client = OlderClient {
+            wire_version: 12,
+            name: "shop".to_owned(),
+            address: [127, 0, 0, 1].into(),
+        };
+        let details = Details {
+            older_clients: vec![client; 1_000],
+            abstains: true,
+            ..Details::default()
+        };
+        let read = parse_details(&details_text(&details)).unwrap();
+        assert!(read.abstains && read.has_more_clients && read.older_clients.len() > 10);
     }
 
     #[test]

@@ -4,6 +4,7 @@ mod departure;
 pub(crate) mod key_owners;
 pub(crate) mod metrics;
 mod partition_counts;
+mod protocols;
 mod readiness;
 mod ring_admin;
 mod ring_report;
@@ -20,6 +21,7 @@ pub use self::departure::Departure;
 pub use self::key_owners::KeyOwners;
 pub use self::partition_counts::PartitionCensus;
 use self::partition_counts::PartitionCounts;
+pub use self::protocols::{OlderProtocol, Speaker};
 pub use self::readiness::NotReady;
 pub use self::ring_admin::RingAdmin;
 pub use self::ring_report::{NodeRow, NodeState, RefusedRow, RingStatus};
@@ -41,7 +43,6 @@ use crate::node::handoff::{Handoff, HintsReport};
 use crate::node::replica::Replica;
 use crate::ring::{Member, Phase, View};
 use crate::store::Store;
-use crate::wire::WIRE_VERSION;
 
 /// The sources of a node's status.
 #[derive(Debug, Clone)]
@@ -111,7 +112,7 @@ impl NodeStatus {
             hints_for: homes.take(HINTS_FOR_MAX).collect(),
             started_at: self.started_at,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            wire_version: WIRE_VERSION,
+            wire_version: self.replica.versions.own(),
             ring,
             ring_hash: keeper.as_ref().and_then(|keeper| keeper.fingerprint(ring)),
             certificate_until: certificate.map(|end| end.until),
@@ -120,6 +121,8 @@ impl NodeStatus {
                 settings: lock(&self.compared).clone(),
                 conflict_rules: self.coordinator.merging().published_rules(),
                 restoring: self.replica.seals.count(),
+                older_clients: self.replica.versions.older_clients(),
+                has_more_clients: false,
                 abstains: !self.replica.has_waited(self.env.clock.monotonic()),
             },
             settings: self.settings,

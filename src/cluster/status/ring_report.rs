@@ -1,6 +1,6 @@
 //! The ring as a node sees it, for `quorate ring status` and the ring page.
 
-use super::NodeStatus;
+use super::{NodeStatus, OlderProtocol};
 use crate::cluster::change::outcome::EndedChange;
 use crate::cluster::change::outlook::waiting_joins;
 use crate::cluster::change::progress::RingChange;
@@ -56,6 +56,9 @@ pub struct RingStatus {
     /// Nodes whose join has not begun yet.
     #[serde(default)]
     pub waiting: Vec<String>,
+    /// Nodes and native clients with an older protocol than the reporting node.
+    #[serde(default)]
+    pub older: Vec<OlderProtocol>,
 }
 
 /// One node of a [`RingStatus`].
@@ -120,6 +123,9 @@ pub struct NodeRow {
     /// Whether its certificate is overdue for renewal.
     #[serde(default)]
     pub certificate_due: bool,
+    /// The newest protocol version that it speaks; `null` if that is not known.
+    #[serde(default)]
+    pub protocol: Option<u32>,
 }
 
 /// The state of a node.
@@ -176,6 +182,7 @@ impl RingStatus {
 
     /// The ring as this node sees it.
     #[must_use]
+    #[expect(clippy::too_many_lines, reason = "one line per field")]
     pub fn of(status: &NodeStatus) -> Self {
         let view = status.coordinator.view();
         let loads = status.membership.loads();
@@ -219,6 +226,7 @@ impl RingStatus {
                 uptime_s: uptime_s.filter(|_| answers),
                 certificate_due: load.certificate_end().is_some_and(|end| now > end.due),
                 version: load.version,
+                protocol: (load.wire_version > 0).then_some(load.wire_version),
                 share: share(view.homes_held(member.tag), copies),
                 certificate_until: load.certificate_until.map(utc_text),
                 certificate_days: load.certificate_until.map(|end| days_left(end, now)),
@@ -246,6 +254,7 @@ impl RingStatus {
             continues: view.continues(),
             refused: refused(status),
             waiting: waiting_to_join(status, &view),
+            older: OlderProtocol::all(status, &[]),
         }
     }
 }

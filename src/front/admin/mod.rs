@@ -373,7 +373,10 @@ async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
         AdminRequest::Top => AdminReply::Top(top::sample(status, resp).await),
         AdminRequest::Slow { count } => AdminReply::Slow(resp.slow_entries(count)),
         AdminRequest::SlowClear => AdminReply::SlowCleared(resp.clear_slow_entries()),
-        AdminRequest::RingStatus => AdminReply::RingStatus(status.ring()),
+        AdminRequest::RingStatus => AdminReply::RingStatus(RingStatus {
+            older: desk.doctor.older_protocols(),
+            ..status.ring()
+        }),
         AdminRequest::RingStaleness => {
             let coordinator = &status.coordinator;
             let report = coordinator.staleness().report(coordinator.node().quorum);

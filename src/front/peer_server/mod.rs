@@ -41,8 +41,9 @@ use crate::protocol::{RingProgress, UpdateId, Updated, Updates};
 use crate::ring::RingRecord;
 use crate::store::{PREFETCH_KEYS, ScanSlice};
 use crate::wire::{
-    Answer, FrameError, FrameReader, Operation, RESPONSE_VALUES_BYTES_MAX, Refusal, RequestHeader,
-    ResponseFrame, ResponseHeader, WireUpdates, encode, frame_bytes_max, from_wire, unpack_hashes,
+    Answer, FrameError, FrameReader, OlderClient, Operation, RESPONSE_VALUES_BYTES_MAX, Refusal,
+    RequestHeader, ResponseFrame, ResponseHeader, WireUpdates, encode, frame_bytes_max, from_wire,
+    unpack_hashes,
 };
 
 /// Runs the operations that peers request from this node as a replica.
@@ -761,11 +762,8 @@ impl PeerService for PeerServer {
             .set_oldest_connection(wire_version);
     }
 
-    fn on_oldest_client(&self, wire_version: u32) {
-        self.service
-            .replica
-            .versions
-            .set_oldest_client(wire_version);
+    fn on_older_clients(&self, clients: Vec<OlderClient>) {
+        self.service.replica.versions.set_older_clients(clients);
         self.service.on_callers_changed();
     }
 }

@@ -23,6 +23,7 @@ use crate::model::{NodeId, NodeTag, lock};
 use crate::net::SERVER_NAME;
 use crate::net::lane::Frames;
 use crate::net::transport::PeerService;
+use crate::wire::OlderClient;
 
 impl Hub {
     /// The second connection to the peer of `first`, if it is open. Otherwise it is dialled.
@@ -147,7 +148,11 @@ impl Hub {
         };
         let service = lock(&self.services).clients.clone();
         let link = self.second_link(id.clone(), connection, id.tag(), generation);
-        let _counted = self.versions.count_client(link.wire_version);
+        let _counted = self.versions.count_client(OlderClient {
+            wire_version: link.wire_version,
+            name: id.to_string(),
+            address: link.connection.remote_address().ip().to_canonical(),
+        });
         self.serve_calls(link, service, &self.client_frames).await;
     }
 

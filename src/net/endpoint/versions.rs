@@ -2,11 +2,12 @@
 //!
 //! Gossip takes a moment to show that a node has come back with an earlier program. Its connection shows it at once.
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use crate::model::{NodeTag, lock};
 use crate::net::transport::PeerService;
-use crate::wire::WIRE_VERSION;
+use crate::wire::{OlderClient, WIRE_VERSION};
 
 /// Reports the oldest wire version of the open connections to the service for peers.
 #[derive(Debug, Default)]
@@ -14,18 +15,24 @@ pub(crate) struct ConnectedVersions(Mutex<State>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// One for each connection with an earlier version than this node's. `None`: a native client.
-    older: Vec<(Option<NodeTag>, u32)>,
+    /// One for each connection with an earlier version than this node's.
+    older: Vec<Older>,
     /// These get no requests, so their versions do not matter.
     of_other_rings: Vec<NodeTag>,
     service: Option<Arc<dyn PeerService>>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+enum Older {
+    Peer(NodeTag, u32),
+    Client(OlderClient),
 }
 
 /// A connection is counted until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Counted<'a> {
     versions: &'a ConnectedVersions,
-    connection: (Option<NodeTag>, u32),
+    connection: Older,
 }
 
 impl ConnectedVersions {
@@ -37,19 +44,18 @@ impl ConnectedVersions {
     /// Counts a connection that is not used yet. When this returns, the service knows its version.
     #[must_use]
     pub(crate) fn count(&self, peer: NodeTag, wire_version: u32) -> Option<Counted<'_>> {
-        self.count_any(Some(peer), wire_version)
+        self.count_any(wire_version, Older::Peer(peer, wire_version))
     }
 
     /// The same for the connection of a native client.
     #[must_use]
-    pub(crate) fn count_client(&self, wire_version: u32) -> Option<Counted<'_>> {
-        self.count_any(None, wire_version)
+    pub(crate) fn count_client(&self, client: OlderClient) -> Option<Counted<'_>> {
+        self.count_any(client.wire_version, Older::Client(client))
     }
 
-    fn count_any(&self, peer: Option<NodeTag>, wire_version: u32) -> Option<Counted<'_>> {
+    fn count_any(&self, wire_version: u32, connection: Older) -> Option<Counted<'_>> {
         (wire_version < WIRE_VERSION).then(|| {
-            let connection = (peer, wire_version);
-            self.change(|state| state.older.push(connection));
+            self.change(|state| state.older.push(connection.clone()));
             Counted {
                 versions: self,
                 connection,
@@ -65,16 +71,19 @@ impl ConnectedVersions {
     fn change(&self, change: impl FnOnce(&mut State)) {
         let mut state = lock(&self.0);
         change(&mut state);
-        let older = state.older.iter();
-        let of_ring = older
-            .filter(|(peer, _)| peer.is_some_and(|peer| !state.of_other_rings.contains(&peer)));
-        let oldest = of_ring.fold(WIRE_VERSION, |oldest, (_, of)| oldest.min(*of));
+        let mut oldest = WIRE_VERSION;
+        let mut clients = BTreeSet::new();
+        for older in &state.older {
+            match older {
+                Older::Peer(peer, _) if state.of_other_rings.contains(peer) => {}
+                Older::Peer(_, wire_version) => oldest = oldest.min(*wire_version),
+                Older::Client(client) => _ = clients.insert(client),
+            }
+        }
         // Reported while the lock is held, so that an older state never replaces a newer one.
         if let Some(service) = &state.service {
             service.on_oldest_connection(oldest);
-            let of_clients = state.older.iter().filter(|(peer, _)| peer.is_none());
-            service
-                .on_oldest_client(of_clients.fold(WIRE_VERSION, |oldest, (_, of)| oldest.min(*of)));
+            service.on_older_clients(clients.into_iter().cloned().collect());
         }
     }
 }

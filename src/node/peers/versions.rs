@@ -1,8 +1,10 @@
 //! Which version of the wire format all nodes can read.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use crate::wire::{FILL_SINCE, LEASES_SINCE, WIRE_VERSION, WIRE_VERSION_OLDEST};
+use crate::model::lock;
+use crate::wire::{FILL_SINCE, LEASES_SINCE, OlderClient, WIRE_VERSION, WIRE_VERSION_OLDEST};
 
 /// The oldest versions among the other nodes.
 #[derive(Debug)]
@@ -10,6 +12,8 @@ pub struct WireVersions {
     oldest_peer: AtomicU32,
     oldest_connection: AtomicU32,
     oldest_client: AtomicU32,
+    older_clients: Mutex<Vec<OlderClient>>,
+    own: AtomicU32,
 }
 
 impl Default for WireVersions {
@@ -18,6 +22,8 @@ impl Default for WireVersions {
             oldest_peer: WIRE_VERSION.into(),
             oldest_connection: WIRE_VERSION.into(),
             oldest_client: WIRE_VERSION.into(),
+            older_clients: Mutex::default(),
+            own: WIRE_VERSION.into(),
         }
     }
 }
@@ -43,9 +49,31 @@ impl WireVersions {
             .store(wire_version.max(WIRE_VERSION_OLDEST), Ordering::Relaxed);
     }
 
-    /// Sets the least version that was negotiated with the connected native clients.
-    pub fn set_oldest_client(&self, wire_version: u32) {
-        self.oldest_client.store(wire_version, Ordering::Relaxed);
+    /// Sets the connected native clients that have an older version, the oldest first.
+    pub fn set_older_clients(&self, clients: Vec<OlderClient>) {
+        let oldest = clients
+            .first()
+            .map_or(WIRE_VERSION, |client| client.wire_version);
+        self.oldest_client.store(oldest, Ordering::Relaxed);
+        *lock(&self.older_clients) = clients;
+    }
+
+    /// The connected native clients that have an older version, the oldest first.
+    #[must_use]
+    pub fn older_clients(&self) -> Vec<OlderClient> {
+        lock(&self.older_clients).clone()
+    }
+
+    /// The version that this node publishes.
+    #[must_use]
+    pub fn own(&self) -> u32 {
+        self.own.load(Ordering::Relaxed)
+    }
+
+    /// Makes this node publish an older version.
+    #[cfg(feature = "testing")]
+    pub fn set_own(&self, wire_version: u32) {
+        self.own.store(wire_version, Ordering::Relaxed);
     }
 
     /// Whether all connected native clients can read the marks of leases in a response.

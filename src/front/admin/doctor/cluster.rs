@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{Doctor, Finding, Severity, quantity, seconds};
 use crate::cluster::epoch::keeper::TWO_RINGS_ADVICE;
 use crate::cluster::membership::{Absence, IncompatiblePeer};
-use crate::cluster::status::NotReady;
+use crate::cluster::status::{NotReady, OlderProtocol};
 use crate::model::{NodeId, NodeTag, PartitionId, Quorum};
 use crate::net::RefusedConnection;
 use crate::ring::{Member, MemberState, Phase, View};
@@ -107,8 +107,7 @@ impl Doctor {
     }
 
     /// Connections that this node or its peers have refused lately.
-    pub(super) fn refusals(&self) -> Vec<Finding> {
-        const CHECK: &str = "connections";
+    fn refused_lately(&self) -> Vec<RefusedConnection> {
         let since = self
             .status
             .env
@@ -117,7 +116,37 @@ impl Doctor {
             .0
             .saturating_sub(REFUSED_LATELY_MS);
         let refusals = self.endpoint.refusals().into_iter();
-        let recent = refusals.filter(|refused| refused.at.0 >= since);
+        refusals.filter(|refused| refused.at.0 >= since).collect()
+    }
+
+    /// The nodes and native clients with an older protocol, including the nodes that were refused for it.
+    pub(crate) fn older_protocols(&self) -> Vec<OlderProtocol> {
+        OlderProtocol::all(&self.status, &self.refused_lately())
+    }
+
+    pub(super) fn protocols(&self) -> Vec<Finding> {
+        const CHECK: &str = "protocols";
+        let all = self.older_protocols();
+        if all.is_empty() {
+            return vec![Finding::ok(
+                CHECK,
+                "no node or native client speaks an older one",
+            )];
+        }
+        let finding = |older: &OlderProtocol| Finding {
+            severity: if older.is_refused() {
+                Severity::Problem
+            } else {
+                Severity::Warning
+            },
+            ..Finding::warning(CHECK, older.to_string(), older.advice())
+        };
+        all.iter().map(finding).collect()
+    }
+
+    pub(super) fn refusals(&self) -> Vec<Finding> {
+        const CHECK: &str = "connections";
+        let recent = self.refused_lately().into_iter();
         let is_alone = self.endpoint.peer_facts().is_empty();
         let findings: Vec<_> = recent
             .map(|refused| {
@@ -309,6 +338,9 @@ impl Doctor {
 
 /// What to do about a refused connection. `is_alone`: no node is connected to this one.
 fn refusal_advice(refused: &RefusedConnection, own: &NodeId, is_alone: bool) -> String {
+    if refused.outdated.is_some() {
+        return "roll the newer nodes back until that one is upgraded".to_owned();
+    }
     if !refused.is_of_other_authority {
         return "if that is a node of this cluster, give it a valid certificate \
                 (`quorate certs show` and `quorate doctor` there), the right ca_file, \

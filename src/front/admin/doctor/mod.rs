@@ -131,6 +131,7 @@ impl Doctor {
         findings.extend(self.ring().await);
         findings.extend(self.zones());
         findings.extend(self.settings());
+        findings.extend(self.protocols());
         findings.extend(self.reloads.findings());
         findings.extend(self.clocks());
         findings.extend(self.certificates());
