@@ -785,5 +785,20 @@ const LINEAGE_ROUNDS_MAX: u32 = 8;
 /// About a tenth of a second. A home that takes longer is not about to follow.
 const RING_WAITS_MAX: u32 = 40;
 
+// The same tests in both modes.
 #[cfg(test)]
-mod tests;
+#[path = "."]
+mod ordered {
+    use super::*;
+    const IS_ORDERED: bool = true;
+    mod tests;
+}
+
+#[cfg(test)]
+#[path = "."]
+#[expect(clippy::duplicate_mod, reason = "once for each mode")]
+mod unordered {
+    use super::*;
+    const IS_ORDERED: bool = false;
+    mod tests;
+}

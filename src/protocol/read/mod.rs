@@ -841,5 +841,20 @@ impl ReadOp {
 /// often.
 const FETCHES_PER_REPLICA: u8 = 2;
 
+// The same tests in both modes.
 #[cfg(test)]
-mod tests;
+#[path = "."]
+mod ordered {
+    use super::*;
+    const IS_ORDERED: bool = true;
+    mod tests;
+}
+
+#[cfg(test)]
+#[path = "."]
+#[expect(clippy::duplicate_mod, reason = "once for each mode")]
+mod unordered {
+    use super::*;
+    const IS_ORDERED: bool = false;
+    mod tests;
+}

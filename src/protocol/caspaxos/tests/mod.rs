@@ -8,7 +8,7 @@ use super::lineage::Verdict;
 use super::*;
 use crate::command::Update;
 use crate::command::{Change, Limit, Reply};
-use crate::model::{Body, Database, NodeTag};
+use crate::model::{Body, Database, LineageScope, NodeTag};
 use crate::protocol::{JointVoters, Voters};
 
 const PLAN: UpdatePlan = UpdatePlan {
@@ -18,7 +18,7 @@ const PLAN: UpdatePlan = UpdatePlan {
     database: Database::SYSTEM,
     value_bytes_max: 1_000,
     ring: 7,
-    is_ordered: false,
+    is_ordered: IS_ORDERED,
 };
 
 fn version(hlc: u64) -> Version {
@@ -70,6 +70,26 @@ fn begun(of: Vec<Updates>, ballot: u64) -> UpdateOp {
     op
 }
 
+/// A home has promised. In the ordered mode, it also says which result its lineage belongs to: none, if a read has copied
+/// the record.
+fn on_promise(
+    op: &mut UpdateOp,
+    replica: usize,
+    ballot: Version,
+    mut promise: Promise,
+) -> Option<UpdateAction> {
+    if IS_ORDERED && promise.lineage.scope().is_none() {
+        let held = promise.record.as_ref().map(|record| record.version);
+        let scope = LineageScope {
+            ballot: held.filter(|held| promise.lineage.known_from() < held.hlc),
+            newest: held.unwrap_or_default(),
+            is_reserved: false,
+        };
+        promise.lineage = Lineage::of_home(&promise.lineage.encode(), scope);
+    }
+    op.on_promise(replica, ballot, promise)
+}
+
 /// A home has promised; if there is something to evaluate then, it is evaluated at once.
 fn promised(
     op: &mut UpdateOp,
@@ -78,7 +98,7 @@ fn promised(
     promise: Promise,
     next: impl FnOnce() -> Option<Version>,
 ) -> Option<UpdateAction> {
-    let action = op.on_promise(replica, ballot, promise);
+    let action = on_promise(op, replica, ballot, promise);
     match op.evaluation(Millis(0), Flushes::default()) {
         Some(evaluation) => op.on_evaluated(evaluation.run(&Limit::of_steps()), next),
         None => action,
@@ -109,6 +129,24 @@ fn only(op: UpdateOp) -> Updated {
     let (outcomes, _) = op.outcomes();
     assert_eq!(outcomes.len(), 1);
     outcomes.into_iter().next().unwrap().1
+}
+
+/// The outcome that the lineage of a single home has shown. In the ordered mode, a majority must store that lineage first.
+fn from_one_lineage(mut op: UpdateOp) -> Updated {
+    assert_eq!(op.proposal().is_some(), IS_ORDERED);
+    for home in 0..op.plan.homes {
+        op.on_accepted(home, op.ballot(), false);
+    }
+    only(op)
+}
+
+/// A home that has accepted this result.
+fn holding(result: Proposed) -> Promise {
+    Promise {
+        lineage: Lineage::decode(&result.lineage.encode(), result.record.version.hlc),
+        record: Some(result.record),
+        floor: Version::default(),
+    }
 }
 
 fn applied(number: i64) -> Updated {
@@ -188,11 +226,7 @@ fn a_partly_accepted_result_is_not_applied_again() {
     };
     assert_eq!(past, version(30));
     op.begin(version(31), Millis(6));
-    let held = Promise {
-        record: Some(taken.record),
-        lineage: taken.lineage,
-        floor: Version::default(),
-    };
+    let held = holding(taken);
     promised(&mut op, 2, version(31), nothing(), no_next);
     let action = promised(&mut op, 0, version(31), held, no_next);
     assert_eq!(
@@ -220,14 +254,18 @@ fn a_result_copied_without_its_lineage_is_explained_by_the_home_that_accepted_it
         ..holds(20, "6")
     };
     let mut op = begun(vec![incr(1)], 30);
-    assert_eq!(op.on_promise(0, version(30), copied()), None);
-    assert_eq!(op.on_promise(1, version(30), copied()), None, "it waits");
+    assert_eq!(on_promise(&mut op, 0, version(30), copied()), None);
+    assert_eq!(
+        on_promise(&mut op, 1, version(30), copied()),
+        None,
+        "it waits"
+    );
     promised(&mut op, 2, version(30), accepted, || None);
-    assert_eq!(only(op), applied(6));
+    assert_eq!(from_one_lineage(op), applied(6));
     // If that home is down, the others are enough.
     let mut op = begun(vec![incr(1)], 30);
-    assert_eq!(op.on_promise(0, version(30), copied()), None);
-    assert_eq!(op.on_promise(1, version(30), copied()), None);
+    assert_eq!(on_promise(&mut op, 0, version(30), copied()), None);
+    assert_eq!(on_promise(&mut op, 1, version(30), copied()), None);
     assert_eq!(op.on_slow(), Some(UpdateAction::Evaluate));
 }
 
@@ -460,20 +498,12 @@ fn an_update_without_effect_is_recorded_if_another_home_may_apply_it() {
         },
         ..updates(1, &["GETDEL k"])
     };
-    let noted = Promise {
-        record: Some(noted.record),
-        lineage: noted.lineage,
-        floor: Version::default(),
-    };
+    let noted = holding(noted);
     let mut op = begun(vec![release], 30);
     promised(&mut op, 0, version(30), noted.clone(), no_next);
     promised(&mut op, 1, version(30), noted, no_next);
     let released = op.proposal().unwrap().clone();
-    let released = Promise {
-        record: Some(released.record),
-        lineage: released.lineage,
-        floor: Version::default(),
-    };
+    let released = holding(released);
     let mut op = begun(vec![set(false)], 40);
     promised(&mut op, 0, version(40), released.clone(), no_next);
     let action = promised(&mut op, 1, version(40), released, no_next);
@@ -579,8 +609,8 @@ fn four_readings() -> Limit {
 
 fn evaluation(of: Vec<Updates>) -> Evaluation {
     let mut op = begun(of, 20);
-    op.on_promise(0, version(20), holds(3, "7"));
-    op.on_promise(1, version(20), holds(3, "7"));
+    on_promise(&mut op, 0, version(20), holds(3, "7"));
+    on_promise(&mut op, 1, version(20), holds(3, "7"));
     op.evaluation(Millis(0), Flushes::default()).unwrap()
 }
 
@@ -652,8 +682,8 @@ fn each_command_of_a_transaction_adds_to_its_cost() {
         }];
         let mut op = begun(of, 20);
         let value = "v".repeat(900 * 1024);
-        op.on_promise(0, version(20), holds(3, &value));
-        op.on_promise(1, version(20), holds(3, &value));
+        on_promise(&mut op, 0, version(20), holds(3, &value));
+        on_promise(&mut op, 1, version(20), holds(3, &value));
         op.evaluation(Millis(0), Flushes::default())
             .unwrap()
             .is_slow()
@@ -675,11 +705,11 @@ fn while_homes_change_the_state_is_read_on_one_side_and_decided_on_both() {
     };
     let mut op = UpdateOp::new(plan, vec![updates(1, &["GET k"])]);
     op.begin(version(20), Millis(0));
-    assert_eq!(op.on_promise(0, version(20), holds(5, "old")), None);
-    assert_eq!(op.on_promise(1, version(20), holds(5, "old")), None);
+    assert_eq!(on_promise(&mut op, 0, version(20), holds(5, "old")), None);
+    assert_eq!(on_promise(&mut op, 1, version(20), holds(5, "old")), None);
     // The next homes have not copied it yet.
-    assert_eq!(op.on_promise(3, version(20), nothing()), None);
-    let next = op.on_promise(4, version(20), nothing());
+    assert_eq!(on_promise(&mut op, 3, version(20), nothing()), None);
+    let next = on_promise(&mut op, 4, version(20), nothing());
     assert_eq!(next, Some(UpdateAction::Evaluate));
     let evaluation = op.evaluation(Millis(0), Flushes::default()).unwrap();
     let evaluated = evaluation.run(&Limit::at_once());
@@ -738,9 +768,9 @@ fn while_homes_change_a_newer_state_on_the_other_side_counts() {
     };
     let mut op = UpdateOp::new(plan, vec![incr(1)]);
     op.begin(version(30), Millis(0));
-    assert_eq!(op.on_promise(1, version(30), holds(5, "5")), None);
-    assert_eq!(op.on_promise(2, version(30), holds(5, "5")), None);
-    let next = op.on_promise(3, version(30), holds(7, "6"));
+    assert_eq!(on_promise(&mut op, 1, version(30), holds(5, "5")), None);
+    assert_eq!(on_promise(&mut op, 2, version(30), holds(5, "5")), None);
+    let next = on_promise(&mut op, 3, version(30), holds(7, "6"));
     assert_eq!(next, Some(UpdateAction::Evaluate));
     let evaluation = op.evaluation(Millis(0), Flushes::default()).unwrap();
     op.on_evaluated(evaluation.run(&Limit::at_once()), || None);
@@ -769,15 +799,15 @@ fn while_homes_change_a_lineage_is_taken_from_any_of_them() {
     let mut op = UpdateOp::new(plan, vec![incr(1)]);
     op.begin(version(30), Millis(0));
     for home in 0..3 {
-        assert_eq!(op.on_promise(home, version(30), copied()), None);
+        assert_eq!(on_promise(&mut op, home, version(30), copied()), None);
     }
     let accepted = Promise {
         lineage,
         ..copied()
     };
-    let next = op.on_promise(3, version(30), accepted);
+    let next = on_promise(&mut op, 3, version(30), accepted);
     assert_eq!(next, Some(UpdateAction::Evaluate));
     let evaluation = op.evaluation(Millis(0), Flushes::default()).unwrap();
     op.on_evaluated(evaluation.run(&Limit::at_once()), || None);
-    assert_eq!(only(op), applied(6));
+    assert_eq!(from_one_lineage(op), applied(6));
 }

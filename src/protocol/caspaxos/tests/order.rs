@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::command::{PlainWrite, TOO_LATE};
-use crate::model::LineageScope;
 
 fn plain(hlc: u64) -> Version {
     Version {

@@ -12,17 +12,17 @@ fn a_home_that_has_refused_is_asked_again_for_the_lineage() {
     };
     let mut op = begun(vec![incr(1)], 30);
     assert_eq!(op.on_preempted(0, version(30), version(40)), None);
-    assert_eq!(op.on_promise(1, version(30), copied()), None);
-    let action = op.on_promise(2, version(30), holds(5, "5"));
+    assert_eq!(on_promise(&mut op, 1, version(30), copied()), None);
+    let action = on_promise(&mut op, 2, version(30), holds(5, "5"));
     assert!(matches!(action, Some(UpdateAction::Retry { past, .. }) if past == version(40)));
     op.begin(version(50), Millis(5));
     let mut accepted = holds(20, "6");
     accepted
         .lineage
         .add(incr(1).id, HlcTime(20), &[Reply::Integer(6)]);
-    op.on_promise(0, version(50), accepted);
+    on_promise(&mut op, 0, version(50), accepted);
     promised(&mut op, 1, version(50), copied(), no_next);
-    assert_eq!(only(op), applied(6));
+    assert_eq!(from_one_lineage(op), applied(6));
 }
 
 #[test]
@@ -33,10 +33,10 @@ fn a_wait_for_a_value_that_may_be_evicted_is_no_wait_for_a_lineage() {
     };
     for (floor, is_for_lineage) in [(Version::default(), true), (version(25), false)] {
         let mut op = begun(vec![incr(1)], 30);
-        op.on_promise(0, version(30), copied.clone());
+        on_promise(&mut op, 0, version(30), copied.clone());
         assert!(!op.waits_for_lineage());
         assert_eq!(
-            op.on_promise(1, version(30), Promise { floor, ..nothing() }),
+            on_promise(&mut op, 1, version(30), Promise { floor, ..nothing() }),
             None
         );
         assert_eq!(op.waits_for_lineage(), is_for_lineage);
@@ -54,8 +54,8 @@ fn a_home_that_always_refuses_is_not_asked_for_ever() {
             lineage: Lineage::unknown_until(HlcTime(20)),
             ..holds(20, "6")
         };
-        op.on_promise(1, ballot, copied.clone());
-        op.on_promise(2, ballot, copied) != Some(UpdateAction::Evaluate)
+        on_promise(&mut op, 1, ballot, copied.clone());
+        on_promise(&mut op, 2, ballot, copied) != Some(UpdateAction::Evaluate)
     };
     let retries = (1..100).take_while(is_retried).count();
     assert_eq!(retries + 1, LINEAGE_ROUNDS_MAX as usize);
@@ -65,7 +65,7 @@ fn a_home_that_always_refuses_is_not_asked_for_ever() {
 #[test]
 fn the_next_round_exceeds_the_ballot_that_was_reserved() {
     let mut op = begun(vec![incr(1)], 30);
-    op.on_promise(0, version(30), holds(5, "5"));
+    on_promise(&mut op, 0, version(30), holds(5, "5"));
     promised(&mut op, 1, version(30), holds(5, "5"), || Some(version(90)));
     assert_eq!(op.on_accepted(0, version(30), true), None);
     op.on_failed(1, version(30), Some(Refusal::OtherRing));

@@ -1,3 +1,8 @@
+mod contended;
+mod floors;
+mod late;
+mod thrifty;
+
 use bytes::Bytes;
 use proptest::prelude::*;
 
@@ -18,23 +23,24 @@ fn by(hlc: u64) -> Prior {
     Prior::of(record(hlc).version)
 }
 
-pub(super) fn plan(need: u8, want: Want) -> ReadPlan {
+fn plan(need: u8, want: Want) -> ReadPlan {
     ReadPlan {
         need,
         voters: Voters::EVERYONE,
         strict: false,
-        is_ordered: false,
+        is_ordered: IS_ORDERED,
         frugal: false,
         want,
         first: 0,
         stand_ins: StandIns::Never,
         owed: Voters::NOBODY,
-        now: Millis(0),
+        // An ordered read repairs only writes that can no longer be in progress. `contended` has the others.
+        now: Millis(if IS_ORDERED { 60_000 } else { 0 }),
         others: OtherHomes::NONE,
     }
 }
 
-pub(super) fn state_reply(held: Option<Summary>, record: Option<Record>) -> ReadReply {
+fn state_reply(held: Option<Summary>, record: Option<Record>) -> ReadReply {
     ReadReply {
         held,
         record,
@@ -43,12 +49,12 @@ pub(super) fn state_reply(held: Option<Summary>, record: Option<Record>) -> Read
     }
 }
 
-pub(super) fn summary(hlc: u64) -> Option<Summary> {
+fn summary(hlc: u64) -> Option<Summary> {
     (hlc > 0).then(|| Summary::of((&record(hlc)).into()))
 }
 
 /// Replica `replica` replies to the first request that it holds version `hlc` (0: nothing).
-pub(super) fn reply(op: &mut ReadOp, replica: usize, hlc: u64) -> Vec<ReadAction> {
+fn reply(op: &mut ReadOp, replica: usize, hlc: u64) -> Vec<ReadAction> {
     let whole = op.is_read_in_full(replica) && hlc > 0;
     let mut actions = Vec::new();
     let reply_state = state_reply(summary(hlc), whole.then(|| record(hlc)));
@@ -261,9 +267,9 @@ fn only_voters_are_asked_and_count() {
 
 #[test]
 fn an_expired_record_is_not_restored_where_it_was_freed() {
-    let over = Record::value(record(5).version, Some(Millis(7)), Bytes::new());
+    let now = Millis(60_000);
+    let over = Record::value(record(5).version, Some(now), Bytes::new());
     let over = Some(Summary::of((&over).into()));
-    let now = Millis(7);
     let mut op = ReadOp::new(
         3,
         ReadPlan {
@@ -552,6 +558,7 @@ fn a_read_that_an_update_prevents_does_not_wait_for_a_late_home() {
 #[test]
 fn a_linearizable_read_does_not_copy_the_result_of_an_update_in_progress() {
     let plan = ReadPlan {
+        now: Millis(0),
         strict: true,
         ..plan(2, Want::Record)
     };
