@@ -162,6 +162,26 @@ pub(crate) enum Breakage {
     ReadCopiesUndecided,
     /// The stand-in of one home counts towards the majority of a `SET`, although the other homes answer.
     StandInVotes,
+    /// A write is acknowledged while other homes still recall the leases of its key.
+    RecallUnawaited,
+    /// A holder acknowledges a recall, and keeps its copy.
+    RecallIgnored,
+    /// A holder acknowledges the end of its session, as after a flush, and keeps its copies.
+    SessionEndIgnored,
+    /// A node renews its permit although the voters do not reply.
+    PermitUnconfirmed,
+    /// A node that has lost its records reports complete copies, so the ring gives nothing up.
+    CensusHidesLoss,
+    /// An invalidation removes the value, but not the token of a computation in progress.
+    TokenSurvivesInvalidation,
+    /// A tag has the same ID after its invalidation.
+    TagSurvivesInvalidation,
+    /// A home that has crashed confirms the seal of an image.
+    SealConfirmedByEmptyHome,
+    /// An image is restored without regard to what the other home has evicted.
+    ImageIgnoresFloor,
+    /// Messages are taken apart and rebuilt as for any breakage, but unchanged. This one must not be noticed.
+    Nothing,
 }
 
 impl Breakage {
@@ -185,6 +205,26 @@ impl Breakage {
         Self::ReadCopiesUndecided,
         Self::StandInVotes,
     ];
+
+    /// Breakages of read leases.
+    pub(crate) const OF_LEASES: [Self; 3] = [
+        Self::RecallUnawaited,
+        Self::RecallIgnored,
+        Self::SessionEndIgnored,
+    ];
+
+    /// Breakages of rings that carry on after losses.
+    pub(crate) const OF_LOSSES: [Self; 2] = [Self::PermitUnconfirmed, Self::CensusHidesLoss];
+
+    /// Breakages of fill leases and tags.
+    pub(crate) const OF_FILLS: [Self; 2] = [
+        Self::TokenSurvivesInvalidation,
+        Self::TagSurvivesInvalidation,
+    ];
+
+    /// Breakages of restarts from images.
+    pub(crate) const OF_IMAGES: [Self; 2] =
+        [Self::SealConfirmedByEmptyHome, Self::ImageIgnoresFloor];
 
     /// Breakages of mergeable values.
     pub(crate) const OF_MERGING: [Self; 4] = [

@@ -258,6 +258,8 @@ impl Door {
 pub(crate) struct Cluster {
     /// Nodes without a memory limit act as if they were close to one: they purge tombstones at once, but evict nothing.
     pub(crate) is_scarce: bool,
+    /// Some nodes speak only the protocol of the [previous](crate::previous) release.
+    has_previous_release: bool,
     pub(crate) network: Network,
     pub(crate) nodes: Vec<Node>,
     hasher: KeyHasher,
@@ -413,7 +415,10 @@ impl Cluster {
             choices,
             board: MemoryBoard::default(),
             is_scarce: plan.breakage.is_none() && seed % 3 == 1,
-            more_settings: Vec::from_iter((seed % 4 == 1).then(|| "persist=shutdown".into())),
+            has_previous_release: seed % 7 >= 5,
+            more_settings: Vec::from_iter(
+                (breakage.is_none() && seed % 4 == 1).then(|| "persist=shutdown".into()),
+            ),
             contacts: Contacts::new(&gossip::SEEDS, &[]),
             plan,
         }
@@ -489,7 +494,7 @@ impl Cluster {
 
     fn assemble(&self, node: &Node, doors: Doors) -> app::Node {
         let mut settings = self.plan.settings(&node.id, &self.more_settings);
-        if self.breakage.is_some() || self.plan.quorum.w() < self.plan.quorum.majority_of_n() {
+        if self.plan.quorum.w() < self.plan.quorum.majority_of_n() {
             settings.persist = quorate::config::Persist::Off;
         }
         // A node that cannot break its seal does not start.
@@ -497,10 +502,12 @@ impl Cluster {
         node.disk.set_failing(false);
         let started = app::assemble(&settings, doors).expect("the journal opens");
         node.disk.set_failing(is_failing);
-        if self.breakage.is_some() {
-            // Breakages rebuild responses without the marks of leases, and would be noticed for that alone.
-            let leases = started.status.coordinator.node().leases().unwrap();
-            leases.set_keyspaces([("", false)].into_iter().collect());
+        if self.has_previous_release && crate::previous::runs_it(node) {
+            started
+                .status
+                .replica
+                .versions
+                .set_own(crate::previous::WIRE_VERSION);
         }
         started
     }

@@ -18,6 +18,7 @@ use quorate::node::leases::Follower;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
+use crate::breakage::Breakage;
 use crate::cluster::{Cluster, Door, Plan, now};
 use crate::merging::plain_plan;
 use crate::ring;
@@ -32,7 +33,7 @@ use crate::world::full;
 #[ignore = "slow: many seeds"]
 fn no_lease_serves_an_older_value() {
     let seeds = series(SEEDS);
-    let tallies = Family::Leases.run_all(seeds.clone(), run);
+    let tallies = Family::Leases.run_all(seeds.clone(), |seed| run(seed, None));
     let sum = |of: fn(&Tally) -> u64| tallies.iter().map(of).sum::<u64>();
     let total = Tally {
         reads: sum(|of| of.reads),
@@ -96,16 +97,17 @@ impl Follower for Flag {
     }
 }
 
-pub(crate) fn run(seed: u64) -> Result<Tally, String> {
-    run_seed_with(seed, async move || Box::pin(simulate(seed)).await)
+pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String> {
+    run_seed_with(seed, async move || Box::pin(simulate(seed, breakage)).await)
 }
 
-async fn simulate(seed: u64) -> Result<Tally, String> {
+async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String> {
     let memory = full::memory_of_seed(seed).map(|_| 200_000);
     let plan = Plan {
         memory,
-        has_ring_changes: ring::changes_in(seed, None),
+        has_ring_changes: ring::changes_in(seed, breakage),
         has_all_changes: true,
+        breakage,
         ..plain_plan()
     };
     let cluster = Arc::new(Mutex::new(Cluster::start(

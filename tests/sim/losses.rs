@@ -19,6 +19,7 @@ use quorate::node::coordinator::{Action, Outcome, Request};
 use quorate::ring::Phase;
 use tokio::time::sleep;
 
+use crate::breakage::Breakage;
 use crate::cluster::{Cluster, Membership, Memory, Plan, now};
 use crate::merging::plain_plan;
 use crate::run::run_seed_with;
@@ -28,7 +29,7 @@ use crate::world::gossip::{Contacts, addr};
 #[test]
 #[ignore = "slow: many seeds"]
 fn a_fleet_carries_on_as_one_ring_without_stale_values() {
-    let reopened = Family::Losses.run_all(series(8), run);
+    let reopened = Family::Losses.run_all(series(8), |seed| run(seed, None));
     println!("reopenings: {reopened:?}");
     assert!(reopened.iter().sum::<usize>() >= reopened.len() / 2);
 }
@@ -53,14 +54,15 @@ struct Fleet {
 }
 
 /// Returns how often the ring has reopened.
-pub(crate) fn run(seed: u64) -> Result<usize, String> {
-    run_seed_with(seed, async move || Box::pin(simulate(seed)).await)
+pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<usize, String> {
+    run_seed_with(seed, async move || Box::pin(simulate(seed, breakage)).await)
 }
 
-async fn simulate(seed: u64) -> Result<usize, String> {
+async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<usize, String> {
     let plan = Plan {
         membership: Membership::Gossip,
         partitions: 16,
+        breakage,
         ..plain_plan()
     };
     let (mut cluster, pods) = (Cluster::new(seed, 30, plan), Arc::<Pods>::default());

@@ -25,6 +25,7 @@ mod newer;
 mod oracle;
 mod outages;
 mod pages;
+mod previous;
 mod purges;
 mod races;
 #[cfg(test)]
@@ -184,9 +185,10 @@ fn one_seed() {
         Family::Evictions => seeds::show(evictions::run(seed, variant)),
         Family::Merging => seeds::show(merging::run(seed, breakage)),
         Family::Races => seeds::show(races::run(seed, variant)),
-        Family::Losses => seeds::show(losses::run(seed)),
-        Family::Fills => seeds::show(fills::run(seed)),
-        Family::Leases => seeds::show(leases::run(seed)),
+        Family::Losses => seeds::show(losses::run(seed, breakage)),
+        Family::Fills => seeds::show(fills::run(seed, breakage)),
+        Family::Leases => seeds::show(leases::run(seed, breakage)),
+        Family::Images => seeds::show(restarts::run(seed, breakage)),
         Family::Stalls => seeds::show(stalls::run(seed)),
         Family::Transfers => seeds::show(transfers::run(seed, breakage)),
     }
@@ -405,6 +407,42 @@ fn breakages_of_merging_are_noticed() {
 fn a_record_altered_in_memory_is_found_and_healed() {
     for seed in 0..20 {
         zombies::damage(seed).unwrap_or_else(|why| panic!("seed {seed}: {why}"));
+    }
+}
+
+#[test]
+#[ignore = "slow: many breakages"]
+fn breakages_of_leases_are_noticed() {
+    are_noticed_alone(Family::Leases, Breakage::OF_LEASES);
+}
+
+#[test]
+#[ignore = "slow: many breakages"]
+fn breakages_of_losses_are_noticed() {
+    are_noticed_alone(Family::Losses, Breakage::OF_LOSSES);
+}
+
+#[test]
+#[ignore = "slow: many breakages"]
+fn breakages_of_fills_are_noticed() {
+    are_noticed_alone(Family::Fills, Breakage::OF_FILLS);
+}
+
+#[test]
+#[ignore = "slow: many breakages"]
+fn breakages_of_images_are_noticed() {
+    are_noticed_alone(Family::Images, Breakage::OF_IMAGES);
+}
+
+/// The seed that notices a breakage must pass if its messages are only rebuilt.
+fn are_noticed_alone(family: Family, breakages: impl IntoIterator<Item = Breakage>) {
+    for breakage in breakages {
+        let seed = is_noticed(family, breakage, BREAKAGE_SEEDS_MAX);
+        assert_eq!(
+            family.first_to_notice(Breakage::Nothing, seed..seed + 1),
+            None,
+            "it fails without {breakage:?} too"
+        );
     }
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate::cluster::sync::record_pages::PageReader;
-use quorate::env::{Clock, Disk};
+use quorate::env::{Clock, Disk, SeededRng};
 use quorate::model::{
     Epoch, KeyLock, Kind, Level, LockedValue, NodeTag, Quorum, RecordRef, TransactionId,
 };
@@ -11,11 +11,13 @@ use quorate::node::coordinator::{Action, Outcome, Request};
 use quorate::store::ScanSlice;
 use tokio::time::sleep;
 
+use crate::breakage::Breakage;
 use crate::cluster::{Cluster, Membership, Memory, Plan};
 use crate::decisions::{agree, check_keys, fill, until};
 use crate::merging::plain_plan;
 use crate::purges::{held, read, set, write};
 use crate::run::run_seed;
+use crate::seeds::{Family, series};
 
 #[test]
 fn an_image_has_tombstones_and_floors() {
@@ -23,15 +25,7 @@ fn an_image_has_tombstones_and_floors() {
         run_seed(0, async move {
             let mut cluster = with_missed_delete().await;
             if is_evicted {
-                let (version, store) = (
-                    held(&cluster, 0, KEY).unwrap().version,
-                    &cluster.status(0).unwrap().store,
-                );
-                assert!(store.evict_key(
-                    cluster.hashed(KEY.as_bytes()),
-                    version,
-                    Epoch::of(version.hlc.millis())
-                ));
+                evict_tombstone(&cluster);
             }
             cluster.kill(0);
             cluster.crash(1);
@@ -220,6 +214,41 @@ fn a_locked_key_is_deleted_only_if_its_decision_is_lost() {
     }
 }
 
+#[test]
+#[ignore = "slow: many seeds"]
+fn no_order_of_starts_brings_a_deleted_value_back() {
+    Family::Images.run_all(series(9), |seed| run(seed, None));
+}
+
+/// Node 1 crashes. Node 0 crashes too, or saves the tombstone, or only the floor that its eviction has left.
+pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<(), String> {
+    run_seed(seed, async move {
+        let mut cluster = filled_with(seed, 3, breakage).await;
+        delete_without_last(&mut cluster).await;
+        match seed % 3 {
+            0 => cluster.crash(0),
+            1 => evict_tombstone(&cluster),
+            _ => {}
+        }
+        cluster.kill(0);
+        cluster.crash(1);
+        let rng = SeededRng::from_seed(seed);
+        let mut nodes = [0, 1, 2];
+        nodes.sort_by_cached_key(|_| rng.next_u64());
+        start_in_turn(&mut cluster, &nodes).await
+    })
+}
+
+fn evict_tombstone(cluster: &Cluster) {
+    let version = held(cluster, 0, KEY).unwrap().version;
+    let store = &cluster.status(0).unwrap().store;
+    assert!(store.evict_key(
+        cluster.hashed(KEY.as_bytes()),
+        version,
+        Epoch::of(version.hlc.millis())
+    ));
+}
+
 fn lock_key(cluster: &Cluster, homes: &[usize], id: TransactionId) {
     let old = held(cluster, homes[0], KEY).unwrap();
     let value = [
@@ -260,13 +289,20 @@ fn lock_key(cluster: &Cluster, homes: &[usize], id: TransactionId) {
 }
 
 async fn filled(nodes: u8) -> Cluster {
+    filled_with(0, nodes, None).await
+}
+
+async fn filled_with(seed: u64, nodes: u8, breakage: Option<Breakage>) -> Cluster {
     let plan = Plan {
         quorum: Quorum::majority(3).unwrap(),
         membership: Membership::Gossip,
         partitions: 16,
+        breakage,
         ..plain_plan()
     };
-    let mut cluster = Cluster::new(0, nodes, plan);
+    let mut cluster = Cluster::new(seed, nodes, plan);
+    // These scenarios decide themselves what becomes of a tombstone.
+    cluster.is_scarce = false;
     cluster.more_settings.push("persist=shutdown".into());
     (0..nodes).for_each(|node| cluster.start_node(node.into(), &Memory::Nothing));
     agree(&mut cluster).await;
@@ -323,21 +359,29 @@ async fn restart_for_image(cluster: &mut Cluster) -> Vec<u8> {
     image
 }
 
-/// Starts nodes one after the other. None may hold the old value at any time.
 async fn start_without_key(cluster: &mut Cluster, nodes: &[usize]) {
+    assert_eq!(start_in_turn(cluster, nodes).await, Ok(()));
+}
+
+/// Starts nodes one after the other. None may hold the old value at any time.
+async fn start_in_turn(cluster: &mut Cluster, nodes: &[usize]) -> Result<(), String> {
     for &node in nodes {
         cluster.start_node(node, &Memory::Kept);
         for _ in 0..2_000 {
             sleep(SECOND / 200).await;
-            assert!(
-                (0..3)
-                    .filter_map(|node| held(cluster, node, KEY))
-                    .all(|record| record.whole().is_none())
-            );
+            if (0..3)
+                .filter_map(|node| held(cluster, node, KEY))
+                .any(|record| record.whole().is_some())
+            {
+                return Err(format!(
+                    "a deleted value is back after the start of n{node}"
+                ));
+            }
         }
     }
     agree(cluster).await;
     assert_eq!(read(cluster, 2, KEY, Level::Quorum).await, None);
+    Ok(())
 }
 
 const KEY: &str = "deleted";

@@ -415,7 +415,9 @@ pub(crate) fn run_seed_with<T: Send + 'static>(
         let runtime = builder.build().expect("a runtime without I/O");
         runtime.block_on(async {
             let _log = std::env::var(LOG).ok().map(|level| log(&level));
-            simulate().await
+            let result = simulate().await;
+            crate::previous::assert_all_were_readable();
+            result
         })
     });
     let ended = running.expect("a thread for the seed").join();

@@ -34,10 +34,11 @@ pub(crate) enum Family {
     Leases,
     Losses,
     Fills,
+    Images,
 }
 
 impl Family {
-    const ALL: [Self; 12] = [
+    const ALL: [Self; 13] = [
         Self::Levels,
         Self::Zombies,
         Self::Updates,
@@ -50,6 +51,7 @@ impl Family {
         Self::Leases,
         Self::Losses,
         Self::Fills,
+        Self::Images,
     ];
 
     /// The family that `one_seed` runs.
@@ -118,7 +120,7 @@ impl Family {
             Self::Zombies | Self::Evictions | Self::Merging | Self::Leases => false,
             Self::Updates | Self::Mixed | Self::Transfers => seed % 10 == 9,
             // Connections wait for their server's settings and shutdown in the same way.
-            Self::Stalls | Self::Races | Self::Losses => true,
+            Self::Stalls | Self::Races | Self::Losses | Self::Images => true,
             // So do native clients for their own.
             Self::Fills => true,
         };
@@ -197,9 +199,10 @@ impl Family {
             Self::Merging => merging::run(seed, breakage).err(),
             Self::Transfers => transfers::run(seed, breakage).err(),
             Self::Races => races::run(seed, variant).err(),
-            Self::Fills => crate::fills::run(seed).err(),
-            Self::Leases => crate::leases::run(seed).err(),
-            Self::Losses => crate::losses::run(seed).err(),
+            Self::Fills => crate::fills::run(seed, breakage).err(),
+            Self::Leases => crate::leases::run(seed, breakage).err(),
+            Self::Losses => crate::losses::run(seed, breakage).err(),
+            Self::Images => crate::restarts::run(seed, breakage).err(),
             Self::Stalls => stalls::run(seed).err(),
         }
     }

@@ -1,6 +1,10 @@
 //! What each deliberate breakage does to the messages between a node and the network.
 
 mod evictions;
+mod fills;
+mod images;
+mod leases;
+mod losses;
 mod order;
 mod replies;
 
@@ -17,12 +21,13 @@ use quorate::model::{
 use quorate::net::{Lane, PeerService};
 use quorate::protocol::Lineage;
 use quorate::wire::{
-    Answer, FrameReader, LENGTH_BYTES, Operation, Refusal, RequestHeader, ResponseHeader,
-    WireProposal, WireRecord, WireUpdates, encode, finish_frame, from_wire, split_frame,
-    start_frame,
+    Answer, FrameReader, LENGTH_BYTES, LeaseMarks, Operation, Refusal, RequestHeader,
+    ResponseHeader, WireProposal, WireRecord, WireUpdates, encode, finish_frame, from_wire,
+    split_frame, start_frame,
 };
 use serde_bytes::Bytes as ByteSlice;
 
+pub(crate) use self::losses::made_up_permit;
 pub(crate) use self::order::delete_plainly;
 use self::order::restamped;
 pub(crate) use self::replies::{Cache, LatestReplies};
@@ -71,6 +76,9 @@ pub(crate) fn broken_request(breakage: Breakage, request: &Bytes, ring: u64) -> 
         Breakage::OpenUnsaid
         | Breakage::HeldPromiseAfterRingChange
         | Breakage::HeldPromiseForLaterUpdate => {}
+        Breakage::RecallIgnored | Breakage::SessionEndIgnored => {
+            return leases::without_recall(breakage, request);
+        }
         _ => return request.clone(),
     }
     let mut out = Vec::new();
@@ -108,8 +116,11 @@ pub(crate) fn broken_request(breakage: Breakage, request: &Bytes, ring: u64) -> 
 
 /// The response as it arrives.
 pub(crate) fn broken_response(breakage: Breakage, response: Bytes) -> Bytes {
-    if breakage != Breakage::FlushesUnread {
-        return response;
+    match breakage {
+        Breakage::FlushesUnread => {}
+        Breakage::RecallUnawaited => return leases::without_open_recalls(&response),
+        Breakage::CensusHidesLoss => return losses::with_all_copies(&response),
+        _ => return response,
     }
     let mut reader = FrameReader::new(&response);
     let header: ResponseHeader<'_> = reader.read().expect("a well-formed response");
@@ -137,6 +148,7 @@ pub(crate) fn broken_serve(
     let (header, operations) = parse(request);
     let (mut answers, mut is_complete, mut clock) = (Vec::new(), true, header.clock);
     let mut flushes = None;
+    let mut marks = LeaseMarks::default();
     let last = operations.len().saturating_sub(1);
     for (number, operation) in operations.into_iter().enumerate() {
         let is_left_out = breakage == Breakage::DecoderOffByOne && number == last;
@@ -144,14 +156,21 @@ pub(crate) fn broken_serve(
             leave_out(&header, operation, service)
         } else {
             order::serve(breakage, network, sent, &header, operation, service)
+                .or_else(|| fills::serve(breakage, &header, operation, service))
+                .or_else(|| images::serve(breakage, &header, operation, service))
                 .unwrap_or_else(|| serve_one(breakage, network, sent, &header, operation, service))
         };
         is_complete &= served.header.is_complete;
         clock = served.header.clock;
         flushes = served.flushes.or(flushes);
+        marks.recalls.extend(served.marks.recalls);
+        marks.restarted = served.marks.restarted.or(marks.restarted);
         answers.extend_from_slice(&served.answer);
     }
-    response(&header, flushes.as_deref(), is_complete, clock, &answers)
+    leases::with_marks(
+        &response(&header, flushes.as_deref(), is_complete, clock, &answers),
+        &marks,
+    )
 }
 
 /// Acknowledges a value that the sender has only read.
@@ -362,7 +381,10 @@ fn serve_update(
         (Breakage::BatchFailureIsAccepted, Operation::Accept(..)) if header.count > 1 => {
             let served = pass(operation);
             match FrameReader::new(&served.answer).read() {
-                Ok(Answer::Preempted(_)) => Served::accepted(header),
+                Ok(Answer::Preempted(_)) => Served {
+                    marks: served.marks,
+                    ..Served::accepted(header)
+                },
                 _ => served,
             }
         }
@@ -550,7 +572,8 @@ pub(crate) struct Sent {
     pub(crate) lane: Lane,
 }
 
-/// Whether the response to a request may be delayed: by a disk, by other homes or by a long scan.
+/// Whether the response to a request may be delayed: by a disk, by other homes or by a long scan. Requests about
+/// leases and the ring count too, because their answers depend on the sender.
 pub(crate) fn has_to_wait(request: &Bytes) -> bool {
     let (_, operations) = parse(request);
     let waits = |operation: &Operation<'_>| {
@@ -562,6 +585,15 @@ pub(crate) fn has_to_wait(request: &Bytes) -> bool {
                 | Operation::Flush(..)
                 | Operation::Keys(..)
                 | Operation::Count(..)
+                | Operation::Lease(_)
+                | Operation::AwaitRecalls(_)
+                | Operation::Permit(..)
+                | Operation::Census
+                | Operation::Ring(_)
+                | Operation::RingPromise(..)
+                | Operation::RingAccept(..)
+                | Operation::Describe(_)
+                | Operation::Relay(_)
         )
     };
     operations.first().is_some_and(waits)
@@ -630,6 +662,7 @@ pub(crate) async fn stand_in_as_home(
         },
         flushes: None,
         answer: answers,
+        marks: LeaseMarks::default(),
     };
     let answers = match (is_promise, is_accept) {
         (true, _) => promised(served).answer,
@@ -647,6 +680,7 @@ pub(crate) struct Served {
     header: ResponseHeader<'static>,
     /// The `flushes` of the header, owned.
     flushes: Option<Bytes>,
+    marks: LeaseMarks,
     answer: Vec<u8>,
 }
 
@@ -663,6 +697,7 @@ impl Served {
             },
             flushes: None,
             answer: encoded(&Answer::Applied(Prior::default())),
+            marks: LeaseMarks::default(),
         }
     }
 
@@ -704,6 +739,7 @@ fn serve(
     let header_bytes = encoded(&header).len();
     Served {
         flushes: kept(&header),
+        marks: leases::marks_of(&header),
         header: ResponseHeader {
             flushes: None,
             leases: None,

@@ -19,6 +19,7 @@ use quorate::model::{Database, Level, lock};
 use quorate::node::coordinator::{Action, Outcome, Request};
 use tokio::time::{Instant, sleep};
 
+use crate::breakage::Breakage;
 use crate::cluster::{Cluster, Door, Plan, now};
 use crate::merging::plain_plan;
 use crate::native::{connect, start};
@@ -34,7 +35,7 @@ use crate::world::full;
 fn no_value_outlives_its_invalidation() {
     let mut total = Tally::new();
     for (name, count) in Family::Fills
-        .run_all(series(SEEDS), run)
+        .run_all(series(SEEDS), |seed| run(seed, None))
         .into_iter()
         .flatten()
     {
@@ -69,11 +70,11 @@ struct World {
     until: Instant,
 }
 
-pub(crate) fn run(seed: u64) -> Result<Tally, String> {
-    run_seed_with(seed, async move || Box::pin(simulate(seed)).await)
+pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String> {
+    run_seed_with(seed, async move || Box::pin(simulate(seed, breakage)).await)
 }
 
-async fn simulate(seed: u64) -> Result<Tally, String> {
+async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String> {
     // The smaller limit leaves no room for read leases.
     let memory =
         [None, Some(12_000), None, Some(200_000), None][usize::try_from(seed % 5).unwrap()];
@@ -81,6 +82,7 @@ async fn simulate(seed: u64) -> Result<Tally, String> {
         memory,
         has_ring_changes: ring::changes_in(seed, None),
         has_all_changes: true,
+        breakage,
         ..plain_plan()
     };
     let cluster = start(seed, 3 + u8::try_from(seed % 3).unwrap(), plan).await;

@@ -21,11 +21,11 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::breakage::Breakage;
 use crate::broken::{
     Cache, LatestReplies, Sent, Served, broken_call, broken_request, broken_response, broken_serve,
-    delete_plainly, has_to_wait, made_up, stand_in_as_home,
+    delete_plainly, has_to_wait, made_up, made_up_permit, stand_in_as_home,
 };
 use crate::cluster::now;
 use crate::newer::{BelowFloor, Newer};
-use crate::pages;
+use crate::{pages, previous};
 
 /// A network that loses, delays, duplicates and reorders messages as the seed decides. Clones share it.
 #[derive(Clone)]
@@ -72,6 +72,7 @@ struct Peer {
     is_up: bool,
     is_paused: bool,
     slow: Duration,
+    wire_version: u32,
 }
 
 /// The conditions on all links.
@@ -154,8 +155,20 @@ impl Network {
             is_up: true,
             is_paused: false,
             slow: Duration::ZERO,
+            wire_version: node.status.replica.versions.own(),
         };
-        self.lock().peers.insert(tag, peer);
+        let mut state = self.lock();
+        state.peers.insert(tag, peer);
+        // As the handshakes would.
+        let oldest = state
+            .peers
+            .values()
+            .map(|peer| peer.wire_version)
+            .min()
+            .unwrap();
+        for peer in state.peers.values() {
+            peer.service.on_oldest_connection(oldest);
+        }
     }
 
     /// The transport for a node with this epoch.
@@ -267,6 +280,10 @@ impl Network {
     /// Delivers a request and returns the response. Never completes if either is lost.
     async fn carry(&self, from: NodeTag, to: NodeTag, lane: Lane, request: Bytes) -> Bytes {
         let (there, back) = self.lock().delays(from, to);
+        let is_older = self.lock().has_older([from, to]);
+        if is_older {
+            previous::note(previous::check_request(&request));
+        }
         sleep(there).await;
         self.until_running(to).await;
         if lane == Lane::Bulk && self.lock().is_bulk_lost() {
@@ -282,6 +299,9 @@ impl Network {
         }
         if let (Some(newer), Some(dropped)) = (newer, &mut self.lock().newer_dropped) {
             *dropped += newer.dropped();
+        }
+        if is_older {
+            previous::note(previous::check_response(&response));
         }
         let response = self.lock().lose_pages(response);
         sleep(back).await;
@@ -444,6 +464,12 @@ impl State {
         what.hash(&mut self.trace);
     }
 
+    fn has_older(&self, ends: [NodeTag; 2]) -> bool {
+        ends.iter()
+            .filter_map(|end| self.peers.get(end))
+            .any(|peer| peer.wire_version == previous::WIRE_VERSION)
+    }
+
     fn chance(&self, of: f64) -> bool {
         self.rng.fraction() < of
     }
@@ -539,6 +565,14 @@ impl Transport for SimTransport {
         }
         spawn(async move {
             let reply = match network.breakage() {
+                Some(Breakage::PermitUnconfirmed)
+                    if let Some(confirmed) = made_up_permit(&request) =>
+                {
+                    let reply = network.carry(from, to, lane, request);
+                    Ok(timeout_at(now() + Duration::from_millis(500), reply)
+                        .await
+                        .unwrap_or(confirmed))
+                }
                 Some(Breakage::TimeoutIsAck) => {
                     let soon = now() + Duration::from_millis(60);
                     let reply = network.carry(from, to, lane, request.clone());
