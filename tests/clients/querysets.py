@@ -14,9 +14,9 @@ from django.db import connection
 from django.test.utils import CaptureQueriesContext
 
 PROCESSES = 6
-ROUNDS = 6
+ROUNDS = 12
 # Each is a cached query that one save must invalidate.
-PAGES = 10
+PAGES = 50
 
 
 def configure(address: str, database: str) -> None:

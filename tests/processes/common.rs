@@ -1,5 +1,6 @@
 //! Real clusters of real processes, for the tests that need them.
 
+use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -74,16 +75,16 @@ pub(crate) struct Node {
 impl Cluster {
     /// Starts this number of nodes with additional settings. If there are several, it waits until they are ready.
     pub(crate) fn start(nodes: u16, settings: &[&str]) -> Self {
-        for _attempt in 0..5 {
-            if let Some(cluster) = Self::try_start(nodes, settings) {
-                // `dev` waits only for a limited time, and on a busy machine the first sync may take longer.
-                eventually("the new ring is ready", PATIENCE, || {
-                    nodes == 1 || cluster.settled()
-                });
-                return cluster;
-            }
+        let count = nodes.to_string();
+        let mut args = vec!["--nodes", &count];
+        // Other programs are there to be measured as users run them.
+        if [OTHER, PREVIOUS]
+            .iter()
+            .all(|name| std::env::var_os(name).is_none())
+        {
+            args.extend(["--set", BUSY_MACHINE]);
         }
-        panic!("no cluster after five attempts");
+        Self::start_dev(nodes, &args, settings)
     }
 
     /// The same for a test that keeps processors busy for seconds: only one such test per processor runs at a time.
@@ -107,33 +108,31 @@ impl Cluster {
         cluster
     }
 
-    fn try_start(nodes: u16, settings: &[&str]) -> Option<Self> {
+    /// Runs `quorate dev` with arguments that make it start so many nodes. There is no second attempt.
+    pub(crate) fn start_dev(count: u16, args: &[&str], settings: &[&str]) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mut command = program();
-        command.args(["dev", "--nodes", &nodes.to_string()]);
+        command.arg("dev").args(args);
         command.arg("--dir").arg(dir.path().join("c"));
-        command.args(["--resp-port", &free_ports(nodes).to_string()]);
-        // Other programs are there to be measured as users run them, or may not have this setting.
-        if [OTHER, PREVIOUS]
-            .iter()
-            .all(|name| std::env::var_os(name).is_none())
-        {
-            command.args(["--set", BUSY_MACHINE]);
-        }
+        command.args(["--resp-port", &free_ports(count).to_string()]);
+        let errors = dir.path().join("errors");
         settings
             .iter()
             .for_each(|setting| _ = command.args(["--set", setting]));
         let mut dev = command
             .stdout(Stdio::piped())
-            .stderr(Stdio::inherit())
+            .stderr(File::create(&errors).unwrap())
             .spawn()
             .unwrap();
         let lines = BufReader::new(dev.stdout.take().unwrap()).lines();
         let is_ready = lines.map_while(Result::ok).any(|line| line == "ready");
         if !is_ready {
-            // Most likely another test took one of its ports.
-            dev.wait().unwrap();
-            return None;
+            let status = dev.wait().unwrap();
+            let panics = panics_in(&dir.path().join("c"));
+            panic!(
+                "the cluster has not started ({status}): {}{panics}",
+                std::fs::read_to_string(errors).unwrap()
+            );
         }
         let text = std::fs::read_to_string(dir.path().join("c/cluster.json")).unwrap();
         let file: serde_json::Value = serde_json::from_str(&text).unwrap();
@@ -149,7 +148,7 @@ impl Cluster {
             }
         };
         let nodes = file["nodes"].as_array().unwrap().iter().map(node).collect();
-        Some(Self {
+        let cluster = Self {
             dev,
             dir,
             nodes,
@@ -157,7 +156,12 @@ impl Cluster {
             is_previous_next: None,
             is_mixed: true,
             permits: Vec::new(),
-        })
+        };
+        // `dev` waits only for a limited time, and on a busy machine the first sync may take longer.
+        eventually("the new ring is ready", PATIENCE, || {
+            count == 1 || cluster.settled()
+        });
+        cluster
     }
 
     /// The directory of the cluster's authority and certificates.
@@ -171,8 +175,13 @@ impl Cluster {
         std::fs::read_to_string(log).unwrap()
     }
 
+    /// A quorum would hide the panic of one node from its clients.
+    pub(crate) fn assert_no_panic(&self) {
+        assert_eq!(panics_in(&self.dir.path().join("c")), "");
+    }
+
     /// Prints the end of each log, which is deleted with the cluster.
-    fn print_logs(&self) {
+    pub(crate) fn print_logs(&self) {
         for node in 0..self.nodes.len() {
             let log = self.dir.path().join(format!("c/node-{node}/log"));
             let log = std::fs::read_to_string(log).unwrap_or_default();
@@ -422,7 +431,29 @@ impl Drop for Cluster {
         if self.dev.try_wait().unwrap().is_none() {
             self.stop();
         }
+        if !std::thread::panicking() {
+            self.assert_no_panic();
+        }
     }
+}
+
+/// The first panic in the log of each node of a cluster.
+fn panics_in(dir: &Path) -> String {
+    let of_node = |node: std::fs::DirEntry| {
+        let log = std::fs::read_to_string(node.path().join("log")).ok()?;
+        let lines = Vec::from_iter(log.split_once(" panicked at ")?.1.lines().take(3));
+        Some(format!(
+            "{} panicked at {}\n",
+            node.file_name().display(),
+            lines.join(" ")
+        ))
+    };
+    std::fs::read_dir(dir)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .filter_map(of_node)
+        .collect()
 }
 
 /// A semaphore that lets tests in in the order of their arrival.
@@ -575,10 +606,20 @@ pub(crate) fn free_ports(nodes: u16) -> u16 {
         let (block, place) = (number / CLUSTERS_OF_BLOCK, number % CLUSTERS_OF_BLOCK);
         assert!(block < BLOCKS, "no free ports are left for this program");
         let port = PORT_MIN + (first + block) % BLOCKS * 300 + place * NODES_MAX;
-        if is_free(port) {
+        if claim_block(port - place * NODES_MAX) && is_free(port) {
             return port;
         }
     }
+}
+
+/// Whether the block that begins at this port belongs to this program. It holds that port for UDP, which no node needs.
+fn claim_block(port: u16) -> bool {
+    static CLAIMS: Mutex<BTreeMap<u16, Option<UdpSocket>>> = Mutex::new(BTreeMap::new());
+    let mut claims = CLAIMS.lock().unwrap();
+    claims
+        .entry(port)
+        .or_insert_with(|| UdpSocket::bind(("127.0.0.1", port)).ok())
+        .is_some()
 }
 
 /// The maximum size of a cluster.

@@ -132,8 +132,30 @@ const DIALOGUES: &[&str] = &[
     "CLIENT TRACKING ON; FLUSHALL",
 ];
 
-/// The replies to each step, and the pushes after it.
-fn transcript(dialogue: &str, near: &str, far: &str) -> Vec<String> {
+/// A step with its replies, and the pushes that each client has after it.
+#[derive(Debug, PartialEq, Eq)]
+struct Step {
+    replies: String,
+    pushes: [Vec<String>; 3],
+}
+
+impl Step {
+    /// Whether it differs from what Redis does by additional pushes at most.
+    fn covers(&self, expected: &Self) -> bool {
+        self.replies == expected.replies
+            && self
+                .pushes
+                .iter()
+                .zip(&expected.pushes)
+                .all(|(ours, expected)| {
+                    // Both are sorted.
+                    let mut ours = ours.iter();
+                    expected.iter().all(|push| ours.any(|own| own == push))
+                })
+    }
+}
+
+fn transcript(dialogue: &str, near: &str, far: &str) -> Vec<Step> {
     let mut clients = [
         Client::new(near, &["HELLO 3"]),
         Client::new(far, &[]),
@@ -148,10 +170,10 @@ fn transcript(dialogue: &str, near: &str, far: &str) -> Vec<String> {
         client.send(&pipeline.replace("TARGET", target.trim_start_matches(':')));
         let mut replies = Vec::from_iter(pipeline.lines().map(|_| client.reply()));
         replies.retain(|_| !pipeline.starts_with("HELLO"));
-        format!(
-            "{step}: {replies:?} {:?}",
-            clients.each_mut().map(Client::take_pushes)
-        )
+        Step {
+            replies: format!("{step}: {replies:?}"),
+            pushes: clients.each_mut().map(Client::take_pushes),
+        }
     };
     dialogue.split("; ").map(run).collect()
 }
@@ -164,15 +186,20 @@ fn compare_with_redis(nodes: u16) {
     let (near, far) = (&cluster.nodes[0].resp, &cluster.nodes.last().unwrap().resp);
     let mut different = Vec::new();
     for (number, dialogue) in DIALOGUES.iter().enumerate() {
-        // On a busy machine leases lapse, which invalidates keys early, and homes grant none for a while.
+        // On a busy machine leases lapse, which invalidates keys early, and homes grant none for a while. Only that is retried.
         let mut attempts = (0..20).map(|attempt| {
             let dialogue = dialogue.replace('@', &format!("{number}:{attempt}:"));
             Client::tracking(near, "").cache("MGET 0 1 2 3 4 5 6 7");
             let expected = transcript(&dialogue, &redis.address, &redis.address);
             let mut steps = transcript(&dialogue, near, far).into_iter().zip(expected);
-            steps.find(|(ours, expected)| ours != expected)
+            let (ours, expected) = steps.find(|(ours, expected)| ours != expected)?;
+            assert!(
+                ours.covers(&expected),
+                "{ours:?}, but Redis has {expected:?}"
+            );
+            Some(format!("{ours:?}, but Redis has {expected:?}"))
         });
-        different.extend(attempts.try_fold(Default::default(), |_, difference| difference));
+        different.extend(attempts.try_fold(String::new(), |_, difference| difference));
     }
     assert!(different.is_empty(), "{different:#?}");
 }

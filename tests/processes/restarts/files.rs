@@ -13,10 +13,11 @@ use super::retried;
 use crate::common::{Cluster, FEW_PARTITIONS, Mounted, PATIENCE, eventually, skipped};
 
 #[test]
+#[ignore = "slow without optimisation"]
 fn a_single_node_keeps_its_records_even_through_a_failed_start() {
     let (mut cluster, data) = single("persist=shutdown");
-    let members = Vec::from_iter((0..40).map(value));
-    retried(|| cluster.connect(0).sadd::<_, _, ()>("large", &members));
+    let members = Vec::from_iter(0..20_000);
+    let () = cluster.connect(0).sadd("large", &members).unwrap();
     cluster.end(0);
     assert_eq!(
         fs::metadata(data.join(SEALED))
@@ -43,7 +44,6 @@ fn a_single_node_keeps_its_records_even_through_a_failed_start() {
 }
 
 #[test]
-#[ignore = "slow: real processes"]
 fn a_take_over_keeps_the_records_without_a_setting() {
     let (mut cluster, data) = single("persist=off");
     for count in 1..=2 {
