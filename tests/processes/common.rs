@@ -171,7 +171,7 @@ impl Cluster {
 
     /// What a node has logged since the cluster was started.
     pub(crate) fn log(&self, node: usize) -> String {
-        let log = self.dir.path().join(format!("c/node-{node}/log"));
+        let log = self.nodes[node].config.with_file_name("log");
         std::fs::read_to_string(log).unwrap()
     }
 
@@ -181,19 +181,19 @@ impl Cluster {
     }
 
     /// Prints the end of each log, which is deleted with the cluster.
-    pub(crate) fn print_logs(&self) {
+    fn print_logs(&self) {
         for node in 0..self.nodes.len() {
-            let log = self.dir.path().join(format!("c/node-{node}/log"));
+            let log = self.nodes[node].config.with_file_name("log");
             let log = std::fs::read_to_string(log).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
             let last = &lines[lines.len().saturating_sub(25)..];
-            println!("-- node-{node}\n{}", last.join("\n"));
+            println!("-- node {node} of the test\n{}", last.join("\n"));
         }
     }
 
     /// Where further processes of a node log.
     fn log_file(&self, node: usize) -> File {
-        let log = self.dir.path().join(format!("c/node-{node}/log"));
+        let log = self.nodes[node].config.with_file_name("log");
         let mut options = File::options();
         options.create(true).append(true).open(log).unwrap()
     }
@@ -260,7 +260,7 @@ impl Cluster {
 
     /// Deletes the data of a node that is not running.
     pub(crate) fn empty(&self, node: usize) {
-        let data = self.dir.path().join(format!("c/node-{node}/data"));
+        let data = self.nodes[node].config.with_file_name("data");
         std::fs::remove_dir_all(&data).unwrap();
         std::fs::create_dir(data).unwrap();
     }

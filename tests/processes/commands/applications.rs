@@ -1,11 +1,12 @@
-//! Real software in several processes, through all three nodes at once: see `tests/clients`. Each program first runs against
+//! Real software in several processes, through members and proxies at once: see `tests/clients`. Each program first runs against
 //! redis-server, to show that what it expects is right. `tests/clients/install` installs the libraries.
 
 use std::path::Path;
 use std::process::Command;
 
 use crate::commands::replies::Redis;
-use crate::common::{Cluster, LOAD_TIMEOUT, SCRIPT_TIMEOUT, skipped};
+use crate::common::skipped;
+use crate::deployed::Deployed;
 
 #[test]
 #[ignore = "slow: real processes"]
@@ -63,7 +64,11 @@ fn run(probe: [&str; 3], program: &str, settings: &[&str]) {
             String::from_utf8_lossy(&output.stderr)
         );
     };
-    let cluster = Cluster::start_for_load(3, &[&[LOAD_TIMEOUT, SCRIPT_TIMEOUT], settings].concat());
+    let cluster = if settings.is_empty() {
+        Deployed::shared()
+    } else {
+        Deployed::own(settings)
+    };
     match Redis::start() {
         Some(redis) => passes_on("Redis", vec![&redis.address]),
         None => skipped(

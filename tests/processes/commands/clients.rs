@@ -4,7 +4,8 @@
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use crate::common::{Cluster, LOAD_TIMEOUT, skipped};
+use crate::common::{Cluster, skipped};
+use crate::deployed::{Deployed, MEMBER, OTHER_PROXY, PROXY};
 
 /// The Python interpreter with the libraries. `None`: they are not installed.
 pub(crate) fn python() -> Option<PathBuf> {
@@ -32,8 +33,8 @@ pub(crate) fn start(python: &Path, program: &str, args: &[String]) -> Child {
     command.stdout(Stdio::piped()).spawn().unwrap()
 }
 
-fn host_and_port(cluster: &Cluster) -> Vec<String> {
-    let (host, port) = cluster.nodes[1].resp.split_once(':').unwrap();
+fn host_and_port(cluster: &Cluster, node: usize) -> Vec<String> {
+    let (host, port) = cluster.nodes[node].resp.split_once(':').unwrap();
     vec![host.to_owned(), port.to_owned()]
 }
 
@@ -46,12 +47,14 @@ fn python_frameworks_run_unchanged() {
             "no Python libraries: run tests/clients/install",
         );
     };
-    let cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);
-    let running = start(&python, "frameworks.py", &host_and_port(&cluster));
-    let output = running.wait_with_output().unwrap();
-    let text = String::from_utf8_lossy(&output.stdout);
-    println!("{text}");
-    assert!(output.status.success() && text.contains("21 of Python"));
+    for node in [PROXY, MEMBER] {
+        let cluster = Deployed::shared();
+        let running = start(&python, "frameworks.py", &host_and_port(&cluster, node));
+        let output = running.wait_with_output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        println!("{text}");
+        assert!(output.status.success() && text.contains("21 of Python"));
+    }
 }
 
 #[test]
@@ -63,14 +66,16 @@ fn the_cache_of_redis_py_sees_writes_through_other_nodes() {
             "no Python libraries: run tests/clients/install",
         );
     };
-    let cluster = Cluster::start(3, &[LOAD_TIMEOUT]);
-    let addresses = [0, 1].map(|node| cluster.nodes[node].resp.clone());
-    assert!(
-        start(&python, "caching.py", &addresses)
-            .wait()
-            .unwrap()
-            .success()
-    );
+    for nodes in [[PROXY, MEMBER], [MEMBER, OTHER_PROXY]] {
+        let cluster = Deployed::shared();
+        let addresses = nodes.map(|node| cluster.nodes[node].resp.clone());
+        assert!(
+            start(&python, "caching.py", &addresses)
+                .wait()
+                .unwrap()
+                .success()
+        );
+    }
 }
 
 #[test]
@@ -93,13 +98,15 @@ fn run_node(source: &str, library: &str, done: &str) {
     if !modules.join(library).exists() {
         return skipped(source, "no Node libraries: run tests/clients/install");
     }
-    let cluster = Cluster::start(3, &[]);
     std::fs::copy(root().join("tests/clients").join(source), &program).unwrap();
-    let mut command = Command::new("node");
-    command.arg(&program).args(host_and_port(&cluster));
-    let (_, port) = cluster.nodes[2].resp.split_once(':').unwrap();
-    let output = command.arg(port).output().unwrap();
-    let text = String::from_utf8_lossy(&output.stdout);
-    println!("{text}{}", String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success() && text.contains(done));
+    for node in [PROXY, MEMBER] {
+        let cluster = Deployed::shared();
+        let mut command = Command::new("node");
+        command.arg(&program).args(host_and_port(&cluster, node));
+        let (_, port) = cluster.nodes[OTHER_PROXY].resp.split_once(':').unwrap();
+        let output = command.arg(port).output().unwrap();
+        let text = String::from_utf8_lossy(&output.stdout);
+        println!("{text}{}", String::from_utf8_lossy(&output.stderr));
+        assert!(output.status.success() && text.contains(done));
+    }
 }

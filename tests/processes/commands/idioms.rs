@@ -8,12 +8,13 @@ use std::time::Duration;
 use quorate::env::{Clock, SystemClock};
 use redis::{Connection, FromRedisValue, RedisResult, Value};
 
-use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, SCRIPT_TIMEOUT, signal, suspend};
+use crate::common::{Cluster, PATIENCE, signal, suspend};
+use crate::deployed::Deployed;
 
 #[test]
 #[ignore = "slow: real processes"]
 fn a_lock_that_is_released_with_del_has_one_holder() {
-    let cluster = start();
+    let cluster = Deployed::shared();
     let holders = AtomicU64::new(0);
     let rounds = in_rounds(connections(&cluster, 6), 60, |client, _, connection| {
         let ttl = ["EX 300", "PX 300000"][client % 2];
@@ -43,7 +44,7 @@ fn a_lock_that_is_released_with_del_has_one_holder() {
 #[test]
 #[ignore = "slow: real processes"]
 fn the_last_set_of_a_pipeline_stays() {
-    let cluster = start();
+    let cluster = Deployed::shared();
     let rounds = in_rounds(connections(&cluster, 3), ROUNDS, |client, _, connection| {
         let lines: &[&str] = match client {
             0 => &["SET k first", "SET k second"],
@@ -61,7 +62,7 @@ fn the_last_set_of_a_pipeline_stays() {
 #[test]
 #[ignore = "slow: real processes"]
 fn a_rate_limiter_counts_every_request_and_keeps_its_ttl() {
-    let cluster = start();
+    let cluster = Deployed::shared();
     let rounds = in_rounds(
         connections(&cluster, 6),
         ROUNDS,
@@ -90,7 +91,7 @@ fn a_rate_limiter_counts_every_request_and_keeps_its_ttl() {
 #[test]
 #[ignore = "slow: real processes"]
 fn exactly_one_del_claims_a_token() {
-    let cluster = start();
+    let cluster = Deployed::shared();
     fill(&cluster, "SET k# 1");
     let rounds = in_rounds(connections(&cluster, 3), ROUNDS, |_, round, connection| {
         send::<u8>(connection, &format!("DEL k{round}"))
@@ -104,7 +105,7 @@ fn exactly_one_del_claims_a_token() {
 #[test]
 #[ignore = "slow: real processes"]
 fn increments_beside_a_reset_are_before_it_or_after_it() {
-    let cluster = start();
+    let cluster = Deployed::shared();
     fill(&cluster, "SET k# 10");
     let rounds = in_rounds(
         connections(&cluster, 3),
@@ -133,7 +134,7 @@ fn increments_beside_a_reset_are_before_it_or_after_it() {
 #[test]
 #[ignore = "slow: real processes"]
 fn a_pop_and_a_del_do_not_both_get_the_last_element() {
-    let cluster = start();
+    let cluster = Deployed::shared();
     fill(&cluster, "RPUSH k# 1");
     let rounds = in_rounds(
         connections(&cluster, 3),
@@ -151,7 +152,7 @@ fn a_pop_and_a_del_do_not_both_get_the_last_element() {
 #[test]
 #[ignore = "slow: real processes"]
 fn a_missing_key_that_a_transaction_uses_is_not_counted_by_del() {
-    let cluster = start();
+    let cluster = Deployed::shared();
     let rounds = in_rounds(connections(&cluster, 2), ROUNDS, |client, _, connection| {
         if client == 0 {
             return send::<u8>(connection, "SUNIONSTORE target missing");
@@ -166,14 +167,14 @@ fn a_missing_key_that_a_transaction_uses_is_not_counted_by_del() {
 #[test]
 #[ignore = "slow: real processes"]
 fn scripts_release_their_locks_when_another_node_is_killed() {
-    let cluster = start();
+    let cluster = Deployed::own(&[]);
     release_locks_by_script(&cluster, || cluster.kill(2));
 }
 
 #[test]
 #[ignore = "slow: real processes"]
 fn scripts_release_their_locks_when_another_node_is_paused() {
-    let cluster = start();
+    let cluster = Deployed::own(&[]);
     release_locks_by_script(&cluster, || suspend(cluster.nodes[2].pid));
     signal(cluster.nodes[2].pid, "-CONT");
 }
@@ -206,7 +207,7 @@ fn release_locks_by_script(cluster: &Cluster, fault: impl Fn()) {
 #[test]
 #[ignore = "slow: real processes"]
 fn a_busy_counter_does_not_make_other_keys_expire_early() {
-    let cluster = start();
+    let cluster = Deployed::shared();
     let are_over: [AtomicBool; 30] = Default::default();
     let rounds = in_rounds(
         connections(&cluster, 4),
@@ -245,14 +246,10 @@ fn lifetime(connection: &mut Connection, probe: &str) -> RedisResult<Duration> {
     Ok(before.elapsed())
 }
 
-fn start() -> Cluster {
-    Cluster::start_for_load(3, &[LOAD_TIMEOUT, SCRIPT_TIMEOUT])
-}
-
 /// To all nodes in turn.
 fn connections(cluster: &Cluster, count: usize) -> Vec<Connection> {
     (0..count)
-        .map(|client| cluster.connect(client % 3))
+        .map(|client| cluster.connect(client % cluster.nodes.len()))
         .collect()
 }
 

@@ -6,13 +6,8 @@ use std::thread;
 
 use redis::{Commands, Connection, Pipeline, cmd};
 
-use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually};
-
-fn settled(nodes: u16, settings: &[&str]) -> Cluster {
-    let cluster = Cluster::start_for_load(nodes, settings);
-    eventually("the nodes are ready", PATIENCE, || cluster.settled());
-    cluster
-}
+use crate::common::{Cluster, PATIENCE, eventually};
+use crate::deployed::Deployed;
 
 fn multi() -> Pipeline {
     let mut pipe = redis::pipe();
@@ -72,7 +67,7 @@ fn assert_all_equal(values: &[Option<usize>]) {
 #[test]
 #[ignore = "slow: real processes"]
 fn exec_is_aborted_only_by_a_commit() {
-    let cluster = settled(3, &[LOAD_TIMEOUT]);
+    let cluster = Deployed::shared();
     let transfer = |_, client: &mut Connection| {
         let mut commits = 0;
         for _ in 0..30 {
@@ -109,7 +104,7 @@ fn exec_is_aborted_only_by_a_commit() {
 #[test]
 #[ignore = "slow: real processes"]
 fn transactions_on_one_key_commit_in_groups_and_none_fails() {
-    let cluster = settled(5, &[LOAD_TIMEOUT]);
+    let cluster = Deployed::own(&[]);
     let count = |number, client: &mut Connection| {
         Vec::from_iter((1..=20).map(|round| {
             let mut pipe = multi();
@@ -131,7 +126,7 @@ fn transactions_on_one_key_commit_in_groups_and_none_fails() {
 #[test]
 #[ignore = "slow: real processes"]
 fn overlapping_writes_of_many_keys_neither_mix_nor_deadlock() {
-    let cluster = settled(3, &[LOAD_TIMEOUT, "keyspace_levels=[\"l:=linearizable\"]"]);
+    let cluster = Deployed::own(&["keyspace_levels=[\"l:=linearizable\"]"]);
     let (keys, linearizable) = (names("k", 40), names("l", 8));
     let write = |number, client: &mut Connection| {
         let pairs = |keys: &[String]| Vec::from_iter(keys.iter().map(|key| (key.clone(), number)));
@@ -150,7 +145,7 @@ fn overlapping_writes_of_many_keys_neither_mix_nor_deadlock() {
 #[test]
 #[ignore = "slow: real processes"]
 fn any_number_of_commands_on_one_key_is_atomic() {
-    let cluster = settled(3, &[LOAD_TIMEOUT]);
+    let cluster = Deployed::shared();
     let mut refill = multi();
     refill.del("list");
     for number in 0..3_000 {
@@ -173,7 +168,7 @@ fn any_number_of_commands_on_one_key_is_atomic() {
 #[test]
 #[ignore = "slow: real processes"]
 fn ten_thousand_keys_change_together_while_others_use_them() {
-    let cluster = settled(3, &[LOAD_TIMEOUT]);
+    let cluster = Deployed::shared();
     let keys = names("k", 10_000);
     let write = |_, client: &mut Connection| {
         let mut pipe = multi();
@@ -196,7 +191,7 @@ fn ten_thousand_keys_change_together_while_others_use_them() {
 #[test]
 #[ignore = "slow: real processes"]
 fn a_transaction_beyond_the_limits_runs_to_its_end_without_its_client() {
-    let cluster = settled(3, &[LOAD_TIMEOUT, "max_value_bytes=1MiB"]);
+    let cluster = Deployed::own(&["max_value_bytes=1MiB"]);
     let mut client = cluster.connect(1);
     let value = vec![b'v'; 1_000];
     // Within the limit, beyond it by what it writes, and beyond it by its commands.
@@ -228,10 +223,7 @@ fn a_transaction_beyond_the_limits_runs_to_its_end_without_its_client() {
 #[ignore = "slow: real processes"]
 fn blind_writes_do_not_read_the_old_values() {
     // Together they are larger than a transaction may read.
-    let cluster = settled(
-        1,
-        &[LOAD_TIMEOUT, "max_memory=256MiB", "max_value_bytes=2MiB"],
-    );
+    let cluster = Cluster::start(1, &["max_memory=256MiB", "max_value_bytes=2MiB"]);
     let (mut client, keys) = (cluster.connect(0), names("k", 20));
     let (mut appends, mut sets) = (redis::pipe(), multi());
     appends.cmd("MULTI");
@@ -253,7 +245,7 @@ fn blind_writes_do_not_read_the_old_values() {
 #[ignore = "slow: real processes"]
 fn scripts_find_thousands_of_undeclared_keys_in_few_runs() {
     // With five nodes, the one that runs the script has no copy of many keys.
-    let cluster = settled(5, &["request_timeout=6s", "script_timeout=1s"]);
+    let cluster = Deployed::own(&["request_timeout=6s", "script_timeout=1s"]);
     let (mut client, keys) = (cluster.connect(0), names("item", 2_000));
     let pairs = Vec::from_iter(keys.iter().map(|key| (key, 1)));
     let () = client.sadd("tag", &keys).unwrap();
@@ -291,7 +283,7 @@ fn scripts_find_thousands_of_undeclared_keys_in_few_runs() {
 #[test]
 #[ignore = "slow: real processes"]
 fn scripts_that_derive_keys_from_a_shared_counter_all_finish() {
-    let cluster = settled(3, &[LOAD_TIMEOUT, "script_timeout=500ms"]);
+    let cluster = Deployed::own(&["script_timeout=500ms"]);
     let source = "local id = redis.call('incr', 'a') redis.call('decr', 'b') return redis.call('incr', 'job:' .. id - 1)";
     let add = |_, client: &mut Connection| {
         for _ in 0..10 {

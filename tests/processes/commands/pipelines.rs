@@ -4,13 +4,8 @@ use std::thread;
 
 use redis::{Commands, Connection, Pipeline};
 
-use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually};
-
-fn settled(settings: &[&str]) -> Cluster {
-    let cluster = Cluster::start(3, settings);
-    eventually("the nodes are ready", PATIENCE, || cluster.settled());
-    cluster
-}
+use crate::common::Cluster;
+use crate::deployed::Deployed;
 
 /// Sends a pipeline for each round through one node, while `check` runs in a loop through another.
 fn race(
@@ -35,7 +30,7 @@ fn race(
 #[test]
 #[ignore = "slow: real processes"]
 fn a_flag_a_queue_entry_or_an_unlock_is_never_seen_before_its_data() {
-    let cluster = settled(&[LOAD_TIMEOUT]);
+    let cluster = Deployed::shared();
     let has_data = |client: &mut Connection, name: &str, round: Option<u64>| {
         if let Some(round) = round {
             let key = format!("{name}:{round}");
@@ -86,7 +81,7 @@ fn a_flag_a_queue_entry_or_an_unlock_is_never_seen_before_its_data() {
 #[test]
 #[ignore = "slow: real processes"]
 fn a_script_that_becomes_a_transaction_keeps_its_place() {
-    let cluster = settled(&[LOAD_TIMEOUT, "script_timeout=500ms"]);
+    let cluster = Deployed::shared();
     let mut client = cluster.connect(0);
     let publishes = "redis.call('rpush', KEYS[1], 1) redis.call('publish', 'c', 'm')";
     let doubles = "redis.call('set', 'other', 2 * redis.call('get', 'other'))";
@@ -105,7 +100,7 @@ fn a_script_that_becomes_a_transaction_keeps_its_place() {
 #[test]
 #[ignore = "slow: real processes"]
 fn with_strict_order_all_reads_and_writes_keep_their_place() {
-    let cluster = settled(&[LOAD_TIMEOUT, "pipeline_order=strict"]);
+    let cluster = Deployed::own(&["pipeline_order=strict"]);
     race(
         &cluster,
         // With barriers only, the last command would go ahead of the two before it.
@@ -127,7 +122,7 @@ fn with_strict_order_all_reads_and_writes_keep_their_place() {
 #[test]
 #[ignore = "slow: real processes"]
 fn reads_of_one_key_never_go_back_in_time() {
-    let cluster = settled(&[LOAD_TIMEOUT]);
+    let cluster = Deployed::shared();
     race(
         &cluster,
         |pipe, _| pipe.append("k", "x"),

@@ -9,9 +9,8 @@ use tokio::net::TcpStream;
 use tokio::time::Instant;
 
 use crate::commands::replies::Redis;
-use crate::common::{
-    Cluster, LOAD_TIMEOUT, PATIENCE, SCRIPT_TIMEOUT, connect, eventually, signal, skipped, suspend,
-};
+use crate::common::{Cluster, PATIENCE, connect, eventually, signal, skipped, suspend};
+use crate::deployed::Deployed;
 use crate::oracle::{Client, History, Mix, Round, Sets, Table, Tally, race};
 
 #[test]
@@ -35,14 +34,14 @@ fn the_oracle_accepts_what_redis_does() {
 #[test]
 #[ignore = "slow: real processes"]
 fn races_on_a_healthy_cluster_have_a_serial_order() {
-    let cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT, SCRIPT_TIMEOUT]);
-    let races = Races::through(&cluster, 3);
+    let cluster = Deployed::own(&[]);
+    let races = Races::through(&cluster);
     let histories = races.run_while(|| races.go_on(4));
     // Beside other tests, a node may get no processor for so long that it counts as paused.
     let has_split = |node| cluster.metric(node, "quorate_split_writes_total") > Some(0);
     check(
         &histories,
-        if (0..3).any(has_split) {
+        if (0..cluster.nodes.len()).any(has_split) {
             Sets::MayRepeat
         } else {
             Sets::Once
@@ -53,8 +52,8 @@ fn races_on_a_healthy_cluster_have_a_serial_order() {
 #[test]
 #[ignore = "slow: real processes"]
 fn races_have_a_serial_order_when_a_node_is_killed() {
-    let cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT, SCRIPT_TIMEOUT]);
-    let mut races = Races::through(&cluster, 3);
+    let cluster = Deployed::own(&[]);
+    let mut races = Races::through(&cluster);
     races.victim = Some(2);
     let histories = races.run_while(|| {
         races.go_on(1);
@@ -67,8 +66,9 @@ fn races_have_a_serial_order_when_a_node_is_killed() {
 #[test]
 #[ignore = "slow: real processes"]
 fn races_have_a_serial_order_when_a_node_is_paused() {
-    let cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT, SCRIPT_TIMEOUT]);
-    let races = Races::through(&cluster, 2);
+    let cluster = Deployed::own(&[]);
+    let mut races = Races::through(&cluster);
+    races.addresses.remove(2);
     let histories = races.run_while(|| {
         races.go_on(1);
         suspend(cluster.nodes[2].pid);
@@ -115,9 +115,9 @@ impl Races {
         }
     }
 
-    /// With clients on so many nodes.
-    fn through(cluster: &Cluster, nodes: usize) -> Self {
-        let addresses = cluster.nodes[..nodes].iter().map(|node| node.resp.clone());
+    /// With clients on all nodes.
+    fn through(cluster: &Cluster) -> Self {
+        let addresses = cluster.nodes.iter().map(|node| node.resp.clone());
         Self::new(Table::of(|_| true), addresses.collect())
     }
 

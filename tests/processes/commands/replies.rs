@@ -7,7 +7,8 @@ use std::process::{Child, Command, Stdio};
 use quorate::resp::decode;
 use tempfile::TempDir;
 
-use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually, free_ports, skipped};
+use crate::common::{Cluster, PATIENCE, eventually, free_ports, skipped};
+use crate::deployed::{Deployed, MEMBER, PROXY};
 
 /// A local Redis server, killed when dropped.
 pub(crate) struct Redis {
@@ -197,19 +198,20 @@ fn replies_are_those_of_redis() {
             "redis-server is not installed",
         );
     };
-    // A single node applies updates directly. With three nodes, a majority decides each update.
-    let alone = Cluster::start_for_load(1, &[]);
-    let three = Cluster::start(3, &[LOAD_TIMEOUT]);
+    // A single node applies updates directly. In a ring, a majority decides each update.
+    let ring = Deployed::shared();
+    let alone = Cluster::start(1, &[]);
     let (all, by_hand) = (cases(), SCRIPTS.len());
     let runs = [
-        ("2", &alone, all.len()),
-        ("3", &alone, all.len()),
-        ("3", &three, by_hand),
+        ("2", &alone.nodes[0], all.len()),
+        ("3", &alone.nodes[0], all.len()),
+        ("3", &ring.nodes[MEMBER], by_hand),
+        ("2", &ring.nodes[PROXY], by_hand),
     ];
     let (mut compared, mut wrong) = (0, Vec::new());
-    for (run, (protocol, cluster, cases)) in runs.into_iter().enumerate() {
+    for (run, (protocol, node, cases)) in runs.into_iter().enumerate() {
         let mut theirs = Client::connect(&redis.address);
-        let mut ours = Client::connect(&cluster.nodes[0].resp);
+        let mut ours = Client::connect(&node.resp);
         let hello = [b"HELLO".to_vec(), protocol.as_bytes().to_vec()];
         let _greetings = theirs.call_both(&mut ours, &hello);
         // The empty key has no number, and Redis may have it from the run on the other cluster.

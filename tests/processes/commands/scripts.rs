@@ -8,12 +8,7 @@ use redis::{RedisResult, Value};
 
 use crate::commands::replies::Redis;
 use crate::common::{Cluster, LONG_TIMEOUT, PATIENCE, SCRIPT_TIMEOUT, eventually, skipped};
-
-fn settled() -> Cluster {
-    let cluster = Cluster::start(3, &[]);
-    eventually("all nodes are ready", PATIENCE, || cluster.settled());
-    cluster
-}
+use crate::deployed::Deployed;
 
 fn run<T: redis::FromRedisValue>(connection: &mut redis::Connection, source: &str) -> T {
     let reply: RedisResult<T> = redis::cmd("EVAL").arg(source).arg(0).query(connection);
@@ -23,7 +18,7 @@ fn run<T: redis::FromRedisValue>(connection: &mut redis::Connection, source: &st
 #[test]
 #[ignore = "slow: real processes"]
 fn scripts_list_and_count_keys_with_their_own_changes() {
-    let cluster = settled();
+    let cluster = Deployed::shared();
     let mut connection = cluster.connect(0);
     let () = redis::cmd("SELECT").arg(3).query(&mut connection).unwrap();
     let source = "redis.call('MSET', 'a1', 1, 'a2', 2, 'b', 3) return redis.call('DBSIZE')";
@@ -44,7 +39,7 @@ fn scripts_list_and_count_keys_with_their_own_changes() {
 #[test]
 #[ignore = "slow: real processes"]
 fn monitor_shows_once_what_scripts_call() {
-    let cluster = settled();
+    let cluster = Deployed::shared();
     let mut monitor = TcpStream::connect(&cluster.nodes[0].resp).unwrap();
     monitor.set_read_timeout(Some(PATIENCE)).unwrap();
     monitor.write_all(b"MONITOR\r\n").unwrap();
@@ -69,7 +64,7 @@ fn monitor_shows_once_what_scripts_call() {
 #[test]
 #[ignore = "slow: real processes"]
 fn scripts_publish_to_sharded_channels() {
-    let cluster = settled();
+    let cluster = Deployed::shared();
     let mut reader = TcpStream::connect(&cluster.nodes[1].resp).unwrap();
     reader.set_read_timeout(Some(PATIENCE)).unwrap();
     reader.write_all(b"SSUBSCRIBE news\r\n").unwrap();
@@ -79,13 +74,6 @@ fn scripts_publish_to_sharded_channels() {
     assert_eq!(run::<i64>(&mut cluster.connect(0), source), 0);
     let message: Vec<String> = lines.take(7).collect();
     assert_eq!(message[2..], ["smessage", "$4", "news", "$5", "hello"]);
-}
-
-/// A cluster on which a slow machine does not make scripts fail.
-fn patient() -> Cluster {
-    let cluster = Cluster::start(3, &[LONG_TIMEOUT, SCRIPT_TIMEOUT]);
-    eventually("all nodes are ready", PATIENCE, || cluster.settled());
-    cluster
 }
 
 fn call<T: redis::FromRedisValue>(
@@ -98,7 +86,7 @@ fn call<T: redis::FromRedisValue>(
 #[test]
 #[ignore = "slow: real processes"]
 fn a_call_does_not_pay_for_the_size_of_the_value() {
-    let cluster = patient();
+    let cluster = Deployed::own(&[SCRIPT_TIMEOUT]);
     let connection = &mut cluster.connect(0);
     let names: Vec<_> = (0..5_000).map(|number| format!("{number:0400}")).collect();
     for some in names.chunks(500) {
@@ -132,7 +120,7 @@ fn a_call_does_not_pay_for_the_size_of_the_value() {
 #[test]
 #[ignore = "slow: real processes"]
 fn time_and_random_numbers_differ_between_scripts() {
-    let cluster = patient();
+    let cluster = Deployed::shared();
     for source in [
         "return table.concat(redis.call('time'), '.')",
         "return math.random(1e9) .. ' ' .. math.random(1e9)",
@@ -156,7 +144,7 @@ fn time_and_random_numbers_differ_between_scripts() {
 #[test]
 #[ignore = "slow: real processes"]
 fn cursors_are_short_and_a_scan_returns_each_name_once() {
-    let cluster = patient();
+    let cluster = Deployed::shared();
     let mut nodes = [0, 1, 2].map(|node| cluster.connect(node));
     let names: Vec<_> = (1_000..2_000).map(|number| number.to_string()).collect();
     let pairs: Vec<_> = names.iter().map(|name| (name, name)).collect();
@@ -189,7 +177,7 @@ fn cursors_are_short_and_a_scan_returns_each_name_once() {
 #[test]
 #[ignore = "slow: real processes"]
 fn the_empty_key_is_a_key_like_any_other() {
-    let cluster = settled();
+    let cluster = Deployed::shared();
     let [one, other] = &mut [0, 1].map(|node| cluster.connect(node));
     assert_eq!(call::<Value>(one, ("GET", "")), Value::Nil);
     let source = "redis.call('set', KEYS[1] .. 'q', 'v') return redis.call('incr', KEYS[1])";
@@ -203,14 +191,14 @@ fn the_empty_key_is_a_key_like_any_other() {
 #[test]
 #[ignore = "slow: real processes"]
 fn the_eviction_policy_is_set_on_all_nodes() {
-    let cluster = settled();
+    let cluster = Deployed::shared();
     for (node, policy) in [(0, "volatile-lru"), (2, "noeviction"), (1, "allkeys-lru")] {
         let () = call(
             &mut cluster.connect(node),
             ("CONFIG", "SET", "maxmemory-policy", policy),
         );
         eventually("all nodes have the policy", PATIENCE, || {
-            (0..3).all(|node| {
+            (0..cluster.nodes.len()).all(|node| {
                 call::<String>(&mut cluster.connect(node), ("INFO", "memory")).contains(policy)
             })
         });
@@ -220,7 +208,7 @@ fn the_eviction_policy_is_set_on_all_nodes() {
 #[test]
 #[ignore = "slow: real processes"]
 fn a_script_may_derive_keys_from_the_time_and_random_numbers() {
-    let cluster = patient();
+    let cluster = Deployed::shared();
     let connection = &mut cluster.connect(0);
     for name in ["math.random(1e9)", "redis.call('time')[2]"] {
         let key: String = run(
@@ -271,7 +259,7 @@ fn scripts_may_call_what_redis_lets_them_call() {
 #[test]
 #[ignore = "slow: real processes"]
 fn scripts_ask_about_the_node_and_the_ring() {
-    let cluster = patient();
+    let cluster = Deployed::shared();
     let mut listener = cluster.connect(2);
     let mut listener = listener.as_pubsub();
     listener.subscribe("news").unwrap();

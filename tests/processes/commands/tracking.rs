@@ -5,6 +5,7 @@ use std::net::TcpStream;
 
 use super::replies::Redis;
 use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, SCRIPT_TIMEOUT, eventually, skipped};
+use crate::deployed::{Deployed, MEMBER, OTHER_PROXY, PROXY};
 
 /// Shows what it receives as text, with spaces for line ends and without the lengths of strings.
 struct Client {
@@ -178,12 +179,11 @@ fn transcript(dialogue: &str, near: &str, far: &str) -> Vec<Step> {
     dialogue.split("; ").map(run).collect()
 }
 
-fn compare_with_redis(nodes: u16) {
+fn compare_with_redis(cluster: &Cluster, near: usize, far: usize) {
     let Some(redis) = Redis::start() else {
         return skipped("tracking", "redis-server is not installed");
     };
-    let cluster = Cluster::start(nodes, &[LOAD_TIMEOUT, SCRIPT_TIMEOUT]);
-    let (near, far) = (&cluster.nodes[0].resp, &cluster.nodes.last().unwrap().resp);
+    let [near, far] = [near, far].map(|node| &cluster.nodes[node].resp);
     let mut different = Vec::new();
     for (number, dialogue) in DIALOGUES.iter().enumerate() {
         // On a busy machine leases lapse, which invalidates keys early, and homes grant none for a while. Only that is retried.
@@ -207,13 +207,14 @@ fn compare_with_redis(nodes: u16) {
 #[test]
 #[ignore = "slow: real processes"]
 fn one_node_tracks_as_redis_does() {
-    compare_with_redis(1);
+    compare_with_redis(&Cluster::start(1, &[LOAD_TIMEOUT, SCRIPT_TIMEOUT]), 0, 0);
 }
 
 #[test]
 #[ignore = "slow: real processes"]
 fn a_ring_tracks_as_redis_does() {
-    compare_with_redis(4);
+    compare_with_redis(&Deployed::shared(), PROXY, MEMBER);
+    compare_with_redis(&Deployed::shared(), MEMBER, OTHER_PROXY);
 }
 
 #[test]
@@ -314,7 +315,7 @@ fn a_client_learns_of_a_closed_target_and_of_an_overflow() {
 #[test]
 #[ignore = "slow: real processes"]
 fn a_racing_write_is_never_missed() {
-    let cluster = Cluster::start_for_load(3, &[LOAD_TIMEOUT]);
+    let cluster = Deployed::shared();
     let mut client = Client::tracking(&cluster.nodes[0].resp, "NOLOOP");
     let mut other = Client::new(&cluster.nodes[1].resp, &["SET k 0"]);
     for round in 0..300 {

@@ -6,6 +6,7 @@ use std::thread;
 use redis::{Commands, ConnectionLike, RedisResult};
 
 use crate::common::{Cluster, LOAD_TIMEOUT, LONG_TIMEOUT, PATIENCE, connect, eventually};
+use crate::deployed::Deployed;
 
 fn settled(nodes: u16) -> Cluster {
     let cluster = Cluster::start(nodes, &[LOAD_TIMEOUT]);
@@ -195,7 +196,7 @@ fn a_watched_key_protects_scripts_called_by_hash() {
 #[test]
 #[ignore = "slow: real processes"]
 fn the_commands_of_a_transaction_take_effect_one_after_the_other() {
-    let cluster = settled(3);
+    let cluster = Deployed::shared();
     let stop = AtomicBool::new(false);
     let address = |node: usize| cluster.nodes[node].resp.clone();
     thread::scope(|scope| {

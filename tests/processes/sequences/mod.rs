@@ -16,7 +16,8 @@ use proptest::test_runner::{Config, RngAlgorithm, TestCaseError, TestError, Test
 use self::alike::{Outcome, reply_length};
 use self::grammar::{Step, Words};
 use crate::commands::replies::Redis;
-use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually, skipped};
+use crate::common::{Cluster, PATIENCE, skipped};
+use crate::deployed::{Deployed, MEMBER, PROXY};
 
 struct Connection {
     stream: TcpStream,
@@ -253,19 +254,18 @@ fn random_sequences_of_commands_are_answered_as_by_redis() {
     let count = variable("QUORATE_SEQUENCES").unwrap_or(SEQUENCES);
     let seed = variable("QUORATE_SEQUENCES_SEED").unwrap_or(SEED);
     println!("QUORATE_SEQUENCES_SEED={seed}");
-    // A single node applies updates directly. With three nodes, a majority decides each update.
-    let clusters = [
-        Cluster::start_for_load(1, &[]),
-        Cluster::start(3, &[LOAD_TIMEOUT]),
-    ];
-    for cluster in &clusters {
-        eventually("all nodes are complete", PATIENCE, || cluster.settled());
-    }
+    // A single node applies updates directly. In a ring, a majority decides each update.
+    let ring = Deployed::shared();
+    let alone = Cluster::start(1, &[]);
     let start = |number: u64| {
-        let cluster = &clusters[usize::from(number % 10 == 9)];
+        let (name, node) = match number % 10 {
+            8 => ("proxy", &ring.nodes[PROXY]),
+            9 => ("member", &ring.nodes[MEMBER]),
+            _ => ("alone", &alone.nodes[0]),
+        };
         let protocol = if number < LANES / 2 { "2" } else { "3" };
-        let addresses = [redis.address.clone(), cluster.nodes[0].resp.clone()];
-        let name = format!("{number}of{}", cluster.nodes.len());
+        let addresses = [redis.address.clone(), node.resp.clone()];
+        let name = format!("{name}{number}");
         let lane = Lane::new(addresses, protocol, name);
         let mut bytes = [0; 32];
         bytes[..8].copy_from_slice(&seed.to_le_bytes());
@@ -289,7 +289,7 @@ fn random_sequences_of_commands_are_answered_as_by_redis() {
     );
 }
 
-/// Sequences that run at the same time. One lane in ten uses the cluster of three nodes.
+/// Sequences that run at the same time. Of ten lanes, one uses a proxy and one a member.
 const LANES: u64 = 20;
 /// About 20 s with an unoptimised node. Longer manual runs use a million.
 const SEQUENCES: u64 = 2_000;
