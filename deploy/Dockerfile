@@ -6,6 +6,7 @@ COPY src src
 COPY benches benches
 # Cargo.toml names it.
 COPY tests/what_was_skipped.rs tests/
+COPY tests/upgrade/client.rs tests/upgrade/
 RUN cargo build --profile dist --locked --bin quorate && strip target/dist/quorate && mkdir /data
 
 # Contains only the C library, CA certificates and an unprivileged user: no shell, no package manager.

@@ -192,7 +192,7 @@ impl Cluster {
     }
 
     /// Where further processes of a node log.
-    fn log_file(&self, node: usize) -> File {
+    pub(crate) fn log_file(&self, node: usize) -> File {
         let log = self.nodes[node].config.with_file_name("log");
         let mut options = File::options();
         options.create(true).append(true).open(log).unwrap()

@@ -64,10 +64,22 @@ pub(super) fn of(ring: &HintedRing) -> BTreeSet<String> {
         );
     }
 
+    add_routes(ring, &mut found);
+    found
+}
+
+fn add_routes(ring: &HintedRing, found: &mut BTreeSet<String>) {
     let page = |route| http_get(&ring.address(200), route).unwrap();
-    let routes = ["/", "/healthz", "/readyz", "/metrics"]
-        .into_iter()
-        .filter(|route| is_served(&page(route)));
+    let routes = [
+        "/",
+        "/healthz",
+        "/readyz",
+        "/joinedz",
+        "/metrics",
+        "/status.json",
+    ]
+    .into_iter()
+    .filter(|route| is_served(&page(route)));
     found.extend(routes.map(|route| format!("route {route}")));
     let metrics = page("/metrics");
     for series in first_words(metrics.split_once("\r\n\r\n").unwrap().1, ' ') {
@@ -79,7 +91,6 @@ pub(super) fn of(ring: &HintedRing) -> BTreeSet<String> {
                 .filter_map(|label| Some(format!("metric {name} {}", label.split_once('=')?.0))),
         );
     }
-    found
 }
 
 fn first_words(text: &str, end: char) -> impl Iterator<Item = &str> {
@@ -122,7 +133,7 @@ fn add_fields(path: &str, value: &Value, found: &mut BTreeSet<String>) {
 }
 
 const WITH_JSON: &str = "ring status,ring owners a,ring staleness,ring plan --join 1,hints,hints replay node-3,repair status,\
-    repair run --partition 1,doctor,health,memory,slowlog,slowlog --clear,set a b,get a,get hash,del a,drain --undo";
+    repair run --partition 1,doctor,health,top,memory,slowlog,slowlog --clear,set a b,get a,get hash,del a,drain --undo";
 
 /// `/readyz` fails, because one node is down and w is 3.
 fn is_served(page: &str) -> bool {

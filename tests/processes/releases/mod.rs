@@ -1,13 +1,18 @@
 //! What each release offered and stored must keep working.
 //!
 //! Each release has two files here, which its own program has written: `NAME.txt` lists its interface, and `NAME.tar.gz` has
-//! the data directories of a [`HintedRing`]. To add one:
+//! the data directories of a [`HintedRing`]. Since 6ac89314 there are also `NAME-saved.tar.gz` (see [`saved`]) and a
+//! program that uses its Rust API. To record the files of a release:
 //!
 //! ```sh
-//! QUORATE_TEST_PROGRAM=/path/to/it QUORATE_RECORD_RELEASE=NAME cargo test --test processes releases::nothing
+//! QUORATE_TEST_PROGRAM=/path/to/it QUORATE_RECORD_RELEASE=NAME cargo test --test processes -- --include-ignored \
+//!   releases::nothing releases::saved
 //! ```
 
+mod api_6ac89314;
 mod interface;
+mod programs;
+mod saved;
 mod stored;
 
 use std::fs;
@@ -20,8 +25,9 @@ use tempfile::TempDir;
 
 use crate::common::{PATIENCE, certificates, connect, eventually, free_ports, json, program};
 
-const RELEASES: [&str; 2] = ["2e90773", "c25788b"];
-const NODES: [&str; 4] = ["node-0", "node-1", "node-2", "node-3"];
+const RELEASES: [&str; 3] = ["2e90773", "c25788b", "6ac89314"];
+/// Four members, and two proxies that only [`saved`] starts.
+const NODES: [&str; 6] = ["node-0", "node-1", "node-2", "node-3", "node-4", "node-5"];
 const KEYS: usize = 200;
 
 #[test]
@@ -34,13 +40,36 @@ fn nothing_that_was_released_has_disappeared() {
             Vec::from_iter(present).join("\n") + "\n",
         )
         .unwrap();
-        return ring.save(&file_of(&name, "tar.gz"));
+        return ring.save(&file_of(&name, "tar.gz"), |node| node.kill().unwrap());
     }
     let released = RELEASES
         .map(|name| fs::read_to_string(file_of(name, "txt")).unwrap())
         .concat();
     let missing = Vec::from_iter(released.lines().filter(|line| !present.contains(*line)));
     assert!(missing.is_empty(), "{missing:#?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: real processes"]
+async fn a_program_for_the_released_api_still_works() {
+    let cluster = crate::common::Cluster::start(
+        3,
+        &[
+            "keyspace_conflict=cart:=siblings",
+            crate::common::LOAD_TIMEOUT,
+        ],
+    );
+    Box::pin(api_6ac89314::client(
+        &cluster.certs(),
+        &cluster.nodes[0].quic,
+    ))
+    .await
+    .unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    certificates(dir.path(), "shop", &["app"]);
+    Box::pin(api_6ac89314::node(dir.path(), free_ports(1) + 100))
+        .await
+        .unwrap();
 }
 
 fn file_of(release: &str, ending: &str) -> PathBuf {
@@ -80,7 +109,11 @@ struct HintedRing {
 
 impl HintedRing {
     fn start() -> Self {
-        let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports(4));
+        Self::start_with(4, settings)
+    }
+
+    fn start_with(count: u16, settings: fn(&Path, u16, u16) -> Vec<String>) -> Self {
+        let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports(count));
         certificates(dir.path(), "quorate", &NODES);
         let start = |node| {
             let set = settings(dir.path(), ports, node)
@@ -94,16 +127,17 @@ impl HintedRing {
                 .unwrap()
         };
         let mut ring = Self {
-            nodes: (0..4).map(start).collect(),
+            nodes: (0..count).map(start).collect(),
             dir,
             ports,
         };
         eventually("the ring is ready", PATIENCE, || {
-            (0..4).all(|node| {
+            (0..usize::from(count)).all(|node| {
                 let status = ring.ask(node, "ring status");
                 status["ready"] == true
                     && status["change"].is_null()
-                    && (0..4).all(|other| status["nodes"][other]["reachable"] == true)
+                    && (0..usize::from(count))
+                        .all(|other| status["nodes"][other]["reachable"] == true)
             })
         });
         ring.nodes[3].kill().unwrap();
@@ -134,8 +168,8 @@ impl HintedRing {
         .unwrap_or_default()
     }
 
-    /// Kills the nodes and packs their directories, with the time and the numbers of the keys that have hints.
-    fn save(&mut self, archive: &Path) {
+    /// Stops the nodes and packs their directories, with the time and the numbers of the keys that have hints.
+    fn save(&mut self, archive: &Path, stop: fn(&mut Child)) {
         let is_hinted = |number: &usize| {
             self.ask(0, &format!("ring owners key:{number}"))["homes"]
                 .to_string()
@@ -145,7 +179,10 @@ impl HintedRing {
             SystemClock.wall().0,
             Vec::from_iter((0..KEYS).filter(is_hinted))
         ]);
-        self.kill();
+        self.nodes.iter_mut().for_each(stop);
+        for node in &mut self.nodes {
+            node.wait().unwrap();
+        }
         fs::write(
             self.dir.path().join("data/written.json"),
             written.to_string(),
@@ -153,7 +190,7 @@ impl HintedRing {
         .unwrap();
         assert!(
             Command::new("tar")
-                .arg("-cSzf")
+                .args(["--exclude=*.key", "-cSzf"])
                 .arg(archive)
                 .arg("data")
                 .current_dir(&self.dir)

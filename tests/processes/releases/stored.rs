@@ -18,7 +18,7 @@ use super::{NODES, RELEASES, file_of, settings};
 use crate::common::{PATIENCE, connect, eventually, free_ports};
 
 #[derive(Debug, Clone, Copy)]
-struct PastClock {
+pub(super) struct PastClock {
     behind_ms: u64,
 }
 
@@ -75,7 +75,7 @@ fn the_hints_of_each_release_reach_their_homes() {
 }
 
 /// Returns a clock for a minute after the nodes were killed, and the numbers of the hinted keys.
-fn unpack(release: &str, dir: &Path) -> (PastClock, Vec<usize>) {
+pub(super) fn unpack(release: &str, dir: &Path) -> (PastClock, Vec<usize>) {
     assert!(
         Command::new("tar")
             .arg("-xzf")
@@ -107,7 +107,7 @@ fn unpack(release: &str, dir: &Path) -> (PastClock, Vec<usize>) {
     )
 }
 
-async fn start(set: Vec<String>, clock: PastClock) -> Service {
+pub(super) async fn start(set: Vec<String>, clock: PastClock) -> Service {
     let settings = Settings::load(&Sources {
         set,
         ..Sources::default()

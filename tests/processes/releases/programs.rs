@@ -1,0 +1,141 @@
+//! Nodes and native clients of earlier releases beside this one. `tests/upgrade/run` builds them, and runs these tests.
+
+use std::io::{BufRead, BufReader};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use redis::Commands;
+use serde_json::{Value, json};
+
+use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually, skipped};
+use crate::deployed::{self, MEMBER, OTHER_PROXY, PROXY};
+
+#[test]
+#[ignore = "needs the programs of earlier releases"]
+fn native_clients_of_each_release_run_updates_and_are_named() {
+    let cluster = deployed::start(&[LOAD_TIMEOUT]);
+    for (release, protocol, off) in [("c25788b", 12, "local reads"), ("6ac89314", 13, "nothing")] {
+        let Some(mut client) = released(release, "upgrade-client") else {
+            return;
+        };
+        let () = cluster.connect(PROXY).flushall().unwrap();
+        client.arg(cluster.certs()).arg(&cluster.nodes[MEMBER].quic);
+        let mut client = client
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .spawn()
+            .unwrap();
+        let output = BufReader::new(client.stdout.take().unwrap());
+        let running = std::thread::spawn(move || output.lines().next().is_some());
+        let mut rivals = Vec::from_iter((0..cluster.nodes.len()).map(|node| cluster.connect(node)));
+        let mut count = 200;
+        while !running.is_finished() {
+            let rival = &mut rivals[count % cluster.nodes.len()];
+            redis::pipe()
+                .incr("count", 1)
+                .hincr("hash", "count", 1)
+                .rpush("list", count)
+                .exec(rival)
+                .unwrap();
+            count += 1;
+        }
+        assert!(
+            running.join().unwrap(),
+            "{release}: {:?}",
+            client.wait_with_output()
+        );
+        let counts = redis::pipe()
+            .get("count")
+            .hget("hash", "count")
+            .llen("list")
+            .query(&mut rivals[PROXY]);
+        assert_eq!(counts, Ok([count; 3]), "{release}");
+        for node in [MEMBER, OTHER_PROXY] {
+            is_named(
+                &cluster,
+                node,
+                &format!(
+                    "native client `client` at 127.0.0.1 speaks the older protocol {protocol}; off because of that: {off}"
+                ),
+            );
+        }
+        assert!(client.wait().unwrap().success());
+        eventually("it is forgotten", PATIENCE, || {
+            older(&cluster, OTHER_PROXY) == json!([])
+        });
+    }
+}
+
+#[test]
+#[ignore = "needs the programs of earlier releases"]
+fn a_node_of_the_previous_release_is_named_and_an_older_one_is_refused() {
+    let [Some(mut previous), Some(mut outdated)] =
+        ["6ac89314", "c25788b"].map(|release| released(release, "quorate"))
+    else {
+        return;
+    };
+    let mut cluster = Cluster::start(3, &[LOAD_TIMEOUT]);
+    assert_eq!(older(&cluster, 0), json!([]));
+    replace_last(&mut cluster, &mut previous);
+    eventually("it is back", PATIENCE, || cluster.settled());
+    is_named(&cluster, 0, "node-2 speaks the older protocol 13");
+    assert_eq!(older(&cluster, 1)[0]["id"], "node-2");
+
+    replace_last(&mut cluster, &mut outdated);
+    let path = "upgrade all nodes to release 6ac89314 (protocol 13) first, and then to 0.2.0";
+    is_named(&cluster, 0, "node-2 speaks the older protocol 12");
+    is_named(&cluster, 0, path);
+    eventually("both sides log the path", PATIENCE, || {
+        [0, 2].iter().all(|node| cluster.log(*node).contains(path))
+    });
+    assert_eq!(cluster.reachable(0), [true, true, false]);
+    assert_eq!(cluster.connect(0).incr("count", 1), Ok(1));
+}
+
+/// Restarts the last node with another program, and only with settings that all releases have.
+fn replace_last(cluster: &mut Cluster, program: &mut Command) {
+    const KEPT: &str = "cluster node data_dir ca_file cert_file key_file resp_listen quic_listen http_listen admin_socket seeds request_timeout";
+    cluster.end(2);
+    let config = &cluster.nodes[2].config;
+    let text = std::fs::read_to_string(config).unwrap();
+    let lines = text.lines().filter(|line| {
+        KEPT.split(' ')
+            .any(|key| line.starts_with(&format!("{key} =")))
+    });
+    std::fs::write(config, Vec::from_iter(lines).join("\n")).unwrap();
+    let child = program
+        .args(["run", "--config"])
+        .arg(config)
+        .stderr(cluster.log_file(2))
+        .spawn()
+        .unwrap();
+    cluster.follow(2, child);
+}
+
+fn is_named(cluster: &Cluster, node: usize, text: &str) {
+    for command in [&["ring", "status"][..], &["doctor"]] {
+        eventually(&format!("{command:?} says: {text}"), PATIENCE, || {
+            Vec::from_iter(cluster.ask(node, command).0.split_whitespace())
+                .join(" ")
+                .contains(text)
+        });
+    }
+}
+
+fn older(cluster: &Cluster, node: usize) -> Value {
+    cluster.ring_status(node)["older"].take()
+}
+
+fn released(release: &str, program: &str) -> Option<Command> {
+    let Some(dir) = std::env::var_os("QUORATE_RELEASES") else {
+        skipped(
+            "programs of earlier releases",
+            "tests/upgrade/run builds them",
+        );
+        return None;
+    };
+    let mut command = Command::new(PathBuf::from(dir).join(release).join(program));
+    command.env_clear();
+    Some(command)
+}

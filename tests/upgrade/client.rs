@@ -1,0 +1,54 @@
+//! A native client that `tests/upgrade/run` builds with the library of each release.
+//!
+//! Usage: `upgrade-client CERTIFICATES ADDRESS`. It runs 200 rounds of updates, prints `done`, and stays connected until its
+//! input ends.
+
+use std::io::{self, Write};
+use std::time::Duration;
+
+use quorate::{Certificates, Client, Error, Value};
+
+#[tokio::main]
+async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    let args: Vec<String> = std::env::args().collect();
+    let [_, certificates, address] = &args[..] else {
+        return Err("usage: upgrade-client CERTIFICATES ADDRESS".into());
+    };
+    let cache = Client::builder(Certificates::read(certificates, "client")?)
+        .seed(address)
+        .near_cache(1 << 20)
+        .connect()
+        .await?;
+    for number in 0..200 {
+        Box::pin(round(&cache, &number.to_string())).await?;
+    }
+    writeln!(io::stdout(), "done")?;
+    io::read_to_string(io::stdin())?;
+    Ok(())
+}
+
+async fn round(cache: &Client, key: &str) -> Result<(), Error> {
+    // Clients of the nodes update these too.
+    cache.increment("count", 1).await?;
+    cache.command(&["HINCRBY", "hash", "count", "1"]).await?;
+    cache
+        .command(&["RPUSH", "list", &format!("{key:>200}")])
+        .await?;
+
+    assert!(cache.set_if_absent(key, "1", None).await?);
+    assert_eq!(
+        cache
+            .update(key, |old| old.unwrap_or_default().repeat(2))
+            .await?,
+        "11"
+    );
+    assert!(cache.expire(key, Duration::from_secs(600)).await?);
+    cache.set(key, "2").await?;
+    assert_eq!(cache.get(key).await?, Some("2".into()));
+    assert_eq!(
+        cache.command(&["RENAMENX", key, "moved"]).await?,
+        Value::Integer(1)
+    );
+    assert!(cache.delete("moved").await?);
+    Ok(())
+}
