@@ -1,6 +1,11 @@
 //! An application that uses only the public interface of the library, without its server.
 //!
-//! Usage: `shop CERTIFICATES ADDRESS`, with a cluster that has `keyspace_conflict = ["cart:=siblings"]`.
+//! ```sh
+//! quorate dev --set keyspace_conflict=cart:=siblings
+//! cargo run --example shop -- quorate-dev/certs 127.0.0.1:7479
+//! ```
+
+#![expect(clippy::print_stdout, reason = "it shows its result")]
 
 use std::time::Duration;
 
