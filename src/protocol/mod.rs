@@ -14,6 +14,7 @@ mod keys;
 mod lease;
 mod loss;
 mod merge;
+mod presence;
 mod quorum;
 mod read;
 mod ring_change;
@@ -41,6 +42,7 @@ pub use merge::{
     ContextKey, Edit, EditLimits, Issuer, MergeError, MergeRead, MergeReply, Observed, Planned,
     Source, reduce,
 };
+pub use presence::{Presence, Standing};
 pub use quorum::{JointVoters, QuorumNotMet, StandIn, Voters, other_side_counts};
 pub use read::{OtherHomes, ReadAction, ReadOp, ReadPlan, ReadReply, StandIns, Want};
 pub use ring_change::{

@@ -8,8 +8,9 @@ use thiserror::Error;
 use super::NodeStatus;
 use crate::cluster::change::outlook::waiting_joins;
 use crate::cluster::membership::BirthWait;
-use crate::model::{ClockDrift, NodeTag, PartitionId};
+use crate::model::{ClockDrift, PartitionId};
 use crate::node::replica::Voting;
+use crate::protocol::{Presence, Standing};
 use crate::ring::{Member, MemberState, Role, View};
 
 /// Why a node cannot serve requests for all keys.
@@ -124,13 +125,10 @@ impl NodeStatus {
         if view.is_whole() && view.homes(PartitionId(0)).len() >= need {
             return 0;
         }
-        let is_up = |home: &&NodeTag| view.member(**home).is_some_and(|member| member.reachable);
-        let up = |homes: &[NodeTag]| homes.iter().filter(is_up).count();
+        let standing = |home| Standing::of(view.is_reachable(home), || true);
         let is_short = |of: &PartitionId| {
-            up(view.homes(*of)) < need
-                || view
-                    .others(*of)
-                    .is_some_and(|others| up(others) < need.min(others.len()))
+            usize::from(Presence::of(view.homes(*of), view.others(*of), standing).answering())
+                < need
         };
         view.params().partitions.all().filter(is_short).count()
     }
@@ -169,14 +167,12 @@ impl NodeStatus {
             .map(|member| member.tag)
             .collect();
         let quorum = self.coordinator.node().quorum;
-        let need = usize::from(view.needed(quorum.r().max(quorum.majority_of_n())));
-        view.params().partitions.all().all(|partition| {
-            view.homes(partition)
-                .iter()
-                .filter(|home| voters.contains(home))
-                .count()
-                >= need
-        })
+        let need = view.needed(quorum.r().max(quorum.majority_of_n()));
+        let standing = |home| Standing::of(view.is_reachable(home), || voters.contains(&home));
+        view.params()
+            .partitions
+            .all()
+            .all(|partition| Presence::of(view.homes(partition), None, standing).voting() >= need)
     }
 
     /// Whether requests for all keys can be served now.

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::model::{NodeTag, lock, majority};
 use crate::node::context::NodeContext;
-use crate::protocol::{QuorumNotMet, other_side_counts};
+use crate::protocol::{Presence, QuorumNotMet, Standing};
 use crate::ring::View;
 
 /// When the ring, or the reachability of its members, last changed.
@@ -54,17 +54,9 @@ impl LastChange {
 /// How many homes of a key a node can reach, itself included, and how many are a majority.
 pub(super) fn reach(view: &View, key_hash: u64, self_tag: NodeTag) -> QuorumNotMet {
     let partition = view.params().partitions.of(key_hash);
-    let is_reachable = |home: NodeTag| {
-        home == self_tag || view.member(home).is_some_and(|member| member.reachable)
-    };
-    let reachable = |homes: &[NodeTag]| {
-        let reachable = homes.iter().filter(|&&home| is_reachable(home)).count();
-        u8::try_from(reachable).unwrap_or(u8::MAX)
-    };
     let (homes, others) = (view.homes(partition), view.others(partition));
-    // While the homes change, a majority of both groups is needed.
-    let of_others = others.map_or(u8::MAX, |others| {
-        other_side_counts(reachable(others), others.len(), homes.len())
+    let presence = Presence::of(homes, others, |home| {
+        Standing::of(home == self_tag || view.is_reachable(home), || true)
     });
     let size = if view.continues() {
         view.params().n.into()
@@ -73,7 +65,7 @@ pub(super) fn reach(view: &View, key_hash: u64, self_tag: NodeTag) -> QuorumNotM
     };
     QuorumNotMet {
         need: view.needed(votes_needed(size)),
-        got: reachable(homes).min(of_others),
+        got: presence.answering(),
         refusal: None,
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::batch::Batch;
 use super::batch::item::{Deferred, FollowUp, Mode, beyond_majority};
-use super::presence::Presence;
+use super::presence::presence;
 use super::{Action, Coordinator, Outcome, Ran, Request, RequestError, change};
 use crate::command::{Change, PlainWrite, Reply, TOO_LATE};
 use crate::model::{Body, HlcTime, Kind, Level, Record, Version};
@@ -136,7 +136,7 @@ impl Coordinator {
                 FollowUp::Update(request, _)
                     if !is_all_well
                         && !is_read(&request)
-                        && Presence::of(&self.0, &view, &request).needs_stand_ins() =>
+                        && presence(&self.0, &view, &request).needs_stand_ins() =>
                 {
                     left.unordered.push((place, request));
                 }
@@ -170,8 +170,7 @@ impl Coordinator {
             };
             if !is_read(&request) && !matches!(ran.outcomes[place], Outcome::Failed(_)) {
                 let is_required = beyond_majority(&self.0, &view, &request) > Some(0);
-                if is_required
-                    || (!is_all_well && Presence::of(&self.0, &view, &request).takes_hints())
+                if is_required || (!is_all_well && presence(&self.0, &view, &request).takes_hints())
                 {
                     left.copied.push((place, request, is_required));
                 }
@@ -332,7 +331,7 @@ impl Coordinator {
                 return Some(replied.unwrap_or(Err(UpdateError::Uncertain)));
             }
             let now = self.0.node.env.clock.now();
-            let presence = Presence::of(&self.0, &self.view(), &update.request);
+            let presence = presence(&self.0, &self.view(), &update.request);
             // If this node itself has stalled, replies may be waiting in its socket.
             if !presence.has_voters() && now.monotonic < next.max(before) + CHECK_EVERY {
                 if presence.has_sloppy_quorum()
@@ -350,7 +349,7 @@ impl Coordinator {
 
     /// Whether a request may succeed without consensus, after homes have refused it.
     fn has_other_way(&self, request: &Request, why: QuorumNotMet) -> bool {
-        let presence = Presence::of(&self.0, &self.view(), request);
+        let presence = presence(&self.0, &self.view(), request);
         (why.refusal == Some(Refusal::NoVote) || !presence.has_voters())
             && presence.has_sloppy_quorum()
     }
@@ -374,7 +373,7 @@ impl Coordinator {
             (Outcome::Failed(first @ RequestError::Write(_)), _) if is_unknown => *first,
             _ if is_unknown && is_read(request) => RequestError::Contended,
             _ if is_unknown => {
-                RequestError::Write(Presence::of(&self.0, &self.view(), request).shortfall())
+                RequestError::Write(presence(&self.0, &self.view(), request).shortfall())
             }
             _ => RequestError::Update(error),
         }

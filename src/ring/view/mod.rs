@@ -468,6 +468,11 @@ impl View {
         self.members.get(*index)
     }
 
+    /// Whether this is a member that gossip reports as up.
+    pub(crate) fn is_reachable(&self, tag: NodeTag) -> bool {
+        self.member(tag).is_some_and(|member| member.reachable)
+    }
+
     /// The home nodes of a partition that reads ask: n of them, or all nodes that hold data if there are fewer.
     #[must_use]
     pub fn homes(&self, partition: PartitionId) -> &[NodeTag] {

@@ -6,8 +6,9 @@ use super::{Doctor, Finding, Severity, quantity, seconds};
 use crate::cluster::epoch::keeper::TWO_RINGS_ADVICE;
 use crate::cluster::membership::{Absence, IncompatiblePeer};
 use crate::cluster::status::{NotReady, OlderProtocol};
-use crate::model::{NodeId, NodeTag, PartitionId, Quorum};
+use crate::model::{NodeId, PartitionId, Quorum};
 use crate::net::RefusedConnection;
+use crate::protocol::{Presence, Standing};
 use crate::ring::{Member, MemberState, Phase, View};
 
 impl Doctor {
@@ -406,9 +407,11 @@ fn announced_stop(member: &Member, absence: &Absence, effect: &str) -> Finding {
 fn copies(view: &View, quorum: Quorum) -> Finding {
     const CHECK: &str = "quorums";
     let need = usize::from(view.needed(quorum.r().max(quorum.w())));
-    let is_up = |tag: &&NodeTag| view.member(**tag).is_some_and(|member| member.reachable);
+    let standing = |home| Standing::of(view.is_reachable(home), || true);
     let partitions = view.params().partitions.all();
-    let up = partitions.map(|partition| view.homes(partition).iter().filter(is_up).count());
+    let up = partitions.map(|partition| {
+        usize::from(Presence::of(view.homes(partition), None, standing).answering())
+    });
     let up: Vec<_> = up.collect();
     let below = |count: usize| up.iter().filter(|&&up| up < count).count();
     if below(need) > 0 {
