@@ -96,6 +96,12 @@ impl Presence {
         self.voting >= self.majority()
     }
 
+    /// Whether updates fail until a home returns: too few vote, and the rest need that home for their sync.
+    #[must_use]
+    pub fn is_stalled(self) -> bool {
+        self.answering < self.homes && self.voting < self.answering && !self.has_voters()
+    }
+
     /// Whether a quorum is possible if stand-ins and syncing homes count.
     #[must_use]
     pub fn has_sloppy_quorum(self) -> bool {
@@ -135,7 +141,8 @@ mod tests {
         for (homes, stand_ins, expected) in [
             ([Votes, Votes, Votes], 2, "voters quorum"),
             ([Votes, Votes, Away], 2, "voters quorum hints"),
-            ([Votes, Abstains, Away], 0, "quorum"),
+            ([Votes, Abstains, Away], 0, "quorum stalled"),
+            ([Votes, Abstains, Abstains], 0, "quorum"),
             ([Votes, Away, Away], 1, "quorum stand-ins hints"),
             ([Votes, Away, Away], 0, ""),
             ([Away, Away, Away], 1, "hints"),
@@ -146,6 +153,7 @@ mod tests {
                 presence.has_sloppy_quorum().then_some("quorum"),
                 presence.needs_stand_ins().then_some("stand-ins"),
                 presence.takes_hints().then_some("hints"),
+                presence.is_stalled().then_some("stalled"),
             ];
             assert_eq!(
                 Vec::from_iter(found.into_iter().flatten()).join(" "),

@@ -5,6 +5,7 @@
 
 #![cfg(test)]
 
+mod absences;
 mod breakage;
 mod broken;
 mod chains;

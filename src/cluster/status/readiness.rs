@@ -46,6 +46,16 @@ pub enum NotReady {
         /// How many there are.
         partitions: u32,
     },
+    /// Enough homes answer, but too few of them vote.
+    #[error(
+        "{short} of {partitions} partitions have no quorum for updates: a home node is down, and another cannot sync without it"
+    )]
+    NoVoters {
+        /// How many partitions that affects.
+        short: usize,
+        /// How many there are.
+        partitions: u32,
+    },
     /// The nodes of a new cluster have not agreed on their ring yet.
     #[error("the ring is still being formed")]
     Forming,
@@ -133,6 +143,41 @@ impl NodeStatus {
         view.params().partitions.all().filter(is_short).count()
     }
 
+    /// Checks that no partition lacks voters because one home is down and another syncs.
+    pub(crate) fn check_voters(&self) -> Result<(), NotReady> {
+        let view = self.coordinator.view();
+        if view.is_whole() {
+            return Ok(());
+        }
+        let own = self.self_id.tag();
+        // Peers do not publish which of their partitions are complete. One with a home that is down is among the last.
+        let loads = self.membership.loads().into_iter();
+        let syncing = Vec::from_iter(
+            loads
+                .filter(|(_, load)| load.is_syncing)
+                .map(|(id, _)| id.tag()),
+        );
+        let is_stalled = |partition: &PartitionId| {
+            let votes = |home| {
+                if home == own {
+                    self.replica.is_complete(*partition)
+                } else {
+                    !syncing.contains(&home)
+                }
+            };
+            let standing = |home| Standing::of(view.is_reachable(home), || votes(home));
+            Presence::of(view.homes(*partition), None, standing).is_stalled()
+        };
+        let partitions = view.params().partitions;
+        match partitions.all().filter(is_stalled).count() {
+            0 => Ok(()),
+            short => Err(NotReady::NoVoters {
+                short,
+                partitions: partitions.count(),
+            }),
+        }
+    }
+
     /// Whether this node is a voter on updates in every partition that is complete.
     fn has_votes(&self) -> bool {
         let voting = Voting {
@@ -217,8 +262,10 @@ impl NodeStatus {
         }
         // Rolling restarts wait for this. There is a time limit, because the nodes to copy from may be down.
         match (self.syncing_partitions(), self.has_votes()) {
-            (0, true) => Ok(()),
-            _ if self.stuck_for() >= STUCK_MAX && self.replica.seals.count() == 0 => Ok(()),
+            (0, true) => self.check_voters(),
+            _ if self.stuck_for() >= STUCK_MAX && self.replica.seals.count() == 0 => {
+                self.check_voters()
+            }
             (0, false) => Err(NotReady::NoVoter),
             (partitions, _) => Err(NotReady::Syncing { partitions }),
         }

@@ -170,7 +170,18 @@ impl Doctor {
         let view = self.status.coordinator.view();
         let quorum = self.status.coordinator.node().quorum;
         // Keys have no homes yet. The check of the ring says why.
-        (!view.waits_for_ring()).then(|| copies(&view, quorum))
+        let copies = (!view.waits_for_ring()).then(|| copies(&view, quorum))?;
+        match self.status.check_voters() {
+            Err(why) if copies.severity != Severity::Problem => {
+                let advice = format!(
+                    "start the nodes that are down, or run `quorate ring remove {}`; until then, updates \
+                     such as INCR fail, and waiting does not help",
+                    lost_members(&view)
+                );
+                Some(Finding::problem("quorums", why.to_string(), advice))
+            }
+            Ok(()) | Err(_) => Some(copies),
+        }
     }
 
     pub(super) fn zones(&self) -> Option<Finding> {
@@ -424,11 +435,15 @@ fn copies(view: &View, quorum: Quorum) -> Finding {
             quorum.w()
         );
         let advice = match view.members().len() {
-            1 => ALONE_ADVICE,
-            _ => {
-                "start the nodes that are down, or add nodes; until then, stand-ins take writes \
-                  where there are any, and other requests fail with NOQUORUM"
+            1 => ALONE_ADVICE.to_owned(),
+            _ if lost_members(view).is_empty() => {
+                "add nodes that hold data; until then, requests fail with NOQUORUM".to_owned()
             }
+            _ => format!(
+                "start the nodes that are down or, if they are lost for good, run `quorate ring remove --force {}`; \
+                 until then, stand-ins take writes where there are any, and other requests fail with NOQUORUM",
+                lost_members(view)
+            ),
         };
         return Finding::problem(CHECK, found, advice);
     }
@@ -457,6 +472,15 @@ fn copies(view: &View, quorum: Quorum) -> Finding {
             .to_owned(),
     };
     Finding::warning(CHECK, found, advice)
+}
+
+/// The names of the unreachable members that hold data, as arguments of a command.
+fn lost_members(view: &View) -> String {
+    let lost = view
+        .members()
+        .iter()
+        .filter(|member| !member.reachable && view.homes_held(member.tag) > 0);
+    Vec::from_iter(lost.map(|member| member.id.as_str())).join(" ")
 }
 
 /// Names the fullest member, if zones make it hold much more than the share of its weight.
@@ -612,6 +636,17 @@ mod tests {
             None,
             "it is named as down"
         );
+    }
+
+    #[test]
+    fn a_ring_without_a_majority_is_not_told_to_add_nodes() {
+        let view = ring(&["a", "b", "c", "d"]).with_reachability(|id| id.as_str() < "c");
+        let advice = copies(&view, Quorum::majority(3).unwrap()).advice.unwrap();
+        assert!(
+            advice.contains("`quorate ring remove --force c d`"),
+            "{advice}"
+        );
+        assert!(!advice.contains("add nodes"), "{advice}");
     }
 
     #[test]

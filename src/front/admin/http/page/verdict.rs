@@ -30,7 +30,7 @@ impl RingVerdict {
                 | NotReady::ClockRefused { .. }
                 | NotReady::ClockWrong(_),
             ) => (Severity::Problem, "Outage: requests fail"),
-            Some(NotReady::NoQuorum { .. }) => {
+            Some(NotReady::NoQuorum { .. } | NotReady::NoVoters { .. }) => {
                 (Severity::Problem, "Outage: requests for some keys fail")
             }
             Some(NotReady::Forming | NotReady::Unborn(_)) => {
