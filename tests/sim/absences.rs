@@ -3,13 +3,37 @@
 use std::time::Duration;
 
 use quorate::cluster::status::NotReady;
-use quorate::model::Quorum;
+use quorate::model::{Level, Quorum};
+use quorate::node::coordinator::{Action, Outcome, Request};
 use tokio::time::sleep;
 
-use crate::cluster::{Cluster, Memory};
+use crate::cluster::{Cluster, Memory, now};
 use crate::decisions::{agree, split, until};
 use crate::outages::ring_of;
 use crate::run::run_seed;
+
+async fn run(
+    cluster: &Cluster,
+    node: usize,
+    key: &str,
+    action: Action,
+    is_sloppy: bool,
+) -> Outcome {
+    let request = Request {
+        key: key.to_owned().into(),
+        action,
+        level: Level::Quorum,
+        is_sloppy,
+    };
+    cluster.door(node).unwrap().run(request).await.unwrap()
+}
+
+fn set(value: &str) -> Action {
+    Action::Set {
+        value: value.to_owned().into(),
+        expires_at: None,
+    }
+}
 
 async fn ring(nodes: u8) -> Cluster {
     ring_of(nodes, Quorum::majority(3).unwrap()).await
@@ -51,5 +75,32 @@ fn no_node_is_ready_while_a_restarted_home_waits_for_a_missing_one() {
         });
     }
 }
+
+#[test]
+fn a_read_does_not_wait_for_a_broken_link() {
+    for nodes in [3, 5] {
+        run_seed(0, async move {
+            let cluster = ring(nodes).await;
+            for (from, to) in [(0, 1), (1, 0)] {
+                cluster
+                    .network
+                    .believe_away(cluster.tag(from), cluster.tag(to), true);
+            }
+            for key in (0..32).map(|number| format!("key-{number}")) {
+                assert_eq!(
+                    run(&cluster, 0, &key, set("new"), true).await,
+                    Outcome::Written
+                );
+                let begun = now();
+                let read = run(&cluster, 1, &key, Action::Get, true).await;
+                assert_eq!(read, Outcome::Value(Some("new".into())));
+                assert!(begun.elapsed() < WAIT_MAX, "{key}: {:?}", begun.elapsed());
+            }
+        });
+    }
+}
+
+/// In virtual time: half of the simulator's request timeout.
+const WAIT_MAX: Duration = Duration::from_millis(250);
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -315,6 +315,8 @@ impl Item {
             return None;
         }
         let (action, earlier) = match &self.operation {
+            // The homes that have replied can decide by an update, without the missing one.
+            Op::Read(_) if self.is_prevented() && self.wanted.level != Level::One => return None,
             Op::Read(op) if op.wants_record() => (Action::Get, None),
             Op::Read(_) => (Action::Summary, None),
             Op::Write { op, .. } if op.is_undecided() => return None,
