@@ -42,7 +42,7 @@ pub use merge::{
     ContextKey, Edit, EditLimits, Issuer, MergeError, MergeRead, MergeReply, Observed, Planned,
     Source, reduce,
 };
-pub use presence::{Presence, Standing};
+pub use presence::{Presence, Standing, needs_synced_homes};
 pub use quorum::{JointVoters, QuorumNotMet, StandIn, Voters, other_side_counts};
 pub use read::{OtherHomes, ReadAction, ReadOp, ReadPlan, ReadReply, StandIns, Want};
 pub use ring_change::{

@@ -1,7 +1,7 @@
 //! Who answers, votes or stands in for a partition, given what is known about each node.
 
 use super::quorum::{QuorumNotMet, other_side_counts};
-use crate::model::majority;
+use crate::model::{Level, majority};
 
 /// What can be expected of a home.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -123,6 +123,13 @@ impl Presence {
     fn majority(self) -> u8 {
         narrow(majority(self.homes.into()))
     }
+}
+
+/// Whether a read must fail rather than count a home that is syncing. Like a stand-in, such a home may know nothing of the
+/// last write.
+#[must_use]
+pub const fn needs_synced_homes(level: Level, is_sloppy: bool) -> bool {
+    !is_sloppy && matches!(level, Level::Quorum | Level::All | Level::Linearizable)
 }
 
 fn narrow(count: usize) -> u8 {

@@ -100,6 +100,43 @@ fn a_read_does_not_wait_for_a_broken_link() {
     }
 }
 
+#[test]
+fn an_empty_home_and_an_outdated_one_are_no_strict_quorum() {
+    for key in ["session", "siblings:session"] {
+        run_seed(0, async move {
+            let mut cluster = ring(3).await;
+            assert_eq!(
+                run(&cluster, 2, key, set("ann"), false).await,
+                Outcome::Written
+            );
+            sleep(SECOND).await;
+            split(&cluster, &[2], true);
+            assert_eq!(
+                run(&cluster, 1, key, Action::Delete, false).await,
+                Outcome::Deleted(true)
+            );
+            sleep(2 * SECOND).await;
+            cluster.crash(0);
+            split(&cluster, &[2], false);
+            split(&cluster, &[1], true);
+            cluster.start_node(0, &Memory::Nothing);
+            sleep(10 * SECOND).await;
+            for node in [0, 2] {
+                let strict = run(&cluster, node, key, Action::Get, false).await;
+                assert!(matches!(strict, Outcome::Failed(_)), "{key}: {strict:?}");
+                let sloppy = run(&cluster, node, key, Action::Get, true).await;
+                assert_eq!(sloppy, Outcome::Value(Some("ann".into())), "{key}");
+            }
+            split(&cluster, &[1], false);
+            agree(&mut cluster).await;
+            assert_eq!(
+                run(&cluster, 2, key, Action::Get, false).await,
+                Outcome::Value(None)
+            );
+        });
+    }
+}
+
 /// In virtual time: half of the simulator's request timeout.
 const WAIT_MAX: Duration = Duration::from_millis(250);
 

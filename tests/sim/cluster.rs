@@ -235,7 +235,7 @@ impl Door {
         tokio::select! {
             biased;
             () = self.tasks.stopped() => false,
-            followed = self.coordinator.follow(&keys, &follower) => followed[0],
+            followed = self.coordinator.follow(&keys, &follower, |_| true) => followed[0],
         }
     }
 

@@ -416,12 +416,12 @@ async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
             let owners = check_key_name(key.as_bytes()).map(|()| status.owners(&key));
             or_error(owners, AdminReply::RingOwners)
         }
-        AdminRequest::Get { key } => carry_out(key, Action::Get, status).await,
-        AdminRequest::Delete { key } => carry_out(key, Action::Delete, status).await,
+        AdminRequest::Get { key } => carry_out(key, Action::Get, desk).await,
+        AdminRequest::Delete { key } => carry_out(key, Action::Delete, desk).await,
         AdminRequest::Set { key, value, ttl_ms } => {
             let (now, value) = (status.env.clock.wall(), Bytes::from(value));
             let expires_at = ttl_ms.map(|ms| now.saturating_add(Duration::from_millis(ms)));
-            carry_out(key, Action::Set { value, expires_at }, status).await
+            carry_out(key, Action::Set { value, expires_at }, desk).await
         }
     }
 }
@@ -461,7 +461,9 @@ const TAKE_OVER_HERE: &str =
     "only a process on the same machine can take over, through the admin socket";
 
 /// Carries out one operation on a key, as for a client.
-async fn carry_out(key: Vec<u8>, action: Action, status: &NodeStatus) -> AdminReply {
+async fn carry_out(key: Vec<u8>, action: Action, desk: &AdminDesk) -> AdminReply {
+    let status = &desk.status;
+    let is_sloppy = desk.resp.is_sloppy(&key);
     let key = Database::default().key(&key).into_owned();
     if let Err(error) = check_key(&key) {
         return AdminReply::Error(error.to_string());
@@ -470,7 +472,7 @@ async fn carry_out(key: Vec<u8>, action: Action, status: &NodeStatus) -> AdminRe
         key: Bytes::from(key),
         action,
         level: crate::model::Level::Quorum,
-        is_sloppy: true,
+        is_sloppy,
     };
     match status.coordinator.run(vec![request]).await.outcomes.pop() {
         Some(outcome) => reply_to(outcome, status.env.clock.wall()),

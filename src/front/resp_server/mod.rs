@@ -390,6 +390,11 @@ impl RespServer {
         self.0.config.borrow().value_bytes_max
     }
 
+    /// Whether the settings allow stand-ins for a key.
+    pub(crate) fn is_sloppy(&self, key: &[u8]) -> bool {
+        self.0.config.borrow().levels.is_sloppy(key)
+    }
+
     /// The users and their rights.
     #[must_use]
     pub fn users(&self) -> Arc<Users> {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::{Action, Coordinator, Outcome, Request};
-use crate::model::{Body, Kind, Level, Millis};
+use crate::model::{Body, Database, Kind, Level, Millis};
 use crate::node::leases::Follower;
 use crate::node::leases::reads::LocalValue;
 use crate::protocol::SESSION_AT_HOLDER;
@@ -32,7 +32,12 @@ impl Coordinator {
     }
 
     /// Tells a follower when these keys may have changed from now on. Returns for which of them that is possible.
-    pub async fn follow(&self, keys: &[Bytes], follower: &Arc<dyn Follower>) -> Vec<bool> {
+    pub async fn follow(
+        &self,
+        keys: &[Bytes],
+        follower: &Arc<dyn Follower>,
+        is_sloppy: impl Fn(&[u8]) -> bool,
+    ) -> Vec<bool> {
         let mut followed = vec![false; keys.len()];
         let Some(reads) = &self.0.local_reads else {
             return followed;
@@ -47,7 +52,7 @@ impl Coordinator {
                     key: key.clone(),
                     action: Action::Summary,
                     level: Level::Quorum,
-                    is_sloppy: true,
+                    is_sloppy: is_sloppy(Database::split(key).1),
                 };
                 let mut stream = self
                     .stream(

@@ -135,12 +135,12 @@ fn a_syncing_home_does_not_confirm_an_invalidated_value() {
             key: "k".into(),
             action: Action::Get,
             level: Level::Quorum,
-            is_sloppy: false,
+            is_sloppy: true,
         };
         let found = door.run(get).await;
         assert!(
             matches!(found, Some(Outcome::Collection(..))),
-            "a read at quorum finds it: {found:?}"
+            "a sloppy read finds it: {found:?}"
         );
     });
 }

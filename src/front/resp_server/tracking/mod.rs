@@ -115,7 +115,9 @@ impl Executor<'_> {
             let mut keys = std::mem::take(&mut tracking.unfollowed);
             keys.sort_unstable();
             keys.dedup();
-            tracking.follow(&keys, &self.shared.coordinator).await;
+            tracking
+                .follow(&keys, &self.shared.coordinator, &self.config.levels)
+                .await;
         }
     }
 

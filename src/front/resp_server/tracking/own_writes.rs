@@ -112,7 +112,9 @@ impl Executor<'_> {
             keys.filter(|key| tracking.tracker.take_deferred(key))
                 .cloned(),
         );
-        tracking.follow(&keys, &self.shared.coordinator).await;
+        tracking
+            .follow(&keys, &self.shared.coordinator, &self.config.levels)
+            .await;
         let present = read(&keys, &self.shared.coordinator).await;
         let elapsed_ms = self
             .shared

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::tracker::Tracker;
 use crate::command::{TrackingMode, TrackingOptions};
+use crate::front::resp_server::LevelRules;
 use crate::model::Level;
 use crate::node::coordinator::Coordinator;
 use crate::node::leases::Follower;
@@ -35,9 +36,16 @@ impl Tracking {
     }
 
     /// Follows held keys, and invalidates those that get no lease.
-    pub(super) async fn follow(&self, keys: &[Bytes], coordinator: &Coordinator) {
+    pub(super) async fn follow(
+        &self,
+        keys: &[Bytes],
+        coordinator: &Coordinator,
+        rules: &LevelRules,
+    ) {
         for keys in keys.chunks(FOLLOWED_TOGETHER) {
-            let granted = coordinator.follow(keys, &self.follower()).await;
+            let granted = coordinator
+                .follow(keys, &self.follower(), |key| rules.is_sloppy(key))
+                .await;
             for (key, _) in keys
                 .iter()
                 .zip(granted)

@@ -13,7 +13,7 @@ use crate::node::handoff::Owed;
 use crate::node::peers::joint::{other_homes, voters};
 use crate::protocol::{
     JointVoters, OtherHomes, QuorumNotMet, ReadOp, ReadPlan, StandIn, StandIns, Voters, Want,
-    WriteOp, WritePlan,
+    WriteOp, WritePlan, needs_synced_homes,
 };
 use crate::ring::{Member, MemberState, View};
 
@@ -607,7 +607,7 @@ impl<'a> Homes<'a> {
             Some(asked) => ReadOp::thrifty(self.count(), plan, asked),
             None => ReadOp::new(self.count(), plan),
         };
-        if start.view.continues() {
+        if start.view.continues() || needs_synced_homes(level, self.is_sloppy) {
             op.synced_only()
         } else {
             op

@@ -11,7 +11,7 @@ use serde_bytes::Bytes as ByteSlice;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Merger, Stopped};
-use crate::model::{HlcTime, Mergeable, NodeTag, PartitionId, Summary};
+use crate::model::{HlcTime, Mergeable, NodeTag, PartitionId, Summary, majority};
 use crate::net::{CallError, FrameContext, Lane, Operations, Response, time_budget};
 use crate::node::coordinator::RequestError;
 use crate::node::coordinator::retries::Retries;
@@ -19,7 +19,7 @@ use crate::node::peers::call::call;
 use crate::node::peers::hedging::late_after;
 use crate::node::replica::own::{NO_VALUE, OwnReply, OwnRequest};
 use crate::node::replica::serve::CallerRing;
-use crate::protocol::{MergeRead, MergeReply, QuorumNotMet, Source};
+use crate::protocol::{MergeRead, MergeReply, QuorumNotMet, Source, needs_synced_homes};
 use crate::ring::View;
 use crate::wire::{Answer, Operation, Refusal, StatePart, StateWanted, from_wire};
 
@@ -38,6 +38,8 @@ struct Reading<'a> {
     awaited: Vec<NodeTag>,
     asked: Vec<NodeTag>,
     replied: Vec<NodeTag>,
+    /// How many of them are homes that are still syncing.
+    syncing: usize,
     refusal: Option<Refusal>,
     /// Another attempt may succeed in a moment.
     is_to_retry: bool,
@@ -78,7 +80,7 @@ impl Merger<'_> {
             let mut reading = Reading::new(self, part, retries.deadline());
             let read = reading.run().await?;
             let has_moved = reading.refusal == Some(Refusal::OtherRing);
-            if read.is_complete() || (read.replies() >= reading.need.into() && !has_moved) {
+            if read.is_complete() || (reading.has_enough(&read) && !has_moved) {
                 stats.reads.met.fetch_add(1, Ordering::Relaxed);
                 stats
                     .incomplete_reads
@@ -92,7 +94,9 @@ impl Merger<'_> {
                 stats.quorums_not_met.fetch_add(1, Ordering::Relaxed);
                 return Err(Stopped::Failed(RequestError::Read(QuorumNotMet {
                     need: reading.need,
-                    got: u8::try_from(read.replies()).unwrap_or(u8::MAX),
+                    got: u8::try_from(read.replies())
+                        .unwrap_or(u8::MAX)
+                        .min(reading.need.saturating_sub(1)),
                     refusal: reading.refusal,
                 })));
             }
@@ -128,6 +132,7 @@ impl<'a> Reading<'a> {
             awaited: Vec::new(),
             asked: Vec::new(),
             replied: Vec::new(),
+            syncing: 0,
             refusal: None,
         }
     }
@@ -144,7 +149,7 @@ impl<'a> Reading<'a> {
         }
         while !read.is_complete() {
             if self.awaited.is_empty() && !self.request_more(&read) {
-                let has_enough = read.replies() >= self.need.into();
+                let has_enough = self.has_enough(&read);
                 if self.refusal == Some(Refusal::OtherRing)
                     || (has_enough && !self.waits_for_homes())
                 {
@@ -161,6 +166,14 @@ impl<'a> Reading<'a> {
             }
         }
         Ok(read)
+    }
+
+    /// Whether these replies will do if no better ones come.
+    fn has_enough(&self, read: &MergeRead) -> bool {
+        let need = usize::from(self.need);
+        let has_synced = read.replies() >= need.min(majority(self.homes.len())) + self.syncing;
+        read.replies() >= need
+            && (has_synced || !needs_synced_homes(self.merger.level, self.merger.is_sloppy))
     }
 
     /// Whether a home is only late, and its reply is better than those of stand-ins and incomplete homes.
@@ -326,6 +339,7 @@ impl<'a> Reading<'a> {
             return Ok(read);
         }
         self.replied.push(from);
+        self.syncing += usize::from(!is_complete && self.homes.contains(&from));
         let source = if !self.homes.contains(&from) {
             Source::StandIn
         } else if is_complete && inner.owed.borrow().holders(from).is_empty() {
