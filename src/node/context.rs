@@ -123,6 +123,19 @@ impl NodeContext {
         (is_alone && service.replica.seals.count() == 0).then_some(service)
     }
 
+    /// Whether all peers among these nodes were out of reach a moment ago. Then it was probably this node that was cut off.
+    /// Its connections come back one by one, and the homes that it still misses are up and may have taken writes.
+    pub(crate) fn is_reconnecting(
+        &self,
+        view: &View,
+        replied: impl Iterator<Item = NodeTag>,
+    ) -> bool {
+        let now = self.env.clock.monotonic();
+        let mut peers = replied.filter(|node| *node != self.self_tag).peekable();
+        peers.peek().is_some()
+            && peers.all(|peer| !view.is_reachable(peer) || self.hedging.is_just_back(peer, now))
+    }
+
     /// Begins a frame to a peer.
     pub(crate) fn frame(&self, wall: Millis) -> Operations {
         Operations::new(self.flushes.frame_context(wall))

@@ -65,9 +65,7 @@ impl Batch {
         self.perform_read(state, item, actions);
     }
 
-    /// Retries a read that has finished with stand-ins, if all peers that replied were out of reach a moment ago. Then it was
-    /// probably this node that was cut off. Its connections come back one by one, and the homes that it still misses are up
-    /// and may have taken writes.
+    /// Retries a read that has finished with stand-ins, if this node is still reconnecting after a cut.
     pub(super) fn retry_if_reconnecting(&self, state: &mut State, number: usize) {
         let item = &state.items[number];
         let Op::Read(op) = &item.operation else {
@@ -76,21 +74,10 @@ impl Batch {
         if !op.was_sloppy() || item.level() == Level::One {
             return;
         }
-        let is_steady = |peer: NodeTag| {
-            self.view.member(peer).is_some_and(|of| of.reachable)
-                && !self
-                    .shared
-                    .node
-                    .hedging
-                    .is_just_back(peer, state.now.monotonic)
-        };
-        let mut peers = (0..op.replicas())
+        let replied = (0..op.replicas())
             .filter(|replica| op.has_replied(*replica))
-            .map(|replica| self.replica(state, number, replica))
-            .filter(|node| !self.is_self(*node))
-            .peekable();
-        if peers.peek().is_some()
-            && !peers.any(is_steady)
+            .map(|replica| self.replica(state, number, replica));
+        if self.shared.node.is_reconnecting(&self.view, replied)
             && let Some(op) = state.items[number].read_mut()
         {
             op.discount_stand_ins();

@@ -11,7 +11,7 @@ use serde_bytes::Bytes as ByteSlice;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Merger, Stopped};
-use crate::model::{HlcTime, Mergeable, NodeTag, PartitionId, Summary, majority};
+use crate::model::{HlcTime, Level, Mergeable, NodeTag, PartitionId, Summary, majority};
 use crate::net::{CallError, FrameContext, Lane, Operations, Response, time_budget};
 use crate::node::coordinator::RequestError;
 use crate::node::coordinator::retries::Retries;
@@ -68,10 +68,11 @@ impl Received {
 }
 
 impl Merger<'_> {
-    /// Reads a part of the state. Also returns the first home that has replied.
+    /// Reads a part of the state. Also returns the first home that has replied. `is_read`: no write follows.
     pub(super) async fn read(
         &self,
         part: StatePart<'_>,
+        is_read: bool,
     ) -> Result<(MergeRead, Option<NodeTag>), Stopped> {
         let (inner, stats) = (self.inner, &self.inner.stats);
         let timeout = time_budget(inner.node.timeout, self.large.unwrap_or(0));
@@ -80,8 +81,22 @@ impl Merger<'_> {
             let mut reading = Reading::new(self, part, retries.deadline());
             let read = reading.run().await?;
             let has_moved = reading.refusal == Some(Refusal::OtherRing);
-            if read.is_complete() || (reading.has_enough(&read) && !has_moved) {
-                stats.reads.met.fetch_add(1, Ordering::Relaxed);
+            let is_sloppy = is_read && reading.rests_on_stand_ins();
+            let is_early = is_sloppy
+                && self.level != Level::One
+                && inner
+                    .node
+                    .is_reconnecting(&reading.view, reading.replied.iter().copied());
+            if read.is_complete() || (reading.has_enough(&read) && !has_moved && !is_early) {
+                let outcome = if is_sloppy {
+                    &stats.reads.sloppy
+                } else {
+                    &stats.reads.met
+                };
+                outcome.fetch_add(1, Ordering::Relaxed);
+                stats
+                    .sloppy_reads
+                    .fetch_add(is_sloppy.into(), Ordering::Relaxed);
                 stats
                     .incomplete_reads
                     .fetch_add((!read.is_complete()).into(), Ordering::Relaxed);
@@ -89,7 +104,7 @@ impl Merger<'_> {
                 return Ok((read, homes.find(|home| reading.replied.contains(home))));
             }
             let ring = reading.view.version();
-            if !((reading.is_to_retry || has_moved) && retries.pause_in(ring).await) {
+            if !((reading.is_to_retry || has_moved || is_early) && retries.pause_in(ring).await) {
                 stats.reads.not_met.fetch_add(1, Ordering::Relaxed);
                 stats.quorums_not_met.fetch_add(1, Ordering::Relaxed);
                 return Err(Stopped::Failed(RequestError::Read(QuorumNotMet {
@@ -174,6 +189,11 @@ impl<'a> Reading<'a> {
         let has_synced = read.replies() >= need.min(majority(self.homes.len())) + self.syncing;
         read.replies() >= need
             && (has_synced || !needs_synced_homes(self.merger.level, self.merger.is_sloppy))
+    }
+
+    fn rests_on_stand_ins(&self) -> bool {
+        let homes = self.replied.iter().filter(|node| self.homes.contains(node));
+        homes.count() < self.replied.len().min(self.need.into())
     }
 
     /// Whether a home is only late, and its reply is better than those of stand-ins and incomplete homes.
@@ -274,7 +294,17 @@ impl<'a> Reading<'a> {
         });
         operations.push(operation);
         let shared = Arc::clone(inner);
+        let sent = inner.node.env.clock.monotonic();
+        let is_timed = self.merger.large.is_none();
+        if is_timed {
+            inner.node.hedging.on_sent(to, sent);
+        }
         let read = move |response: &mut Response<'_>| {
+            if is_timed {
+                let now = shared.node.env.clock.monotonic();
+                shared.node.hedging.on_answer(to, now - sent, now);
+            }
+
             shared
                 .node
                 .clock
