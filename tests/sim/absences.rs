@@ -5,12 +5,13 @@ use std::time::Duration;
 use quorate::cluster::status::NotReady;
 use quorate::model::{Level, Quorum};
 use quorate::node::coordinator::{Action, Outcome, Request};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::sleep;
 
 use crate::cluster::{Cluster, Memory, now};
 use crate::decisions::{agree, split, until};
 use crate::outages::ring_of;
-use crate::run::run_seed;
+use crate::run::{run_seed, run_seed_with};
 
 async fn run(
     cluster: &Cluster,
@@ -135,6 +136,62 @@ fn an_empty_home_and_an_outdated_one_are_no_strict_quorum() {
             );
         });
     }
+}
+
+#[test]
+fn commands_on_the_whole_ring_do_not_wait_for_a_silent_node() {
+    let numsub = |count| format!("*2\r\n$1\r\nc\r\n:{count}\r\n");
+    for (request, of_all, without_one) in [
+        (
+            "PUBLISH c m\r\n".repeat(5),
+            ":2\r\n".repeat(5),
+            ":1\r\n".repeat(5),
+        ),
+        ("PUBSUB NUMSUB c\r\n".into(), numsub(2), numsub(1)),
+        ("DBSIZE\r\n".into(), ":32\r\n".into(), ":32\r\n".into()),
+    ] {
+        run_seed_with(0, async move || {
+            let cluster = ring(5).await;
+            let mut clients = Vec::new();
+            for node in 0..3 {
+                let server = Box::pin(cluster.serve_resp(node)).await;
+                clients.push(server.connect().await);
+            }
+            for client in &mut clients[1..] {
+                exchange(
+                    client,
+                    "SUBSCRIBE c\r\n",
+                    "*3\r\n$9\r\nsubscribe\r\n$1\r\nc\r\n:1\r\n",
+                )
+                .await;
+            }
+            exchange(&mut clients[0], &request, &of_all).await;
+            split(&cluster, &[2], true);
+            let begun = now();
+            exchange(&mut clients[0], &request, &without_one).await;
+            assert!(
+                begun.elapsed() < WAIT_MAX,
+                "{request}: {:?}",
+                begun.elapsed()
+            );
+            split(&cluster, &[2], false);
+            sleep(2 * SECOND).await;
+            // A node that is only slow still counts.
+            cluster.network.set_slow(cluster.tag(2), SECOND / 25);
+            exchange(&mut clients[0], &request, &of_all).await;
+        });
+    }
+}
+
+async fn exchange(
+    client: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    request: &str,
+    expected: &str,
+) {
+    client.write_all(request.as_bytes()).await.unwrap();
+    let mut reply = vec![0; expected.len()];
+    client.read_exact(&mut reply).await.unwrap();
+    assert_eq!(String::from_utf8_lossy(&reply), expected, "{request}");
 }
 
 /// In virtual time: half of the simulator's request timeout.

@@ -1,6 +1,7 @@
 //! Calls to other nodes: whom to ask, how fast, and how long to wait.
 
 pub(crate) mod call;
+pub(crate) mod canvass;
 pub(crate) mod flush_exchange;
 pub(crate) mod hedging;
 pub(crate) mod joint;

@@ -14,8 +14,9 @@ use crate::model::{
 use crate::node::context::NodeContext;
 use crate::node::coordinator::RequestError;
 use crate::node::coordinator::retries::Retries;
+use crate::node::peers::hedging::absent_after;
 use crate::node::replica::holds::HOLD;
-use crate::protocol::{ALL_KEYS, QuorumNotMet};
+use crate::protocol::{ALL_KEYS, Presence, QuorumNotMet, Standing};
 use crate::ring::View;
 use crate::wire::{Answer, FrameReader, HoldWords, Operation, Refusal, to_wire};
 
@@ -334,8 +335,10 @@ impl Databases {
                     .collect(),
             );
         }
-        let deadline = self.node.env.clock.monotonic() + self.node.timeout;
-        while let Ok(Some((node, counts))) = timeout_at(deadline, replies.recv()).await {
+        let begun = self.node.env.clock.monotonic();
+        while let Some(patience) = patience_for_counts(&view, &of_nodes, self.node.timeout)
+            && let Ok(Some((node, counts))) = timeout_at(begun + patience, replies.recv()).await
+        {
             of_nodes.extend(counts.map(|counts| (node, counts)));
         }
         let mut all = 0;
@@ -369,6 +372,31 @@ impl Databases {
         let mut counted = lock(&self.counted);
         counted.clear();
     }
+}
+
+/// How long to wait for further counts, in all. `None`: each member with data has replied. Once a majority of the homes has
+/// counted each partition, no flush can have been missed, and the others are not needed.
+fn patience_for_counts(
+    view: &View,
+    counts: &BTreeMap<NodeTag, BTreeMap<PartitionId, u32>>,
+    timeout: Duration,
+) -> Option<Duration> {
+    view.members()
+        .iter()
+        .find(|member| view.homes_held(member.tag) > 0 && !counts.contains_key(&member.tag))?;
+    let has_majority = |partition| {
+        let standing = |home| {
+            Standing::of(counts.contains_key(&home), || {
+                counts[&home].contains_key(&partition)
+            })
+        };
+        Presence::of(view.homes(partition), None, standing).has_voters()
+    };
+    Some(if view.params().partitions.all().all(has_majority) {
+        absent_after(timeout)
+    } else {
+        timeout
+    })
 }
 
 /// The nodes that hold databases for a flush, with one bit per partition: whether it is complete there.

@@ -15,6 +15,7 @@ use crate::model::{ChannelKind, NodeTag, Published};
 use crate::net::{Operations, Response};
 use crate::node::context::NodeContext;
 use crate::node::peers::call::Collector;
+use crate::node::peers::canvass::canvass;
 use crate::node::pubsub::interest::ChannelBits;
 use crate::node::pubsub::{Audience, Channels};
 use crate::ring::View;
@@ -50,19 +51,14 @@ impl Broadcast<'_> {
         }
         let mut operations = self.operations();
         operations.push_sharing(&delivery(kind, channel, message), message);
-        let deadline = self.node.env.clock.monotonic() + self.node.timeout;
-        let (collector, mut replies) = Collector::new(peers.len(), |response| {
+        let replies = canvass(self.node, peers, &operations, message.len(), |response| {
             Ok(match response.answers.read()? {
                 Answer::Delivered(clients) => u64::from(clients),
                 _ => 0,
             })
         });
-        for peer in peers {
-            collector.call(&self.node.transport, peer, &operations, deadline);
-        }
-        drop(collector);
         let mut received = 0;
-        while let Ok(Some((peer, clients))) = timeout_at(deadline, replies.recv()).await {
+        for (peer, clients) in replies.await {
             received += clients;
             if clients == 0 {
                 self.channels.peer_interests().on_unwanted(peer, &bits);
@@ -191,16 +187,12 @@ impl Broadcast<'_> {
     async fn call_members<T: Send + 'static>(
         self,
         operations: &Operations,
-        read: impl Fn(&mut Response<'_>) -> Result<T, FrameError> + Send + Sync + 'static,
+        read: fn(&mut Response<'_>) -> Result<T, FrameError>,
     ) -> Vec<T> {
         let view = Arc::clone(&self.node.view.borrow());
-        let mut replies = self.node.call_all(&view, operations, read);
-        let deadline = self.node.env.clock.monotonic() + self.node.timeout;
-        let mut answers = Vec::new();
-        while let Ok(Some((_, answer))) = timeout_at(deadline, replies.recv()).await {
-            answers.push(answer);
-        }
-        answers
+        let peers = self.peers(&view).collect();
+        let replies = canvass(self.node, peers, operations, 0, read).await;
+        replies.into_iter().map(|(_, answer)| answer).collect()
     }
 }
 
