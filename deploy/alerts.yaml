@@ -39,6 +39,13 @@ groups:
         annotations:
           summary: "{{ $labels.peer }} is unreachable for other nodes"
           description: "Stand-ins take its writes and store hints for up to hint_window (3h). Restart the node, or check its log."
+      - alert: QuorateSloppyQuorums
+        expr: sum by (job) (rate(quorate_quorums_total{outcome="sloppy"}[5m])) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Requests in {{ $labels.job }} have counted stand-ins"
+          description: "Too few home nodes answered, so reads may have been stale. `quorate doctor` names the missing nodes. Protect sessions and locks with keyspace_sloppy."
       - alert: QuorateHintsPileUp
         expr: quorate_hint_bytes > 128 * 1024 * 1024 or quorate_hint_bytes > quorate_memory_limit_bytes / 16
         for: 10m
