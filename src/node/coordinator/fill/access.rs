@@ -34,8 +34,8 @@ impl Coordinator {
             .ok_or(RequestError::Contended)
     }
 
-    /// Reads from local copies where there are some. The other reads are linearizable, because one at `quorum` settles for
-    /// a home that is still syncing.
+    /// Reads from local copies where there are some. The other reads are linearizable, because r may be less than a
+    /// majority.
     pub(super) async fn read_latest(&self, keys: Vec<Bytes>) -> Result<Vec<Outcome>, RequestError> {
         let read = |key| Request {
             key,
