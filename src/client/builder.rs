@@ -230,6 +230,7 @@ async fn assemble(
         clock,
         versions,
         hedging: Arc::default(),
+        contacts: Arc::default(),
         recalls: Arc::default(),
         uses: Arc::default(),
         merging: Arc::new(Merging::new(

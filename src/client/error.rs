@@ -59,11 +59,18 @@ impl Error {
             {
                 Self::Refused(error_text(error))
             }
+            RequestError::Update(UpdateError::Refused(why)) if why.is_final() => {
+                Self::Refused(error_text(error))
+            }
             RequestError::Read(_)
             | RequestError::Contended
             | RequestError::ClockRefused(_)
             | RequestError::Update(
-                UpdateError::NotApplied(_) | UpdateError::Locked | UpdateError::Unanswered,
+                UpdateError::Refused(_)
+                | UpdateError::TooLate
+                | UpdateError::NotApplied(_)
+                | UpdateError::Locked
+                | UpdateError::Unanswered,
             ) => Self::Unavailable(error.to_string()),
             RequestError::Overloaded
             | RequestError::Update(UpdateError::Busy | UpdateError::Overloaded) => Self::Busy,

@@ -568,6 +568,12 @@ impl Change {
         self.make(state, context)
     }
 
+    /// Its reply; `None`: it is a plain write whose time was over.
+    #[must_use]
+    pub fn in_time(&self, reply: Reply) -> Option<Reply> {
+        (!matches!(self, Self::Plain(_)) || reply != TOO_LATE).then_some(reply)
+    }
+
     /// See [`Update::wire_version`].
     #[must_use]
     pub fn wire_version(&self) -> u32 {
@@ -750,5 +756,5 @@ pub struct PlainWrite<C> {
     pub until: Option<HlcTime>,
 }
 
-/// The reply to a [`PlainWrite`] whose time was over.
+/// How a proposer encodes that the time of a [`PlainWrite`] was over. No plain write has this reply otherwise.
 pub const TOO_LATE: Reply = Reply::NoArray;

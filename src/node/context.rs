@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
 use super::clock::NodeClock;
 use super::flushes::KnownFlushes;
@@ -12,13 +13,14 @@ use super::peers::flush_exchange::FlushExchange;
 use super::peers::hedging::Hedging;
 use super::peers::versions::WireVersions;
 use super::replica::serve::ReplicaService;
-use super::replica::{Merging, Replica};
+use super::replica::{Merging, Replica, Voting};
 use crate::env::Env;
 use crate::model::{HashedKey, KeyHasher, MemoryLimit, Millis, NodeTag, Quorum};
 use crate::net::{Operations, Response, Transport};
 use crate::node::leases::Leases;
 use crate::node::leases::waits::RecallWaits;
 use crate::node::peers::uses::UseReports;
+use crate::protocol::{Contacts, Liveness, Presence};
 use crate::ring::View;
 use crate::wire::FrameError;
 
@@ -45,6 +47,7 @@ pub struct NodeContext {
     pub(crate) versions: Arc<WireVersions>,
     pub(crate) flushes: Arc<KnownFlushes>,
     pub(crate) hedging: Arc<Hedging>,
+    pub(crate) contacts: Arc<Contacts>,
     pub(crate) recalls: Arc<RecallWaits>,
     pub(crate) uses: Arc<UseReports>,
     pub(crate) merging: Arc<Merging>,
@@ -84,6 +87,7 @@ impl NodeContext {
             versions: Arc::clone(&replica.versions),
             flushes: Arc::clone(&replica.flushes),
             hedging: Arc::default(),
+            contacts: Arc::default(),
             recalls: Arc::clone(&service.leases.waits),
             uses: Arc::default(),
             merging: Arc::clone(&service.merging),
@@ -117,23 +121,48 @@ impl NodeContext {
     pub(crate) fn alone_in(&self, view: &View) -> Option<&ReplicaService> {
         let is_alone = self.quorum.n() == 1
             && self.merging.conflicts.keyspaces.is_empty()
-            && matches!(view.members(), [member] if member.tag == self.self_tag)
-            && !view.waits_for_ring();
+            && Liveness::is_alone(self.self_tag, view);
         let service = self.service.as_deref()?;
         (is_alone && service.replica.seals.count() == 0).then_some(service)
     }
 
-    /// Whether all peers among these nodes were out of reach a moment ago. Then it was probably this node that was cut off.
-    /// Its connections come back one by one, and the homes that it still misses are up and may have taken writes.
-    pub(crate) fn is_reconnecting(
-        &self,
-        view: &View,
-        replied: impl Iterator<Item = NodeTag>,
-    ) -> bool {
-        let now = self.env.clock.monotonic();
-        let mut peers = replied.filter(|node| *node != self.self_tag).peekable();
-        peers.peek().is_some()
-            && peers.all(|peer| !view.is_reachable(peer) || self.hedging.is_just_back(peer, now))
+    /// Who answers in this ring now.
+    pub(crate) fn liveness<'a>(&'a self, view: &'a View, now: Instant) -> Liveness<'a> {
+        Liveness {
+            own: self.self_tag,
+            view,
+            contacts: &self.contacts,
+            timeout: self.timeout,
+            now,
+        }
+    }
+
+    /// Who is there for a key now.
+    pub(crate) fn presence(&self, key: &[u8], is_sloppy: bool) -> Presence {
+        let view = Arc::clone(&self.view.borrow());
+        let partition = self.hashed(&view, key).partition;
+        let now = self.env.clock.now();
+        let is_other = view.is_other(partition, self.self_tag);
+        let votes = self
+            .replica()
+            .is_some_and(|replica| replica.votes(partition, Voting { now, is_other }));
+        self.liveness(&view, now.monotonic)
+            .presence(partition, votes, is_sloppy)
+    }
+
+    /// Reports each change of the ring to [`Contacts`], for as long as the tasks of the node run.
+    pub(crate) fn follow_view(&self) {
+        let clock = Arc::clone(&self.env.clock);
+        let contacts = Arc::clone(&self.contacts);
+        let mut view = self.view.clone();
+        let mut known = Arc::clone(&view.borrow());
+        contacts.on_view(&known, &known, clock.monotonic());
+        self.env.tasks.spawn(async move {
+            while view.changed().await.is_ok() {
+                let before = std::mem::replace(&mut known, Arc::clone(&view.borrow()));
+                contacts.on_view(&before, &known, clock.monotonic());
+            }
+        });
     }
 
     /// Begins a frame to a peer.
@@ -204,6 +233,7 @@ impl NodeContext {
             versions: Arc::clone(&replica.versions),
             flushes: Arc::clone(&replica.flushes),
             hedging: Arc::default(),
+            contacts: Arc::default(),
             recalls: Arc::default(),
             uses: Arc::default(),
             merging: Arc::new(merging),

@@ -6,19 +6,23 @@
 
 mod agreement;
 mod caspaxos;
+mod contacts;
 mod description;
 mod eviction;
 mod exchange;
 mod hints;
 mod keys;
 mod lease;
+mod liveness;
 mod loss;
 mod merge;
+mod plain;
 mod presence;
 mod quorum;
 mod read;
 mod ring_change;
 mod staleness;
+pub(crate) mod times;
 mod write;
 
 pub use agreement::{Agreement, PeerAgreement};
@@ -26,6 +30,7 @@ pub use caspaxos::{
     Evaluated, Evaluation, HeldPromise, Lineage, Promise, Proposed, UpdateAction, UpdateId,
     UpdateOp, UpdatePlan, Updated, Updates,
 };
+pub(crate) use contacts::Contacts;
 pub use description::{ClientSettings, Description};
 pub use eviction::{Fate, HomeState, fate_of};
 pub use exchange::{ComparisonStep, Differences, Exchange, STATE_BYTES};
@@ -37,11 +42,13 @@ pub use lease::{
     ALL_KEYS, Demand, EXPIRY_MARGIN, Grantor, Holder, LeaseCall, LeaseHit, Lookup, RecallPush,
     SESSION_AT_HOLDER, SESSION_AT_HOME, Uptime, grants_needed,
 };
+pub(crate) use liveness::{Contact, Liveness, Precedence};
 pub use loss::{PERMIT_AT_HOLDER, PERMIT_AT_VOTER, Survey};
 pub use merge::{
     ContextKey, Edit, EditLimits, Issuer, MergeError, MergeRead, MergeReply, Observed, Planned,
     Source, reduce,
 };
+pub(crate) use plain::{FirstTry, PlainOp, PlainStep, UpdateEnd};
 pub use presence::{Presence, Standing, needs_synced_homes};
 pub use quorum::{JointVoters, QuorumNotMet, StandIn, Voters, other_side_counts};
 pub use read::{OtherHomes, ReadAction, ReadOp, ReadPlan, ReadReply, StandIns, Want};

@@ -1,9 +1,8 @@
-//! What native clients send in addition to operations on keys, and what they may not send.
+//! What native clients send in addition to operations on keys.
 
 use serde::{Deserialize, Serialize};
 use serde_bytes::Bytes;
 
-use super::Operation;
 use crate::model::NodeTag;
 
 /// Operations for a node that the client cannot reach.
@@ -27,67 +26,4 @@ pub struct LogPosition {
     pub log: u64,
     /// How many changes come before it.
     pub changes: u64,
-}
-
-impl Operation<'_> {
-    /// Whether a replica carries it out for a native client.
-    #[must_use]
-    pub const fn is_for_clients(&self) -> bool {
-        match self {
-            Self::Read(..)
-            | Self::ReadLarge(..)
-            | Self::Summary(..)
-            | Self::Write(..)
-            | Self::Expire(..)
-            | Self::Hint(..)
-            | Self::HintExpiry(..)
-            | Self::HintedRead(..)
-            | Self::HintedReadLarge(..)
-            | Self::HintedSummary(..)
-            | Self::Promise(..)
-            | Self::Prepare(..)
-            | Self::Decided(..)
-            | Self::WriteOnce(..)
-            | Self::Accept(..)
-            | Self::AcceptChange(..)
-            | Self::Release(..)
-            | Self::Update(..)
-            | Self::State(..)
-            | Self::Issue(..)
-            | Self::Keys(..)
-            | Self::AwaitRecalls(..)
-            | Self::Touch(..)
-            | Self::Publish(..)
-            | Self::PublishSharded(..) => true,
-            Self::Members
-            | Self::Clock
-            | Self::Scan(..)
-            | Self::ScanDiffering(_)
-            | Self::HasLost(..)
-            | Self::Compare(..)
-            | Self::Symbols(..)
-            | Self::States(..)
-            | Self::Fetch(..)
-            | Self::Hold(..)
-            | Self::Flush(..)
-            | Self::Count(..)
-            | Self::Usage(..)
-            | Self::Lease(..)
-            | Self::Permit(..)
-            | Self::Census
-            | Self::Survey(_)
-            | Self::Channels(..)
-            | Self::Subscribers(..)
-            | Self::Interest
-            | Self::RecallInterest
-            | Self::Evict(..)
-            | Self::Purge(_)
-            | Self::Restore(..)
-            | Self::Ring(..)
-            | Self::RingPromise(..)
-            | Self::RingAccept(..) => false,
-            // These are not for a replica, and each is the only operation in its frame.
-            Self::Describe(_) | Self::Changes(..) | Self::Relay(_) => false,
-        }
-    }
 }

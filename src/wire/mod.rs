@@ -7,6 +7,7 @@
 //! Variants are renamed to one letter because `MessagePack` transmits their names.
 
 mod census;
+mod class;
 mod client;
 mod comparison;
 mod frame;
@@ -17,6 +18,7 @@ mod purge;
 mod survey;
 
 pub use census::NodeCensus;
+pub(crate) use class::{OperationClass, OperationRole};
 pub use client::{LogPosition, WireRelay};
 pub use comparison::WireComparison;
 pub use frame::{

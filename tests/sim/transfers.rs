@@ -397,6 +397,8 @@ const fn fate(error: UpdateError) -> Fate {
         | UpdateError::Busy
         | UpdateError::Locked
         | UpdateError::Unanswered
+        | UpdateError::Refused(_)
+        | UpdateError::TooLate
         | UpdateError::Overloaded
         | UpdateError::Mergeable
         | UpdateError::TooManyKeys(_)

@@ -13,7 +13,6 @@ use super::AntiEntropy;
 use super::session::{CALL_MAX, FRAME_BYTES};
 use crate::model::{Epoch, HashedKey, NodeTag, Record, RecordRef, Version, check_key};
 use crate::net::{Lane, Operations, Response};
-use crate::node::peers::call::call;
 use crate::protocol::{Fate, HomeState, fate_of};
 use crate::ring::View;
 use crate::store::{CopySource, Origin, Store};
@@ -300,14 +299,12 @@ impl AntiEntropy {
         let (mut calls, mut bytes) = (Vec::new(), 0);
         for (home, (operations, numbers)) in frames.0 {
             bytes += operations.bytes();
-            if let Ok(reply) = call(
-                &self.parts.node.transport,
-                home,
-                Lane::Bulk,
-                &operations,
-                deadline,
-                read_all,
-            ) {
+            if let Ok(reply) = self
+                .parts
+                .node
+                .call(home, Lane::Bulk, deadline)
+                .send(&operations, read_all)
+            {
                 calls.push((home, numbers, reply));
             }
         }

@@ -14,7 +14,6 @@ use super::{AntiEntropy, lock};
 use crate::digest::{CodedSymbol, Item, SessionKey};
 use crate::model::{Epoch, HashedKey, NodeTag, PartitionId, RecordRef, Stamp, check_key};
 use crate::net::{CallError, Lane, Operations, Response};
-use crate::node::peers::call::call;
 use crate::node::replica::Written;
 use crate::protocol::{ComparisonStep, Differences, Exchange, STATE_BYTES};
 use crate::store::{States, Store};
@@ -321,14 +320,11 @@ impl AntiEntropy {
         let clock = &self.parts.node.env.clock;
         let begun = clock.monotonic();
         let deadline = begun + CALL_MAX;
-        let replied = call(
-            &self.parts.node.transport,
-            peer,
-            Lane::Bulk,
-            operations,
-            deadline,
-            read_all,
-        );
+        let replied = self
+            .parts
+            .node
+            .call(peer, Lane::Bulk, deadline)
+            .send(operations, read_all);
         let replied = match replied {
             Ok(replied) => replied.await,
             Err(error) => Err(error),

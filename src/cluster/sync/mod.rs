@@ -59,7 +59,6 @@ use crate::cluster::image::Restart;
 use crate::model::{Backoff, HlcTime, NodeTag, PartitionId, majority_u8};
 use crate::net::{CallError, Lane, Response, time_budget};
 use crate::node::context::NodeContext;
-use crate::node::peers::call::call;
 use crate::node::replica::Replica;
 use crate::ring::{LossState, Member, MemberState, Phase, Role, View};
 use crate::store::{ScanSlice, Store};
@@ -559,14 +558,9 @@ impl SyncTask {
         }
         let time = progress.patience.time(home, self.replica.value_bytes_max());
         let deadline = self.node.env.clock.monotonic() + time;
-        call(
-            &self.node.transport,
-            home,
-            Lane::Bulk,
-            &operations,
-            deadline,
-            read_pages,
-        )
+        self.node
+            .call(home, Lane::Bulk, deadline)
+            .send(&operations, read_pages)
     }
 
     /// Stores the pages of these partitions from one source. Returns whether that made progress.

@@ -17,7 +17,6 @@ use crate::cluster::image::{Flaw, Restart};
 use crate::model::{Backoff, Database, NodeTag, PartitionId, Stamp, lock};
 use crate::net::Lane;
 use crate::node::context::NodeContext;
-use crate::node::peers::call::call;
 use crate::node::replica::Replica;
 use crate::ring::View;
 use crate::store::Store;
@@ -220,16 +219,12 @@ impl Restorer {
         }
         let deadline =
             clock.monotonic() + lock(pass.patience).time(home, self.replica.value_bytes_max());
-        let reply = call(
-            &self.node.transport,
-            home,
-            Lane::Bulk,
-            &operations,
-            deadline,
-            read_pages,
-        )
-        .ok()?
-        .await;
+        let reply = self
+            .node
+            .call(home, Lane::Bulk, deadline)
+            .send(&operations, read_pages)
+            .ok()?
+            .await;
         lock(pass.patience).note(home, reply.as_ref().map(super::Pages::bytes));
         let reply = reply.ok()?;
         if reply.bytes() > 0 {

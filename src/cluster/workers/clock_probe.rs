@@ -19,7 +19,6 @@ use crate::net::{CallError, Lane, Response};
 use crate::node::clock::agreed_clock::AgreedClock;
 use crate::node::clock::clock_verdict::{ClockOffset, Verdict, is_most};
 use crate::node::context::NodeContext;
-use crate::node::peers::call::call;
 use crate::node::replica::Replica;
 use crate::ring::{Member, Role, View};
 use crate::wire::{Answer, Operation};
@@ -298,15 +297,10 @@ impl ClockProbe {
                 _ => None,
             })
         };
-        call(
-            &self.node.transport,
-            peer,
-            Lane::Foreground,
-            &operations,
-            requested + ANSWER_MAX,
-            read,
-        )
-        .ok()
+        self.node
+            .call(peer, Lane::Foreground, requested + ANSWER_MAX)
+            .send(&operations, read)
+            .ok()
     }
 
     fn readings(&self) -> MutexGuard<'_, BTreeMap<NodeTag, Reading>> {

@@ -28,9 +28,8 @@ use serde_bytes::Bytes as ByteSlice;
 use tokio::time::{sleep, timeout};
 
 use crate::model::{Epoch, HlcTime, Millis, NodeTag};
-use crate::net::{Lane, Response};
+use crate::net::Lane;
 use crate::node::context::NodeContext;
-use crate::node::peers::call::call;
 use crate::node::replica::serve::ReplicaService;
 use crate::ring::{Phase, View};
 use crate::store::{PurgeVote, Store, TombstoneId};
@@ -220,22 +219,15 @@ impl Purger {
                 replies.insert(to, self.service.purge(&purge).ok()?);
                 continue;
             }
-            let mut operations = self.node.frame(now.wall);
-            operations.push(&Operation::Purge(purge));
-            let read = |response: &mut Response<'_>| {
-                let Answer::Purge(up_to, votes) = response.answers.read()? else {
-                    return Ok(None);
-                };
-                Ok(Some((up_to, votes.to_vec())))
-            };
-            let (transport, deadline) = (&self.node.transport, now.monotonic + CALL_MAX);
-            calls.push((
-                to,
-                call(transport, to, pass.lane, &operations, deadline, read).ok()?,
-            ));
+            let call = self.node.call(to, pass.lane, now.monotonic + CALL_MAX);
+            let reply = call.ask(&Operation::Purge(purge), |answer| match answer {
+                Answer::Purge(up_to, votes) => Some((up_to, votes.to_vec())),
+                _ => None,
+            });
+            calls.push((to, reply));
         }
         for (from, reply) in calls {
-            replies.insert(from, reply.await.ok()??);
+            replies.insert(from, reply.await?);
         }
         Some(replies)
     }

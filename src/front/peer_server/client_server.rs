@@ -23,7 +23,7 @@ use crate::node::replica::Replica;
 use crate::protocol::{ClientSettings, Description};
 use crate::wire::{
     Answer, CLIENT_VERSION_OLDEST, FrameError, FrameReader, LogPosition, OPERATIONS_MAX, Operation,
-    Refusal, RequestHeader, ResponseFrame, ResponseHeader, StateWanted, encode,
+    OperationClass, Refusal, RequestHeader, ResponseFrame, ResponseHeader, encode,
 };
 
 /// Runs the operations that native clients request.
@@ -240,19 +240,8 @@ impl PeerService for ClientServer {
     }
 }
 
-const fn has_large_answer(operation: &Operation<'_>) -> bool {
-    matches!(
-        operation,
-        Operation::ReadLarge(_)
-            | Operation::HintedReadLarge(_)
-            | Operation::State(
-                _,
-                StateWanted {
-                    takes_large: true,
-                    ..
-                }
-            )
-    )
+fn has_large_answer(operation: &Operation<'_>) -> bool {
+    operation.class().has(OperationClass::LARGE_ANSWER)
 }
 
 /// Decodes operations that are to be relayed, and checks that they are a valid frame of a client.

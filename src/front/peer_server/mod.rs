@@ -41,9 +41,9 @@ use crate::protocol::{RingProgress, UpdateId, Updated, Updates};
 use crate::ring::RingRecord;
 use crate::store::{PREFETCH_KEYS, ScanSlice};
 use crate::wire::{
-    Answer, FrameError, FrameReader, OlderClient, Operation, RESPONSE_VALUES_BYTES_MAX, Refusal,
-    RequestHeader, ResponseFrame, ResponseHeader, WireUpdates, encode, frame_bytes_max, from_wire,
-    unpack_hashes,
+    Answer, FrameError, FrameReader, OlderClient, Operation, OperationClass, OperationRole,
+    RESPONSE_VALUES_BYTES_MAX, Refusal, RequestHeader, ResponseFrame, ResponseHeader, WireUpdates,
+    encode, frame_bytes_max, from_wire, unpack_hashes,
 };
 
 /// Runs the operations that peers request from this node as a replica.
@@ -93,19 +93,10 @@ impl PeerServer {
     }
 
     /// Answers one operation. Returns whether the answer is complete: see [`ResponseHeader::is_complete`].
-    #[expect(clippy::too_many_lines, reason = "it names every operation")]
     fn answer(&self, operation: &Operation<'_>, context: &Context<'_>, out: &mut Vec<u8>) -> bool {
         let clock = &self.service.clock;
         match *operation {
-            // The response is full, and a page may be as long as the longest record.
-            Operation::Members
-            | Operation::Compare(..)
-            | Operation::Symbols(..)
-            | Operation::States(..)
-            | Operation::Fetch(..)
-            | Operation::Channels(..)
-                if context.room == 0 =>
-            {
+            _ if context.room == 0 && operation.class().has(OperationClass::NEEDS_ROOM) => {
                 encode(&Answer::Refused(Refusal::Busy), out);
             }
             Operation::HasLost(partition, since) => {
@@ -148,23 +139,8 @@ impl PeerServer {
             Operation::Hold(databases, number) => {
                 self.hold(databases, number, context.now.wall, out);
             }
-            Operation::Read(_)
-            | Operation::Summary(_)
-            | Operation::HintedRead(_)
-            | Operation::HintedSummary(_)
-            | Operation::Write(..)
-            | Operation::Restore(..)
-            | Operation::Expire(..)
-            | Operation::Promise(..)
-            | Operation::Prepare(..)
-            | Operation::Decided(..)
-            | Operation::WriteOnce(..)
-            | Operation::Accept(..)
-            | Operation::AcceptChange(..)
-            | Operation::Release(..)
-            | Operation::State(..)
-            | Operation::Usage(_)
-            | Operation::Issue(..) => {
+            // It refuses those that are only allowed in frames of their own: see `serve_late`.
+            _ => {
                 return self
                     .service
                     .serve(operation, context, |answer, is_complete| {
@@ -173,33 +149,6 @@ impl PeerServer {
                         is_complete
                     });
             }
-            // Messages share the memory of their frame: see `serve`. The others are only allowed in frames of their own: see
-            // `serve_late`.
-            Operation::Publish(..)
-            | Operation::PublishSharded(..)
-            | Operation::Interest
-            | Operation::RecallInterest
-            | Operation::Ring(_)
-            | Operation::RingPromise(..)
-            | Operation::RingAccept(..)
-            | Operation::Keys(..)
-            | Operation::Scan(..)
-            | Operation::ScanDiffering(_)
-            | Operation::Hint(..)
-            | Operation::HintExpiry(..)
-            | Operation::Update(..)
-            | Operation::Flush(..)
-            | Operation::ReadLarge(_)
-            | Operation::HintedReadLarge(_)
-            | Operation::Describe(_)
-            | Operation::Changes(..)
-            | Operation::Relay(_)
-            | Operation::Lease(_)
-            | Operation::AwaitRecalls(_)
-            | Operation::Permit(..)
-            | Operation::Census
-            | Operation::Survey(_)
-            | Operation::Count(_) => encode(&Answer::Refused(Refusal::Busy), out),
         }
         true
     }
@@ -654,16 +603,7 @@ impl PeerServer {
                 room: RESPONSE_VALUES_BYTES_MAX.saturating_sub(started.bytes(out)),
                 is_own: false,
             };
-            // Each may take a millisecond.
-            if count > 1
-                && matches!(
-                    operation,
-                    Operation::State(..)
-                        | Operation::Lease(_)
-                        | Operation::Touch(_)
-                        | Operation::Census
-                )
-            {
+            if count > 1 && operation.class().has(OperationClass::ALONE) {
                 return Err(FrameError::Mixed);
             }
             is_complete &= self.answer_for(requester, frame, operation, &context, out)?;
@@ -744,15 +684,7 @@ impl PeerService for PeerServer {
     }
 
     fn is_bulk(&self, frame: &Bytes) -> bool {
-        matches!(
-            first_operation(frame),
-            Some(
-                Operation::Scan(..)
-                    | Operation::ScanDiffering(_)
-                    | Operation::Keys(..)
-                    | Operation::Count(_)
-            )
-        )
+        first_operation(frame).is_some_and(|first| first.class().has(OperationClass::SCANS))
     }
 
     fn on_oldest_connection(&self, wire_version: u32) {
@@ -788,8 +720,7 @@ fn check_frame(operations: &[Operation<'_>]) -> Result<(), FrameError> {
             }
             (Operation::Keys(..), Operation::Keys(..)) => true,
             (Operation::Update(..) | Operation::Keys(..), _) => false,
-            (_, Operation::State(..) | Operation::Touch(_)) => operations.len() == 1,
-            _ => true,
+            _ => operations.len() == 1 || !operation.class().has(OperationClass::ALONE),
         };
         if !fits {
             return Err(FrameError::Mixed);
@@ -875,11 +806,8 @@ impl PeerServer {
         epoch: Option<u64>,
         first: &Operation<'_>,
     ) {
-        let epoch = match *first {
-            Operation::Promise(.., epoch)
-            | Operation::Prepare(.., epoch)
-            | Operation::Accept(.., epoch)
-            | Operation::AcceptChange(.., epoch) => Some(epoch),
+        let epoch = match first.class().role {
+            OperationRole::Vote(epoch) => Some(epoch),
             _ => epoch,
         };
         let (Requester::Node(node), Some(epoch)) = (requester, epoch) else {

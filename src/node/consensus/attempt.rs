@@ -10,6 +10,7 @@ use super::{UpdateError, budget};
 use crate::command::{Change, Reply};
 use crate::model::HlcTime;
 use crate::net::{LARGE_BYTES, Response};
+use crate::protocol::times::{AVOIDED_MAX, AVOIDED_MIN};
 use crate::protocol::{QuorumNotMet, Updated, Updates};
 use crate::wire::{Answer, FrameError, FrameReader, Refusal};
 
@@ -177,7 +178,3 @@ pub(super) fn read_updated(response: &mut Response<'_>) -> Result<Replied, Frame
         _ => CallOutcome::HomeReply(Updated::Unknown),
     }))
 }
-
-/// A few rounds.
-const AVOIDED_MIN: Duration = Duration::from_millis(20);
-const AVOIDED_MAX: Duration = Duration::from_secs(1);

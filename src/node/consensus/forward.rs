@@ -2,7 +2,6 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, select_all};
@@ -13,8 +12,7 @@ use super::Updater;
 use super::attempt::{Attempt, CallOutcome, Replied, read_updated};
 use crate::model::NodeTag;
 use crate::net::{CallError, LARGE_BYTES, Lane, Operations, Response};
-use crate::node::peers::call::call;
-use crate::node::peers::hedging::absent_after;
+use crate::protocol::times::{SILENCE_CHECK, SILENCE_MIN, absent_after};
 use crate::protocol::{Updated, Updates};
 use crate::wire::{FrameReader, Operation, WireUpdates, encode};
 
@@ -48,12 +46,12 @@ impl Updater {
         };
         let sent = node.env.clock.monotonic();
         let deadline = attempt.started + attempt.time(node.timeout);
-        let called = call(&node.transport, home, lane, &operations, deadline, read);
+        let called = node.call(home, lane, deadline).send(&operations, read);
         let Ok(replied) = called else {
             return CallOutcome::Unreached;
         };
         if lane == Lane::Foreground {
-            node.hedging.on_sent(home, sent);
+            node.contacts.on_sent(home, sent);
         }
         let mut reply = Box::pin(replied);
         let replied = if attempt.has_script() {
@@ -69,7 +67,7 @@ impl Updater {
         };
         match replied {
             Err(CallError::ConnectionLost | CallError::TimedOut) => return CallOutcome::Silent,
-            Ok(_) | Err(_) => node.hedging.on_sign(home),
+            Ok(_) | Err(_) => node.contacts.on_sign(home),
         }
         self.outcome_of(replied).await
     }
@@ -112,7 +110,7 @@ impl Updater {
             let now = node.env.clock.monotonic();
             // If this node itself has stalled, replies may be waiting in its socket.
             let is_on_time = now < next + SILENCE_CHECK;
-            if now >= end || (is_on_time && node.hedging.silent(now).contains(&home)) {
+            if now >= end || (is_on_time && node.contacts.is_late(home, now)) {
                 return None;
             }
             next = now + SILENCE_CHECK;
@@ -131,23 +129,15 @@ impl Updater {
         let silence = async {
             loop {
                 tokio::time::sleep(SILENCE_MIN).await;
-                let now = node.env.clock.now();
-                let mut operations = node.frame(now.wall);
-                operations.push(&Operation::Summary(ByteSlice::new(PROBED_KEY)));
-                let deadline = now.monotonic + absent_after(node.timeout);
-                let called = call(
-                    &node.transport,
-                    home,
-                    Lane::Foreground,
-                    &operations,
-                    deadline,
-                    |_| Ok(()),
-                );
-                let Ok(answered) = called else { return };
-                if !matches!(timeout_at(deadline, answered).await, Ok(Ok(()))) {
+                let deadline = node.env.clock.monotonic() + absent_after(node.timeout);
+                let probe = Operation::Summary(ByteSlice::new(PROBED_KEY));
+                let answered = node
+                    .call(home, Lane::Foreground, deadline)
+                    .ask(&probe, |_| Some(()));
+                if timeout_at(deadline, answered).await != Ok(Some(())) {
                     return;
                 }
-                node.hedging.on_sign(home);
+                node.contacts.on_sign(home);
             }
         };
         tokio::select! {
@@ -202,8 +192,5 @@ impl Updater {
     }
 }
 
-/// A home that has not replied to any request for so long may be down. Then it is checked often whether it has.
-const SILENCE_MIN: Duration = Duration::from_millis(30);
 /// Any key will do.
 const PROBED_KEY: &[u8] = b"-";
-const SILENCE_CHECK: Duration = Duration::from_millis(5);

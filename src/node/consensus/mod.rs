@@ -16,15 +16,13 @@ mod forward;
 mod holders;
 mod lost_decisions;
 pub(crate) mod proposer;
-mod reach;
 mod references;
 mod steps;
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{HashMap, VecDeque};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -39,15 +37,14 @@ use self::proposer::batch::{KEYS_TOGETHER_MAX, Tried};
 pub use self::proposer::large::UPDATED_BYTES_MAX;
 use self::proposer::routes::Route;
 pub use self::proposer::{Proposer, ProposerStats};
-use self::reach::{LastChange, may_propose, reach};
 pub(crate) use self::steps::Unlocked;
-use super::peers::hedging::late_after;
 use super::peers::ring_wait::wait_for_ring;
 use crate::command::{Change, Reply, StepReply};
 use crate::model::{Backoff, HlcTime, KeyLock, NodeTag, lock};
 use crate::node::clock::writer_after;
 use crate::node::context::NodeContext;
-use crate::protocol::{QuorumNotMet, UpdateId, Updated, Updates};
+use crate::protocol::times::{CUT_OFF_FOR, proposer_patience};
+use crate::protocol::{Precedence, QuorumNotMet, UpdateId, Updated, Updates};
 use crate::wire::Refusal;
 
 /// Why an update has no reply.
@@ -59,6 +56,12 @@ pub enum UpdateError {
         .0.got, .0.need, .0.refusal.map(|refusal| format!(" ({refusal})")).unwrap_or_default()
     )]
     NotApplied(QuorumNotMet),
+    /// It was refused before any home was asked to vote.
+    #[error("{0}; nothing was changed")]
+    Refused(Refusal),
+    /// It is a plain write whose time limit had passed.
+    #[error("the write has reached its home nodes too late; nothing was changed")]
+    TooLate,
     /// It may have been applied, or may still be.
     #[error(
         "a majority of the home nodes did not confirm the update in time: it may have taken effect or not; read the key \
@@ -109,9 +112,6 @@ struct Inner {
 
     sequence: AtomicU64,
     begun: Mutex<Begun>,
-    /// Homes that failed to answer recently, and until when other homes are preferred.
-    avoided: Mutex<BTreeMap<NodeTag, Instant>>,
-    last_change: LastChange,
     inquiries: holders::Inquiries,
 }
 
@@ -128,16 +128,15 @@ pub type PendingUpdate = oneshot::Receiver<Result<Reply, UpdateError>>;
 
 impl Updater {
     pub(crate) fn new(node: Arc<NodeContext>) -> Self {
+        node.follow_view();
         Self(Arc::new(Inner {
             proposer: Proposer::new(Arc::clone(&node)),
-            last_change: LastChange::follow(&node),
             node,
             keys: Mutex::default(),
             fresh: Mutex::default(),
 
             sequence: AtomicU64::new(0),
             begun: Mutex::default(),
-            avoided: Mutex::default(),
             inquiries: holders::Inquiries::default(),
         }))
     }
@@ -162,11 +161,7 @@ impl Updater {
     ) -> Result<PendingUpdate, UpdateError> {
         if change.wire_version() > self.0.node.versions.oldest() {
             // The home that decides could not read it.
-            return Err(UpdateError::NotApplied(QuorumNotMet {
-                need: 1,
-                got: 0,
-                refusal: Some(Refusal::EarlierVersion),
-            }));
+            return Err(UpdateError::Refused(Refusal::EarlierVersion));
         }
         let (reply_to, reply_rx) = oneshot::channel();
         let pending = Pending { change, reply_to };
@@ -365,6 +360,7 @@ impl Updater {
         let mut pending = changes.into_iter().zip(reply_to);
         let (closed, mut held_back) = (self.recalls_closed([key]), Vec::new());
         for (result, (change, reply_to)) in results.into_iter().zip(pending.by_ref()) {
+            let result = result.and_then(|reply| change.in_time(reply).ok_or(UpdateError::TooLate));
             if let Ok(Reply::Step(StepReply::Locked(lock))) = result {
                 locked_by = Some(lock);
                 // A client may have sent a write before its read.
@@ -471,7 +467,7 @@ impl Updater {
                 return Err(attempt.last_error());
             }
             let reach = self.reach(key);
-            if reach.got >= reach.need || self.0.last_change.is_recent(now) {
+            if reach.got >= reach.need || node.contacts.is_settling(now) {
                 cut_off_at = None;
             } else if now >= *cut_off_at.get_or_insert(now + CUT_OFF_FOR) {
                 // No majority is reachable, and waiting does not help.
@@ -534,56 +530,36 @@ impl Updater {
         let view = Arc::clone(&node.view.borrow());
         let partition = view.params().partitions.of(node.hasher.hash(key));
         let now = node.env.clock.monotonic();
-        let silent = node.hedging.silent(now);
-        let avoided = self.avoided();
-        let is_avoided = |home: NodeTag| {
-            let is_late = avoided.get(&home).is_some_and(|until| *until > now);
-            match home == node.self_tag {
-                // The others avoid it for as long.
-                true => !self.0.proposer.is_willing(now),
-                false => is_late || silent.contains(&home),
-            }
+        let own = if is_own_first {
+            Precedence::First
+        } else if self.0.proposer.is_willing(now) {
+            Precedence::InOrder
+        } else {
+            // The others avoid it for as long.
+            Precedence::Avoided
         };
-        // Updates that were sent to a home that is down may have been applied, for all that is known afterwards.
-        let is_absent = |home: NodeTag| {
-            silent.contains(&home) && node.hedging.is_absent(home, now, node.timeout)
-        };
-        let can_be_asked = |&&home: &&NodeTag| {
-            (tried.is_empty() || !is_absent(home))
-                && !tried.contains(&home)
-                && may_propose(node, &view, home)
-        };
-        let homes = view.homes(partition).iter();
-        let mut homes: Vec<NodeTag> = homes.filter(can_be_asked).copied().collect();
-        // The sort is stable: otherwise the order of the preference list is kept.
-        homes.sort_by_key(|&home| (is_own_first && home != node.self_tag, is_avoided(home)));
-        homes.first().copied()
-    }
-
-    /// Whether more nodes may become reachable in a moment, because the ring has just changed.
-    pub(in crate::node) fn is_ring_changing(&self, now: Instant) -> bool {
-        self.0.last_change.is_recent(now)
+        node.liveness(&view, now).proposer(partition, tried, own)
     }
 
     /// How many homes of a key can be reached, and how many an update needs.
     pub(crate) fn reach(&self, key: &Bytes) -> QuorumNotMet {
         let node = &self.0.node;
-        reach(&node.view.borrow(), node.hasher.hash(key), node.self_tag)
+        let view = node.view.borrow();
+        node.liveness(&view, node.env.clock.monotonic())
+            .reach(node.hashed(&view, key).partition)
     }
 
     /// Until when to wait for a home before the next one is tried. Large values get more time.
     fn patience(&self, home: NodeTag, now: Instant, attempt: &Attempt) -> Instant {
-        let slow = self.0.node.hedging.slow_after([home].into_iter());
-        // A home that is silent is given up earlier. One that is only busy would compete with the next one.
-        let least = PATIENCE_MIN.min(self.0.node.timeout / 5);
-        now + attempt.time(least.max(PATIENCE * late_after(slow)))
+        let slow = self.0.node.contacts.slow_after([home].into_iter());
+        now + attempt.time(proposer_patience(slow, self.0.node.timeout))
     }
 
     /// Prefers other homes for a while, if this one has failed. `end`: until when it had to reply.
     fn avoid(&self, home: NodeTag, outcome: &CallOutcome, end: Instant) {
         let now = self.0.node.env.clock.monotonic();
         if let Some(time) = Attempt::avoided_for(outcome, now >= end) {
-            self.avoided().insert(home, now + time);
+            self.0.node.contacts.avoid(home, now + time);
         }
     }
 
@@ -651,11 +627,6 @@ impl Updater {
         // std Mutex: never held across an await.
         lock(&self.0.keys)
     }
-
-    fn avoided(&self) -> MutexGuard<'_, BTreeMap<NodeTag, Instant>> {
-        // std Mutex: never held across an await. One entry per member of the ring.
-        lock(&self.0.avoided)
-    }
 }
 
 /// How many of the first updates of a queue are sent together: at least one.
@@ -704,12 +675,6 @@ const PENDING_MAX: usize = 16_384;
 /// Updates that are sent together.
 const TOGETHER_MAX: usize = 256;
 const TOGETHER_BYTES_MAX: usize = 1024 * 1024;
-/// A home may take this many times as long as a replica before it is late: an update takes two
-/// round trips to replicas, and waits for others of its key.
-const PATIENCE: u32 = 2;
-const PATIENCE_MIN: Duration = Duration::from_millis(200);
-/// For this long fewer homes than a majority may appear reachable: gossip may be wrong for a moment.
-const CUT_OFF_FOR: Duration = Duration::from_millis(100);
 const BACKOFF: Backoff = Backoff::millis(10, 100);
 
 #[cfg(test)]

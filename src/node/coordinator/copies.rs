@@ -6,14 +6,18 @@ use std::sync::Arc;
 use super::batch::Batch;
 use super::batch::item::{Deferred, FollowUp, Mode};
 use super::retries::Retries;
-use super::{Action, Coordinator, Outcome, Ran, Request, RequestError};
+use super::{Action, Inner, Outcome, Ran, Request, RequestError};
 use crate::model::{Level, majority};
 use crate::protocol::QuorumNotMet;
 use crate::ring::View;
 
-impl Coordinator {
+/// Copies records between homes and stand-ins.
+#[derive(Clone, Copy)]
+pub(super) struct Copies<'a>(pub(super) &'a Arc<Inner>);
+
+impl Copies<'_> {
     /// Reads the keys of which a majority of the homes may have missed a write. That brings it from the stand-ins.
-    pub(super) async fn collect_hints(&self, view: &View, requests: &[Request]) {
+    pub(super) async fn collect_hints(self, view: &View, requests: &[Request]) {
         let owed = Arc::clone(&self.0.owed.borrow());
         if owed.is_empty() {
             return;
@@ -30,7 +34,7 @@ impl Coordinator {
             .collect();
         if !reads.is_empty() {
             Box::pin(Batch::run(
-                &self.0,
+                self.0,
                 reads,
                 Mode::Ordered,
                 0,
@@ -43,17 +47,17 @@ impl Coordinator {
     /// Copies the record of a key that an update has just written to all homes, or their stand-ins. Returns whether its
     /// quorum has needed these. Unless `is_required`, what takes long is left to anti-entropy.
     pub(super) async fn copy_result(
-        &self,
+        self,
         write: &Request,
         is_required: bool,
     ) -> Result<bool, RequestError> {
         let mut retries = Retries::new(&self.0.node);
         let copy = loop {
             let (reads, mut ran) = (vec![read(write, Action::Get)], Ran::new(1));
-            Batch::run(&self.0, reads.clone(), Mode::Copying, usize::MAX, &mut ran).await;
+            Batch::run(self.0, reads.clone(), Mode::Copying, usize::MAX, &mut ran).await;
             if is_required && let Some((.., Deferred::Large { bytes })) = ran.deferred.pop() {
                 ran = Ran::new(1);
-                Batch::run_large(&self.0, reads, Mode::Copying, bytes, &mut ran).await;
+                Batch::run_large(self.0, reads, Mode::Copying, bytes, &mut ran).await;
             }
             match (ran.prevented.pop(), ran.outcomes.pop()) {
                 (Some((_, FollowUp::Copy(copy))), _) => break copy,
@@ -65,7 +69,7 @@ impl Coordinator {
         };
         let (level, mut ran) = (write.level, Ran::new(1));
         Batch::run(
-            &self.0,
+            self.0,
             vec![Request { level, ..copy }],
             Mode::Ordered,
             0,
@@ -79,7 +83,7 @@ impl Coordinator {
         }
     }
 
-    fn too_few_copies(&self, write: &Request) -> RequestError {
+    fn too_few_copies(self, write: &Request) -> RequestError {
         let quorum = self.0.node.quorum;
         RequestError::Write(QuorumNotMet {
             need: write.level.write(quorum, 0).count,

@@ -28,7 +28,13 @@ pub fn error_text(error: RequestError) -> String {
         {
             format!("TOOBIG {error}")
         }
-        // The same.
+        RequestError::Update(UpdateError::Refused(Refusal::TooBig | Refusal::ExceedsMemory)) => {
+            format!("TOOBIG {error}")
+        }
+        RequestError::Update(UpdateError::Refused(Refusal::OutOfMemory)) => {
+            OUT_OF_MEMORY.to_owned()
+        }
+        // Nothing was changed.
         RequestError::Write(QuorumNotMet {
             got: 0,
             refusal: Some(Refusal::OutOfMemory),

@@ -6,6 +6,7 @@
 //! that reads them. There is no task, channel or timer per operation.
 
 pub(crate) mod admission;
+mod as_update;
 pub(crate) mod backlog;
 mod batch;
 mod copies;
@@ -16,7 +17,6 @@ mod local;
 mod merge;
 mod order;
 mod plain;
-mod presence;
 mod request;
 mod retries;
 mod ring_wide;
@@ -43,6 +43,7 @@ pub(crate) use self::fill::flights::{Flights, POLLS};
 pub use self::fill::local_hit::CheckedTags;
 pub use self::fill::stats::FillStats;
 pub use self::local::{Local, LocalKey};
+use self::plain::PlainRequests;
 pub use self::request::{Action, Outcome, Request, RequestError};
 use self::request::{change, is_update};
 pub use self::ring_wide::channels::{Broadcast, ChannelNames};
@@ -209,7 +210,7 @@ impl Coordinator {
             return Box::pin(self.run_merging(requests, None, ran)).await;
         }
         if !requests.iter().any(is_update) {
-            return self.run_plain(requests, room, ran).await;
+            return PlainRequests(&self.0).run(requests, room, ran).await;
         }
         // Boxed: its state is larger than that of plain requests.
         Box::pin(self.run_with_updates(requests, room, ran)).await;
@@ -237,7 +238,7 @@ impl Coordinator {
         let mut of_others = Ran::new(others.len());
         if !others.is_empty() {
             // Boxed: its state would be most of this one, which is copied for each update.
-            Box::pin(self.run_plain(others, room, &mut of_others)).await;
+            Box::pin(PlainRequests(&self.0).run(others, room, &mut of_others)).await;
         }
         ran.sloppy_writes += of_others.sloppy_writes;
         let mut deferred = of_others.deferred.into_iter().peekable();
@@ -245,7 +246,7 @@ impl Coordinator {
         for pending in all_pending {
             match pending {
                 Some((pending, shape, script)) => {
-                    let mut reply = self.wait_for_update(pending).await;
+                    let mut reply = self.0.wait_for_update(pending).await;
                     if let Some(script) = script {
                         // Boxed: its state is that of a whole transaction.
                         reply = Box::pin(self.with_other_keys(reply, *script)).await;
@@ -315,36 +316,7 @@ impl Coordinator {
         ))
         .await;
         if !ran.prevented.is_empty() {
-            Box::pin(self.finish_as_updates(ran, begun)).await;
-        }
-    }
-
-    /// Waits for the reply to an update.
-    async fn wait_for_update(
-        &self,
-        pending: Result<PendingUpdate, UpdateError>,
-    ) -> Result<Reply, UpdateError> {
-        let reply = match pending {
-            // The node is stopping.
-            Ok(pending) => pending.await.unwrap_or(Err(UpdateError::Uncertain)),
-            Err(error) => Err(error),
-        };
-        self.count_update(&reply);
-        reply
-    }
-
-    fn count_update(&self, reply: &Result<Reply, UpdateError>) {
-        let stats = &self.0.stats;
-        let (outcome, is_failed) = match reply {
-            Ok(_) => (&stats.writes.met, false),
-            Err(_) => (&stats.writes.not_met, true),
-        };
-        outcome.fetch_add(1, Ordering::Relaxed);
-        stats
-            .quorums_not_met
-            .fetch_add(u64::from(is_failed), Ordering::Relaxed);
-        if matches!(reply, Err(UpdateError::Uncertain | UpdateError::AnswerLost)) {
-            stats.uncertain_updates.fetch_add(1, Ordering::Relaxed);
+            Box::pin(PlainRequests(&self.0).finish_as_updates(ran, begun)).await;
         }
     }
 
@@ -449,6 +421,35 @@ impl Coordinator {
 }
 
 impl Inner {
+    /// Waits for the reply to an update.
+    async fn wait_for_update(
+        &self,
+        pending: Result<PendingUpdate, UpdateError>,
+    ) -> Result<Reply, UpdateError> {
+        let reply = match pending {
+            // The node is stopping.
+            Ok(pending) => pending.await.unwrap_or(Err(UpdateError::Uncertain)),
+            Err(error) => Err(error),
+        };
+        self.count_update(&reply);
+        reply
+    }
+
+    fn count_update(&self, reply: &Result<Reply, UpdateError>) {
+        let stats = &self.stats;
+        let (outcome, is_failed) = match reply {
+            Ok(_) => (&stats.writes.met, false),
+            Err(_) => (&stats.writes.not_met, true),
+        };
+        outcome.fetch_add(1, Ordering::Relaxed);
+        stats
+            .quorums_not_met
+            .fetch_add(u64::from(is_failed), Ordering::Relaxed);
+        if matches!(reply, Err(UpdateError::Uncertain | UpdateError::AnswerLost)) {
+            stats.uncertain_updates.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
     /// See [`Admission::wait_for_memory`].
     async fn wait_for_memory(&self, bytes: usize) {
         if let Some(replica) = self.node.replica() {

@@ -21,6 +21,12 @@ pub struct Request {
     pub is_sloppy: bool,
 }
 
+impl Request {
+    pub(super) const fn is_read(&self) -> bool {
+        matches!(self.action, Action::Get | Action::Summary)
+    }
+}
+
 /// What to do with a key.
 #[derive(Debug, Clone)]
 pub enum Action {

@@ -48,7 +48,7 @@ impl<'a> Retries<'a> {
     /// too long, or there is no time left. Call it after an attempt that lacked connected homes.
     pub(super) async fn wait(&mut self) -> bool {
         let now = self.node.env.clock.monotonic();
-        let is_news = self.node.hedging.on_unreachable(self.node.self_tag, now);
+        let is_news = self.node.contacts.on_unreachable(self.node.self_tag, now);
         is_news && self.pause().await
     }
 

@@ -73,7 +73,7 @@ impl Coordinator {
         if let Some(reads) = reads {
             *reads = lock(&notes).host.take_reads();
         }
-        self.count_update(&reply);
+        self.0.count_update(&reply);
         reply.map_err(RequestError::Update)
     }
 

@@ -26,7 +26,6 @@ use super::Handoff;
 use crate::model::{Backoff, Millis, NodeTag, PartitionId, RecordRef, Stamp};
 use crate::net::{CallError, FrameContext, Lane, Operations, Response};
 use crate::node::context::NodeContext;
-use crate::node::peers::call::call;
 use crate::node::replica::serve::{CallerRing, Context, ReplicaService};
 use crate::protocol::Missed;
 use crate::ring::{Member, MemberState, Phase, View};
@@ -259,26 +258,13 @@ impl Replay {
 
     /// The clock that a home has agreed on with others; `None`: it does not reply.
     async fn clock_of(&self, home: NodeTag) -> Option<Millis> {
-        let wall = self.node.env.clock.wall();
-        let mut operations = self.node.frame(wall);
-        operations.push(&Operation::Clock);
         let deadline = self.node.env.clock.monotonic() + CALL_MAX;
-        let read = |response: &mut Response<'_>| {
-            Ok(match response.answers.read()? {
-                Answer::Clock(_, agreed) => Some(agreed),
-                _ => None,
-            })
-        };
-        let replied = call(
-            &self.node.transport,
-            home,
-            Lane::Bulk,
-            &operations,
-            deadline,
-            read,
-        )
-        .ok()?;
-        replied.await.ok()?
+        let call = self.node.call(home, Lane::Bulk, deadline);
+        call.ask(&Operation::Clock, |answer| match answer {
+            Answer::Clock(_, agreed) => Some(agreed),
+            _ => None,
+        })
+        .await
     }
 
     /// Sends one batch. Returns how many hints and bytes the home acknowledged.
@@ -336,14 +322,10 @@ impl Replay {
         }
         let deadline = self.node.env.clock.monotonic() + CALL_MAX;
         let read = move |response: &mut Response<'_>| read_acks(response, &counts);
-        let replied = call(
-            &self.node.transport,
-            home,
-            Lane::Bulk,
-            &operations,
-            deadline,
-            read,
-        )?;
+        let replied = self
+            .node
+            .call(home, Lane::Bulk, deadline)
+            .send(&operations, read)?;
         Ok((replied, operations.bytes() as u64))
     }
 

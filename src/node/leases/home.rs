@@ -9,12 +9,12 @@ use super::KEYS_MAX;
 use crate::env::Now;
 use crate::model::{DatabaseSet, HlcTime, Kind, Millis, NodeTag, Summary, lock};
 use crate::net::LARGE_BYTES;
-use crate::node::replica::serve::{ReplicaService, key_of};
+use crate::node::replica::serve::ReplicaService;
 use crate::protocol::{ALL_KEYS, EXPIRY_MARGIN};
 use crate::ring::View;
 use crate::wire::{
-    Answer, Granted, HoldWords, LeaseMarks, LeaseRequest, Operation, RESPONSE_VALUES_BYTES_MAX,
-    Refusal, Renewal, Renewed, encode,
+    Answer, Granted, HoldWords, LeaseMarks, LeaseRequest, Operation, OperationRole,
+    RESPONSE_VALUES_BYTES_MAX, Refusal, Renewal, Renewed, encode,
 };
 
 impl ReplicaService {
@@ -190,11 +190,11 @@ impl ReplicaService {
             return marks;
         }
         for operation in operations {
-            let hash = match operation {
-                Operation::Hold(..) => ALL_KEYS,
-                Operation::ReadLarge(key) | Operation::Update(key, _) => self.hasher.hash(key),
-                Operation::Release(..) | Operation::Decided(..) => continue,
-                _ if let Some(key) = key_of(&operation) => self.hasher.hash(key),
+            let class = operation.class();
+            let hash = match (class.role, class.key) {
+                (OperationRole::Notice | OperationRole::Hint, _) => continue,
+                (_, Some(key)) => self.hasher.hash(key),
+                _ if matches!(operation, Operation::Hold(..)) => ALL_KEYS,
                 _ => continue,
             };
             if !is_calm && leases.is_open(hash, clock()) {

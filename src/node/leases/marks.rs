@@ -9,7 +9,6 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use crate::model::NodeTag;
 use crate::net::{Lane, Response};
 use crate::node::context::NodeContext;
-use crate::node::peers::call::call;
 use crate::protocol::SESSION_AT_HOME;
 use crate::wire::{Answer, FrameReader, LeaseMarks, OPERATIONS_MAX, Operation, pack_hashes};
 
@@ -42,21 +41,13 @@ impl NodeContext {
     /// Asks a home to say when these recalls have closed. If it does not, they close by themselves.
     fn watch_recalls(&self, home: NodeTag, hashes: Vec<u64>) {
         let (waits, recalls) = (Arc::clone(&self.recalls), self.recalls.add(home, &hashes));
-        let now = self.env.clock.now();
-        let (mut operations, end) = (self.frame(now.wall), now.monotonic + SESSION_AT_HOME);
-        operations.push(&Operation::AwaitRecalls(serde_bytes::Bytes::new(
-            &pack_hashes(&hashes),
-        )));
-        let called = call(
-            &self.transport,
-            home,
-            Lane::Foreground,
-            &operations,
-            end,
-            |response| Ok(matches!(response.answers.read()?, Answer::Released)),
+        let end = self.env.clock.monotonic() + SESSION_AT_HOME;
+        let closed = self.call(home, Lane::Foreground, end).ask(
+            &Operation::AwaitRecalls(serde_bytes::Bytes::new(&pack_hashes(&hashes))),
+            |answer| Some(answer == Answer::Released),
         );
         self.env.tasks.spawn(async move {
-            if timeout_at(end, async { called?.await }).await != Ok(Ok(true)) {
+            if timeout_at(end, closed).await != Ok(Some(true)) {
                 sleep_until(end).await;
             }
             waits.close(&recalls, &hashes);

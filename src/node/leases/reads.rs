@@ -166,14 +166,8 @@ impl LocalReads {
             .filter(|home| *home == own && self.service.replica.is_complete(key.partition))
             .collect();
         if chosen.len() < need {
-            let others = homes
-                .filter(|home| *home != own && view.member(*home).is_some_and(|of| of.reachable));
-            chosen.extend(
-                self.node
-                    .hedging
-                    .fastest(others, need - chosen.len(), self.node.env.clock.monotonic())?
-                    .0,
-            );
+            let liveness = self.node.liveness(view, self.node.env.clock.monotonic());
+            chosen.extend(liveness.fastest(homes, need - chosen.len())?.0);
         }
         view.others(key.partition).is_none().then_some(chosen)
     }

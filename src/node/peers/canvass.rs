@@ -1,16 +1,14 @@
 //! A request to several peers, none of which is needed for the result.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use super::call::call;
-use super::hedging::absent_after;
 use crate::model::NodeTag;
 use crate::net::{CallError, Lane, Operations, Response, time_budget};
 use crate::node::context::NodeContext;
+use crate::protocol::times::absent_after;
 use crate::wire::FrameError;
 
 /// Decodes a response.
@@ -44,7 +42,8 @@ async fn ask<T: Send + 'static>(
     let interval = patience / CHECKS;
     let deadline = clock.monotonic() + node.timeout;
     let mut reply = std::pin::pin!(loop {
-        match send(node, peer, operations, read) {
+        let call = node.call(peer, Lane::Foreground, clock.monotonic() + node.timeout);
+        match call.timed().send(operations, read) {
             // Without replies to wait for, this is what keeps a sender from outrunning a slow peer.
             Err(CallError::Busy) if clock.monotonic() < deadline => sleep(interval).await,
             sent => break sent.ok()?,
@@ -55,7 +54,7 @@ async fn ask<T: Send + 'static>(
         let now = clock.monotonic();
         // If this node itself has stalled, the reply may be waiting in its socket.
         let has_stalled = now > checked + 2 * interval;
-        if !has_stalled && now >= node.hedging.failing_since(peer, now) + patience {
+        if !has_stalled && now >= node.contacts.failing_since(peer, now) + patience {
             return None;
         }
         checked = now;
@@ -63,34 +62,8 @@ async fn ask<T: Send + 'static>(
             return Some((peer, reply.ok()?));
         }
         // It may have answered an earlier request, and then died.
-        node.hedging.on_sent(peer, clock.monotonic());
+        node.contacts.on_sent(peer, clock.monotonic());
     }
-}
-
-/// Calls a peer, and notes its reply even if nobody waits for it.
-fn send<T: Send + 'static>(
-    node: &NodeContext,
-    peer: NodeTag,
-    operations: &Operations,
-    read: Read<T>,
-) -> Result<impl Future<Output = Result<T, CallError>> + Send + use<T>, CallError> {
-    let clock = Arc::clone(&node.env.clock);
-    let hedging = Arc::clone(&node.hedging);
-    let sent = clock.monotonic();
-    hedging.on_sent(peer, sent);
-    let read = move |response: &mut Response<'_>| {
-        let now = clock.monotonic();
-        hedging.on_answer(peer, now - sent, now);
-        read(response)
-    };
-    call(
-        &node.transport,
-        peer,
-        Lane::Foreground,
-        operations,
-        sent + node.timeout,
-        read,
-    )
 }
 
 /// How often a wait looks whether the peer has fallen silent.

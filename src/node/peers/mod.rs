@@ -1,5 +1,6 @@
 //! Calls to other nodes: whom to ask, how fast, and how long to wait.
 
+mod ask;
 pub(crate) mod call;
 pub(crate) mod canvass;
 pub(crate) mod flush_exchange;

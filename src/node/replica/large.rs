@@ -4,7 +4,7 @@
 use bytes::Bytes;
 
 use super::serve::{
-    Caller, CallerRing, ReplicaService, accept_answer, evicted_answer, not_on_one_key, write_answer,
+    Caller, CallerRing, ReplicaService, accept_answer, evicted_answer, write_answer,
 };
 use crate::env::Now;
 use crate::env::give_way;
@@ -108,23 +108,7 @@ impl ReplicaService {
             Operation::AcceptChange(bytes, proposal, base, ring) => {
                 LargeOperation::AcceptChange(key(bytes)?, accepting(proposal, ring), base)
             }
-            Operation::Read(..)
-            | Operation::Summary(..)
-            | Operation::Expire(..)
-            | Operation::Scan(..)
-            | Operation::Hint(..)
-            | Operation::HintExpiry(..)
-            | Operation::HintedRead(..)
-            | Operation::HintedSummary(..)
-            | Operation::Promise(..)
-            | Operation::Prepare(..)
-            | Operation::Decided(..)
-            | Operation::Release(..)
-            | Operation::Update(..)
-            | Operation::Restore(..)
-            | Operation::Issue(..)
-            | Operation::Usage(..)
-            | not_on_one_key!() => return Err(Refusal::Busy),
+            _ => return Err(Refusal::Busy),
         })
     }
 

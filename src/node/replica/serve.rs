@@ -22,62 +22,9 @@ use crate::store::{
     Accepted, Eviction, EvictionCheck, ExpiryChange, KeyFilter, PrefetchedHashes, Proposal,
 };
 use crate::wire::{
-    Answer, DotsWanted, Operation, Refusal, StateWanted, WireEviction, WireExpiry, WireProposal,
-    WireVersion, from_wire, to_wire,
+    Answer, DotsWanted, Operation, OperationClass, OperationRole, Refusal, StateWanted,
+    WireEviction, WireExpiry, WireProposal, WireVersion, from_wire, to_wire,
 };
-
-/// A pattern for the operations that are not about one key.
-macro_rules! not_on_one_key {
-    () => {
-        Operation::Members
-            | Operation::Clock
-            | Operation::Keys(..)
-            | Operation::Compare(..)
-            | Operation::Symbols(..)
-            | Operation::States(..)
-            | Operation::Fetch(..)
-            | Operation::Hold(..)
-            | Operation::Flush(..)
-            | Operation::Count(_)
-            | Operation::Publish(..)
-            | Operation::PublishSharded(..)
-            | Operation::Channels(..)
-            | Operation::Subscribers(..)
-            | Operation::Interest
-            | Operation::RecallInterest
-            | Operation::Evict(_)
-            | Operation::Purge(_)
-            | Operation::Ring(_)
-            | Operation::RingPromise(..)
-            | Operation::RingAccept(..)
-            | Operation::Describe(_)
-            | Operation::Changes(..)
-            | Operation::Relay(_)
-            | Operation::Lease(_)
-            | Operation::AwaitRecalls(_)
-            | Operation::Touch(_)
-            | Operation::Permit(..)
-            | Operation::ScanDiffering(_)
-            | Operation::HasLost(..)
-            | Operation::Census
-            | Operation::Survey(_)
-    };
-}
-
-pub(super) use not_on_one_key;
-
-/// A pattern for the operations that [`ReplicaService::serve`] does not run.
-macro_rules! served_elsewhere {
-    () => {
-        Operation::ReadLarge(_)
-            | Operation::HintedReadLarge(_)
-            | Operation::Scan(..)
-            | Operation::Hint(..)
-            | Operation::HintExpiry(..)
-            | Operation::Update(..)
-            | not_on_one_key!()
-    };
-}
 
 /// Serves this node's records and hints.
 #[derive(Debug)]
@@ -172,12 +119,12 @@ impl Replica {
 
     /// Prefetches for operations. Those that come together are mostly of one kind.
     pub fn prefetch_for(&self, operations: &[Operation<'_>]) {
-        let keys = operations.iter().filter_map(key_of);
+        let keys = operations
+            .iter()
+            .filter_map(|operation| operation.class().key);
         let keys = keys.filter(|key| check_key(key).is_ok());
-        match operations.first() {
-            Some(Operation::Prepare(..) | Operation::Promise(..) | Operation::Accept(..)) => {
-                self.prefetch_for_votes(keys);
-            }
+        match operations.first().map(|first| first.class().role) {
+            Some(OperationRole::Vote(_)) => self.prefetch_for_votes(keys),
             _ => drop(self.prefetch(keys)),
         }
     }
@@ -208,7 +155,6 @@ impl ReplicaService {
         })
     }
 
-    #[warn(clippy::wildcard_enum_match_arm)]
     fn serve_as_held<T>(
         &self,
         operation: &Operation<'_>,
@@ -217,7 +163,7 @@ impl ReplicaService {
     ) -> T {
         let wall = context.now.wall;
         let mut refuse = |refusal| reply(Answer::Refused(refusal), true);
-        let key = match key_of(operation).map(|key| self.hashed(key)) {
+        let key = match operation.class().key.map(|key| self.hashed(key)) {
             Some(Ok(key)) => key,
             Some(Err(refusal)) => return refuse(refusal),
             None => return refuse(Refusal::Busy),
@@ -278,7 +224,7 @@ impl ReplicaService {
                 self.replica.release(key, from_wire(ballot));
                 reply(Answer::Released, true)
             }
-            Operation::State(..) | served_elsewhere!() => refuse(Refusal::Busy),
+            _ => refuse(Refusal::Busy),
         }
     }
 
@@ -577,23 +523,6 @@ impl ReplicaService {
         })
     }
 
-    /// Whether an operation must wait until a sealed partition is restored.
-    fn needs_image(&self, operation: &Operation<'_>) -> bool {
-        match operation {
-            Operation::Read(_)
-            | Operation::ReadLarge(_)
-            | Operation::Summary(_)
-            | Operation::State(..)
-            | Operation::Expire(..) => true,
-            // Without votes, a `DEL` goes on as a plain write, which finds no value. That is better than waiting for other
-            // homes, but the only copy is restored without any.
-            Operation::Prepare(..) | Operation::Promise(..) | Operation::Write(..) => {
-                self.view.borrow().params().n == 1
-            }
-            _ => false,
-        }
-    }
-
     /// Whether an operation was sent to the homes that a key had in another ring, and the current
     /// homes must answer it instead.
     pub(super) fn has_other_homes(
@@ -602,19 +531,21 @@ impl ReplicaService {
         operation: &Operation<'_>,
         key: HashedKey<'_>,
     ) -> bool {
-        if self.is_barred() && !matches!(operation, Operation::Release(..) | Operation::Decided(..))
-        {
+        let class = operation.class();
+        if self.is_barred() && class.role != OperationRole::Notice {
             return true;
         }
+        let needs_image = || {
+            class.has(OperationClass::NEEDS_IMAGE)
+                || (class.has(OperationClass::NEEDS_ONLY_IMAGE)
+                    && self.view.borrow().params().n == 1)
+        };
         // Callers of all versions ask the other homes then, and retry.
-        if self.replica.seals.holds_back(key.partition) && self.needs_image(operation) {
+        if self.replica.seals.holds_back(key.partition) && needs_image() {
             return true;
         }
-        match operation {
-            Operation::WriteOnce(..)
-            | Operation::Write(..)
-            | Operation::Restore(..)
-            | Operation::Expire(..) => {
+        match class.role {
+            OperationRole::Write => {
                 // A node that does not know yet that it is a home would delete the write when it becomes one.
                 let is_home = |now: &View| now.writers(key.partition).contains(&self.self_tag);
                 ring.is_refused(|now, theirs| {
@@ -623,32 +554,15 @@ impl ReplicaService {
                         && !now.may_lose_before(theirs, key.partition)
                 })
             }
-            Operation::Read(_)
-            | Operation::ReadLarge(_)
-            | Operation::Summary(_)
-            | Operation::State(..) => {
+            OperationRole::Read => {
                 ring.is_refused(|now, theirs| now.answers_reads_of(theirs, key.partition))
             }
             // The homes wait for the hints of earlier rings before they change. No others may follow.
-            Operation::Hint(..) | Operation::HintExpiry(..) => {
+            OperationRole::Hint => {
                 ring.is_refused(|now, theirs| now.accepts_writes_of(theirs, key.partition))
             }
-            // These carry their own ring version.
-            Operation::Prepare(..)
-            | Operation::Promise(..)
-            | Operation::Accept(..)
-            | Operation::AcceptChange(..)
-            | Operation::Scan(..) => false,
-            // These count in no quorum of homes.
-            Operation::HintedRead(_)
-            | Operation::HintedReadLarge(_)
-            | Operation::HintedSummary(_)
-            | Operation::Release(..)
-            | Operation::Decided(..)
-            | Operation::Usage(_)
-            | Operation::Issue(..)
-            | Operation::Update(..) => false,
-            not_on_one_key!() => false,
+            // Votes are checked against their own ring version.
+            OperationRole::Vote(_) | OperationRole::Notice | OperationRole::Other => false,
         }
     }
 
@@ -698,31 +612,6 @@ impl CallerRing {
     fn is_refused(&self, is_fit: impl FnOnce(&View, u64) -> bool) -> bool {
         let now_and_theirs = self.other.as_ref().zip(self.version);
         now_and_theirs.is_some_and(|(now, theirs)| !is_fit(now, theirs))
-    }
-}
-
-/// The key of an operation on one key that is answered at once.
-#[warn(clippy::wildcard_enum_match_arm)]
-pub(in crate::node) fn key_of<'a>(operation: &Operation<'a>) -> Option<&'a [u8]> {
-    match *operation {
-        Operation::Read(key)
-        | Operation::Summary(key)
-        | Operation::HintedRead(key)
-        | Operation::HintedSummary(key)
-        | Operation::Write(key, _)
-        | Operation::Restore(key, ..)
-        | Operation::Expire(key, ..)
-        | Operation::Promise(key, ..)
-        | Operation::Accept(key, ..)
-        | Operation::AcceptChange(key, ..)
-        | Operation::Release(key, _)
-        | Operation::Decided(key, _)
-        | Operation::Prepare(key, ..)
-        | Operation::WriteOnce(key, _)
-        | Operation::State(key, _)
-        | Operation::Usage(key)
-        | Operation::Issue(key, _) => Some(key),
-        served_elsewhere!() => None,
     }
 }
 

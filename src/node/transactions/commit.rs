@@ -13,7 +13,6 @@ use super::{PAUSE, SHORT_BYTES, Setback, Transactions, not_applied};
 use crate::command::{Reply, Step, StepReply, Write};
 use crate::model::TransactionId;
 use crate::node::consensus::{Unlocked, UpdateError};
-use crate::protocol::QuorumNotMet;
 use crate::wire::Refusal;
 
 impl Transactions {
@@ -42,7 +41,7 @@ impl Transactions {
                 Err(_elapsed) => return Err(UpdateError::Overloaded),
             }
             let now = env.clock.monotonic();
-            if now >= until || !updater.is_ring_changing(now) {
+            if now >= until || !self.0.node.contacts.is_settling(now) {
                 return Err(UpdateError::NotApplied(updater.reach(&key(1))));
             }
             sleep(PAUSE).await;
@@ -123,12 +122,8 @@ impl Transactions {
         if let Some(replica) = self.0.node.replica()
             && !replica.make_room(value_bytes, env.clock.wall())
         {
-            return Err(Setback::TooLarge(Err(UpdateError::NotApplied(
-                QuorumNotMet {
-                    need: 1,
-                    got: 0,
-                    refusal: Some(Refusal::OutOfMemory),
-                },
+            return Err(Setback::TooLarge(Err(UpdateError::Refused(
+                Refusal::OutOfMemory,
             ))));
         }
         let step = |step| updater.step(id.decision_key(), step, self.step_deadline());

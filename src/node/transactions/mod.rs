@@ -224,6 +224,8 @@ const fn not_applied(error: UpdateError) -> UpdateError {
         UpdateError::Busy => UpdateError::Overloaded,
         UpdateError::NotApplied(_)
         | UpdateError::Locked
+        | UpdateError::Refused(_)
+        | UpdateError::TooLate
         | UpdateError::Unanswered
         | UpdateError::Overloaded
         | UpdateError::Mergeable

@@ -11,6 +11,7 @@
 //! While the homes change, the side that reads ask decides: every quorum of that time includes a majority of it.
 
 use super::{State, WriteAction, WriteOp};
+use crate::protocol::plain::FirstTry;
 use crate::protocol::quorum::{count, replica_bit};
 use crate::wire::Refusal;
 
@@ -82,6 +83,15 @@ impl WriteOp {
     #[must_use]
     pub fn is_refused(&self) -> bool {
         self.stage == Stage::Refused
+    }
+
+    /// How it goes on after its failure; `None`: it does not. `may_reconnect`: a home that has failed may answer in a moment.
+    pub(crate) fn first_try(&self, may_reconnect: bool) -> Option<FirstTry> {
+        if self.is_refused() && self.lacks_majority() && !may_reconnect {
+            return Some(FirstTry::NoMajority);
+        }
+        (self.is_refused() || (self.is_undecided() && may_reconnect))
+            .then(|| FirstTry::Undecided(self.version()))
     }
 
     /// Whether so many homes have failed that an update would find no majority either.

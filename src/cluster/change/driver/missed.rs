@@ -11,8 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::seen::Seen;
 use super::{PAUSE, PROGRESS_MAX, RingChanges};
 use crate::model::NodeTag;
-use crate::net::{FrameContext, Lane, Operations};
-use crate::node::peers::call::call;
+use crate::net::Lane;
 use crate::wire::Operation;
 
 impl RingChanges {
@@ -51,7 +50,8 @@ impl RingChanges {
 
     /// Gets the epoch from a node whose requests are for a later one. Any request for the present epoch makes it send that.
     pub(super) async fn fetch_missed(&self) {
-        let (keeper, transport) = (&self.proposing.keeper, &self.proposing.node.transport);
+        let keeper = &self.proposing.keeper;
+        let node = &self.proposing.node;
         let mut later = keeper.gaps().ahead();
         while later.changed().await.is_ok() {
             sleep(SPREAD_USUAL).await;
@@ -59,17 +59,10 @@ impl RingChanges {
             let Some(own) = keeper.record().filter(|own| own.epoch < ahead.epoch) else {
                 continue;
             };
-            let now = self.proposing.node.env.clock.now();
-            let mut operations = Operations::new(FrameContext {
-                ring: Some(own.epoch),
-                ..self.proposing.node.flushes.frame_context(now.wall)
-            });
-            operations.push(&Operation::Clock);
-            let (lane, deadline) = (Lane::Foreground, now.monotonic + PROGRESS_MAX);
+            let deadline = node.env.clock.monotonic() + PROGRESS_MAX;
+            let call = node.call(ahead.peer, Lane::Foreground, deadline);
             // The reply does not matter. If no epoch comes, a further request of a peer leads to another attempt.
-            let _sent = call(transport, ahead.peer, lane, &operations, deadline, |_| {
-                Ok(())
-            });
+            drop(call.in_ring(own.epoch).ask(&Operation::Clock, |_| Some(())));
         }
     }
 }

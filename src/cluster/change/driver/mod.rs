@@ -34,7 +34,6 @@ use crate::cluster::membership::{Birth, BirthWait, Candidate, Directory, Seeds, 
 use crate::model::{NodeId, NodeTag, Quorum, majority};
 use crate::net::Lane;
 use crate::node::context::NodeContext;
-use crate::node::peers::call::call;
 use crate::node::replica::serve::ReplicaService;
 use crate::protocol::RingProgress;
 use crate::ring::{FORCED_AHEAD, Losses, MemberState, Phase, RingMember, RingRecord, Role, View};
@@ -358,8 +357,7 @@ impl RingChanges {
         record: Option<&RingRecord>,
         seen: &mut Seen,
     ) {
-        let (NodeContext { env, transport, .. }, keeper) =
-            (&self.proposing.node, &self.proposing.keeper);
+        let (NodeContext { env, .. }, keeper) = (&self.proposing.node, &self.proposing.keeper);
         let encoded = record.map(RingRecord::to_bytes);
         let epoch = record.map_or(0, |record| record.epoch);
         let deadline = env.clock.monotonic() + PROGRESS_MAX;
@@ -371,11 +369,10 @@ impl RingChanges {
             }
             let is_behind = seen.progress.get(&tag).is_none_or(|of| of.epoch < epoch);
             let news = encoded.as_deref().filter(|_| is_behind).map(ByteSlice::new);
-            let mut operations = self.proposing.node.frame(env.clock.wall());
-            operations.push(&Operation::Ring(news));
             // Requests wait until nodes act by the same epoch, so it does not travel with background work.
             let lane = news.map_or(Lane::Bulk, |_| Lane::Foreground);
-            let called = call(transport, tag, lane, &operations, deadline, |response| {
+            let call = self.proposing.node.call(tag, lane, deadline);
+            let called = call.send_one(&Operation::Ring(news), |response| {
                 Ok(match response.answers.read()? {
                     Answer::Ring(epoch, disk, missing, hints) => Some(RingProgress {
                         epoch,

@@ -31,12 +31,14 @@ impl Retry {
 }
 
 const fn has_no_effect(error: RequestError) -> bool {
-    use UpdateError::{Busy, Locked, NotApplied, Overloaded, Unanswered};
+    use UpdateError::{Busy, Locked, NotApplied, Overloaded, Refused, Unanswered};
     matches!(
         error,
         RequestError::Read(_)
             | RequestError::Contended
             | RequestError::Overloaded
-            | RequestError::Update(NotApplied(_) | Busy | Locked | Overloaded | Unanswered)
+            | RequestError::Update(
+                Refused(_) | NotApplied(_) | Busy | Locked | Overloaded | Unanswered
+            )
     )
 }

@@ -27,7 +27,6 @@ use crate::env::Now;
 use crate::model::Version;
 use crate::net::LARGE_BYTES;
 use crate::node::consensus::budget::Budget;
-use crate::node::consensus::reach::reach;
 use crate::protocol::{UpdateAction, UpdateOp, Updated, Updates, Voters};
 use crate::ring::View;
 use crate::store::PREFETCH_KEYS;
@@ -199,7 +198,7 @@ impl Proposer {
         let (view, now, replies) = (&batch.view, batch.now, &batch.replies);
         let begun = now.monotonic;
         let hashed = self.hashed(key, view);
-        let reach = reach(view, hashed.hash, node.self_tag);
+        let reach = node.liveness(view, begun).reach(hashed.partition);
         if reach.got < reach.need {
             return Err(updates);
         }

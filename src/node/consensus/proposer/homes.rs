@@ -61,14 +61,14 @@ impl<'a> Homes<'a> {
     /// The home with this number has not voted, and probably will not for a while.
     pub(super) fn on_no_vote(&self, home: usize) {
         if let Some(&tag) = self.homes.get(home).filter(|_| !self.is_own(home)) {
-            self.node.hedging.on_no_vote(tag, self.now.monotonic);
+            self.node.contacts.on_no_vote(tag, self.now.monotonic);
         }
     }
 
     /// The home with this number has not synced yet.
     pub(super) fn on_syncing(&self, home: usize) {
         if let Some(&tag) = self.homes.get(home) {
-            self.node.hedging.on_syncing(tag, self.now.monotonic);
+            self.node.contacts.on_syncing(tag, self.now.monotonic);
         }
     }
 
@@ -87,13 +87,11 @@ impl<'a> Homes<'a> {
         if self.voters.others.is_some() || usize::from(need) >= self.homes.len() {
             return None;
         }
-        let is_reachable = |home: &NodeTag| view.member(*home).is_some_and(|of| of.reachable);
-        let peers = self.peers(Voters::EVERYONE).map(|(_, tag)| tag);
         let count = usize::from(need) - usize::from(self.own().is_some());
-        let (peers, slow_after) =
-            self.node
-                .hedging
-                .fastest(peers.filter(is_reachable), count, self.now.monotonic)?;
+        let (peers, slow_after) = self
+            .node
+            .liveness(view, self.now.monotonic)
+            .fastest(self.homes.iter().copied(), count)?;
         let is_asked = |home| self.is_own(home) || peers.contains(&self.homes[home]);
         Some((Voters::those(self.homes.len(), is_asked), slow_after))
     }

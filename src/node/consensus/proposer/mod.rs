@@ -34,7 +34,6 @@ use self::rivals::Rival;
 use self::round::Round;
 use self::routes::Routes;
 use super::budget::Budget;
-use super::reach::reach;
 use crate::command::Limit;
 use crate::env::{ComputeError, Now};
 use crate::model::{HashedKey, HlcTime, Record, Version, counters, lock};
@@ -227,16 +226,9 @@ impl Proposer {
         taken
     }
 
-    /// Applies updates together and replies to their callers.
-    async fn apply(
-        &self,
-        key: &Bytes,
-        batch: Vec<Waiting>,
-        held_promise: Option<HeldPromise>,
-        was_busy: bool,
-    ) -> Option<HeldPromise> {
+    /// Refuses the updates that cannot be started any more, and returns the others.
+    fn timely(&self, batch: Vec<Waiting>) -> Vec<Waiting> {
         let node = &self.0.node;
-        let _turn = self.0.large.take(self.held_bytes(key)).await;
         let now = node.clock.read(node.env.clock.wall());
         let mut timely = Vec::with_capacity(batch.len());
         for waiting in batch {
@@ -251,12 +243,30 @@ impl Proposer {
             // The caller may have given up.
             let _gone = waiting.reply_to.send(Updated::refused(refusal));
         }
+        timely
+    }
+
+    /// Applies updates together and replies to their callers.
+    async fn apply(
+        &self,
+        key: &Bytes,
+        batch: Vec<Waiting>,
+        held_promise: Option<HeldPromise>,
+        was_busy: bool,
+    ) -> Option<HeldPromise> {
+        let node = &self.0.node;
+        let _turn = self.0.large.take(self.held_bytes(key)).await;
+
+        let timely = self.timely(batch);
         if timely.is_empty() {
             return held_promise;
         }
         let view = Arc::clone(&node.view.borrow());
         let hashed = self.hashed(key, &view);
-        let reach = reach(&view, hashed.hash, node.self_tag);
+        let moment = node.env.clock.now();
+        let reach = node
+            .liveness(&view, moment.monotonic)
+            .reach(hashed.partition);
         if reach.got < reach.need {
             // No majority is reachable: the callers get a reply at once, nothing was started.
             for waiting in timely {
@@ -264,7 +274,7 @@ impl Proposer {
             }
             return held_promise;
         }
-        let homes = Homes::new(node, &self.0.outbox, &view, hashed, node.env.clock.now());
+        let homes = Homes::new(node, &self.0.outbox, &view, hashed, moment);
         let begun = homes.now.monotonic;
         let plan = self.plan(&homes, reach.need);
         let (updates, senders): (Vec<_>, Vec<_>) = timely
@@ -324,7 +334,10 @@ impl Proposer {
         let view = Arc::clone(&node.view.borrow());
         if view.version() != round.homes.ring() {
             let key = self.hashed(round.key, &view);
-            round.need = reach(&view, key.hash, node.self_tag).need;
+            round.need = node
+                .liveness(&view, round.homes.now.monotonic)
+                .reach(key.partition)
+                .need;
             round.homes = Homes::new(node, &self.0.outbox, &view, key, round.homes.now);
             op.on_other_homes(self.plan(&round.homes, round.need));
         }

@@ -192,13 +192,7 @@ fn bytes(operation: &Operation<'_>) -> usize {
                 .map_or(0, <[u8]>::len);
             key.len() + value + proposal.lineage.len() + OVERHEAD_BYTES
         }
-        Operation::Promise(key, ..)
-        | Operation::Prepare(key, ..)
-        | Operation::Decided(key, _)
-        | Operation::Release(key, ..)
-        | Operation::Summary(key) => key.len() + OVERHEAD_BYTES,
-        // Proposers send nothing else.
-        _ => OVERHEAD_BYTES,
+        _ => operation.class().key.map_or(0, <[u8]>::len) + OVERHEAD_BYTES,
     }
 }
 
@@ -223,7 +217,7 @@ fn send(node: &Arc<NodeContext>, to: NodeTag, batch: PeerBatch, lane: Lane) {
     // The time that a large value takes says nothing about the latency of the peer.
     let is_timed = lane == Lane::Foreground;
     if is_timed {
-        node.hedging.on_sent(to, sent);
+        node.contacts.on_sent(to, sent);
     }
     // The call takes ownership of the sink: keep what is needed if the call is refused.
     let waiting = Arc::new(waiting);
@@ -270,7 +264,7 @@ impl ReplySink for BatchSink {
         let now = clock.monotonic();
         if is_timed {
             let took = now.saturating_duration_since(sent);
-            node.hedging.on_answer(to, took, now);
+            node.contacts.on_answer(to, took, now);
         }
         node.note_lease_marks(&response);
         node.clock.note_peer(to, response.clock, now);

@@ -1,5 +1,6 @@
 //! What a proposer does when another one works on the same key. Safety depends on none of this.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -11,11 +12,10 @@ use super::round::Round;
 use super::routes::Route;
 use crate::model::{Stamp, Version, lock};
 use crate::node::consensus::budget::ROUNDS;
-use crate::node::consensus::reach::is_preferred_elsewhere;
 use crate::node::context::NodeContext;
-use crate::node::peers::hedging::late_after;
 use crate::node::peers::ring_wait::wait_for_ring;
 use crate::protocol::UpdateOp;
+use crate::protocol::times::late_after;
 
 impl Proposer {
     /// Sets whether this node is about to stop.
@@ -55,11 +55,14 @@ impl Proposer {
     /// Whether another home should apply these updates: it keeps preempting this node, and could do so until the deadline.
     pub(super) fn leaves_to_others(&self, op: &UpdateOp, round: &Round<'_>) -> bool {
         let node = &self.0.node;
+        let view = Arc::clone(&node.view.borrow());
         round.is_own
             && op.is_preempted()
             && !op.has_unrecorded_replies()
             && op.rounds() >= PREEMPTED_MAX
-            && is_preferred_elsewhere(node, node.hasher.hash(round.key))
+            && node
+                .liveness(&view, round.homes.now.monotonic)
+                .is_preceded(node.hashed(&view, round.key).partition)
     }
 
     /// A home that is down must not hold up a round that needs all others: after a refusal, or for a lineage that a
@@ -71,7 +74,7 @@ impl Proposer {
         }
         let NodeContext {
             env,
-            hedging,
+            contacts,
             timeout,
             ..
         } = &*self.0.node;
@@ -79,12 +82,12 @@ impl Proposer {
         let rest = round.homes.peers(op.awaited()).map(|(_, tag)| tag);
         round.end_soon(if !is_refused {
             // What they know is lost otherwise. So each gets the time of a whole round, but only once.
-            hedging.silent_since(rest, now) + *timeout / ROUNDS
+            contacts.silent_since(rest, now) + *timeout / ROUNDS
         } else if op.may_pass_next_round() {
-            hedging.silent_from(rest, now)
+            contacts.silent_from(rest, now)
         } else {
             // Another round would need the same homes.
-            now + late_after(hedging.slow_after(rest))
+            now + late_after(contacts.slow_after(rest))
         });
     }
 

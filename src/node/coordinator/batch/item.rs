@@ -12,8 +12,8 @@ use crate::node::coordinator::{Action, Inner, Outcome, Request, RequestError};
 use crate::node::handoff::Owed;
 use crate::node::peers::joint::{other_homes, voters};
 use crate::protocol::{
-    JointVoters, OtherHomes, QuorumNotMet, ReadOp, ReadPlan, StandIn, StandIns, Voters, Want,
-    WriteOp, WritePlan, needs_synced_homes,
+    FirstTry, JointVoters, OtherHomes, QuorumNotMet, ReadOp, ReadPlan, StandIn, StandIns, Voters,
+    Want, WriteOp, WritePlan, needs_synced_homes,
 };
 use crate::ring::{Member, MemberState, View};
 
@@ -48,10 +48,8 @@ pub(crate) enum Mode {
 /// What is left to do for a request after its batch.
 #[derive(Debug)]
 pub(crate) enum FollowUp {
-    /// Repeat it as an update. A write was sent with this version.
-    Update(Request, Option<Version>),
-    /// Repeat it in [`Mode::Unordered`].
-    Unordered(Request),
+    /// It is not decided: see [`PlainOp`](crate::protocol::PlainOp).
+    Undecided(Request, FirstTry),
     /// It is a write that has the outcome of the one that replaces it, so many places later.
     Replaced(usize),
     /// Write the record that was read.
@@ -211,7 +209,7 @@ impl Item {
         let is_to_retry = homes.count() < usize::from(reads.max(writes))
             && shared
                 .node
-                .hedging
+                .contacts
                 .on_unreachable(shared.node.self_tag, start.moment);
         Self {
             key,
@@ -357,23 +355,23 @@ impl Item {
         let is_prevented = *outcome == Outcome::Failed(RequestError::Contended);
         match &self.operation {
             Op::Read(_) if is_prevented => (self.wanted.level != Level::One || self.is_unclear())
-                .then(|| FollowUp::Update(self.read_request(), None)),
+                .then(|| FollowUp::Undecided(self.read_request(), FirstTry::Prevented)),
             Op::Read(op) => {
                 let record = op.answered().filter(|_| !self.has_failed())?;
                 Some(FollowUp::Copy(
                     self.request(Action::Merge(Box::new(record.clone()))),
                 ))
             }
-            Op::Expire(op) => is_prevented
-                .then(|| FollowUp::Update(self.request(Action::Expire { at: op.expiry.at }), None)),
-            Op::Write { op, payload }
-                if op.is_refused() && op.lacks_majority() && !self.is_to_retry =>
-            {
-                Some(FollowUp::Unordered(self.request(payload.action())))
+            Op::Expire(op) => is_prevented.then(|| {
+                FollowUp::Undecided(
+                    self.request(Action::Expire { at: op.expiry.at }),
+                    FirstTry::Skipped,
+                )
+            }),
+            Op::Write { op, payload } => {
+                let first = op.first_try(self.is_to_retry)?;
+                Some(FollowUp::Undecided(self.request(payload.action()), first))
             }
-            Op::Write { op, payload } => (op.is_refused()
-                || (op.is_undecided() && self.is_to_retry))
-                .then(|| FollowUp::Update(self.request(payload.action()), Some(op.version()))),
         }
     }
 
@@ -620,22 +618,11 @@ impl<'a> Homes<'a> {
         if self.others.is_some() || self.owed != Voters::NOBODY {
             return None;
         }
-        let is_up = |home: &NodeTag| {
-            start.view.is_whole() || start.view.member(*home).is_some_and(|of| of.reachable)
-        };
         let peers = match usize::from(need).saturating_sub(self.own.iter().count()) {
             0 => SmallVec::new(),
             count => {
-                node.hedging
-                    .fastest(
-                        self.homes
-                            .iter()
-                            .copied()
-                            .filter(|home| *home != node.self_tag)
-                            .filter(is_up),
-                        count,
-                        start.moment,
-                    )?
+                node.liveness(start.view, start.moment)
+                    .fastest(self.homes.iter().copied(), count)?
                     .0
             }
         };

@@ -68,13 +68,8 @@ impl Batch {
         let ends = homes.filter_map(|(number, &home)| {
             if item.has_reached(number) {
                 node.recalls.unknown_until(home, now)
-            } else if item.was_sloppy()
-                && self
-                    .view
-                    .member(home)
-                    .is_some_and(|member| member.reachable)
-            {
-                Some(node.hedging.failing_since(home, now) + SESSION_AT_HOME)
+            } else if item.was_sloppy() && node.liveness(&self.view, now).is_up(home) {
+                Some(node.contacts.failing_since(home, now) + SESSION_AT_HOME)
             } else {
                 Some(now)
             }

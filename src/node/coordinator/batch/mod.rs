@@ -244,7 +244,7 @@ impl Batch {
         };
         let batch = Arc::new(Self {
             shared: Arc::clone(shared),
-            down: down(shared, &view, now.monotonic),
+            down: shared.node.liveness(&view, now.monotonic).missing(),
             view,
             owed,
             timeout: budget.timeout,
@@ -360,7 +360,7 @@ impl Batch {
             expected,
         };
         if sink.is_timed {
-            self.shared.node.hedging.on_sent(to, sink.sent);
+            self.shared.node.contacts.on_sent(to, sink.sent);
         }
         // The call takes ownership of the sink: keep what is needed if the call is refused.
         let refused = sink.expected.clone();
@@ -377,7 +377,7 @@ impl Batch {
     /// Whether a peer without a connection is likely to have one within the timeout of a request.
     fn is_missed_for_a_moment(&self, peer: NodeTag) -> bool {
         let now = self.shared.node.env.clock.monotonic();
-        self.shared.node.hedging.on_unreachable(peer, now)
+        self.shared.node.contacts.on_unreachable(peer, now)
     }
 
     fn on_finished(&self, state: &mut State, item: usize) {
@@ -538,12 +538,16 @@ impl ReplySink for CallSink {
         let deadline = now.monotonic + batch.timeout;
         if is_timed && reply.is_ok() {
             let took = now.monotonic.saturating_duration_since(sent);
-            batch.shared.node.hedging.on_answer(to, took, now.monotonic);
+            batch
+                .shared
+                .node
+                .contacts
+                .on_answer(to, took, now.monotonic);
         }
         if let Ok(response) = &reply {
             batch.shared.node.note_lease_marks(response);
             if is_timed && !response.is_complete {
-                batch.shared.node.hedging.on_no_vote(to, now.monotonic);
+                batch.shared.node.contacts.on_no_vote(to, now.monotonic);
             }
         }
         let mut malformed = Ok(());
@@ -665,17 +669,6 @@ fn count_failure(shared: &Inner, is_read: bool) {
     let outcomes = if is_read { &stats.reads } else { &stats.writes };
     count(&outcomes.not_met, 1);
     count(&stats.quorums_not_met, 1);
-}
-
-/// Nodes that are unreachable, or have not replied to recent requests.
-fn down(shared: &Inner, view: &View, now: Instant) -> SmallVec<[NodeTag; 2]> {
-    let mut down = shared.node.hedging.silent(now);
-    if !view.is_whole() {
-        let members = view.members().iter();
-        let unreachable = members.filter(|member| !member.reachable);
-        down.extend(unreachable.map(|member| member.tag));
-    }
-    down
 }
 
 /// Whether the batch has another write of the same key after this one.

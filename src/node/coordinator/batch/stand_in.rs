@@ -2,7 +2,7 @@
 
 use super::{Batch, ExpireOp, Op, State};
 use crate::model::{Level, NodeTag, PartitionId};
-use crate::protocol::{ReadAction, StandIn, WriteAction};
+use crate::protocol::{Contact, ReadAction, StandIn, WriteAction};
 
 impl Batch {
     /// Finds the next stand-in for a home that did not acknowledge a write, and sends it the write.
@@ -77,7 +77,11 @@ impl Batch {
         let replied = (0..op.replicas())
             .filter(|replica| op.has_replied(*replica))
             .map(|replica| self.replica(state, number, replica));
-        if self.shared.node.is_reconnecting(&self.view, replied)
+        if self
+            .shared
+            .node
+            .liveness(&self.view, state.now.monotonic)
+            .is_reconnecting(replied)
             && let Some(op) = state.items[number].read_mut()
         {
             op.discount_stand_ins();
@@ -93,10 +97,13 @@ impl Batch {
         for home in 0..self.homes_of(&state.items[item]).len() {
             let tag = self.homes_of(&state.items[item])[home];
             if !self.is_reachable(tag) {
-                let is_known = self.view.member(tag).is_none_or(|member| !member.reachable);
-                self.on_late_home(state, item, home, is_known);
-                let (now, timeout) = (state.now.monotonic, self.shared.node.timeout);
-                if is_known || self.shared.node.hedging.is_absent(tag, now, timeout) {
+                let contact = self
+                    .shared
+                    .node
+                    .liveness(&self.view, state.now.monotonic)
+                    .contact(tag);
+                self.on_late_home(state, item, home, contact == Contact::Down);
+                if contact <= Contact::TimedOut {
                     self.on_absent(state, item, home);
                 }
             }

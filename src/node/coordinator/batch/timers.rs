@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Batch, Op, State, count};
-use crate::node::peers::hedging::{absent_after, late_after};
+use crate::protocol::times::{absent_after, late_after};
 
 impl Batch {
     pub(super) async fn wait(self: &Arc<Self>, deadline: Instant) {
@@ -89,9 +89,9 @@ impl Batch {
                 })
             })
         };
-        let hedging = &self.shared.node.hedging;
-        let of_records = hedging.known_slow_after(asked(false));
-        of_records.unwrap_or_else(|| hedging.slow_after(asked(true)))
+        let contacts = &self.shared.node.contacts;
+        let of_records = contacts.known_slow_after(asked(false));
+        of_records.unwrap_or_else(|| contacts.slow_after(asked(true)))
     }
 
     fn on_slow(&self, state: &mut State, item: usize) {

@@ -12,16 +12,16 @@ use serde_bytes::Bytes as ByteSlice;
 use tokio::time::timeout_at;
 
 use self::intent::Intent;
+use super::as_update::AsUpdate;
 use super::batch::Batch;
 use super::batch::item::{Deferred, Mode};
 use super::{Action, Coordinator, Inner, Outcome, Ran, Request, RequestError};
 use crate::model::{DotRange, HlcTime, Kind, Level, NodeTag, Record};
-use crate::net::{LARGE_BYTES, Lane, Response};
+use crate::net::{LARGE_BYTES, Lane};
 use crate::node::consensus::UpdateError;
-use crate::node::peers::call::call;
-use crate::node::peers::hedging::late_after;
 use crate::node::replica::Merging;
-use crate::protocol::{EditLimits, MergeError, QuorumNotMet};
+use crate::protocol::times::late_after;
+use crate::protocol::{EditLimits, MergeError};
 use crate::wire::{Answer, DotsWanted, Operation, Refusal};
 
 /// One request in progress.
@@ -73,12 +73,16 @@ impl Coordinator {
 
     /// Runs a request as nodes without a rule for its key do. As an update, it is in one order with their writes.
     async fn run_ordinary(&self, request: &Request) -> Outcome {
+        let update = AsUpdate {
+            shared: &self.0,
+            request,
+        };
         let pending = self
             .0
             .updater
-            .submit_unchecked(&request.key, self.change_of(request));
-        match self.wait_for_update(pending).await {
-            Ok(reply) => self.outcome_of(request, reply).await,
+            .submit_unchecked(&request.key, update.change());
+        match self.0.wait_for_update(pending).await {
+            Ok(reply) => update.outcome(reply).await,
             Err(error) => Outcome::Failed(error.into()),
         }
     }
@@ -244,27 +248,15 @@ impl Merger<'_> {
 
     async fn issue_at(&self, home: NodeTag, wanted: DotsWanted) -> Option<DotRange> {
         let inner = self.inner;
-        let now = inner.node.env.clock.now();
-        let mut operations = inner.node.frame(now.wall);
-        operations.push(&Operation::Issue(ByteSlice::new(self.key), wanted));
-        let read = |response: &mut Response<'_>| {
-            Ok(match response.answers.read()? {
-                Answer::Issued(range) => Some(range),
-                _ => None,
-            })
-        };
-        let slow = inner.node.hedging.slow_after([home].into_iter());
-        let deadline = now.monotonic + ISSUE_PATIENCE * late_after(slow);
-        let reply = call(
-            &inner.node.transport,
-            home,
-            Lane::Foreground,
-            &operations,
-            deadline,
-            read,
-        )
-        .ok()?;
-        let range = timeout_at(deadline, reply).await.ok()?.ok()??;
+        let issue = Operation::Issue(ByteSlice::new(self.key), wanted);
+        let slow = inner.node.contacts.slow_after([home].into_iter());
+        let deadline = inner.node.env.clock.monotonic() + ISSUE_PATIENCE * late_after(slow);
+        let call = inner.node.call(home, Lane::Foreground, deadline);
+        let reply = call.ask(&issue, |answer| match answer {
+            Answer::Issued(range) => Some(range),
+            _ => None,
+        });
+        let range = timeout_at(deadline, reply).await.ok()??;
         self.observe(range.last.time).ok().map(|()| range)
     }
 
@@ -308,12 +300,7 @@ impl Merger<'_> {
 }
 
 fn refused(refusal: Refusal) -> Stopped {
-    let why = QuorumNotMet {
-        need: 1,
-        got: 0,
-        refusal: Some(refusal),
-    };
-    UpdateError::NotApplied(why).into()
+    UpdateError::Refused(refusal).into()
 }
 
 /// Requests that run together. Each may hold a state of almost [`LARGE_BYTES`].

@@ -12,14 +12,13 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{Merger, Stopped};
 use crate::model::{HlcTime, Level, Mergeable, NodeTag, PartitionId, Summary, majority};
-use crate::net::{CallError, FrameContext, Lane, Operations, Response, time_budget};
+use crate::net::{CallError, Lane, Response, time_budget};
 use crate::node::coordinator::RequestError;
 use crate::node::coordinator::retries::Retries;
-use crate::node::peers::call::call;
-use crate::node::peers::hedging::late_after;
 use crate::node::replica::own::{NO_VALUE, OwnReply, OwnRequest};
 use crate::node::replica::serve::CallerRing;
-use crate::protocol::{MergeRead, MergeReply, QuorumNotMet, Source, needs_synced_homes};
+use crate::protocol::times::late_after;
+use crate::protocol::{Liveness, MergeRead, MergeReply, QuorumNotMet, Source, needs_synced_homes};
 use crate::ring::View;
 use crate::wire::{Answer, Operation, Refusal, StatePart, StateWanted, from_wire};
 
@@ -84,9 +83,9 @@ impl Merger<'_> {
             let is_sloppy = is_read && reading.rests_on_stand_ins();
             let is_early = is_sloppy
                 && self.level != Level::One
-                && inner
-                    .node
-                    .is_reconnecting(&reading.view, reading.replied.iter().copied());
+                && reading
+                    .liveness()
+                    .is_reconnecting(reading.replied.iter().copied());
             if read.is_complete() || (reading.has_enough(&read) && !has_moved && !is_early) {
                 let outcome = if is_sloppy {
                     &stats.reads.sloppy
@@ -156,7 +155,7 @@ impl<'a> Reading<'a> {
     async fn run(&mut self) -> Result<MergeRead, Stopped> {
         let inner = self.merger.inner;
         let mut read = MergeRead::new(self.merger.kind, self.need);
-        let slow = inner.node.hedging.slow_after(self.homes.iter().copied());
+        let slow = inner.node.contacts.slow_after(self.homes.iter().copied());
         let late = late_after(slow).min(inner.node.timeout / 4);
         let patience = time_budget(late, self.merger.large.unwrap_or(0));
         if self.need == 1 && self.homes.first() == Some(&inner.node.self_tag) {
@@ -198,13 +197,9 @@ impl<'a> Reading<'a> {
 
     /// Whether a home is only late, and its reply is better than those of stand-ins and incomplete homes.
     fn waits_for_homes(&self) -> bool {
-        let is_up = |home: &NodeTag| {
-            self.view
-                .member(*home)
-                .is_some_and(|member| member.reachable)
-        };
         let mut homes = self.homes.iter();
-        let is_late = homes.any(|home| is_up(home) && !self.replied.contains(home));
+        let is_late =
+            homes.any(|home| self.liveness().is_up(*home) && !self.replied.contains(home));
         // A write must be left enough time.
         let now = self.merger.inner.node.env.clock.monotonic();
         is_late && now + self.merger.inner.node.timeout / 2 < self.deadline
@@ -224,7 +219,7 @@ impl<'a> Reading<'a> {
             let missing = self.homes.len().saturating_sub(read.replies());
             let near = self.view.stand_ins(self.partition).take(STAND_INS_MAX);
             let up = near
-                .filter(|tag| is_new(tag) && self.is_up(*tag))
+                .filter(|tag| is_new(tag) && self.liveness().is_up(*tag))
                 .enumerate();
             next.extend(
                 up.filter_map(|(place, tag)| (place < missing || holds(tag)).then_some(tag)),
@@ -234,9 +229,9 @@ impl<'a> Reading<'a> {
         !next.is_empty()
     }
 
-    fn is_up(&self, tag: NodeTag) -> bool {
-        let member = self.view.member(tag);
-        tag == self.merger.inner.node.self_tag || member.is_some_and(|member| member.reachable)
+    fn liveness(&self) -> Liveness<'_> {
+        let node = &self.merger.inner.node;
+        node.liveness(&self.view, node.env.clock.monotonic())
     }
 
     fn request(&mut self, to: NodeTag) {
@@ -253,7 +248,7 @@ impl<'a> Reading<'a> {
         self.calls
             .push(Box::pin(async move { (to, received.await) }));
         self.asked.push(to);
-        if self.is_up(to) {
+        if self.liveness().is_up(to) {
             self.awaited.push(to);
         }
     }
@@ -285,26 +280,8 @@ impl<'a> Reading<'a> {
 
     fn ask_peer(&self, to: NodeTag, operation: &Operation<'_>) -> BoxFuture<'static, Received> {
         let inner = self.merger.inner;
-        let mut operations = Operations::new(FrameContext {
-            ring: Some(self.view.version()),
-            ..inner
-                .node
-                .flushes
-                .frame_context(inner.node.env.clock.wall())
-        });
-        operations.push(operation);
         let shared = Arc::clone(inner);
-        let sent = inner.node.env.clock.monotonic();
-        let is_timed = self.merger.large.is_none();
-        if is_timed {
-            inner.node.hedging.on_sent(to, sent);
-        }
         let read = move |response: &mut Response<'_>| {
-            if is_timed {
-                let now = shared.node.env.clock.monotonic();
-                shared.node.hedging.on_answer(to, now - sent, now);
-            }
-
             shared
                 .node
                 .clock
@@ -314,14 +291,12 @@ impl<'a> Reading<'a> {
             Ok(Received::of(answer, response.is_complete, keep))
         };
         let lane = self.merger.large.map_or(Lane::Foreground, |_| Lane::Large);
-        let called = call(
-            &inner.node.transport,
-            to,
-            lane,
-            &operations,
-            self.deadline,
-            read,
-        );
+        let called = inner
+            .node
+            .call(to, lane, self.deadline)
+            .in_ring(self.view.version())
+            .timed()
+            .send_one(operation, read);
         Box::pin(async move {
             match async { called?.await }.await {
                 Ok(received) => received,
@@ -359,7 +334,7 @@ impl<'a> Reading<'a> {
             Received::Unreachable => {
                 self.is_to_retry |= inner
                     .node
-                    .hedging
+                    .contacts
                     .on_unreachable(from, inner.node.env.clock.monotonic());
                 return Ok(read);
             }

@@ -14,8 +14,8 @@ use crate::model::{
 use crate::node::context::NodeContext;
 use crate::node::coordinator::RequestError;
 use crate::node::coordinator::retries::Retries;
-use crate::node::peers::hedging::absent_after;
 use crate::node::replica::holds::HOLD;
+use crate::protocol::times::absent_after;
 use crate::protocol::{ALL_KEYS, Presence, QuorumNotMet, Standing};
 use crate::ring::View;
 use crate::wire::{Answer, FrameReader, HoldWords, Operation, Refusal, to_wire};

@@ -18,7 +18,7 @@ use crate::net::{Lane, Response};
 use crate::node::context::NodeContext;
 use crate::node::coordinator::RequestError;
 use crate::node::coordinator::retries::Retries;
-use crate::node::peers::call::{Collector, call};
+use crate::node::peers::call::Collector;
 use crate::node::replica::key_pages::{KeysWanted, key_pages};
 use crate::protocol::{FoundKey, HomeKeys, KeysPage, KeysReplies};
 use crate::ring::View;
@@ -132,14 +132,10 @@ impl Keyspace<'_> {
             let limit = u32::try_from(page.limit).unwrap_or(u32::MAX);
             operations.push(&Operation::Keys(page.partition, page.after, limit));
         }
-        let reply = call(
-            &self.node.transport,
-            home,
-            Lane::Bulk,
-            &operations,
-            deadline,
-            read_pages,
-        );
+        let reply = self
+            .node
+            .call(home, Lane::Bulk, deadline)
+            .send(&operations, read_pages);
         reply.ok()?.await.ok()
     }
 }

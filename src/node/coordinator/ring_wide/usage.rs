@@ -8,9 +8,9 @@ use tokio::time::timeout_at;
 use crate::model::{KeyUsage, majority};
 use crate::node::coordinator::Coordinator;
 use crate::node::peers::call::Collector;
-use crate::node::peers::hedging::late_after;
 use crate::node::replica::own::{NO_VALUE, OwnReply, OwnRequest};
 use crate::node::replica::serve::CallerRing;
+use crate::protocol::times::late_after;
 use crate::wire::{Answer, Operation};
 
 impl Coordinator {
@@ -53,7 +53,8 @@ impl Coordinator {
         }
         drop(collector);
         let need = majority(homes.len());
-        let late = now.monotonic + late_after(inner.node.hedging.slow_after(homes.iter().copied()));
+        let late =
+            now.monotonic + late_after(inner.node.contacts.slow_after(homes.iter().copied()));
         for replied in usize::from(homes.contains(&inner.node.self_tag))..homes.len() {
             let until = if replied < need { deadline } else { late };
             match timeout_at(until, replies.recv()).await {

@@ -9,7 +9,6 @@ use tokio::time::sleep;
 use super::Broadcast;
 use crate::model::NodeTag;
 use crate::net::{CallError, Lane, Response};
-use crate::node::peers::call::call;
 use crate::node::pubsub::interest::{ChannelBits, ChannelFilter, FilterTicket, Interest};
 use crate::wire::{Answer, Operation};
 
@@ -55,21 +54,14 @@ impl Broadcast<'_> {
 
     async fn recall(self, ticket: FilterTicket) {
         let (transport, clock) = (&self.node.transport, &self.node.env.clock);
-        let mut operations = self.operations();
-        operations.push(&Operation::RecallInterest);
         let (peer, deadline) = (ticket.peer, clock.monotonic() + RECALL_MAX);
         // Without a connection, the filter is void.
         while transport.connection(peer).is_some() {
-            let sent = call(
-                transport,
-                peer,
-                Lane::Foreground,
-                &operations,
-                deadline,
-                |_| Ok(()),
-            );
-            if let Ok(reply) = sent
-                && reply.await.is_ok()
+            let call = self.node.call(peer, Lane::Foreground, deadline);
+            if call
+                .ask(&Operation::RecallInterest, |_| Some(()))
+                .await
+                .is_some()
             {
                 break;
             }

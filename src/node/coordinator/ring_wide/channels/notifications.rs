@@ -7,7 +7,6 @@ use crate::model::Millis;
 use crate::node::consensus::UpdateError;
 use crate::node::coordinator::batch::item::beyond_majority;
 use crate::node::coordinator::{Action, Coordinator, Outcome, Request, RequestError};
-use crate::protocol::QuorumNotMet;
 use crate::wire::Refusal;
 
 impl Coordinator {
@@ -116,8 +115,4 @@ fn take_events(action: Action, outcome: &mut Outcome, now: Millis) -> Vec<KeyEve
 }
 
 /// The only reason for which a home replies to an unconditional `SET` with an error.
-const TOO_BIG: RequestError = RequestError::Update(UpdateError::NotApplied(QuorumNotMet {
-    need: 1,
-    got: 0,
-    refusal: Some(Refusal::TooBig),
-}));
+const TOO_BIG: RequestError = RequestError::Update(UpdateError::Refused(Refusal::TooBig));

@@ -1,0 +1,198 @@
+//! Runs a read or a plain write as an update, for as long as its [`PlainOp`] wants that.
+
+use std::sync::atomic::Ordering;
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::{Action, Inner, Outcome, Request, RequestError, change};
+use crate::command::{Change, PlainWrite, Reply};
+use crate::model::{Body, HlcTime, Kind, Level, Record, Version};
+use crate::net::time_budget;
+use crate::node::consensus::{PendingUpdate, UpdateError};
+use crate::protocol::times::absent_after;
+use crate::protocol::{FirstTry, PlainOp, PlainStep, Presence, QuorumNotMet, UpdateEnd};
+
+/// A request that is run as an update.
+#[derive(Clone, Copy)]
+pub(super) struct AsUpdate<'a> {
+    pub(super) shared: &'a Inner,
+    pub(super) request: &'a Request,
+}
+
+/// An update in progress.
+pub(super) struct Submitted {
+    op: PlainOp,
+    reply: Result<PendingUpdate, UpdateError>,
+    /// Its time limit, by the hybrid clock.
+    until: Option<HlcTime>,
+}
+
+impl AsUpdate<'_> {
+    /// Submits the update. `None`: the request goes through stand-ins instead.
+    pub(super) fn start(
+        self,
+        first: FirstTry,
+        begun: Instant,
+        is_all_well: bool,
+    ) -> Option<Submitted> {
+        let timeout = self.shared.node.timeout;
+        let bytes = self.request.action.bytes();
+        let patience = (self.request.level != Level::Linearizable)
+            .then(|| time_budget(absent_after(timeout), bytes));
+        let op = PlainOp::new(first, begun, time_budget(timeout, bytes), patience);
+        let step = op.start((!is_all_well).then(|| self.presence()));
+        (step != PlainStep::StandIns).then(|| self.submit(op))
+    }
+
+    fn submit(self, mut op: PlainOp) -> Submitted {
+        let node = &self.shared.node;
+        let now = node.env.clock.now();
+        let until = op.begin_update(now.monotonic).map(|limit| {
+            HlcTime::from_millis(node.clock.read(now.wall).millis().saturating_add(limit))
+        });
+        let mut change = self.change();
+        if !self.request.is_read() {
+            change = Change::Plain(Box::new(PlainWrite {
+                change,
+                tried: op.tried(),
+                until,
+            }));
+        }
+        let reply = self.shared.updater.submit(&self.request.key, change);
+        Submitted { op, reply, until }
+    }
+
+    /// Waits for the reply. `None`: the update was given up, and cannot replace anything that is written from now on.
+    pub(super) async fn reply(
+        self,
+        mut submitted: Submitted,
+    ) -> Option<Result<Reply, UpdateError>> {
+        let node = &self.shared.node;
+        loop {
+            let replied = submitted.wait().await;
+            let now = node.env.clock.now();
+            let end = replied.as_ref().map(end_of);
+            let step = match end {
+                Some(end) => submitted.op.on_end(end, || self.presence(), now.monotonic),
+                None => submitted.op.on_wake(self.presence(), now.monotonic),
+            };
+            let pass = |until| node.clock.hlc.observe(until, now.wall).is_ok();
+            match step {
+                PlainStep::StandIns if end.is_some() || submitted.until.is_some_and(pass) => {
+                    return None;
+                }
+                PlainStep::StandIns | PlainStep::Wait => {}
+                PlainStep::Reply => return Some(replied.unwrap_or(Err(UpdateError::Uncertain))),
+                PlainStep::Update(pause) => {
+                    if end == Some(UpdateEnd::Unknown) && submitted.op.tried().is_some() {
+                        self.shared
+                            .stats
+                            .split_writes
+                            .fetch_add(1, Ordering::Relaxed);
+                    }
+                    if !pause.is_zero() {
+                        sleep(pause).await;
+                    }
+                    submitted = self.submit(submitted.op);
+                }
+            }
+        }
+    }
+
+    pub(super) fn presence(self) -> Presence {
+        self.shared
+            .node
+            .presence(&self.request.key, self.request.is_sloppy)
+    }
+
+    /// The error of a request whose update has failed. `before`: what its batch has returned.
+    pub(super) fn failure(self, before: &Outcome, error: UpdateError) -> RequestError {
+        let is_unknown = matches!(error, UpdateError::Uncertain | UpdateError::AnswerLost);
+        match (before, error) {
+            // Some homes may have accepted the write before.
+            (Outcome::Failed(RequestError::Write(first)), UpdateError::NotApplied(why)) => {
+                RequestError::Write(QuorumNotMet {
+                    refusal: why.refusal.filter(|_| first.got > 0),
+                    ..*first
+                })
+            }
+            (Outcome::Failed(first @ RequestError::Write(_)), _) if is_unknown => *first,
+            _ if is_unknown && self.request.is_read() => RequestError::Contended,
+            _ if is_unknown => RequestError::Write(self.presence().shortfall()),
+            _ => RequestError::Update(error),
+        }
+    }
+
+    pub(super) fn count(self, is_met: bool) {
+        let stats = &self.shared.stats;
+        let outcomes = if self.request.is_read() {
+            &stats.reads
+        } else {
+            &stats.writes
+        };
+        if is_met {
+            outcomes.met.fetch_add(1, Ordering::Relaxed);
+        } else {
+            outcomes.not_met.fetch_add(1, Ordering::Relaxed);
+            stats.quorums_not_met.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    /// The change that carries out a request. Its reply is for [`Self::outcome`].
+    pub(super) fn change(self) -> Change {
+        if matches!(self.request.action, Action::Get) {
+            self.shared.updater.read_change(&self.request.key)
+        } else if matches!(self.request.action, Action::Summary) {
+            Change::ReadUpTo(0, None)
+        } else {
+            change(self.request.action.clone()).0
+        }
+    }
+
+    /// The outcome of a request whose change has this reply.
+    pub(super) async fn outcome(self, reply: Reply) -> Outcome {
+        match reply.omitted() {
+            None => change(self.request.action.clone()).1.outcome(Ok(reply)),
+            summary if matches!(self.request.action, Action::Summary) => Outcome::Summary(summary),
+            // Boxed: its state is large.
+            Some(_) => Box::pin(self.omitted_value(&self.request.key, reply)).await,
+        }
+    }
+
+    async fn omitted_value(self, key: &Bytes, reply: Reply) -> Outcome {
+        let until = self.shared.node.env.clock.monotonic() + self.shared.node.timeout;
+        let Ok(Some(state)) = self.shared.updater.state_of(key, reply, None, until).await else {
+            return Outcome::Failed(RequestError::Contended);
+        };
+        let Record { body, kind, .. } = state.record(Version::default());
+        match body {
+            Body::Large(large) => Outcome::Large(large),
+            Body::Value(value) if kind == Kind::String => Outcome::Value(Some(value)),
+            Body::Value(value) => Outcome::Collection(kind, value),
+            Body::Tombstone => Outcome::Value(None),
+        }
+    }
+}
+
+impl Submitted {
+    /// `None`: it is time to wake the state machine.
+    async fn wait(&mut self) -> Option<Result<Reply, UpdateError>> {
+        let replied = match (&mut self.reply, self.op.wakes_at()) {
+            (Err(error), _) => return Some(Err(*error)),
+            (Ok(reply), Some(at)) => timeout_at(at, reply).await.ok()?,
+            (Ok(reply), None) => reply.await,
+        };
+        // Without a reply, the node is stopping.
+        Some(replied.unwrap_or(Err(UpdateError::Uncertain)))
+    }
+}
+
+const fn end_of(replied: &Result<Reply, UpdateError>) -> UpdateEnd {
+    match replied {
+        Err(UpdateError::TooLate) => UpdateEnd::TooLate,
+        Err(UpdateError::Uncertain | UpdateError::AnswerLost) => UpdateEnd::Unknown,
+        Err(UpdateError::NotApplied(why)) => UpdateEnd::NotApplied(why.refusal),
+        Ok(_) | Err(_) => UpdateEnd::Final,
+    }
+}

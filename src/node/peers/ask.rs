@@ -1,0 +1,120 @@
+//! A node's call to one peer, with a typed reply.
+
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use super::call::call;
+use crate::model::NodeTag;
+use crate::net::{CallError, FrameContext, Lane, Operations, Response};
+use crate::node::context::NodeContext;
+use crate::wire::{Answer, FrameError, Operation};
+
+/// A call that is being prepared. Once it is made, the request is sent even if nobody awaits the reply.
+#[derive(Debug, Clone, Copy)]
+#[must_use]
+pub(crate) struct PeerCall<'a> {
+    node: &'a NodeContext,
+    to: NodeTag,
+    lane: Lane,
+    deadline: Instant,
+    ring: Option<u64>,
+    is_timed: bool,
+}
+
+impl NodeContext {
+    /// Prepares a call that ends at the deadline at the latest.
+    pub(crate) const fn call(&self, to: NodeTag, lane: Lane, deadline: Instant) -> PeerCall<'_> {
+        PeerCall {
+            node: self,
+            to,
+            lane,
+            deadline,
+            ring: None,
+            is_timed: false,
+        }
+    }
+}
+
+impl PeerCall<'_> {
+    /// The peer was chosen in the ring of this version.
+    pub(crate) const fn in_ring(mut self, ring: u64) -> Self {
+        self.ring = Some(ring);
+        self
+    }
+
+    /// The peer answers at once, so a call in the foreground shows how fast it is, or that it is silent.
+    pub(crate) const fn timed(mut self) -> Self {
+        self.is_timed = matches!(self.lane, Lane::Foreground);
+        self
+    }
+
+    /// Sends one operation. `None`: there was no answer, or none that `expect` takes.
+    pub(crate) fn ask<T, F>(
+        self,
+        operation: &Operation<'_>,
+        expect: F,
+    ) -> impl Future<Output = Option<T>> + Send + use<T, F>
+    where
+        T: Send + 'static,
+        F: FnOnce(Answer<'_>) -> Option<T> + Send + 'static,
+    {
+        let called = self.send_one(operation, |response| Ok(expect(response.answers.read()?)));
+        async { called.ok()?.await.ok()? }
+    }
+
+    /// Sends one operation. `read` decodes the response.
+    pub(crate) fn send_one<T, F>(
+        self,
+        operation: &Operation<'_>,
+        read: F,
+    ) -> Result<impl Future<Output = Result<T, CallError>> + Send + use<T, F>, CallError>
+    where
+        T: Send + 'static,
+        F: FnOnce(&mut Response<'_>) -> Result<T, FrameError> + Send + 'static,
+    {
+        let mut operations = Operations::new(FrameContext {
+            ring: self.ring,
+            ..self.node.flushes.frame_context(self.node.env.clock.wall())
+        });
+        operations.push(operation);
+        self.send(&operations, read)
+    }
+
+    /// Sends a frame. For the errors, see [`call`].
+    pub(crate) fn send<T, F>(
+        self,
+        operations: &Operations,
+        read: F,
+    ) -> Result<impl Future<Output = Result<T, CallError>> + Send + use<T, F>, CallError>
+    where
+        T: Send + 'static,
+        F: FnOnce(&mut Response<'_>) -> Result<T, FrameError> + Send + 'static,
+    {
+        let Self { node, to, .. } = self;
+        let timing = self.is_timed.then(|| {
+            let sent = node.env.clock.monotonic();
+            node.contacts.on_sent(to, sent);
+            (
+                Arc::clone(&node.contacts),
+                Arc::clone(&node.env.clock),
+                sent,
+            )
+        });
+        let read = move |response: &mut Response<'_>| {
+            if let Some((contacts, clock, sent)) = timing {
+                let now = clock.monotonic();
+                contacts.on_answer(to, now - sent, now);
+            }
+            read(response)
+        };
+        call(
+            &node.transport,
+            to,
+            self.lane,
+            operations,
+            self.deadline,
+            read,
+        )
+    }
+}

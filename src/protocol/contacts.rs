@@ -1,0 +1,435 @@
+//! What a node has learned about its peers from its own requests: how fast they are, and since when they are silent.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use smallvec::SmallVec;
+use tokio::time::Instant;
+
+use super::times::{
+    LATE_FACTOR, LATE_MAX, LATE_MIN, NEWS_FOR, NO_VOTE_FOR, RECONNECTED_WITHIN, SLOW_MAX, SLOW_MIN,
+    UNWATCHED_MAX, absent_after, late_after,
+};
+use crate::model::{NodeTag, lock};
+use crate::ring::View;
+
+/// The history of each peer. All requests of a node share it.
+#[derive(Debug, Default)]
+pub(crate) struct Contacts {
+    peers: Mutex<BTreeMap<NodeTag, Peer>>,
+    /// When the ring, or the reachability of its members, last changed.
+    view_changed: Mutex<Option<Instant>>,
+}
+
+impl Contacts {
+    /// A request was sent to a peer.
+    pub(crate) fn on_sent(&self, peer: NodeTag, now: Instant) {
+        let mut peers = self.peers();
+        let peer = peers.entry(peer).or_default();
+        if peer.silent_since.is_none()
+            || peer.last_sent.is_none_or(|last| last + UNWATCHED_MAX < now)
+        {
+            peer.watched_since = Some(now);
+        }
+        peer.silent_since.get_or_insert(now);
+        peer.last_sent = Some(now);
+    }
+
+    /// A peer replied after this time.
+    pub(crate) fn on_answer(&self, peer: NodeTag, took: Duration, now: Instant) {
+        let mut peers = self.peers();
+        let peer = peers.entry(peer).or_default();
+        let since = peer.silent_since.and(peer.watched_since);
+        let silence = since.map_or(took, |since| took.max(now - since));
+        if silence > LATE_MAX && silence > peer.latency.p95() * LATE_FACTOR {
+            // The pauses between retransmissions double, so other connections may take as long again, or a little longer.
+            let until = now + RECONNECTED_WITHIN.min(2 * silence);
+            peer.just_back_until = peer.just_back_until.max(Some(until));
+        }
+        peer.latency.add(took);
+        (peer.silent_since, peer.unreachable) = (None, None);
+    }
+
+    /// The ring has changed, or what gossip says about its members.
+    pub(crate) fn on_view(&self, before: &View, view: &View, now: Instant) {
+        *lock(&self.view_changed) = Some(now);
+        for member in before.members() {
+            if !member.reachable && view.is_reachable(member.tag) {
+                self.peers().entry(member.tag).or_default().just_back_until =
+                    Some(now + RECONNECTED_WITHIN);
+            }
+        }
+    }
+
+    /// Whether that was so recent that more nodes may be reachable in a moment.
+    pub(crate) fn is_settling(&self, now: Instant) -> bool {
+        lock(&self.view_changed).is_some_and(|at| now < at + NEWS_FOR)
+    }
+
+    /// A home has failed as a proposer.
+    pub(crate) fn avoid(&self, home: NodeTag, until: Instant) {
+        self.peers().entry(home).or_default().avoided_until = Some(until);
+    }
+
+    pub(super) fn is_avoided(&self, home: NodeTag, now: Instant) -> bool {
+        self.peers()
+            .get(&home)
+            .is_some_and(|peer| peer.avoided_until > Some(now))
+    }
+
+    /// Whether a peer has not replied for longer than it usually takes.
+    pub(crate) fn is_late(&self, peer: NodeTag, now: Instant) -> bool {
+        self.peers()
+            .get(&peer)
+            .is_some_and(|peer| peer.is_silent(now))
+    }
+
+    /// Whether contact with a peer has resumed so recently that others, which were lost with it, may still follow.
+    pub(super) fn is_just_back(&self, peer: NodeTag, now: Instant) -> bool {
+        self.peers()
+            .get(&peer)
+            .is_some_and(|peer| peer.just_back_until > Some(now))
+    }
+
+    /// A peer replied, but the time that it took does not depend on the peer alone and is not recorded.
+    pub(crate) fn on_sign(&self, peer: NodeTag) {
+        self.peers().entry(peer).or_default().silent_since = None;
+    }
+
+    /// A peer has refused to vote on an update, or has failed to.
+    pub(crate) fn on_no_vote(&self, peer: NodeTag, now: Instant) {
+        self.peers().entry(peer).or_default().votes_from = Some(now + NO_VOTE_FOR);
+    }
+
+    /// A request could not be sent because there is no connection to the peer. Returns whether this is
+    /// recent, so that a new connection is likely within the time of a request.
+    pub(crate) fn on_unreachable(&self, peer: NodeTag, now: Instant) -> bool {
+        let mut peers = self.peers();
+        let peer = peers.entry(peer).or_default();
+        let known = peer.unreachable.filter(|known| now < known.last + NEWS_FOR);
+        let since = known.map_or(now, |known| known.since);
+        peer.unreachable = Some(Unreachable { since, last: now });
+        now.saturating_duration_since(since) < NEWS_FOR
+    }
+
+    /// Peers that have not replied to a request for longer than they usually take. They are probably
+    /// down, and gossip has not noticed yet.
+    pub(super) fn silent(&self, now: Instant) -> SmallVec<[NodeTag; 2]> {
+        let peers = self.peers();
+        let silent = peers.iter().filter(|(_, peer)| peer.is_silent(now));
+        silent.map(|(&tag, _)| tag).collect()
+    }
+
+    /// Whether a peer has timed out: it was asked lately, and has been silent for [`absent_after`].
+    pub(super) fn is_absent(&self, peer: NodeTag, now: Instant, timeout: Duration) -> bool {
+        let times = self
+            .peers()
+            .get(&peer)
+            .and_then(|peer| peer.silent_since.zip(peer.last_sent));
+        times.is_some_and(|(since, last)| {
+            now >= since + absent_after(timeout) && now < last + timeout
+        })
+    }
+
+    /// A peer has refused to vote because it has not synced yet.
+    pub(crate) fn on_syncing(&self, peer: NodeTag, now: Instant) {
+        self.peers().entry(peer).or_default().syncs_until = Some(now + NO_VOTE_FOR);
+    }
+
+    /// Whether a peer has replied lately that it has not synced yet.
+    pub(super) fn is_syncing(&self, peer: NodeTag, now: Instant) -> bool {
+        self.peers()
+            .get(&peer)
+            .is_some_and(|peer| peer.syncs_until > Some(now))
+    }
+
+    /// Since when none of these peers has replied to a request; `now` if one has replied to its last one.
+    pub(crate) fn silent_since(
+        &self,
+        asked: impl Iterator<Item = NodeTag>,
+        now: Instant,
+    ) -> Instant {
+        let peers = self.peers();
+        let since = |tag| peers.get(&tag).and_then(|peer| peer.silent_since);
+        asked
+            .map(|tag| since(tag).unwrap_or(now))
+            .max()
+            .unwrap_or(now)
+    }
+
+    /// Since when a peer has been asked again and again without a reply; `now` if it has not.
+    pub(crate) fn failing_since(&self, peer: NodeTag, now: Instant) -> Instant {
+        self.peers()
+            .get(&peer)
+            .and_then(|peer| peer.silent_since.and(peer.watched_since))
+            .unwrap_or(now)
+    }
+
+    /// When all of these peers count as down, unless they reply until then. It is `now` if they do already.
+    ///
+    /// One that has never replied is taken to be like the slowest other peer. That is common: a node without clients sends
+    /// requests only for the keys of which it is the first home.
+    pub(crate) fn silent_from(
+        &self,
+        asked: impl Iterator<Item = NodeTag>,
+        now: Instant,
+    ) -> Instant {
+        let peers = self.peers();
+        let p95 = |peer: &Peer| (peer.latency.samples > 0).then(|| peer.latency.p95());
+        let slowest = || peers.values().filter_map(p95).max();
+        let silent_from = |tag| {
+            let peer = peers.get(&tag);
+            let usual = peer.and_then(p95).or_else(slowest).unwrap_or(SLOW_MAX);
+            peer.and_then(|peer| peer.silent_since).unwrap_or(now) + late_after(usual)
+        };
+        asked.map(silent_from).fold(now, Instant::max)
+    }
+
+    fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeTag, Peer>> {
+        // std Mutex: never held across an await. One entry per member of the ring.
+        lock(&self.peers)
+    }
+
+    /// How long to wait for any of these peers before it counts as slow.
+    pub(crate) fn slow_after(&self, asked: impl Iterator<Item = NodeTag>) -> Duration {
+        self.known_slow_after(asked).unwrap_or(SLOW_MAX)
+    }
+
+    /// The same, if any of them has ever replied. One that has not does not prolong the wait for the others.
+    pub(crate) fn known_slow_after(
+        &self,
+        asked: impl Iterator<Item = NodeTag>,
+    ) -> Option<Duration> {
+        // A batch has many requests for the same few peers.
+        let mut distinct = SmallVec::<[NodeTag; 8]>::new();
+        for peer in asked {
+            if !distinct.contains(&peer) {
+                distinct.push(peer);
+            }
+        }
+        let peers = self.peers();
+        let latencies = distinct
+            .iter()
+            .filter_map(|peer| Some(peers.get(peer)?.latency));
+        let p95 = latencies.filter(|of| of.samples > 0).map(Percentile::p95);
+        Some(p95.max()?.clamp(SLOW_MIN, SLOW_MAX))
+    }
+
+    /// So many of these peers with the lowest latency, and how long to wait for them before they count as slow. `None`:
+    /// too few of them are known to vote.
+    pub(super) fn fastest(
+        &self,
+        of: impl Iterator<Item = NodeTag>,
+        count: usize,
+        now: Instant,
+    ) -> Option<(SmallVec<[NodeTag; 2]>, Duration)> {
+        let peers = self.peers();
+        let known = of.filter_map(|tag| Some((peers.get(&tag)?, tag)));
+        let voting = known.filter(|(peer, _)| peer.is_voting(now));
+        let mut by_latency: SmallVec<[(Percentile, NodeTag); 4]> =
+            voting.map(|(peer, tag)| (peer.latency, tag)).collect();
+        by_latency.sort_unstable_by(|a, b| a.0.micros.total_cmp(&b.0.micros));
+        let fastest = by_latency.get(..count)?;
+        let slow_after = fastest.last()?.0.p95().clamp(SLOW_MIN, SLOW_MAX);
+        Some((fastest.iter().map(|(_, tag)| *tag).collect(), slow_after))
+    }
+}
+
+/// What is known of one peer.
+#[derive(Debug, Default)]
+struct Peer {
+    latency: Percentile,
+    /// When the first request after its last reply was sent.
+    silent_since: Option<Instant>,
+    last_sent: Option<Instant>,
+    /// Like `silent_since`, but it begins again after a time without requests.
+    watched_since: Option<Instant>,
+    unreachable: Option<Unreachable>,
+    /// Until then it is not expected to vote.
+    votes_from: Option<Instant>,
+    syncs_until: Option<Instant>,
+    just_back_until: Option<Instant>,
+    /// Until then other homes are preferred as proposers.
+    avoided_until: Option<Instant>,
+}
+
+impl Peer {
+    fn is_voting(&self, now: Instant) -> bool {
+        let has_refused = self.votes_from.is_some_and(|from| from > now);
+        self.latency.samples > 0 && !has_refused && !self.is_silent(now)
+    }
+
+    fn is_silent(&self, now: Instant) -> bool {
+        let silent = self
+            .silent_since
+            .map(|since| now.saturating_duration_since(since));
+        silent.is_some_and(|silent| silent > LATE_MIN && silent > late_after(self.latency.p95()))
+    }
+}
+
+/// A period without a connection to a peer: the first and the last request that could not be sent.
+#[derive(Debug, Clone, Copy)]
+struct Unreachable {
+    since: Instant,
+    last: Instant,
+}
+
+/// A running estimate of the 95th percentile. Each sample moves it a little, and nineteen times as far up as down
+/// (stochastic approximation, Robbins and Monro 1951). At first it is the largest sample: otherwise it would take hundreds
+/// of replies until it is noticed soon that a new node is down.
+#[derive(Debug, Clone, Copy)]
+struct Percentile {
+    micros: f64,
+    /// How many there were, up to [`FIRST_SAMPLES`].
+    samples: u8,
+}
+
+impl Default for Percentile {
+    fn default() -> Self {
+        Self {
+            micros: SLOW_MAX.as_secs_f64() * 1e6,
+            samples: 0,
+        }
+    }
+}
+
+impl Percentile {
+    fn add(&mut self, sample: Duration) {
+        let sample = sample.as_secs_f64() * 1e6;
+        let step = (self.micros * STEP).max(1.0);
+        let estimate = match self.samples {
+            0 => sample,
+            1..FIRST_SAMPLES => self.micros.max(sample),
+            _ if sample > self.micros => self.micros + step * 0.95,
+            _ => self.micros - step * 0.05,
+        };
+        self.samples = FIRST_SAMPLES.min(self.samples + 1);
+        self.micros = estimate.clamp(1.0, 1e7);
+    }
+
+    fn p95(self) -> Duration {
+        Duration::from_secs_f64(self.micros / 1e6)
+    }
+}
+
+const STEP: f64 = 1.0 / 16.0;
+/// One of twenty is above the 95th percentile.
+const FIRST_SAMPLES: u8 = 20;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::env::{Clock, SystemClock};
+
+    #[test]
+    fn the_estimate_nears_the_95th_percentile() {
+        let mut estimate = Percentile::default();
+        // 1 to 100 ms in a fixed shuffle, many times over.
+        for number in 0..20_000u64 {
+            estimate.add(Duration::from_millis(number * 37 % 100 + 1));
+        }
+        let p95 = estimate.p95().as_secs_f64() * 1e3;
+        assert!((85.0..=102.0).contains(&p95), "{p95} ms");
+    }
+
+    #[test]
+    fn the_latency_of_a_new_peer_is_known_soon() {
+        let (contacts, new) = (Contacts::default(), NodeTag(1));
+        assert_eq!(contacts.slow_after([new].into_iter()), SLOW_MAX);
+        for ms in [2, 9, 3] {
+            contacts.on_answer(new, Duration::from_millis(ms), SystemClock.monotonic());
+        }
+        let slow_after = contacts.slow_after([new].into_iter());
+        assert_eq!(slow_after, Duration::from_millis(9));
+    }
+
+    #[test]
+    fn a_new_or_silent_peer_does_not_prolong_a_refused_request() {
+        let (contacts, now) = (Contacts::default(), SystemClock.monotonic());
+        let (known, new) = (NodeTag(1), NodeTag(2));
+        contacts.on_answer(known, Duration::from_millis(2), now);
+        contacts.on_sent(new, now);
+        let wait = |now| contacts.silent_from([known, new].into_iter(), now) - now;
+        assert_eq!(wait(now), LATE_MIN);
+        let slow_after = contacts.slow_after([known, new].into_iter());
+        assert_eq!(slow_after, Duration::from_millis(2));
+        let later = now + 2 * LATE_MAX;
+        contacts.on_sent(known, later);
+        assert_eq!(wait(later + LATE_MIN / 5), LATE_MIN * 4 / 5);
+        assert_eq!(wait(later + 2 * LATE_MIN), Duration::ZERO);
+        // It was only paused.
+        contacts.on_answer(new, 2 * LATE_MAX, later);
+        assert_eq!(wait(later), LATE_MAX);
+    }
+
+    #[test]
+    fn the_fastest_peers_are_known_to_vote() {
+        let (contacts, now) = (Contacts::default(), SystemClock.monotonic());
+        let [slow, fast, new] = [1, 2, 3].map(NodeTag);
+        let millis = Duration::from_millis;
+        contacts.on_answer(slow, millis(9), now);
+        contacts.on_answer(fast, millis(2), now);
+        contacts.on_sent(new, now);
+        let fastest = |count, now| {
+            let (peers, slow_after) =
+                contacts.fastest([slow, fast, new].into_iter(), count, now)?;
+            Some((peers.to_vec(), slow_after))
+        };
+        assert_eq!(fastest(1, now), Some((vec![fast], millis(2))));
+        assert_eq!(fastest(2, now), Some((vec![fast, slow], millis(9))));
+        assert_eq!(fastest(3, now), None);
+        contacts.on_no_vote(fast, now);
+        assert_eq!(fastest(1, now), Some((vec![slow], millis(9))));
+        assert_eq!(fastest(1, now + NO_VOTE_FOR), Some((vec![fast], millis(2))));
+        contacts.on_sent(fast, now);
+        assert_eq!(fastest(1, now + NO_VOTE_FOR), Some((vec![slow], millis(9))));
+    }
+
+    #[test]
+    fn a_peer_counts_as_slow_by_its_own_past() {
+        let contacts = Contacts::default();
+        let (fast, slow) = (NodeTag(1), NodeTag(2));
+        for _ in 0..2_000 {
+            contacts.on_answer(fast, Duration::from_micros(300), SystemClock.monotonic());
+            contacts.on_answer(slow, Duration::from_millis(8), SystemClock.monotonic());
+        }
+        assert_eq!(contacts.slow_after([fast].into_iter()), SLOW_MIN);
+        let both = contacts.slow_after([fast, slow].into_iter());
+        assert!((Duration::from_millis(7)..Duration::from_millis(10)).contains(&both));
+    }
+
+    #[test]
+    fn a_peer_is_recently_unreachable_for_five_seconds() {
+        let contacts = Contacts::default();
+        let (peer, start) = (NodeTag(1), SystemClock.monotonic());
+        let at = |ms| start + Duration::from_millis(ms);
+        for ms in (0..5_000).step_by(500) {
+            assert!(contacts.on_unreachable(peer, at(ms)), "{ms}");
+        }
+        assert!(!contacts.on_unreachable(peer, at(5_000)));
+        assert!(!contacts.on_unreachable(peer, at(9_900)));
+        // A new period begins after a time without requests, or after a reply.
+        assert!(contacts.on_unreachable(peer, at(15_000)));
+        contacts.on_answer(peer, Duration::from_millis(1), at(15_001));
+        assert!(contacts.on_unreachable(peer, at(21_000)));
+    }
+
+    #[test]
+    fn a_peer_is_just_back_for_twice_an_unusual_silence() {
+        let (peer, start) = (NodeTag(1), SystemClock.monotonic());
+        let millis = Duration::from_millis;
+        for (usual, silence, expected) in
+            [(1, 200, 0), (1, 300, 600), (1, 9_000, 3_000), (300, 400, 0)]
+        {
+            let contacts = Contacts::default();
+            contacts.on_answer(peer, millis(usual), start);
+            let sent = start + RECONNECTED_WITHIN;
+            contacts.on_sent(peer, sent);
+            let back = sent + millis(silence);
+            contacts.on_answer(peer, millis(usual), back);
+            let lasts = (0..10_000).find(|ms| !contacts.is_just_back(peer, back + millis(*ms)));
+            assert_eq!(lasts, Some(expected), "after {silence} ms");
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! The verdict on who answers, votes or stands in for a partition, from gossip and from a node's own requests.
+
+use std::time::Duration;
+
+use smallvec::SmallVec;
+use tokio::time::Instant;
+
+use super::contacts::Contacts;
+use super::presence::{Presence, Standing};
+use super::quorum::QuorumNotMet;
+use crate::model::{NodeTag, PartitionId, majority};
+use crate::ring::View;
+
+/// How well a node answers. [`times`](super::times) says when it goes from one to the next.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Contact {
+    Down,
+    TimedOut,
+    Late,
+    Prompt,
+}
+
+/// The ring as one node judges it at one moment.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Liveness<'a> {
+    pub(crate) own: NodeTag,
+    pub(crate) view: &'a View,
+    pub(crate) contacts: &'a Contacts,
+    pub(crate) timeout: Duration,
+    pub(crate) now: Instant,
+}
+
+impl Liveness<'_> {
+    /// Whether a node is the whole ring, and so every quorum.
+    pub(crate) fn is_alone(own: NodeTag, view: &View) -> bool {
+        matches!(view.members(), [member] if member.tag == own) && !view.waits_for_ring()
+    }
+
+    pub(crate) fn contact(&self, node: NodeTag) -> Contact {
+        if node == self.own {
+            Contact::Prompt
+        } else if !self.is_up(node) {
+            Contact::Down
+        } else if self.contacts.is_absent(node, self.now, self.timeout) {
+            Contact::TimedOut
+        } else if self.contacts.is_late(node, self.now) {
+            Contact::Late
+        } else {
+            Contact::Prompt
+        }
+    }
+
+    /// Whether a node is not [`Contact::Down`].
+    pub(crate) fn is_up(&self, node: NodeTag) -> bool {
+        node == self.own || self.view.is_reachable(node)
+    }
+
+    /// The nodes that are late or worse. Usually there are none.
+    pub(crate) fn missing(&self) -> SmallVec<[NodeTag; 2]> {
+        let mut missing = self.contacts.silent(self.now);
+        if !self.view.is_whole() {
+            let members = self.view.members().iter();
+            missing.extend(
+                members
+                    .filter(|member| !member.reachable)
+                    .map(|member| member.tag),
+            );
+        }
+        missing
+    }
+
+    /// Who is there for a partition. `votes`: whether this node does, if it is a home.
+    pub(crate) fn presence(
+        &self,
+        partition: PartitionId,
+        votes: bool,
+        is_sloppy: bool,
+    ) -> Presence {
+        let view = self.view;
+        let answers = |node: NodeTag| self.contact(node) >= Contact::Late;
+        let standing = |home| {
+            Standing::of(answers(home), || {
+                if home == self.own {
+                    votes
+                } else {
+                    !self.contacts.is_syncing(home, self.now)
+                }
+            })
+        };
+        let homes = Presence::of(view.homes(partition), view.others(partition), standing);
+        if is_sloppy {
+            homes.with_stand_ins(view.stand_ins(partition).filter(|node| answers(*node)))
+        } else {
+            homes
+        }
+    }
+
+    /// How many homes are up, and how many an update needs.
+    pub(crate) fn reach(&self, partition: PartitionId) -> QuorumNotMet {
+        let view = self.view;
+        let homes = view.homes(partition);
+        let others = view.others(partition);
+        let size = if view.continues() {
+            view.params().n.into()
+        } else {
+            homes.len().max(others.map_or(0, <[_]>::len))
+        };
+        QuorumNotMet {
+            need: view.needed(u8::try_from(majority(size)).unwrap_or(u8::MAX)),
+            got: Presence::of(homes, others, |home| {
+                Standing::of(self.is_up(home), || true)
+            })
+            .answering(),
+            refusal: None,
+        }
+    }
+
+    /// So many of the peers among these homes that are likely to vote first, and after how long they count as slow. `None`: too
+    /// few are known to vote.
+    pub(crate) fn fastest(
+        &self,
+        homes: impl Iterator<Item = NodeTag>,
+        count: usize,
+    ) -> Option<(SmallVec<[NodeTag; 2]>, Duration)> {
+        let peers =
+            homes.filter(|home| *home != self.own && (self.view.is_whole() || self.is_up(*home)));
+        self.contacts.fastest(peers, count, self.now)
+    }
+
+    /// The home that is to propose updates after those that were `tried`.
+    ///
+    /// Nodes learn from gossip that a home stops or is back, but some hundred milliseconds apart. Two homes would propose
+    /// meanwhile, and preempt each other. So a home refuses updates at these times, and all nodes learn it at once.
+    pub(crate) fn proposer(
+        &self,
+        partition: PartitionId,
+        tried: &[NodeTag],
+        own: Precedence,
+    ) -> Option<NodeTag> {
+        // Updates that were sent to a silent home may have been applied, for all that is known afterwards.
+        let least = if tried.is_empty() {
+            Contact::TimedOut
+        } else {
+            Contact::Late
+        };
+        let turn = |home: &NodeTag| {
+            if *home == self.own {
+                own
+            } else if self.contact(*home) < Contact::Prompt
+                || self.contacts.is_avoided(*home, self.now)
+            {
+                Precedence::Avoided
+            } else {
+                Precedence::InOrder
+            }
+        };
+        let homes = self.view.homes(partition).iter().copied();
+        homes
+            .filter(|home| !tried.contains(home) && self.contact(*home) >= least)
+            .min_by_key(turn)
+    }
+
+    /// Whether a prompt home comes before this node in the preference list.
+    pub(crate) fn is_preceded(&self, partition: PartitionId) -> bool {
+        let mut before = self
+            .view
+            .homes(partition)
+            .iter()
+            .take_while(|home| **home != self.own);
+        before.any(|home| self.contact(*home) == Contact::Prompt)
+    }
+
+    /// Whether all peers among these nodes were out of reach a moment ago. Then it was probably this node that was cut off.
+    /// Its connections come back one by one, and the homes that it still misses are up and may have taken writes.
+    pub(crate) fn is_reconnecting(&self, replied: impl Iterator<Item = NodeTag>) -> bool {
+        let mut peers = replied.filter(|node| *node != self.own).peekable();
+        peers.peek().is_some()
+            && peers.all(|peer| !self.is_up(peer) || self.contacts.is_just_back(peer, self.now))
+    }
+}
+
+/// The place of a home among the proposers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Precedence {
+    First,
+    InOrder,
+    Avoided,
+}

@@ -1,0 +1,113 @@
+//! The one table that says how each operation is treated.
+
+use super::Operation;
+
+/// The row of an operation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct OperationClass<'a> {
+    /// The key that it is about.
+    pub(crate) key: Option<&'a [u8]>,
+    pub(crate) role: OperationRole,
+    traits: u8,
+}
+
+/// What an answer counts for. That decides whether the caller's ring is good enough.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OperationRole {
+    /// A read quorum of homes.
+    Read,
+    /// A write quorum of homes.
+    Write,
+    /// A write quorum, in place of a home.
+    Hint,
+    /// An update in the ring of this version.
+    Vote(u64),
+    /// Nothing: it only ends a promise, and is always welcome.
+    Notice,
+    /// No quorum of homes.
+    Other,
+}
+
+impl OperationClass<'_> {
+    /// A replica carries it out for a native client.
+    pub(crate) const FOR_CLIENTS: u8 = 1;
+    /// It is an error if its frame has others: each may take a millisecond.
+    pub(crate) const ALONE: u8 = 2;
+    /// Its answer may have a large value.
+    pub(crate) const LARGE_ANSWER: u8 = 4;
+    /// It goes through whole partitions.
+    pub(crate) const SCANS: u8 = 8;
+    /// Its answer may be as long as the longest record, so a full response refuses it.
+    pub(crate) const NEEDS_ROOM: u8 = 16;
+    /// It waits until a sealed partition is restored.
+    pub(crate) const NEEDS_IMAGE: u8 = 32;
+    /// It does so if there is no other home. Without votes, a `DEL` goes on as a plain write, which finds no value. That is
+    /// better than waiting for other homes, but the only copy is restored without any.
+    pub(crate) const NEEDS_ONLY_IMAGE: u8 = 64;
+
+    pub(crate) const fn has(self, wanted: u8) -> bool {
+        self.traits & wanted != 0
+    }
+}
+
+impl<'a> Operation<'a> {
+    #[inline]
+    pub(crate) fn class(&self) -> OperationClass<'a> {
+        use OperationClass as C;
+        use OperationRole::{Hint, Notice, Other, Read, Vote, Write};
+        let on = |key: &'a [u8], role, traits| C {
+            key: Some(key),
+            role,
+            traits,
+        };
+        let keyless = |traits| C {
+            key: None,
+            role: Other,
+            traits,
+        };
+        let open = C::FOR_CLIENTS;
+        match *self {
+            Self::Read(key) | Self::Summary(key) => on(key, Read, open | C::NEEDS_IMAGE),
+            Self::ReadLarge(key) => on(key, Read, open | C::NEEDS_IMAGE | C::LARGE_ANSWER),
+            Self::State(key, wanted) => {
+                let large = u8::from(wanted.takes_large) * C::LARGE_ANSWER;
+                on(key, Read, open | C::NEEDS_IMAGE | C::ALONE | large)
+            }
+            Self::Write(key, _) => on(key, Write, open | C::NEEDS_ONLY_IMAGE),
+            Self::WriteOnce(key, _) => on(key, Write, open),
+            Self::Expire(key, ..) => on(key, Write, open | C::NEEDS_IMAGE),
+            Self::Restore(key, ..) => on(key, Write, 0),
+            Self::Hint(_, key, _) | Self::HintExpiry(_, key, ..) => on(key, Hint, open),
+            Self::Promise(key, _, ring) | Self::Prepare(key, _, ring) => {
+                on(key, Vote(ring), open | C::NEEDS_ONLY_IMAGE)
+            }
+            Self::Accept(key, _, ring) | Self::AcceptChange(key, .., ring) => {
+                on(key, Vote(ring), open)
+            }
+            Self::Release(key, _) | Self::Decided(key, _) => on(key, Notice, open),
+            Self::HintedRead(key) | Self::HintedSummary(key) => on(key, Other, open),
+            Self::HintedReadLarge(key) => on(key, Other, open | C::LARGE_ANSWER),
+            Self::Update(key, _) | Self::Issue(key, _) => on(key, Other, open),
+            Self::Usage(key) => on(key, Other, 0),
+            Self::Keys(..) => keyless(open | C::SCANS),
+            Self::Scan(..) | Self::ScanDiffering(_) | Self::Count(_) => keyless(C::SCANS),
+            Self::Touch(_) => keyless(open | C::ALONE),
+            Self::Lease(_) | Self::Census => keyless(C::ALONE),
+            Self::AwaitRecalls(_) | Self::Publish(..) | Self::PublishSharded(..) => keyless(open),
+            Self::Compare(..) | Self::Symbols(..) | Self::States(..) => keyless(C::NEEDS_ROOM),
+            Self::Fetch(..) | Self::Members | Self::Channels(..) => keyless(C::NEEDS_ROOM),
+            Self::Subscribers(..) | Self::Interest | Self::RecallInterest => keyless(0),
+            Self::Hold(..) | Self::Flush(..) | Self::Evict(_) | Self::Purge(_) => keyless(0),
+            Self::Ring(_) | Self::RingPromise(..) | Self::RingAccept(..) => keyless(0),
+            Self::Clock | Self::Permit(..) | Self::HasLost(..) | Self::Survey(_) => keyless(0),
+            // Native clients send these, but not to a replica.
+            Self::Describe(_) | Self::Changes(..) | Self::Relay(_) => keyless(0),
+        }
+    }
+
+    /// Whether a replica carries it out for a native client.
+    #[must_use]
+    pub fn is_for_clients(&self) -> bool {
+        self.class().has(OperationClass::FOR_CLIENTS)
+    }
+}
