@@ -80,7 +80,6 @@ pub use self::key_event::KeyEvent;
 pub use self::reply::{Reply, Typed, WRONG_TYPE};
 pub use self::script::{
     Ended, Limit, Script, ScriptError, Watch, check_script, script_bytes_max, script_name,
-    uses_other_keys,
 };
 pub use self::shown::{Part, Show, Shown};
 pub use self::state::content_version::{Sighting, is_unchanged};

@@ -13,6 +13,7 @@ use super::{
 use crate::model::{
     Database, Flushes, HlcTime, KeyLock, Kind, Millis, StoredCollection, TransactionId, Version,
 };
+use crate::wire::TRY_SCRIPT_SINCE;
 
 /// The operation of a command on its key: a read or a change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -436,6 +437,10 @@ pub enum Change {
     /// Make a change for a plain write.
     #[serde(rename = "P")]
     Plain(Box<PlainWrite<Self>>),
+    /// Run a script. If it needs more than its key, nothing is changed, and the reply is [`StepReply::Aborted`], which no script
+    /// can return.
+    #[serde(rename = "S")]
+    TryScript(Update),
 }
 
 /// A value that is copied from another key.
@@ -503,7 +508,7 @@ impl Change {
             Self::ReadAfter(seen) => lock.id == *seen,
             Self::ReadUpTo(_, seen) => seen.is_none_or(|seen| lock.id == seen),
             Self::Read | Self::Set(..) | Self::Delete | Self::Put(_) | Self::Expire(_) => true,
-            Self::Plain(_) | Self::Update(_) | Self::Together(_) => true,
+            Self::Plain(_) | Self::Update(_) | Self::Together(_) | Self::TryScript(_) => true,
             Self::Transaction(..) | Self::LiveTransaction(..) => true,
         };
         if let Some(lock) = state.lock().filter(must_wait) {
@@ -545,6 +550,16 @@ impl Change {
                 Reply::Array(vec![Reply::Integer(1), before.is_some().into()])
             }
             Self::Update(update) => update.apply(state, context),
+            Self::TryScript(update) => {
+                // An earlier script of the batch may have set it.
+                context.limit.take_incomplete();
+                let reply = update.apply(state, context);
+                if context.limit.take_incomplete() {
+                    Reply::Step(StepReply::Aborted)
+                } else {
+                    reply
+                }
+            }
             Self::Together(updates) => transaction(updates, state, context),
             Self::Transaction(seen, updates) if state.is_as_seen(*seen, false) => {
                 transaction(updates, state, context)
@@ -579,6 +594,7 @@ impl Change {
     pub fn wire_version(&self) -> u32 {
         let own = match self {
             Self::Step(step) => step.wire_version(),
+            Self::TryScript(_) => TRY_SCRIPT_SINCE,
             Self::Plain(_)
             | Self::ReadUpTo(..)
             | Self::LiveTransaction(..)
@@ -675,7 +691,7 @@ impl Change {
         match self {
             Self::Read | Self::ReadAfter(_) | Self::Set(..) | Self::Delete | Self::Put(..) => &[],
             Self::Plain(_) | Self::Expire(_) | Self::Step(_) | Self::ReadUpTo(..) => &[],
-            Self::Update(update) => std::slice::from_ref(update),
+            Self::Update(update) | Self::TryScript(update) => std::slice::from_ref(update),
             Self::Together(updates) => updates.as_slice(),
             Self::Transaction(_, updates) | Self::LiveTransaction(_, updates) => updates.as_slice(),
         }
@@ -689,7 +705,7 @@ impl Change {
             Self::ReadUpTo(..) => 0,
             Self::Set(value, _) => value.len(),
             Self::Put(copied) => copied.value.len(),
-            Self::Update(update) => update.bytes(),
+            Self::Update(update) | Self::TryScript(update) => update.bytes(),
             Self::Step(step) => step.bytes(),
             Self::Plain(write) => write.change.bytes(),
             Self::Transaction(_, updates)

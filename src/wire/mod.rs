@@ -65,6 +65,8 @@ pub const FILL_SINCE: u32 = 13;
 
 /// The first version with read leases.
 pub const LEASES_SINCE: u32 = 13;
+/// The first version whose proposers say that a script needs further keys, other than by an error.
+pub const TRY_SCRIPT_SINCE: u32 = 14;
 
 /// The maximum size of all values in one response frame, in bytes. For further values the replica
 /// replies with summaries. Many large values are then fetched a few at a time, so that the size of

@@ -65,6 +65,8 @@ pub struct Limit {
     steps: AtomicU64,
     /// Whether a change was not applied because the batch had used up its time or steps.
     is_undone: AtomicBool,
+    /// A script has needed more than it was given.
+    is_incomplete: AtomicBool,
     /// The remaining bytes for replies of the batch.
     reply_bytes: AtomicUsize,
 }
@@ -91,6 +93,7 @@ pub enum Ended {
     #[error("the reply of the script is larger than {} MiB{}", .0 / MIB, setting(*.0))]
     Reply(usize),
     /// It used a key whose value was not given. It runs again with it, if that is possible.
+    /// Coordinators of wire versions 12 and 13 know it by this text.
     #[error("the script uses keys that are not in KEYS")]
     OtherKey,
     /// It was stopped by `SCRIPT KILL`.
@@ -107,6 +110,7 @@ impl Limit {
             script_max: Duration::MAX,
             steps: AtomicU64::new(BATCH_STEPS_MAX),
             is_undone: AtomicBool::new(false),
+            is_incomplete: AtomicBool::new(false),
             bytes_max: MEMORY_MAX,
             reply_bytes: AtomicUsize::new(MEMORY_MAX),
         }
@@ -247,6 +251,17 @@ impl Limit {
     /// must not be stored as its reply.
     pub(in crate::command) fn note_undone(&self) {
         self.is_undone.store(true, Ordering::Relaxed);
+    }
+
+    /// A script has needed more than it was given, and nothing that it did is applied.
+    #[cfg(feature = "scripts")]
+    pub(super) fn note_incomplete(&self) {
+        self.is_incomplete.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether that has happened since the last call.
+    pub(in crate::command) fn take_incomplete(&self) -> bool {
+        self.is_incomplete.swap(false, Ordering::Relaxed)
     }
 
     /// Whether [`Self::note_undone`] was called since the last call of this function.

@@ -50,9 +50,6 @@ mod tally;
 #[cfg(feature = "scripts")]
 mod tests;
 
-/// How the text of [`Ended::OtherKey`] begins, as an error reply.
-const OTHER_KEY: &str = "ERR the script uses keys that are not in KEYS";
-
 pub use self::error::ScriptError;
 pub use self::limit::{Ended, Limit, Watch, script_bytes_max};
 #[cfg(feature = "scripts")]
@@ -91,12 +88,6 @@ pub(super) fn run(
 
 #[cfg(not(feature = "scripts"))]
 const NO_SCRIPTS: &str = "ERR this node was built without scripts";
-
-/// Whether a script has ended with this error because it used other keys than those that it named.
-#[must_use]
-pub fn uses_other_keys(error: &str) -> bool {
-    error.starts_with(OTHER_KEY)
-}
 
 /// The name of a script: the SHA-1 of its source, as 40 hexadecimal digits.
 #[must_use]

@@ -115,7 +115,9 @@ pub(in crate::command) fn run(
             Reply::Error(format!("ERR {ended}; nothing that it did is applied"))
         }
     };
-    if !is_repeated {
+    if is_repeated {
+        context.limit.note_incomplete();
+    } else {
         context.limit.count_calls(&tally.finish(&reply));
     }
     reply

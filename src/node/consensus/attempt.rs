@@ -57,6 +57,16 @@ impl Attempt {
         self.value_bytes + self.sent_bytes >= ALONE_BYTES || self.has_script()
     }
 
+    /// See [`Change::wire_version`].
+    pub(super) fn wire_version(&self) -> u32 {
+        self.updates
+            .changes
+            .iter()
+            .map(Change::wire_version)
+            .max()
+            .unwrap_or(0)
+    }
+
     pub(super) fn has_script(&self) -> bool {
         self.updates.changes.iter().any(Change::is_script)
     }

@@ -159,10 +159,6 @@ impl Updater {
         key: &Bytes,
         change: Change,
     ) -> Result<PendingUpdate, UpdateError> {
-        if change.wire_version() > self.0.node.versions.oldest() {
-            // The home that decides could not read it.
-            return Err(UpdateError::Refused(Refusal::EarlierVersion));
-        }
         let (reply_to, reply_rx) = oneshot::channel();
         let pending = Pending { change, reply_to };
         let mut keys = self.keys();
@@ -475,6 +471,10 @@ impl Updater {
                 return Err(attempt.last_error());
             }
             let home = match cut_off_at {
+                // Another home might not be able to read them.
+                None if attempt.wire_version() > node.versions.oldest() => {
+                    tried.is_empty().then_some(node.self_tag)
+                }
                 None if tried.is_empty() && attempt.updates.has_unrecorded_replies() => {
                     Some(node.self_tag)
                 }

@@ -45,7 +45,7 @@ pub use self::fill::stats::FillStats;
 pub use self::local::{Local, LocalKey};
 use self::plain::PlainRequests;
 pub use self::request::{Action, Outcome, Request, RequestError};
-use self::request::{change, is_update};
+use self::request::{OutcomeShape, change, is_update};
 pub use self::ring_wide::channels::{Broadcast, ChannelNames};
 pub use self::ring_wide::databases::Databases;
 pub use self::ring_wide::keyspace::{KeyPage, Keyspace, PAGE_RECEIVED_BYTES_MAX};
@@ -53,8 +53,8 @@ pub use self::ring_wide::survey::RingKeys;
 use self::staleness::StalenessMeter;
 pub use self::stats::{CoordinatorStats, QuorumOutcomes};
 pub use self::stream::{Stream, WINDOW_MAX};
+use self::together::KeyScript;
 pub use self::together::Together;
-use self::together::script_of;
 use super::consensus::{PendingUpdate, UpdateError, Updater};
 use super::handoff::Owed;
 use super::pubsub::Channels;
@@ -90,6 +90,13 @@ impl Ran {
             prevented: Vec::new(),
         }
     }
+}
+
+/// Where the outcome of a request comes from.
+enum Awaited {
+    Update(Result<PendingUpdate, UpdateError>, OutcomeShape),
+    Script(Box<KeyScript>),
+    Plain,
 }
 
 /// Coordinates the requests of one node. All its connections share it.
@@ -225,13 +232,16 @@ impl Coordinator {
         };
         let (mut all_pending, mut others) = (Vec::with_capacity(requests.len()), Vec::new());
         for request in requests {
-            if is_update(&request) {
+            if let Some(script) = KeyScript::submit(&self.0, &request) {
+                all_pending.push(Awaited::Script(Box::new(script)));
+            } else if is_update(&request) {
                 let (change, shape) = change(request.action);
-                let script = script_of(&request.key, &change).map(Box::new);
-                let pending = self.0.updater.submit(&request.key, change);
-                all_pending.push(Some((pending, shape, script)));
+                all_pending.push(Awaited::Update(
+                    self.0.updater.submit(&request.key, change),
+                    shape,
+                ));
             } else {
-                all_pending.push(None);
+                all_pending.push(Awaited::Plain);
                 others.push(request);
             }
         }
@@ -245,16 +255,17 @@ impl Coordinator {
         let mut of_others = of_others.outcomes.into_iter().enumerate();
         for pending in all_pending {
             match pending {
-                Some((pending, shape, script)) => {
-                    let mut reply = self.0.wait_for_update(pending).await;
-                    if let Some(script) = script {
-                        // Boxed: its state is that of a whole transaction.
-                        reply = Box::pin(self.with_other_keys(reply, *script)).await;
-                    }
-                    ran.outcomes.push(shape.outcome(reply));
+                Awaited::Update(pending, shape) => {
+                    ran.outcomes
+                        .push(shape.outcome(self.0.wait_for_update(pending).await));
+                }
+                Awaited::Script(script) => {
+                    // Boxed: its state is that of a whole transaction.
+                    let reply = Box::pin(self.finish_script(*script)).await;
+                    ran.outcomes.push(OutcomeShape::Update.outcome(reply));
                 }
                 // There is one outcome for each request that is not an update.
-                None => {
+                Awaited::Plain => {
                     let Some((number, outcome)) = of_others.next() else {
                         continue;
                     };

@@ -4,13 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Coordinator, RequestError};
+use super::{Action, Coordinator, Inner, Request, RequestError};
 use crate::command::{
-    Change, Commands, Host, Joint, Pattern, Reply, Script, ScriptReads, uses_other_keys,
+    Change, Commands, Host, Joint, Pattern, Reply, Script, ScriptReads, StepReply,
 };
 use crate::model::{Database, lock};
-use crate::node::consensus::UpdateError;
+use crate::node::consensus::{PendingUpdate, UpdateError};
 use crate::node::transactions::{KEYS_MAX, Transactions, WatchedKey, Work};
+use crate::wire::TRY_SCRIPT_SINCE;
 
 /// Commands that are executed together.
 #[derive(Debug)]
@@ -103,17 +104,16 @@ impl Coordinator {
         &self.0.transactions
     }
 
-    /// Runs a script again, as a transaction, if it has used other keys than the one that it named.
-    pub(super) async fn with_other_keys(
+    /// Waits for a script, and runs it as a transaction if it needs more than the key that it has named.
+    pub(super) async fn finish_script(
         &self,
-        reply: Result<Reply, UpdateError>,
-        KeyScript { key, script }: KeyScript,
+        KeyScript { key, script, tried }: KeyScript,
     ) -> Result<Reply, UpdateError> {
-        let Ok(Reply::Error(text)) = &reply else {
-            return reply;
-        };
-        if !uses_other_keys(text) {
-            return reply;
+        if let Some(pending) = tried {
+            let reply = self.0.wait_for_update(pending).await?;
+            if reply != Reply::Step(StepReply::Aborted) {
+                return Ok(reply);
+            }
         }
         let (work, _) = self.work(Together {
             commands: vec![(Database::split(&key).0, Joint::of_script(script))],
@@ -238,17 +238,28 @@ fn turns(keys: usize) -> usize {
 pub(super) struct KeyScript {
     key: Bytes,
     script: Script,
+    /// Its run on that key alone.
+    tried: Option<Result<PendingUpdate, UpdateError>>,
 }
 
-/// The script that a change runs.
-pub(super) fn script_of(key: &Bytes, change: &Change) -> Option<KeyScript> {
-    let Change::Update(update) = change else {
-        return None;
-    };
-    Some(KeyScript {
-        key: key.clone(),
-        script: update.script()?.clone(),
-    })
+impl KeyScript {
+    /// Submits the script that a request runs, if it runs one.
+    pub(super) fn submit(shared: &Inner, request: &Request) -> Option<Self> {
+        let Action::Update(Change::Update(update)) = &request.action else {
+            return None;
+        };
+        let script = update.script()?.clone();
+        let change = if shared.node.versions.oldest() >= TRY_SCRIPT_SINCE {
+            Some(Change::TryScript(update.clone()))
+        } else {
+            script.is_confined().then(|| Change::Update(update.clone()))
+        };
+        Some(Self {
+            key: request.key.clone(),
+            script,
+            tried: change.map(|change| shared.updater.submit(&request.key, change)),
+        })
+    }
 }
 
 /// So many keys are sorted or listed in less than a millisecond.
