@@ -11,7 +11,8 @@ pub struct LineageScope {
     pub ballot: Option<Version>,
     /// The home has never held the result of a newer ballot than this.
     pub newest: Version,
-    /// A ballot is reserved there, which keeps plain writes out until the home learns of a newer decision.
+    /// Another proposer has an open promise there, or a ballot is reserved. That keeps plain writes out until the home learns
+    /// of a newer decision.
     pub is_reserved: bool,
 }
 

@@ -131,7 +131,7 @@ pub struct UpdateOp {
     held_promise: Option<HeldPromise>,
     /// Homes were asked to promise these ballots, but nothing was or will be proposed under them. One for each round.
     unused: SmallVec<[Version; 1]>,
-    /// A home has reported a reserved ballot.
+    /// A home has reported a reserved ballot, or the promise of another proposer.
     has_overtaken: bool,
     /// The ballot whose result a majority has accepted.
     decided: Option<Version>,
@@ -626,6 +626,13 @@ impl UpdateOp {
     #[must_use]
     pub const fn unused_held(&self) -> Option<Version> {
         self.unused_held
+    }
+
+    /// Whether it has preempted another proposer and finished without a result. That takes one round, so it is hardly ever
+    /// preempted itself, and could keep a writer from ever getting through two.
+    #[must_use]
+    pub const fn has_cut_in(&self) -> bool {
+        self.has_overtaken && self.decided.is_none() && self.unused_held.is_none()
     }
 
     /// Whether a home holds, or has promised, something newer than the present ballot.

@@ -93,7 +93,8 @@ impl Store {
         if ballot <= floor {
             return Promised::Refused { by: floor };
         }
-        if let Some(by) = group.promises.of(key.hash).filter(|by| *by > ballot) {
+        let earlier = group.promises.of(key.hash);
+        if let Some(by) = earlier.filter(|by| *by > ballot) {
             return Promised::Refused { by };
         }
         if let Some(by) = held.map(|stamp| stamp.newest()).filter(|by| *by >= ballot) {
@@ -107,7 +108,8 @@ impl Store {
             return Promised::Full;
         }
         let found = self.use_in(group, key);
-        let (lineage, scope) = group.lineage(key, held, forgotten);
+        let (lineage, mut scope) = group.lineage(key, held, forgotten);
+        scope.is_reserved |= earlier.is_some_and(|earlier| earlier.node != ballot.node);
         let evicted = group.eviction_floor(key.partition);
         let evicted = self.exempt.floor(key.bytes, evicted);
         let record = found.map(|packed| match packed.entries() {

@@ -319,6 +319,9 @@ impl Proposer {
         // This has no effect if it has finished.
         op.on_deadline();
         let is_preempted = op.is_preempted();
+        if op.has_cut_in() {
+            self.hand_over(round.key);
+        }
         for ballot in op.unused() {
             round.homes.release(asked, ballot);
         }

@@ -302,6 +302,9 @@ impl Proposer {
         };
         let mut op = UpdateOp::new(plan, updates);
         self.drive(&mut op, &mut round, held_promise).await;
+        if op.has_cut_in() {
+            self.hand_over(key);
+        }
         for ballot in op.unused().chain(op.unused_held()) {
             round.homes.release(Voters::EVERYONE, ballot);
         }

@@ -43,13 +43,19 @@ impl Proposer {
 
     /// Another proposer has preempted updates of this node's clients.
     pub(crate) fn on_preempted(&self, key: &[u8]) {
-        let (node, stats) = (&self.0.node, &self.0.stats);
-        let (key_hash, now) = (node.hasher.hash(key), node.env.clock.monotonic());
-        let is_handed_over = lock(&self.0.routes).on_preempted(key_hash, now);
-        stats.preemptions.fetch_add(1, Ordering::Relaxed);
-        stats
+        self.0.stats.preemptions.fetch_add(1, Ordering::Relaxed);
+        self.hand_over(key);
+    }
+
+    /// Leaves the next updates of a key to its first home, which serves all nodes in turn.
+    pub(super) fn hand_over(&self, key: &[u8]) {
+        let node = &self.0.node;
+        let is_new =
+            lock(&self.0.routes).on_preempted(node.hasher.hash(key), node.env.clock.monotonic());
+        self.0
+            .stats
             .handovers
-            .fetch_add(is_handed_over.into(), Ordering::Relaxed);
+            .fetch_add(is_new.into(), Ordering::Relaxed);
     }
 
     /// Whether another home should apply these updates: it keeps preempting this node, and could do so until the deadline.

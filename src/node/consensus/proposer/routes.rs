@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! Together  -- updates follow each other closely --> Own
-//! Together, Own -- another proposer preempts --> FirstHome
+//! Together, Own -- it meets another proposer --> FirstHome
 //! Own, FirstHome -- a pause --> Together
 //! ```
 
@@ -79,7 +79,7 @@ impl Routes {
         }
     }
 
-    /// Another proposer has preempted this node. Returns whether the key is handed over to its first home because of that.
+    /// This node has met another proposer. Returns whether the key is handed over to its first home because of that.
     pub(crate) fn on_preempted(&mut self, key_hash: u64, now: Instant) -> bool {
         if self.contended.len() >= CONTENDED_MAX {
             self.contended.retain(|_, until| *until > now);
