@@ -28,6 +28,8 @@ pub struct Lineage {
     plain: Vec<Version>,
     /// What the home has reported with it. `None`: it belongs to the record that the home holds.
     scope: Option<LineageScope>,
+    /// Its result was flushed.
+    is_flushed: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -64,6 +66,7 @@ impl Lineage {
             known_from: moment,
             plain: Vec::new(),
             scope: None,
+            is_flushed: false,
         }
     }
 
@@ -80,6 +83,7 @@ impl Lineage {
                 // Most lineages end here, as all of wire version 12 do.
                 plain: reader.read().unwrap_or_default(),
                 scope: None,
+                is_flushed: false,
             },
         )
     }
@@ -108,9 +112,41 @@ impl Lineage {
     /// Everything written up to this version was flushed. `is_record_gone`: that includes the record of the home.
     pub fn on_flush(&mut self, up_to: Version, is_record_gone: bool) {
         let is_flushed = |scope: LineageScope| scope.ballot.is_some_and(|ballot| ballot <= up_to);
-        if self.scope.map_or(is_record_gone, is_flushed) {
+        self.is_flushed |= self.scope.is_some_and(is_flushed);
+        if self.scope.is_none() && is_record_gone {
             self.applied.clear();
             self.known_from = self.known_from.max(up_to.hlc);
+        }
+    }
+
+    pub(super) const fn is_flushed(&self) -> bool {
+        self.is_flushed
+    }
+
+    /// Whether it has the updates that were added to another lineage at this time, or later ones of their coordinators.
+    pub(super) fn follows(&self, earlier: &Self, at: HlcTime) -> bool {
+        let has = |added: &Applied| {
+            self.applied.iter().any(|own| {
+                own.coordinator == added.coordinator
+                    && (own.at == at || own.sequence > added.sequence)
+            })
+        };
+        earlier
+            .applied
+            .iter()
+            .filter(|added| added.at == at)
+            .all(has)
+    }
+
+    /// The same lineage, for the next result. If it is `doubtful` whether a result counts, its updates become unknown.
+    pub(super) fn carried_on(mut self, doubtful: Option<Version>) -> Self {
+        if let Some(ballot) = doubtful {
+            self.applied.retain(|applied| applied.at != ballot.hlc);
+            self.known_from = self.known_from.max(ballot.hlc);
+        }
+        Self {
+            is_flushed: false,
+            ..self
         }
     }
 

@@ -3,6 +3,9 @@
 //! The newest lineage counts even if its result is gone and was never decided: its updates then take effect just before
 //! the write that has replaced it. They had begun before that write completed, because a majority promised their ballot
 //! before it took the write.
+//!
+//! A flush leaves lineages too, but does not wait for reserved ballots. An update under one may begin after the flush, and
+//! reach only a home that has missed it. So a flushed result counts only if a majority has accepted it.
 
 use super::votes::Vote;
 use super::{Lineage, Promise, UpdatePlan};
@@ -29,46 +32,69 @@ pub(super) fn take_lineages(votes: &mut Votes, plan: &UpdatePlan) -> Option<Home
 impl HomeLineages {
     /// The lineage of the state with this stamp, and whether a majority holds it.
     pub(super) fn newest(self, state: Option<Stamp>, plan: &UpdatePlan) -> (Lineage, bool) {
-        let scopes = self
-            .0
-            .iter()
-            .map(|(home, lineage)| (*home, scope_of(lineage)));
-        let ballot = match newest_ballot(scopes.clone(), state, plan) {
-            Ok(ballot) => Some(ballot),
+        let lineages = self.0.iter().map(|(home, lineage)| (*home, lineage));
+        let ballot = match newest_ballot(lineages.clone(), state, plan) {
+            Ok(ballot) => ballot,
             Err(gap) => return (Lineage::unknown_until(gap.hlc), false),
         };
         let holds = |home| {
-            scopes
+            lineages
                 .clone()
-                .any(|(of, scope)| of == home && scope.ballot == ballot)
+                .any(|(of, lineage)| of == home && scope_of(lineage).ballot == Some(ballot))
         };
         let is_decided = plan.voters.count(plan.homes, holds) >= plan.need;
+        let doubtful = is_doubtful(&lineages, ballot, plan).then_some(ballot);
         let mut lineages = self.0.into_iter().map(|(_, lineage)| lineage);
-        let newest = lineages.find(|lineage| scope_of(lineage).ballot == ballot);
-        (newest.unwrap_or_default(), is_decided)
+        let newest = lineages
+            .find(|lineage| scope_of(lineage).ballot == Some(ballot))
+            .unwrap_or_default();
+        (newest.carried_on(doubtful), is_decided)
     }
 }
 
-/// The ballot up to which a result may be decided whose lineage none of these homes has returned.
+/// Whether the result of this ballot was flushed, and no majority is known to have accepted its updates.
+fn is_doubtful<'a, L: Iterator<Item = (usize, &'a Lineage)> + Clone>(
+    lineages: &L,
+    ballot: Version,
+    plan: &UpdatePlan,
+) -> bool {
+    let mut flushed = lineages.clone().filter(|(_, lineage)| lineage.is_flushed());
+    let Some((_, own)) = flushed.find(|(_, lineage)| scope_of(lineage).ballot == Some(ballot))
+    else {
+        return false;
+    };
+    let has_them = |home| {
+        lineages
+            .clone()
+            .any(|(of, other)| of == home && other.follows(own, ballot.hlc))
+    };
+    plan.voters.count(plan.homes, has_them) < plan.need
+}
+
+/// The ballot up to which only further homes can say what was applied.
 pub(super) fn gap(votes: &Votes, plan: &UpdatePlan) -> Option<Version> {
     let state = promises(votes)
         .filter_map(|(_, promise)| promise.stamp())
         .max();
-    let scopes = promises(votes).map(|(home, promise)| (home, scope_of(&promise.lineage)));
-    newest_ballot(scopes, state, plan)
-        .err()
-        .filter(|gap| *gap > Version::default())
+    let lineages = promises(votes).map(|(home, promise)| (home, &promise.lineage));
+    match newest_ballot(lineages.clone(), state, plan) {
+        Ok(ballot) => is_doubtful(&lineages, ballot, plan).then_some(ballot),
+        Err(gap) => (gap > Version::default()).then_some(gap),
+    }
 }
 
-/// The ballot of the lineage that counts for a state. `Err`: see [`gap`].
-fn newest_ballot(
-    scopes: impl Iterator<Item = (usize, LineageScope)> + Clone,
+/// The ballot of the lineage that counts for a state. `Err`: a result up to this one may be decided, and none of
+/// these homes has its lineage.
+fn newest_ballot<'a, L: Iterator<Item = (usize, &'a Lineage)> + Clone>(
+    lineages: L,
     state: Option<Stamp>,
     plan: &UpdatePlan,
 ) -> Result<Version, Version> {
     let version = state.map(|state| state.value);
-    let informing = scopes.clone().filter(|(home, _)| plan.informs(*home));
-    let mut bounds: Replicas<Version> = informing.map(|(_, scope)| scope.newest).collect();
+    let informing = lineages.clone().filter(|(home, _)| plan.informs(*home));
+    let mut bounds: Replicas<Version> = informing
+        .map(|(_, lineage)| scope_of(lineage).newest)
+        .collect();
     bounds.sort_unstable();
     // Every decided result was held by a home of any majority, so the one that has missed the least is enough.
     let of_majority = bounds.into_iter().take(plan.need.into()).next_back();
@@ -76,7 +102,11 @@ fn newest_ballot(
         .max(version.filter(|version| !version.is_plain()))
         .unwrap_or_default();
     // A result that is newer than the state was evicted before it was decided.
-    let ballots = scopes.filter_map(|(_, scope)| scope.ballot);
+    let ballots = lineages.filter_map(|(_, lineage)| {
+        scope_of(lineage)
+            .ballot
+            .filter(|ballot| !lineage.is_flushed() || *ballot <= least)
+    });
     let newest = ballots
         .filter(|ballot| version.is_none_or(|version| *ballot <= version))
         .max();
