@@ -115,6 +115,33 @@ impl Liveness<'_> {
         }
     }
 
+    /// Whether a home of a partition is down, and not expected back in a moment.
+    pub(crate) fn has_lost_home(&self, partition: PartitionId) -> bool {
+        !self
+            .view
+            .homes(partition)
+            .iter()
+            .all(|home| self.is_up(*home))
+            && !self.contacts.is_settling(self.now)
+    }
+
+    /// Whether the ring may go on without this node's side of a split. If homes there refuse a request, retries do not help.
+    pub(crate) fn is_shut_out(&self) -> bool {
+        let view = self.view;
+        if !view.continues() || view.is_whole() || self.contacts.is_settling(self.now) {
+            return false;
+        }
+        let members = view
+            .members()
+            .iter()
+            .filter(|member| view.homes_held(member.tag) > 0);
+        2 * members
+            .clone()
+            .filter(|member| self.is_up(member.tag))
+            .count()
+            < members.count()
+    }
+
     /// So many of the peers among these homes that are likely to vote first, and after how long they count as slow. `None`: too
     /// few are known to vote.
     pub(crate) fn fastest(

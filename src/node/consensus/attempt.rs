@@ -27,6 +27,8 @@ pub(crate) struct Attempt {
     pub(super) is_renewed: bool,
     /// How many homes would refuse again if they were retried.
     pub(super) refused_for_good: usize,
+    /// How many tries may have applied them.
+    pub(super) doubts: usize,
     /// Why the last home that refused it did so.
     pub(super) not_applied: QuorumNotMet,
 }
@@ -97,7 +99,11 @@ impl Attempt {
                 return Judged::Over(Ok(lost(count, self.updates.changes.len())));
             }
             CallOutcome::HomeReply(Updated::NotApplied(why)) => {
-                self.not_applied = why;
+                // A home that has asked nobody names no quorum.
+                self.not_applied = QuorumNotMet {
+                    need: why.need.max(self.not_applied.need),
+                    ..why
+                };
                 let has_other_way =
                     why.refusal == Some(Refusal::NoVote) && self.updates.are_plain_writes();
                 self.refused_for_good += usize::from(is_for_good(why) || has_other_way);
@@ -120,17 +126,24 @@ impl Attempt {
             CallOutcome::HomeReply(Updated::Applied(_) | Updated::Lost(_) | Updated::Unknown)
             | CallOutcome::Silent => {
                 self.updates.is_open = true;
+                self.doubts += 1;
             }
             CallOutcome::Unreached => {}
         }
         Judged::Next
     }
 
-    /// The error when no other home is tried.
-    pub(super) const fn last_error(&self) -> UpdateError {
-        match self.updates.is_open {
-            true => UpdateError::Uncertain,
-            false => UpdateError::NotApplied(self.not_applied),
+    /// The error when no other home is tried. `late`: the replies that have come after their homes were given up.
+    pub(super) fn last_error(mut self, late: impl Iterator<Item = CallOutcome>) -> UpdateError {
+        for outcome in late {
+            if let CallOutcome::HomeReply(Updated::NotApplied(_)) = outcome {
+                self.doubts = self.doubts.saturating_sub(1);
+            }
+        }
+        if self.doubts > 0 {
+            UpdateError::Uncertain
+        } else {
+            UpdateError::NotApplied(self.not_applied)
         }
     }
 

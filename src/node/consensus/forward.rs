@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, select_all};
 use serde_bytes::Bytes as ByteSlice;
 use tokio::time::{Instant, timeout_at};
@@ -18,6 +19,16 @@ use crate::wire::{FrameReader, Operation, WireUpdates, encode};
 
 /// Requests that were given up, but may still get a reply. There is one for each try within the timeout.
 pub(crate) type Unanswered = Vec<BoxFuture<'static, Result<Replied, CallError>>>;
+
+/// The short replies to such requests that have come by now.
+pub(super) fn arrived(unanswered: Unanswered) -> impl Iterator<Item = CallOutcome> {
+    unanswered
+        .into_iter()
+        .filter_map(|reply| match reply.now_or_never()?.ok()? {
+            Replied::Read(outcome) => Some(outcome),
+            Replied::Long(_) => None,
+        })
+}
 
 impl Updater {
     /// Sends updates to a home, and waits for its reply until `end`.

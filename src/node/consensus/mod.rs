@@ -44,7 +44,7 @@ use crate::model::{Backoff, HlcTime, KeyLock, NodeTag, lock};
 use crate::node::clock::writer_after;
 use crate::node::context::NodeContext;
 use crate::protocol::times::{CUT_OFF_FOR, proposer_patience};
-use crate::protocol::{Precedence, QuorumNotMet, UpdateId, Updated, Updates};
+use crate::protocol::{Contact, Precedence, QuorumNotMet, UpdateId, Updated, Updates};
 use crate::wire::Refusal;
 
 /// Why an update has no reply.
@@ -440,11 +440,12 @@ impl Updater {
             // This node's own copy may be a different one, but usually has about that length.
             value_bytes: self.0.proposer.held_bytes(key),
             sent_bytes: updates.changes.iter().map(Change::bytes).sum(),
+            doubts: updates.is_open.into(),
             updates,
             is_renewed: false,
             refused_for_good: 0,
             not_applied: QuorumNotMet {
-                need: 1,
+                need: 0,
                 got: 0,
                 refusal: None,
             },
@@ -459,33 +460,30 @@ impl Updater {
         loop {
             let now = node.env.clock.monotonic();
             let deadline = attempt.started + attempt.time(node.timeout);
-            if now >= deadline {
-                return Err(attempt.last_error());
-            }
             let reach = self.reach(key);
+            attempt.not_applied.need = reach.need;
+            if now >= deadline {
+                break;
+            }
             if reach.got >= reach.need || node.contacts.is_settling(now) {
                 cut_off_at = None;
             } else if now >= *cut_off_at.get_or_insert(now + CUT_OFF_FOR) {
                 // No majority is reachable, and waiting does not help.
                 attempt.not_applied = reach;
-                return Err(attempt.last_error());
+                break;
             }
-            let home = match cut_off_at {
-                // Another home might not be able to read them.
-                None if attempt.wire_version() > node.versions.oldest() => {
-                    tried.is_empty().then_some(node.self_tag)
-                }
-                None if tried.is_empty() && attempt.updates.has_unrecorded_replies() => {
-                    Some(node.self_tag)
-                }
-                None => self.first_home(key, &tried, attempt.is_own_first),
-                // No other home could reach a majority either.
-                Some(_) => None,
-            };
+            // If this node is cut off, no other home could reach a majority either.
+            let home = cut_off_at
+                .is_none()
+                .then(|| self.next_proposer(key, &attempt, &tried))
+                .flatten();
             let Some(home) = home else {
                 if attempt.refused_for_good > 0 && attempt.refused_for_good == tried.len() {
                     // All of them would refuse again. A home that was tried before may have applied it.
-                    return Err(attempt.last_error());
+                    break;
+                }
+                if self.is_hopeless(key, &attempt) {
+                    break;
                 }
                 // All homes were tried. Meanwhile the membership may change, or a home may complete its sync.
                 tried.clear();
@@ -495,8 +493,7 @@ impl Updater {
             };
             let is_own = home == node.self_tag;
             // A script may take long.
-            let is_patient = is_own || attempt.has_script();
-            let end = if is_patient {
+            let end = if is_own || attempt.has_script() {
                 deadline
             } else {
                 self.patience(home, now, &attempt).min(deadline)
@@ -521,16 +518,21 @@ impl Updater {
                 Judged::Next => {}
             }
         }
+        Err(attempt.last_error(forward::arrived(unanswered)))
     }
 
-    /// The first reachable home that was not tried yet. Homes that answered recently are preferred.
-    /// `is_own_first`: this node comes first, if it is a home.
-    fn first_home(&self, key: &Bytes, tried: &[NodeTag], is_own_first: bool) -> Option<NodeTag> {
+    /// The node that is to propose these updates after those that were `tried`.
+    fn next_proposer(&self, key: &Bytes, attempt: &Attempt, tried: &[NodeTag]) -> Option<NodeTag> {
         let node = &self.0.node;
-        let view = Arc::clone(&node.view.borrow());
-        let partition = view.params().partitions.of(node.hasher.hash(key));
         let now = node.env.clock.monotonic();
-        let own = if is_own_first {
+        let own = (!tried.contains(&node.self_tag)).then_some(node.self_tag);
+        if attempt.wire_version() > node.versions.oldest()
+            || (tried.is_empty() && attempt.updates.has_unrecorded_replies())
+        {
+            // Another home might not be able to read them, or would not know their replies.
+            return own;
+        }
+        let precedence = if attempt.is_own_first {
             Precedence::First
         } else if self.0.proposer.is_willing(now) {
             Precedence::InOrder
@@ -538,7 +540,32 @@ impl Updater {
             // The others avoid it for as long.
             Precedence::Avoided
         };
-        node.liveness(&view, now).proposer(partition, tried, own)
+        let has_voters = node.presence(key, false).has_voters();
+        let view = Arc::clone(&node.view.borrow());
+        let liveness = node.liveness(&view, now);
+        let home = liveness.proposer(node.hashed(&view, key).partition, tried, precedence);
+        if has_voters {
+            return home;
+        }
+        // Another home may reach more voters. But unless its reply comes in time, nobody knows that nothing was changed.
+        let is_early = now < attempt.started + attempt.time(node.timeout) / 2;
+        home.filter(|home| is_early && liveness.contact(*home) >= Contact::Late)
+            .or(own)
+    }
+
+    /// Whether homes have refused updates for a reason that will not pass in a moment.
+    fn is_hopeless(&self, key: &Bytes, attempt: &Attempt) -> bool {
+        let node = &self.0.node;
+        let view = Arc::clone(&node.view.borrow());
+        let liveness = node.liveness(&view, node.env.clock.monotonic());
+        match attempt.not_applied.refusal {
+            Some(Refusal::NoVote) => {
+                liveness.has_lost_home(node.hashed(&view, key).partition)
+                    && node.presence(key, false).is_stalled()
+            }
+            Some(Refusal::OtherRing) => liveness.is_shut_out(),
+            _ => false,
+        }
     }
 
     /// How many homes of a key can be reached, and how many an update needs.

@@ -64,7 +64,12 @@ impl<'a> Retries<'a> {
     /// Waits before the next attempt. Returns `false` if there is no time left.
     pub(super) async fn pause(&mut self) -> bool {
         let now = self.node.env.clock.monotonic();
-        if now + self.backoff.after(0) >= self.deadline {
+        if now + self.backoff.after(0) >= self.deadline
+            || self
+                .node
+                .liveness(&self.node.view.borrow(), now)
+                .is_shut_out()
+        {
             return false;
         }
         wait_for_ring(&self.node.view, now + self.backoff.take()).await;

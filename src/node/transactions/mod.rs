@@ -216,10 +216,6 @@ impl Transactions {
 /// The error of a transaction that is not committed. Whether one of its steps was carried out does not matter then.
 const fn not_applied(error: UpdateError) -> UpdateError {
     match error {
-        // No home has said how many votes it needed.
-        UpdateError::NotApplied(why) if why.need == 1 && why.refusal.is_none() => {
-            UpdateError::Unanswered
-        }
         UpdateError::Uncertain | UpdateError::AnswerLost => UpdateError::Unanswered,
         UpdateError::Busy => UpdateError::Overloaded,
         UpdateError::NotApplied(_)

@@ -108,6 +108,10 @@ pub struct Proposed {
 
 /// Updates of one key in progress.
 #[derive(Debug)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "independent facts about past rounds"
+)]
 pub struct UpdateOp {
     plan: UpdatePlan,
     of: Arc<Vec<Updates>>,
@@ -122,6 +126,8 @@ pub struct UpdateOp {
     rounds: u32,
     /// A home has refused this round because it knows another epoch of the ring.
     is_between_rings: bool,
+    /// A home has asked for a newer ballot.
+    was_outbid: bool,
     /// How many rounds have failed for that reason alone.
     ring_waits: u32,
     /// A result that contains some of the updates was sent to homes, and may be decided later.
@@ -195,6 +201,7 @@ impl UpdateOp {
             rounds: 0,
             is_between_rings: false,
             ring_waits: 0,
+            was_outbid: false,
             has_proposed: false,
             most: 0,
             outcomes: Vec::new(),
@@ -503,6 +510,7 @@ impl UpdateOp {
         by: Version,
     ) -> Option<UpdateAction> {
         self.past = self.past.max(by);
+        self.was_outbid = true;
         self.on_no(replica, ballot)
     }
 
@@ -531,7 +539,8 @@ impl UpdateOp {
         self.on_no(replica, ballot)
     }
 
-    /// Notes that a home has failed. Returns whether these are plain writes that would have to wait for homes to sync.
+    /// Notes that a home has failed. Returns whether the updates would have to wait for homes to sync. That is left to their
+    /// coordinator, unless only further rounds can show whether they were applied.
     fn lacks_voters(&mut self, replica: usize, refusal: Option<Refusal>) -> bool {
         let (homes, is_any_syncing) = &mut self.abstaining;
         if matches!(refusal, None | Some(Refusal::NoVote)) {
@@ -545,7 +554,8 @@ impl UpdateOp {
         *is_any_syncing
             && left < self.plan.need
             && self.is_preparing()
-            && self.of.iter().all(Updates::are_plain_writes)
+            && (self.of.iter().all(Updates::are_plain_writes)
+                || (self.plan.is_ordered && !self.has_proposed))
     }
 
     /// Ends the present round. If it has proposed a result, that may still be decided.
@@ -645,6 +655,16 @@ impl UpdateOp {
     #[must_use]
     pub fn may_pass_next_round(&self) -> bool {
         self.is_preempted() || self.is_between_rings
+    }
+
+    /// Whether nothing was proposed, and its rounds have failed only because too few homes answer.
+    #[must_use]
+    pub fn is_unanswered(&self) -> bool {
+        !self.unused.is_empty()
+            && !self.has_proposed
+            && !self.was_outbid
+            && !self.is_between_rings
+            && self.most < self.plan.need
     }
 
     /// Whether a majority has promised, and the other homes are waited for only because they may know a lineage.

@@ -313,7 +313,7 @@ impl<'a> Homes<'a> {
 
     /// This node's number among the homes, if it is one. If the ring has changed since, it refuses like any other home:
     /// without a reply, the round would wait for it.
-    fn own(&self) -> Option<usize> {
+    pub(super) fn own(&self) -> Option<usize> {
         let own = self.node.self_tag;
         self.homes.iter().position(|&home| home == own)
     }

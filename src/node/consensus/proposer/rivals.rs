@@ -59,16 +59,21 @@ impl Proposer {
     }
 
     /// Whether another home should apply these updates: it keeps preempting this node, and could do so until the deadline.
+    /// Or too few homes answer: then the coordinator must learn in time that nothing was changed.
     pub(super) fn leaves_to_others(&self, op: &UpdateOp, round: &Round<'_>) -> bool {
         let node = &self.0.node;
+        if op.is_unanswered() {
+            return !round.is_own || round.homes.own().is_none();
+        }
         let view = Arc::clone(&node.view.borrow());
+        let liveness = node.liveness(&view, round.homes.now.monotonic);
+        if !op.is_preempted() {
+            return op.may_pass_next_round() && liveness.is_shut_out();
+        }
         round.is_own
-            && op.is_preempted()
             && !op.has_unrecorded_replies()
             && op.rounds() >= PREEMPTED_MAX
-            && node
-                .liveness(&view, round.homes.now.monotonic)
-                .is_preceded(node.hashed(&view, round.key).partition)
+            && liveness.is_preceded(node.hashed(&view, round.key).partition)
     }
 
     /// A home that is down must not hold up a round that needs all others: after a refusal, or for a lineage that a
