@@ -82,6 +82,7 @@ pub use self::script::{
     Ended, Limit, Script, ScriptError, Watch, check_script, script_bytes_max, script_name,
 };
 pub use self::shown::{Part, Show, Shown};
+pub(crate) use self::state::LOCKED_MS_MAX;
 pub use self::state::content_version::{Sighting, is_unchanged};
 pub use self::state::held::{Held, StepReply, Write};
 pub use self::state::locks::{Step, committed_writes};

@@ -26,6 +26,13 @@ impl TransactionId {
         key[8..].copy_from_slice(&self.slot.to_be_bytes());
         Database::SYSTEM.key(&key).into_owned().into()
     }
+
+    /// Turns a decision key into that of another slot of its coordinator.
+    pub(crate) const fn set_slot(decision_key: &mut [u8], slot: u16) {
+        if let Some(end) = decision_key.last_chunk_mut() {
+            *end = slot.to_be_bytes();
+        }
+    }
 }
 
 /// The lock of a key.

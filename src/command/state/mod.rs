@@ -650,6 +650,6 @@ impl State {
 }
 
 /// How long a locked key stays at least if it would expire: longer than transactions are decided.
-pub(super) const LOCKED_MS_MAX: u64 = 3_600_000;
+pub(crate) const LOCKED_MS_MAX: u64 = 3_600_000;
 /// To remove one field takes about as long as to copy this many.
 const REMOVAL_COST: usize = 16;

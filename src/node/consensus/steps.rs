@@ -57,14 +57,6 @@ impl Updater {
         unlocked
     }
 
-    /// Whether this node is the first home of a key, which usually proposes its steps.
-    pub(in crate::node) fn is_first_home(&self, key: &[u8]) -> bool {
-        let node = &self.0.node;
-        let view = node.view.borrow();
-        let partition = view.params().partitions.of(node.hasher.hash(key));
-        view.homes(partition).first() == Some(&node.self_tag)
-    }
-
     /// Carries out steps, each on a key of its own, all at the same time. Returns the replies in the same order.
     pub(in crate::node) async fn steps(
         &self,

@@ -1,53 +1,21 @@
 //! Decides an attempt, and unlocks its keys.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::locks::LockSet;
+use super::placement::FEW_SLOTS;
 use super::slots::Slot;
-use super::{PAUSE, SHORT_BYTES, Setback, Transactions, not_applied};
-use crate::command::{Reply, Step, StepReply, Write};
+use super::{SHORT_BYTES, Setback, Transactions, not_applied};
+use crate::command::{LOCKED_MS_MAX, Reply, Step, StepReply, Write};
 use crate::model::TransactionId;
 use crate::node::consensus::{Unlocked, UpdateError};
 use crate::wire::Refusal;
 
 impl Transactions {
-    /// Waits for a free decision record that can be written. One whose updates this node proposes saves a round trip.
-    pub(super) async fn slot(&self) -> Result<Slot, UpdateError> {
-        let (updater, env, writer) = (&self.0.updater, &self.0.node.env, &self.0.node.writer);
-        let key = |slot| {
-            let id = TransactionId {
-                coordinator: *writer,
-                slot,
-                number: 0,
-            };
-            id.decision_key()
-        };
-        let can_be_written = |slot| {
-            let reach = updater.reach(&key(slot));
-            reach.got >= reach.need
-        };
-        let is_near = |slot| updater.is_first_home(&key(slot));
-        let until = self.step_deadline();
-        loop {
-            let taken = Arc::clone(&self.0.slots).take(can_be_written, is_near);
-            match timeout(updater.lock_wait_max(), taken).await {
-                Ok(Some(slot)) => return Ok(slot),
-                Ok(None) => {}
-                Err(_elapsed) => return Err(UpdateError::Overloaded),
-            }
-            let now = env.clock.monotonic();
-            if now >= until || !self.0.node.contacts.is_settling(now) {
-                return Err(UpdateError::NotApplied(updater.reach(&key(1))));
-            }
-            sleep(PAUSE).await;
-        }
-    }
-
     /// Commits the changes of the states and unlocks all keys. Returns whether there were any changes.
     pub(super) async fn commit(
         &self,
@@ -80,7 +48,7 @@ impl Transactions {
         if let Err(setback) = self.decide(id, writes.clone(), bytes).await {
             if matches!(setback, Setback::Failed(UpdateError::Uncertain)) {
                 // A node that finds a lock asks the decision record, so nobody may use it again.
-                slot.abandon();
+                self.abandon(slot);
             } else {
                 self.release(keys, id).await;
             }
@@ -90,11 +58,21 @@ impl Transactions {
         all.extend(writes);
         let all = Vec::from_iter(all);
         let unlocked = updater.unlock(id, &all).await;
-        if bytes > KEPT_BYTES || unlocked == Unlocked::Unknown {
+        // A large ring has thousands of decision records for each node.
+        let kept_bytes = if slot.number() > FEW_SLOTS {
+            KEPT_BYTES / 16
+        } else {
+            KEPT_BYTES
+        };
+        if bytes > kept_bytes || unlocked == Unlocked::Unknown {
             env.tasks
                 .spawn(self.clone().finish(all, id, slot, unlocked));
         }
         Ok(true)
+    }
+
+    fn abandon(&self, slot: Slot) {
+        slot.abandon(self.0.node.env.clock.monotonic() + Duration::from_millis(2 * LOCKED_MS_MAX));
     }
 
     /// Unlocks keys without changing them.
@@ -154,7 +132,7 @@ impl Transactions {
         while unlocked == Unlocked::Unknown {
             if env.clock.monotonic() >= end {
                 // Others unlock them when they are used next.
-                return slot.abandon();
+                return self.abandon(slot);
             }
             sleep(*timeout).await;
             unlocked = updater.unlock(id, &writes).await;

@@ -2,11 +2,13 @@
 
 use std::sync::atomic::Ordering;
 
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use tokio::time::sleep;
 
 use super::evaluation::Effect;
 use super::locks::{Lease, LockSet};
+use super::placement::KEYS_CONSIDERED;
 use super::queues::{QueueId, Ticket};
 use super::{PAUSE, SHORT_BYTES, Setback, Transactions};
 use crate::command::Reply;
@@ -116,7 +118,10 @@ impl CommitGroup<'_> {
             &transactions.0.node.writer,
             &transactions.0.node.timeout,
         );
-        let slot = transactions.slot().await.map_err(Setback::Failed)?;
+        let slot = transactions
+            .slot(&self.common_keys())
+            .await
+            .map_err(Setback::Failed)?;
         let id = TransactionId {
             coordinator: *writer,
             slot: slot.number(),
@@ -149,6 +154,27 @@ impl CommitGroup<'_> {
             }
         });
         lease.during(attempt, *timeout / RENEWALS_PER_TIMEOUT).await
+    }
+
+    /// Some keys of the first transaction: if possible, those that all others have too.
+    fn common_keys(&self) -> Vec<Bytes> {
+        let keys = self.tickets[0].work.keys.keys();
+        let is_common = |key: &&Bytes| {
+            self.tickets
+                .iter()
+                .all(|ticket| ticket.work.keys.contains_key(*key))
+        };
+        let common = Vec::from_iter(
+            keys.clone()
+                .filter(is_common)
+                .take(KEYS_CONSIDERED)
+                .cloned(),
+        );
+        if common.is_empty() {
+            keys.take(KEYS_CONSIDERED).cloned().collect()
+        } else {
+            common
+        }
     }
 
     /// Locks the keys and evaluates the transactions.
@@ -211,8 +237,11 @@ impl CommitGroup<'_> {
                     return Ok(None);
                 }
             }
-            // It moves only once: without its locks, the values that lead it to other keys could keep changing.
-            if ticket.work.reruns == 1 && !transactions.0.queues.claim_more(self.queue, ticket) {
+            // It moves only once: without its locks, the values that lead it to other keys could keep changing. If it has
+            // declared no key, it needs another decision record.
+            if ticket.work.reruns == 1
+                && (locks.held.is_empty() || !transactions.0.queues.claim_more(self.queue, ticket))
+            {
                 transactions.enqueue(self.tickets.remove(place));
                 return Ok(None);
             }

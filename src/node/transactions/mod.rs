@@ -51,6 +51,7 @@ mod group;
 mod guesses;
 mod hot_keys;
 mod locks;
+mod placement;
 mod queues;
 mod slots;
 mod snapshot;

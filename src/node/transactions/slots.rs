@@ -1,24 +1,19 @@
 //! The decision records of a node. Each serves one transaction after the other.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::Instant;
 
 use crate::model::lock;
 
-/// The numbers of decision records that are free.
+/// The numbers of decision records that are not free.
 #[derive(Debug)]
 pub(super) struct Slots {
     turns: Arc<Semaphore>,
-    free: Mutex<Free>,
-}
-
-#[derive(Debug, Default)]
-struct Free {
-    numbers: BTreeSet<u16>,
-    /// The first number that was never used.
-    next: u16,
+    /// For an abandoned one, when it is free again.
+    taken: Mutex<BTreeMap<u16, Option<Instant>>>,
 }
 
 /// A decision record that a transaction uses.
@@ -26,7 +21,7 @@ struct Free {
 pub(super) struct Slot {
     number: u16,
     slots: Arc<Slots>,
-    is_abandoned: bool,
+    abandoned_until: Option<Instant>,
     _turn: Option<OwnedSemaphorePermit>,
 }
 
@@ -34,52 +29,32 @@ impl Default for Slots {
     fn default() -> Self {
         Self {
             turns: Arc::new(Semaphore::new(SLOTS)),
-            free: Mutex::default(),
+            taken: Mutex::default(),
         }
     }
 }
 
 impl Slots {
-    /// Waits for a free one whose record can be written now, which `is_fit` tells. `None`: there is none. Those
-    /// that `is_preferred` accepts come first.
+    /// Waits for a turn, and takes the first free one of these numbers.
     pub(super) async fn take(
         self: Arc<Self>,
-        is_fit: impl Fn(u16) -> bool,
-        is_preferred: impl Fn(u16) -> bool,
+        mut numbers: impl Iterator<Item = u16>,
+        now: Instant,
     ) -> Option<Slot> {
         // The semaphore is never closed.
         let turn = Arc::clone(&self.turns).acquire_owned().await.ok();
-        // std Mutex: never held across an await.
-        let number = {
-            let mut free = lock(&self.free);
-            free.take(|number| is_preferred(number) && is_fit(number))
-                .or_else(|| free.take(is_fit))?
-        };
+        let number = numbers.find(|number| {
+            // std Mutex: never held across an await.
+            let mut taken = lock(&self.taken);
+            let free_at = taken.entry(*number).or_insert(Some(now));
+            free_at.take_if(|at| *at <= now).is_some()
+        })?;
         Some(Slot {
             number,
             slots: self,
-            is_abandoned: false,
+            abandoned_until: None,
             _turn: turn,
         })
-    }
-}
-
-impl Free {
-    fn take(&mut self, is_fit: impl Fn(u16) -> bool) -> Option<u16> {
-        let known = self.numbers.iter().copied().find(|number| is_fit(*number));
-        if let Some(number) = known {
-            self.numbers.remove(&number);
-            return Some(number);
-        }
-        // Each has other homes. Those that are not fit now are kept for later.
-        while self.numbers.len() < UNFIT_MAX {
-            self.next = self.next.wrapping_add(1);
-            if is_fit(self.next) {
-                return Some(self.next);
-            }
-            self.numbers.insert(self.next);
-        }
-        None
     }
 }
 
@@ -88,57 +63,45 @@ impl Slot {
         self.number
     }
 
-    /// Keys may still be locked by the transaction that has used it: it is never used again.
-    pub(super) fn abandon(mut self) {
-        self.is_abandoned = true;
+    /// Keys may still be locked by the transaction that has used it: it is not used again before its record has expired.
+    pub(super) fn abandon(mut self, until: Instant) {
+        self.abandoned_until = Some(until);
     }
 }
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        if !self.is_abandoned {
-            lock(&self.slots.free).numbers.insert(self.number);
-        }
+        let mut taken = lock(&self.slots.taken);
+        match self.abandoned_until {
+            None => taken.remove(&self.number),
+            until => taken.insert(self.number, until),
+        };
     }
 }
 
 /// Transactions of one node that are decided at the same time.
 const SLOTS: usize = 64;
-/// If none of so many can be written, hardly any node is reachable.
-const UNFIT_MAX: usize = 2 * SLOTS;
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
+    use crate::env::{Clock, SystemClock};
 
     #[tokio::test]
-    async fn an_abandoned_slot_is_not_used_again() {
+    async fn an_abandoned_slot_is_not_used_while_its_record_lasts() {
         let slots = Arc::<Slots>::default();
-        let take = async || Arc::clone(&slots).take(|_| true, |_| false).await.unwrap();
-        let (first, second) = (take().await, take().await);
-        let numbers = (first.number(), second.number());
-        assert_ne!(numbers.0, numbers.1);
-        first.abandon();
+        let now = SystemClock.monotonic();
+        let later = now + Duration::from_secs(1);
+        let take = |now| Arc::clone(&slots).take([4, 7].into_iter(), now);
+        let first = take(now).await.unwrap();
+        let second = take(now).await.unwrap();
+        assert_eq!([first.number(), second.number()], [4, 7]);
+        assert!(take(later).await.is_none());
+        first.abandon(later);
         drop(second);
-        let next = [take().await, take().await];
-        assert_eq!(next[0].number(), numbers.1);
-        assert!(![numbers.0, numbers.1].contains(&next[1].number()));
-    }
-
-    /// Regression test: if the record of a transaction could not be written, its keys stayed locked.
-    #[tokio::test]
-    async fn a_slot_whose_record_cannot_be_written_is_not_used() {
-        let slots = Arc::<Slots>::default();
-        let even = Arc::clone(&slots)
-            .take(|number| number % 2 == 0, |_| false)
-            .await;
-        assert_eq!(even.unwrap().number() % 2, 0);
-        assert!(
-            Arc::clone(&slots)
-                .take(|_| false, |_| false)
-                .await
-                .is_none()
-        );
-        assert!(slots.take(|number| number == 1, |_| false).await.is_some());
+        assert_eq!(take(now).await.unwrap().number(), 7);
+        assert_eq!(take(later).await.unwrap().number(), 4);
     }
 }

@@ -1,0 +1,114 @@
+//! Chooses a decision record that has the same homes as a key of its transaction.
+//!
+//! Without a majority of that record's homes, nobody can tell a commit from an abort, and all its keys stay locked. This way,
+//! that happens only if one of the keys has lost its own majority.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::time::{sleep, timeout};
+
+use super::slots::Slot;
+use super::{PAUSE, Transactions};
+use crate::model::{NodeTag, PartitionId, TransactionId};
+use crate::node::consensus::UpdateError;
+use crate::protocol::Liveness;
+
+impl Transactions {
+    /// Waits for a free decision record that can be written, beside one of these keys.
+    pub(super) async fn slot(&self, keys: &[Bytes]) -> Result<Slot, UpdateError> {
+        let node = &self.0.node;
+        let until = self.step_deadline();
+        let first = TransactionId {
+            coordinator: node.writer,
+            slot: 0,
+            number: 0,
+        }
+        .decision_key();
+        loop {
+            let view = Arc::clone(&node.view.borrow());
+            let now = node.env.clock.monotonic();
+            let partitions = keys.iter().map(|key| node.hashed(&view, key).partition);
+            let mut key = first.to_vec();
+            let partition_of = |slot| {
+                TransactionId::set_slot(&mut key, slot);
+                node.hashed(&view, &key).partition
+            };
+            let numbers = candidates(
+                node.liveness(&view, now),
+                partitions.collect(),
+                partition_of,
+            );
+            let taken = Arc::clone(&self.0.slots).take(numbers, now);
+            match timeout(self.0.updater.lock_wait_max(), taken).await {
+                Ok(Some(slot)) => return Ok(slot),
+                Ok(None) if now < until && node.contacts.is_settling(now) => {
+                    sleep(10 * PAUSE).await;
+                }
+                Ok(None) => return Err(UpdateError::NotApplied(self.0.updater.reach(&first))),
+                Err(_elapsed) => return Err(UpdateError::Overloaded),
+            }
+        }
+    }
+}
+
+/// What a search asks of a decision record.
+#[derive(Debug, Clone, Copy)]
+enum Fit {
+    /// Like `Beside`, and this node proposes its updates, which saves a round trip.
+    Near,
+    /// It has the homes of a key.
+    Beside,
+    /// It can be written. That is for keys that cannot be locked anyway.
+    Writable,
+}
+
+/// The numbers of decision records for keys in these partitions, the best first. Low ones are preferred, so that few records exist.
+fn candidates(
+    liveness: Liveness<'_>,
+    mut partitions: Vec<PartitionId>,
+    mut partition_of: impl FnMut(u16) -> PartitionId,
+) -> impl Iterator<Item = u16> {
+    let Liveness { view, own, .. } = liveness;
+    let is_writable = move |partition| {
+        let reach = liveness.reach(partition);
+        reach.got >= reach.need
+    };
+    partitions.retain(|partition| is_writable(*partition));
+    let is_home = partitions
+        .iter()
+        .any(|partition| view.homes(*partition).contains(&own));
+    let searches = [
+        is_home.then_some((Fit::Near, FEW_SLOTS)),
+        (!partitions.is_empty()).then_some((Fit::Beside, u16::MAX)),
+        Some((Fit::Writable, FEW_SLOTS)),
+    ];
+    let slots = searches
+        .into_iter()
+        .flatten()
+        .flat_map(|(fit, last)| (1..=last).map(move |slot| (fit, slot)));
+    slots.filter_map(move |(fit, slot)| {
+        let partition = partition_of(slot);
+        let is_beside = || {
+            partitions.iter().any(|key| {
+                are_same(view.homes(*key), view.homes(partition))
+                    && are_same(view.writers(*key), view.writers(partition))
+            })
+        };
+        let fits = match fit {
+            Fit::Near => view.homes(partition).first() == Some(&own) && is_beside(),
+            Fit::Beside => is_beside(),
+            Fit::Writable => true,
+        };
+        (fits && is_writable(partition)).then_some(slot)
+    })
+}
+
+fn are_same(one: &[NodeTag], other: &[NodeTag]) -> bool {
+    one.len() == other.len() && one.iter().all(|home| other.contains(home))
+}
+
+/// A small ring needs no higher numbers.
+pub(super) const FEW_SLOTS: u16 = 512;
+/// So many keys of a transaction are considered.
+pub(super) const KEYS_CONSIDERED: usize = 8;
