@@ -84,8 +84,9 @@ pub use self::script::{
 pub use self::shown::{Part, Show, Shown};
 pub(crate) use self::state::LOCKED_MS_MAX;
 pub use self::state::content_version::{Sighting, is_unchanged};
-pub use self::state::held::{Held, StepReply, Write};
+pub use self::state::held::{Held, StepReply, Write, WrittenValue};
 pub use self::state::locks::{Step, committed_writes};
+pub use self::state::origin::SloppyWrite;
 pub use self::state::{Context, State};
 pub use self::table::kind::{commands, keys_in};
 pub use self::table::{CommandFacts, CommandKind};

@@ -110,6 +110,10 @@ pub struct Record {
     /// An older state of this key was seen that would expire later. So this record must leave a
     /// tombstone when it expires. Otherwise a replica that missed it could restore the older state.
     pub covers: bool,
+    /// How much older than the version its [origin](RecordRef::origin) is, by the hybrid clock.
+    pub origin_age: u64,
+    /// In a hint: no majority of the homes has decided this write, so updates may have missed it. Homes do not store this.
+    pub is_sloppy: bool,
 }
 
 impl Record {
@@ -125,6 +129,8 @@ impl Record {
             body: Body::Value(value),
             kind: Kind::String,
             covers: false,
+            origin_age: 0,
+            is_sloppy: false,
         }
     }
 
@@ -137,6 +143,8 @@ impl Record {
             body: Body::Tombstone,
             kind: Kind::String,
             covers: false,
+            origin_age: 0,
+            is_sloppy: false,
         }
     }
 
@@ -174,6 +182,8 @@ impl Record {
             value: self.is_value().then_some(&[]),
             kind: self.kind,
             covers: self.covers,
+            origin_age: self.origin_age,
+            is_sloppy: self.is_sloppy,
         }
     }
 
@@ -230,9 +240,19 @@ pub struct RecordRef<'a> {
     pub kind: Kind,
     /// See [`Record::covers`].
     pub covers: bool,
+    /// See [`Record::origin_age`].
+    pub origin_age: u64,
+    /// See [`Record::is_sloppy`].
+    pub is_sloppy: bool,
 }
 
 impl RecordRef<'_> {
+    /// When a command last created, wholly overwrote or removed the key. Other updates keep that time.
+    #[must_use]
+    pub const fn origin(&self) -> HlcTime {
+        HlcTime(self.version.hlc.0.saturating_sub(self.origin_age))
+    }
+
     /// The length of its value in bytes; 0: a tombstone.
     #[must_use]
     pub const fn value_bytes(&self) -> usize {
@@ -308,6 +328,8 @@ impl RecordRef<'_> {
             body: self.value.map_or(Body::Tombstone, keep),
             kind: self.kind,
             covers: self.covers,
+            origin_age: self.origin_age,
+            is_sloppy: self.is_sloppy,
         }
     }
 }
@@ -320,6 +342,8 @@ impl<'a> From<&'a Record> for RecordRef<'a> {
             value: record.whole().map(|value| &value[..]),
             kind: record.kind,
             covers: record.covers,
+            origin_age: record.origin_age,
+            is_sloppy: record.is_sloppy,
         }
     }
 }
@@ -414,6 +438,8 @@ mod tests {
                 body,
                 kind: Kind::String,
                 covers: false,
+                origin_age: 0,
+                is_sloppy: false,
             }
         })
     }

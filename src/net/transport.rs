@@ -364,6 +364,8 @@ mod tests {
                 value: Some(&value),
                 kind: Kind::String,
                 covers: false,
+                origin_age: 0,
+                is_sloppy: false,
             };
             let write = Operation::Write(ByteSlice::new(b"key"), record.into());
             let (mut copied, mut shared) = (Operations::default(), Operations::default());

@@ -5,9 +5,10 @@
 //! needed:
 //!
 //! ```text
-//! flags 1 | key length - 1: 1, or 2 if long | value length 2, if short | checksum 4
+//! flags 1 | key length - 1: 1, or 2 if long | value length 2, if short
+//!         | kind 1, unless it is a string without an origin | checksum 4
 //!         | value version 16 | expires at 8, if any | expiry version 16, if it differs
-//!         | kind 1, if not a string | key | value
+//!         | age of the origin 8, if the top bit of the kind is set | key | value
 //! ```
 //!
 //! The checksum detects records that a memory fault has altered (Bairavasundaram et al., *An Analysis
@@ -110,17 +111,27 @@ impl<'a> Packed<'a> {
             value: self.is_value().then(|| &self.bytes[self.head.value_at..]),
             kind: self.kind(),
             covers: self.has(COVERS),
+            origin_age: if self.kind_byte() & HAS_ORIGIN == 0 {
+                0
+            } else {
+                self.u64_at(self.head.key_at - ORIGIN_BYTES)
+            },
+            is_sloppy: false,
         }
     }
 
     #[inline]
     pub(super) fn kind(self) -> Kind {
-        match self.has(HAS_KIND) {
-            true => {
-                let number = usize::from(self.bytes[self.head.key_at - KIND_BYTES]);
-                Kind::ALL.get(number).copied().unwrap_or_default()
-            }
-            false => Kind::String,
+        let number = usize::from(self.kind_byte() & !HAS_ORIGIN);
+        Kind::ALL.get(number).copied().unwrap_or_default()
+    }
+
+    #[inline]
+    fn kind_byte(self) -> u8 {
+        if self.has(HAS_KIND) {
+            self.bytes[self.head.check_at() - KIND_BYTES]
+        } else {
+            0
         }
     }
 
@@ -390,9 +401,14 @@ impl Head {
         } else if flags & IS_TOMBSTONE != 0 {
             value_len = Some(0);
         }
+        let mut kind = 0;
+        if flags & HAS_KIND != 0 {
+            kind = bytes[at];
+            at += KIND_BYTES;
+        }
         let check_at = at;
         let version_at = check_at + CHECKSUM_BYTES;
-        let key_at = version_at + stamp_bytes(flags);
+        let key_at = version_at + stamp_bytes(flags, kind);
         let value_at = key_at + key_len;
         // A value that is not short extends to the end of the allocation.
         let end = value_len.map_or(bytes.len(), |len| value_at + len);
@@ -416,6 +432,7 @@ impl Head {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Layout {
     flags: u8,
+    kind: u8,
     total: usize,
 }
 
@@ -441,10 +458,12 @@ impl Layout {
         if record.covers {
             flags |= COVERS;
         }
-        if record.kind != Kind::String {
-            flags |= HAS_KIND;
-        }
         let mut lengths = 1;
+        let kind = record.kind as u8 | if record.origin_age > 0 { HAS_ORIGIN } else { 0 };
+        if kind != 0 {
+            flags |= HAS_KIND;
+            lengths += KIND_BYTES;
+        }
         if key.len() > SHORT_KEY_BYTES_MAX {
             flags |= HAS_LONG_KEY;
             lengths += 1;
@@ -455,7 +474,8 @@ impl Layout {
         let value_len = record.value.map_or(0, <[u8]>::len);
         Self {
             flags,
-            total: 1 + lengths + CHECKSUM_BYTES + stamp_bytes(flags) + key.len() + value_len,
+            kind,
+            total: 1 + lengths + CHECKSUM_BYTES + stamp_bytes(flags, kind) + key.len() + value_len,
         }
     }
 
@@ -493,14 +513,14 @@ impl Layout {
             let length = u16::try_from(value.len()).unwrap_or(u16::MAX);
             out.extend_from_slice(&length.to_le_bytes());
         }
+        if self.flags & HAS_KIND != 0 {
+            out.push(self.kind);
+        }
         let checksum_at = out.len();
         out.extend_from_slice(&[0; CHECKSUM_BYTES]);
         self.for_each_number(record, |number| {
             out.extend_from_slice(&number.to_le_bytes());
         });
-        if self.flags & HAS_KIND != 0 {
-            out.push(record.kind as u8);
-        }
         out.extend_from_slice(key);
         checksum_at
     }
@@ -510,7 +530,10 @@ impl Layout {
         let Some(before) = Packed::read(bytes) else {
             return false;
         };
-        if before.bytes[0] != self.flags || before.len() != self.total {
+        if before.bytes[0] != self.flags
+            || before.kind_byte() != self.kind
+            || before.len() != self.total
+        {
             return false;
         }
         let head = before.head;
@@ -520,9 +543,6 @@ impl Layout {
             bytes[at..at + 8].copy_from_slice(&number.to_le_bytes());
             at += 8;
         });
-        if self.flags & HAS_KIND != 0 {
-            bytes[at] = record.kind as u8;
-        }
         bytes[value_at..self.total].copy_from_slice(record.value.unwrap_or_default());
         set_checks(&mut bytes[..self.total], head.check_at());
         true
@@ -537,6 +557,9 @@ impl Layout {
         if self.flags & HAS_EXPIRY_VERSION != 0 {
             put(record.expiry.version.hlc.0);
             put(record.expiry.version.node.0);
+        }
+        if self.kind & HAS_ORIGIN != 0 {
+            put(record.origin_age);
         }
     }
 }
@@ -569,15 +592,19 @@ const fn body_check(body_hash: u64) -> [u8; CHECKSUM_BYTES - 1] {
     [a, b, c]
 }
 
-const fn stamp_bytes(flags: u8) -> usize {
+const fn stamp_bytes(flags: u8, kind: u8) -> usize {
     let expiry = if flags & HAS_EXPIRY != 0 { 8 } else { 0 };
     let expiry_version = if flags & HAS_EXPIRY_VERSION != 0 {
         VERSION_BYTES
     } else {
         0
     };
-    let kind = if flags & HAS_KIND != 0 { KIND_BYTES } else { 0 };
-    VERSION_BYTES + expiry + expiry_version + kind
+    let origin = if kind & HAS_ORIGIN != 0 {
+        ORIGIN_BYTES
+    } else {
+        0
+    };
+    VERSION_BYTES + expiry + expiry_version + origin
 }
 
 const IS_TOMBSTONE: u8 = 1;
@@ -588,11 +615,14 @@ const HAS_SHORT_VALUE: u8 = 16;
 const IS_DEAD: u8 = 32;
 const COVERS: u8 = 64;
 const HAS_KIND: u8 = 128;
+/// In the byte of the kind.
+const HAS_ORIGIN: u8 = 128;
 
 /// A part of a value that is hashed while it is still in the processor's cache.
 const PART_BYTES: usize = 128 * 1024;
 const VERSION_BYTES: usize = 16;
 const KIND_BYTES: usize = 1;
+const ORIGIN_BYTES: usize = 8;
 const VALUE_LENGTH_BYTES: usize = 2;
 const CHECKSUM_BYTES: usize = 4;
 /// Flags, the length of the key, the checksum, a version, a key of one byte.
@@ -678,6 +708,8 @@ mod tests {
                     body,
                     kind: Kind::ALL[usize::try_from(hlc % 5).unwrap()],
                     covers: at.is_some(),
+                    origin_age: at.unwrap_or(0),
+                    is_sloppy: false,
                 }
             })
     }

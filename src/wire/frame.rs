@@ -259,6 +259,8 @@ mod tests {
                 value: value.as_deref(),
                 kind: Kind::Hash,
                 covers: at.is_some(),
+                origin_age: 0,
+                is_sloppy: false,
             };
             let key = ByteSlice::new(&key);
             let sent = [
@@ -337,6 +339,8 @@ mod tests {
             value: Some(b"value"),
             kind: Kind::Hash,
             covers: true,
+            origin_age: 0,
+            is_sloppy: false,
         };
         let (key, ballot) = (ByteSlice::new(b"key"), (0x99, 3));
         let proposal = || WireProposal::new(record, b"lineage", None);

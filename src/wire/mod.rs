@@ -15,6 +15,7 @@ mod lease;
 mod merge;
 mod older_client;
 mod purge;
+mod record;
 mod survey;
 
 pub use census::NodeCensus;
@@ -418,7 +419,7 @@ pub struct WireUpdates<'a> {
 }
 
 /// An encoded record.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 pub struct WireRecord<'a> {
     version: WireVersion,
     /// The version of the expiry, if it differs from that of the value.
@@ -431,6 +432,10 @@ pub struct WireRecord<'a> {
     covers: bool,
     #[serde(default)]
     kind: Kind,
+    #[serde(default)]
+    origin_age: u64,
+    #[serde(default)]
+    is_sloppy: bool,
 }
 
 /// An encoded expiry.
@@ -727,6 +732,8 @@ impl<'a> From<RecordRef<'a>> for WireRecord<'a> {
             expires_at: record.expiry.at,
             value: record.value.map(Bytes::new),
             covers: record.covers,
+            origin_age: record.origin_age,
+            is_sloppy: record.is_sloppy,
             kind: record.kind,
         }
     }
@@ -745,6 +752,8 @@ impl<'a> From<WireRecord<'a>> for RecordRef<'a> {
             value: record.value.map(|value| &**value),
             kind: record.kind,
             covers: record.covers,
+            origin_age: record.origin_age,
+            is_sloppy: record.is_sloppy,
         }
     }
 }

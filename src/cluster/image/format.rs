@@ -118,7 +118,7 @@ impl Image {
             return Err(Flaw::Damaged(0));
         }
         let format = reader.take(4)?.as_slice().get_u32_le();
-        if format != FORMAT {
+        if !(1..=FORMAT).contains(&format) {
             return Err(Flaw::Format(format));
         }
         let (label, seed) = reader.block(0)?;
@@ -257,7 +257,8 @@ impl<W: Write> ImageWriter<W> {
 }
 
 const MAGIC: &[u8] = b"QUORATE\0";
-const FORMAT: u32 = 1;
+/// Format 1 is the same without the origins of records.
+const FORMAT: u32 = 2;
 const BLOCK_BYTES_MAX: u32 = 4 * 1024 * 1024;
 
 #[cfg(test)]

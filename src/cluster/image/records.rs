@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! flags 1 | kind 1 | uses 1 | key length 4 | value length 4 | version 16
-//!         | expires at 8, if any | expiry version 16, if it differs | key | value
+//!         | expires at 8, if any | expiry version 16, if it differs | age of the origin 8, if any | key | value
 //! ```
 
 use bytes::{Buf, BufMut};
@@ -88,6 +88,7 @@ impl<'a> SavedRecord<'a> {
             record.covers,
             expiry.at.is_some(),
             expiry.version != record.version,
+            record.origin_age > 0,
         ];
         out.put_slice(&[
             flags
@@ -107,14 +108,17 @@ impl<'a> SavedRecord<'a> {
         if expiry.version != record.version {
             put_version(expiry.version, out);
         }
+        if record.origin_age > 0 {
+            out.put_u64_le(record.origin_age);
+        }
         out.put_slice(key);
         out.put_slice(value);
     }
 
     fn read(rest: &mut &'a [u8]) -> Option<Self> {
         let [flags, kind, uses] = rest.split_off(..3)?.try_into().ok()?;
-        let [has_value, covers, expires, has_expiry_version] =
-            [1, 2, 4, 8].map(|flag| flags & flag != 0);
+        let [has_value, covers, expires, has_expiry_version, has_origin] =
+            [1, 2, 4, 8, 16].map(|flag| flags & flag != 0);
         let (key_bytes, value_bytes) = (rest.try_get_u32_le().ok()?, rest.try_get_u32_le().ok()?);
         let version = get_version(rest)?;
         let expiry = Expiry {
@@ -129,6 +133,11 @@ impl<'a> SavedRecord<'a> {
                 version
             },
         };
+        let origin_age = if has_origin {
+            rest.try_get_u64_le().ok()?
+        } else {
+            0
+        };
         let (key, value) = (
             rest.split_off(..key_bytes as usize)?,
             rest.split_off(..value_bytes as usize)?,
@@ -139,6 +148,8 @@ impl<'a> SavedRecord<'a> {
             value: has_value.then_some(value),
             kind: *Kind::ALL.get(usize::from(kind))?,
             covers,
+            origin_age,
+            is_sloppy: false,
         };
         Some(Self { key, record, uses })
     }

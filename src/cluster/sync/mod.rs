@@ -872,6 +872,8 @@ mod tests {
                 value: Some(b"1"),
                 kind: Kind::String,
                 covers: false,
+                origin_age: 0,
+                is_sloppy: false,
             }
         };
         let wall = Millis(9_000);

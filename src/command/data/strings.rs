@@ -200,7 +200,7 @@ impl StringUpdate {
                     let expires_at = expiry.moment(Some(&held), context.now);
                     if held.expires_at != expires_at || matches!(expiry, NewExpiry::At(_)) {
                         let held = Held { expires_at, ..held };
-                        state.set(held.unless_expired(context.now));
+                        state.edit(held.unless_expired(context.now));
                     }
                 }
                 Ok(value.into())
@@ -299,8 +299,15 @@ pub(super) fn edit<T>(
         return Err(Reply::too_long(context.value_bytes_max));
     }
     let expires_at = state.known().and_then(|known| known.expires_at);
+    let string = |value| {
+        Some(Held {
+            value,
+            kind: Kind::String,
+            expires_at,
+        })
+    };
     // Drops the state's own reference.
-    state.set(None);
+    state.edit(string(Bytes::new()));
     let mut value = held.try_into_mut().unwrap_or_else(|shared| {
         let mut copy = BytesMut::with_capacity(length);
         copy.extend_from_slice(&shared);
@@ -308,11 +315,7 @@ pub(super) fn edit<T>(
     });
     value.resize(length, 0);
     let result = change(&mut value);
-    state.set(Some(Held {
-        value: value.freeze(),
-        kind: Kind::String,
-        expires_at,
-    }));
+    state.edit(string(value.freeze()));
     Ok(result)
 }
 

@@ -292,7 +292,7 @@ fn write(
     if kind == Kind::Pending {
         state.set_placeholder(record);
     } else {
-        state.set(record);
+        state.edit(record);
     }
     Ok(())
 }

@@ -1,7 +1,8 @@
 //! Values as they are sent between nodes with their type and expiry.
 
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::ser::SerializeMap;
+use serde::{Deserialize, Serialize, Serializer};
 
 use crate::model::{KeyLock, Kind, Millis, Summary};
 
@@ -27,10 +28,55 @@ pub enum Write {
     Delete,
     /// A value.
     #[serde(rename = "s")]
-    Set(Held),
+    Set(WrittenValue),
     /// A long value, as its [`difference`](crate::model::difference) from the one that is locked.
     #[serde(rename = "c")]
     Change(Held),
+}
+
+/// A whole value that a transaction writes.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+pub struct WrittenValue {
+    value: Bytes,
+    kind: Kind,
+    expires_at: Option<Millis>,
+    /// It was made from the value that is locked, and keeps its origin.
+    #[serde(default)]
+    is_edit: bool,
+}
+
+impl WrittenValue {
+    pub(super) fn new(held: Held, is_edit: bool) -> Self {
+        Self {
+            value: held.value,
+            kind: held.kind,
+            expires_at: held.expires_at,
+            is_edit,
+        }
+    }
+
+    pub(super) fn held(&self) -> Held {
+        Held {
+            value: self.value.clone(),
+            kind: self.kind,
+            expires_at: self.expires_at,
+        }
+    }
+}
+
+impl Serialize for WrittenValue {
+    /// Wire versions 12 and 13 read both forms as a [`Held`]: see `wire/record.rs`.
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if !self.is_edit {
+            return self.held().serialize(serializer);
+        }
+        let mut map = serializer.serialize_map(Some(4))?;
+        map.serialize_entry(&0, &self.value)?;
+        map.serialize_entry(&1, &self.kind)?;
+        map.serialize_entry(&2, &self.expires_at)?;
+        map.serialize_entry(&3, &true)?;
+        map.end()
+    }
 }
 
 /// The reply to a [`Step`](crate::command::Step).
@@ -74,8 +120,16 @@ impl Write {
     pub const fn bytes(&self) -> usize {
         match self {
             Self::Nothing | Self::Delete => 0,
-            Self::Set(held) | Self::Change(held) => held.value.len(),
+            Self::Set(WrittenValue { value, .. }) | Self::Change(Held { value, .. }) => value.len(),
         }
+    }
+
+    /// Whether nothing of the earlier value is left.
+    pub(super) const fn replaces(&self) -> bool {
+        matches!(
+            self,
+            Self::Delete | Self::Set(WrittenValue { is_edit: false, .. })
+        )
     }
 }
 

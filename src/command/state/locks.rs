@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::LOCKED_MS_MAX;
-use crate::command::{Context, Held, Reply, State, StepReply, Write};
+use crate::command::{Context, Held, Reply, SloppyWrite, State, StepReply, Write};
 use crate::model::{KeyLock, Kind, Millis, TransactionId, changes};
 use crate::wire::{FrameReader, encode};
 
@@ -35,6 +35,9 @@ pub enum Step {
     /// On its decision record: return what is decided, and what it has written to this key.
     #[serde(rename = "d")]
     Inspect(u64, Bytes),
+    /// Outside any transaction: apply a write from a hint, unless the content goes back to it or to a later one.
+    #[serde(rename = "r")]
+    Replay(Box<SloppyWrite>),
 }
 
 /// The value of a decision record.
@@ -49,6 +52,7 @@ struct Decision {
 impl Step {
     pub(crate) fn apply(&self, state: &mut State, context: Context<'_>) -> Reply {
         let reply = match self {
+            Self::Replay(write) => return state.replay(write, context.now),
             Self::Lock(lock) => return lock_key(state, *lock, u32::MAX),
             Self::LockUpTo(lock, bytes_max) => return lock_key(state, *lock, *bytes_max),
             Self::Unlock(id, write) => {
@@ -85,7 +89,7 @@ impl Step {
             }
             Self::Unlock(_, write) => write.bytes() == 0,
             Self::Lock(_) | Self::Commit(..) | Self::Abort(..) => false,
-            Self::Finish(_) | Self::Inspect(..) => false,
+            Self::Finish(_) | Self::Inspect(..) | Self::Replay(_) => false,
         }
     }
 
@@ -94,6 +98,7 @@ impl Step {
         match self {
             Self::LockUpTo(..) | Self::Lock(_) | Self::Unlock(..) | Self::Commit(..) => 13,
             Self::Abort(..) | Self::Finish(_) | Self::Inspect(..) => 13,
+            Self::Replay(_) => 14,
         }
     }
 
@@ -101,6 +106,7 @@ impl Step {
         match self {
             Self::Lock(_) | Self::LockUpTo(..) | Self::Finish(_) => 0,
             Self::Unlock(_, write) => write.bytes(),
+            Self::Replay(write) => write.value.as_ref().map_or(0, Bytes::len),
             Self::Commit(_, writes) => {
                 let bytes = writes.iter().map(|(key, write)| key.len() + write.bytes());
                 bytes.sum()

@@ -4,12 +4,15 @@ pub(crate) mod content;
 pub(crate) mod content_version;
 pub(crate) mod held;
 pub(crate) mod locks;
+pub(crate) mod origin;
 mod placeholder;
 
 use bytes::Bytes;
 
 use self::content::Content;
 use self::content_version::{ContentVersion, Sighting, is_unchanged};
+use self::held::WrittenValue;
+use self::origin::ContentOrigin;
 use super::draw::Draw;
 use super::{Held, Known, Limit, Reply, Show, Shown, StepReply, Write};
 use crate::model::{
@@ -26,6 +29,7 @@ pub struct State {
     written: Option<Box<Content>>,
     version: ContentVersion,
     is_changed: bool,
+    origin: ContentOrigin,
     /// How many commands have used random numbers.
     draws: u64,
     /// The transaction that has locked the key.
@@ -108,6 +112,7 @@ impl State {
     pub fn of(record: Option<&Record>, now: Millis) -> Self {
         let mut state = Self {
             version: ContentVersion::new(record.and_then(|record| record.stamp().content())),
+            origin: ContentOrigin::of(record),
             ..Self::default()
         };
         if let Some(record) = record.filter(|record| !record.is_expired(now)) {
@@ -232,7 +237,7 @@ impl State {
         let content = match write {
             Write::Nothing => None,
             Write::Delete => Some(Content::default()),
-            Write::Set(held) => Some(Some(held.clone()).into()),
+            Write::Set(written) => Some(Some(written.held()).into()),
             // An expiry that was set since the key was locked has passed.
             Write::Change(_) if self.is_missing() && self.has_new_expiry => {
                 Some(Content::default())
@@ -240,7 +245,8 @@ impl State {
             Write::Change(_) if self.stored().held.is_none() => Some(Content::default()),
             Write::Change(change) => Some(self.stored().patched(change).ok_or(Damaged)?),
         };
-        (self.lock, self.is_changed) = (None, true);
+        let lock = self.lock.take();
+        self.is_changed = true;
         if let Some(mut content) = content {
             if self.has_new_expiry
                 && let Some((held, new)) = self.content.held.as_ref().zip(content.held.as_mut())
@@ -249,6 +255,10 @@ impl State {
             }
             self.content = content;
             self.on_write();
+            if let Some(lock) = lock.filter(|_| write.replaces()) {
+                // Not now: after a fault, the unlock may come long after the commit.
+                self.origin = self.origin.max(ContentOrigin::At(lock.begun));
+            }
             self.drop_if_expired(now);
         }
         Ok(())
@@ -366,6 +376,7 @@ impl State {
     pub fn record(&self, version: Version) -> Record {
         let (content, mut record) = (self.stored(), Record::tombstone(version));
         record.expiry.version = self.version.stamp(version).expiry;
+        record.origin_age = self.origin_age(version);
         if let Some(placeholder) = &self.placeholder {
             (record.kind, record.expiry.at) = (placeholder.kind, placeholder.expires_at);
             record.body = Body::Value(placeholder.value.clone());
@@ -419,7 +430,8 @@ impl State {
     /// What a transaction writes to leave this state. `base`: the state that it has locked, if a difference may refer to it.
     #[must_use]
     pub fn to_write(&self, base: Option<&Self>) -> Write {
-        let change = base.map(Self::stored).and_then(|base| {
+        let is_edit = self.origin != ContentOrigin::New;
+        let change = base.filter(|_| is_edit).map(Self::stored).and_then(|base| {
             let (kind, expires_at) = self.content.stored()?;
             let value = match base.as_collection(None) {
                 Some(base) => self.content.as_collection(None)?.difference(&base),
@@ -433,7 +445,11 @@ impl State {
                 expires_at,
             }))
         });
-        change.unwrap_or_else(|| self.whole().map_or(Write::Delete, Write::Set))
+        change.unwrap_or_else(|| {
+            self.whole().map_or(Write::Delete, |held| {
+                Write::Set(WrittenValue::new(held, is_edit))
+            })
+        })
     }
 
     /// Removes the value if it has expired, or all of its fields have.
@@ -521,8 +537,17 @@ impl State {
         }
     }
 
-    /// Sets the value; `None` deletes it.
+    /// Replaces the value; `None` deletes it.
     pub(super) fn set(&mut self, held: Option<Held>) {
+        self.origin = ContentOrigin::New;
+        self.edit(held);
+    }
+
+    /// Sets a value that was made from the present one.
+    pub(super) fn edit(&mut self, held: Option<Held>) {
+        if self.is_missing() || held.is_none() {
+            self.origin = ContentOrigin::New;
+        }
         self.content = held.into();
         self.on_write();
     }
@@ -564,7 +589,10 @@ impl State {
     /// Sets a string and keeps the current expiry.
     pub(super) fn rewrite(&mut self, value: &[u8], context: Context<'_>) -> Result<(), Reply> {
         let expires_at = self.content.held.as_ref().and_then(|held| held.expires_at);
-        self.write(value, expires_at, context)
+        let kept = (!self.is_missing()).then_some(self.origin);
+        self.write(value, expires_at, context)?;
+        self.origin = kept.unwrap_or(ContentOrigin::New);
+        Ok(())
     }
 
     /// Takes the value as a collection, which must be returned with `keep` or `put`. Without a value it is empty.
@@ -602,7 +630,7 @@ impl State {
             expires_at: self.content.held.as_ref().and_then(|held| held.expires_at),
         };
         let (expiries, is_borrowed) = (self.content.expiries.take(), self.content.is_borrowed);
-        self.set(held.unless_expired(now).filter(|_| !collection.is_empty()));
+        self.edit(held.unless_expired(now).filter(|_| !collection.is_empty()));
         if self.content.held.is_some() {
             if C::KIND == Kind::Hash {
                 self.content.expiries = expiries;

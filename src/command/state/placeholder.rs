@@ -1,6 +1,7 @@
 //! A key that does not exist may still have a record, with the token of a string that is being computed.
 
 use super::State;
+use super::origin::ContentOrigin;
 use crate::command::Held;
 use crate::model::Kind;
 
@@ -25,6 +26,8 @@ impl State {
     pub(in crate::command) fn delete(&mut self) -> bool {
         let existed = !self.is_missing();
         self.set_placeholder(None);
+        // Also without a value: a stand-in may hold one.
+        self.origin = ContentOrigin::New;
         if existed {
             self.set(None);
         }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::lineage::Verdict;
 use super::{Lineage, Promise, Proposed, Updated, Updates};
-use crate::command::{Change, Context, Limit, Reply, State, TOO_LATE};
+use crate::command::{Change, Context, Limit, Reply, State, Step, TOO_LATE};
 use crate::model::{Body, Database, Flushes, Kind, Millis, Record, Version};
 use crate::wire::{RESPONSE_VALUES_BYTES_MAX, Refusal};
 
@@ -20,6 +20,8 @@ pub struct Evaluation {
     pub(super) value_bytes_max: usize,
     pub(super) is_ordered: bool,
     pub(super) flushes: Flushes,
+    /// Up to this version, the key was flushed or given up with its partition.
+    pub(super) flushed: Version,
 }
 
 /// The result of an [`Evaluation`].
@@ -91,8 +93,12 @@ impl Evaluation {
         if let Some(record) = record.filter(|record| record.version.is_sent_once()) {
             lineage.add_plain(record.version);
         }
+        let mut state = State::of(record, self.now).under(self.ballot, self.is_ordered);
+        if record.is_none() {
+            state.set_missing_since(self.on.floor.max(self.flushed));
+        }
         let mut progress = Progress {
-            state: State::of(record, self.now).under(self.ballot, self.is_ordered),
+            state,
             lineage,
             room: REPLIES_BYTES_MAX,
             has_begun: false,
@@ -201,7 +207,15 @@ impl Evaluation {
                 progress.state.set_changed(true);
             }
         }
-        change.make_after(&self.flushes, &mut progress.state, context)
+        let reply = change.make_after(&self.flushes, &mut progress.state, context);
+        if let Change::Step(Step::Replay(write)) = change
+            && write.stamp.value.is_sent_once()
+            && progress.state.stems_from(write)
+        {
+            // Its coordinator may still repeat it as an update.
+            progress.lineage.add_plain(write.stamp.value);
+        }
+        reply
     }
 
     /// See [`Evaluated::growth`].

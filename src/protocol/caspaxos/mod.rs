@@ -120,6 +120,7 @@ pub struct UpdateOp {
     phase: Phase,
     /// A new ballot must exceed this, as far as is known.
     past: Version,
+    flushed: Version,
     refusal: Option<Refusal>,
     /// A bit for each home: one that refuses a promise refuses the result too.
     refused_for_good: u32,
@@ -196,6 +197,7 @@ impl UpdateOp {
             now: Millis(0),
             phase: Phase::Idle,
             past: none,
+            flushed: none,
             refusal: None,
             refused_for_good: 0,
             rounds: 0,
@@ -403,6 +405,7 @@ impl UpdateOp {
             database: self.plan.database,
             value_bytes_max: self.plan.value_bytes_max,
             is_ordered: self.plan.is_ordered,
+            flushed: self.flushed,
             flushes,
         })
     }
@@ -451,6 +454,7 @@ impl UpdateOp {
     /// Everything written up to this version was flushed. Homes that returned older records missed the flush, and
     /// are treated as if they held nothing.
     pub fn on_flush(&mut self, up_to: Version) {
+        self.flushed = up_to;
         let Phase::Preparing(votes) = &mut self.phase else {
             return;
         };

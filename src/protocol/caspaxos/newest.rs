@@ -62,7 +62,8 @@ pub(super) fn newest(promises: Replicas<Promise>, plan: &UpdatePlan) -> (Promise
         let known_from = known_from.chain([floor.hlc]).max().unwrap_or_default();
         let nothing = Promise {
             lineage: Lineage::unknown_until(known_from),
-            ..Promise::default()
+            floor,
+            record: None,
         };
         let informing = (0..plan.homes).filter(|home| plan.informs(*home)).count();
         let is_decided = !is_evicted && (floor == Version::default() || all >= informing);

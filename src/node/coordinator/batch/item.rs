@@ -106,6 +106,7 @@ pub(crate) struct Payload {
     pub(crate) expires_at: Option<Millis>,
     /// Of a record that is copied.
     pub(super) expiry_version: Option<Version>,
+    pub(super) origin_age: u64,
     /// The version of a delta of a mergeable value never changes.
     pub(crate) kind: Kind,
 }
@@ -188,6 +189,7 @@ impl Item {
                 expires_at,
                 kind: Kind::String,
                 expiry_version: None,
+                origin_age: 0,
             };
             let op = homes.first_write(level, writes, version(), &payload);
             Op::Write { op, payload }
@@ -468,6 +470,8 @@ impl Payload {
             body: self.value.clone().map_or(Body::Tombstone, Body::Value),
             kind: self.kind,
             covers: false,
+            origin_age: self.origin_age,
+            is_sloppy: false,
         }
     }
 
@@ -476,6 +480,7 @@ impl Payload {
             value: record.whole().cloned(),
             expires_at: record.expiry.at,
             kind: record.kind,
+            origin_age: record.origin_age,
             expiry_version: Some(record.expiry.version).filter(|_| !record.kind.is_mergeable()),
         }
     }

@@ -221,6 +221,8 @@ impl Batch {
             kind: payload.kind,
             // A read may then ask only homes that miss it. When it expires, the hint must still hide what it has replaced.
             covers: stood_in_for.is_some() && op.missed_by() >= quorum.r().into(),
+            origin_age: payload.origin_age,
+            is_sloppy: false,
         };
         let key = ByteSlice::new(&state.items[item].key);
         let request = ReplicaRequest {

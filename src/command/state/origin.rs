@@ -1,0 +1,114 @@
+//! The origin of a key's content, and writes through stand-ins that arrive after updates of what they have replaced.
+//!
+//! An update that has missed such a write stores the old content under a newer version. So versions cannot say which of the
+//! two wins, but origins can.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::State;
+use crate::command::{Held, Reply, StepReply};
+use crate::model::{HlcTime, Kind, Millis, Record, Stamp, Version};
+
+/// See [`RecordRef::origin`](crate::model::RecordRef::origin).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum ContentOrigin {
+    At(HlcTime),
+    /// One of the present changes.
+    New,
+}
+
+impl Default for ContentOrigin {
+    fn default() -> Self {
+        Self::At(HlcTime(0))
+    }
+}
+
+impl ContentOrigin {
+    pub(super) fn of(record: Option<&Record>) -> Self {
+        record.map_or_else(Self::default, |record| Self::At(record.header().origin()))
+    }
+}
+
+/// A `SET` or `DEL` that no majority of the homes has decided.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SloppyWrite {
+    /// Its version, and that of a later change of its expiry.
+    pub stamp: Stamp,
+    /// `None`: it deletes the key.
+    pub value: Option<Bytes>,
+    /// When the value expires.
+    pub expires_at: Option<Millis>,
+}
+
+impl From<&Record> for SloppyWrite {
+    fn from(hint: &Record) -> Self {
+        Self {
+            stamp: hint.stamp(),
+            value: hint.whole().cloned(),
+            expires_at: hint.expiry.at,
+        }
+    }
+}
+
+impl State {
+    /// The key has no record, but one up to this version may have been evicted or flushed.
+    pub(crate) const fn set_missing_since(&mut self, floor: Version) {
+        self.origin = ContentOrigin::At(floor.hlc);
+    }
+
+    /// Whether its content goes back to this write.
+    pub(crate) fn stems_from(&self, write: &SloppyWrite) -> bool {
+        self.origin == ContentOrigin::At(write.stamp.value.hlc)
+    }
+
+    /// For a record with this version. A node that is alone, and the epochs of a ring, have no stand-ins.
+    pub(super) const fn origin_age(&self, version: Version) -> u64 {
+        match self.origin {
+            ContentOrigin::At(origin) if self.version.is_kept => {
+                version.hlc.0.saturating_sub(origin.0)
+            }
+            ContentOrigin::At(_) | ContentOrigin::New => 0,
+        }
+    }
+
+    /// Applies a write, unless the content goes back to it or to a later one. Any reply but `OK` means: not now.
+    pub(super) fn replay(&mut self, write: &SloppyWrite, now: Millis) -> Reply {
+        let Stamp {
+            value: version,
+            expiry,
+        } = write.stamp;
+        if let Some(lock) = self.lock {
+            return Reply::Step(StepReply::Locked(lock));
+        }
+        if self.version.ballot < Some(version) {
+            return Reply::Step(StepReply::Open);
+        }
+        let is_untouched = !self.version.is_written();
+        if self.origin < ContentOrigin::At(version.hlc) {
+            let before = self.version;
+            let held = write.value.clone().map(|value| Held {
+                value,
+                kind: Kind::String,
+                expires_at: write.expires_at,
+            });
+            self.set(held.and_then(|held| held.unless_expired(now)));
+            self.origin = ContentOrigin::At(version.hlc);
+            if is_untouched {
+                self.version = before;
+                self.version.first = write.stamp.content();
+            }
+        } else if self.stems_from(write)
+            && is_untouched
+            && self.version.first.unwrap_or_default().hlc < expiry.hlc
+        {
+            // Another stand-in had the write without this change of its expiry.
+            let origin = self.origin;
+            self.expire(write.expires_at, now);
+            self.origin = origin;
+        }
+        // Even if nothing has changed: some home may hold an undecided update of the replaced content.
+        self.is_changed = true;
+        Reply::Ok
+    }
+}
