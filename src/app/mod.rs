@@ -38,7 +38,7 @@ use crate::cluster::workers::clock_probe::ClockProbe;
 use crate::cluster::workers::evictor::Evictor;
 use crate::cluster::workers::notifier::Notifier;
 use crate::cluster::workers::purger::Purger;
-use crate::cluster::workers::sweeper::sweep;
+use crate::cluster::workers::sweeper::{guard_expiries, sweep};
 use crate::config::{OnLoss, Persist, Settings};
 use crate::env::{Clock, DiskError, Env, until_tick};
 use crate::front::peer_server::PeerServer;
@@ -468,6 +468,11 @@ impl Node {
                 }
                 Work::Replay => {
                     if let Some(replay) = self.replay.take() {
+                        tasks.spawn(
+                            replay
+                                .clone()
+                                .run_sloppy(status.coordinator.updater().clone()),
+                        );
                         tasks.spawn(replay.run());
                     }
                 }
@@ -475,6 +480,11 @@ impl Node {
                 Work::Sweep => {
                     let (store, epoch) = (Arc::clone(&status.store), self.epoch.clone());
                     tasks.spawn(Arc::clone(&status.replica).free_flushed());
+                    tasks.spawn(guard_expiries(
+                        status.coordinator.node().clone(),
+                        Arc::clone(&store),
+                        self.owed.subscribe(),
+                    ));
                     tasks.spawn(sweep(store, epoch, status.env.clone()));
                     if let Some(purger) = self.purger.take() {
                         tasks.spawn(purger.run());
@@ -523,8 +533,7 @@ async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>, channels: A
     loop {
         changes.iter_mut().for_each(watch::Receiver::mark_unchanged);
         publish_load(&status, &channels);
-        let homes = status.handoff.summaries().into_keys();
-        let mut held: Vec<_> = homes.map(|home| (own, home)).collect();
+
         let (loads, mut key_events) = (directory.loads(), 0);
         for (id, load) in &loads {
             key_events |= load.key_events;
@@ -534,7 +543,7 @@ async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>, channels: A
                     .memory()
                     .follow_ring_policy(change, started_at);
             }
-            held.extend(load.hints_for.iter().map(|&home| (id.tag(), home)));
+
             status.follow_flushes(&load.flushes);
         }
         let view = Arc::clone(&ring.borrow_and_update());
@@ -558,7 +567,8 @@ async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>, channels: A
         status
             .store
             .set_names_wanted(events.wants(KeyEvent::Evicted));
-        let now = Owed::new(held);
+
+        let now = owed_by(&status, &loads);
         owed.send_if_modified(|before| {
             let has_changed = **before != now;
             if has_changed {
@@ -575,6 +585,19 @@ async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>, channels: A
             () = publish_until_news(&status, &channels, changes.as_ref()) => {}
         }
     }
+}
+
+/// The hints of this node, and those that others publish.
+fn owed_by(status: &NodeStatus, loads: &BTreeMap<NodeId, Load>) -> Owed {
+    let own = status.self_id.tag();
+    let homes = status.handoff.summaries().into_keys();
+    let mut held: Vec<_> = homes.map(|home| (own, home)).collect();
+    let mut sloppy = Vec::from_iter(status.handoff.has_sloppy().then_some(own));
+    for (id, load) in loads {
+        held.extend(load.hints_for.iter().map(|&home| (id.tag(), home)));
+        sloppy.extend(load.has_sloppy.then(|| id.tag()));
+    }
+    Owed::new(held).with_sloppy(sloppy)
 }
 
 fn publish_load(status: &NodeStatus, channels: &Channels) {

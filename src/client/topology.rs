@@ -272,7 +272,9 @@ impl Topology {
         let hints: BTreeSet<_> = descriptions()
             .flat_map(|of| of.hints.iter().copied())
             .collect();
-        self.owed.send_replace(Arc::new(Owed::new(hints)));
+        let sloppy = descriptions().flat_map(|of| of.sloppy.iter().copied());
+        self.owed
+            .send_replace(Arc::new(Owed::new(hints).with_sloppy(sloppy.collect())));
         let versions = descriptions().map(|description| description.oldest_peer);
         self.versions
             .set_oldest_peer(versions.fold(WIRE_VERSION, u32::min));

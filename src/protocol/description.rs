@@ -25,6 +25,9 @@ pub struct Description {
     pub members: Vec<Member>,
     /// Nodes that hold hints, each with the home that they are for.
     pub hints: Vec<(NodeTag, NodeTag)>,
+    /// Those that hold writes which updates may miss.
+    #[serde(default)]
+    pub sloppy: Vec<NodeTag>,
     /// The earliest version of the wire format that a member uses.
     pub oldest_peer: u32,
     /// The earliest version that the node works with.

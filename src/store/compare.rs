@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use super::digests::{DigestShare, Digests, GROUP};
 use super::{Due, Group, Held, Packed, Slot, Store, group_of, place_in_group, table_hash};
-use crate::model::{Digest, Epoch, HashedKey, Millis, PartitionId, RecordRef, Stamp};
+use crate::model::{Digest, Epoch, HashedKey, Kind, Millis, PartitionId, RecordRef, Stamp};
 
 /// The state of each key: the hash of the key, and a hash of its record.
 pub type States = Vec<(u64, u64)>;
@@ -45,6 +45,17 @@ impl Store {
     pub fn partitions_of(group: u16) -> impl Iterator<Item = PartitionId> {
         let first = group * GROUP;
         (first..=first + (GROUP - 1)).map(PartitionId)
+    }
+
+    /// Until this time, all values leave tombstones when they expire.
+    pub fn leave_tombstones_until(&self, until: Millis) {
+        self.tombstones_until.store(until.0, Ordering::Relaxed);
+    }
+
+    fn leaves_tombstone(&self, record: RecordRef<'_>, epoch: Epoch) -> bool {
+        record.covers
+            || (record.kind != Kind::Tag
+                && epoch.end().0 < self.tombstones_until.load(Ordering::Relaxed))
     }
 
     /// Advances a group's digests to an epoch that has ended, and frees the records that have expired
@@ -90,7 +101,8 @@ impl Store {
                 group.due.note(share, record, epoch);
                 return true;
             }
-            if record.covers && record.is_expired(epoch.end()) {
+            let covers = self.leaves_tombstone(record, epoch);
+            if covers && record.is_expired(epoch.end()) {
                 // This depends on the digest epoch and not on the clock, so that all replicas do it in
                 // the same epoch.
                 group.expired += u64::from(self.counts_as_expired(packed, epoch.end()));
@@ -107,7 +119,7 @@ impl Store {
                 rolled.freed += 1;
                 return true;
             }
-            if !record.covers && record.is_expired(expired_by) && !share.is_counted(epoch) {
+            if !covers && record.is_expired(expired_by) && !share.is_counted(epoch) {
                 group.expired += u64::from(self.counts_as_expired(packed, now));
                 self.count(&mut group.total, Held::of(packed), Held::default());
                 group.promises.forget(record.stamp().newest());

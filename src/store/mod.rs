@@ -84,6 +84,8 @@ pub struct Store {
     keys: AtomicU64,
     tombstones: AtomicU64,
     tombstone_bytes: AtomicU64,
+    /// See [`Store::leave_tombstones_until`].
+    tombstones_until: AtomicU64,
     /// See [`Store::take_purged`].
     purged: AtomicU64,
     /// See [`Store::is_churning`].
@@ -147,6 +149,7 @@ impl Store {
             tombstones: AtomicU64::new(0),
             tombstone_bytes: AtomicU64::new(0),
             purged: AtomicU64::new(0),
+            tombstones_until: AtomicU64::new(0),
             churn: std::sync::Mutex::default(),
             bytes: AtomicU64::new(0),
             longest: AtomicU64::new(0),

@@ -90,7 +90,12 @@ impl Away {
             let homes = node.handoff.summaries().into_keys();
             homes.map(|home| (node.tag, home)).collect::<Vec<_>>()
         });
-        let owed = Arc::new(Owed::new(held));
+        let sloppy = self
+            .ring
+            .nodes
+            .iter()
+            .filter(|node| node.handoff.has_sloppy());
+        let owed = Arc::new(Owed::new(held).with_sloppy(sloppy.map(|node| node.tag).collect()));
         for node in &self.ring.nodes {
             node.owed.send_replace(Arc::clone(&owed));
         }

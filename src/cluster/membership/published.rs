@@ -64,6 +64,9 @@ pub struct Load {
     /// The home nodes that these hints are for.
     #[serde(default)]
     pub hints_for: Vec<NodeTag>,
+    /// Some of them are of writes that no majority of the homes has decided.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_sloppy: bool,
     /// When the node started.
     pub started_at: Millis,
     /// The version of its software.
@@ -267,6 +270,7 @@ impl Load {
     /// Whether requests on other nodes depend on something that is different in `other`.
     pub(super) fn differs_urgently(&self, other: &Self) -> bool {
         self.hints_for != other.hints_for
+            || self.has_sloppy != other.has_sloppy
             || self.flushes != other.flushes
             || self.key_events != other.key_events
             || self.policy != other.policy
@@ -293,7 +297,7 @@ pub(super) fn parse_load(text: &str) -> Option<Load> {
 
 /// This many tags of up to twenty digits fit into the gossip entry of a node. If more homes than this are down
 /// at once, reads may miss the hints of some.
-pub const HINTS_FOR_MAX: usize = 38;
+pub const HINTS_FOR_MAX: usize = 37;
 /// Enough for a name, a zone and three addresses of reasonable length.
 const ENTRY_BYTES_MAX: usize = 2_048;
 
@@ -312,6 +316,7 @@ mod tests {
             missing: 32_768,
             partitions: Some(32_768),
             hints_held: 1 << 24,
+            has_sloppy: true,
             hints_for: vec![NodeTag(number); HINTS_FOR_MAX],
             started_at: Millis(1 << 41),
             version: "0.10.10".to_owned(),

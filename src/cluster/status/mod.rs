@@ -109,6 +109,7 @@ impl NodeStatus {
             memory: self.replica.memory().used(self.store.bytes()),
             max_memory: self.replica.memory().bytes(),
             hints_held: self.handoff.count(),
+            has_sloppy: self.handoff.has_sloppy(),
             hints_for: homes.take(HINTS_FOR_MAX).collect(),
             started_at: self.started_at,
             version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -8,6 +8,9 @@ use tokio::time::sleep;
 
 use crate::env::{Env, trim_memory};
 use crate::model::{Epoch, Millis};
+use crate::node::context::NodeContext;
+use crate::node::handoff::Owed;
+use crate::ring::View;
 use crate::store::Store;
 
 /// Rolls all groups to each epoch shortly after the epoch has ended, a few groups at a time, for as long as
@@ -44,6 +47,44 @@ pub async fn sweep(store: Arc<Store>, done: watch::Sender<Epoch>, env: Env) {
     }
 }
 
+/// Makes expired values leave tombstones while some stand-in may hold an older write of their keys, and a while longer.
+/// Otherwise that write would come back.
+pub async fn guard_expiries(
+    node: NodeContext,
+    store: Arc<Store>,
+    mut owed: watch::Receiver<Arc<Owed>>,
+) {
+    let mut view = node.view.clone();
+    let mut until = Millis(0);
+    loop {
+        until = if may_miss_stand_in(&view.borrow_and_update())
+            || !owed.borrow_and_update().sloppy().is_empty()
+        {
+            Millis(u64::MAX)
+        } else {
+            until.min(node.env.clock.wall().saturating_add(AGREED_WITHIN))
+        };
+        store.leave_tombstones_until(until);
+        tokio::select! {
+                    biased;
+                    Ok(()) = view.changed() => {}
+                    Ok(()) = owed.changed() => {}
+                    else => return,
+        }
+    }
+}
+
+/// Whether the ring has stand-ins, and a member is out of reach.
+fn may_miss_stand_in(view: &View) -> bool {
+    let partition = view.params().partitions.of(0);
+    let mut members = view
+        .homes(partition)
+        .iter()
+        .copied()
+        .chain(view.stand_ins(partition));
+    view.stand_ins(partition).next().is_some() && members.any(|member| !view.is_reachable(member))
+}
+
 /// The last epoch whose writes have had time to reach all replicas.
 fn last_settled(now: Millis) -> Epoch {
     Epoch::of(Millis(now.0.saturating_sub(SETTLE_MS))).before()
@@ -51,6 +92,8 @@ fn last_settled(now: Millis) -> Epoch {
 
 /// Nearly always, a write has reached all reachable homes within this time.
 const SETTLE_MS: u64 = 1_500;
+/// Within this time, gossip reports the hints of a node that is back, and anti-entropy makes the homes agree.
+const AGREED_WITHIN: Duration = Duration::from_secs(60);
 /// One pass over all groups: much shorter than an epoch.
 const ROUND: Duration = Duration::from_millis(1_000);
 /// The work of one tick, three of 256 groups, is short enough not to delay requests.

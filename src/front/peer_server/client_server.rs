@@ -148,6 +148,7 @@ impl Parts {
     fn description(&self) -> Description {
         let status = &self.status;
         let view = status.coordinator.view();
+        let owed = Arc::clone(&self.owed.borrow());
         Description {
             settings: self.settings.borrow().clone(),
             ring_id: status.coordinator.ring_id(),
@@ -155,7 +156,8 @@ impl Parts {
             phase: view.phase(),
             loss_state: view.loss_state(),
             members: view.members().to_vec(),
-            hints: self.owed.borrow().pairs().collect(),
+            hints: owed.pairs().collect(),
+            sloppy: owed.sloppy().to_vec(),
             oldest_peer: status.replica.versions.oldest(),
             oldest_client: CLIENT_VERSION_OLDEST,
             is_stopping: status.is_stopping.load(Ordering::Relaxed),

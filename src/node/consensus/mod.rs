@@ -12,6 +12,7 @@
 mod attempt;
 mod budget;
 
+mod catch_up;
 mod forward;
 mod holders;
 mod lost_decisions;
@@ -27,7 +28,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use thiserror::Error;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 
 use self::attempt::{Attempt, CallOutcome, Judged, Results, applied, lost};
@@ -43,6 +44,7 @@ use crate::command::{Change, Reply, StepReply};
 use crate::model::{Backoff, HlcTime, KeyLock, NodeTag, lock};
 use crate::node::clock::writer_after;
 use crate::node::context::NodeContext;
+use crate::node::handoff::Owed;
 use crate::protocol::times::{CUT_OFF_FOR, proposer_patience};
 use crate::protocol::{Contact, Precedence, QuorumNotMet, UpdateId, Updated, Updates};
 use crate::wire::Refusal;
@@ -105,6 +107,7 @@ pub struct Updater(Arc<Inner>);
 
 struct Inner {
     node: Arc<NodeContext>,
+    owed: watch::Receiver<Arc<Owed>>,
     proposer: Proposer,
     keys: Mutex<HashMap<Bytes, VecDeque<Pending>>>,
     /// Keys whose updates are to be decided together.
@@ -127,11 +130,12 @@ type ReplyTo = oneshot::Sender<Result<Reply, UpdateError>>;
 pub type PendingUpdate = oneshot::Receiver<Result<Reply, UpdateError>>;
 
 impl Updater {
-    pub(crate) fn new(node: Arc<NodeContext>) -> Self {
+    pub(crate) fn new(node: Arc<NodeContext>, owed: watch::Receiver<Arc<Owed>>) -> Self {
         node.follow_view();
         Self(Arc::new(Inner {
             proposer: Proposer::new(Arc::clone(&node)),
             node,
+            owed,
             keys: Mutex::default(),
             fresh: Mutex::default(),
 
@@ -188,7 +192,10 @@ impl Updater {
     fn start(&self, key: Bytes) {
         let (this, tasks) = (self.clone(), &self.0.node.env.tasks);
         let now = self.0.node.env.clock.monotonic();
-        if self.0.proposer.route(&key, now) != Route::Together || self.0.proposer.is_active(&key) {
+        if self.0.proposer.route(&key, now) != Route::Together
+            || self.0.proposer.is_active(&key)
+            || !self.sloppy_holders(&key).is_empty()
+        {
             tasks.spawn(Box::pin(async move { this.work(key, None).await }));
             return;
         }
@@ -320,6 +327,10 @@ impl Updater {
                 let results = Err(UpdateError::Locked);
                 lock = self.deliver(&key, changes, reply_to, results);
                 continue;
+            }
+            let holders = self.sloppy_holders(&key);
+            if !holders.is_empty() {
+                Box::pin(self.catch_up(&key, holders)).await;
             }
             let mut attempt = self.attempt(&key, changes);
             attempt.is_own_first = self.0.proposer.route(&key, attempt.started) == Route::Own;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
@@ -63,6 +64,13 @@ impl Updater {
         steps: Vec<(Bytes, Step)>,
         until: Instant,
     ) -> Vec<Stepped> {
+        let locks = steps
+            .iter()
+            .filter(|(_, step)| matches!(step, Step::Lock(_) | Step::LockUpTo(..)));
+        let behind = locks
+            .map(|(key, _)| (key, self.sloppy_holders(key)))
+            .filter(|(_, holders)| !holders.is_empty());
+        join_all(behind.map(|(key, holders)| Box::pin(self.catch_up(key, holders)))).await;
         let now = self.0.node.env.clock.monotonic();
         // Without a reply, the node is stopping.
         let mut results = vec![Err(UpdateError::Uncertain); steps.len()];

@@ -129,7 +129,7 @@ impl Coordinator {
     ) -> Self {
         let node = node.exchanging_flushes();
         let shared = Arc::new(node.clone());
-        let updater = Updater::new(Arc::clone(&shared));
+        let updater = Updater::new(Arc::clone(&shared), owed.clone());
         node.env.tasks.spawn(uses::report(Arc::clone(&shared)));
         Self(Arc::new(Inner {
             local_reads: LocalReads::start(Arc::clone(&shared), owed.clone()),

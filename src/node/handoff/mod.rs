@@ -10,6 +10,7 @@ mod owed;
 pub mod replay;
 mod report;
 mod seal;
+mod sloppy;
 mod spare;
 
 use std::collections::BTreeMap;
@@ -78,6 +79,7 @@ pub struct Handoff {
     pub(crate) pace: Pace,
     stats: HandoffStats,
     seal: seal::Seal,
+    sloppy: SloppyReplay,
 }
 
 counters! {
@@ -157,6 +159,7 @@ impl Handoff {
             wake: Notify::new(),
             stats: HandoffStats::default(),
             seal: seal::Seal::default(),
+            sloppy: SloppyReplay::default(),
         });
         handoff.load(&found);
         Ok(handoff)
@@ -189,7 +192,7 @@ impl Handoff {
         let order = lock(&self.order);
         let mut queues = self.queues();
         queues.set_bytes_max(self.bytes_max());
-        let had_any = queues.count() > 0;
+        let before = (queues.count() > 0, queues.sloppy_homes());
         for (number, hint) in hints.iter().enumerate() {
             let reply = self.keep_one(&mut queues, hint, wall);
             if !matches!(reply, HintReply::Refused(_))
@@ -208,7 +211,7 @@ impl Handoff {
             }
             replies.push(reply);
         }
-        let is_first = !had_any && queues.count() > 0;
+        let is_first = before != (queues.count() > 0, queues.sloppy_homes());
         drop(queues);
         if is_first {
             self.notify();
@@ -379,8 +382,6 @@ impl Handoff {
     /// Whether the hints for this home have had nowhere to go for half a minute: it is down, and so are most homes of their keys.
     #[must_use]
     pub fn is_stranded(&self, home: NodeTag) -> bool {
-        /// Longer than a restart takes.
-        const STRANDED_AFTER: Duration = Duration::from_secs(30);
         let since = self.progress().get(&home).and_then(|of| of.stranded_since);
         since.is_some_and(|since| self.clock.monotonic() >= since + STRANDED_AFTER)
     }
@@ -587,6 +588,7 @@ impl Handoff {
     fn notify(&self) {
         self.changed.notify_one();
         self.wake.notify_one();
+        self.sloppy.wake.notify_one();
     }
 
     fn queues(&self) -> MutexGuard<'_, HintQueues> {
@@ -611,6 +613,14 @@ impl fmt::Debug for Handoff {
 
 fn summary(record: Option<&Record>) -> Option<Summary> {
     record.map(Record::summary)
+}
+
+/// What the task for sloppy hints shares with the rest of its node.
+#[derive(Debug, Default)]
+struct SloppyReplay {
+    wake: Notify,
+    /// Since when no pass has delivered anything.
+    stuck_since: Mutex<Option<Instant>>,
 }
 
 /// The progress of the replay to one home.
@@ -651,6 +661,8 @@ impl Progress {
 
 /// The name of the journal in the data directory.
 pub const JOURNAL: &str = "hints";
+/// Longer than a restart takes.
+const STRANDED_AFTER: Duration = Duration::from_secs(30);
 const REWRITE_HINTS: usize = 1_000;
 
 #[cfg(test)]

@@ -6,7 +6,10 @@ use crate::model::NodeTag;
 
 /// The home nodes for which other nodes still hold hints.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Owed(BTreeMap<NodeTag, Vec<NodeTag>>);
+pub struct Owed {
+    holders: BTreeMap<NodeTag, Vec<NodeTag>>,
+    sloppy: Vec<NodeTag>,
+}
 
 impl Owed {
     /// From pairs of a node that holds hints and the home that they are for.
@@ -16,12 +19,29 @@ impl Owed {
         for (holder, home) in held {
             owed.entry(home).or_default().push(holder);
         }
-        Self(owed)
+        Self {
+            holders: owed,
+            sloppy: Vec::new(),
+        }
+    }
+
+    /// The same, where these nodes hold writes that updates may miss.
+    #[must_use]
+    pub fn with_sloppy(self, mut sloppy: Vec<NodeTag>) -> Self {
+        sloppy.sort_unstable();
+        sloppy.dedup();
+        Self { sloppy, ..self }
+    }
+
+    /// Those nodes.
+    #[must_use]
+    pub fn sloppy(&self) -> &[NodeTag] {
+        &self.sloppy
     }
 
     /// What [`Owed::new`] takes.
     pub fn pairs(&self) -> impl Iterator<Item = (NodeTag, NodeTag)> {
-        self.0
+        self.holders
             .iter()
             .flat_map(|(home, holders)| holders.iter().map(|holder| (*holder, *home)))
     }
@@ -29,12 +49,12 @@ impl Owed {
     /// Whether there are no hints in the ring.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.holders.is_empty()
     }
 
     /// The nodes that hold hints for a home.
     #[must_use]
     pub fn holders(&self, home: NodeTag) -> &[NodeTag] {
-        self.0.get(&home).map_or(&[], Vec::as_slice)
+        self.holders.get(&home).map_or(&[], Vec::as_slice)
     }
 }

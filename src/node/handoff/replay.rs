@@ -67,7 +67,7 @@ impl Handoff {
             let mut progress = self.progress();
             let progress = progress.entry(home).or_default();
             (progress.next, progress.failures) = (None, 0);
-            self.wake.notify_one();
+            self.notify();
         }
         has_hints
     }
@@ -117,11 +117,11 @@ impl Replay {
             // Keys have no homes yet, and a node drops what it holds of a partition when it becomes one.
             return Vec::new();
         }
-        let homes: BTreeSet<NodeTag> = self.handoff.summaries().into_keys().collect();
+        let homes = self.handoff.summaries();
         let mut due = Vec::new();
         let mut progress = self.handoff.progress();
-        progress.retain(|home, progress| progress.is_running || homes.contains(home));
-        for home in homes {
+        progress.retain(|home, progress| progress.is_running || homes.contains_key(home));
+        for (home, hints) in homes {
             let progress = progress.entry(home).or_default();
             let member = view.member(home);
             let is_removed = is_removed(member);
@@ -129,7 +129,7 @@ impl Replay {
                 progress.absent = None;
             }
             let is_due = progress.next.is_none_or(|next| next <= now) && !progress.is_running;
-            if !is_due {
+            if !is_due || hints.sloppy == hints.count {
                 continue;
             }
             if is_removed {
@@ -246,7 +246,7 @@ impl Replay {
 
     /// Whether this node's clock is far behind that of a home. If this machine was suspended, its hints may be far too old.
     /// The clock is corrected soon, and then they are dropped.
-    fn is_behind(&self, theirs: Millis) -> bool {
+    pub(super) fn is_behind(&self, theirs: Millis) -> bool {
         let now = self
             .handoff
             .replica
@@ -257,7 +257,7 @@ impl Replay {
     }
 
     /// The clock that a home has agreed on with others; `None`: it does not reply.
-    async fn clock_of(&self, home: NodeTag) -> Option<Millis> {
+    pub(super) async fn clock_of(&self, home: NodeTag) -> Option<Millis> {
         let deadline = self.node.env.clock.monotonic() + CALL_MAX;
         let call = self.node.call(home, Lane::Bulk, deadline);
         call.ask(&Operation::Clock, |answer| match answer {
@@ -686,19 +686,19 @@ fn read_acks(response: &mut Response<'_>, operations: &[u32]) -> Result<Vec<Ack>
 }
 
 /// About a millisecond of work for the home.
-const BATCH_BYTES: u64 = 16 * 1024;
+pub(super) const BATCH_BYTES: u64 = 16 * 1024;
 /// Several homes share these.
 const MOVED_BYTES: u64 = 2 * BATCH_BYTES;
 /// Meanwhile, others can store hints.
-const MOVE_PAUSE_MIN: Duration = Duration::from_millis(1);
+pub(super) const MOVE_PAUSE_MIN: Duration = Duration::from_millis(1);
 /// One home that does not reply must not hold up the hints for all others.
-const MOVE_PAUSE_MAX: Duration = Duration::from_millis(250);
+pub(super) const MOVE_PAUSE_MAX: Duration = Duration::from_millis(250);
 const CALL_MAX: Duration = Duration::from_secs(5);
 /// Clocks that differ more are wrong, or one of the machines was suspended.
 const AHEAD_MAX: Duration = Duration::from_secs(60);
 /// Measured with 206,000 hints and all cores busy, compared with no replay: with a factor of 3 the p99 of
 /// requests was 1.3 to 1.5 times as high, with 6 it was the same.
-const PAUSE_FACTOR: u32 = 6;
+pub(super) const PAUSE_FACTOR: u32 = 6;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const EXPIRE_INTERVAL: Duration = Duration::from_secs(10);
 const ABSENT_MIN: Duration = Duration::from_secs(10);

@@ -430,8 +430,12 @@ impl ReplicaService {
         };
         // Read first: hints that are loaded afterwards would be missing below.
         let is_loaded = self.handoff.is_loaded();
+        let has_sloppy = self
+            .handoff
+            .holds_up_with_sloppy(since, is_leaving(self.self_tag));
         let homes = self.handoff.summaries().into_keys();
-        let hints = homes.filter(is_waited_for).count() as u64 + u64::from(!is_loaded);
+        let hints =
+            homes.filter(is_waited_for).count() as u64 + u64::from(!is_loaded || has_sloppy);
         // Leases hold up the change like hints: the next homes could not recall them.
         let hints = hints
             + u64::from(view.phase() == Phase::Copying && self.has_leases_before(view.version()));

@@ -3,7 +3,10 @@
 //!
 //! A hint for a key replaces an older one for the same home, and moves to the end of its queue: queues
 //! are in order of age. The bytes of all hints together are limited, and so is the age of each hint.
+//!
+//! A [sloppy](Record::is_sloppy) hint waits in a queue of its own until the homes have put it in order with their updates.
 
+use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -220,6 +223,8 @@ pub struct Ended {
 pub struct HintSummary {
     /// How many.
     pub count: u64,
+    /// How many of them are [sloppy](Record::is_sloppy).
+    pub sloppy: u64,
     /// How many bytes.
     pub bytes: u64,
     /// When the oldest was stored.
@@ -237,7 +242,25 @@ pub struct HintQueues {
 #[derive(Debug, Default)]
 struct Queue {
     hints: LinkedHashMap<Box<[u8]>, Hint>,
+    sloppy: LinkedHashMap<Box<[u8]>, Hint>,
     bytes: u64,
+}
+
+impl Queue {
+    fn get(&self, key: &[u8]) -> Option<&Hint> {
+        self.hints.get(key).or_else(|| self.sloppy.get(key))
+    }
+
+    fn iter(&self) -> impl Iterator<Item = (&[u8], &Hint)> {
+        self.hints
+            .iter()
+            .chain(&self.sloppy)
+            .map(|(key, hint)| (&key[..], hint))
+    }
+
+    fn count(&self) -> u64 {
+        (self.hints.len() + self.sloppy.len()) as u64
+    }
 }
 
 impl HintQueues {
@@ -276,11 +299,12 @@ impl HintQueues {
             let missed = Missed::Write(merged);
             return self.put(home, key, Hint { missed, since }, prior);
         }
-        if write.is_some_and(|write| write.stamp() > record.stamp()) {
+        if write.is_some_and(|write| rank(write.header(), record).is_gt()) {
             return Kept::Superseded(prior);
         }
         // Copied: a slice would keep the whole received frame in memory.
-        let record = record.to_record();
+        let mut record = record.to_record();
+        inherit_mark(&mut record, write);
         let missed = match held {
             Some(held) => held.then_write(record),
             None => Missed::Write(record),
@@ -316,9 +340,13 @@ impl HintQueues {
 
     /// Adds a hint that was stored before, for example on disk. Of several for one key the newest
     /// stays, in whatever order they are added.
-    pub fn restore(&mut self, home: NodeTag, key: &[u8], hint: Hint) {
+    pub fn restore(&mut self, home: NodeTag, key: &[u8], mut hint: Hint) {
         let held = self.get(home, key).and_then(|held| held.missed.write());
+        if let Missed::Write(record) | Missed::ExpiryThenWrite(_, record) = &mut hint.missed {
+            inherit_mark(record, held);
+        }
         let both = held.zip(hint.missed.write());
+        let order = both.map(|(held, other)| rank(held.header(), other.header()));
         if let Some(merged) = both.and_then(|(held, other)| merged(held.into(), other.into())) {
             let missed = Missed::Write(merged);
             return self.replace(home, key, Hint { missed, ..hint });
@@ -339,7 +367,12 @@ impl HintQueues {
                 let is_newer = missed.expiry.version >= held.stamp().newest();
                 held.then_expiry(*missed, hint.since).filter(|_| is_newer)
             }
-            (Some(held), other) if held.stamp() > other.stamp() => None,
+            (Some(held), other)
+                if order
+                    .is_some_and(|order| order.then(held.stamp().cmp(&other.stamp())).is_gt()) =>
+            {
+                None
+            }
             (Some(_) | None, _) => Some(hint.missed),
         };
         if let Some(missed) = missed {
@@ -351,15 +384,17 @@ impl HintQueues {
     /// The newest write stored for a key, for any home.
     #[must_use]
     pub fn read(&self, key: &[u8]) -> Option<&Record> {
-        let hints = self.homes.values().filter_map(|queue| queue.hints.get(key));
+        let hints = self.homes.values().filter_map(|queue| queue.get(key));
         let records = hints.filter_map(|hint| hint.missed.write());
-        records.max_by_key(|record| record.stamp())
+        records.max_by(|one, other| {
+            rank(one.header(), other.header()).then(one.is_sloppy.cmp(&other.is_sloppy))
+        })
     }
 
     /// The mergeable writes stored for a key, for all homes together.
     #[must_use]
     pub fn read_merged(&self, key: &[u8]) -> Option<Record> {
-        let hints = self.homes.values().filter_map(|queue| queue.hints.get(key));
+        let hints = self.homes.values().filter_map(|queue| queue.get(key));
         let records = hints.filter_map(|hint| hint.missed.write());
         let records = records.filter(|record| record.kind.is_mergeable()).cloned();
         records.reduce(|one, other| merged((&one).into(), (&other).into()).unwrap_or(one))
@@ -368,23 +403,59 @@ impl HintQueues {
     /// The hint for a key and a home.
     #[must_use]
     pub fn get(&self, home: NodeTag, key: &[u8]) -> Option<&Hint> {
-        self.homes.get(&home)?.hints.get(key)
+        self.homes.get(&home)?.get(key)
     }
 
-    /// The oldest hints for a home, up to about this many bytes.
+    /// The oldest hints for a home that are not sloppy, up to about this many bytes.
     #[must_use]
     pub fn oldest(&self, home: NodeTag, bytes_max: u64) -> Vec<(Bytes, Missed)> {
-        let mut bytes = 0;
-        let hints = self.homes.get(&home).into_iter();
-        hints
-            .flat_map(|queue| queue.hints.iter())
-            .take_while(|(key, hint)| {
-                let is_first = bytes == 0;
-                bytes += size(key, hint);
-                is_first || bytes <= bytes_max
-            })
-            .map(|(key, hint)| (Bytes::copy_from_slice(key), hint.missed.clone()))
-            .collect()
+        self.homes
+            .get(&home)
+            .map_or_else(Vec::new, |queue| first(&queue.hints, bytes_max))
+    }
+
+    /// The next sloppy hints for a home, up to about this many bytes. They move to the end of their queue.
+    pub fn next_sloppy(&mut self, home: NodeTag, bytes_max: u64) -> Vec<(Bytes, Hint)> {
+        let Some(queue) = self.homes.get_mut(&home) else {
+            return Vec::new();
+        };
+        let keys = first(&queue.sloppy, bytes_max).into_iter();
+        keys.filter_map(|(key, _)| {
+            queue
+                .sloppy
+                .to_back(&key[..])
+                .map(|hint| (key, hint.clone()))
+        })
+        .collect()
+    }
+
+    /// The homes have put the hint with this stamp in order. From now on it is like any other.
+    pub fn unmark(&mut self, home: NodeTag, key: &[u8], stamp: Stamp) {
+        if let Some(mut hint) = self
+            .get(home, key)
+            .filter(|hint| hint.missed.stamp() == stamp)
+            .cloned()
+            && let Missed::Write(record) | Missed::ExpiryThenWrite(_, record) = &mut hint.missed
+        {
+            record.is_sloppy = false;
+            self.replace(home, key, hint);
+        }
+    }
+
+    /// For how many homes there are sloppy hints.
+    #[must_use]
+    pub fn sloppy_homes(&self) -> usize {
+        self.homes
+            .values()
+            .filter(|queue| !queue.sloppy.is_empty())
+            .count()
+    }
+
+    /// Like [`Self::has_older`], for the sloppy hints of all homes.
+    #[must_use]
+    pub fn has_older_sloppy(&self, time: Millis, now: Millis) -> bool {
+        let mut hints = self.homes.values().flat_map(|queue| queue.sloppy.values());
+        hints.any(|hint| hint.since < time || hint.since > now)
     }
 
     /// Removes a hint if it still has this stamp. Returns whether it did.
@@ -409,7 +480,12 @@ impl HintQueues {
             return Vec::new();
         };
         self.bytes -= queue.bytes;
-        queue.hints.into_iter().map(|(key, _)| key).collect()
+        queue
+            .hints
+            .into_iter()
+            .chain(queue.sloppy)
+            .map(|(key, _)| key)
+            .collect()
     }
 
     /// Removes the hints for which `is_gone` returns true. Returns their homes and keys.
@@ -433,12 +509,12 @@ impl HintQueues {
         let is_crowded = self.bytes > self.limits.bytes_max / 2;
         let mut ended = Ended::default();
         for (&home, queue) in &self.homes {
-            for (key, hint) in &queue.hints {
+            for (key, hint) in queue.iter() {
                 let is_too_old = hint.since < since_min;
                 ended.too_old += u64::from(is_too_old);
                 let is_shorter = || hint.missed.has_ended() || hint.missed.ended(now).is_some();
                 if is_too_old || hint.missed.is_over(now) || (is_crowded && is_shorter()) {
-                    ended.hints.push((home, key.clone()));
+                    ended.hints.push((home, key.into()));
                 }
             }
         }
@@ -459,26 +535,32 @@ impl HintQueues {
 
     /// All hints.
     pub fn iter(&self) -> impl Iterator<Item = (NodeTag, &[u8], &Hint)> {
-        self.homes.iter().flat_map(|(&home, queue)| {
-            let hints = queue.hints.iter();
-            hints.map(move |(key, hint)| (home, &key[..], hint))
-        })
+        self.homes
+            .iter()
+            .flat_map(|(&home, queue)| queue.iter().map(move |(key, hint)| (home, key, hint)))
     }
 
     /// A summary of the hints for each home.
     #[must_use]
     pub fn summaries(&self) -> BTreeMap<NodeTag, HintSummary> {
         let summary = |queue: &Queue| HintSummary {
-            count: queue.hints.len() as u64,
+            count: queue.count(),
+            sloppy: queue.sloppy.len() as u64,
             bytes: queue.bytes,
-            oldest: queue.hints.front().map(|(_, hint)| hint.since),
+            oldest: queue
+                .hints
+                .front()
+                .into_iter()
+                .chain(queue.sloppy.front())
+                .map(|(_, hint)| hint.since)
+                .min(),
         };
         let homes = self.homes.iter();
         homes.map(|(&home, queue)| (home, summary(queue))).collect()
     }
 
     /// Whether there is a hint for this home that was stored before `time`, or so it seems: also one from before the clock
-    /// was set back.
+    /// was set back. Sloppy ones do not count.
     #[must_use]
     pub fn has_older(&self, home: NodeTag, time: Millis, now: Millis) -> bool {
         let queue = self.homes.get(&home);
@@ -490,17 +572,15 @@ impl HintQueues {
     /// The oldest version of all hints, each of which is read.
     #[must_use]
     pub fn oldest_version(&self) -> Option<Version> {
-        let hints = self.homes.values().flat_map(|queue| queue.hints.values());
-        hints.map(|hint| hint.missed.stamp().value).min()
+        self.iter()
+            .map(|(.., hint)| hint.missed.stamp().value)
+            .min()
     }
 
     /// The number of hints.
     #[must_use]
     pub fn count(&self) -> u64 {
-        self.homes
-            .values()
-            .map(|queue| queue.hints.len() as u64)
-            .sum()
+        self.homes.values().map(Queue::count).sum()
     }
 
     /// The bytes of all hints.
@@ -523,23 +603,64 @@ impl HintQueues {
         self.take(home, key);
         let bytes = size(key, &hint);
         let queue = self.homes.entry(home).or_default();
-        queue.hints.insert(key.into(), hint);
+        if hint.missed.write().is_some_and(|record| record.is_sloppy) {
+            queue.sloppy.insert(key.into(), hint);
+        } else {
+            queue.hints.insert(key.into(), hint);
+        }
         queue.bytes += bytes;
         self.bytes += bytes;
     }
 
     fn take(&mut self, home: NodeTag, key: &[u8]) -> Option<Hint> {
         let queue = self.homes.get_mut(&home)?;
-        let hint = queue.hints.remove(key)?;
+        let hint = queue
+            .hints
+            .remove(key)
+            .or_else(|| queue.sloppy.remove(key))?;
         let bytes = size(key, &hint);
         queue.bytes -= bytes;
         self.bytes -= bytes;
-        if queue.hints.is_empty() {
+        if queue.count() == 0 {
             // Its table is freed too: a past outage must not hold on to memory.
             self.homes.remove(&home);
         }
         Some(hint)
     }
+}
+
+/// Orders two hints of a key. A sloppy write comes after all updates of what it has replaced.
+fn rank(one: RecordRef<'_>, other: RecordRef<'_>) -> Ordering {
+    let by_stamp = one.stamp().cmp(&other.stamp());
+    if one.is_sloppy || other.is_sloppy {
+        one.origin().cmp(&other.origin()).then(by_stamp)
+    } else {
+        by_stamp
+    }
+}
+
+/// A plain write that takes the place of a sloppy one must replace the same content, and may be undecided itself.
+fn inherit_mark(record: &mut Record, replaced: Option<&Record>) {
+    if replaced.is_some_and(|replaced| replaced.is_sloppy)
+        && record.version.is_plain()
+        && !record.kind.is_mergeable()
+    {
+        record.is_sloppy = true;
+        record.covers = true;
+    }
+}
+
+/// The first of these hints, up to about this many bytes.
+fn first(hints: &LinkedHashMap<Box<[u8]>, Hint>, bytes_max: u64) -> Vec<(Bytes, Missed)> {
+    let mut bytes = 0;
+    let first = hints.iter().take_while(|(key, hint)| {
+        let is_first = bytes == 0;
+        bytes += size(key, hint);
+        is_first || bytes <= bytes_max
+    });
+    first
+        .map(|(key, hint)| (Bytes::copy_from_slice(key), hint.missed.clone()))
+        .collect()
 }
 
 /// `None`: they are not mergeable values of one type.
@@ -554,7 +675,7 @@ fn size(key: &[u8], hint: &Hint) -> u64 {
 }
 
 /// The memory that a hint needs in addition to its key and its value.
-pub const HINT_BYTES: u64 = 240;
+pub const HINT_BYTES: u64 = 248;
 
 /// Hints are merged under the lock of all queues, and written to the disk again as a whole.
 const MERGED_BYTES_MAX: usize = 1024 * 1024;

@@ -173,6 +173,12 @@ impl WriteOp {
         missed.count_ones()
     }
 
+    /// Whether a majority of the homes may update the key without knowing of this write.
+    #[must_use]
+    pub fn may_be_overlooked(&self) -> bool {
+        !self.is_decided() && (self.is_majority() || 2 * self.missed_by() as usize > self.homes)
+    }
+
     /// How many homes are written to.
     #[must_use]
     pub const fn homes(&self) -> usize {

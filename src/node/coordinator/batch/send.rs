@@ -211,6 +211,8 @@ impl Batch {
             purpose: Purpose::Written(version),
         };
         let quorum = self.shared.node.quorum;
+        let is_sloppy =
+            stood_in_for.is_some() && op.may_be_overlooked() && !payload.kind.is_mergeable();
         let record = RecordRef {
             version,
             expiry: Expiry {
@@ -220,9 +222,9 @@ impl Batch {
             value: payload.value.as_deref(),
             kind: payload.kind,
             // A read may then ask only homes that miss it. When it expires, the hint must still hide what it has replaced.
-            covers: stood_in_for.is_some() && op.missed_by() >= quorum.r().into(),
+            covers: is_sloppy || (stood_in_for.is_some() && op.missed_by() >= quorum.r().into()),
             origin_age: payload.origin_age,
-            is_sloppy: false,
+            is_sloppy,
         };
         let key = ByteSlice::new(&state.items[item].key);
         let request = ReplicaRequest {

@@ -1,0 +1,120 @@
+//! Brings a key's sloppy write from the stand-ins before the key is updated.
+//!
+//! Safety does not depend on this. But an update that misses the write is discarded when the hint arrives.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use serde_bytes::Bytes as ByteSlice;
+use tokio::time::timeout_at;
+
+use super::Updater;
+use crate::command::Step;
+use crate::model::{NodeTag, Record, RecordRef};
+use crate::net::{Lane, Response, time_budget};
+use crate::protocol::Contact;
+use crate::protocol::times::absent_after;
+use crate::wire::{Answer, Operation};
+
+/// What a stand-in has of a key.
+enum Hinted {
+    Nothing,
+    Whole(Record),
+    /// A value of this length, which it has left out.
+    Large(u64),
+}
+
+impl Updater {
+    /// The nodes that may hold a sloppy write of a key, and answer. Usually there are none.
+    pub(super) fn sloppy_holders(&self, key: &[u8]) -> Vec<NodeTag> {
+        let node = &self.0.node;
+        let owed = self.0.owed.borrow();
+        if owed.sloppy().is_empty() {
+            return Vec::new();
+        }
+        let view = Arc::clone(&node.view.borrow());
+        let liveness = node.liveness(&view, node.env.clock.monotonic());
+        let partition = node.hashed(&view, key).partition;
+        let holds = |tag: &NodeTag| {
+            owed.sloppy().contains(tag)
+                && view
+                    .homes(partition)
+                    .iter()
+                    .any(|home| owed.holders(*home).contains(tag))
+        };
+        view.stand_ins(partition)
+            .filter(|tag| holds(tag) && liveness.contact(*tag) >= Contact::Late)
+            .take(ASKED_MAX)
+            .collect()
+    }
+
+    /// Applies the newest write that these nodes hold, if that is possible now.
+    pub(super) async fn catch_up(&self, key: &Bytes, holders: Vec<NodeTag>) {
+        let node = &self.0.node;
+        if !node.presence(key, false).has_voters() {
+            return;
+        }
+        let hints = join_all(holders.into_iter().map(|holder| self.hint_at(holder, key))).await;
+        let Some(hint) = hints
+            .into_iter()
+            .flatten()
+            .filter(|hint| hint.is_sloppy)
+            .max_by_key(Record::stamp)
+        else {
+            return;
+        };
+        let until = node.env.clock.monotonic() + absent_after(node.timeout);
+        let _left_to_its_holder = self.step(key.clone(), self.replay_step(&hint), until).await;
+    }
+
+    /// The step that applies a sloppy hint. Its ballot must be newer, so the clock is moved past the hint if that is allowed.
+    pub(in crate::node) fn replay_step(&self, hint: &Record) -> Step {
+        let node = &self.0.node;
+        let _too_far_ahead = node.clock.admit(hint.stamp(), node.env.clock.wall());
+        Step::Replay(Box::new(hint.into()))
+    }
+
+    async fn hint_at(&self, holder: NodeTag, key: &Bytes) -> Option<Record> {
+        let node = &self.0.node;
+        if holder == node.self_tag {
+            return node
+                .service
+                .as_ref()?
+                .handoff
+                .read(key, |hint| hint.cloned());
+        }
+        let key = ByteSlice::new(key);
+        let mut bytes = 0;
+        for (lane, operation) in [
+            (Lane::Foreground, Operation::HintedRead(key)),
+            (Lane::Large, Operation::HintedReadLarge(key)),
+        ] {
+            let read = |response: &mut Response<'_>| {
+                Ok(match response.answers.read()? {
+                    Answer::Record(Some(hint)) => {
+                        Hinted::Whole(response.keep(RecordRef::from(hint)))
+                    }
+                    Answer::Summary(Some(hint)) => Hinted::Large(hint.value_bytes.unwrap_or(0)),
+                    _ => Hinted::Nothing,
+                })
+            };
+            let deadline =
+                node.env.clock.monotonic() + time_budget(absent_after(node.timeout), bytes);
+            let reply = node
+                .call(holder, lane, deadline)
+                .timed()
+                .send_one(&operation, read)
+                .ok()?;
+            match timeout_at(deadline, reply).await.ok()?.ok()? {
+                Hinted::Nothing => break,
+                Hinted::Whole(hint) => return Some(hint),
+                Hinted::Large(length) => bytes = node.value_bytes_max.min(length.try_into().ok()?),
+            }
+        }
+        None
+    }
+}
+
+/// A write goes to the first stand-ins of its key that it can reach.
+const ASKED_MAX: usize = 8;
