@@ -446,6 +446,7 @@ impl Node {
             replica: Arc::clone(&status.replica),
             channels: Arc::clone(&self.channels),
             coordinator: status.coordinator.clone(),
+            settings: self.client_settings.subscribe(),
         }
     }
 
@@ -535,7 +536,7 @@ async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>, channels: A
         publish_load(&status, &channels);
 
         let (loads, mut key_events) = (directory.loads(), 0);
-        for (id, load) in &loads {
+        for load in loads.values() {
             key_events |= load.key_events;
             if let Some(change) = load.policy {
                 status

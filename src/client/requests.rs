@@ -88,10 +88,7 @@ impl Client {
             key: Bytes::from(ring_key.into_owned()),
             action,
             level: self.level.unwrap_or(level),
-            is_sloppy: settings
-                .keyspace_sloppy
-                .of(key)
-                .unwrap_or(settings.is_sloppy),
+            is_sloppy: settings.allows_stand_ins(key),
         })
     }
 

@@ -63,6 +63,14 @@ pub struct ClientSettings {
     pub conflicts: Conflicts,
 }
 
+impl ClientSettings {
+    /// Whether stand-ins count for a key, as a client names it.
+    #[must_use]
+    pub fn allows_stand_ins(&self, key: &[u8]) -> bool {
+        self.keyspace_sloppy.of(key).unwrap_or(self.is_sloppy)
+    }
+}
+
 impl Description {
     /// Encodes it with the names of its fields, so that later versions can add some.
     #[must_use]

@@ -6,14 +6,16 @@
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use crate::env::until_tick;
-use crate::model::{HashedKey, Level, Millis, NodeTag, PartitionId, lock};
+use crate::model::{Database, HashedKey, Level, Millis, NodeTag, PartitionId, lock};
 use crate::node::context::NodeContext;
 use crate::node::coordinator::{Action, Coordinator, Outcome, Request};
 use crate::node::pubsub::{Audience, Channels, KeyEvent};
 use crate::node::replica::Replica;
+use crate::protocol::ClientSettings;
 use crate::ring::View;
 use crate::store::{ExpiredKey, ExpiryObserver, Store};
 
@@ -30,6 +32,8 @@ pub struct Notifier {
     pub channels: Arc<Channels>,
     /// Reads keys, and reaches the subscribers on other nodes.
     pub coordinator: Coordinator,
+    /// Say for which keys stand-ins count.
+    pub settings: watch::Receiver<ClientSettings>,
 }
 
 impl Notifier {
@@ -110,7 +114,10 @@ impl Notifier {
             key: found.key.clone(),
             action: Action::Summary,
             level: Level::Quorum,
-            is_sloppy: true,
+            is_sloppy: self
+                .settings
+                .borrow()
+                .allows_stand_ins(Database::split(&found.key).1),
         });
         let requests: Vec<_> = requests.collect();
         let mut outcomes = self
