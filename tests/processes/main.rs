@@ -18,6 +18,8 @@ mod commands;
 #[cfg(test)]
 mod common;
 #[cfg(test)]
+mod cuts;
+#[cfg(test)]
 mod deployed;
 #[cfg(test)]
 mod deployment;

@@ -28,7 +28,7 @@ use quorate::node::leases::Follower;
 use quorate::node::transactions::WatchedKey;
 use quorate::protocol::RingProgress;
 use quorate::resp::KeptRequest;
-use quorate::ring::{Member, Partitions, Phase, RingParams, RingRecord, Share, View};
+use quorate::ring::{Member, Partitions, Phase, RingParams, RingRecord, Role, Share, View};
 use quorate::store::{Limits, Store};
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -118,6 +118,7 @@ pub(crate) struct Node {
     pub(crate) epoch: u64,
     /// The zone and weight in its settings.
     pub(crate) share: Share,
+    pub(crate) role: Role,
     /// It is never started again.
     pub(crate) is_dead: bool,
     running: Option<Running>,
@@ -394,6 +395,7 @@ impl Cluster {
                 .map(|member| Node {
                     share: Share::of(&member.zone, member.weight),
                     id: member.id,
+                    role: Role::Member,
                     clock: Arc::new(SimClock::new(started)),
                     epoch: 0,
                     is_dead: false,

@@ -8,11 +8,13 @@
 mod absences;
 mod breakage;
 mod broken;
+mod bystanders;
 mod chains;
 mod changes;
 mod checker;
 mod cluster;
 mod decisions;
+mod deployed;
 mod entropy;
 mod evictions;
 mod fills;
@@ -39,6 +41,7 @@ mod scale;
 mod scenario;
 mod seeds;
 mod stalls;
+mod stand_ins;
 mod transfers;
 mod updates;
 mod world;
@@ -190,6 +193,8 @@ fn one_seed() {
         Family::Fills => seeds::show(fills::run(seed, breakage)),
         Family::Leases => seeds::show(leases::run(seed, breakage)),
         Family::Images => seeds::show(restarts::run(seed, breakage)),
+        Family::StandIns => seeds::show(stand_ins::cases::run(seed, breakage)),
+        Family::Splits => seeds::show(stand_ins::splits::run(seed, breakage)),
         Family::Stalls => seeds::show(stalls::run(seed)),
         Family::Transfers => seeds::show(transfers::run(seed, breakage)),
     }
@@ -433,6 +438,16 @@ fn breakages_of_fills_are_noticed() {
 #[ignore = "slow: many breakages"]
 fn breakages_of_images_are_noticed() {
     are_noticed_alone(Family::Images, Breakage::OF_IMAGES);
+}
+
+#[test]
+#[ignore = "slow: many breakages"]
+fn breakages_of_stand_ins_are_noticed() {
+    are_noticed_alone(Family::StandIns, Breakage::OF_STAND_INS);
+    are_noticed_alone(
+        Family::Splits,
+        [Breakage::UpdateRenewsOrigin, Breakage::HintUnmarked],
+    );
 }
 
 /// The seed that notices a breakage must pass if its messages are only rebuilt.

@@ -35,10 +35,12 @@ pub(crate) enum Family {
     Losses,
     Fills,
     Images,
+    StandIns,
+    Splits,
 }
 
 impl Family {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 15] = [
         Self::Levels,
         Self::Zombies,
         Self::Updates,
@@ -52,6 +54,8 @@ impl Family {
         Self::Losses,
         Self::Fills,
         Self::Images,
+        Self::StandIns,
+        Self::Splits,
     ];
 
     /// The family that `one_seed` runs.
@@ -121,6 +125,7 @@ impl Family {
             Self::Updates | Self::Mixed | Self::Transfers => seed % 10 == 9,
             // Connections wait for their server's settings and shutdown in the same way.
             Self::Stalls | Self::Races | Self::Losses | Self::Images => true,
+            Self::StandIns | Self::Splits => true,
             // So do native clients for their own.
             Self::Fills => true,
         };
@@ -204,6 +209,8 @@ impl Family {
             Self::Losses => crate::losses::run(seed, breakage).err(),
             Self::Images => crate::restarts::run(seed, breakage).err(),
             Self::Stalls => stalls::run(seed).err(),
+            Self::StandIns => crate::stand_ins::cases::run(seed, breakage).err(),
+            Self::Splits => crate::stand_ins::splits::run(seed, breakage).err(),
         }
     }
 

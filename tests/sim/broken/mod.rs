@@ -7,6 +7,7 @@ mod leases;
 mod losses;
 mod order;
 mod replies;
+mod stand_ins;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::pin::pin;
@@ -73,7 +74,10 @@ pub(crate) fn broken_request(breakage: Breakage, request: &Bytes, ring: u64) -> 
     match breakage {
         Breakage::FlushesUnread => header.flushes = None,
         Breakage::RingOlderServed => header.ring = header.ring.map(|theirs| theirs.max(ring)),
-        Breakage::OpenUnsaid
+        Breakage::HintUnmarked
+        | Breakage::HintsKeptByVersion
+        | Breakage::ExpiredHintDropped
+        | Breakage::OpenUnsaid
         | Breakage::HeldPromiseAfterRingChange
         | Breakage::HeldPromiseForLaterUpdate => {}
         Breakage::RecallIgnored | Breakage::SessionEndIgnored => {
@@ -105,6 +109,9 @@ pub(crate) fn broken_request(breakage: Breakage, request: &Bytes, ring: u64) -> 
             {
                 let begun = HlcTime(updates.begun.0 - BACKDATED_BY.0);
                 Operation::Update(key, WireUpdates { begun, ..updates })
+            }
+            (_, Operation::Hint(home, key, hint)) => {
+                Operation::Hint(home, key, stand_ins::hint(breakage, hint))
             }
             (_, operation) => operation,
         };
@@ -156,6 +163,7 @@ pub(crate) fn broken_serve(
             leave_out(&header, operation, service)
         } else {
             order::serve(breakage, network, sent, &header, operation, service)
+                .or_else(|| stand_ins::serve(breakage, network, sent, &header, operation, service))
                 .or_else(|| fills::serve(breakage, &header, operation, service))
                 .or_else(|| images::serve(breakage, &header, operation, service))
                 .unwrap_or_else(|| serve_one(breakage, network, sent, &header, operation, service))

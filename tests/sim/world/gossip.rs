@@ -13,7 +13,7 @@ use quorate::cluster::membership::{Config, Directory, Membership};
 use quorate::env::{Discovery, Env, SeededRng};
 use quorate::model::NodeId;
 use quorate::net::MemoryGossip;
-use quorate::ring::{MemberEntry, MemberState, Phase, RingParams, Role, View};
+use quorate::ring::{MemberEntry, MemberState, Phase, RingParams, View};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, Node, now};
@@ -54,7 +54,7 @@ pub(crate) fn start(
     let config = Config {
         params,
         id: id.clone(),
-        role: Role::Member,
+        role: node.role,
         zone: node.share.zone.clone(),
         weight: node.share.weight,
         quic: addr(number),

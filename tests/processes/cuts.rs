@@ -1,0 +1,176 @@
+//! Real processes whose links are cut with nftables. Each test runs again in a network namespace of its own.
+
+use std::process::Command;
+use std::thread::sleep;
+use std::time::Duration;
+
+use redis::{Connection, RedisResult, Value};
+
+use crate::common::{Cluster, FEW_PARTITIONS, PATIENCE, eventually, skipped};
+
+#[test]
+#[ignore = "slow: starts a cluster"]
+fn an_update_across_a_split_undoes_no_write() {
+    in_namespace("an_update_across_a_split_undoes_no_write", || {
+        let cluster = Cluster::start(5, &[FEW_PARTITIONS]);
+        let mut smaller = cluster.connect(0);
+        let mut larger = cluster.connect(2);
+        for command in ["SET s@ ann", "SET k@ old", "HSET h@ user ann", "SET c@ 100"] {
+            assert!(
+                on_keys(&mut larger, command).iter().all(Result::is_ok),
+                "{command}"
+            );
+        }
+        cut(&cluster, &[0, 1], &[2, 3, 4]);
+        eventually("the split is noticed", PATIENCE, || {
+            [0, 2].iter().all(|node| {
+                cluster
+                    .reachable(*node)
+                    .iter()
+                    .filter(|is_up| **is_up)
+                    .count()
+                    <= 3
+            })
+        });
+        for command in ["DEL s@", "SET k@ new", "DEL h@", "SET c@ 0"] {
+            assert!(
+                on_keys(&mut larger, command).iter().all(Result::is_ok),
+                "{command}"
+            );
+        }
+        for command in ["EXPIRE s@ 3600", "EXPIRE k@ 3600", "HSET h@ seen 1"] {
+            assert!(
+                on_keys(&mut smaller, command).contains(&Ok(Value::Int(1))),
+                "{command}"
+            );
+        }
+        assert!(on_keys(&mut smaller, "INCR c@").contains(&Ok(Value::Int(101))));
+        run("nft", &["delete table ip cuts"]);
+        eventually("the hints are delivered", PATIENCE, || {
+            cluster.settled()
+                && (0..5).all(|node| cluster.metric(node, "quorate_hints_held") == Some(0))
+        });
+        for (command, expected) in [
+            ("GET s@", Value::Nil),
+            ("GET k@", bulk("new")),
+            ("HLEN h@", Value::Int(0)),
+            ("GET c@", bulk("0")),
+        ] {
+            for client in [&mut smaller, &mut larger] {
+                let wrong = on_keys(client, command)
+                    .into_iter()
+                    .filter(|reply| reply.as_ref() != Ok(&expected));
+                assert_eq!(Vec::from_iter(wrong), [], "{command}");
+            }
+        }
+    });
+}
+
+#[test]
+#[ignore = "slow: starts a cluster"]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "the reads must go on until the connection has timed out"
+)]
+fn a_read_does_not_wait_for_a_cut_link() {
+    in_namespace("a_read_does_not_wait_for_a_cut_link", || {
+        let cluster = Cluster::start(3, &[FEW_PARTITIONS, "request_timeout=5s"]);
+        let mut writer = cluster.connect(0);
+        let mut reader = cluster.connect(1);
+        // A read that waited for the link would take the whole timeout.
+        reader
+            .set_read_timeout(Some(Duration::from_secs(3)))
+            .unwrap();
+        cut(&cluster, &[0], &[1]);
+        for key in 0..160 {
+            redis::cmd("SET")
+                .arg(key)
+                .arg("new")
+                .exec(&mut writer)
+                .unwrap();
+            assert_eq!(
+                redis::cmd("GET").arg(key).query(&mut reader),
+                Ok(bulk("new")),
+                "{key}"
+            );
+            sleep(Duration::from_millis(50));
+        }
+        assert!(
+            !run("nft", &["list table ip cuts"]).contains("packets 0 "),
+            "the link is cut both ways"
+        );
+    });
+}
+
+fn in_namespace(name: &str, test: impl FnOnce()) {
+    const IS_INSIDE: &str = "QUORATE_TEST_IN_NAMESPACE";
+    if std::env::var_os(IS_INSIDE).is_some() {
+        run("ip", &["link", "set", "lo", "up"]);
+        return test();
+    }
+    let unshare = || {
+        let mut command = Command::new("unshare");
+        command.args(["--net", "--map-root-user"]);
+        command
+    };
+    if !unshare()
+        .args(["sh", "-c", "ip link set lo up && nft add table ip cuts"])
+        .output()
+        .is_ok_and(|output| output.status.success())
+    {
+        return skipped(name, "it needs nftables, iproute2 and network namespaces");
+    }
+    let output = unshare()
+        .arg(std::env::current_exe().unwrap())
+        .args(["--ignored", "--exact", &format!("cuts::{name}")])
+        .env(IS_INSIDE, "1")
+        .output()
+        .unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(text.contains("1 passed"), "{text}");
+}
+
+/// Drops all datagrams between two groups of nodes.
+fn cut(cluster: &Cluster, one: &[usize], other: &[usize]) {
+    let sockets = run("ss", &["-uapnH"]);
+    let ports = |nodes: &[usize]| {
+        let own = sockets.lines().filter(|line| {
+            nodes
+                .iter()
+                .any(|node| line.contains(&format!("pid={},", cluster.nodes[*node].pid)))
+        });
+        Vec::from_iter(own.filter_map(|line| line.split_whitespace().nth(3)?.rsplit(':').next()))
+            .join(",")
+    };
+    run("nft", &["add table ip cuts"]);
+    run(
+        "nft",
+        &["add chain ip cuts all_in { type filter hook input priority 0; }"],
+    );
+    for [from, to] in [[one, other].map(ports), [other, one].map(ports)] {
+        let rule = format!("udp sport {{{from}}} udp dport {{{to}}} counter drop");
+        run("nft", &["add rule ip cuts all_in", &rule]);
+    }
+}
+
+fn run(program: &str, args: &[&str]) -> String {
+    let output = Command::new(program).args(args).output().unwrap();
+    assert!(output.status.success(), "{program} {args:?}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// Sends a command for 200 keys, with their numbers in place of `@`.
+fn on_keys(client: &mut Connection, command: &str) -> Vec<RedisResult<Value>> {
+    let mut pipeline = redis::pipe();
+    for key in 0..200 {
+        let command = command.replace('@', &key.to_string());
+        pipeline
+            .add_command(redis::Cmd::new())
+            .arg(Vec::from_iter(command.split(' ')));
+    }
+    pipeline.ignore_errors().query(client).unwrap()
+}
+
+fn bulk(text: &str) -> Value {
+    Value::BulkString(text.into())
+}

@@ -1,0 +1,19 @@
+//! Writes through stand-ins, and updates that miss them. Once hints are delivered, nothing that an acknowledged `SET` or `DEL`
+//! has replaced may be back.
+
+pub(crate) mod cases;
+pub(crate) mod splits;
+
+use quorate::model::Millis;
+
+use crate::cluster::Cluster;
+
+/// Makes a node evict its record of a key, if it has one.
+fn evict(cluster: &Cluster, node: usize, key: &str) {
+    let key = cluster.hashed(key.as_bytes());
+    if let Some(store) = cluster.status(node).map(|status| &status.store)
+        && let Some(held) = store.summary(key, Millis(0))
+    {
+        store.evict_key(key, held.stamp.newest(), store.digest_epoch());
+    }
+}
