@@ -26,8 +26,8 @@
 //!   assumed not to be in it. If they were, they would be applied again.
 //! - Its ballot is exactly the one that was promised with the result. A newer one that no home promised could skip
 //!   a result that another proposer has decided in between.
-//! - It is valid only at homes that still hold the exact state that it was promised with. So a flush or a change
-//!   of expiry in between is detected.
+//! - It is valid only at homes that still hold the state that it was promised with, or an older one. So a flush or a
+//!   change of expiry in between is detected.
 //! - It is valid for one ring only: the homes of another ring have not promised it. While the homes change, it needs a
 //!   majority on each side. It is used once.
 //!

@@ -324,7 +324,11 @@ impl Store {
                 is_next_promised: next.is_some_and(promise),
             };
         }
-        if base.is_some() && base != held {
+        // A home that has only missed a result would otherwise refuse all that follow, for as long as the key is busy.
+        let is_behind = held
+            .zip(base)
+            .is_some_and(|(held, base)| held.newest() < base.value);
+        if base.is_some() && base != held && !is_behind {
             // There was a flush or a change of expiry in between: the record does not result from what
             // is held now.
             let by = held.map_or(floor, |stamp| stamp.newest().max(floor));
