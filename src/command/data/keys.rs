@@ -135,10 +135,11 @@ impl KeyUpdate {
     pub(crate) fn apply(&self, state: &mut State) -> Result<Reply, Reply> {
         match self {
             Self::Delete(condition) => {
-                if condition.compares() {
-                    state.string()?;
+                if !condition.compares() {
+                    return Ok(state.delete().into());
                 }
-                let held = state.held_if(condition.compares());
+                state.string()?;
+                let held = state.held();
                 let is_deleted = held.is_some() && condition.is_met(held);
                 if is_deleted {
                     state.set(None);

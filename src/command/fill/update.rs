@@ -224,7 +224,7 @@ impl FillValue {
                 .is_some_and(|filled| filled.caller == self.caller));
         };
         if kind == Kind::Pending {
-            state.write(&self.value, Some(self.expires_at), context)?;
+            state.fill_placeholder(&self.value, self.expires_at, context)?;
             return Ok(true);
         }
         let filled = Some(Filled {

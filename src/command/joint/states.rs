@@ -158,7 +158,9 @@ impl States {
     #[must_use]
     pub fn writes(self) -> Vec<(Bytes, Write)> {
         let Self { of, before, .. } = self;
-        let changed = of.into_iter().filter(|(_, state)| state.is_changed());
+        let changed = of
+            .into_iter()
+            .filter(|(_, state)| state.is_changed() || state.needs_tombstone());
         let writes = changed.map(|(key, state)| {
             let write = state.to_write(before.get(&key));
             (key, write)

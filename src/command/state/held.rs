@@ -31,13 +31,13 @@ pub enum Write {
     Set(WrittenValue),
     /// A long value, as its [`difference`](crate::model::difference) from the one that is locked.
     #[serde(rename = "c")]
-    Change(Held),
+    Change(WrittenValue),
 }
 
-/// A whole value that a transaction writes.
+/// A value or a difference that a transaction writes.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub struct WrittenValue {
-    value: Bytes,
+    pub(super) value: Bytes,
     kind: Kind,
     expires_at: Option<Millis>,
     /// It was made from the value that is locked, and keeps its origin.
@@ -46,6 +46,14 @@ pub struct WrittenValue {
 }
 
 impl WrittenValue {
+    /// As a difference, it leaves a missing key as it is, but with a new origin.
+    pub(super) const NO_VALUE: Self = Self {
+        value: Bytes::new(),
+        kind: Kind::String,
+        expires_at: Some(Millis(0)),
+        is_edit: false,
+    };
+
     pub(super) fn new(held: Held, is_edit: bool) -> Self {
         Self {
             value: held.value,
@@ -120,16 +128,17 @@ impl Write {
     pub const fn bytes(&self) -> usize {
         match self {
             Self::Nothing | Self::Delete => 0,
-            Self::Set(WrittenValue { value, .. }) | Self::Change(Held { value, .. }) => value.len(),
+            Self::Set(written) | Self::Change(written) => written.value.len(),
         }
     }
 
     /// Whether nothing of the earlier value is left.
     pub(super) const fn replaces(&self) -> bool {
-        matches!(
-            self,
-            Self::Delete | Self::Set(WrittenValue { is_edit: false, .. })
-        )
+        match self {
+            Self::Nothing => false,
+            Self::Delete => true,
+            Self::Set(written) | Self::Change(written) => !written.is_edit,
+        }
     }
 }
 

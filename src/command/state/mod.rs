@@ -236,6 +236,7 @@ impl State {
     pub(super) fn unlock(&mut self, write: &Write, now: Millis) -> Result<(), Damaged> {
         let content = match write {
             Write::Nothing => None,
+            Write::Change(change) if *change == WrittenValue::NO_VALUE && self.is_missing() => None,
             Write::Delete => Some(Content::default()),
             Write::Set(written) => Some(Some(written.held()).into()),
             // An expiry that was set since the key was locked has passed.
@@ -243,7 +244,7 @@ impl State {
                 Some(Content::default())
             }
             Write::Change(_) if self.stored().held.is_none() => Some(Content::default()),
-            Write::Change(change) => Some(self.stored().patched(change).ok_or(Damaged)?),
+            Write::Change(change) => Some(self.stored().patched(&change.held()).ok_or(Damaged)?),
         };
         let lock = self.lock.take();
         self.is_changed = true;
@@ -255,11 +256,11 @@ impl State {
             }
             self.content = content;
             self.on_write();
-            if let Some(lock) = lock.filter(|_| write.replaces()) {
-                // Not now: after a fault, the unlock may come long after the commit.
-                self.origin = self.origin.max(ContentOrigin::At(lock.begun));
-            }
             self.drop_if_expired(now);
+        }
+        if let Some(lock) = lock.filter(|_| write.replaces()) {
+            // Not now: after a fault, the unlock may come long after the commit.
+            self.origin = self.origin.max(ContentOrigin::At(lock.begun));
         }
         Ok(())
     }
@@ -430,8 +431,12 @@ impl State {
     /// What a transaction writes to leave this state. `base`: the state that it has locked, if a difference may refer to it.
     #[must_use]
     pub fn to_write(&self, base: Option<&Self>) -> Write {
+        if self.needs_tombstone() && !self.is_changed {
+            // `Delete` would be a change for `WATCH`.
+            return Write::Change(WrittenValue::NO_VALUE);
+        }
         let is_edit = self.origin != ContentOrigin::New;
-        let change = base.filter(|_| is_edit).map(Self::stored).and_then(|base| {
+        let change = base.map(Self::stored).and_then(|base| {
             let (kind, expires_at) = self.content.stored()?;
             let value = match base.as_collection(None) {
                 Some(base) => self.content.as_collection(None)?.difference(&base),
@@ -439,11 +444,12 @@ impl State {
                     .content
                     .difference(None, Kind::String, &base.whole()?.value),
             }?;
-            Some(Write::Change(Held {
+            let held = Held {
                 value,
                 kind,
                 expires_at,
-            }))
+            };
+            Some(Write::Change(WrittenValue::new(held, is_edit)))
         });
         change.unwrap_or_else(|| {
             self.whole().map_or(Write::Delete, |held| {

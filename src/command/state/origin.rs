@@ -57,6 +57,11 @@ impl State {
         self.origin = ContentOrigin::At(floor.hlc);
     }
 
+    /// Whether a command has deleted the key. Even if it found no value, a tombstone must hide older writes that wait in hints.
+    pub(crate) fn needs_tombstone(&self) -> bool {
+        self.origin == ContentOrigin::New && self.is_missing()
+    }
+
     /// Whether its content goes back to this write.
     pub(crate) fn stems_from(&self, write: &SloppyWrite) -> bool {
         self.origin == ContentOrigin::At(write.stamp.value.hlc)
@@ -104,11 +109,81 @@ impl State {
         {
             // Another stand-in had the write without this change of its expiry.
             let origin = self.origin;
-            self.expire(write.expires_at, now);
+            // If that has passed, the hint has no value any more.
+            self.expire(
+                write.value.as_ref().map_or(Some(now), |_| write.expires_at),
+                now,
+            );
             self.origin = origin;
         }
         // Even if nothing has changed: some home may hold an undecided update of the replaced content.
         self.is_changed = true;
         Reply::Ok
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{Context, Limit, Write};
+    use crate::model::Database;
+    use crate::wire::{FrameReader, encode, from_wire};
+
+    fn under(record: Option<&Record>, ballot: u64) -> State {
+        State::of(record, Millis(0)).under(at(ballot), true)
+    }
+
+    fn at(time: u64) -> Version {
+        from_wire((time, 2))
+    }
+
+    #[test]
+    fn a_hint_that_has_expired_ends_its_value() {
+        let mut state = under(
+            Some(&Record::value(at(10), Some(Millis(9)), "v".into())),
+            30,
+        );
+        let mut ended = Record::tombstone(at(10));
+        ended.expiry.version = at(20);
+        assert_eq!(state.replay(&(&ended).into(), Millis(0)), Reply::Ok);
+        assert!(state.is_missing());
+    }
+
+    #[test]
+    fn a_delete_during_a_computation_removes_its_result() {
+        let mut state = under(None, 10);
+        state.set_placeholder(Some(Held {
+            value: Bytes::new(),
+            kind: Kind::Pending,
+            expires_at: None,
+        }));
+        let mut state = under(Some(&state.record(at(10))), 20);
+        let context = Context {
+            now: Millis(0),
+            database: Database::default(),
+            value_bytes_max: 9,
+            seed: 0,
+            limit: &Limit::at_once(),
+        };
+        state.fill_placeholder(b"v", Millis(9), context).unwrap();
+        for (deleted_at, is_removed) in [(5, false), (15, true)] {
+            let mut state = under(Some(&state.record(at(20))), 30);
+            state.replay(&(&Record::tombstone(at(deleted_at))).into(), Millis(0));
+            assert_eq!(state.is_missing(), is_removed);
+        }
+    }
+
+    #[test]
+    fn earlier_versions_read_the_edit_of_a_transaction() {
+        let mut state = under(Some(&Record::value(at(10), None, "v".into())), 20);
+        state.expire(Some(Millis(9)), Millis(0));
+        let write = state.to_write(None);
+        assert!(!write.replaces());
+        let mut bytes = Vec::new();
+        encode(&write, &mut bytes);
+        assert_eq!(FrameReader::new(&bytes).read::<Write>().unwrap(), write);
+        let released: std::collections::BTreeMap<&str, Held> =
+            FrameReader::new(&bytes).read().unwrap();
+        assert_eq!(released.get("s"), state.held());
     }
 }

@@ -2,8 +2,8 @@
 
 use super::State;
 use super::origin::ContentOrigin;
-use crate::command::Held;
-use crate::model::Kind;
+use crate::command::{Context, Held, Reply};
+use crate::model::{Kind, Millis};
 
 impl State {
     /// The value or the placeholder, if it is an encoded [`CacheEntry`](crate::model::CacheEntry).
@@ -18,8 +18,24 @@ impl State {
 
     /// Sets or removes the placeholder. For `WATCH`, that is no change.
     pub(in crate::command) fn set_placeholder(&mut self, placeholder: Option<Held>) {
+        if placeholder.is_some() && self.placeholder.is_none() {
+            self.origin = ContentOrigin::New;
+        }
         self.is_changed |= placeholder.is_some() || self.placeholder.is_some();
         self.placeholder = placeholder.map(Box::new);
+    }
+
+    /// Replaces the placeholder by the string that was computed. That may be as old as the placeholder, so it keeps its origin.
+    pub(in crate::command) fn fill_placeholder(
+        &mut self,
+        value: &[u8],
+        expires_at: Millis,
+        context: Context<'_>,
+    ) -> Result<(), Reply> {
+        let origin = self.origin;
+        self.write(value, Some(expires_at), context)?;
+        self.origin = origin;
+        Ok(())
     }
 
     /// Deletes the value or the placeholder. Returns whether the key existed.

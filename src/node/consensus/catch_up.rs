@@ -43,7 +43,11 @@ impl Updater {
                     .iter()
                     .any(|home| owed.holders(*home).contains(tag))
         };
-        view.stand_ins(partition)
+        // After a change of the ring, a holder may be a home.
+        view.homes(partition)
+            .iter()
+            .copied()
+            .chain(view.stand_ins(partition))
             .filter(|tag| holds(tag) && liveness.contact(*tag) >= Contact::Late)
             .take(ASKED_MAX)
             .collect()

@@ -51,8 +51,9 @@ impl Handoff {
         };
         let now = self.clock.now();
         let stuck_since = *lock(&self.sloppy.stuck_since);
-        stuck_since.is_none_or(|since| now.monotonic < since + patience)
-            && self.queues().has_older_sloppy(time, now.wall)
+        let has_hope = stuck_since.is_none_or(|since| now.monotonic < since + patience)
+            || (is_leaving && now.wall < time.saturating_add(patience));
+        has_hope && self.queues().has_older_sloppy(time, now.wall)
     }
 }
 
@@ -114,6 +115,9 @@ impl Replay {
                 }
                 self.offer_to_all(&view, &mut due).await;
                 delivered += self.conclude(updater, &view, home, &due).await;
+                if delivered > 0 {
+                    *lock(&self.handoff.sloppy.stuck_since) = None;
+                }
                 let now = clock.monotonic();
                 let pause = ((now - begun) * PAUSE_FACTOR).clamp(MOVE_PAUSE_MIN, MOVE_PAUSE_MAX);
                 let bytes = due

@@ -181,7 +181,7 @@ impl Evaluation {
         if replies.is_empty() {
             return not_begun(updates);
         }
-        if progress.state.is_changed() || is_open(updates) {
+        if progress.state.is_changed() || progress.state.needs_tombstone() || is_open(updates) {
             progress.lineage.add(updates.id, self.ballot.hlc, &replies);
             progress.is_news = true;
         }
@@ -201,10 +201,6 @@ impl Evaluation {
             }
             if write.until.is_some_and(|until| until < self.ballot.hlc) {
                 return TOO_LATE;
-            }
-            if write.change == Change::Delete {
-                // Also without a value: the tombstone must hide older writes that wait in hints.
-                progress.state.set_changed(true);
             }
         }
         let reply = change.make_after(&self.flushes, &mut progress.state, context);

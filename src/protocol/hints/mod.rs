@@ -646,7 +646,7 @@ fn inherit_mark(record: &mut Record, replaced: Option<&Record>) {
         && !record.kind.is_mergeable()
     {
         record.is_sloppy = true;
-        record.covers = true;
+        record.covers |= record.is_value();
     }
 }
 

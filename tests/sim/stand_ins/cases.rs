@@ -19,7 +19,7 @@ use crate::seeds::{Family, series};
 /// - `split 034`: these nodes and A are on one side, the rest on the other.
 /// - `hold`, `release`: stand-ins cannot call homes meanwhile, as behind a long backlog.
 /// - `end`: everything heals, hints are delivered, and the homes agree.
-const CASES: [&str; 27] = [
+const CASES: [&str; 32] = [
     // An update on the other side is discarded with the content that it has changed.
     "A SET k old, split 034, A DEL k = 1, B EXPIRE k 3600 = 1, end, A GET k = nil",
     "A SET k old, split 034, A SET k new, B EXPIRE k 3600 = 1, end, B GET k = new, B PERSIST k = 0",
@@ -54,6 +54,14 @@ const CASES: [&str; 27] = [
     "A SET k 1, split 034, A SET k 5, A EXPIRE k 3600 = 1, B INCR k = 2, end, A GET k = 5, A PERSIST k = 1",
     // Marks and origins outlast restarts.
     "A SET k 1, hold, split 34, A DEL k, B INCR k = 2, heal, restart, end, A GET k = nil",
+    // A delete that finds nothing counts wherever it stands, but not for `WATCH`.
+    "split 034, A SET k new, B MULTI;DEL k;DEL j;EXEC = 0 0, end, A GET k = nil",
+    "split 034, A SET k new, B EVAL return~redis.call('DEL',KEYS[1]) 1 k = 0, end, A GET k = nil",
+    "A WATCH k;EVAL redis.call('DEL',KEYS[1],KEYS[2]) 2 k j;MULTI;INCR k;EXEC = 1",
+    // A stand-in that is more than half full keeps deletes.
+    "A SET k old, split 34, A DEL k, A SET j LARGELARGE, wait 25, end, A GET k = nil",
+    // An overwrite that travels as a difference is still an overwrite.
+    "A SET k LARGE, split 034, A DEL k = 1, B MULTI;APPEND k x;SET k LARGEy;INCR j;EXEC, end, A STRLEN k = 300001",
 ];
 
 #[test]

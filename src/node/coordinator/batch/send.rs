@@ -222,7 +222,8 @@ impl Batch {
             value: payload.value.as_deref(),
             kind: payload.kind,
             // A read may then ask only homes that miss it. When it expires, the hint must still hide what it has replaced.
-            covers: is_sloppy || (stood_in_for.is_some() && op.missed_by() >= quorum.r().into()),
+            covers: payload.value.is_some()
+                && (is_sloppy || (stood_in_for.is_some() && op.missed_by() >= quorum.r().into())),
             origin_age: payload.origin_age,
             is_sloppy,
         };
