@@ -90,7 +90,11 @@ impl Client {
 
     async fn update_entry(&self, key: &[u8], update: FillUpdate) -> Result<Reply, Error> {
         let written = [self.request(key, Action::Delete)?.key];
-        let updating = self.shared.coordinator.update_entry(&written[0], update);
+        let updating = self
+            .shared
+            .coordinator
+            .fill_records()
+            .update_entry(&written[0], update);
         self.limited(&written, updating).await?.map_err(Error::of)
     }
 }
@@ -119,7 +123,9 @@ impl Computation<'_> {
                 return Ok(found);
             }
             let claim = FillClaim {
-                caller: *self.caller.insert(client.shared.coordinator.new_fill_id()),
+                caller: *self
+                    .caller
+                    .insert(client.shared.coordinator.fill_records().new_fill_id()),
                 lease: FetchArgs::LEASE,
                 token_life: TOKEN_LIFE,
                 tags: Bytes::new(),

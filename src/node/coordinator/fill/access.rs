@@ -10,24 +10,35 @@ use crate::model::{Backoff, Database, FillId, Level, Millis};
 use crate::node::consensus::UpdateError;
 use crate::node::coordinator::{Action, Coordinator, Outcome, Request, RequestError};
 
+/// Reads and updates the entries of fills, and their tags.
+#[derive(Clone, Copy)]
+pub(crate) struct FillRecords<'a>(pub(super) &'a Coordinator);
+
 impl Coordinator {
-    pub(crate) fn new_fill_id(&self) -> FillId {
-        let node = self.node();
+    pub(crate) const fn fill_records(&self) -> FillRecords<'_> {
+        FillRecords(self)
+    }
+}
+
+impl<'a> FillRecords<'a> {
+    pub(crate) fn new_fill_id(self) -> FillId {
+        let node = self.0.node();
         FillId::new(
             node.clock.tick(node.env.clock.wall()),
-            node.writer.0 ^ self.random(),
+            node.writer.0 ^ self.0.random(),
         )
     }
 
-    pub(super) fn hybrid_now(&self) -> Millis {
-        self.node()
+    pub(super) fn hybrid_now(self) -> Millis {
+        self.0
+            .node()
             .clock
-            .read(self.node().env.clock.wall())
+            .read(self.0.node().env.clock.wall())
             .millis()
     }
 
-    pub(super) async fn read_entry(&self, key: &Bytes) -> Result<Outcome, RequestError> {
-        self.updater().check_key(key)?;
+    pub(super) async fn read_entry(self, key: &Bytes) -> Result<Outcome, RequestError> {
+        self.0.updater().check_key(key)?;
         self.read_latest(vec![key.clone()])
             .await?
             .pop()
@@ -36,7 +47,7 @@ impl Coordinator {
 
     /// Reads from local copies where there are some. The other reads are linearizable, because r may be less than a
     /// majority.
-    pub(super) async fn read_latest(&self, keys: Vec<Bytes>) -> Result<Vec<Outcome>, RequestError> {
+    pub(super) async fn read_latest(self, keys: Vec<Bytes>) -> Result<Vec<Outcome>, RequestError> {
         let read = |key| Request {
             key,
             action: Action::Get,
@@ -44,7 +55,7 @@ impl Coordinator {
             is_sloppy: false,
         };
         let (mut requests, mut room) = (Vec::from_iter(keys.into_iter().map(read)), usize::MAX);
-        let hits = self.take_hits(&mut requests, &mut room);
+        let hits = self.0.take_hits(&mut requests, &mut room);
         for request in &mut requests {
             request.level = Level::Linearizable;
         }
@@ -52,7 +63,7 @@ impl Coordinator {
     }
 
     pub(crate) async fn update_entry(
-        &self,
+        self,
         key: &Bytes,
         update: FillUpdate,
     ) -> Result<Reply, RequestError> {
@@ -63,12 +74,12 @@ impl Coordinator {
     }
 
     pub(super) async fn update_with_retries(
-        &self,
+        self,
         updates: Vec<(Bytes, FillUpdate)>,
     ) -> Result<Vec<Reply>, RequestError> {
         let mut requests = Vec::with_capacity(updates.len());
         for (key, update) in updates {
-            self.updater().check_key(&key)?;
+            self.0.updater().check_key(&key)?;
             let action = Action::Update(Change::Update(Update::Fill(Box::new(update))));
             requests.push(Request {
                 key,
@@ -94,9 +105,9 @@ impl Coordinator {
 
     /// Runs reads or updates, and repeats those whose outcome is unknown. Boxed because the future is large.
     fn run_repeatable(
-        &self,
+        self,
         requests: Vec<Request>,
-    ) -> BoxFuture<'_, Result<Vec<Outcome>, RequestError>> {
+    ) -> BoxFuture<'a, Result<Vec<Outcome>, RequestError>> {
         Box::pin(async move {
             let is_update = requests
                 .iter()
@@ -113,7 +124,7 @@ impl Coordinator {
                     sleep(RETRY.after(attempt)).await;
                 }
                 let batch = Vec::from_iter(open.iter().map(|place| requests[*place].clone()));
-                let mut stream = self.stream(batch.into_iter(), usize::MAX);
+                let mut stream = self.0.stream(batch.into_iter(), usize::MAX);
                 if !is_update {
                     stream = stream.without_events();
                 }

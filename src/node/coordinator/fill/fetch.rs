@@ -106,6 +106,7 @@ impl<'a> Fetching<'a> {
                 let (state, _) = self.read().await?;
                 if matches!(state, EntryState::Fresh(_) | EntryState::WrongType) {
                     self.coordinator
+                        .fill_records()
                         .unpin_tags(self.member.key(), TagList(&tags))
                         .await;
                 }
@@ -118,15 +119,20 @@ impl<'a> Fetching<'a> {
 
     /// The state of the entry and, if it [is due](CacheEntry::is_due), its invalidated tag IDs.
     async fn read(&self) -> Result<(EntryState, Option<Vec<FillId>>), RequestError> {
-        let record = match self.coordinator.read_entry(self.member.key()).await? {
+        let record = match self
+            .coordinator
+            .fill_records()
+            .read_entry(self.member.key())
+            .await?
+        {
             Outcome::Collection(Kind::Cached, record) => record,
             Outcome::Value(None) => Bytes::new(),
             _ => return Ok((EntryState::WrongType, None)),
         };
         // The tags are read after the entry. So an ID that differs is an earlier one, and never becomes valid.
         let entry = CacheEntry::decode(&record);
-        let void = self.coordinator.void_ids(&entry).await?;
-        let now = self.coordinator.hybrid_now();
+        let void = self.coordinator.fill_records().void_ids(&entry).await?;
+        let now = self.coordinator.fill_records().hybrid_now();
         let entry = entry.valid(&void, now);
         let state = match entry.filled.map(|filled| record.slice_ref(filled.value)) {
             Some(value) if entry.fresh(now).is_some() => EntryState::Fresh(value),
@@ -147,14 +153,18 @@ impl<'a> Fetching<'a> {
                 .map(|tag| ring_key(self.database.tags(), tag)),
         );
         let tags = coordinator
+            .fill_records()
             .capture_tags(
                 key,
                 tag_keys,
-                coordinator.hybrid_now().saturating_add(token_life),
+                coordinator
+                    .fill_records()
+                    .hybrid_now()
+                    .saturating_add(token_life),
             )
             .await?;
         let claim = FillClaim {
-            caller: coordinator.new_fill_id(),
+            caller: coordinator.fill_records().new_fill_id(),
             lease: self.args.lease,
             token_life,
             tags: tags.clone(),
@@ -163,6 +173,7 @@ impl<'a> Fetching<'a> {
         };
         Ok((
             coordinator
+                .fill_records()
                 .update_entry(key, FillUpdate::Claim(claim))
                 .await?
                 .fill_id(),

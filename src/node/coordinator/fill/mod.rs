@@ -89,14 +89,18 @@ impl Coordinator {
         let Some((token, tags)) = args.token.zip(self.tags_of_token(key, args.token).await?) else {
             return Ok(false.into());
         };
-        let fresh_until = Millis(self.hybrid_now().0 + args.fresh_ms);
+        let fresh_until = Millis(self.fill_records().hybrid_now().0 + args.fresh_ms);
         let expires_at = Millis(fresh_until.0 + args.stale_ms);
-        if !self.keep_tags(key, TagList(&tags), expires_at).await? {
+        if !self
+            .fill_records()
+            .keep_tags(key, TagList(&tags), expires_at)
+            .await?
+        {
             self.abandon(key, token, TagList(&tags)).await?;
             return Ok(false.into());
         }
         let value = FillValue {
-            caller: self.new_fill_id(),
+            caller: self.fill_records().new_fill_id(),
             token,
             value: Bytes::copy_from_slice(args.value),
             fresh_until,
@@ -112,13 +116,13 @@ impl Coordinator {
         tags: TagList<'_>,
     ) -> Result<Reply, RequestError> {
         // First, because the next caller's pins have the same name.
-        self.unpin_tags(key, tags).await;
+        self.fill_records().unpin_tags(key, tags).await;
         self.end_lease(key, FillUpdate::Abandon(token)).await
     }
 
     /// The waiters on this node need not wait for their next poll.
     async fn end_lease(&self, key: &Bytes, update: FillUpdate) -> Result<Reply, RequestError> {
-        let reply = self.update_entry(key, update).await?;
+        let reply = self.fill_records().update_entry(key, update).await?;
         self.0.fetches.wake(key);
         Ok(reply)
     }
@@ -139,7 +143,7 @@ impl Coordinator {
                 .iter()
                 .map(|name| (ring_key(database, name), update.clone())),
         );
-        let replies = self.update_with_retries(updates).await?;
+        let replies = self.fill_records().update_with_retries(updates).await?;
         Ok(Reply::integer(
             replies
                 .iter()
@@ -154,7 +158,8 @@ impl Coordinator {
         key: &Bytes,
         token: Option<FillId>,
     ) -> Result<Option<Bytes>, RequestError> {
-        let Outcome::Collection(Kind::Cached, record) = self.read_entry(key).await? else {
+        let Outcome::Collection(Kind::Cached, record) = self.fill_records().read_entry(key).await?
+        else {
             return Ok(None);
         };
         let lease = CacheEntry::decode(&record)

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
+use super::access::FillRecords;
 use crate::command::FillUpdate;
 use crate::model::{CacheEntry, FillId, Kind, Millis, Tag, TagList};
-use crate::node::coordinator::{Coordinator, Outcome, RequestError};
+use crate::node::coordinator::{Outcome, RequestError};
 
-impl Coordinator {
+impl FillRecords<'_> {
     /// The tag IDs of an entry that are invalidated. A tag that is missing may have been invalidated, so it counts as that.
     pub(super) async fn void_ids(
-        &self,
+        self,
         entry: &CacheEntry<'_>,
     ) -> Result<Vec<FillId>, RequestError> {
         let tags = self.read_tags(keys_of(entry.tags())).await?;
@@ -23,14 +24,14 @@ impl Coordinator {
 
     /// Makes tags exist for as long as a token of `key` does. Returns them as an encoded [`TagList`].
     pub(super) async fn capture_tags(
-        &self,
+        self,
         key: &[u8],
         tag_keys: Vec<Bytes>,
         until: Millis,
     ) -> Result<Bytes, RequestError> {
         let (tags, key_hash) = (
             self.read_tags(tag_keys.clone()).await?,
-            self.node().hasher.hash(key),
+            self.0.node().hasher.hash(key),
         );
         let (mut list, mut pins) = (Vec::new(), Vec::new());
         for tag_key in tag_keys {
@@ -52,14 +53,14 @@ impl Coordinator {
 
     /// Makes tags exist for as long as the value of `key` does. Returns whether all still have their IDs.
     pub(super) async fn keep_tags(
-        &self,
+        self,
         key: &[u8],
         list: TagList<'_>,
         until: Millis,
     ) -> Result<bool, RequestError> {
         let (tags, key_hash) = (
             self.read_tags(keys_of(list.iter())).await?,
-            self.node().hasher.hash(key),
+            self.0.node().hasher.hash(key),
         );
         if list
             .iter()
@@ -74,18 +75,22 @@ impl Coordinator {
     }
 
     /// Releases the tags of a token that will not be used. After an error, they expire when the token would have.
-    pub(super) async fn unpin_tags(&self, key: &[u8], list: TagList<'_>) {
+    pub(super) async fn unpin_tags(self, key: &[u8], list: TagList<'_>) {
         if let Ok(mut tags) = self.read_tags(keys_of(list.iter())).await {
             tags.retain(|_, tag| list.has_any(&[tag.id]));
             drop(
-                self.update_with_retries(extensions(tags, self.node().hasher.hash(key), Millis(0)))
-                    .await,
+                self.update_with_retries(extensions(
+                    tags,
+                    self.0.node().hasher.hash(key),
+                    Millis(0),
+                ))
+                .await,
             );
         }
     }
 
     /// Those of these tags that exist.
-    async fn read_tags(&self, mut keys: Vec<Bytes>) -> Result<BTreeMap<Bytes, Tag>, RequestError> {
+    async fn read_tags(self, mut keys: Vec<Bytes>) -> Result<BTreeMap<Bytes, Tag>, RequestError> {
         keys.sort_unstable();
         keys.dedup();
         let outcomes = self.read_latest(keys.clone()).await?;
