@@ -263,6 +263,9 @@ impl Service {
         if next.eviction != self.settings.eviction {
             memory.set_policy(next.eviction);
         }
+        self.status
+            .restart
+            .set_persists(next.persist == Persist::Shutdown);
         let turns = parts::eviction_turns(&next);
         let wall = self.status.env.clock.wall();
         self.status.replica.set_eviction_turns(turns, wall);

@@ -34,7 +34,7 @@ pub(super) fn is_reloadable(key: &str) -> bool {
     RELOADABLE.contains(&key)
 }
 
-pub(super) const RELOADABLE: [&str; 35] = [
+pub(super) const RELOADABLE: [&str; 36] = [
     "zone",
     "weight",
     "ca_file",
@@ -52,6 +52,7 @@ pub(super) const RELOADABLE: [&str; 35] = [
     "repair_bytes_per_s",
     "on_shutdown",
     "leave_timeout",
+    "persist",
     "transfer_bytes_per_s",
     "resp_password_file",
     "acl_file",

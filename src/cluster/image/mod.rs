@@ -9,6 +9,7 @@ mod save;
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -27,6 +28,8 @@ use crate::ring::View;
 
 /// What a node has brought along from its last run.
 pub struct Restart {
+    /// [`Config::persists`], as it is now.
+    persists: AtomicBool,
     /// The ring in which it has started.
     pub(crate) view: Arc<View>,
     replica: Arc<Replica>,
@@ -81,6 +84,7 @@ impl Restart {
             hasher: node.hasher,
             disk: Arc::clone(disk),
             clock: Arc::clone(&node.env.clock),
+            persists: config.persists.into(),
             config,
             last_incarnation: directory.last_incarnation(),
             awaited: Mutex::new(disk.take_handed_image()),
@@ -304,9 +308,18 @@ impl Restart {
             .is_some_and(|image| image.label.exemptions == self.replica.exemptions())
     }
 
+    /// Sets whether a clean stop writes an image.
+    pub fn set_persists(&self, persists: bool) {
+        self.persists.store(persists, Ordering::Relaxed);
+    }
+
+    fn persists(&self) -> bool {
+        self.persists.load(Ordering::Relaxed)
+    }
+
     /// A partition is about to count as complete, although too few copies of it were left.
     pub(crate) fn on_loss(&self, partition: PartitionId) {
-        if self.config.persists {
+        if self.persists() {
             self.replica.seals.note_loss(partition, self.started);
         }
     }

@@ -45,13 +45,8 @@ impl Saving {
 
     /// Writes and seals the image if the node persists, and logs the outcome. It blocks. `on_progress` gets a percentage.
     pub fn persist(&self, time_max: Duration, on_progress: impl Fn(u32)) {
-        let Restart {
-            disk,
-            clock,
-            config,
-            ..
-        } = &*self.restart;
-        if !config.persists || self.view.homes_held(self.label.owner.node) == 0 {
+        let Restart { disk, clock, .. } = &*self.restart;
+        if !self.restart.persists() || self.view.homes_held(self.label.owner.node) == 0 {
             return;
         }
         let begun = clock.monotonic();

@@ -168,3 +168,33 @@ fn config_set_reads_values_as_the_file_does() {
         assert_eq!(found, [name, read]);
     }
 }
+
+/// Adds lines to the configuration of a node, and reloads it.
+fn reload_with(cluster: &Cluster, node: usize, lines: &str) {
+    let node = &cluster.nodes[node];
+    let before = std::fs::read_to_string(&node.config).unwrap();
+    std::fs::write(&node.config, format!("{lines}\n{before}")).unwrap();
+    signal(node.pid, "-HUP");
+}
+
+#[test]
+#[ignore = "slow: restarts a cluster"]
+fn persist_takes_effect_on_a_reload() {
+    let mut cluster = Cluster::start(3, &[FEW_PARTITIONS, QUICK_RESTART]);
+    let () = cluster.connect(0).set("k", 7).unwrap();
+    for node in 0..3 {
+        let logged = cluster.log(node).len();
+        reload_with(&cluster, node, "persist = \"shutdown\"");
+        eventually("it has reloaded", PATIENCE, || {
+            cluster
+                .log(node)
+                .split_off(logged)
+                .lines()
+                .any(|line| line.contains("persist") && !line.contains("WARN"))
+        });
+    }
+    (0..3).for_each(|node| cluster.end(node));
+    (0..3).for_each(|node| cluster.restart(node));
+    eventually("all are back", PATIENCE, || cluster.settled());
+    assert_eq!(cluster.connect(1).get("k"), Ok(7));
+}
