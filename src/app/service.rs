@@ -423,6 +423,12 @@ fn announce_users(resp: &RespServer, settings: &Settings, status: &NodeStatus) {
             String::new()
         },
     ));
+    let login = if users.anonymous().is_some() {
+        "not needed"
+    } else {
+        "needed"
+    };
+    compared.push((Mismatch::LOGIN, login.to_owned()));
     status.set_compared(compared);
     if has_file
         && users

@@ -74,7 +74,9 @@ pub(super) const RELOADABLE: [&str; 36] = [
 ];
 
 /// Keys that must be the same on all nodes, besides the numbers that are published with the load of a node.
-pub(super) const COMPARED: [&str; 6] = [
+pub(super) const COMPARED: [&str; 8] = [
+    "persist",
+    "eviction",
     "on_loss",
     "keyspace_conflict",
     "siblings_max",

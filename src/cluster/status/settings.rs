@@ -8,6 +8,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::NodeStatus;
 use crate::cluster::membership::{Load, Shared};
 use crate::model::{NodeId, lock};
+use crate::ring::{Member, Role};
 use crate::text::excerpt;
 
 /// A setting that has another value on a reachable member.
@@ -24,11 +25,26 @@ impl Mismatch {
     /// The key whose value is a fingerprint of the users. That is never shown: it could confirm a guessed password.
     pub const USERS: &str = "acl_file";
 
+    /// The key that says whether clients must log in.
+    pub const LOGIN: &str = "login";
+
+    /// Whether the ring works with it, so that an operator may have meant it.
+    #[must_use]
+    pub fn may_be_meant(&self) -> bool {
+        self.key == Self::LOGIN || OF_STORES.contains(&self.key.as_str())
+    }
+
     /// How to end it.
     #[must_use]
     pub fn advice(&self) -> String {
         match self.key.as_str() {
             Self::USERS => "give all nodes the same acl_file, and send them SIGHUP".to_owned(),
+            Self::LOGIN => {
+                "every node serves all keys: set resp_password_file or acl_file on each".to_owned()
+            }
+            key if self.may_be_meant() => {
+                format!("give all members the same {key}, and send them SIGHUP")
+            }
             key => format!(
                 "set {key} to the same value on all nodes, and restart those that you change"
             ),
@@ -93,7 +109,12 @@ impl NodeStatus {
                     add(key, theirs.to_string(), ours.to_string());
                 }
             }
-            for (key, ours) in &own {
+            let stores = |of: &Member| of.role != Role::Proxy;
+            let both_store = stores(member) && view.member(self.self_id.tag()).is_some_and(stores);
+            for (key, ours) in own
+                .iter()
+                .filter(|(key, _)| both_store || !OF_STORES.contains(&key.as_str()))
+            {
                 if let Some(theirs) = load
                     .details
                     .settings
@@ -116,3 +137,6 @@ fn numbers(of: Shared) -> [(&'static str, u64); 4] {
         ("max_clock_drift (ms)", of.clock_drift_ms),
     ]
 }
+
+/// Settings that mean nothing on a proxy.
+const OF_STORES: [&str; 2] = ["persist", "eviction"];

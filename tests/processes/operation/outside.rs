@@ -198,3 +198,30 @@ fn persist_takes_effect_on_a_reload() {
     eventually("all are back", PATIENCE, || cluster.settled());
     assert_eq!(cluster.connect(1).get("k"), Ok(7));
 }
+
+#[test]
+#[ignore = "slow: starts a cluster"]
+fn members_with_other_policies_and_open_nodes_are_named() {
+    let mut cluster = Cluster::start(3, &[FEW_PARTITIONS]);
+    cluster.join_with(1, &[("QUORATE_ROLE", "proxy")]);
+    let password = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&password, "a long enough secret").unwrap();
+    let path = password.path().display();
+    reload_with(
+        &cluster,
+        0,
+        &format!("persist = 'shutdown'\neviction = 'none'\nresp_password_file = '{path}'"),
+    );
+    eventually("it is logged", PATIENCE, || {
+        cluster.log(0).matches("login is not needed on").count() >= 3
+    });
+    let (report, _) = cluster.doctor(0);
+    for (key, nodes) in [("persist", 2), ("eviction", 2), ("login", 3)] {
+        assert_eq!(
+            report.matches(&format!("parameters: {key} is")).count(),
+            nodes,
+            "{report}"
+        );
+    }
+    assert!(!report.contains("PROBLEM parameters"), "{report}");
+}

@@ -246,11 +246,12 @@ impl Doctor {
         const CHECK: &str = "parameters";
         let mut findings = Vec::new();
         for mismatch in self.status.mismatches(&self.status.membership.loads()) {
-            findings.push(Finding::problem(
-                CHECK,
-                mismatch.to_string(),
-                mismatch.advice(),
-            ));
+            let finding = if mismatch.may_be_meant() {
+                Finding::warning
+            } else {
+                Finding::problem
+            };
+            findings.push(finding(CHECK, mismatch.to_string(), mismatch.advice()));
         }
         for member in self.others().into_iter().filter(|member| member.reachable) {
             let Some(load) = self.load_of(&member) else {
