@@ -395,6 +395,21 @@ impl Settings {
             .collect()
     }
 
+    /// The keys that should be the same on all members, and can differ from those of the first ones.
+    pub(crate) fn ring_wide() -> impl Iterator<Item = &'static str> {
+        let others = [
+            "r",
+            "w",
+            "hint_window",
+            "max_clock_drift",
+            "sloppy",
+            "keyspace_sloppy",
+            "resp_password_file",
+            "acl_file",
+        ];
+        COMPARED.into_iter().chain(others)
+    }
+
     /// The keys that nodes compare as text, with their values as TOML.
     #[must_use]
     pub fn compared(&self) -> Vec<(&'static str, String)> {

@@ -13,7 +13,7 @@ use crate::config::{Checked, Settings, Sources};
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(super) struct Inventory {
     machines: Vec<Machine>,
-    /// The `--set` of the first call.
+    /// The `--set` of the first call, and the ring-wide ones of later calls.
     set: Vec<String>,
 }
 
@@ -79,6 +79,8 @@ impl Inventory {
                 fixed(settings) == fixed(&founder.checked.settings),
                 "n and partitions cannot change once a cluster exists"
             );
+            self.set
+                .extend(set.iter().filter(|set| is_ring_wide(set)).cloned());
         } else {
             ensure!(
                 plans.len() > 1 || given.given("n").is_some(),
@@ -176,6 +178,15 @@ impl Inventory {
     }
 }
 
+/// Whether a `--set` has a key that should be the same on all machines.
+fn is_ring_wide(set: &str) -> bool {
+    let given = Sources {
+        set: vec![set.to_owned()],
+        ..Sources::default()
+    };
+    Settings::ring_wide().any(|key| given.given(key).is_some())
+}
+
 /// Checks that no two nodes of one machine have the same TCP address.
 fn check_ports(earlier: &[BundlePlan], plans: &[BundlePlan]) -> anyhow::Result<()> {
     let mut taken = BTreeMap::new();
@@ -233,3 +244,28 @@ const PORT_DISTANCE: u16 = 100;
 /// As many as a ring has voters.
 const FOUNDERS_MAX: usize = 7;
 const MACHINES_MAX: usize = 1_000;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_later_call_passes_on_only_its_ring_wide_settings() {
+        let mut inventory = Inventory::default();
+        let mut add = |machine: &str, set: &str| {
+            let set = Vec::from_iter(set.split_whitespace().map(str::to_owned));
+            inventory
+                .add(&[machine.parse().unwrap()], &set)
+                .unwrap()
+                .remove(0)
+                .config
+        };
+        add("a=10.0.0.1", "n=1 persist=off");
+        add("b=10.0.0.2", "persist=shutdown zone=north");
+        let config = add("c=10.0.0.3", "");
+        assert!(
+            config.contains("persist = \"shutdown\"") && !config.contains("north"),
+            "{config}"
+        );
+    }
+}

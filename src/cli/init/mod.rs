@@ -39,7 +39,8 @@ pub struct InitArgs {
     /// Name of a new cluster [default: quorate]
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
-    /// Set a key in each new bundle; can be repeated. Those of the first call also apply to machines that are added later
+    /// Set a key in each new bundle; can be repeated. Those of the first call, and ring-wide ones like `persist`, also apply to
+    /// machines that are added later
     #[arg(long = "set", value_name = "KEY=VALUE")]
     set: Vec<String>,
     /// Days until the certificates of the nodes expire
