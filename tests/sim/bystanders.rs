@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate::ring::Role;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{Memory, REQUEST_MAX, now};
@@ -240,5 +241,26 @@ fn the_side_that_a_ring_has_left_behind_refuses_at_once() {
                 }
             },
         );
+    }
+}
+
+#[test]
+fn only_a_proxy_counts_as_joined_during_an_outage() {
+    for (role, lost) in [
+        (Role::Proxy, 1..3),
+        (Role::Proxy, 0..5),
+        (Role::Member, 1..3),
+    ] {
+        with_ring(0, 3, &[], async move |ring| {
+            lost.for_each(|node| ring.cluster_mut().kill(node));
+            sleep(10 * SECOND).await;
+            ring.cluster_mut().nodes[ring.spare].role = role;
+            ring.cluster_mut().start_node(ring.spare, &Memory::Nothing);
+            let status = ring.cluster().status(ring.spare).unwrap().clone();
+            assert!(!status.has_joined());
+            status.clone().finish_start().await;
+            assert_eq!(status.has_joined(), role == Role::Proxy);
+            assert!(status.readiness().is_err());
+        });
     }
 }

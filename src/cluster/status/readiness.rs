@@ -101,21 +101,18 @@ impl NodeStatus {
 
     fn does_its_part(&self) -> bool {
         let view = self.coordinator.view();
-        if view.epoch().is_none() {
-            return false;
-        }
         let Some(own) = view
             .member(self.self_id.tag())
-            .filter(|own| own.state != MemberState::Joining)
+            .filter(|own| own.state != MemberState::Joining && view.epoch().is_some())
         else {
-            // A proxy need not wait for the change in progress.
+            // A proxy has no data to wait for, and an outage of the cache must not keep its application out of service.
             let mut nodes = self
                 .membership
                 .candidates()
                 .into_iter()
                 .map(|node| node.entry);
             return nodes.any(|node| node.id == self.self_id && node.role == Role::Proxy)
-                && self.serves();
+                && ((view.epoch().is_some() && self.serves()) || *self.has_started.borrow());
         };
         let is_admitted = self
             .membership
