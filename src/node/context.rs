@@ -47,7 +47,7 @@ pub struct NodeContext {
     pub(crate) versions: Arc<WireVersions>,
     pub(crate) flushes: Arc<KnownFlushes>,
     pub(crate) hedging: Arc<Hedging>,
-    pub(crate) contacts: Arc<Contacts>,
+    pub(crate) contacts: Arc<Contacts<Instant>>,
     pub(crate) recalls: Arc<RecallWaits>,
     pub(crate) uses: Arc<UseReports>,
     pub(crate) merging: Arc<Merging>,
@@ -121,13 +121,13 @@ impl NodeContext {
     pub(crate) fn alone_in(&self, view: &View) -> Option<&ReplicaService> {
         let is_alone = self.quorum.n() == 1
             && self.merging.conflicts.keyspaces.is_empty()
-            && Liveness::is_alone(self.self_tag, view);
+            && Liveness::<Instant>::is_alone(self.self_tag, view);
         let service = self.service.as_deref()?;
         (is_alone && service.replica.seals.count() == 0).then_some(service)
     }
 
     /// Who answers in this ring now.
-    pub(crate) fn liveness<'a>(&'a self, view: &'a View, now: Instant) -> Liveness<'a> {
+    pub(crate) fn liveness<'a>(&'a self, view: &'a View, now: Instant) -> Liveness<'a, Instant> {
         Liveness {
             own: self.self_tag,
             view,

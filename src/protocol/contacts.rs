@@ -5,8 +5,8 @@ use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
 use smallvec::SmallVec;
-use tokio::time::Instant;
 
+use super::time_point::TimePoint;
 use super::times::{
     LATE_FACTOR, LATE_MAX, LATE_MIN, NEWS_FOR, NO_VOTE_FOR, RECONNECTED_WITHIN, SLOW_MAX, SLOW_MIN,
     UNWATCHED_MAX, absent_after, late_after,
@@ -15,16 +15,25 @@ use crate::model::{NodeTag, lock};
 use crate::ring::View;
 
 /// The history of each peer. All requests of a node share it.
-#[derive(Debug, Default)]
-pub(crate) struct Contacts {
-    peers: Mutex<BTreeMap<NodeTag, Peer>>,
+#[derive(Debug)]
+pub(crate) struct Contacts<T> {
+    peers: Mutex<BTreeMap<NodeTag, Peer<T>>>,
     /// When the ring, or the reachability of its members, last changed.
-    view_changed: Mutex<Option<Instant>>,
+    view_changed: Mutex<Option<T>>,
 }
 
-impl Contacts {
+impl<T> Default for Contacts<T> {
+    fn default() -> Self {
+        Self {
+            peers: Mutex::default(),
+            view_changed: Mutex::default(),
+        }
+    }
+}
+
+impl<T: TimePoint> Contacts<T> {
     /// A request was sent to a peer.
-    pub(crate) fn on_sent(&self, peer: NodeTag, now: Instant) {
+    pub(crate) fn on_sent(&self, peer: NodeTag, now: T) {
         let mut peers = self.peers();
         let peer = peers.entry(peer).or_default();
         if peer.silent_since.is_none()
@@ -37,7 +46,7 @@ impl Contacts {
     }
 
     /// A peer replied after this time.
-    pub(crate) fn on_answer(&self, peer: NodeTag, took: Duration, now: Instant) {
+    pub(crate) fn on_answer(&self, peer: NodeTag, took: Duration, now: T) {
         let mut peers = self.peers();
         let peer = peers.entry(peer).or_default();
         let since = peer.silent_since.and(peer.watched_since);
@@ -52,7 +61,7 @@ impl Contacts {
     }
 
     /// The ring has changed, or what gossip says about its members.
-    pub(crate) fn on_view(&self, before: &View, view: &View, now: Instant) {
+    pub(crate) fn on_view(&self, before: &View, view: &View, now: T) {
         *lock(&self.view_changed) = Some(now);
         for member in before.members() {
             if !member.reachable && view.is_reachable(member.tag) {
@@ -63,30 +72,30 @@ impl Contacts {
     }
 
     /// Whether that was so recent that more nodes may be reachable in a moment.
-    pub(crate) fn is_settling(&self, now: Instant) -> bool {
+    pub(crate) fn is_settling(&self, now: T) -> bool {
         lock(&self.view_changed).is_some_and(|at| now < at + NEWS_FOR)
     }
 
     /// A home has failed as a proposer.
-    pub(crate) fn avoid(&self, home: NodeTag, until: Instant) {
+    pub(crate) fn avoid(&self, home: NodeTag, until: T) {
         self.peers().entry(home).or_default().avoided_until = Some(until);
     }
 
-    pub(super) fn is_avoided(&self, home: NodeTag, now: Instant) -> bool {
+    pub(super) fn is_avoided(&self, home: NodeTag, now: T) -> bool {
         self.peers()
             .get(&home)
             .is_some_and(|peer| peer.avoided_until > Some(now))
     }
 
     /// Whether a peer has not replied for longer than it usually takes.
-    pub(crate) fn is_late(&self, peer: NodeTag, now: Instant) -> bool {
+    pub(crate) fn is_late(&self, peer: NodeTag, now: T) -> bool {
         self.peers()
             .get(&peer)
             .is_some_and(|peer| peer.is_silent(now))
     }
 
     /// Whether contact with a peer has resumed so recently that others, which were lost with it, may still follow.
-    pub(super) fn is_just_back(&self, peer: NodeTag, now: Instant) -> bool {
+    pub(super) fn is_just_back(&self, peer: NodeTag, now: T) -> bool {
         self.peers()
             .get(&peer)
             .is_some_and(|peer| peer.just_back_until > Some(now))
@@ -98,31 +107,31 @@ impl Contacts {
     }
 
     /// A peer has refused to vote on an update, or has failed to.
-    pub(crate) fn on_no_vote(&self, peer: NodeTag, now: Instant) {
+    pub(crate) fn on_no_vote(&self, peer: NodeTag, now: T) {
         self.peers().entry(peer).or_default().votes_from = Some(now + NO_VOTE_FOR);
     }
 
     /// A request could not be sent because there is no connection to the peer. Returns whether this is
     /// recent, so that a new connection is likely within the time of a request.
-    pub(crate) fn on_unreachable(&self, peer: NodeTag, now: Instant) -> bool {
+    pub(crate) fn on_unreachable(&self, peer: NodeTag, now: T) -> bool {
         let mut peers = self.peers();
         let peer = peers.entry(peer).or_default();
         let known = peer.unreachable.filter(|known| now < known.last + NEWS_FOR);
         let since = known.map_or(now, |known| known.since);
         peer.unreachable = Some(Unreachable { since, last: now });
-        now.saturating_duration_since(since) < NEWS_FOR
+        now - since < NEWS_FOR
     }
 
     /// Peers that have not replied to a request for longer than they usually take. They are probably
     /// down, and gossip has not noticed yet.
-    pub(super) fn silent(&self, now: Instant) -> SmallVec<[NodeTag; 2]> {
+    pub(super) fn silent(&self, now: T) -> SmallVec<[NodeTag; 2]> {
         let peers = self.peers();
         let silent = peers.iter().filter(|(_, peer)| peer.is_silent(now));
         silent.map(|(&tag, _)| tag).collect()
     }
 
     /// Whether a peer has timed out: it was asked lately, and has been silent for [`absent_after`].
-    pub(super) fn is_absent(&self, peer: NodeTag, now: Instant, timeout: Duration) -> bool {
+    pub(super) fn is_absent(&self, peer: NodeTag, now: T, timeout: Duration) -> bool {
         let times = self
             .peers()
             .get(&peer)
@@ -133,23 +142,19 @@ impl Contacts {
     }
 
     /// A peer has refused to vote because it has not synced yet.
-    pub(crate) fn on_syncing(&self, peer: NodeTag, now: Instant) {
+    pub(crate) fn on_syncing(&self, peer: NodeTag, now: T) {
         self.peers().entry(peer).or_default().syncs_until = Some(now + NO_VOTE_FOR);
     }
 
     /// Whether a peer has replied lately that it has not synced yet.
-    pub(super) fn is_syncing(&self, peer: NodeTag, now: Instant) -> bool {
+    pub(super) fn is_syncing(&self, peer: NodeTag, now: T) -> bool {
         self.peers()
             .get(&peer)
             .is_some_and(|peer| peer.syncs_until > Some(now))
     }
 
     /// Since when none of these peers has replied to a request; `now` if one has replied to its last one.
-    pub(crate) fn silent_since(
-        &self,
-        asked: impl Iterator<Item = NodeTag>,
-        now: Instant,
-    ) -> Instant {
+    pub(crate) fn silent_since(&self, asked: impl Iterator<Item = NodeTag>, now: T) -> T {
         let peers = self.peers();
         let since = |tag| peers.get(&tag).and_then(|peer| peer.silent_since);
         asked
@@ -159,7 +164,7 @@ impl Contacts {
     }
 
     /// Since when a peer has been asked again and again without a reply; `now` if it has not.
-    pub(crate) fn failing_since(&self, peer: NodeTag, now: Instant) -> Instant {
+    pub(crate) fn failing_since(&self, peer: NodeTag, now: T) -> T {
         self.peers()
             .get(&peer)
             .and_then(|peer| peer.silent_since.and(peer.watched_since))
@@ -170,23 +175,19 @@ impl Contacts {
     ///
     /// One that has never replied is taken to be like the slowest other peer. That is common: a node without clients sends
     /// requests only for the keys of which it is the first home.
-    pub(crate) fn silent_from(
-        &self,
-        asked: impl Iterator<Item = NodeTag>,
-        now: Instant,
-    ) -> Instant {
+    pub(crate) fn silent_from(&self, asked: impl Iterator<Item = NodeTag>, now: T) -> T {
         let peers = self.peers();
-        let p95 = |peer: &Peer| (peer.latency.samples > 0).then(|| peer.latency.p95());
+        let p95 = |peer: &Peer<T>| (peer.latency.samples > 0).then(|| peer.latency.p95());
         let slowest = || peers.values().filter_map(p95).max();
         let silent_from = |tag| {
             let peer = peers.get(&tag);
             let usual = peer.and_then(p95).or_else(slowest).unwrap_or(SLOW_MAX);
             peer.and_then(|peer| peer.silent_since).unwrap_or(now) + late_after(usual)
         };
-        asked.map(silent_from).fold(now, Instant::max)
+        asked.map(silent_from).fold(now, T::max)
     }
 
-    fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeTag, Peer>> {
+    fn peers(&self) -> MutexGuard<'_, BTreeMap<NodeTag, Peer<T>>> {
         // std Mutex: never held across an await. One entry per member of the ring.
         lock(&self.peers)
     }
@@ -222,7 +223,7 @@ impl Contacts {
         &self,
         of: impl Iterator<Item = NodeTag>,
         count: usize,
-        now: Instant,
+        now: T,
     ) -> Option<(SmallVec<[NodeTag; 2]>, Duration)> {
         let peers = self.peers();
         let known = of.filter_map(|tag| Some((peers.get(&tag)?, tag)));
@@ -237,42 +238,56 @@ impl Contacts {
 }
 
 /// What is known of one peer.
-#[derive(Debug, Default)]
-struct Peer {
+#[derive(Debug)]
+struct Peer<T> {
     latency: Percentile,
     /// When the first request after its last reply was sent.
-    silent_since: Option<Instant>,
-    last_sent: Option<Instant>,
+    silent_since: Option<T>,
+    last_sent: Option<T>,
     /// Like `silent_since`, but it begins again after a time without requests.
-    watched_since: Option<Instant>,
-    unreachable: Option<Unreachable>,
+    watched_since: Option<T>,
+    unreachable: Option<Unreachable<T>>,
     /// Until then it is not expected to vote.
-    votes_from: Option<Instant>,
-    syncs_until: Option<Instant>,
-    just_back_until: Option<Instant>,
+    votes_from: Option<T>,
+    syncs_until: Option<T>,
+    just_back_until: Option<T>,
     /// Until then other homes are preferred as proposers.
-    avoided_until: Option<Instant>,
+    avoided_until: Option<T>,
 }
 
-impl Peer {
-    fn is_voting(&self, now: Instant) -> bool {
+impl<T> Default for Peer<T> {
+    fn default() -> Self {
+        Self {
+            latency: Percentile::default(),
+            silent_since: None,
+            last_sent: None,
+            watched_since: None,
+            unreachable: None,
+            votes_from: None,
+            syncs_until: None,
+            just_back_until: None,
+            avoided_until: None,
+        }
+    }
+}
+
+impl<T: TimePoint> Peer<T> {
+    fn is_voting(&self, now: T) -> bool {
         let has_refused = self.votes_from.is_some_and(|from| from > now);
         self.latency.samples > 0 && !has_refused && !self.is_silent(now)
     }
 
-    fn is_silent(&self, now: Instant) -> bool {
-        let silent = self
-            .silent_since
-            .map(|since| now.saturating_duration_since(since));
+    fn is_silent(&self, now: T) -> bool {
+        let silent = self.silent_since.map(|since| now - since);
         silent.is_some_and(|silent| silent > LATE_MIN && silent > late_after(self.latency.p95()))
     }
 }
 
 /// A period without a connection to a peer: the first and the last request that could not be sent.
 #[derive(Debug, Clone, Copy)]
-struct Unreachable {
-    since: Instant,
-    last: Instant,
+struct Unreachable<T> {
+    since: T,
+    last: T,
 }
 
 /// A running estimate of the 95th percentile. Each sample moves it a little, and nineteen times as far up as down

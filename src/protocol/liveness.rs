@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use smallvec::SmallVec;
-use tokio::time::Instant;
 
 use super::contacts::Contacts;
 use super::presence::{Presence, Standing};
 use super::quorum::QuorumNotMet;
+use super::time_point::TimePoint;
 use crate::model::{NodeTag, PartitionId, majority};
 use crate::ring::View;
 
@@ -22,15 +22,15 @@ pub(crate) enum Contact {
 
 /// The ring as one node judges it at one moment.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Liveness<'a> {
+pub(crate) struct Liveness<'a, T> {
     pub(crate) own: NodeTag,
     pub(crate) view: &'a View,
-    pub(crate) contacts: &'a Contacts,
+    pub(crate) contacts: &'a Contacts<T>,
     pub(crate) timeout: Duration,
-    pub(crate) now: Instant,
+    pub(crate) now: T,
 }
 
-impl Liveness<'_> {
+impl<T: TimePoint> Liveness<'_, T> {
     /// Whether a node is the whole ring, and so every quorum.
     pub(crate) fn is_alone(own: NodeTag, view: &View) -> bool {
         matches!(view.members(), [member] if member.tag == own) && !view.waits_for_ring()

@@ -22,6 +22,7 @@ mod quorum;
 mod read;
 mod ring_change;
 mod staleness;
+mod time_point;
 pub(crate) mod times;
 mod write;
 

@@ -10,9 +10,8 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
-
 use super::presence::Presence;
+use super::time_point::TimePoint;
 use super::times::MAJORITY_CHECK;
 use crate::model::Version;
 use crate::wire::Refusal;
@@ -58,20 +57,20 @@ pub(crate) enum PlainStep {
 
 /// One request.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct PlainOp {
+pub(crate) struct PlainOp<T> {
     first: FirstTry,
-    begun: Instant,
+    begun: T,
     timeout: Duration,
     /// How long an update is tried at least. `None`: it is never given up.
     patience: Option<Duration>,
     /// `None`: the present update has no time limit.
-    wakes_at: Option<Instant>,
+    wakes_at: Option<T>,
 }
 
-impl PlainOp {
+impl<T: TimePoint> PlainOp<T> {
     pub(crate) const fn new(
         first: FirstTry,
-        begun: Instant,
+        begun: T,
         timeout: Duration,
         patience: Option<Duration>,
     ) -> Self {
@@ -106,17 +105,17 @@ impl PlainOp {
     }
 
     /// Returns the time limit of an update that is submitted now.
-    pub(crate) fn begin_update(&mut self, now: Instant) -> Option<Duration> {
+    pub(crate) fn begin_update(&mut self, now: T) -> Option<Duration> {
         self.wakes_at = self.patience.map(|patience| now + patience);
         self.patience
     }
 
-    pub(crate) const fn wakes_at(&self) -> Option<Instant> {
+    pub(crate) const fn wakes_at(&self) -> Option<T> {
         self.wakes_at
     }
 
     /// The update is past its limit, and has not ended.
-    pub(crate) fn on_wake(&mut self, presence: Presence, now: Instant) -> PlainStep {
+    pub(crate) fn on_wake(&mut self, presence: Presence, now: T) -> PlainStep {
         let due = self.wakes_at.replace(now + MAJORITY_CHECK);
         let has_stalled = due.is_none_or(|due| now >= due + MAJORITY_CHECK);
         if has_stalled || presence.has_voters() {
@@ -135,7 +134,7 @@ impl PlainOp {
         &mut self,
         end: UpdateEnd,
         presence: impl FnOnce() -> Presence,
-        now: Instant,
+        now: T,
     ) -> PlainStep {
         let was_limited = self.wakes_at.take().is_some();
         // Otherwise a busy key or a fast clock could make every try too late.
@@ -166,7 +165,6 @@ impl PlainOp {
 mod tests {
     use super::PlainStep::{Reply, StandIns, Update, Wait};
     use super::*;
-    use crate::env::{Clock, SystemClock};
     use crate::protocol::Standing;
 
     const PATIENCE: Duration = Duration::from_millis(250);
@@ -176,8 +174,8 @@ mod tests {
             .with_stand_ins(0..stand_ins)
     }
 
-    fn submitted(first: FirstTry) -> (PlainOp, Instant) {
-        let now = SystemClock.monotonic();
+    fn submitted(first: FirstTry) -> (PlainOp<Duration>, Duration) {
+        let now = Duration::ZERO;
         let mut op = PlainOp::new(first, now, 4 * PATIENCE, Some(PATIENCE));
         op.begin_update(now);
         (op, now + PATIENCE)

@@ -22,7 +22,7 @@ pub(super) struct AsUpdate<'a> {
 
 /// An update in progress.
 pub(super) struct Submitted {
-    op: PlainOp,
+    op: PlainOp<Instant>,
     reply: Result<PendingUpdate, UpdateError>,
     /// Its time limit, by the hybrid clock.
     until: Option<HlcTime>,
@@ -45,7 +45,7 @@ impl AsUpdate<'_> {
         (step != PlainStep::StandIns).then(|| self.submit(op))
     }
 
-    fn submit(self, mut op: PlainOp) -> Submitted {
+    fn submit(self, mut op: PlainOp<Instant>) -> Submitted {
         let node = &self.shared.node;
         let now = node.env.clock.now();
         let until = op.begin_update(now.monotonic).map(|limit| {

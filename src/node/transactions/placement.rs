@@ -8,6 +8,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::time::{sleep, timeout};
 
+use tokio::time::Instant;
+
 use super::slots::Slot;
 use super::{PAUSE, Transactions};
 use crate::model::{NodeTag, PartitionId, TransactionId};
@@ -65,7 +67,7 @@ enum Fit {
 
 /// The numbers of decision records for keys in these partitions, the best first. Low ones are preferred, so that few records exist.
 fn candidates(
-    liveness: Liveness<'_>,
+    liveness: Liveness<'_, Instant>,
     mut partitions: Vec<PartitionId>,
     mut partition_of: impl FnMut(u16) -> PartitionId,
 ) -> impl Iterator<Item = u16> {

@@ -229,7 +229,7 @@ impl<'a> Reading<'a> {
         !next.is_empty()
     }
 
-    fn liveness(&self) -> Liveness<'_> {
+    fn liveness(&self) -> Liveness<'_, Instant> {
         let node = &self.merger.inner.node;
         node.liveness(&self.view, node.env.clock.monotonic())
     }
