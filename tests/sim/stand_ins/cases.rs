@@ -230,7 +230,7 @@ impl Case {
             .apply(cluster.hashed(b"k"), (&result).into(), wall);
     }
 
-    /// The stand-ins get the record of the last home as hints, as from a coordinator that has not heard of theirs.
+    /// The stand-ins get the record of the last home as hints, as from a coordinator that does not know of theirs.
     fn hint_result(&self) {
         let cluster = self.ring.cluster();
         let store = &cluster.status(self.places[2]).unwrap().store;
