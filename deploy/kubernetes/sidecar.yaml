@@ -77,13 +77,18 @@ spec:
         # Makes the Secret readable by the group. Quorate accepts such a key file if root owns it.
         fsGroup: 65532
         seccompProfile: {type: RuntimeDefault}
-      # Puts the pods, and so the replicas of a key, on different machines.
+      # Puts the pods, and so the replicas of a key, on different machines and in different zones.
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
               podAffinityTerm:
                 topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {app.kubernetes.io/name: app}
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: topology.kubernetes.io/zone
                 labelSelector:
                   matchLabels: {app.kubernetes.io/name: app}
       initContainers:
@@ -190,7 +195,7 @@ data:
     seeds = ["quorate:7479"]
     # To give up lost pods without an administrator (docs/losses.md):
     # on_loss = "continue"
-    # auto_remove_after = "30s"
+    # auto_remove_after = "45s"
     # discovery = ["quorate:7479"]
     # Redis clients of this pod only.
     resp_listen = "127.0.0.1:7379"

@@ -19,6 +19,7 @@ image:
 
 # The Deployments that use the cache, at 127.0.0.1:7379. For one of your own, give only its `name`: the chart makes
 # a patch that adds the sidecar. With `containers`, the chart creates the Deployment, as it does for this example.
+# The patch replaces the pod's annotation safe-to-evict-local-volumes: list your own volumes in `safeToEvictVolumes`.
 applications:
   - name: example
     replicas: 3
@@ -40,8 +41,17 @@ applications:
 members:
   # Both the request and the limit: a cache fills up, and pods above their request are evicted first.
   resources: {cpu: "1", memory: 1Gi}
-  # How long a pod that stops may take to hand over its data.
+  # false: the CPU is only requested.
+  limitCpu: true
+  # These override `settings`.
+  settings: {}
+  # How long a pod that stops may take. It may have to wait auto_remove_after for a lost member, and then hands over its data.
   terminationGracePeriodSeconds: 300
+  # Empty: over hosts and zones, where possible. An entry needs only its topologyKey: by default it selects the members,
+  # with maxSkew 1 and ScheduleAnyway.
+  topologySpreadConstraints: []
+  # The chart adds a term that keeps members on different hosts.
+  affinity: {}
 
   # The rest is for the StatefulSet of the layout `proxy`.
   replicas: 3
@@ -70,16 +80,31 @@ members:
 proxies:
   # Both the request and the limit.
   resources: {cpu: 250m, memory: 256Mi}
+  # false: the CPU is only requested.
+  limitCpu: true
+  # These override `settings`.
+  settings: {}
 
 # For all nodes: see docs/settings.md.
 settings:
   # Gives up what is lost and carries on: see docs/losses.md.
   on_loss: continue
-  auto_remove_after: 30s
+  # At least 5 s more than the greatest age of a DNS answer. This allows 30 s in caches, and 10 s to publish a pod.
+  auto_remove_after: 45s
   threads: 1
   log_format: json
   # IPv4 and IPv6. Write 0.0.0.0:7579 if the kernel has no IPv6. The probe needs this port.
   http_listen: "[::]:7579"
+
+# A Secret whose key users.acl is the acl_file of all nodes: see docs/users.md. Empty: none.
+aclSecret: ""
+
+# A headless Service through which Prometheus finds the sidecars.
+metricsService:
+  enabled: true
+  annotations:
+    prometheus.io/scrape: "true"
+    prometheus.io/port: "7579"
 
 # Without cert-manager, create the Secrets yourself: `helm install` prints the commands.
 certManager:

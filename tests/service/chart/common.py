@@ -71,6 +71,11 @@ def of_kind(objects: list[Object], *kinds: str) -> list[Object]:
     return [found for found in objects if found["kind"] in kinds]
 
 
+def named(objects: list[Object], kind: str, name: str = "quorate-cache") -> Object:
+    [match] = [found for found in of_kind(objects, kind) if found["metadata"]["name"] == name]
+    return match
+
+
 def node_container(workload: Object) -> Object:
     pod = workload["spec"]["template"]["spec"]
     containers: list[Object] = pod.get("initContainers", []) + pod["containers"]

@@ -1,10 +1,11 @@
-"""Lints the Helm chart, and gives it and the plain manifests to a real kube-apiserver on loopback."""
+"""Lints the Helm chart, and gives it and the plain manifests to a real kube-apiserver and scheduler on loopback."""
 
 import json
 import secrets
 import shutil
 import socket
 import tempfile
+import tomllib
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -18,6 +19,7 @@ from common import (
     CommandFailed,
     Object,
     eventually,
+    named,
     node_container,
     of_kind,
     render,
@@ -32,7 +34,9 @@ metadata: {name: web}
 spec:
   selector: {matchLabels: {app: web}}
   template:
-    metadata: {labels: {app: web}}
+    metadata:
+      labels: {app: web}
+      annotations: {prometheus.io/port: "80", cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: scratch}
     spec:
       securityContext: {runAsNonRoot: true, fsGroup: 1000, seccompProfile: {type: RuntimeDefault}}
       initContainers:
@@ -44,8 +48,12 @@ spec:
 """
 OPTIONS = (
     "networkPolicy.enabled=true,image.pullSecrets={registry},members.onePerHost=false,members.replicas=0,"
-    "members.nodeSelector.pool=cache,members.tolerations[0].operator=Exists,members.resources.cpu=null"
+    "members.nodeSelector.pool=cache,members.tolerations[0].operator=Exists,members.resources.cpu=null,"
+    "aclSecret=users,proxies.limitCpu=false,metricsService.enabled=false"
 )
+SAFE_TO_EVICT = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
+HOST = "kubernetes.io/hostname"
+ZONE = "topology.kubernetes.io/zone"
 
 
 def kubectl(*arguments: str | Path, stdin: str = "") -> str:
@@ -96,6 +104,8 @@ def api_server(work: Path, service_range: str) -> Iterator[None]:
             f"--cert-dir={work}",
             f"--token-auth-file={work}/tokens",
             "--authorization-mode=RBAC",
+            # No controller would remove the taint of a new Node.
+            "--disable-admission-plugins=TaintNodesByCondition",
             "--service-account-issuer=test",
             f"--service-account-key-file={key}",
             f"--service-account-signing-key-file={key}",
@@ -119,6 +129,8 @@ def check_values() -> None:
         "members.replica=5": "replica",
         "members.resources.limits.memory=1Gi": "limits",
         "settings.discovery=other": "the chart sets this",
+        "proxies.settings.role=member": "the chart sets this",
+        "aclSecret=users,proxies.settings.acl_file=/users": "either aclSecret",
         "applications[0].name=quorate-cache": "used twice",
     }.items():
         try:
@@ -129,10 +141,50 @@ def check_values() -> None:
             raise AssertionError(f"{values} is accepted")
 
 
+def settings_of(objects: list[Object], workload: Object) -> Object:
+    file = Path(node_container(workload)["args"][-1])
+    return tomllib.loads(named(objects, "ConfigMap")["data"][file.name])
+
+
+def check_default_waits() -> None:
+    """A removal outlasts a cached DNS answer, and a member that waits for one has most of its time left to leave."""
+    objects = render("")
+    members = named(objects, "StatefulSet")
+    wait_s = int(settings_of(objects, members)["auto_remove_after"].removesuffix("s"))
+    assert wait_s >= sum({"DNS cache": 30, "publishing a pod": 10, "permit": 5}.values())
+    assert members["spec"]["template"]["spec"]["terminationGracePeriodSeconds"] > 2 * wait_s
+
+
+def check_roles() -> None:
+    """The values of one role reach its pods, and restart no others."""
+    defaults = render("settings.sloppy=true")
+    for role, kind, other in (("members", "StatefulSet", "Deployment"), ("proxies", "Deployment", "StatefulSet")):
+        objects = render(f"settings.sloppy=true,{role}.settings.sloppy=false,{role}.limitCpu=false")
+        [before] = of_kind(defaults, kind)
+        [after] = of_kind(objects, kind)
+        assert settings_of(objects, after) == settings_of(defaults, before) | {"sloppy": False}
+        assert after["spec"]["template"]["metadata"] != before["spec"]["template"]["metadata"]
+        requests = node_container(before)["resources"]["requests"]
+        assert node_container(after)["resources"] == {"requests": requests, "limits": {"memory": requests["memory"]}}
+        assert of_kind(objects, other) == of_kind(defaults, other)
+
+
+def check_acl_volume() -> None:
+    for workload in of_kind(render("aclSecret=users"), "Deployment", "StatefulSet"):
+        node = node_container(workload)
+        volumes = workload["spec"]["template"]["spec"]["volumes"]
+        [name] = [volume["name"] for volume in volumes if volume.get("secret", {}).get("secretName") == "users"]
+        [path] = [mount["mountPath"] for mount in node["volumeMounts"] if mount["name"] == name]
+        assert {"name": "QUORATE_ACL_FILE", "value": f"{path}/users.acl"} in node["env"]
+
+
 def check_installed(layout: str, family: str) -> None:
-    """The Service selects exactly the pods with data, and all pods are admitted."""
+    """The Service selects exactly the pods with data. All pods are admitted, scraped once and safe to evict."""
     objects = json.loads(kubectl("get", "services,deployments,statefulsets", "-ojson"))["items"]
-    [service] = [found["spec"] for found in of_kind(objects, "Service")]
+    service = named(objects, "Service")["spec"]
+    metrics = named(objects, "Service", "quorate-cache-metrics")
+    scrape = {"prometheus.io/scrape": "true", "prometheus.io/port": "7579"}.items()
+    assert scrape <= metrics["metadata"]["annotations"].items()
     assert service["ipFamilies"] == [family] and service["publishNotReadyAddresses"], service
     roles = {}
     for workload in of_kind(objects, "Deployment", "StatefulSet"):
@@ -141,6 +193,11 @@ def check_installed(layout: str, family: str) -> None:
         roles[workload["kind"]] = role
         assert (service["selector"].items() <= template["metadata"]["labels"].items()) == (role == "member")
         assert node["resources"]["requests"] == node["resources"]["limits"]
+        annotations = template["metadata"]["annotations"]
+        is_listed = metrics["spec"]["selector"].items() <= template["metadata"]["labels"].items()
+        assert is_listed != (scrape <= annotations.items())
+        local = {volume["name"] for volume in template["spec"]["volumes"] if "emptyDir" in volume}
+        assert set(annotations[SAFE_TO_EVICT].split(",")) == local
         dry_run([{"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "pod"}, "spec": template["spec"]}])
     assert roles == {"Deployment": layout} | ({"StatefulSet": "member"} if layout == "proxy" else {}), roles
 
@@ -150,6 +207,8 @@ def check_sidecar_added(deployment: Object) -> None:
     assert [container["name"] for container in pod["initContainers"]] == ["quorate", "migrate"], pod
     assert node_container(deployment)["restartPolicy"] == "Always"
     assert len(pod["volumes"]) == 4 and pod["securityContext"]["fsGroup"] == 1000, pod
+    annotations = deployment["spec"]["template"]["metadata"]["annotations"]
+    assert annotations["prometheus.io/port"] == "80" and annotations[SAFE_TO_EVICT] == "quorate-data,scratch"
 
 
 def check_layout(layout: str, family: str) -> None:
@@ -158,13 +217,16 @@ def check_layout(layout: str, family: str) -> None:
     check_installed(layout, family)
 
     kubectl("create", "-f-", stdin=OWN_DEPLOYMENT)
-    for memory in ("512Mi", "2Gi"):
-        sizes = f"members.resources.memory={memory},proxies.resources.memory={memory}"
-        run("helm", "upgrade", "cache", CHART, f"--set=layout={layout},applications[0].name=web,{sizes}")
+    own = f"layout={layout},applications[0].name=web,applications[0].safeToEvictVolumes={{scratch}}"
+    role = {"proxy": "proxies", "member": "members"}[layout]
+    for memory, limit_cpu in (("512Mi", False), ("2Gi", True)):
+        sizes = f"{role}.resources.memory={memory},{role}.limitCpu={limit_cpu}"
+        run("helm", "upgrade", "cache", CHART, f"--set={own}", f"--set={sizes}")
         patch = kubectl("get", "configmap", "web-quorate-sidecar", "-ojsonpath={.data.patch}")
         patched = json.loads(kubectl("patch", "deployment", "web", "--patch", patch, "-ojson"))
         check_sidecar_added(patched)
-        assert node_container(patched)["resources"]["limits"]["memory"] == memory
+        limits = node_container(patched)["resources"]["limits"]
+        assert limits["memory"] == memory and ("cpu" in limits) == limit_cpu, limits
     check_installed(layout, family)
     kubectl("delete", "deployment", "web")
     run("helm", "uninstall", "cache")
@@ -201,6 +263,42 @@ def check_persistence() -> None:
     assert 'on_loss = "wait"' in str(of_kind(objects, "ConfigMap"))
 
 
+def schedule(values: str, hosts: str, *, has_zones: bool) -> list[str]:
+    """The hosts that three members get. A host's first letter is its zone, and the first hosts have the most room."""
+    objects: list[Object] = []
+    for number, host in enumerate(hosts.split()):
+        labels = {HOST: host} | ({ZONE: host[0]} if has_zones else {})
+        size = max(256 >> 2 * number, 8)
+        status = {"allocatable": {"cpu": size, "memory": f"{size}Gi", "pods": 10}}
+        objects.append({"kind": "Node", "metadata": {"name": host, "labels": labels}, "status": status})
+    rendered = render(values)
+    [workload] = of_kind(rendered, "StatefulSet") or of_kind(rendered, "Deployment")
+    template = workload["spec"]["template"]
+    for number in range(3):
+        objects.append(template | {"kind": "Pod", "metadata": template["metadata"] | {"name": f"member-{number}"}})
+    kubectl("create", "-f-", stdin=yaml.safe_dump_all({"apiVersion": "v1"} | found for found in objects))
+    config = Path(ENVIRONMENT["KUBECONFIG"])
+    options = (f"--kubeconfig={config}", "--leader-elect=false", "--secure-port=0")
+    with running(config.with_name("scheduler.log"), "kube-scheduler", *options):
+        kubectl("wait", "pods", "--all", "--for=condition=PodScheduled", "--timeout=60s")
+    chosen = kubectl("get", "pods", "-ojsonpath={.items[*].spec.nodeName}").split()
+    run("kubectl", "delete", "pods,nodes", "--all", "--force")
+    return sorted(chosen)
+
+
+def check_placement() -> None:
+    for values in ("layout=proxy", "members.onePerHost=false", "layout=member"):
+        assert schedule(values, "a1 a2 a3 b1 c1", has_zones=True) == ["a1", "b1", "c1"], values
+        assert schedule(values, "a1 a2 a3", has_zones=False) == ["a1", "a2", "a3"], values
+    assert schedule("members.onePerHost=false", "a1", has_zones=False) == ["a1"] * 3
+    hosts_only = f"members.topologySpreadConstraints[0].topologyKey={HOST}"
+    assert schedule(hosts_only, "a1 a2 a3 b1 c1", has_zones=True) == ["a1", "a2", "a3"]
+    required = "members.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution"
+    match = f"{required}.nodeSelectorTerms[0].matchExpressions[0]"
+    one_zone = f"{match}.key={ZONE},{match}.operator=In,{match}.values[0]=b"
+    assert schedule(one_zone, "a1 b1 b2 b3", has_zones=True) == ["b1", "b2", "b3"]
+
+
 def check_plain_manifests() -> None:
     kubectl("create", "--dry-run=server", "--validate=strict", "-f", DEPLOY / "kubernetes")
     overlay = kubectl("kustomize", "--load-restrictor=LoadRestrictionsNone", DEPLOY / "kubernetes/cert-manager")
@@ -210,6 +308,9 @@ def check_plain_manifests() -> None:
 
 def main() -> None:
     check_values()
+    check_default_waits()
+    check_roles()
+    check_acl_volume()
     for family, service_range in {"IPv4": "10.96.0.0/24", "IPv6": "fd00:96::/112"}.items():
         with tempfile.TemporaryDirectory() as work, api_server(Path(work), service_range):
             for layout in LAYOUTS:
@@ -217,6 +318,8 @@ def main() -> None:
             check_as_dependency(Path(work, "parent"))
             check_persistence()
             check_plain_manifests()
+            if family == "IPv4":
+                check_placement()
         print(f"{family}: the API server accepts both layouts and the plain manifests")
 
 

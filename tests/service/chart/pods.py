@@ -18,6 +18,7 @@ from common import (
     PATIENCE_S,
     Object,
     eventually,
+    named,
     node_container,
     of_kind,
     render,
@@ -71,7 +72,7 @@ class Cluster:
         self.publish()
 
     def publish(self) -> None:
-        [service] = of_kind(self.objects, "Service")
+        service = named(self.objects, "Service")
         name = "{name}.{namespace}.svc".format(**service["metadata"])
         selected = [pod for pod in self.pods if service["spec"]["selector"].items() <= pod.labels.items()]
         HOSTS.write_text("".join(f"{pod.address} {name}\n" for pod in selected))

@@ -31,6 +31,11 @@ quorate/role: member
 {{- toJson $names -}}
 {{- end }}
 
+{{/* The Cluster Autoscaler does not remove the host of a pod with an emptyDir that this annotation does not list. */}}
+{{- define "quorate.safeToEvict" -}}
+cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes
+{{- end }}
+
 {{/* The Secret of a workload. Takes its name. */}}
 {{- define "quorate.secret" -}}
 {{ . }}-node-tls

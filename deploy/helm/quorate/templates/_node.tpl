@@ -1,19 +1,22 @@
-{{/* The configuration file of all nodes. */}}
+{{/* A configuration file. Takes `chart` (this chart's context) and optionally a `role`, whose settings it includes. */}}
 {{- define "quorate.config" -}}
+{{- $values := .chart.Values -}}
+{{- $roles := dict "member" $values.members.settings "proxy" $values.proxies.settings -}}
 {{- $fixed := dict
-  "cluster" .Values.cluster
-  "discovery" (list (printf "%s.%s.svc:7479" (include "quorate.name" .) .Release.Namespace))
+  "cluster" $values.cluster
+  "discovery" (list (printf "%s.%s.svc:7479" (include "quorate.name" .chart) .chart.Release.Namespace))
   "data_dir" "/var/lib/quorate"
   "ca_file" "/etc/quorate/certs/ca.crt"
   "cert_file" "/etc/quorate/certs/tls.crt"
   "key_file" "/etc/quorate/certs/tls.key"
   "quic_background_port" 7480
 -}}
-{{- $chosen := .Values.settings -}}
-{{- if (.Values.members.persistence).enabled -}}
-{{- if ne .Values.layout "proxy" }}{{ fail "members.persistence needs the layout proxy" }}{{ end -}}
-{{- $chosen = mergeOverwrite (deepCopy $chosen) .Values.members.persistence.settings -}}
+{{- $chosen := mergeOverwrite (deepCopy $values.settings) (get $roles (.role | default "") | default dict) -}}
+{{- if ($values.members.persistence).enabled -}}
+{{- if ne $values.layout "proxy" }}{{ fail "members.persistence needs the layout proxy" }}{{ end -}}
+{{- $chosen = mergeOverwrite $chosen $values.members.persistence.settings -}}
 {{- end -}}
+{{- if and $values.aclSecret $chosen.acl_file }}{{ fail "set either aclSecret or settings.acl_file" }}{{ end -}}
 {{- range concat (keys $fixed) (list "node" "role" "zone" "join_only" "quic_listen" "admin_socket") -}}
 {{- if hasKey $chosen . }}{{ fail (printf "settings.%s: the chart sets this itself" .) }}{{ end -}}
 {{- end -}}
@@ -27,11 +30,11 @@
 {{/* The container of a node. Takes `chart` (this chart's context), `role` and optionally `persistence`. */}}
 {{- define "quorate.container" -}}
 {{- $values := .chart.Values -}}
-{{- $resources := ternary $values.members.resources $values.proxies.resources (eq .role "member") -}}
+{{- $own := ternary $values.members $values.proxies (eq .role "member") -}}
 name: quorate
 image: "{{ $values.image.repository }}:{{ $values.image.tag | default .chart.Chart.AppVersion }}"
 imagePullPolicy: {{ $values.image.pullPolicy }}
-args: [run, --config, /etc/quorate/config/quorate.toml]
+args: [run, --config, /etc/quorate/config/{{ .role }}.toml]
 env:
   - name: QUORATE_NODE
     valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -44,6 +47,10 @@ env:
     valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
   - {name: QUORATE_ROLE, value: {{ .role }}}
   - {name: QUORATE_JOIN_ONLY, value: "{{ eq .role "proxy" }}"}
+  {{- if $values.aclSecret }}
+  # Not in the ConfigMap, which pods without the volume read too.
+  - {name: QUORATE_ACL_FILE, value: /etc/quorate/acl/users.acl}
+  {{- end }}
   {{- with .persistence }}
   - {name: QUORATE_PERSIST, value: shutdown}
   - {name: QUORATE_SHUTDOWN_TIMEOUT, value: {{ int .saveSeconds }}s}
@@ -75,13 +82,16 @@ lifecycle:
     exec: {command: [/usr/bin/quorate, ring, leave, --before-stop]}
 {{- end }}
 resources:
-  requests: {{- toYaml $resources | nindent 4 }}
-  limits: {{- toYaml $resources | nindent 4 }}
+  requests: {{- toYaml $own.resources | nindent 4 }}
+  limits: {{- ternary $own.resources (omit $own.resources "cpu") (dig "limitCpu" true $own) | toYaml | nindent 4 }}
 securityContext: {{- toYaml $values.securityContext | nindent 2 }}
 volumeMounts:
   - {name: quorate-config, mountPath: /etc/quorate/config, readOnly: true}
   - {name: quorate-certs, mountPath: /etc/quorate/certs, readOnly: true}
   - {name: quorate-data, mountPath: /var/lib/quorate}
+  {{- if $values.aclSecret }}
+  - {name: quorate-acl, mountPath: /etc/quorate/acl, readOnly: true}
+  {{- end }}
 {{- end }}
 
 {{/* What a node needs in the spec of its pod. Takes `chart`, `role`, the workload's `name` and optionally `persistence`. */}}
@@ -92,6 +102,10 @@ volumes:
   - name: quorate-certs
     # Mode 0440.
     secret: {secretName: {{ include "quorate.secret" .name }}, defaultMode: 288}
+  {{- with .chart.Values.aclSecret }}
+  - name: quorate-acl
+    secret: {secretName: {{ quote . }}, defaultMode: 288}
+  {{- end }}
   {{- if not .persistence }}
   - name: quorate-data
     emptyDir: {}
@@ -104,11 +118,6 @@ imagePullSecrets:
 {{- end }}
 {{- if eq .role "member" }}
 terminationGracePeriodSeconds: {{ max .chart.Values.members.terminationGracePeriodSeconds (mul 5 ((.persistence).saveSeconds | default 0)) }}
-topologySpreadConstraints:
-  - topologyKey: kubernetes.io/hostname
-    maxSkew: 1
-    whenUnsatisfiable: ScheduleAnyway
-    labelSelector:
-      matchLabels: {{- include "quorate.memberLabels" .chart | nindent 8 }}
+{{ include "quorate.placement" .chart }}
 {{- end }}
 {{- end }}

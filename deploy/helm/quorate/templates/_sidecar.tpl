@@ -1,6 +1,10 @@
 {{/* The strategic merge patch that adds the sidecar to a Deployment. Takes `chart` (this chart's context) and `name`. */}}
 {{- define "quorate.patch" -}}
 {{- $node := dict "chart" .chart "name" .name "role" .chart.Values.layout -}}
+{{- $volumes := list "quorate-data" -}}
+{{- range .chart.Values.applications -}}
+{{- if eq .name $.name }}{{ $volumes = concat $volumes (.safeToEvictVolumes | default list) }}{{ end -}}
+{{- end -}}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -18,7 +22,8 @@ spec:
         quorate/ring: {{ include "quorate.name" .chart }}
         quorate/role: {{ $node.role }}
       annotations:
-        quorate/config: {{ include "quorate.config" .chart | sha256sum | quote }}
+        quorate/config: {{ include "quorate.config" $node | sha256sum | quote }}
+        {{ include "quorate.safeToEvict" . }}: {{ join "," $volumes | quote }}
     spec:
       initContainers:
         - restartPolicy: Always
@@ -36,6 +41,11 @@ spec:
 {{- end -}}
 {{- $patch := include "quorate.patch" (dict "chart" .chart "name" $name) | fromYaml -}}
 {{- if $deployment.spec.strategy }}{{ $_ := unset $patch.spec "strategy" }}{{ end -}}
+{{- $annotations := $deployment.spec.template.metadata.annotations | default dict -}}
+{{- $safeToEvict := include "quorate.safeToEvict" . -}}
+{{- with get $annotations $safeToEvict -}}
+{{- $_ := set $annotations $safeToEvict (print (get $patch.spec.template.metadata.annotations $safeToEvict) "," .) -}}
+{{- end -}}
 {{- $pod := $deployment.spec.template.spec -}}
 {{- range $key := list "initContainers" "volumes" "imagePullSecrets" -}}
 {{- with get $patch.spec.template.spec $key -}}

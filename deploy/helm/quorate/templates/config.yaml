@@ -5,5 +5,10 @@ metadata:
   namespace: {{ $.Release.Namespace | quote }}
   labels: {{- include "quorate.labels" $ | nindent 4 }}
 data:
+  {{- range list "member" "proxy" }}
+  {{ . }}.toml: |
+    {{- include "quorate.config" (dict "chart" $ "role" .) | trim | nindent 4 }}
+  {{- end }}
+  # For Deployments that still have the patch of an earlier chart.
   quorate.toml: |
-    {{- include "quorate.config" . | trim | nindent 4 }}
+    {{- include "quorate.config" (dict "chart" $) | trim | nindent 4 }}

@@ -20,8 +20,9 @@ spec:
         {{- include "quorate.labels" . | nindent 8 }}
         {{- include "quorate.memberLabels" . | nindent 8 }}
       annotations:
-        quorate/config: {{ include "quorate.config" . | sha256sum | quote }}
-        {{- range $key, $value := .Values.members.podAnnotations }}
+        quorate/config: {{ include "quorate.config" $node | sha256sum | quote }}
+        {{- $annotations := ternary dict (dict (include "quorate.safeToEvict" .) "quorate-data") (hasKey $node "persistence") }}
+        {{- range $key, $value := mergeOverwrite $annotations (.Values.members.podAnnotations | default dict) }}
         {{ quote $key }}: {{ quote $value }}
         {{- end }}
     spec:
@@ -31,14 +32,6 @@ spec:
       {{- if $value }}
       {{ $key }}: {{ toJson $value }}
       {{- end }}
-      {{- end }}
-      {{- if .Values.members.onePerHost }}
-      affinity:
-        podAntiAffinity:
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {{- include "quorate.memberLabels" . | nindent 18 }}
       {{- end }}
       containers:
         - {{ include "quorate.container" $node | indent 10 | trim }}
