@@ -13,7 +13,6 @@ use super::joined::{Joined, stop_and_persist};
 use super::parts;
 use super::service::leave;
 use crate::client::{Certificates, Client, Error};
-use crate::cluster::membership::Membership;
 use crate::cluster::status::NodeStatus;
 use crate::config::{Checked, OnShutdown, Settings, Sources};
 use crate::env::{Env, RealDisk, SeededRng, SystemClock, Tasks, available_bytes};
@@ -45,7 +44,6 @@ use crate::net::Endpoint;
 pub struct Node {
     client: Client,
     status: NodeStatus,
-    membership: Membership,
     endpoint: Endpoint,
     settings: Settings,
 }
@@ -133,7 +131,6 @@ impl NodeBuilder {
         Ok(Node {
             client: Client::of_node(status.coordinator.clone(), status.env.clone(), for_clients),
             status,
-            membership: joined.membership,
             endpoint: joined.endpoint,
             settings: settings.clone(),
         })
@@ -213,7 +210,7 @@ impl Node {
         }
         drop(timeout(wait_max, self.status.drain(true)).await);
         drop(timeout(wait_max, self.status.handoff.compact()).await);
-        stop_and_persist(&self.status, &self.membership, &self.endpoint, wait_max).await;
+        stop_and_persist(&self.status, &self.endpoint, wait_max).await;
     }
 }
 
@@ -227,7 +224,7 @@ impl Deref for Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        self.membership.stop();
+        self.status.membership.stop();
         self.status.env.tasks.stop();
         self.endpoint.close_now();
     }

@@ -4,22 +4,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::timeout_at;
+use tokio::time::{timeout, timeout_at};
 
 use super::{Doors, Memory, Node, Work, assemble, parts};
-use crate::cluster::membership::{Directory, Membership, PreparedRing};
+use crate::cluster::membership::{Attachment, Config, Directory, Membership, PreparedRing};
 use crate::cluster::status::NodeStatus;
 use crate::config::Settings;
 use crate::env::{Clock, Env, bind_when_free};
 use crate::model::{MemoryLimit, NodeTag, Quorum};
 use crate::net::{self, CertificateEnd, Credentials, Endpoint, NetError, PeerService};
-use crate::ring::View;
+use crate::ring::{Role, View};
 
 /// A node with its connections to the others.
 #[derive(Debug)]
 pub(super) struct Joined {
     pub(super) node: Node,
-    pub(super) membership: Membership,
     pub(super) endpoint: Endpoint,
     /// When the certificate that peers see expires.
     pub(super) until: watch::Sender<Option<CertificateEnd>>,
@@ -46,7 +45,8 @@ impl Joined {
         if config.quic.port() == 0 {
             config.quic.set_port(endpoint.local_addr()?.port());
         }
-        let membership = Membership::start(config, env, Arc::new(endpoint.clone()), ring).await?;
+
+        let membership = Box::pin(directory(config, env, &endpoint, ring)).await?;
         let until = watch::Sender::new(Some(credentials.end()));
         let is_alone = membership.is_first_start()
             && is_alone(&membership.view().borrow(), settings.node.tag());
@@ -55,7 +55,7 @@ impl Joined {
             Doors {
                 env: env.clone(),
                 transport: Arc::new(endpoint.clone()),
-                directory: Arc::new(membership.clone()),
+                directory: membership,
                 certificate_until: until.subscribe(),
                 memory_limit: memory,
                 memory: if is_alone {
@@ -73,6 +73,18 @@ impl Joined {
             let restart = Arc::clone(&node.status.restart);
             env.tasks.offload(move || restart.await_image()).await?;
         }
+        if node.status.membership.attachment().is_some() {
+            drop(
+                timeout(
+                    CONNECT_MAX,
+                    node.status
+                        .membership
+                        .view()
+                        .wait_for(|view| view.epoch().is_some()),
+                )
+                .await,
+            );
+        }
         wait_for_peers(
             node.status.membership.view(),
             settings.quorum(),
@@ -81,11 +93,26 @@ impl Joined {
         .await;
         Ok(Self {
             node,
-            membership,
             endpoint,
             until,
         })
     }
+}
+
+/// Starts to gossip, unless the node is a proxy. A member keeps its role until it has left the ring.
+async fn directory(
+    config: Config,
+    env: &Env,
+    endpoint: &Endpoint,
+    ring: Option<PreparedRing>,
+) -> anyhow::Result<Arc<dyn Directory>> {
+    let net = Arc::new(endpoint.clone());
+    if config.role == Role::Member || ring.as_ref().is_some_and(|ring| ring.has_home(&config.id)) {
+        return Ok(Arc::new(Membership::start(config, env, net, ring).await?));
+    }
+    let attachment = Attachment::open(config, env, net)?;
+    attachment.watch_network(endpoint, &env.tasks);
+    Ok(Arc::new(attachment))
 }
 
 /// Whether a node serves all keys without any other.
@@ -96,13 +123,8 @@ fn is_alone(view: &View, own: NodeTag) -> bool {
 }
 
 /// Ends all work of a node, and then writes its image if it persists. Each takes `wait_max` at most.
-pub(super) async fn stop_and_persist(
-    status: &NodeStatus,
-    membership: &Membership,
-    endpoint: &Endpoint,
-    wait_max: Duration,
-) {
-    membership.stop();
+pub(super) async fn stop_and_persist(status: &NodeStatus, endpoint: &Endpoint, wait_max: Duration) {
+    status.membership.stop();
     let _have_ended = status.env.tasks.shutdown(wait_max).await;
     // Closed last, so that no task opens new connections.
     endpoint.close().await;

@@ -8,29 +8,26 @@ pub mod bundle;
 pub(crate) mod embedded;
 mod joined;
 mod parts;
+mod publisher;
 mod service;
 mod trust;
 mod versions;
 
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use thiserror::Error;
 use tokio::sync::watch;
-use tokio::time::sleep;
-use tracing::warn;
 
 pub use self::parts::{
     Unusable, admin_socket, check_files, check_files_of_service, listen_addresses, tombstone_age,
 };
 pub use self::service::{Preloaded, Service, Stopped};
-use self::versions::PeerVersions;
 use crate::cluster::anti_entropy::{self, AntiEntropy, DigestGossip, Responder};
 use crate::cluster::change::driver::{self, RingChanges};
 use crate::cluster::image::{self, Restart};
-use crate::cluster::membership::{Directory, Load};
-use crate::cluster::status::{Mismatch, NodeStatus};
+use crate::cluster::membership::Directory;
+use crate::cluster::proxies::ProxyHost;
+use crate::cluster::status::NodeStatus;
 use crate::cluster::sync::restore::Restorer;
 use crate::cluster::sync::transfers::Transfers;
 use crate::cluster::sync::{SyncTask, head_start};
@@ -40,10 +37,10 @@ use crate::cluster::workers::notifier::Notifier;
 use crate::cluster::workers::purger::Purger;
 use crate::cluster::workers::sweeper::{guard_expiries, sweep};
 use crate::config::{OnLoss, Persist, Settings};
-use crate::env::{Clock, DiskError, Env, until_tick};
+use crate::env::{Clock, DiskError, Env};
 use crate::front::peer_server::PeerServer;
 use crate::front::peer_server::client_server::{self, ClientServer};
-use crate::model::{Epoch, Hlc, KeyHasher, MemoryLimit, NodeId};
+use crate::model::{Epoch, Hlc, KeyHasher, MemoryLimit};
 use crate::net::{CertificateEnd, Transport};
 use crate::node::clock::agreed_clock::AgreedClock;
 use crate::node::context::NodeContext;
@@ -51,7 +48,8 @@ use crate::node::coordinator::Coordinator;
 use crate::node::handoff::replay::Replay;
 use crate::node::handoff::{Handoff, Owed};
 use crate::node::leases::Leases;
-use crate::node::pubsub::{Channels, EventClasses, KeyEvent};
+use crate::node::policy::RingPolicy;
+use crate::node::pubsub::Channels;
 use crate::node::replica::serve::ReplicaService;
 use crate::node::replica::{Merging, Replica, SyncState, voting_delay};
 use crate::protocol::ClientSettings;
@@ -164,6 +162,7 @@ pub struct Node {
     pub owed: watch::Sender<Arc<Owed>>,
     /// The last closed digest epoch of the store.
     pub epoch: watch::Sender<Epoch>,
+    host: Arc<ProxyHost>,
     sync: Option<SyncTask>,
     replay: Option<Replay>,
     evictor: Option<Evictor>,
@@ -209,7 +208,8 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
     };
     let status = plan.status(agreed, doors.certificate_until, plan.restart()?);
     let channels = Arc::clone(&plan.channels);
-    let peer_server = peer_server(&status, Arc::clone(&plan.service), Arc::clone(&channels));
+    let host = ProxyHost::new(status.clone());
+    let peer_server = peer_server(&status, Arc::clone(&plan.service), Arc::clone(&host));
     let sync = plan.sync(Arc::clone(&peer_server), Arc::clone(&status.restart));
     let client_settings = watch::Sender::new(parts::client_settings(settings)?);
     Ok(Node {
@@ -225,6 +225,7 @@ pub fn assemble(settings: &Settings, doors: Doors) -> Result<Node, AssembleError
         #[cfg(feature = "testing")]
         service: Arc::clone(&plan.service),
         status,
+        host,
         sync: Some(sync),
         replay: Some(plan.replay()),
         evictor: Some(plan.evictor()),
@@ -284,6 +285,14 @@ impl Plan<'_> {
             change_watch: Arc::default(),
             sync_progress: Arc::default(),
             census: Arc::default(),
+            proxies: Arc::default(),
+            policy: RingPolicy::open(
+                &self.node.env,
+                parts::configured_policy(settings),
+                self.directory.attachment().is_none(),
+                Arc::clone(self.held.replica.memory()),
+                Arc::clone(&self.channels),
+            ),
             transfers: Arc::clone(&self.transfers),
         };
         status.set_compared(settings.compared());
@@ -394,15 +403,15 @@ impl Plan<'_> {
 fn peer_server(
     status: &NodeStatus,
     service: Arc<ReplicaService>,
-    channels: Arc<Channels>,
+    host: Arc<ProxyHost>,
 ) -> Arc<PeerServer> {
     let server = PeerServer::new(
         service,
         Responder::new(Arc::clone(&status.store)),
         Arc::clone(&status.membership),
+        host,
         status.env.tasks.clone(),
     );
-    server.set_channels(channels);
     server.set_restart(Arc::clone(&status.restart));
     server.set_proposer(status.coordinator.updater().proposer().clone());
     Arc::new(server)
@@ -424,7 +433,7 @@ impl Node {
         peer_server(
             &self.status,
             Arc::clone(&self.service),
-            Arc::clone(&self.channels),
+            Arc::clone(&self.host),
         )
     }
 
@@ -503,8 +512,14 @@ impl Node {
                 }
                 Work::Clock => tasks.spawn(Arc::clone(&status.clocks).run()),
                 Work::Publish => {
-                    let channels = Arc::clone(&self.channels);
-                    tasks.spawn(publish(status.clone(), self.owed.clone(), channels));
+                    tasks.spawn(publisher::publish(status.clone(), self.owed.clone()));
+                    match status.membership.attachment() {
+                        Some(attachment) => attachment.start(
+                            status.coordinator.node().clone(),
+                            Arc::clone(&self.channels),
+                        ),
+                        None => self.host.start(self.owed.subscribe()),
+                    }
                 }
                 Work::Notify => {
                     let notifier = Arc::new(self.notifier());
@@ -514,140 +529,6 @@ impl Node {
             }
         }
     }
-}
-
-/// Publishes information about this node, and applies what others publish: for which nodes they store hints, and
-/// which databases they have flushed, and which events of keys their clients want to know.
-async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>, channels: Arc<Channels>) {
-    let own = status.self_id.tag();
-    let directory = &status.membership;
-    // In a ring that never changes, no node is upgraded either.
-    let is_remembered = directory.keeper().is_some();
-    let is_first_start = directory.is_first_start() || !is_remembered;
-    let mut versions = PeerVersions::open(own, &*status.env.disk, is_first_start);
-    if is_remembered {
-        status.env.tasks.spawn(versions.store(&status.env));
-    }
-    let mut ring = directory.view();
-    let (started_at, mut mismatches) = (status.started_at, Vec::new());
-    let mut changes = directory.changes();
-    loop {
-        changes.iter_mut().for_each(watch::Receiver::mark_unchanged);
-        publish_load(&status, &channels);
-
-        let (loads, mut key_events) = (directory.loads(), 0);
-        for load in loads.values() {
-            key_events |= load.key_events;
-            if let Some(change) = load.policy {
-                status
-                    .replica
-                    .memory()
-                    .follow_ring_policy(change, started_at);
-            }
-
-            status.follow_flushes(&load.flushes);
-        }
-        let view = Arc::clone(&ring.borrow_and_update());
-        follow_settings(&status, &loads, &mut mismatches);
-        let published = loads.iter().map(|(id, load)| (id.tag(), load.wire_version));
-        let oldest = versions.on_gossip(&view, published);
-        status.replica.versions.set_oldest_peer(oldest);
-        let place = view
-            .members()
-            .iter()
-            .filter(|member| member.tag < own)
-            .count();
-        status
-            .env
-            .tasks
-            .watchdog()
-            .set_place(place, view.members().len());
-        let wanted = EventClasses::of_bits(key_events);
-        let events = channels.key_events();
-        events.follow(wanted);
-        status
-            .store
-            .set_names_wanted(events.wants(KeyEvent::Evicted));
-
-        let now = owed_by(&status, &loads);
-        owed.send_if_modified(|before| {
-            let has_changed = **before != now;
-            if has_changed {
-                *before = Arc::new(now);
-            }
-            has_changed
-        });
-        tokio::select! {
-            biased;
-            // Readers must soon know which home nodes miss writes.
-            () = status.handoff.changed() => {}
-            // A node that has joined or restarted may have another version.
-            Ok(()) = ring.changed() => {}
-            () = publish_until_news(&status, &channels, changes.as_ref()) => {}
-        }
-    }
-}
-
-/// The hints of this node, and those that others publish.
-fn owed_by(status: &NodeStatus, loads: &BTreeMap<NodeId, Load>) -> Owed {
-    let own = status.self_id.tag();
-    let homes = status.handoff.summaries().into_keys();
-    let mut held: Vec<_> = homes.map(|home| (own, home)).collect();
-    let mut sloppy = Vec::from_iter(status.handoff.has_sloppy().then_some(own));
-    for (id, load) in loads {
-        held.extend(load.hints_for.iter().map(|&home| (id.tag(), home)));
-        sloppy.extend(load.has_sloppy.then(|| id.tag()));
-    }
-    Owed::new(held).with_sloppy(sloppy)
-}
-
-fn publish_load(status: &NodeStatus, channels: &Channels) {
-    status.membership.publish_load(Load {
-        key_events: channels.key_events().own().bits(),
-        ..status.load()
-    });
-    status.note_change();
-}
-
-/// Keeps publishing this node's load until it or that of another node has changed.
-async fn publish_until_news(
-    status: &NodeStatus,
-    channels: &Channels,
-    changes: Option<&watch::Receiver<()>>,
-) {
-    let Some(changes) = changes else {
-        return sleep(PUBLISH_INTERVAL).await;
-    };
-    let wanted = channels.key_events().own();
-    for _ in 0..UNCHANGED_INTERVALS_MAX {
-        sleep(until_tick(&*status.env.clock, PUBLISH_INTERVAL)).await;
-        if changes.has_changed().unwrap_or(true) || channels.key_events().own() != wanted {
-            return;
-        }
-        publish_load(status, channels);
-    }
-}
-
-/// Logs each setting once that differs from those of the members, and holds back the rules that not all of them have.
-fn follow_settings(
-    status: &NodeStatus,
-    loads: &BTreeMap<NodeId, Load>,
-    logged: &mut Vec<Mismatch>,
-) {
-    let found = status.mismatches(loads);
-    for mismatch in found.iter().filter(|mismatch| !logged.contains(mismatch)) {
-        warn!("{mismatch}: give all nodes the same value");
-    }
-    *logged = found;
-    let view = status.coordinator.view();
-    let of_members = view
-        .members()
-        .iter()
-        .filter_map(|member| loads.get(&member.id)?.details.conflict_rules.as_deref());
-    status
-        .coordinator
-        .merging()
-        .compare_rules(&of_members.collect::<Vec<_>>());
 }
 
 /// The data of a node.
@@ -663,11 +544,8 @@ impl Held {
         let view = directory.view();
         let partitions = view.borrow().params().partitions;
         let writer = settings.node.writer_tag(directory.incarnation());
-        let keeper = directory.keeper();
-        let ring_id = Box::new(move || {
-            let record = keeper.as_ref().and_then(|keeper| keeper.record());
-            record.map_or(0, |record| record.ring)
-        });
+        let ring = view.clone();
+        let ring_id = Box::new(move || ring.borrow().ring_id());
         let leases = Arc::new(Leases::new(
             writer,
             settings.quorum(),
@@ -739,9 +617,3 @@ impl Held {
         })
     }
 }
-
-/// About two gossip rounds: the information that others have about this node is about as old
-/// anyway.
-const PUBLISH_INTERVAL: Duration = Duration::from_millis(500);
-/// A flush that was refused because of its clock is tried again after so many intervals.
-const UNCHANGED_INTERVALS_MAX: u32 = 20;

@@ -18,11 +18,12 @@ use crate::env::{Discovery, Durability, SystemDiscovery};
 use crate::front::admin::doctor;
 use crate::front::listen::address::ListenAddress;
 use crate::front::resp_server::{self, LevelRules, Password, SlowRules};
-use crate::model::{Conflicts, Keyspaces, Level, Millis};
+use crate::model::{Conflicts, Keyspaces, Level, Millis, NODE_NAME_BYTES_MAX};
 use crate::net::{
     self, CertificateEnd, CredentialFiles, Credentials, TlsError, load_chain, load_key,
 };
 use crate::node::handoff;
+use crate::node::policy::ConfiguredPolicy;
 use crate::node::replica::EvictionTurns;
 use crate::protocol::{ClientSettings, HintLimits};
 use crate::ring::{Partitions, RingError, RingParams};
@@ -200,7 +201,7 @@ pub(super) fn membership_config(settings: &Settings) -> Result<membership::Confi
         },
         id: settings.node.clone(),
         role: settings.role,
-        zone: settings.zone.clone(),
+        zone: short_zone(&settings.zone),
         weight: settings.weight,
         quic: settings.quic_advertise(),
         resp: shown(settings.resp_listen),
@@ -355,6 +356,27 @@ pub(super) fn local_keyspaces(settings: &Settings) -> Keyspaces<bool> {
         .iter()
         .map(|of| (&of.prefix, of.setting))
         .collect()
+}
+
+/// A zone within the length of a name. Different zones stay different.
+pub(super) fn short_zone(zone: &str) -> String {
+    match zone
+        .get(..NODE_NAME_BYTES_MAX - 17)
+        .filter(|_| zone.len() > NODE_NAME_BYTES_MAX)
+    {
+        Some(start) => format!(
+            "{start}-{:016x}",
+            xxhash_rust::xxh3::xxh3_64(zone.as_bytes())
+        ),
+        None => zone.to_owned(),
+    }
+}
+
+pub(super) const fn configured_policy(settings: &Settings) -> ConfiguredPolicy {
+    ConfiguredPolicy {
+        eviction: settings.eviction,
+        events: settings.notify_keyspace_events,
+    }
 }
 
 /// When records are evicted, by the prefix of their keys.

@@ -29,6 +29,7 @@ use crate::front::listen::takeover::Takeover;
 use crate::front::resp_server::{self, LocalFacts, NodeFacts, RespServer};
 use crate::model::{MemoryLimit, MemoryUse, Millis};
 use crate::net::{CertificateEnd, Credentials, Endpoint, utc_text};
+use crate::node::policy::RingPolicy;
 use crate::node::pubsub::Channels;
 use crate::protocol::ClientSettings;
 use crate::ring::Share;
@@ -41,7 +42,6 @@ pub struct Service {
     /// What `max_memory` in these settings came to, in bytes.
     configured_memory: Option<u64>,
     status: NodeStatus,
-    membership: Membership,
     endpoint: Endpoint,
     /// When the certificate that peers see expires.
     until: watch::Sender<Option<CertificateEnd>>,
@@ -114,7 +114,6 @@ impl Service {
         let memory = Arc::new(MemoryLimit::new(configured_memory));
         let Joined {
             node,
-            membership,
             endpoint,
             until,
         } = Box::pin(Joined::start(settings, env, &credentials, memory, ring)).await?;
@@ -134,13 +133,7 @@ impl Service {
         .await;
         if started.is_err() && settings.persist == Persist::Shutdown {
             // The seal is broken already, and a port that is in use must not cost the records.
-            stop_and_persist(
-                &node.status,
-                &membership,
-                &endpoint,
-                settings.shutdown_timeout,
-            )
-            .await;
+            stop_and_persist(&node.status, &endpoint, settings.shutdown_timeout).await;
         }
         let (resp, reloads) = started?;
         announce_users(&resp, settings, &node.status);
@@ -160,7 +153,6 @@ impl Service {
             configured_memory,
             status: node.status,
             client_settings: node.client_settings,
-            membership,
             endpoint,
             until,
             resp,
@@ -251,7 +243,7 @@ impl Service {
             .set_replay_pace(next.hint_replay_bytes_per_s.0);
         self.status.anti_entropy.set_pace(next.repair_bytes_per_s.0);
         self.status.transfers.set_pace(next.transfer_bytes_per_s.0);
-        let share = Share::of(&next.zone, next.weight);
+        let share = Share::of(&parts::short_zone(&next.zone), next.weight);
         self.status.membership.set_share(share);
         let memory = self.status.replica.memory();
         // What `CONFIG SET` has changed stays, unless it was changed here too.
@@ -260,9 +252,7 @@ impl Service {
         if !is_unknown && std::mem::replace(&mut self.configured_memory, limit) != limit {
             memory.set(limit);
         }
-        if next.eviction != self.settings.eviction {
-            memory.set_policy(next.eviction);
-        }
+        self.status.policy.reload(parts::configured_policy(&next));
         self.status
             .restart
             .set_persists(next.persist == Persist::Shutdown);
@@ -378,7 +368,7 @@ impl Service {
         if !has_successor {
             drop(timeout(wait_max, status.handoff.flush()).await);
         }
-        self.membership.stop();
+        status.membership.stop();
         if !status.env.tasks.shutdown(wait_max).await {
             warn!("stopped before all background tasks had ended (shutdown_timeout)");
         }
@@ -571,6 +561,10 @@ struct Facts {
 impl NodeFacts for Facts {
     fn memory_limit(&self) -> &Arc<MemoryLimit> {
         self.status.replica.memory()
+    }
+
+    fn policy(&self) -> &RingPolicy {
+        &self.status.policy
     }
 
     fn local(&self) -> LocalFacts {

@@ -69,6 +69,18 @@ struct Column {
     is_numeric: bool,
 }
 
+/// The nodes that get a row each, and the proxies that are too many for that.
+pub(super) fn sum_up_proxies<T>(
+    nodes: &[T],
+    is_plain_proxy: impl Fn(&T) -> bool,
+) -> (Vec<&T>, Vec<&T>) {
+    const LISTED_MAX: usize = 10;
+    let are_many = nodes.iter().filter(|node| is_plain_proxy(node)).count() > LISTED_MAX;
+    nodes
+        .iter()
+        .partition(|node| !(are_many && is_plain_proxy(node)))
+}
+
 impl Table {
     pub(super) fn new(header: &[&str]) -> Self {
         let header = header.iter().map(|&cell| cell.to_owned()).collect();

@@ -231,6 +231,7 @@ async fn assemble(
         versions,
         hedging: Arc::default(),
         contacts: Arc::default(),
+        neighbours: Arc::default(),
         recalls: Arc::default(),
         uses: Arc::default(),
         merging: Arc::new(Merging::new(

@@ -7,6 +7,7 @@ pub mod change;
 pub mod epoch;
 pub mod image;
 pub mod membership;
+pub mod proxies;
 pub mod status;
 pub mod sync;
 pub mod workers;

@@ -22,6 +22,7 @@ mod call_name;
 mod cursor;
 mod draw;
 mod error;
+mod event_classes;
 mod events;
 mod fill;
 mod glob;
@@ -70,6 +71,7 @@ pub use self::data::sorted_sets::{
 };
 pub use self::data::strings::{NewExpiry, SetIf, SetReply, StringUpdate};
 pub use self::error::{CHANNEL_BYTES_MAX, CommandError, SCRIPT_SOURCE_BYTES_MAX};
+pub use self::event_classes::EventClasses;
 pub use self::fill::parse::{FetchArgs, FillArgs, FillCommand, Invalidated};
 pub use self::fill::update::{FillClaim, FillUpdate, FillValue};
 pub use self::glob::{PATTERN_BYTES_MAX, Pattern, PatternTooLong};

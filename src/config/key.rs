@@ -34,7 +34,8 @@ pub(super) fn is_reloadable(key: &str) -> bool {
     RELOADABLE.contains(&key)
 }
 
-pub(super) const RELOADABLE: [&str; 36] = [
+pub(super) const RELOADABLE: [&str; 37] = [
+    "notify_keyspace_events",
     "zone",
     "weight",
     "ca_file",
@@ -74,7 +75,8 @@ pub(super) const RELOADABLE: [&str; 36] = [
 ];
 
 /// Keys that must be the same on all nodes, besides the numbers that are published with the load of a node.
-pub(super) const COMPARED: [&str; 8] = [
+pub(super) const COMPARED: [&str; 9] = [
+    "notify_keyspace_events",
     "persist",
     "eviction",
     "on_loss",

@@ -9,6 +9,8 @@ use crate::model::NodeId;
 pub(super) enum BrokenRule {
     #[error("it must be 1 to 63 of a-z A-Z 0-9 . _ -")]
     Name,
+    #[error("it must be at most 253 of a-z A-Z 0-9 . _ -")]
+    Zone,
     #[error("it must be a power of two")]
     PowerOfTwo,
 }
@@ -29,12 +31,12 @@ pub(super) fn name(name: &String) -> Result<(), BrokenRule> {
     }
 }
 
-/// A name, or empty.
-pub(super) fn name_or_empty(text: &String) -> Result<(), BrokenRule> {
-    if text.is_empty() {
-        return Ok(());
-    }
-    name(text)
+/// Like a name, but it may be empty, or as long as that of a host.
+pub(super) fn zone(text: &String) -> Result<(), BrokenRule> {
+    let is_allowed = |byte: &u8| byte.is_ascii_alphanumeric() || b"._-".contains(byte);
+    (text.len() <= 253 && text.as_bytes().iter().all(is_allowed))
+        .then_some(())
+        .ok_or(BrokenRule::Zone)
 }
 
 /// The partition of a key is the top bits of its hash.

@@ -14,6 +14,7 @@ use super::table::{Check, explain, is_default, read, settings};
 use super::value::{
     HintSync, LogFormat, MemorySize, OnLoss, OnShutdown, Persist, PipelineOrder, Replies, Value,
 };
+use crate::command::EventClasses;
 use crate::model::{EvictionPolicy, EvictionTurn, Kind, Levels, NodeId, Quorum};
 use crate::ring::Role;
 use crate::text::{ByteSize, HostPort};
@@ -35,8 +36,9 @@ settings! {
         pub node: NodeId = "", like "cache-1";
 
         /// The zone of this node: its rack, data hall or availability zone. The copies of a key are
-        /// placed in different zones if there are enough zones. Empty: no zones.
-        pub zone: String = "", like "zone-a", check rules::name_or_empty;
+        /// placed in different zones if there are enough zones. Empty: no zones. A name of more than 63
+        /// characters, as a host may have, is shortened with a hash.
+        pub zone: String = "", like "zone-a", check rules::zone;
 
         /// How much data this node holds, relative to the other nodes: a node with weight 2 holds
         /// about twice as much as a node with weight 1.
@@ -317,6 +319,10 @@ settings! {
         /// How long one script (EVAL) may run. A script that takes longer is stopped with an error,
         /// and none of its changes are applied.
         pub script_timeout: Duration = "100ms", like "20ms", within "1ms" to "10s";
+
+        /// Which keyspace events are published, in the letters of Redis's notify-keyspace-events.
+        /// Empty: none.
+        pub notify_keyspace_events: EventClasses = "", like "Ex";
 
         /// How many threads serve requests. 0: one per processor, but only one with two processors.
         /// A single thread needs the least processor time, so set 1 unless it would be fully busy.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use toml::de::{DeInteger, DeValue};
 
+use crate::command::EventClasses;
 use crate::model::{EvictionPolicy, Levels, MEMORY_MIN, NodeId, majority_u8};
 use crate::ring::{Role, VOTERS_MAX};
 use crate::text::{self, ByteSize, SizeUnits, UnitError, is_word, unquoted};
@@ -257,6 +258,22 @@ impl Value for EvictionPolicy {
             Self::Volatile => "volatile",
             Self::None => "none",
         })
+    }
+}
+
+impl Value for EventClasses {
+    const FORM: &'static str = "letters of Ag$lshzxeKEtmdn";
+
+    fn parse(raw: &Raw) -> Result<Self, ValueRefusal> {
+        Self::from_letters(raw.text()?.trim().as_bytes())
+            .ok_or_else(|| bad(format!("it must be {}", Self::FORM)))
+    }
+
+    fn to_toml(&self) -> String {
+        let mut letters = self.to_string();
+        // Redis does not show it beside `A`, which does not include it.
+        letters.extend((self.has(b'n') && !letters.contains('n')).then_some('n'));
+        quote(&letters)
     }
 }
 

@@ -26,7 +26,7 @@ impl ScriptClock {
         }
         let stride = self.members.clamp(1, STRIDE_MAX);
         let least = now.max(own_last.unwrap_or(self.last + 1));
-        let time = least + (self.place + stride - least % stride) % stride;
+        let time = least + (self.place % stride + stride - least % stride) % stride;
         self.last = self.last.max(time);
         time
     }

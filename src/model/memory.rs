@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
 
-use super::Millis;
-
 /// The least memory limit, in bytes: with less, an empty node would already be close to its limit.
 pub const MEMORY_MIN: u64 = 64 * 1024 * 1024;
 
@@ -32,7 +30,7 @@ pub enum EvictionTurn {
 }
 
 impl EvictionPolicy {
-    const EVERY: [Self; 3] = [Self::None, Self::Volatile, Self::All];
+    pub(crate) const EVERY: [Self; 3] = [Self::None, Self::Volatile, Self::All];
 }
 
 /// How much memory a node may use, and how much it uses for anything but records.
@@ -51,8 +49,6 @@ pub struct MemoryLimit {
     announced: AtomicU64,
     /// The position of the policy in `EvictionPolicy::EVERY`.
     policy: AtomicU8,
-    /// See [`Self::ring_policy`]; 0: none.
-    ring_policy: AtomicU64,
 }
 
 impl MemoryLimit {
@@ -65,37 +61,12 @@ impl MemoryLimit {
             resident: AtomicU64::new(0),
             announced: AtomicU64::new(0),
             policy: AtomicU8::new(0),
-            ring_policy: AtomicU64::new(0),
         }
     }
 
     /// Changes which records may be evicted.
     pub fn set_policy(&self, policy: EvictionPolicy) {
         self.policy.store(policy as u8, Ordering::Relaxed);
-    }
-
-    /// Changes the policy of this node, and through gossip that of the others.
-    pub fn set_ring_policy(&self, policy: EvictionPolicy, now: Millis) {
-        let at = now
-            .0
-            .max((self.ring_policy.load(Ordering::Relaxed) >> 2) + 1);
-        self.follow_ring_policy(at << 2 | policy as u64, Millis(0));
-    }
-
-    /// The last policy that a client has set through any node: the time in milliseconds, and two bits for the policy.
-    #[must_use]
-    pub fn ring_policy(&self) -> Option<u64> {
-        Some(self.ring_policy.load(Ordering::Relaxed)).filter(|change| *change > 0)
-    }
-
-    /// Adopts the [`Self::ring_policy`] of another node, if it is newer. One from before this node's start is ignored:
-    /// otherwise a rolling restart could never bring back the configured policy.
-    pub fn follow_ring_policy(&self, change: u64, started_at: Millis) {
-        if change >> 2 >= started_at.0
-            && self.ring_policy.fetch_max(change, Ordering::Relaxed) < change
-        {
-            self.policy.store((change & 3) as u8, Ordering::Relaxed);
-        }
     }
 
     /// Which records may be evicted.

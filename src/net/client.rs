@@ -29,6 +29,9 @@ pub trait Dialler: Transport {
     /// Connects to the node at `HOST:PORT`, unless the expected one is connected already. Returns which node it is.
     async fn dial(&self, address: &str, expected: Option<NodeTag>) -> Result<NodeTag, DialError>;
 
+    /// Sets the port that a connected node has for large values.
+    fn set_background_port(&self, _node: NodeTag, _port: u16) {}
+
     /// Why a node has closed its connection last, if one has.
     fn refusal(&self) -> Option<String> {
         None

@@ -1,6 +1,6 @@
 //! What membership needs from the network: gossip messages, and connections to peers by name.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -57,10 +57,7 @@ pub trait GossipNet: Debug + Send + Sync + 'static {
     /// Sets where to report peers that stop acknowledging packets. Only the first call has an effect.
     fn report_silence(&self, _report: OnSilence) {}
 
-    /// Sets the peers whose connections may be parked: closed while they are unused, and opened again by a call.
-    fn set_optional(&self, _peers: &BTreeSet<NodeTag>) {}
-
-    /// The peers with an authenticated connection that is open or parked, and their addresses.
+    /// The peers with an authenticated connection, and their addresses.
     fn peers(&self) -> watch::Receiver<Arc<BTreeMap<NodeId, SocketAddr>>>;
 
     /// The encoded member table of a connected peer.

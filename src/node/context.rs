@@ -11,6 +11,7 @@ use super::flushes::KnownFlushes;
 use super::peers::call::Collector;
 use super::peers::flush_exchange::FlushExchange;
 use super::peers::hedging::Hedging;
+use super::peers::neighbours::Neighbours;
 use super::peers::versions::WireVersions;
 use super::replica::serve::ReplicaService;
 use super::replica::{Merging, Replica, Voting};
@@ -42,6 +43,8 @@ pub struct NodeContext {
     pub view: watch::Receiver<Arc<View>>,
     /// Calls to peers.
     pub transport: Arc<dyn Transport>,
+    /// Its proxies, and other nodes outside the ring.
+    pub neighbours: Arc<Neighbours>,
     pub(crate) hasher: KeyHasher,
     pub(crate) clock: Arc<NodeClock>,
     pub(crate) versions: Arc<WireVersions>,
@@ -88,6 +91,7 @@ impl NodeContext {
             flushes: Arc::clone(&replica.flushes),
             hedging: Arc::default(),
             contacts: Arc::default(),
+            neighbours: Arc::default(),
             recalls: Arc::clone(&service.leases.waits),
             uses: Arc::default(),
             merging: Arc::clone(&service.merging),
@@ -103,6 +107,23 @@ impl NodeContext {
             transport: FlushExchange::over(self.transport, &self.flushes, &self.env.clock),
             ..self
         }
+    }
+
+    /// For calls to proxies. They end sooner, because another node may be waiting for the result.
+    pub(crate) fn towards_proxies(&self) -> Self {
+        Self {
+            contacts: Arc::clone(&self.neighbours.proxy_contacts),
+            timeout: self.timeout * 3 / 4,
+            ..self.clone()
+        }
+    }
+
+    /// Whether a peer knows this version of the wire format.
+    pub(crate) fn speaks(&self, peer: NodeTag, version: u32) -> bool {
+        self.transport
+            .wire_version(peer)
+            .unwrap_or_else(|| self.versions.oldest())
+            >= version
     }
 
     /// Its read leases. A native client has none.
@@ -121,6 +142,7 @@ impl NodeContext {
     pub(crate) fn alone_in(&self, view: &View) -> Option<&ReplicaService> {
         let is_alone = self.quorum.n() == 1
             && self.merging.conflicts.keyspaces.is_empty()
+            && !self.neighbours.has_proxies()
             && Liveness::<Instant>::is_alone(self.self_tag, view);
         let service = self.service.as_deref()?;
         (is_alone && service.replica.seals.count() == 0).then_some(service)
@@ -234,6 +256,7 @@ impl NodeContext {
             flushes: Arc::clone(&replica.flushes),
             hedging: Arc::default(),
             contacts: Arc::default(),
+            neighbours: Arc::default(),
             recalls: Arc::default(),
             uses: Arc::default(),
             merging: Arc::new(merging),

@@ -8,6 +8,7 @@ pub mod flushes;
 pub mod handoff;
 pub mod leases;
 pub mod peers;
+pub mod policy;
 pub mod pubsub;
 pub mod replica;
 pub mod transactions;

@@ -45,6 +45,11 @@ impl<T: TimePoint> Contacts<T> {
         peer.last_sent = Some(now);
     }
 
+    /// Drops what is known of a peer.
+    pub(crate) fn forget(&self, peer: NodeTag) {
+        self.peers().remove(&peer);
+    }
+
     /// A peer replied after this time.
     pub(crate) fn on_answer(&self, peer: NodeTag, took: Duration, now: T) {
         let mut peers = self.peers();

@@ -16,6 +16,7 @@ mod lease;
 mod liveness;
 mod loss;
 mod merge;
+mod overrides;
 mod plain;
 mod presence;
 mod quorum;
@@ -49,6 +50,7 @@ pub use merge::{
     ContextKey, Edit, EditLimits, Issuer, MergeError, MergeRead, MergeReply, Observed, Planned,
     Source, reduce,
 };
+pub use overrides::{Override, Overrides};
 pub(crate) use plain::{FirstTry, PlainOp, PlainStep, UpdateEnd};
 pub use presence::{Presence, Standing, needs_synced_homes};
 pub use quorum::{JointVoters, QuorumNotMet, StandIn, Voters, other_side_counts};

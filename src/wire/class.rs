@@ -92,8 +92,11 @@ impl<'a> Operation<'a> {
             Self::Keys(..) => keyless(open | C::SCANS),
             Self::Scan(..) | Self::ScanDiffering(_) | Self::Count(_) => keyless(C::SCANS),
             Self::Touch(_) => keyless(open | C::ALONE),
-            Self::Lease(_) | Self::Census => keyless(C::ALONE),
-            Self::AwaitRecalls(_) | Self::Publish(..) | Self::PublishSharded(..) => keyless(open),
+            Self::Lease(_) | Self::Census | Self::Proxy(_) | Self::Gather(_) => keyless(C::ALONE),
+            Self::AwaitRecalls(_)
+            | Self::Publish(..)
+            | Self::PublishSharded(..)
+            | Self::Message(_) => keyless(open),
             Self::Compare(..) | Self::Symbols(..) | Self::States(..) => keyless(C::NEEDS_ROOM),
             Self::Fetch(..) | Self::Members | Self::Channels(..) => keyless(C::NEEDS_ROOM),
             Self::Subscribers(..) | Self::Interest | Self::RecallInterest => keyless(0),
@@ -103,6 +106,15 @@ impl<'a> Operation<'a> {
             // Native clients send these, but not to a replica.
             Self::Describe(_) | Self::Changes(..) | Self::Relay(_) => keyless(0),
         }
+    }
+
+    /// Whether it delivers a published message.
+    #[must_use]
+    pub const fn is_message(&self) -> bool {
+        matches!(
+            self,
+            Self::Message(_) | Self::Publish(..) | Self::PublishSharded(..)
+        )
     }
 
     /// Whether a replica carries it out for a native client.

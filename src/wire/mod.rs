@@ -13,6 +13,7 @@ mod comparison;
 mod frame;
 mod lease;
 mod merge;
+mod message;
 mod older_client;
 mod purge;
 mod record;
@@ -28,6 +29,7 @@ pub use frame::{
 };
 pub use lease::{Granted, LeaseMarks, LeaseRequest, Renewal, Renewed, pack_hashes, unpack_hashes};
 pub use merge::{DotsWanted, StatePart, StateWanted};
+pub use message::{MessageId, Onward, WireMessage};
 pub use older_client::OlderClient;
 pub use purge::{PURGE_KEYS_MAX, PurgeStep, WirePurge};
 pub use survey::{NodeTraffic, SurveyTopic};
@@ -68,6 +70,10 @@ pub const FILL_SINCE: u32 = 13;
 pub const LEASES_SINCE: u32 = 13;
 /// The first version whose proposers say that a script needs further keys, other than by an error.
 pub const TRY_SCRIPT_SINCE: u32 = 14;
+/// The first version whose proxies attach to members instead of joining the ring.
+pub const ATTACH_SINCE: u32 = 14;
+/// The first version that keeps leases and proven copies across epochs, and renames a ring that goes on without its voters.
+pub const CARRY_OVER_SINCE: u32 = 14;
 
 /// The maximum size of all values in one response frame, in bytes. For further values the replica
 /// replies with summaries. Many large values are then fetched a few at a time, so that the size of
@@ -334,6 +340,17 @@ pub enum Operation<'a> {
     /// Report statistics. This is the only operation in its frame. Since wire version 13.
     #[serde(rename = "sv")]
     Survey(SurveyTopic),
+    /// Like `Publish`, with a number. `Released` is the answer if it has reached its subscribers by another way. Since
+    /// [`ATTACH_SINCE`].
+    #[serde(rename = "ms", borrow)]
+    Message(WireMessage<'a>),
+    /// An encoded request about the attachment of proxies. This is the only operation in its frame. Since [`ATTACH_SINCE`].
+    #[serde(rename = "px", borrow)]
+    Proxy(&'a Bytes),
+    /// Put this encoded `Channels`, `Subscribers` or `Survey` to all proxies but the sender, and merge their answers. This is
+    /// the only operation in its frame. Since [`ATTACH_SINCE`].
+    #[serde(rename = "ga", borrow)]
+    Gather(&'a Bytes),
 }
 
 /// Records that a home has evicted from a group of neighbouring partitions.
@@ -620,6 +637,12 @@ pub enum Answer<'a> {
     /// To `Survey`: the encoded report that the [`SurveyTopic`] names.
     #[serde(rename = "sv", borrow)]
     Survey(&'a Bytes),
+    /// To `Proxy`: the encoded reply.
+    #[serde(rename = "px", borrow)]
+    Proxy(&'a Bytes),
+    /// To `Gather` with a `Survey`: a list of proxies, each with its encoded report.
+    #[serde(rename = "ga", borrow)]
+    Surveys(&'a Bytes),
     /// To any operation: refused.
     #[serde(rename = "f")]
     Refused(Refusal),

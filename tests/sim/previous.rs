@@ -105,7 +105,7 @@ fn a_ring_names_its_older_node_and_speaks_its_protocol_until_it_is_upgraded() {
             let status = cluster.status(0).unwrap();
             assert_eq!(status.replica.versions.oldest(), oldest);
             assert_eq!(
-                Vec::from_iter(status.ring().older.into_iter().map(|older| older.id)),
+                Vec::from_iter(status.ring().await.older.into_iter().map(|older| older.id)),
                 named
             );
             cluster.kill(1);

@@ -17,7 +17,9 @@ use self::text::{
     shortage_text,
 };
 use super::admin::AdminArgs;
-use super::table::{RED, Table, TableStyle, WideArgs, bytes, duration, write_styled};
+use super::table::{
+    RED, Table, TableStyle, WideArgs, bytes, duration, sum_up_proxies, write_styled,
+};
 use crate::cluster::change::requests::{RingLoss, RingRequest};
 use crate::cluster::status::{NodeRow, NodeState, RingStatus};
 use crate::env::{Clock, SystemClock};
@@ -424,7 +426,10 @@ fn wait(args: &ChangeArgs, awaited: &Awaited, out: &mut dyn Write) -> anyhow::Re
     let (mut shown, mut since) = (String::new(), begun);
     loop {
         let ring = ring(args)?;
-        let staying = ring.nodes.iter().find(|node| leaving.contains(&node.id));
+        let staying = ring
+            .nodes
+            .iter()
+            .find(|node| !node.attached && leaving.contains(&node.id));
         let is_member = |id: &String| ring.nodes.iter().any(|node| node.id == *id);
         if ring.change.is_none() && staying.is_none() && joining.iter().all(is_member) {
             return Ok(ring);
@@ -606,7 +611,10 @@ fn write_ring(ring: &RingStatus, style: TableStyle, out: &mut dyn Write) -> anyh
         "ROLE",
         "VERSION",
     ]);
-    for node in &ring.nodes {
+    let (listed, summed) = sum_up_proxies(&ring.nodes, |node| {
+        node.role == "proxy" && node.reachable && !node.certificate_due && node.id != ring.self_id
+    });
+    for node in listed {
         let zone = match node.zone.as_str() {
             "" => "-",
             zone => zone,
@@ -632,6 +640,13 @@ fn write_ring(ring: &RingStatus, style: TableStyle, out: &mut dyn Write) -> anyh
         );
     }
     table.print(style, out)?;
+    if !summed.is_empty() {
+        writeln!(
+            out,
+            "and {} proxies, which are up: --json lists them",
+            summed.len()
+        )?;
+    }
     write_remarks(ring, out)
 }
 

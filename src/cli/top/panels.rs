@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::cli::table::bytes;
+use crate::cli::table::{bytes, sum_up_proxies};
 use crate::cluster::status::NodeState;
 use crate::front::admin::top::{TopKey, TopNode, TopReport, TopSample};
 use crate::text::escaped;
@@ -37,7 +37,14 @@ pub(super) fn summary(sample: &TopSample) -> String {
 
 /// The nodes, the hottest keys and the largest keys.
 pub(super) fn all(sample: &TopSample) -> [Panel; 3] {
-    let mut nodes: Vec<_> = sample.nodes.iter().map(node_row).collect();
+    let (listed, summed) = sum_up_proxies(&sample.nodes, |node| {
+        node.role == "proxy" && node.report == TopReport::Ok
+    });
+    let mut nodes: Vec<_> = listed
+        .into_iter()
+        .chain(&together(&summed))
+        .map(node_row)
+        .collect();
     // A large ring does not fit on the screen.
     nodes.sort_by_key(|row| !row.is_alert);
     let hottest = sample
@@ -72,6 +79,25 @@ pub(super) fn all(sample: &TopSample) -> [Panel; 3] {
             rows: largest.collect(),
         },
     ]
+}
+
+/// Many proxies as one node. The hit ratio of each counts by its commands.
+fn together(proxies: &[&TopNode]) -> Option<TopNode> {
+    let reading = proxies
+        .iter()
+        .filter_map(|node| node.hit_ratio.zip(node.ops_per_s));
+    let (hits, commands) = reading.fold((0.0, 0.0), |(hits, all), (ratio, rate)| {
+        (ratio.mul_add(rate, hits), all + rate)
+    });
+    Some(TopNode {
+        id: format!("{} proxies", proxies.len()),
+        state: NodeState::Up,
+        ops_per_s: proxies.iter().map(|node| node.ops_per_s).sum(),
+        hit_ratio: (commands > 0.0).then(|| hits / commands),
+        clients: proxies.iter().map(|node| node.clients).sum(),
+        memory: proxies.iter().map(|node| node.memory).sum(),
+        ..(*proxies.first()?).clone()
+    })
 }
 
 fn node_row(node: &TopNode) -> PanelRow {

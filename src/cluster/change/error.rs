@@ -11,6 +11,12 @@ pub enum RingRequestError {
     /// The first epoch is not decided yet.
     #[error("the ring is still being formed: try again in a few seconds")]
     Undecided,
+    /// A proxy could not pass the request on.
+    #[error("no member has answered this proxy: run the command on a member")]
+    Unanswered,
+    /// The member to which a proxy has passed it has refused it.
+    #[error("{0}")]
+    OfMember(String),
     /// A plan needs a stable ring.
     #[error("the ring is changing: try again when it has changed")]
     Changing,

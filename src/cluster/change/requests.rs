@@ -242,7 +242,9 @@ impl RingDesk<'_> {
             });
         }
         let leaving = self.waiting_leave();
-        let is_outside = self.view.epoch().is_some() && self.view.member(self.own.tag()).is_none();
+        let is_outside = self.view.epoch().is_some()
+            && self.directory.attachment().is_none()
+            && self.view.member(self.own.tag()).is_none();
         if (is_outside || leaving.is_some()) && why_undecidable(self.view).is_some() {
             return Some(StuckRing::without_voters(self.view));
         }

@@ -93,6 +93,21 @@ pub enum BirthWait {
         "this node has `join_only`, and waits for a ring: start its members, and check `seeds`"
     )]
     JoinsOnly,
+    /// This proxy has met a member of the previous release.
+    #[error(
+        "members run an earlier release, to which this proxy cannot attach: upgrade all members first"
+    )]
+    OlderMembers,
+    /// This proxy has the name of a member.
+    #[error(
+        "a member with data has the name of this proxy: choose another `node`, or remove that member"
+    )]
+    NameTaken,
+    /// This proxy has met members without a ring.
+    #[error(
+        "this proxy waits until the members have a ring and reply: run `quorate doctor` on one of them"
+    )]
+    MembersUnborn,
     /// There is no list of the nodes that exist.
     #[error(
         "discovery does not list this node: check `discovery` and `quic_advertise`, and see the log"

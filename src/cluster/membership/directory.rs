@@ -8,13 +8,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use super::{Absence, Birth, Candidate, IncompatiblePeer, Load, Seeds, Wanted};
+use super::{Absence, Attachment, Birth, Candidate, IncompatiblePeer, Load, Seeds, Wanted};
 use crate::cluster::anti_entropy::DigestGossip;
 use crate::cluster::epoch::keeper::RingKeeper;
-use crate::model::NodeId;
-use crate::ring::{Share, View};
+use crate::model::{NodeId, NodeTag};
+use crate::ring::{MemberEntry, Share, View};
 
-/// The ring, and what its nodes publish about themselves. Implemented by [`Membership`](super::Membership), and
+/// The ring, and what its nodes publish about themselves. Implemented by [`Membership`](super::Membership), by [`Attachment`], and
 /// by an in-memory version for tests.
 pub trait Directory: DigestGossip {
     /// The ring, as it changes.
@@ -97,6 +97,37 @@ pub trait Directory: DigestGossip {
 
     /// Notes that a node shall keep this zone and weight, until it restarts or its settings get other ones.
     fn revert_share(&self, _id: &NodeId, _share: Share) {}
+
+    /// Stops gossiping. The node stays in the ring.
+    fn stop(&self) {}
+
+    /// How this node is attached to the members, if it is a proxy.
+    fn attachment(&self) -> Option<&Attachment> {
+        None
+    }
+
+    /// The last epoch in which the ring gave something up; 0 if it never did.
+    fn loss_epoch(&self) -> u64 {
+        self.keeper()
+            .and_then(|keeper| Some(keeper.record()?.losses.as_ref()?.reopened_in))
+            .unwrap_or(0)
+    }
+
+    /// The connected nodes that gossip with this one, whether or not they are in the ring.
+    fn connected_nodes(&self) -> Vec<MemberEntry> {
+        Vec::new()
+    }
+
+    /// Sets which connections are those of attached proxies, which do not gossip.
+    fn set_proxies(&self, _proxies: BTreeSet<NodeTag>) {}
+
+    /// Gossips with the node at this address, as with a seed.
+    fn greet(&self, _address: SocketAddr) {}
+
+    /// This node's port for large values.
+    fn background_port(&self) -> Option<u16> {
+        None
+    }
 
     /// The number of gossip messages that failed their validation.
     fn refused_messages(&self) -> u64;

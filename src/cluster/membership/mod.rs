@@ -25,6 +25,7 @@
 //! within five intervals, in which each member is contacted once. A connection that is lost while others still reach the
 //! node shows 2.5 s after it is next used: 2 s of silence and 0.5 s to reconnect.
 
+pub(crate) mod attachment;
 mod birth;
 mod config;
 mod directory;
@@ -64,6 +65,8 @@ use thiserror::Error;
 use tokio::sync::{Notify, watch};
 use tracing::{error, info, warn};
 
+pub use self::attachment::Attachment;
+pub use self::attachment::messages::{AttachedProxy, WholeLoad};
 pub use self::birth::{Birth, BirthWait, Seeds};
 pub use self::config::Config;
 use self::config::own_entry;
@@ -153,6 +156,8 @@ struct Inner {
     /// The last list of discovery, and when it was requested.
     discovered: Mutex<Option<(Instant, BTreeSet<SocketAddr>)>>,
     discovery_wanted: Notify,
+    /// See [`Directory::set_proxies`].
+    proxies: watch::Sender<BTreeSet<NodeTag>>,
     signals: Arc<Signals>,
     /// See [`DigestGossip::changes`].
     changes: watch::Sender<()>,
@@ -234,6 +239,7 @@ impl Membership {
             table_changed: Notify::new(),
             discovered: Mutex::default(),
             discovery_wanted: Notify::new(),
+            proxies: watch::Sender::default(),
             signals,
             changes: watch::Sender::default(),
             urgent_changes: AtomicU64::new(0),
@@ -254,12 +260,6 @@ impl Membership {
         let ring = RingKeeper::stored(disk)?;
         check_copies(disk, params.n, ring.as_ref())?;
         Ok(ring.map(|record| PreparedRing::new(params, record)))
-    }
-
-    /// Stops gossiping. The node stays in the ring.
-    pub fn stop(&self) {
-        // This fails only if gossip has stopped already.
-        drop(self.0.gossip().chitchat.initiate_shutdown());
     }
 }
 
@@ -378,6 +378,27 @@ impl Directory for Membership {
 
     fn revert_share(&self, id: &NodeId, share: Share) {
         self.0.revise(|roster| roster.revise_share(id, share));
+    }
+
+    fn stop(&self) {
+        // This fails only if gossip has stopped already.
+        drop(self.0.gossip().chitchat.initiate_shutdown());
+    }
+
+    fn connected_nodes(&self) -> Vec<MemberEntry> {
+        self.0.roster().connected()
+    }
+
+    fn set_proxies(&self, proxies: BTreeSet<NodeTag>) {
+        self.0.proxies.send_replace(proxies);
+    }
+
+    fn greet(&self, address: SocketAddr) {
+        self.0.gossip_with(address);
+    }
+
+    fn background_port(&self) -> Option<u16> {
+        self.0.net.background_port()
     }
 
     fn refused_messages(&self) -> u64 {
@@ -774,7 +795,8 @@ impl Inner {
         };
         let view = before
             .turn(record.epoch, record.phase, members)
-            .with_loss_state(record.loss_state());
+            .with_loss_state(record.loss_state())
+            .with_ring_id(record.ring);
         if before.epoch() != Some(record.epoch) {
             let own = self.config.id.tag();
             let cleared = BTreeSet::from_iter(

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::{Millis, NodeId, NodeTag};
 use crate::net::CertificateEnd;
+use crate::protocol::Overrides;
 use crate::ring::{MemberEntry, RingParams};
 use crate::wire::{OlderClient, WIRE_VERSION, WIRE_VERSION_OLDEST};
 
@@ -101,7 +102,8 @@ pub struct Load {
     /// The keyspace notifications that its clients want, one bit for each class.
     #[serde(default, skip_serializing_if = "is_none")]
     pub key_events: u16,
-    /// The eviction policy that a client has set: see [`crate::model::MemoryLimit::ring_policy`].
+    /// The eviction policy that a client has set: the time in milliseconds, and two bits for the policy. Only the previous
+    /// release needs it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub policy: Option<u64>,
     /// The number of its data directory, if the ring names another one. Until the ring names this one, it cannot vote.
@@ -129,7 +131,9 @@ pub struct Details {
     /// Its native clients with an older protocol, the oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub older_clients: Vec<OlderClient>,
-    /// There are more of them than gossip has room for.
+    /// What clients have changed for the whole ring.
+    pub overrides: Overrides,
+    /// There are more older clients than gossip has room for.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_more_clients: bool,
 }
@@ -274,6 +278,15 @@ impl Load {
             || self.flushes != other.flushes
             || self.key_events != other.key_events
             || self.policy != other.policy
+            || self.details.overrides != other.details.overrides
+    }
+
+    /// Whether proxies must learn at once of something that is different in `other`.
+    pub(crate) fn concerns_proxies(&self, other: &Self) -> bool {
+        let state = |of: &Self| (of.is_stopping, of.is_syncing, of.details.abstains, of.ring);
+        self.differs_urgently(other)
+            || state(self) != state(other)
+            || self.details.settings != other.details.settings
     }
 
     /// What a node publishes before it has measured anything. The others act on its wire version at once.

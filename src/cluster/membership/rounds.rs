@@ -85,9 +85,16 @@ impl Rounds {
     pub(super) async fn run(mut self) {
         let inner = Arc::clone(&self.inner);
         let (mut connected, mut record) = (inner.net.peers(), inner.keeper.watch());
+        let (mut proxies, mut peers) = (inner.proxies.subscribe(), Arc::default());
+        let mut has_changed = true;
         loop {
-            let peers = Arc::clone(&connected.borrow_and_update());
-            self.step(peers).await;
+            if std::mem::take(&mut has_changed) || connected.has_changed().unwrap_or(false) {
+                let mut gossiping = BTreeMap::clone(&connected.borrow_and_update());
+                let attached = proxies.borrow_and_update();
+                gossiping.retain(|id, _| !attached.contains(&id.tag()));
+                peers = Arc::new(gossiping);
+            }
+            self.step(Arc::clone(&peers)).await;
             let now = inner.env.clock.monotonic();
             let is_awake = now < self.awake_until;
             let next = if !is_awake {
@@ -107,7 +114,13 @@ impl Rounds {
                     inner.publish_view().await;
                     inner.signals.on_news(Urgency::Normal);
                 }
-                changed = connected.changed(), if !self.is_crowded => if changed.is_err() { return },
+                changed = connected.changed(), if !self.is_crowded => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    has_changed = true;
+                }
+                _ = proxies.changed() => has_changed = true,
                 () = inner.signals.next(), if !is_awake => {}
                 () = sleep_until(next) => {}
             }
@@ -290,9 +303,6 @@ impl Rounds {
             .filter(|of| of.role == Role::Proxy && of.reachable);
         let proxies = proxies.map(|of| of.tag).collect();
         self.partners = Partners::new(own.tag, live, proxies, unproven.into_iter().collect());
-        let optional = self.partners.optional(own.tag);
-        inner.net.set_optional(&optional);
-        inner.roster().optional = optional;
     }
 
     /// Gossips with a few nodes, and with some of those that are in doubt.
@@ -312,7 +322,7 @@ impl Rounds {
             rng,
         ));
         self.exchange(chosen, now);
-        // Another proxy is no partner, but only its reply ends the wait for it.
+        // A node without a connection is no partner, but only its reply ends the wait for it.
         let late = self
             .liveness
             .late(now)

@@ -129,7 +129,7 @@ pub(super) fn classify(config: &Config, resolved: &BTreeSet<SocketAddr>) -> Seed
 }
 
 /// Whether an address is that of this node, or its port on `localhost`.
-fn is_own(addr: SocketAddr, own: SocketAddr) -> bool {
+pub(super) fn is_own(addr: SocketAddr, own: SocketAddr) -> bool {
     let is_localhost = |ip: IpAddr| ip == Ipv4Addr::LOCALHOST || ip == Ipv6Addr::LOCALHOST;
     // Nodes on one machine may differ only in their loopback address.
     let has_localhost = is_localhost(own.ip()) || !own.ip().is_loopback();
@@ -143,6 +143,6 @@ fn is_address(seed: &str) -> bool {
 const ALONE_PAUSE: Duration = Duration::from_secs(2);
 const PAUSE: Duration = Duration::from_secs(30);
 /// Nodes that are started together have their ring long before.
-const WARN_AFTER: Duration = Duration::from_secs(30);
+pub(super) const WARN_AFTER: Duration = Duration::from_secs(30);
 /// In a large cluster a few seeds are enough: they know the other nodes.
 const ADDRESSES_MAX: usize = 16;

@@ -2,7 +2,7 @@
 
 use tracing::info;
 
-use crate::model::{NodeTag, PartitionId};
+use crate::model::{NodeId, NodeTag, PartitionId};
 use crate::ring::{Member, Phase, RingMember, RingParams, RingRecord, View};
 
 /// The stored ring, with its partitions placed before the node starts. A placement takes milliseconds, and the clients of a
@@ -14,6 +14,12 @@ pub struct PreparedRing {
 }
 
 impl PreparedRing {
+    /// Whether a node holds data in this ring.
+    #[must_use]
+    pub fn has_home(&self, id: &NodeId) -> bool {
+        self.record.member(id).is_some_and(RingMember::holds_data)
+    }
+
     pub(super) fn new(params: &RingParams, record: RingRecord) -> Self {
         let member = |of: &RingMember| as_decided(of, Member::new(of.id.clone()));
         let members = record.members.iter().map(member).collect();
@@ -36,6 +42,7 @@ pub(super) fn first_view(
     before
         .turn(record.epoch, record.phase, members)
         .with_loss_state(record.loss_state())
+        .with_ring_id(record.ring)
 }
 
 /// A member with the properties that an epoch gives it, and the others from `known`.

@@ -33,9 +33,8 @@ impl RingAdmin<'_> {
         let own = view
             .member(status.self_id.tag())
             .filter(|_| view.epoch().is_some());
-        // The ring drops a proxy whether it runs or not, so it waits only if that is quick.
         let is_calm = view.phase() == Phase::Stable && view.is_whole();
-        let Some(own) = own.filter(|own| own.role == Role::Member || is_calm) else {
+        let Some(own) = own.filter(|own| own.role == Role::Member) else {
             status
                 .membership
                 .set_wanted(&status.self_id, Wanted::Leaves);
@@ -49,7 +48,7 @@ impl RingAdmin<'_> {
             .chain(waiting_joins(&view, &nodes).map(|node| node.entry.role));
         let is_needed = roles.filter(|role| *role == Role::Member).count()
             <= view.members_min(quorum.r().max(quorum.w()));
-        if own.role == Role::Member && view.phase() == Phase::Stable && is_needed {
+        if view.phase() == Phase::Stable && is_needed {
             return Departure::Stays;
         }
         if status.is_stopping.load(Ordering::Relaxed) {

@@ -1,7 +1,7 @@
 //! The status of a node as rows of `/metrics`.
 
 use super::NodeStatus;
-use crate::model::Metric;
+use crate::model::{Metric, lock};
 use crate::ring::{Phase, View};
 
 impl NodeStatus {
@@ -72,7 +72,6 @@ impl NodeStatus {
     }
 
     fn ring_metrics(&self, view: &View) -> [Metric; 6] {
-        let record = self.membership.keeper().and_then(|keeper| keeper.record());
         // A change can go on while members are down.
         let now = self.env.clock.monotonic();
         let is_stuck = match view.phase() {
@@ -103,9 +102,7 @@ impl NodeStatus {
             Metric::gauge(
                 "ring_loss_epoch",
                 "The last epoch in which the ring gave up lost nodes or partitions; 0 if it never did",
-                record
-                    .and_then(|record| Some(record.losses.as_ref()?.reopened_in))
-                    .unwrap_or(0),
+                self.membership.loss_epoch(),
             ),
             Metric::count(
                 "transfer_bytes",
@@ -117,11 +114,18 @@ impl NodeStatus {
 
     fn peer_metrics(&self, view: &View) -> Vec<Metric> {
         let differing = self.mismatches(&self.membership.loads()).len() as u64;
-        let mut rows = vec![Metric::gauge(
-            "settings_differing",
-            "Settings that must match, and have another value on a reachable member",
-            differing,
-        )];
+        let mut rows = vec![
+            Metric::gauge(
+                "settings_differing",
+                "Settings that must match, and have another value on a reachable member",
+                differing,
+            ),
+            Metric::gauge(
+                "proxies",
+                "Proxies that are attached to this member",
+                lock(&self.proxies).len() as u64,
+            ),
+        ];
         let others = view
             .members()
             .iter()

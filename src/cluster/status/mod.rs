@@ -5,6 +5,7 @@ pub(crate) mod key_owners;
 pub(crate) mod metrics;
 mod partition_counts;
 mod protocols;
+mod proxy_list;
 mod readiness;
 mod ring_admin;
 mod ring_report;
@@ -22,6 +23,7 @@ pub use self::key_owners::KeyOwners;
 pub use self::partition_counts::PartitionCensus;
 use self::partition_counts::PartitionCounts;
 pub use self::protocols::{OlderProtocol, Speaker};
+pub use self::proxy_list::ProxyList;
 pub use self::readiness::NotReady;
 pub use self::ring_admin::RingAdmin;
 pub use self::ring_report::{NodeRow, NodeState, RefusedRow, RingStatus};
@@ -40,6 +42,7 @@ use crate::model::{
 use crate::net::CertificateEnd;
 use crate::node::coordinator::Coordinator;
 use crate::node::handoff::{Handoff, HintsReport};
+use crate::node::policy::RingPolicy;
 use crate::node::replica::Replica;
 use crate::ring::{Member, Phase, View};
 use crate::store::Store;
@@ -93,6 +96,10 @@ pub struct NodeStatus {
     pub transfers: Arc<Transfers>,
     /// How many of its partitions are complete.
     pub census: Arc<PartitionCensus>,
+    /// The proxies that are attached to it.
+    pub proxies: Arc<ProxyList>,
+    /// The settings that clients can change for the whole ring.
+    pub policy: Arc<RingPolicy>,
 }
 
 impl NodeStatus {
@@ -124,13 +131,14 @@ impl NodeStatus {
                 restoring: self.replica.seals.count(),
                 older_clients: self.replica.versions.older_clients(),
                 has_more_clients: false,
+                overrides: self.policy.overrides(),
                 abstains: !self.replica.has_waited(self.env.clock.monotonic()),
             },
             settings: self.settings,
             flushes: self.flushes(),
             is_stopping: false,
-            key_events: 0,
-            policy: self.replica.memory().ring_policy(),
+            key_events: self.policy.own_events().bits(),
+            policy: self.policy.for_older_nodes(),
             new_disk: keeper.and_then(|keeper| keeper.new_disk()),
             is_syncing: self.syncing_partitions() > 0,
             missing: self.partition_counts().missing,
@@ -183,9 +191,8 @@ impl NodeStatus {
     }
 
     /// The ring as this node sees it.
-    #[must_use]
-    pub fn ring(&self) -> RingStatus {
-        RingStatus::of(self)
+    pub async fn ring(&self) -> RingStatus {
+        RingStatus::of(self, &self.all_proxies().await)
     }
 
     /// The hints that this node holds.

@@ -84,8 +84,9 @@ impl NodeStatus {
     /// application must also start while the other nodes are down.
     pub async fn finish_start(self) {
         let deadline = self.env.clock.monotonic() + START_MAX;
+        let mut view = self.membership.view();
         while !self.serves() && self.env.clock.monotonic() < deadline {
-            tokio::time::sleep(START_POLL).await;
+            let _elapsed = tokio::time::timeout(START_POLL, view.changed()).await;
         }
         self.has_started.send_replace(true);
     }
@@ -100,19 +101,21 @@ impl NodeStatus {
     }
 
     fn does_its_part(&self) -> bool {
+        if self.membership.attachment().is_some() {
+            // A proxy has no data to wait for, and an outage of the cache must not keep its application out of service. But a
+            // rollout must not replace proxies that work by ones that the ring does not take.
+            let is_unfit = self.birth_wait().is_some_and(|why| {
+                matches!(why, BirthWait::OlderMembers | BirthWait::NameTaken)
+                    || !self.membership.incompatible_peers().is_empty()
+            });
+            return self.serves() || (*self.has_started.borrow() && !is_unfit);
+        }
         let view = self.coordinator.view();
         let Some(own) = view
             .member(self.self_id.tag())
             .filter(|own| own.state != MemberState::Joining && view.epoch().is_some())
         else {
-            // A proxy has no data to wait for, and an outage of the cache must not keep its application out of service.
-            let mut nodes = self
-                .membership
-                .candidates()
-                .into_iter()
-                .map(|node| node.entry);
-            return nodes.any(|node| node.id == self.self_id && node.role == Role::Proxy)
-                && ((view.epoch().is_some() && self.serves()) || *self.has_started.borrow());
+            return false;
         };
         let is_admitted = self
             .membership

@@ -5,6 +5,8 @@ use crate::cluster::change::copy_sizes::{CopySizes, LISTING_MAX};
 use crate::cluster::change::error::RingRequestError;
 use crate::cluster::change::plan::{PlanRequest, RingPlan};
 use crate::cluster::change::requests::{RingDesk, RingLoss, RingRequest, StuckRing};
+use crate::cluster::membership::Wanted;
+use crate::cluster::membership::attachment::messages::{BRIEFING_MAX, ProxyRequest, with_names};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -19,6 +21,19 @@ impl RingAdmin<'_> {
     /// Says why it is not possible, and what to do.
     pub async fn change_ring(self, request: RingRequest) -> Result<(), RingRequestError> {
         let (own, view) = (self.0.self_id.clone(), self.0.coordinator.view());
+        if self.0.membership.attachment().is_some() {
+            return self.change_as_proxy(request).await;
+        }
+        if let RingRequest::Leave(Some(name)) | RingRequest::Remove(name) = &request
+            && self
+                .0
+                .attached_proxies()
+                .iter()
+                .any(|proxy| proxy.node.id.as_str() == name)
+        {
+            // It is not in the ring, and is forgotten when it stops.
+            return Ok(());
+        }
         if let RingRequest::Leave(name) = &request
             && name.as_ref().is_none_or(|name| name == own.as_str())
             && self.0.is_stopping.load(Ordering::Relaxed)
@@ -39,6 +54,41 @@ impl RingAdmin<'_> {
             desk.submit(&request).inspect(|()| directory.save_wanted())
         };
         self.0.env.tasks.offload(submit).await?
+    }
+
+    /// A proxy decides only whether it is listed. It passes other requests on to a member.
+    async fn change_as_proxy(self, request: RingRequest) -> Result<(), RingRequestError> {
+        let NodeStatus {
+            self_id,
+            membership,
+            coordinator,
+            ..
+        } = self.0;
+        let wanted = match &request {
+            RingRequest::Join => Wanted::Stays,
+            RingRequest::Leave(name)
+                if name.as_ref().is_none_or(|name| name == self_id.as_str()) =>
+            {
+                Wanted::Leaves
+            }
+            _ => {
+                let member = coordinator
+                    .broadcast()
+                    .channels
+                    .first_relay()
+                    .ok_or(RingRequestError::Unanswered)?;
+                let request = ProxyRequest::Change(with_names(&request).into());
+                let refusal: Option<String> = request
+                    .send(coordinator.node(), member, 2 * BRIEFING_MAX)
+                    .await
+                    .or(Err(RingRequestError::Unanswered))?;
+                // The command goes on to watch the change in this proxy's status.
+                tokio::time::sleep(BRIEFING_MAX / 2).await;
+                return refusal.map_or(Ok(()), |why| Err(RingRequestError::OfMember(why)));
+            }
+        };
+        membership.set_wanted(self_id, wanted);
+        Ok(())
     }
 
     /// What is given up if the nodes with these names are removed by force.

@@ -4,13 +4,14 @@ use super::{NodeStatus, OlderProtocol};
 use crate::cluster::change::outcome::EndedChange;
 use crate::cluster::change::outlook::waiting_joins;
 use crate::cluster::change::progress::RingChange;
-use crate::cluster::membership::{Absence, IncompatiblePeer, Load};
+use crate::cluster::membership::{Absence, AttachedProxy, IncompatiblePeer, Load};
 use crate::model::NodeId;
 use crate::net::{days_left, utc_text};
 use crate::ring::{MemberState, View};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 /// The ring as one node sees it. This is the JSON of `quorate ring status`: its names must stay stable.
@@ -126,6 +127,9 @@ pub struct NodeRow {
     /// The newest protocol version that it speaks; `null` if that is not known.
     #[serde(default)]
     pub protocol: Option<u32>,
+    /// Whether it is a proxy that is attached to the members, and no part of the epoch.
+    #[serde(default)]
+    pub attached: bool,
 }
 
 /// The state of a node.
@@ -183,16 +187,26 @@ impl RingStatus {
     /// The ring as this node sees it.
     #[must_use]
     #[expect(clippy::too_many_lines, reason = "one line per field")]
-    pub fn of(status: &NodeStatus) -> Self {
+    pub fn of(status: &NodeStatus, proxies: &[Arc<AttachedProxy>]) -> Self {
         let view = status.coordinator.view();
-        let loads = status.membership.loads();
+        let mut loads = status.membership.loads();
+        loads.extend(
+            proxies
+                .iter()
+                .map(|proxy| (proxy.node.id.clone(), proxy.load.0.clone())),
+        );
+        let all = view
+            .members()
+            .iter()
+            .chain(proxies.iter().map(|proxy| &proxy.node));
+        let all = BTreeMap::from_iter(all.map(|node| (&node.id, node)));
         let absences = status.membership.absences();
         let leaving = leaving(status);
         let node = status.coordinator.node();
         let (now, monotonic) = (status.env.clock.wall(), status.env.clock.monotonic());
         let copies = view.members().iter().map(|m| view.homes_held(m.tag)).sum();
         let uptime_s = |load: &Load| now.0.saturating_sub(load.started_at.0) / 1_000;
-        let nodes = view.members().iter().map(|member| {
+        let nodes = all.into_values().map(|member| {
             let load = match member.id == status.self_id {
                 true => Some(status.load()),
                 false => loads.get(&member.id).cloned(),
@@ -202,9 +216,11 @@ impl RingStatus {
             let absence = absences.get(&member.id);
             let state = match member.id == status.self_id {
                 true => own_state(status),
+                false if member.reachable && load.is_stopping => NodeState::Draining,
                 false => state_of(member.reachable, absence, load.is_syncing),
             };
             let silent = absence.map(|absence| monotonic.saturating_duration_since(absence.since));
+            let is_in_ring = view.member(member.tag).is_some();
             let answers = !matches!(state, NodeState::Stopped | NodeState::Down);
             NodeRow {
                 id: member.id.to_string(),
@@ -231,7 +247,8 @@ impl RingStatus {
                 certificate_until: load.certificate_until.map(utc_text),
                 certificate_days: load.certificate_until.map(|end| days_left(end, now)),
                 replaced_by: leaving.get(&member.id).cloned().flatten(),
-                leaves: Some(leaving.contains_key(&member.id)),
+                leaves: Some(is_in_ring && leaving.contains_key(&member.id)),
+                attached: !is_in_ring,
             }
         });
         let stored = status.stored(&view, &loads);

@@ -31,7 +31,9 @@ impl Mismatch {
     /// Whether the ring works with it, so that an operator may have meant it.
     #[must_use]
     pub fn may_be_meant(&self) -> bool {
-        self.key == Self::LOGIN || OF_STORES.contains(&self.key.as_str())
+        self.key == Self::LOGIN
+            || self.key == "notify_keyspace_events"
+            || OF_STORES.contains(&self.key.as_str())
     }
 
     /// How to end it.
@@ -43,7 +45,7 @@ impl Mismatch {
                 "every node serves all keys: set resp_password_file or acl_file on each".to_owned()
             }
             key if self.may_be_meant() => {
-                format!("give all members the same {key}, and send them SIGHUP")
+                format!("give all nodes the same {key}, and send them SIGHUP")
             }
             key => format!(
                 "set {key} to the same value on all nodes, and restart those that you change"
@@ -85,14 +87,12 @@ impl NodeStatus {
     pub fn mismatches(&self, loads: &BTreeMap<NodeId, Load>) -> Vec<Mismatch> {
         let (view, own) = (self.coordinator.view(), lock(&self.compared).clone());
         let mut found = Vec::new();
-        for member in view.members().iter().filter(|member| member.reachable) {
-            // A node that has just started has published none yet.
-            let Some(load) = loads
-                .get(&member.id)
-                .filter(|load| load.settings != Shared::default())
-            else {
-                continue;
-            };
+        let proxies = self.attached_proxies();
+        let members = view.members().iter().filter(|member| member.reachable);
+        let nodes = members.filter_map(|member| Some((member, loads.get(&member.id)?)));
+        let nodes = nodes.chain(proxies.iter().map(|proxy| (&proxy.node, &proxy.load.0)));
+        // A node that has just started has published none yet.
+        for (member, load) in nodes.filter(|(_, load)| load.settings != Shared::default()) {
             let mut add = |key: &str, theirs, ours| {
                 found.push(Mismatch {
                     key: key.to_owned(),

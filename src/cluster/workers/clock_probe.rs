@@ -20,7 +20,7 @@ use crate::node::clock::agreed_clock::AgreedClock;
 use crate::node::clock::clock_verdict::{ClockOffset, Verdict, is_most};
 use crate::node::context::NodeContext;
 use crate::node::replica::Replica;
-use crate::ring::{Member, Role, View};
+use crate::ring::{Role, View};
 use crate::wire::{Answer, Operation};
 
 /// Requests the clocks of the peers and acts on them.
@@ -115,13 +115,7 @@ impl ClockProbe {
     /// extrapolated readings are good enough to confirm this node's clock, but not to correct it.
     async fn probe_some(&self, view: &View, is_due: bool) -> bool {
         let before = self.readings().clone();
-        // Proxies keep no connections to each other.
-        let is_proxy = |member: &Member| member.role == Role::Proxy;
-        let skips_proxies = view.member(self.node.self_tag).is_some_and(is_proxy);
-        let others = view
-            .members()
-            .iter()
-            .filter(|of| is_due && !(skips_proxies && is_proxy(of)));
+        let others = view.members().iter().filter(|_| is_due);
         let oldest = others
             .filter_map(|of| Some((before.get(&of.tag)?.at, of.tag)))
             .min();
@@ -142,7 +136,7 @@ impl ClockProbe {
                 .get(&peer)
                 .is_some_and(|read| read.ahead_ms.abs_diff(expected) > STEP_MS)
         });
-        let (drift_max, members) = (self.replica.clock.drift_max_ms(), view.members().len());
+        let (drift_max, members) = (self.replica.clock.drift_max_ms(), self.judges(view));
         let verdict = Verdict::of(known.into_values(), 0, drift_max, members);
         let is_fine = |of: Verdict| of.refusing == 0 && of.correction_ms.is_none_or(|ms| ms == 0);
         let is_confirmed = !is_stepped
@@ -168,7 +162,15 @@ impl ClockProbe {
     pub async fn probe_all(&self) {
         let view = Arc::clone(&self.node.view.borrow());
         self.read(&view, |_| true).await;
-        self.judge(view.members().len());
+        self.judge(self.judges(&view));
+    }
+
+    /// How many clocks count. A proxy cannot ask those of the previous release, which are in the ring.
+    fn judges(&self, view: &View) -> usize {
+        view.members()
+            .iter()
+            .filter(|of| of.role == Role::Member || !self.node.neighbours.is_proxy())
+            .count()
     }
 
     /// Reads the clocks of some reachable peers, and forgets those of the unreachable ones.

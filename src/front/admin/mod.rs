@@ -375,7 +375,7 @@ async fn answer(request: AdminRequest, desk: &AdminDesk) -> AdminReply {
         AdminRequest::SlowClear => AdminReply::SlowCleared(resp.clear_slow_entries()),
         AdminRequest::RingStatus => AdminReply::RingStatus(RingStatus {
             older: desk.doctor.older_protocols(),
-            ..status.ring()
+            ..status.ring().await
         }),
         AdminRequest::RingStaleness => {
             let coordinator = &status.coordinator;

@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::StreamExt;
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::status::{NodeRow, NodeState, NodeStatus};
@@ -112,13 +113,13 @@ pub(super) async fn sample(status: &NodeStatus, resp: &RespServer) -> TopSample 
     let mut large_replies = coordinator.survey::<Vec<LargeKey>>(SurveyTopic::Largest);
     let mut traffic = BTreeMap::from([(status.self_id.tag(), resp.traffic())]);
     let mut large = coordinator.inventory().await.largest.clone();
-    while let Some((node, report)) = traffic_replies.recv().await {
+    while let Some((node, report)) = traffic_replies.next().await {
         traffic.extend(report.map(|report| (node, report)));
     }
-    while let Some((_, report)) = large_replies.recv().await {
+    while let Some((_, report)) = large_replies.next().await {
         large.extend(report.into_iter().flatten());
     }
-    let ring = status.ring();
+    let ring = status.ring().await;
     let nodes = ring.nodes.into_iter().map(|row| {
         let id = row.id.parse::<NodeId>().ok();
         node(row, id.and_then(|id| traffic.get(&id.tag())))

@@ -1,33 +1,83 @@
 //! Messages and requests of peers about subscribers on this node.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde_bytes::Bytes as ByteSlice;
 
+use super::deferred::{self, DeferredReply};
 use super::{PeerServer, Requester};
 use crate::command::Pattern;
-use crate::model::ChannelKind;
-use crate::wire::{Answer, FrameReader, encode};
+use crate::model::{ChannelKind, NodeTag};
+use crate::net::LateResponse;
+use crate::node::coordinator::Letter;
+use crate::node::pubsub::Channels;
+use crate::wire::{Answer, FrameError, FrameReader, Onward, ResponseHeader, encode};
 
 impl PeerServer {
-    /// Delivers a message to the subscribers on this node.
+    /// Delivers the messages of a frame that contains only messages, and passes them on to proxies.
     pub(super) fn deliver(
         &self,
-        kind: ChannelKind,
-        channel: &[u8],
-        message: Bytes,
-    ) -> Answer<'static> {
-        let receivers = self.channels.get().map_or(0, |channels| {
-            let channel = Bytes::copy_from_slice(channel);
-            let now = self.service.clock.monotonic();
-            channels.publish(kind, &channel, &message, now)
-        });
-        Answer::Delivered(u32::try_from(receivers).unwrap_or(u32::MAX))
+        requester: Requester,
+        frame: &Bytes,
+        header: ResponseHeader<'static>,
+    ) -> Result<LateResponse, FrameError> {
+        let letters = deferred::operations(frame)?
+            .map(|operation| Letter::received(frame, &operation?).ok_or(FrameError::Mixed));
+        let letters = letters.collect::<Result<Vec<_>, _>>()?;
+        let (broadcast, now) = (
+            self.host.coordinator().broadcast(),
+            self.service.clock.monotonic(),
+        );
+        let from = match requester {
+            Requester::Node(node) => node,
+            Requester::Client => NodeTag::default(),
+        };
+        let channels = broadcast.channels;
+        let relayed = broadcast.pass_on(from, &letters);
+        let own = Vec::from_iter(letters.iter().map(
+            |Letter {
+                 id,
+                 message,
+                 onward,
+             }| {
+                let clients = match onward {
+                    Onward::Nobody => 0,
+                    _ if broadcast.node.neighbours.is_proxy() => {
+                        channels.publish_relayed(from, *id, message, now)
+                    }
+                    _ => channels.publish(message.kind, &message.channel, &message.text, now),
+                };
+                let is_wanted = clients > 0
+                    || *onward == Onward::Nobody
+                    || !channels
+                        .relayed_to(message.kind, &message.channel)
+                        .is_empty();
+                (u32::try_from(clients).unwrap_or(u32::MAX), is_wanted)
+            },
+        ));
+        let replica = Arc::clone(&self.service.replica);
+        Ok(Box::pin(async move {
+            let mut reply = DeferredReply::new(&header);
+            for ((own, is_wanted), relayed) in own.into_iter().zip(relayed.await) {
+                reply.push(&match own.saturating_add(relayed) {
+                    // After a count of 0, the publisher would request the filter again.
+                    0 if is_wanted => Answer::Released,
+                    clients => Answer::Delivered(clients),
+                });
+            }
+            reply.finish(&replica, true)
+        }))
+    }
+
+    fn channels(&self) -> &Channels {
+        self.host.coordinator().broadcast().channels
     }
 
     /// Replies with the filter of this node's subscriptions. Returns that the answer is complete.
     pub(super) fn issue_filter(&self, requester: Requester, out: &mut Vec<u8>) -> bool {
         let filter = match requester {
-            Requester::Node(peer) => self.channels.get().map(|own| own.issue_filter(peer)),
+            Requester::Node(peer) => Some(self.channels().issue_filter(peer)),
             Requester::Client => None,
         };
         let bytes = filter.as_ref().map_or(&[][..], |filter| filter.as_bytes());
@@ -37,8 +87,8 @@ impl PeerServer {
 
     /// Drops the filter of a peer that has a new subscription. Returns that the answer is complete.
     pub(super) fn drop_filter(&self, requester: Requester, out: &mut Vec<u8>) -> bool {
-        if let (Requester::Node(peer), Some(channels)) = (requester, self.channels.get()) {
-            channels.peer_interests().on_recall(peer);
+        if let Requester::Node(peer) = requester {
+            self.channels().peer_interests().on_recall(peer);
         }
         encode(&Answer::Interest(ByteSlice::new(&[])), out);
         true
@@ -53,8 +103,8 @@ impl PeerServer {
         out: &mut Vec<u8>,
     ) {
         let (mut names, mut next) = (Vec::new(), None);
-        if let (Some(channels), Ok(pattern)) = (self.channels.get(), Pattern::new(pattern)) {
-            next = channels.names(kind, &pattern, after, &mut names);
+        if let Ok(pattern) = Pattern::new(pattern) {
+            next = self.channels().names(kind, &pattern, after, &mut names);
         }
         let names: Vec<&ByteSlice> = names.iter().map(|name| ByteSlice::new(name)).collect();
         let mut encoded = Vec::new();
@@ -67,8 +117,7 @@ impl PeerServer {
     pub(super) fn count_subscribers(&self, kind: ChannelKind, names: &[u8], out: &mut Vec<u8>) {
         let names = FrameReader::new(names).read::<Vec<&ByteSlice>>();
         let count = |name: &&ByteSlice| {
-            let channels = self.channels.get();
-            let count = channels.map_or(0, |channels| channels.count(kind, name));
+            let count = self.channels().count(kind, name);
             u32::try_from(count).unwrap_or(u32::MAX)
         };
         let counts: Vec<u32> = names.unwrap_or_default().iter().map(count).collect();

@@ -151,7 +151,7 @@ impl Parts {
         let owed = Arc::clone(&self.owed.borrow());
         Description {
             settings: self.settings.borrow().clone(),
-            ring_id: status.coordinator.ring_id(),
+            ring_id: view.ring_id(),
             version: view.version(),
             phase: view.phase(),
             loss_state: view.loss_state(),

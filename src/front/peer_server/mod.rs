@@ -7,12 +7,14 @@ mod flushes;
 mod large;
 mod leases;
 mod load;
+mod proxies;
 mod survey;
 
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
+use futures_util::FutureExt;
 use serde_bytes::Bytes as ByteSlice;
 use smallvec::SmallVec;
 use tokio::sync::oneshot;
@@ -26,14 +28,14 @@ use crate::cluster::epoch::keeper::ring_ballot;
 use crate::cluster::epoch::permits::own_census;
 use crate::cluster::image::Restart;
 use crate::cluster::membership::Directory;
+use crate::cluster::proxies::ProxyHost;
 use crate::cluster::sync::buckets::Buckets;
 use crate::cluster::sync::record_pages::{Comparisons, PageReader, RecordPages};
 use crate::command::{Change, Reply};
 use crate::env::{ByteSemaphore, Now, Tasks};
-use crate::model::{ChannelKind, Database, DatabaseSet, MemoryShare, Millis, NodeTag, Stamp};
+use crate::model::{Database, DatabaseSet, MemoryShare, Millis, NodeTag, Stamp};
 use crate::net::{LARGE_BYTES, LateResponse, PeerService};
 use crate::node::consensus::Proposer;
-use crate::node::pubsub::Channels;
 use crate::node::replica::Replica;
 use crate::node::replica::key_pages::{KeysWanted, key_pages};
 use crate::node::replica::serve::{CallerRing, Context, ReplicaService, hint_answer, new_hint};
@@ -52,7 +54,7 @@ pub struct PeerServer {
     responder: Responder,
     directory: Arc<dyn Directory>,
     proposer: OnceLock<Proposer>,
-    channels: OnceLock<Arc<Channels>>,
+    host: Arc<ProxyHost>,
     /// Limits the large values in transfer, received and sent together.
     in_transfer: ByteSemaphore,
     page_reader: Arc<PageReader>,
@@ -67,6 +69,7 @@ impl PeerServer {
         service: Arc<ReplicaService>,
         responder: Responder,
         directory: Arc<dyn Directory>,
+        host: Arc<ProxyHost>,
         tasks: Tasks,
     ) -> Self {
         let in_transfer = ByteSemaphore::new(
@@ -79,7 +82,7 @@ impl PeerServer {
             responder,
             directory,
             proposer: OnceLock::new(),
-            channels: OnceLock::new(),
+            host,
             in_transfer,
             page_reader: Arc::default(),
             load: Arc::default(),
@@ -213,6 +216,26 @@ impl PeerServer {
             }
             _ => Late::No,
         })
+    }
+
+    /// Like [`Self::serve_late`], for the operations that need their sender.
+    fn serve_sender(
+        &self,
+        requester: Requester,
+        frame: &Bytes,
+        operation: &Operation<'_>,
+        header: ResponseHeader<'static>,
+    ) -> Result<Option<LateResponse>, FrameError> {
+        Ok(Some(match (*operation, requester) {
+            (Operation::Proxy(request), Requester::Node(from)) => {
+                self.attend(from, frame.slice_ref(request), header)
+            }
+            (Operation::Gather(question), Requester::Node(from)) => {
+                self.gather(from, frame.slice_ref(question), header)
+            }
+            _ if operation.is_message() => self.deliver(requester, frame, header)?,
+            _ => return Ok(None),
+        }))
     }
 
     /// Applies the updates of a frame that contains only updates. The response waits for the other home nodes.
@@ -397,12 +420,6 @@ impl PeerServer {
         let _set = self.proposer.set(proposer);
     }
 
-    /// Sets the channels that published messages go to. Until then, nobody receives them.
-    pub fn set_channels(&self, channels: Arc<Channels>) {
-        // Later calls have no effect.
-        let _set = self.channels.set(channels);
-    }
-
     /// Stores the hints of a frame that contains only hints. The response waits for the disk.
     fn keep(
         &self,
@@ -584,10 +601,20 @@ impl PeerServer {
             }
             if number == 0 {
                 self.check_epoch(requester, request.ring, operation);
-                let late = self.serve_late(frame, operation, &ring, header, wall);
+                let late = match self.serve_sender(requester, frame, operation, header)? {
+                    Some(late) => Ok(Late::Response(late)),
+                    None => self.serve_late(frame, operation, &ring, header, wall),
+                };
                 match late? {
-                    Late::Response(late) => {
+                    Late::Response(mut late) => {
                         started.cancel(out);
+                        // Unless a proxy gets it, a message needs no task.
+                        if operation.is_message()
+                            && let Some(response) = late.as_mut().now_or_never()
+                        {
+                            out.extend(response);
+                            return Ok(None);
+                        }
                         return Ok(Some(late));
                     }
                     Late::Refused(refusal) => {
@@ -606,33 +633,22 @@ impl PeerServer {
             if count > 1 && operation.class().has(OperationClass::ALONE) {
                 return Err(FrameError::Mixed);
             }
-            is_complete &= self.answer_for(requester, frame, operation, &context, out)?;
+            is_complete &= self.answer_for(requester, operation, &context, out)?;
         }
         finish(started, replica, is_complete, out);
         self.load.on_frame();
         Ok(None)
     }
 
-    /// Like [`Self::answer`], also for the operations that need their sender or their frame.
+    /// Like [`Self::answer`], also for the operations that need their sender.
     fn answer_for(
         &self,
         requester: Requester,
-        frame: &Bytes,
         operation: &Operation<'_>,
         context: &Context<'_>,
         out: &mut Vec<u8>,
     ) -> Result<bool, FrameError> {
         Ok(match *operation {
-            Operation::Publish(channel, message) => {
-                let answer = self.deliver(ChannelKind::Channel, channel, share(frame, message));
-                encode(&answer, out);
-                true
-            }
-            Operation::PublishSharded(channel, message) => {
-                let answer = self.deliver(ChannelKind::Shard, channel, share(frame, message));
-                encode(&answer, out);
-                true
-            }
             Operation::Interest => self.issue_filter(requester, out),
             Operation::RecallInterest => self.drop_filter(requester, out),
             Operation::Lease(request) if let Requester::Node(from) = requester => {
@@ -719,6 +735,7 @@ fn check_frame(operations: &[Operation<'_>]) -> Result<(), FrameError> {
                     .is_ok()
             }
             (Operation::Keys(..), Operation::Keys(..)) => true,
+            (first, _) if first.is_message() => operation.is_message(),
             (Operation::Update(..) | Operation::Keys(..), _) => false,
             _ => operations.len() == 1 || !operation.class().has(OperationClass::ALONE),
         };
@@ -734,14 +751,6 @@ fn first_operation(frame: &Bytes) -> Option<Operation<'_>> {
     let mut operations = FrameReader::new(frame);
     operations.read_request().ok()?;
     operations.read().ok()
-}
-
-/// A part of a frame. A long one is most of it, and is not copied.
-fn share(frame: &Bytes, part: &[u8]) -> Bytes {
-    match part.len() {
-        LARGE_BYTES.. => frame.slice_ref(part),
-        _ => Bytes::copy_from_slice(part),
-    }
 }
 
 /// Operations that are decoded, and are served next.

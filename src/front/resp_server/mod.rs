@@ -96,6 +96,7 @@ use crate::env::{Env, Listeners, MovedConnection, RunsOn};
 use crate::model::{MemoryAccount, MemoryLimit, MemoryUse};
 use crate::net::listen_advice;
 use crate::node::coordinator::Coordinator;
+use crate::node::policy::RingPolicy;
 use crate::node::pubsub::Channels;
 use crate::resp::Limits;
 use crate::store::{EvictionReport, HitEstimate};
@@ -171,6 +172,9 @@ pub enum RespServerError {
 pub trait NodeFacts: fmt::Debug + Send + Sync + 'static {
     /// How much memory this node may use.
     fn memory_limit(&self) -> &Arc<MemoryLimit>;
+    /// The settings that clients can change for the whole ring.
+    fn policy(&self) -> &RingPolicy;
+
     /// Keys, bytes of records and uptime of this node.
     fn local(&self) -> LocalFacts;
     /// What this node uses its memory for, besides its clients.

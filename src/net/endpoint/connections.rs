@@ -112,7 +112,7 @@ impl Hub {
 
     /// Connects to an address. Also returns the generation of this node's certificate that was
     /// used.
-    async fn connect(&self, addr: SocketAddr) -> Option<(quinn::Connection, u64)> {
+    pub(super) async fn connect(&self, addr: SocketAddr) -> Option<(quinn::Connection, u64)> {
         let (dialling, generation) = {
             let trust = self.trust();
             (trust.dialling.clone(), trust.generation)
@@ -170,9 +170,7 @@ impl Hub {
                 if otherwise == Otherwise::Close {
                     // The old connection is closed soon, even if the new one fails.
                     let old = Arc::clone(&link);
-                    self.env
-                        .tasks
-                        .spawn(Arc::clone(&self).retire(old, CloseCode::Duplicate));
+                    self.env.tasks.spawn(Arc::clone(&self).retire(old));
                 }
                 self.admit(connection, generation, expected).await;
                 link.is_replaced.store(false, Ordering::Relaxed);
@@ -186,7 +184,7 @@ impl Hub {
     }
 
     /// Closes a connection that was replaced, once no request on it waits for a response.
-    pub(super) async fn retire(self: Arc<Self>, link: Arc<Link>, code: CloseCode) {
+    async fn retire(self: Arc<Self>, link: Arc<Link>) {
         let retired = self.env.clock.monotonic();
         loop {
             tokio::time::sleep(RETIRED_CHECK).await;
@@ -194,14 +192,14 @@ impl Hub {
             // The peer may not use the new connection yet.
             let is_done = since >= RETIRED_MIN && link.is_idle();
             if is_done || since >= RETIRED_MAX || self.has_revoked(&link) {
-                return link.close(code);
+                return link.close(CloseCode::Duplicate);
             }
         }
     }
 
     /// Checks the identity of the peer, then runs the connection until it ends. `dialled`: `Some`
     /// if this node dialled, with the node that it expected, if it knew it.
-    async fn admit(
+    pub(super) async fn admit(
         self: Arc<Self>,
         connection: quinn::Connection,
         generation: u64,
@@ -228,12 +226,7 @@ impl Hub {
             since: self.env.clock.monotonic(),
             generation,
         };
-        let (mut link, outbox) =
-            Link::new(id, connection, made, self.frame_bytes_max, &self.frames);
-        let parked = self.peers.link(link.id.tag()).filter(|old| old.is_parked);
-        if let Some(parked) = &parked {
-            link.take_lanes(parked);
-        }
+        let (link, outbox) = Link::new(id, connection, made, self.frame_bytes_max, &self.frames);
         let link = Arc::new(link);
         let _counted = self.versions.count(link.id.tag(), link.wire_version);
         let adopting = async {
@@ -242,9 +235,6 @@ impl Hub {
             }
             if link.is_open() {
                 self.adopt(&link);
-            }
-            if let Some(parked) = parked {
-                self.give_up(&parked);
             }
         };
         tokio::join!(biased; adopting, run_link(&self, &link, outbox));
@@ -281,14 +271,10 @@ impl Hub {
         if link.generation < self.trust().generation {
             self.has_outdated.notify_one();
         }
-        if let Some(parked) = retired.as_ref().filter(|old| old.is_parked) {
-            self.give_up(parked);
-        } else if let Some(retired) = retired {
+        if let Some(retired) = retired {
             // The peer may have calls under way on it, whichever of the two it is.
             let inner = Arc::clone(self);
-            self.env
-                .tasks
-                .spawn(inner.retire(retired, CloseCode::Duplicate));
+            self.env.tasks.spawn(inner.retire(retired));
         }
         let (from, wire_version) = (link.connection.remote_address(), link.wire_version);
         if wire_version < WIRE_VERSION {

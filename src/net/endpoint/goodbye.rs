@@ -44,11 +44,6 @@ impl Endpoint {
     pub fn close_now(&self) {
         let code = CloseCode::Shutdown;
         self.0.peers.all().iter().for_each(|link| link.close(code));
-        self.0
-            .peers
-            .parked()
-            .iter()
-            .for_each(|link| link.on_closed());
         for endpoint in [&self.0.quic, &self.0.background] {
             endpoint.close(code.into(), code.text().as_bytes());
         }

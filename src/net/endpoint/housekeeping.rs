@@ -32,7 +32,6 @@ impl Hub {
             for link in busy {
                 // Cleared first: a concurrent call is either seen below, or adds the connection again.
                 link.is_busy.store(false, Ordering::SeqCst);
-                *lock(&link.used_at) = now;
                 if !link.is_idle() {
                     link.probe();
                     link.look_after_calls(now);

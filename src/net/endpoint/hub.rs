@@ -7,14 +7,14 @@ use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock, RwLock, RwLockReadGuard};
 
-use tokio::sync::{Notify, Semaphore, mpsc, watch};
+use tokio::sync::{Notify, Semaphore, mpsc};
 
 use super::dial::DialBook;
 use super::peers::{Link, Peers};
 use super::refusals::Refusals;
 use super::versions::ConnectedVersions;
 use crate::env::Env;
-use crate::model::{NodeId, NodeTag, counters, lock, read_lock};
+use crate::model::{NodeId, counters, lock, read_lock};
 use crate::net::gossip::{GossipMessage, OnSilence};
 use crate::net::lane::Frames;
 use crate::net::quic::tls::peer_chain;
@@ -65,8 +65,8 @@ pub(crate) struct Hub {
     pub(super) has_busy: Notify,
     /// A connection may use an earlier certificate of this node.
     pub(super) has_outdated: Notify,
-    /// The peers whose connections may be parked.
-    pub(super) optional: watch::Sender<BTreeSet<NodeTag>>,
+    /// The addresses that a proxy is dialling.
+    pub(super) attaching: Mutex<BTreeSet<SocketAddr>>,
     pub(super) silence: SilenceReports,
     /// Taken away when the endpoint is closed, because the services refer to it.
     pub(crate) services: Mutex<Services>,

@@ -12,7 +12,6 @@ use tracing::{debug, info, warn};
 
 use super::hub::Hub;
 use super::namesakes::{NOTICE, PROCESS};
-use super::parking::PARK;
 use super::peers::{CloseCode, Link};
 use super::refusals::RefusalReason;
 use crate::env::Tasks;
@@ -43,7 +42,6 @@ pub(super) async fn run_link(hub: &Arc<Hub>, link: &Arc<Link>, outbox: mpsc::Rec
     tasks.spawn(send_gossip(Arc::clone(hub), Arc::clone(link), outbox));
     tasks.spawn(receive_gossip(Arc::clone(hub), Arc::clone(link)));
     tasks.spawn(Arc::clone(hub).watch_silence(Arc::clone(link)));
-    tasks.spawn(Arc::clone(hub).park_when_unused(Arc::clone(link)));
     let reason = link.connection.closed().await;
     if matches!(&reason, ConnectionError::ApplicationClosed(close) if close.error_code == CloseCode::NotAdmitted.into())
     {
@@ -53,12 +51,6 @@ pub(super) async fn run_link(hub: &Arc<Hub>, link: &Arc<Link>, outbox: mpsc::Rec
             hub.env.clock.wall(),
         );
         warn!(peer = %link.id, %reason, "a peer has refused this node");
-    } else if hub
-        .peers
-        .link(link.id.tag())
-        .is_some_and(|present| present.is_parked)
-    {
-        debug!(peer = %link.id, "connection parked");
     } else {
         info!(peer = %link.id, %reason, "connection ended");
     }
@@ -143,7 +135,6 @@ async fn serve_one(
         Some(LARGE) => LARGE_PRIORITY,
         Some(BULK) => BULK_PRIORITY,
         Some(PROCESS) if is_of_peer() => return hub.serve_process(send).await,
-        Some(PARK) if is_of_peer() => return hub.serve_park(link, send).await,
         Some(NOTICE) if is_of_peer() => return hub.serve_notice(&link, recv).await,
         _ => return on_malformed(&hub, &link, &"a stream of an unknown kind"),
     };

@@ -1,6 +1,7 @@
 //! The QUIC endpoint of a node: one UDP socket and port for all traffic with its peers.
 
 pub(crate) mod admin;
+mod attaching;
 pub(crate) mod background;
 pub(crate) mod connections;
 pub(crate) mod dial;
@@ -9,13 +10,12 @@ mod housekeeping;
 pub(crate) mod hub;
 pub(crate) mod link;
 pub(crate) mod namesakes;
-mod parking;
 pub(crate) mod peers;
 pub(crate) mod refusals;
 mod silence;
 pub(crate) mod versions;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, RwLock};
@@ -135,7 +135,7 @@ impl Endpoint {
             busy: Mutex::default(),
             has_busy: Notify::new(),
             has_outdated: Notify::new(),
-            optional: watch::Sender::default(),
+            attaching: Mutex::default(),
             silence: SilenceReports::default(),
             services: Mutex::default(),
             clients: Semaphore::new(CLIENTS_MAX),
@@ -293,9 +293,8 @@ impl Endpoint {
         let links = self.0.peers.all();
         let second = links.iter().filter(|link| link.has_second()).count() as u64;
         rows.push(Metric::gauge("peer_background_connections", help, second));
-        let help = "Peers whose connection is closed until it is needed";
-        let parked = self.0.peers.parked().len() as u64;
-        rows.push(Metric::gauge("peer_connections_parked", help, parked));
+        let help = "Always 0: proxies keep no connections to each other";
+        rows.push(Metric::gauge("peer_connections_parked", help, 0));
         let clients = self.0.connected_clients() as u64;
         rows.push(Metric::gauge(
             "native_clients",
@@ -342,11 +341,13 @@ impl Transport for Endpoint {
     }
 
     fn disconnect(&self, from: NodeTag) {
-        match self.0.peers.link(from) {
-            Some(link) if link.is_parked => self.0.give_up(&link),
-            Some(link) => link.close(CloseCode::Silent),
-            None => {}
+        if let Some(link) = self.0.peers.link(from) {
+            link.close(CloseCode::Silent);
         }
+    }
+
+    fn wire_version(&self, to: NodeTag) -> Option<u32> {
+        Some(self.0.peers.link(to)?.wire_version)
     }
 }
 
@@ -363,9 +364,6 @@ impl Endpoint {
         let budget = deadline.saturating_duration_since(self.0.env.clock.monotonic());
         let queued = queue.call(operations, deadline, budget, sink);
         self.0.on_call(link);
-        if link.is_parked {
-            self.0.resume(link);
-        }
         if queued == Err(CallError::Busy) {
             self.0.stats.busy_calls.fetch_add(1, Ordering::Relaxed);
         }
@@ -407,7 +405,7 @@ impl GossipNet for Endpoint {
     }
 
     fn on_background_port(&self, peer: NodeTag, port: u16) {
-        if let Some(link) = self.0.peers.link(peer).filter(|link| !link.is_parked) {
+        if let Some(link) = self.0.peers.link(peer) {
             link.set_background_port(port);
         }
     }
@@ -428,10 +426,6 @@ impl GossipNet for Endpoint {
 
     fn report_silence(&self, report: OnSilence) {
         self.0.silence.0.get_or_init(|| report);
-    }
-
-    fn set_optional(&self, peers: &BTreeSet<NodeTag>) {
-        self.0.set_optional(peers);
     }
 
     fn peers(&self) -> watch::Receiver<Arc<BTreeMap<NodeId, SocketAddr>>> {

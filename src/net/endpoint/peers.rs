@@ -49,16 +49,10 @@ pub(crate) struct Link {
     /// A new connection is being opened to replace it.
     pub(super) is_replaced: AtomicBool,
     has_ended: AtomicBool,
-    /// Unique in this process. A placeholder has that of the connection that was parked.
+    /// Unique in this process.
     pub(super) number: u64,
-    /// It is the placeholder of a parked connection.
-    pub(super) is_parked: bool,
-    /// The lanes of this placeholder were taken over or closed.
-    is_claimed: AtomicBool,
     /// It is on the list of connections on which calls may be waiting.
     pub(super) is_busy: AtomicBool,
-    /// When it was last on that list.
-    pub(super) used_at: Mutex<Instant>,
     pub(super) probed: Notify,
     /// It is or was the connection to its peer. Until then its requests are served, but its gossip is ignored.
     pub(super) is_adopted: AtomicBool,
@@ -122,10 +116,7 @@ impl Link {
                 is_replaced: AtomicBool::new(false),
                 has_ended: AtomicBool::new(false),
                 number: NUMBERS.fetch_add(1, Ordering::Relaxed),
-                is_parked: false,
-                is_claimed: AtomicBool::new(false),
                 is_busy: AtomicBool::new(false),
-                used_at: Mutex::new(made.since),
                 probed: Notify::new(),
                 is_adopted: AtomicBool::new(false),
                 is_of_other_ring: AtomicBool::new(false),
@@ -140,39 +131,6 @@ impl Link {
             },
             outbox,
         )
-    }
-
-    /// What stands for this connection while it is parked.
-    pub(super) fn placeholder(&self, frame_bytes_max: usize, frames: &Arc<Frames>) -> Self {
-        let made = Opened {
-            dialler: self.dialler,
-            since: self.since,
-            generation: self.generation,
-        };
-        let (link, _no_gossip) = Self::new(
-            self.id.clone(),
-            self.connection.clone(),
-            made,
-            frame_bytes_max,
-            frames,
-        );
-        Self {
-            number: self.number,
-            is_parked: true,
-            ..link
-        }
-    }
-
-    /// Takes over the calls that wait in a placeholder, if they were made for this peer and wire version.
-    pub(super) fn take_lanes(&mut self, parked: &Self) {
-        if parked.id == self.id && parked.wire_version == self.wire_version && parked.claim() {
-            [self.foreground, self.large, self.bulk] = parked.lanes().map(Arc::clone);
-        }
-    }
-
-    /// Returns true once: the caller then owns the lanes of this placeholder.
-    pub(super) fn claim(&self) -> bool {
-        !self.is_claimed.swap(true, Ordering::Relaxed)
     }
 
     /// Makes sure that the connection is closed soon if its peer is gone.
@@ -202,7 +160,7 @@ impl Link {
     }
 
     pub(crate) fn is_open(&self) -> bool {
-        !self.is_parked && self.connection.close_reason().is_none()
+        self.connection.close_reason().is_none()
     }
 
     /// Whether the peer has closed it because it stops.
@@ -279,7 +237,6 @@ pub(crate) enum CloseCode {
     NotAdmitted = 2,
     Malformed = 3,
     Silent = 4,
-    Parked = 5,
 }
 
 impl CloseCode {
@@ -290,7 +247,6 @@ impl CloseCode {
             Self::NotAdmitted => "not admitted",
             Self::Malformed => "malformed frame",
             Self::Silent => "no response",
-            Self::Parked => "not needed for now",
         }
     }
 }
@@ -329,41 +285,17 @@ impl Peers {
         let links = read_lock(&self.links);
         links
             .values()
-            .find(|link| !link.is_parked && link.connection.remote_address() == addr)
+            .find(|link| link.connection.remote_address() == addr)
             .cloned()
     }
 
-    /// The connections, without the parked ones.
     pub(crate) fn all(&self) -> Vec<Arc<Link>> {
-        read_lock(&self.links)
-            .values()
-            .filter(|link| !link.is_parked)
-            .cloned()
-            .collect()
-    }
-
-    pub(super) fn parked(&self) -> Vec<Arc<Link>> {
-        read_lock(&self.links)
-            .values()
-            .filter(|link| link.is_parked)
-            .cloned()
-            .collect()
+        read_lock(&self.links).values().cloned().collect()
     }
 
     pub(super) fn is_in_use(&self, link: &Arc<Link>) -> bool {
         self.link(link.id.tag())
             .is_some_and(|present| Arc::ptr_eq(&present, link))
-    }
-
-    /// Replaces a connection with its placeholder. Returns whether it was still in use.
-    pub(super) fn park(&self, link: &Arc<Link>, placeholder: Link) -> bool {
-        let mut links = write_lock(&self.links);
-        let present = links
-            .get_mut(&link.id.tag())
-            .filter(|present| Arc::ptr_eq(present, link));
-        present
-            .map(|present| *present = Arc::new(placeholder))
-            .is_some()
     }
 
     /// An open connection to a node of the same name at another address. There may be two such nodes, or one that has

@@ -46,7 +46,7 @@ pub use self::local::{Local, LocalKey};
 use self::plain::PlainRequests;
 pub use self::request::{Action, Outcome, Request, RequestError};
 use self::request::{OutcomeShape, change, is_update};
-pub use self::ring_wide::channels::{Broadcast, ChannelNames};
+pub use self::ring_wide::channels::{Broadcast, ChannelNames, Letter, Respondents};
 pub use self::ring_wide::databases::Databases;
 pub use self::ring_wide::keyspace::{KeyPage, Keyspace, PAGE_RECEIVED_BYTES_MAX};
 pub use self::ring_wide::survey::RingKeys;

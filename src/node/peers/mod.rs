@@ -6,6 +6,7 @@ pub(crate) mod canvass;
 pub(crate) mod flush_exchange;
 pub(crate) mod hedging;
 pub(crate) mod joint;
+pub mod neighbours;
 pub(crate) mod pace;
 pub(crate) mod ring_wait;
 pub(crate) mod uses;

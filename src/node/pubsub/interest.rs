@@ -33,6 +33,8 @@ pub(crate) struct OwnInterest {
     /// How many channels and patterns have each bit that is set.
     counts: BTreeMap<FilterBit, usize>,
     holders: BTreeMap<NodeTag, IssuedFilter>,
+    /// The filters of the proxies for which this node is a relay. They are part of its own.
+    relayed: BTreeMap<NodeTag, ChannelFilter>,
     issued: u64,
 }
 
@@ -94,13 +96,57 @@ impl OwnInterest {
         }
     }
 
+    pub(super) const fn filter(&self) -> &ChannelFilter {
+        &self.filter
+    }
+
+    /// Sets which messages are passed on to a proxy.
+    pub(super) fn set_relayed(&mut self, proxy: NodeTag, filter: Option<ChannelFilter>) {
+        if self.relayed.get(&proxy) == filter.as_ref() {
+            return;
+        }
+        if let Some(before) = self.relayed.remove(&proxy) {
+            before.bits().for_each(|bit| self.remove(bit));
+        }
+        if let Some(filter) = filter {
+            filter.bits().for_each(|bit| self.add(bit));
+            self.relayed.insert(proxy, filter);
+        }
+    }
+
+    pub(super) fn forget(&mut self, proxy: NodeTag) {
+        self.set_relayed(proxy, None);
+        self.holders.remove(&proxy);
+    }
+
+    /// The proxies that may have subscribers of a channel.
+    pub(super) fn relayed_to(&self, kind: ChannelKind, channel: &[u8]) -> Vec<NodeTag> {
+        if self.relayed.is_empty() {
+            return Vec::new();
+        }
+        let ChannelBits(mut bits) = ChannelBits::of(kind, channel);
+        bits.retain(|bit| self.filter.has(*bit));
+        self.relayed
+            .iter()
+            .filter(|(_, filter)| bits.iter().any(|bit| filter.has(*bit)))
+            .map(|(proxy, _)| *proxy)
+            .collect()
+    }
+
+    /// Whether no peer holds a copy that excludes a subscription of this proxy.
+    pub(super) fn is_announced(&self, proxy: NodeTag) -> bool {
+        self.relayed.get(&proxy).is_none_or(|wanted| {
+            self.holders
+                .values()
+                .all(|issued| issued.filter.covers(wanted))
+        })
+    }
+
     /// A copy of the filter for a peer. If there is no room to remember the peer, it excludes nothing.
     pub(super) fn issue(&mut self, peer: NodeTag) -> ChannelFilter {
         let mut filter = self.filter.clone();
         if let Some(earlier) = self.holders.get(&peer) {
-            for (byte, earlier) in filter.0.iter_mut().zip(earlier.filter.0) {
-                *byte &= earlier;
-            }
+            filter.intersect(&earlier.filter);
         } else if self.holders.len() >= PEERS_MAX {
             return ChannelFilter([u8::MAX; FILTER_BYTES]);
         }
@@ -188,10 +234,6 @@ impl ChannelFilter {
         bytes.try_into().ok().map(Self)
     }
 
-    #[cfg_attr(
-        not(feature = "server"),
-        expect(dead_code, reason = "only nodes have subscribers")
-    )]
     pub(crate) const fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -200,9 +242,26 @@ impl ChannelFilter {
         self.0[bit.byte()] & bit.mask() != 0
     }
 
-    fn covers(&self, other: &Self) -> bool {
-        let mut bytes = self.0.iter().zip(&other.0);
-        bytes.all(|(own, other)| other & !own == 0)
+    fn bits(&self) -> impl Iterator<Item = FilterBit> {
+        (0..FILTER_BYTES)
+            .filter(|byte| self.0[*byte] != 0)
+            .flat_map(|byte| 8 * byte..8 * byte + 8)
+            .map(FilterBit)
+            .filter(|bit| self.has(*bit))
+    }
+
+    pub(crate) fn intersect(&mut self, other: &Self) {
+        for (byte, other) in self.0.iter_mut().zip(other.0) {
+            *byte &= other;
+        }
+    }
+
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        self.0
+            .iter()
+            .zip(&other.0)
+            .fold(0, |lacking, (own, other)| lacking | (other & !own))
+            == 0
     }
 }
 

@@ -1,18 +1,16 @@
 //! Keyspace notifications: messages about what happened to keys, for subscribers of `__keyevent@0__:expired` and similar
 //! channels.
 //!
-//! A client switches them on with `CONFIG SET notify-keyspace-events`, on any node. The node informs the others through
-//! gossip, and then all nodes send them.
+//! They are switched on for the whole ring: see [`RingPolicy`](crate::node::policy::RingPolicy).
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-use crate::command::KeyEvent;
+use crate::command::{EventClasses, KeyEvent};
 use crate::model::{ChannelKind, Database, PartitionId, Published, lock};
 
 /// Whose subscribers a message is for.
@@ -26,16 +24,9 @@ pub enum Audience {
     NonHomes(PartitionId),
 }
 
-/// Which messages are wanted: the value of `notify-keyspace-events`.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct EventClasses(u16);
-
 /// Which messages this node sends, and those that it has yet to send.
 #[derive(Debug, Default)]
 pub struct KeyEvents {
-    /// Those that clients of this node want.
-    own: AtomicU16,
-    /// Those that clients of any node want.
     wanted: AtomicU16,
     waiting: Mutex<Waiting>,
     arrived: Notify,
@@ -47,84 +38,24 @@ struct Waiting {
     bytes: usize,
 }
 
-impl EventClasses {
-    /// Reads the letters; `None`: one of them is unknown.
-    #[must_use]
-    pub fn parse(letters: &[u8]) -> Option<Self> {
-        let mut classes = 0;
-        for letter in letters {
-            classes |= match letter {
-                b'A' => ALL,
-                letter => Self::bit(*letter)?,
-            };
-        }
-        Some(Self(classes))
-    }
-
-    /// The classes with these bits.
-    #[must_use]
-    pub const fn of_bits(bits: u16) -> Self {
-        Self(bits)
-    }
-
-    /// One bit for each class.
-    #[must_use]
-    pub const fn bits(self) -> u16 {
-        self.0
-    }
-
-    fn bit(letter: u8) -> Option<u16> {
-        let place = LETTERS.iter().position(|known| *known == letter)?;
-        Some(1 << place)
-    }
-
-    fn has(self, letter: u8) -> bool {
-        Self::bit(letter).is_some_and(|bit| self.0 & bit != 0)
-    }
-}
-
-impl fmt::Display for EventClasses {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let has_all = self.0 & ALL == ALL;
-        if has_all {
-            f.write_str("A")?;
-        }
-        let shown = LETTERS.iter().enumerate().filter(|(place, letter)| {
-            let is_in_all = ALL & (1 << place) != 0 || **letter == b'n';
-            self.has(**letter) && !(has_all && is_in_all)
-        });
-        for (_, letter) in shown {
-            write!(f, "{}", char::from(*letter))?;
-        }
-        Ok(())
-    }
-}
-
 impl KeyEvents {
-    /// Sets which messages the clients of this node want.
+    /// Sets which messages are wanted.
     pub fn set(&self, classes: EventClasses) {
-        self.own.store(classes.0, Ordering::Relaxed);
-        self.wanted.fetch_or(classes.0, Ordering::Relaxed);
+        self.wanted.store(classes.bits(), Ordering::Relaxed);
     }
 
-    /// Which messages the clients of this node want.
+    /// Which messages are wanted.
     #[must_use]
-    pub fn own(&self) -> EventClasses {
-        EventClasses(self.own.load(Ordering::Relaxed))
-    }
-
-    /// Follows the other nodes, whose clients want these messages.
-    pub fn follow(&self, others: EventClasses) {
-        let all = self.own().0 | others.0;
-        self.wanted.store(all, Ordering::Relaxed);
+    pub fn wanted(&self) -> EventClasses {
+        EventClasses::of_bits(self.wanted.load(Ordering::Relaxed))
     }
 
     /// Whether messages about such events are wanted.
     #[must_use]
     pub fn wants(&self, event: KeyEvent) -> bool {
-        let wanted = EventClasses(self.wanted.load(Ordering::Relaxed));
+        let wanted = self.wanted();
         // Checked for each command: mostly nothing is wanted.
-        wanted.0 != 0 && wanted.has(event.class()) && (wanted.has(b'K') || wanted.has(b'E'))
+        wanted.bits() != 0 && wanted.has(event.class()) && (wanted.has(b'K') || wanted.has(b'E'))
     }
 
     /// Whether any event that commands cause is wanted.
@@ -185,7 +116,7 @@ impl KeyEvents {
     }
 
     fn messages(&self, event: KeyEvent, key: &Bytes) -> impl Iterator<Item = Published> {
-        let wanted = EventClasses(self.wanted.load(Ordering::Relaxed));
+        let wanted = self.wanted();
         let (database, name) = Database::split(key);
         let (number, event) = (database.number(), event.name().as_bytes());
         let of_key = wanted.has(b'K').then(|| {
@@ -205,10 +136,6 @@ impl KeyEvents {
     }
 }
 
-/// The letters of Redis, in the order in which it shows them.
-const LETTERS: &[u8; 14] = b"g$lshzxetdnKEm";
-/// What `A` stands for.
-const ALL: u16 = (1 << 10) - 1;
 /// `g$lshz`, `n` and `m`.
 const OF_COMMANDS: u16 = 0b10_0100_0011_1111;
 /// `K` and `E`.
@@ -235,19 +162,19 @@ mod tests {
             ("g$lshzxetdE", "AE"),
             ("", ""),
         ] {
-            let classes = EventClasses::parse(given.as_bytes()).unwrap();
+            let classes = EventClasses::from_letters(given.as_bytes()).unwrap();
             assert_eq!(classes.to_string(), shown);
         }
         assert_eq!(EventClasses(OF_COMMANDS).to_string(), "g$lshznm");
         assert_eq!(EventClasses(CHANNELS).to_string(), "KE");
-        assert_eq!(EventClasses::parse(b"Eq"), None);
+        assert_eq!(EventClasses::from_letters(b"Eq"), None);
     }
 
     #[tokio::test]
     async fn only_wanted_events_become_messages() {
         let events = KeyEvents::default();
         events.note(KeyEvent::Expired, b"k");
-        events.follow(EventClasses::parse(b"KEx").unwrap());
+        events.set(EventClasses::from_letters(b"KEx").unwrap());
         events.note(KeyEvent::Del, b"k");
         events.note(KeyEvent::Expired, &Database::SYSTEM.key(b"k"));
         events.note(KeyEvent::Expired, &Database::try_from(3).unwrap().key(b"k"));
@@ -264,14 +191,14 @@ mod tests {
             events.next().await,
             expected.map(|message| (Audience::Ring, message))
         );
-        events.follow(EventClasses::default());
+        events.set(EventClasses::default());
         assert!(!events.wants(KeyEvent::Expired));
     }
 
     #[test]
     fn events_that_nobody_sends_do_not_fill_the_memory() {
         let events = KeyEvents::default();
-        events.set(EventClasses::parse(b"EA").unwrap());
+        events.set(EventClasses::from_letters(b"EA").unwrap());
         for _ in 0..1_000 {
             events.note(KeyEvent::Set, &[b'k'; 60_000]);
         }

@@ -4,28 +4,34 @@
 //! Messages are not stored. The bytes that wait for delivery are limited, per client and in total. As in
 //! Redis, a client that does not read fast enough is disconnected.
 
+mod arrivals;
 pub(crate) mod interest;
 mod key_events;
 mod mailbox;
+mod relaying;
+mod relays;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use bytes::Bytes;
 use thiserror::Error;
+use tokio::sync::watch;
 use tokio::time::Instant;
 
+use self::arrivals::Arrivals;
 use self::interest::{ChannelFilter, FilterBit, FilterTicket, OwnInterest, PeerInterests};
-pub use self::key_events::{Audience, EventClasses, KeyEvents};
+pub use self::key_events::{Audience, KeyEvents};
 pub use self::mailbox::{
     Delivery, Line, MAILBOX_BYTES_MAX, MAILBOX_SOFT_BYTES, MAILBOX_SOFT_MAX, Mail, Mailbox,
     Message, SHORT_BYTES_MAX, WAITING_BYTES_MAX,
 };
 use self::mailbox::{Room, SHORT_QUEUE_BYTES, Waiting};
-pub use crate::command::KeyEvent;
+use self::relays::Relays;
 use crate::command::{CHANNEL_BYTES_MAX, PATTERN_BYTES_MAX, Pattern};
+pub use crate::command::{EventClasses, KeyEvent};
 use crate::model::{
     ChannelKind, MemoryLimit, MemoryPart, MemoryShare, NodeTag, lock, read_lock, write_lock,
 };
@@ -41,6 +47,9 @@ pub struct Channels {
     subscriptions_max: MemoryPart,
     key_events: KeyEvents,
     peer_interests: Mutex<PeerInterests>,
+    numbers: AtomicU64,
+    arrivals: Mutex<Arrivals>,
+    relays: watch::Sender<Relays>,
 }
 
 /// What a client subscribes to.
@@ -166,6 +175,9 @@ impl Channels {
             ),
             key_events: KeyEvents::default(),
             peer_interests: Mutex::default(),
+            numbers: AtomicU64::new(0),
+            arrivals: Mutex::default(),
+            relays: watch::Sender::default(),
         }
     }
 

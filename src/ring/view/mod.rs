@@ -154,6 +154,7 @@ pub enum Phase {
 #[derive(Debug, Clone)]
 pub struct View {
     params: Arc<RingParams>,
+    ring_id: u64,
     version: u64,
     members: Vec<Member>,
     /// The tags of `members` in rising order, each with its index. Every request looks up its homes.
@@ -298,6 +299,7 @@ impl View {
     pub fn new(params: RingParams, members: Vec<Member>) -> Self {
         let members = sorted(members);
         Self {
+            ring_id: 0,
             version: version(&params, &members),
             is_whole: members.iter().all(|member| member.reachable),
             has_zones: has_zones(&members),
@@ -338,6 +340,7 @@ impl View {
         };
         Self {
             params: Arc::clone(&self.params),
+            ring_id: self.ring_id,
             version,
             is_whole: members.iter().all(|member| member.reachable),
             has_zones: has_zones(&members),
@@ -365,6 +368,19 @@ impl View {
     pub const fn with_loss_state(mut self, state: LossState) -> Self {
         self.loss_state = state;
         self
+    }
+
+    /// The same ring, with its ID.
+    #[must_use]
+    pub const fn with_ring_id(mut self, ring_id: u64) -> Self {
+        self.ring_id = ring_id;
+        self
+    }
+
+    /// See [`RingRecord::ring`](super::RingRecord::ring); 0 until the ring is decided.
+    #[must_use]
+    pub const fn ring_id(&self) -> u64 {
+        self.ring_id
     }
 
     /// How it deals with losses.

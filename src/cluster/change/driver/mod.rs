@@ -218,6 +218,9 @@ impl RingChanges {
                 BirthWait::NoMajority { .. }
                 | BirthWait::TooFew(_)
                 | BirthWait::JoinsOnly
+                | BirthWait::OlderMembers
+                | BirthWait::NameTaken
+                | BirthWait::MembersUnborn
                 | BirthWait::NotDiscovered
                 | BirthWait::Unreached(_)
                 | BirthWait::NoList(_)
@@ -437,7 +440,10 @@ impl RingChanges {
                 let expects_others = match seeds {
                     Seeds::None => false,
                     Seeds::Own => self.quorum.n() > 1,
-                    Seeds::Others => true,
+                    // The other seeds of a single member may all be proxies.
+                    Seeds::Others => {
+                        self.quorum.n() > 1 || !self.proposing.node.neighbours.has_proxies()
+                    }
                 };
                 // Unless a majority is up, the others could begin a ring themselves.
                 if (members.len() < 2 && expects_others) || 2 * known <= members.len() {

@@ -11,19 +11,20 @@ use crate::model::NodeTag;
 /// The nodes that this one may begin an exchange with.
 #[derive(Debug, Default)]
 pub(crate) struct Partners {
-    /// Those that are alive and connected. For a proxy, other proxies are not among them.
+    /// Those that are alive and connected.
     pub(crate) live: BTreeMap<NodeTag, SocketAddr>,
     /// Seeds and nodes that are not known to be alive.
     pub(crate) unproven: Vec<SocketAddr>,
     /// The live nodes that are not proxies, in order, this one included.
     members: Vec<NodeTag>,
+    /// Those of the previous release, which gossip.
     proxies: BTreeSet<NodeTag>,
 }
 
 impl Partners {
     pub(crate) fn new(
         own: NodeTag,
-        mut live: BTreeMap<NodeTag, SocketAddr>,
+        live: BTreeMap<NodeTag, SocketAddr>,
         mut proxies: BTreeSet<NodeTag>,
         unproven: Vec<SocketAddr>,
     ) -> Self {
@@ -34,24 +35,11 @@ impl Partners {
         }
         members.retain(|tag| !proxies.contains(tag));
         members.sort_unstable();
-        if proxies.contains(&own) {
-            live.retain(|tag, _| !proxies.contains(tag));
-        }
         Self {
             live,
             unproven,
             members,
             proxies,
-        }
-    }
-
-    /// The peers to which a node needs no open connection.
-    pub(crate) fn optional(&self, own: NodeTag) -> BTreeSet<NodeTag> {
-        let mut others = self.proxies.clone();
-        if others.remove(&own) {
-            others
-        } else {
-            BTreeSet::new()
         }
     }
 
@@ -110,14 +98,5 @@ mod tests {
             assert!((0..10).all(|own| partner(own) != own && partner(own) < 7));
             assert_eq!((0..7).map(partner).collect::<BTreeSet<_>>().len(), 7);
         }
-    }
-
-    #[test]
-    fn proxies_gossip_with_each_other_only_without_members() {
-        let (with, without) = (partners(9, 6..10), partners(9, 7..10));
-        assert!(with.live.keys().eq(&[NodeTag(6)]));
-        assert_eq!(with.optional(NodeTag(9)), [NodeTag(7), NodeTag(8)].into());
-        assert_eq!(without.live.len(), 2);
-        assert!(without.optional(NodeTag(9)).is_empty());
     }
 }

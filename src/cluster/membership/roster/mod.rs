@@ -15,6 +15,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::birth::{Birth, Founding};
@@ -67,8 +68,6 @@ pub(super) struct Roster {
     /// Whether keys have no homes while no ring is known.
     pub(super) waits_for_ring: bool,
     pub(super) founding: Founding,
-    /// The peers whose connections may be parked. The members have the same tables as they.
-    pub(super) optional: BTreeSet<NodeTag>,
 }
 
 /// A member of the ring that is not reachable.
@@ -83,7 +82,7 @@ pub struct Absence {
 }
 
 /// A node that could be in the ring.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Candidate {
     /// What is known of it. The state is `Left` if it shall not be in the ring.
     pub entry: MemberEntry,
@@ -202,7 +201,6 @@ impl Roster {
             first_rounds: FIRST_ROUNDS,
             waits_for_ring: false,
             founding: Founding::default(),
-            optional: BTreeSet::new(),
         }
     }
 
@@ -235,6 +233,15 @@ impl Roster {
     pub(super) fn loads(&self) -> BTreeMap<NodeId, Load> {
         let load = |(id, peer): (&NodeId, &Peer)| Some((id.clone(), peer.load.clone()?));
         self.own_peers().filter_map(load).collect()
+    }
+
+    pub(super) fn connected(&self) -> Vec<MemberEntry> {
+        let peers = self
+            .own_peers()
+            .filter(|(_, peer)| peer.is_connected() && peer.differs.is_none());
+        peers
+            .filter_map(|(id, _)| self.table.get(id).cloned())
+            .collect()
     }
 
     pub(super) const fn absences(&self) -> &BTreeMap<NodeId, Absence> {
@@ -464,7 +471,7 @@ impl Roster {
                     .as_ref()
                     .is_some_and(|digest| *digest != self.digest)
                 && peer.fetch_after.is_none_or(|after| after <= now);
-            if has_news && todo.fetch.is_none() && !self.optional.contains(&id.tag()) {
+            if has_news && todo.fetch.is_none() {
                 peer.fetch_after = Some(now + FETCH_INTERVAL);
                 todo.fetch = Some(id.clone());
             }

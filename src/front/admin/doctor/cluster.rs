@@ -9,7 +9,7 @@ use crate::cluster::status::{NotReady, OlderProtocol};
 use crate::model::{NodeId, PartitionId, Quorum};
 use crate::net::RefusedConnection;
 use crate::protocol::{Presence, Standing};
-use crate::ring::{Member, MemberState, Phase, View};
+use crate::ring::{Member, MemberState, Phase, Role, View};
 
 impl Doctor {
     pub(super) fn members(&self) -> Vec<Finding> {
@@ -85,6 +85,12 @@ impl Doctor {
                 CHECK,
                 NotReady::CutOff.to_string(),
                 advice,
+            ));
+        }
+        if self.status.membership.attachment().is_some() {
+            return Some(Finding::ok(
+                CHECK,
+                "this node is a proxy, and follows the ring",
             ));
         }
         if view.member(own.tag()).is_some() {
@@ -236,7 +242,10 @@ impl Doctor {
 
     fn other_rings(&self) -> Vec<String> {
         let own = self.status.coordinator.view().version();
-        let reachable = self.others().into_iter().filter(|member| member.reachable);
+        let reachable = self
+            .others()
+            .into_iter()
+            .filter(|member| member.reachable && member.role == Role::Member);
         let is_other = |member: &Member| self.load_of(member).is_some_and(|load| load.ring != own);
         let differing = reachable.filter(|member| is_other(member));
         differing.map(|member| member.id.to_string()).collect()

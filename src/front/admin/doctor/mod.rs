@@ -2,6 +2,7 @@
 
 mod cluster;
 mod machine;
+mod overrides;
 mod reloads;
 
 use std::fmt::Display;
@@ -19,7 +20,7 @@ use crate::cluster::membership::Load;
 use crate::cluster::status::NodeStatus;
 use crate::env::SchedulerWatch;
 use crate::front::resp_server::RespServer;
-use crate::model::NodeId;
+use crate::model::{NodeId, lock};
 use crate::net::{Endpoint, Identity};
 use crate::ring::Member;
 
@@ -131,6 +132,7 @@ impl Doctor {
         findings.extend(self.ring().await);
         findings.extend(self.zones());
         findings.extend(self.settings());
+        findings.extend(self.overrides());
         findings.extend(self.protocols());
         findings.extend(self.reloads.findings());
         findings.extend(self.clocks());
@@ -154,11 +156,19 @@ impl Doctor {
         let view = self.status.coordinator.view();
         let members = view.members().iter();
         let others = members.filter(|member| member.id != self.status.self_id);
-        others.cloned().collect()
+        let proxies = self
+            .status
+            .attached_proxies()
+            .into_iter()
+            .map(|proxy| proxy.node.clone());
+        others.cloned().chain(proxies).collect()
     }
 
     fn load_of(&self, member: &Member) -> Option<Load> {
-        self.status.membership.loads().get(&member.id).cloned()
+        let of_proxy = lock(&self.status.proxies)
+            .get(&member.tag)
+            .map(|proxy| proxy.load.0.clone());
+        of_proxy.or_else(|| self.status.membership.loads().remove(&member.id))
     }
 
     fn certificates(&self) -> Vec<Finding> {

@@ -29,6 +29,7 @@ use tracing::{debug, warn};
 use self::page::checkup::Checkup;
 use super::doctor::Doctor;
 use super::metrics::{Metrics, TextFormat};
+use crate::cluster::membership::AttachedProxy;
 use crate::cluster::status::NodeStatus;
 use crate::env::{BytePermit, ByteSemaphore, Env, Listeners, Tasks};
 use crate::front::listen::places::{Place, Places, Source};
@@ -167,36 +168,48 @@ fn answer(request: &Request<Incoming>, desk: &Arc<Desk>) -> Answering {
     if !is_read(request) {
         return Box::pin(now(at_once(request, &desk.shown)));
     }
-    let page: fn(&Desk) -> Page = match request.uri().path() {
+    let page: fn(&Desk, &[Arc<AttachedProxy>]) -> Page = match request.uri().path() {
         "/metrics" => match wanted_format(request) {
-            TextFormat::Prometheus => |desk| metrics(&desk.shown, TextFormat::Prometheus),
-            TextFormat::OpenMetrics => |desk| metrics(&desk.shown, TextFormat::OpenMetrics),
+            TextFormat::Prometheus => |desk, _| metrics(&desk.shown, TextFormat::Prometheus),
+            TextFormat::OpenMetrics => |desk, _| metrics(&desk.shown, TextFormat::OpenMetrics),
         },
-        "/" => |desk| Page {
+        "/" => |desk, proxies| Page {
             status: StatusCode::OK,
             kind: HTML,
-            text: page::html(&desk.shown.status, &desk.shown.metrics.resp, &desk.checkup),
+            text: page::html(
+                &desk.shown.status,
+                &desk.shown.metrics.resp,
+                &desk.checkup,
+                proxies,
+            ),
         },
         "/status.json" => {
             desk.checkup.refresh();
-            |desk| Page {
+            |desk, proxies| Page {
                 status: StatusCode::OK,
                 kind: JSON,
                 text: page::status_json(
                     &desk.shown.status,
                     &desk.shown.metrics.resp,
                     &desk.checkup,
+                    proxies,
                 ),
             }
         }
         _ => return Box::pin(now(at_once(request, &desk.shown))),
     };
+    let shows_ring = request.uri().path() != "/metrics";
     let desk = Arc::clone(desk);
     Box::pin(async move {
         // The semaphore is never closed. Writing the page takes milliseconds, so a background thread does it.
         let _turn = desk.turn.acquire().await;
+        let proxies = if shows_ring {
+            desk.shown.status.all_proxies().await
+        } else {
+            Vec::new()
+        };
         let writer = Arc::clone(&desk);
-        match desk.tasks.offload(move || page(&writer)).await {
+        match desk.tasks.offload(move || page(&writer, &proxies)).await {
             Ok(page) => send(page, &desk.unsent).await,
             Err(ended) => respond(StatusCode::SERVICE_UNAVAILABLE, TEXT, format!("{ended}\n")),
         }

@@ -99,7 +99,7 @@ pub(super) fn settings(shared: &Shared) -> Vec<(&'static str, String)> {
         ("maxmemory-policy", memory_policy(shared).to_owned()),
         (
             "notify-keyspace-events",
-            shared.channels.key_events().own().to_string(),
+            shared.channels.key_events().wanted().to_string(),
         ),
         ("proto-max-bulk-len", config.value_bytes_max.to_string()),
         ("save", String::new()),

@@ -122,7 +122,7 @@ fn config_set(pairs: Args<'_>, shared: &Shared) -> Result<(), ConfigSetError> {
         } else if name == b"maxmemory-policy" {
             policy = Some(redis_policy(text, &shown)?);
         } else if name == b"notify-keyspace-events" {
-            let Some(classes) = EventClasses::parse(value) else {
+            let Some(classes) = EventClasses::from_letters(value) else {
                 let why = "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
                 return Err(not_set(&shown, why));
             };
@@ -142,13 +142,7 @@ fn config_set(pairs: Args<'_>, shared: &Shared) -> Result<(), ConfigSetError> {
     if let Some(limit) = memory {
         set_memory_limit(limit, shared);
     }
-    if let Some(classes) = events {
-        shared.channels.key_events().set(classes);
-    }
-    if let Some(policy) = policy {
-        let limit = shared.facts.memory_limit();
-        limit.set_ring_policy(policy, shared.env.clock.wall());
-    }
+    shared.facts.policy().set(policy, events);
     if let Some(threshold) = threshold {
         set_slow_threshold(threshold, shared);
     }

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
 use std::time::Duration;
 
+use futures_util::StreamExt;
 use tokio::time::Instant;
 
 use crate::env::Rationed;
@@ -94,7 +95,7 @@ impl Shared {
                 .coordinator
                 .survey::<Vec<(u64, f64)>>(SurveyTopic::Frequencies);
             let mut all = BTreeMap::new();
-            while let Some((_, report)) = replies.recv().await {
+            while let Some((_, report)) = replies.next().await {
                 for (hash, requests) in report.into_iter().flatten() {
                     *all.entry(hash).or_default() += requests;
                 }

@@ -36,6 +36,7 @@ impl ReplicaReply {
     }
 
     /// Converts an answer for the coordinator. `keep` makes a record owned, if there is room for it.
+    #[expect(clippy::too_many_lines, reason = "one line per answer")]
     pub(crate) fn of(
         answer: Answer<'_>,
         is_complete: bool,
@@ -108,6 +109,8 @@ impl ReplicaReply {
             | Answer::Renewed(_)
             | Answer::Census(_)
             | Answer::Survey(_)
+            | Answer::Surveys(_)
+            | Answer::Proxy(_)
             | Answer::Symbols(..)
             | Answer::States(..) => Self::Failed(None),
         }

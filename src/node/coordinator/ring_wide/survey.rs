@@ -4,9 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::{Stream, StreamExt, stream};
 use serde::de::DeserializeOwned;
-use tokio::sync::mpsc;
+use serde_bytes::ByteBuf;
 
+use super::channels::Respondents;
 use crate::model::{Database, KeyCounts, NodeTag, PartitionKeys};
 use crate::node::coordinator::Coordinator;
 use crate::node::peers::call::Collector;
@@ -77,34 +79,50 @@ impl Coordinator {
         }
     }
 
-    /// Asks the other reachable nodes that know surveys. The receiver ends when all have replied, or after two seconds at
-    /// the latest.
-    #[must_use]
-    pub fn survey<T>(&self, topic: SurveyTopic) -> mpsc::Receiver<(NodeTag, Option<T>)>
-    where
-        T: DeserializeOwned + Send + 'static,
-    {
+    /// Asks the other nodes. The stream ends when all have replied, or after two seconds at the latest.
+    pub fn survey<T: DeserializeOwned>(
+        &self,
+        topic: SurveyTopic,
+    ) -> impl Stream<Item = (NodeTag, Option<T>)> + Unpin + use<T> {
+        self.encoded_survey(Respondents::Others, topic)
+            .map(|(node, report)| (node, FrameReader::new(&report).read().ok()))
+    }
+
+    /// The same for some nodes, without decoding their reports.
+    pub fn encoded_survey(
+        &self,
+        whom: Respondents,
+        topic: SurveyTopic,
+    ) -> impl Stream<Item = (NodeTag, ByteBuf)> + Unpin + use<> {
         let (node, view) = (self.node(), self.view());
-        let now = node.env.clock.now();
-        let mut operations = node.frame(now.wall);
-        operations.push(&Operation::Survey(topic));
-        let (collector, replies) = Collector::new(view.members().len(), |response| {
-            Ok(match response.answers.read()? {
-                Answer::Survey(report) => Some(FrameReader::new(report).read()?),
-                _ => None,
-            })
-        });
-        let deadline = now.monotonic + node.timeout.min(WAIT_MAX);
-        let is_about_records = matches!(topic, SurveyTopic::Keyspace | SurveyTopic::Largest);
-        for member in view.members() {
-            if member.reachable
-                && member.tag != node.self_tag
-                && (!is_about_records || view.homes_held(member.tag) > 0)
-            {
-                collector.call(&node.transport, member.tag, &operations, deadline);
+        let inquiry = self.broadcast().inquiry(whom, &Operation::Survey(topic));
+        let mut frames = inquiry.to_peers;
+        frames.push(inquiry.to_proxies);
+        if matches!(topic, SurveyTopic::Keyspace | SurveyTopic::Largest) {
+            frames.truncate(1);
+            frames[0]
+                .0
+                .retain(|peer| view.is_reachable(*peer) && view.homes_held(*peer) > 0);
+        }
+        let (collector, mut replies) =
+            Collector::new(frames.iter().map(|(to, _)| to.len()).sum(), |response| {
+                Ok(match response.answers.read()? {
+                    Answer::Survey(report) => vec![(None, ByteBuf::from(report.to_vec()))],
+                    Answer::Surveys(reports) => FrameReader::new(reports).read()?,
+                    _ => Vec::new(),
+                })
+            });
+        // A proxy that has asked must get the reports before it gives up.
+        let wait = node.timeout.min(WAIT_MAX) / if whom == Respondents::Others { 1 } else { 2 };
+        let deadline = node.env.clock.monotonic() + wait;
+        for (receivers, frame) in frames {
+            for to in receivers {
+                collector.call(&node.transport, to, &frame, deadline);
             }
         }
-        replies
+        stream::poll_fn(move |context| replies.poll_recv(context)).flat_map(|(from, reports)| {
+            stream::iter(reports).map(move |(of, report)| (of.unwrap_or(from), report))
+        })
     }
 
     /// What this node holds.
@@ -123,7 +141,7 @@ impl Coordinator {
         if !keys.is_whole() {
             let mut replies = self.survey::<Vec<PartitionKeys>>(SurveyTopic::Keyspace);
             while !keys.is_whole()
-                && let Some((_, report)) = replies.recv().await
+                && let Some((_, report)) = replies.next().await
             {
                 report.iter().flatten().for_each(|of| keys.add(of));
             }

@@ -4,12 +4,14 @@ pub(super) mod checkup;
 mod verdict;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use serde_json::{Value, json};
 
 use self::checkup::Checkup;
 use self::verdict::RingVerdict;
-use crate::cluster::status::NodeStatus;
+use crate::cluster::membership::AttachedProxy;
+use crate::cluster::status::{NodeStatus, RingStatus};
 use crate::front::resp_server::RespServer;
 use crate::model::{HistogramFamily, Metric, MetricValue};
 
@@ -29,8 +31,13 @@ pub(super) fn asset(path: &str) -> Option<(&'static str, &'static str)> {
 }
 
 /// The page, with its first status. It ends with a summary in plain text, for `curl` and for browsers without scripts.
-pub(super) fn html(status: &NodeStatus, resp: &RespServer, checkup: &Checkup) -> String {
-    let ring = status.ring();
+pub(super) fn html(
+    status: &NodeStatus,
+    resp: &RespServer,
+    checkup: &Checkup,
+    proxies: &[Arc<AttachedProxy>],
+) -> String {
+    let ring = RingStatus::of(status, proxies);
     let verdict = RingVerdict::of(
         &ring,
         status.readiness().err().as_ref(),
@@ -50,15 +57,20 @@ pub(super) fn html(status: &NodeStatus, resp: &RespServer, checkup: &Checkup) ->
         );
     }
     let summary = text.replace('&', "&amp;").replace('<', "&lt;");
-    let first = status_json(status, resp, checkup).replace('<', "\\u003c");
+    let first = status_json(status, resp, checkup, proxies).replace('<', "\\u003c");
     include_str!("index.html")
         .replace("{summary}", &summary)
         .replacen("{status}", &first, 1)
 }
 
 /// `/status.json`. `status.d.ts` describes it for the script.
-pub(super) fn status_json(status: &NodeStatus, resp: &RespServer, checkup: &Checkup) -> String {
-    let (ring, findings) = (status.ring(), checkup.findings());
+pub(super) fn status_json(
+    status: &NodeStatus,
+    resp: &RespServer,
+    checkup: &Checkup,
+    proxies: &[Arc<AttachedProxy>],
+) -> String {
+    let (ring, findings) = (RingStatus::of(status, proxies), checkup.findings());
     let verdict = RingVerdict::of(
         &ring,
         status.readiness().err().as_ref(),

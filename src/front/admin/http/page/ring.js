@@ -6,6 +6,7 @@ import { bytes, count, duration, percent, quantity } from "./units.js";
 /** @typedef {RingNode & {label: string, tone: string, zoneClass: string}} Shown */
 
 const ZONE_COLOURS = 6;
+const PROXIES_LISTED_MAX = 10;
 const NODE_RADIUS = 96;
 const ZONE_RADIUS = 120;
 /** The average width of a letter in the picture. */
@@ -25,8 +26,17 @@ export function showRing({ ring, keys }) {
   show("parameters", `${copies} of each key, reads need ${ring.r}, writes need ${ring.w}, ${ring.partitions} partitions`);
   show("picture", picture(nodes, zones, keys));
   const head = ["Node", "State", "Share", "Keys", "Hints", "Memory"].map((title) => html("th", "", title));
-  const rows = nodes.map((node) => row(node, node.id === ring.self));
+  const proxies = nodes.filter((node) => node.role === "proxy" && node.tone !== "problem" && node.id !== ring.self);
+  const summed = new Set(proxies.length > PROXIES_LISTED_MAX ? proxies : []);
+  const rows = nodes.filter((node) => !summed.has(node)).map((node) => row(node, node.id === ring.self));
+  if (summed.size > 0) rows.push(row(together(proxies), false));
   show("nodes", html("thead", "", html("tr", "", ...head)), html("tbody", "", ...rows));
+}
+
+/** Many proxies as one row. @param {Shown[]} proxies @returns {Shown} */
+function together(proxies) {
+  const sum = proxies.reduce((all, node) => ({ ...all, memory: all.memory + node.memory }));
+  return { ...sum, id: `${proxies.length} proxies`, label: "up", tone: "ok", zone: "", quic: "", uptime_s: null, max_memory: null };
 }
 
 /** @param {RingNode} node @param {Ring} ring */

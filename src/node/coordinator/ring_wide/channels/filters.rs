@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::Broadcast;
 use crate::model::NodeTag;
@@ -15,6 +15,27 @@ use crate::wire::{Answer, Operation};
 impl Broadcast<'_> {
     /// Resolves when no connected node would skip this one for a message that its clients have subscribed to.
     pub async fn announce_subscriptions(self) {
+        let neighbours = &self.node.neighbours;
+        // During an outage, the application must still be able to start.
+        if neighbours.is_proxy() {
+            let _is_cut_off = timeout(CONFIRM_MAX, self.channels.relays_informed()).await;
+        } else {
+            drop(
+                timeout(
+                    CONFIRM_MAX,
+                    neighbours
+                        .is_arriving
+                        .subscribe()
+                        .wait_for(|is_arriving| !is_arriving),
+                )
+                .await,
+            );
+            self.recall_filters().await;
+        }
+    }
+
+    /// Recalls the copies of this node's filter that exclude a subscription.
+    pub async fn recall_filters(self) {
         let outdated = self.channels.outdated_filters().into_iter();
         join_all(outdated.map(|ticket| self.recall(ticket))).await;
     }
@@ -77,4 +98,6 @@ impl Broadcast<'_> {
 
 /// As long as a connection may be silent.
 const RECALL_MAX: Duration = Duration::from_secs(2);
+/// Longer than that, because relays may have to wait it out.
+const CONFIRM_MAX: Duration = Duration::from_secs(3);
 const RETRY_PAUSE: Duration = Duration::from_millis(10);

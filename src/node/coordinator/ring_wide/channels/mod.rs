@@ -1,36 +1,35 @@
 //! Pub/sub across the ring: messages reach the clients of all nodes, and queries count them all.
 
 mod filters;
+mod inquiry;
+mod letter;
 mod notifications;
 mod queries;
 
-use bytes::Bytes;
-use serde_bytes::Bytes as ByteSlice;
+use std::collections::BTreeMap;
 use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::{join, join_all, maybe_done};
 use tokio::sync::mpsc;
 use tokio::time::timeout_at;
 
+pub use self::inquiry::{ChannelNames, Respondents};
+pub use self::letter::Letter;
 use crate::command::CHANNEL_BYTES_MAX;
 use crate::model::{ChannelKind, NodeTag, Published};
 use crate::net::{Operations, Response};
 use crate::node::context::NodeContext;
 use crate::node::peers::call::Collector;
 use crate::node::peers::canvass::canvass;
+use crate::node::peers::neighbours::older_proxies;
 use crate::node::pubsub::interest::ChannelBits;
 use crate::node::pubsub::{Audience, Channels};
 use crate::ring::View;
-use crate::wire::{Answer, FrameError, FrameReader, Operation, encode};
+use crate::wire::{ATTACH_SINCE, Answer, FrameError, Onward};
 
-/// Names of channels that clients of one node are subscribed to, in order.
-#[derive(Debug, Default)]
-pub struct ChannelNames {
-    /// The names.
-    pub names: Vec<Bytes>,
-    /// The name after which the next ones begin, if there are more.
-    pub next: Option<Bytes>,
-}
-
-/// The subscribers on the other members.
+/// The subscribers on the other nodes.
 #[derive(Debug, Clone, Copy)]
 pub struct Broadcast<'a> {
     pub(crate) node: &'a NodeContext,
@@ -38,36 +37,90 @@ pub struct Broadcast<'a> {
 }
 
 impl Broadcast<'_> {
-    /// Sends a message to the other reachable members that may have subscribers. Returns how many clients received it.
+    /// Sends a message to the other nodes that may have subscribers. Returns how many clients received it.
     pub async fn publish(self, kind: ChannelKind, channel: &Bytes, message: &Bytes) -> u64 {
         let view = Arc::clone(&self.node.view.borrow());
         let bits = ChannelBits::of(kind, channel);
-        let peers: Vec<_> = self
-            .peers(&view)
-            .filter(|&peer| self.may_listen(peer, &bits))
-            .collect();
-        if peers.is_empty() {
-            return 0;
-        }
-        let mut operations = self.operations();
-        operations.push_sharing(&delivery(kind, channel, message), message);
-        let replies = canvass(self.node, peers, &operations, message.len(), |response| {
-            Ok(match response.answers.read()? {
-                Answer::Delivered(clients) => u64::from(clients),
-                _ => 0,
-            })
-        });
-        let mut received = 0;
-        for (peer, clients) in replies.await {
-            received += clients;
-            if clients == 0 {
-                self.channels.peer_interests().on_unwanted(peer, &bits);
+        let letters = [self.numbered(Published {
+            kind,
+            channel: channel.clone(),
+            text: message.clone(),
+        })];
+        let peers = self.peers(&view).into_iter();
+        let frames = Vec::from_iter(peers.filter_map(|peer| {
+            let onward = self.route(&view, peer, Audience::Ring, &bits)?;
+            Some((peer, self.frame(peer, &[(&letters[0], onward)])))
+        }));
+        let replies = join_all(frames.iter().map(|(peer, frame)| {
+            canvass(self.node, vec![*peer], frame, message.len(), read_counts)
+        }));
+        let (replies, relayed) = join(replies, self.pass_on(self.node.self_tag, &letters)).await;
+        let mut received = u64::from(relayed[0]);
+        for (peer, counts) in replies.into_iter().flatten() {
+            match counts[..] {
+                [Some(0)] => self.channels.peer_interests().on_unwanted(peer, &bits),
+                [Some(clients)] => received += u64::from(clients),
+                _ => {}
             }
         }
         received
     }
 
-    /// Sends each message to the other reachable members of its audience, and waits until all were delivered.
+    /// Sends messages to the proxies that get them through this node, except to the one that they are from. They are queued
+    /// before this returns, which keeps their order. The future yields how many clients have received each.
+    pub fn pass_on(
+        self,
+        from: NodeTag,
+        letters: &[Letter],
+    ) -> impl Future<Output = Vec<u32>> + Send + use<> {
+        let mut wanted = BTreeMap::<NodeTag, Vec<usize>>::new();
+        for (place, letter) in letters.iter().enumerate() {
+            let mut proxies = self
+                .channels
+                .relayed_to(letter.message.kind, &letter.message.channel);
+            if letter.onward == Onward::OlderProxies {
+                proxies.extend(older_proxies(&self.node.view.borrow()));
+            }
+            for proxy in proxies.into_iter().filter(|proxy| *proxy != from) {
+                wanted.entry(proxy).or_default().push(place);
+            }
+        }
+        let mut shared = None;
+        let calls = Vec::from_iter(wanted.into_iter().map(|(proxy, places)| {
+            let node =
+                Arc::clone(shared.get_or_insert_with(|| Arc::new(self.node.towards_proxies())));
+            let frame = self.frame(
+                proxy,
+                &Vec::from_iter(
+                    places
+                        .iter()
+                        .map(|place| (&letters[*place], Onward::Clients)),
+                ),
+            );
+            let mut call = Box::pin(maybe_done(async move {
+                canvass(&node, vec![proxy], &frame, frame.bytes(), read_counts).await
+            }));
+            call.as_mut().now_or_never();
+            async move {
+                call.as_mut().await;
+                let replies = call.as_mut().take_output().unwrap_or_default();
+                Vec::from_iter(
+                    places
+                        .into_iter()
+                        .zip(replies.into_iter().flat_map(|(_, counts)| counts)),
+                )
+            }
+        }));
+        let mut sums = vec![0_u32; letters.len()];
+        async move {
+            for (place, count) in join_all(calls).await.into_iter().flatten() {
+                sums[place] = sums[place].saturating_add(count.unwrap_or(0));
+            }
+            sums
+        }
+    }
+
+    /// Sends each message to the other nodes of its audience, and waits until all were delivered.
     pub async fn publish_all(self, messages: &[(Audience, Published)]) {
         let deadline = self.node.env.clock.monotonic() + self.node.timeout;
         let mut replies = self.send(
@@ -78,7 +131,7 @@ impl Broadcast<'_> {
         while let Ok(Some(_delivered)) = timeout_at(deadline, replies.recv()).await {}
     }
 
-    /// Sends these messages to the other reachable members. The receiver yields a member for each frame that it has delivered.
+    /// Sends these messages to the other nodes. The receiver yields a node for each frame that it has delivered.
     pub(crate) fn send_all(self, messages: &[Published]) -> mpsc::Receiver<(NodeTag, ())> {
         self.send(messages.iter().map(|message| (&Audience::Ring, message)))
     }
@@ -87,122 +140,106 @@ impl Broadcast<'_> {
         self,
         messages: impl Iterator<Item = (&'m Audience, &'m Published)>,
     ) -> mpsc::Receiver<(NodeTag, ())> {
-        let messages: Vec<_> = messages
-            .filter(|(_, message)| message.channel.len() <= CHANNEL_BYTES_MAX)
-            .map(|(to, message)| (to, message, ChannelBits::of(message.kind, &message.channel)))
+        let letters: Vec<_> = messages
+            .filter(|(to, message)| {
+                **to != Audience::Own && message.channel.len() <= CHANNEL_BYTES_MAX
+            })
+            .map(|(to, message)| (*to, self.numbered(message.clone())))
             .collect();
         let view = Arc::clone(&self.node.view.borrow());
+        let peers = if letters.is_empty() {
+            Vec::new()
+        } else {
+            self.peers(&view)
+        };
+        let mut wanted = BTreeMap::<NodeTag, Vec<_>>::new();
+        for (audience, letter) in &letters {
+            let Published { kind, channel, .. } = &letter.message;
+            let bits = ChannelBits::of(*kind, channel);
+            let peers = peers
+                .iter()
+                .filter_map(|&peer| Some((peer, self.route(&view, peer, *audience, &bits)?)));
+            let proxies = self
+                .channels
+                .relayed_to(*kind, channel)
+                .into_iter()
+                .map(|proxy| (proxy, Onward::Clients));
+            for (to, onward) in peers.chain(proxies) {
+                wanted.entry(to).or_default().push((letter, onward));
+            }
+        }
         let deadline = self.node.env.clock.monotonic() + self.node.timeout;
-        let frames = view.members().len() * messages.len().div_ceil(MESSAGES_A_FRAME);
+        let frames = wanted.len() * letters.len().div_ceil(MESSAGES_A_FRAME);
         let (collector, replies) = Collector::new(frames, |_: &mut Response<'_>| Ok(()));
-        for peer in self.peers(&view) {
-            let own = messages.iter().filter(|(audience, ..)| match audience {
-                Audience::Ring => true,
-                Audience::Own => false,
-                Audience::NonHomes(partition) => !view.homes(*partition).contains(&peer),
-            });
-            let own: Vec<_> = own
-                .filter(|(.., bits)| self.may_listen(peer, bits))
-                .collect();
-            for some in own.chunks(MESSAGES_A_FRAME) {
-                let mut operations = self.operations();
-                for (_, message, _) in some {
-                    operations.push(&delivery(message.kind, &message.channel, &message.text));
-                }
-                collector.call(&self.node.transport, peer, &operations, deadline);
+        for (to, letters) in wanted {
+            for some in letters.chunks(MESSAGES_A_FRAME) {
+                collector.call(&self.node.transport, to, &self.frame(to, some), deadline);
             }
         }
         replies
     }
 
-    /// The other reachable members.
-    fn peers(self, view: &View) -> impl Iterator<Item = NodeTag> {
-        let reachable = view.members().iter().filter(|member| member.reachable);
-        reachable
-            .map(|member| member.tag)
-            .filter(move |tag| *tag != self.node.self_tag)
-    }
-
-    /// The names of channels that match a pattern, from each of the other reachable members, after this name.
-    pub async fn channel_names(
+    /// What a peer is to do with a message. `None`: it does not need it.
+    fn route(
         self,
-        kind: ChannelKind,
-        pattern: &[u8],
-        after: Option<&Bytes>,
-    ) -> Vec<ChannelNames> {
-        let mut operations = self.operations();
-        let after = after.map(|after| ByteSlice::new(after));
-        operations.push(&Operation::Channels(kind, ByteSlice::new(pattern), after));
-        self.call_members(&operations, |response| {
-            Ok(match response.answers.read()? {
-                Answer::Channels(names, next) => {
-                    let names: Vec<&ByteSlice> = FrameReader::new(names).read()?;
-                    let copied = |name: &&ByteSlice| Bytes::copy_from_slice(name);
-                    ChannelNames {
-                        names: names.iter().map(copied).collect(),
-                        next: next.as_ref().map(copied),
-                    }
-                }
-                _ => ChannelNames::default(),
-            })
-        })
-        .await
+        view: &View,
+        peer: NodeTag,
+        audience: Audience,
+        bits: &ChannelBits,
+    ) -> Option<Onward> {
+        if self.channels.first_relay() == Some(peer) && older_proxies(view).next().is_some() {
+            return Some(Onward::OlderProxies);
+        }
+        let onward = match audience {
+            Audience::NonHomes(partition) if view.homes(partition).contains(&peer) => self
+                .node
+                .speaks(peer, ATTACH_SINCE)
+                .then_some(Onward::Nobody)?,
+            _ => Onward::Clients,
+        };
+        self.may_listen(peer, bits).then_some(onward)
     }
 
-    /// How many clients of the other reachable members are subscribed to each of these channels.
-    pub async fn subscribers(self, kind: ChannelKind, names: &[&[u8]]) -> Vec<u64> {
-        let mut sums = vec![0; names.len()];
-        if names.is_empty() {
-            return sums;
+    fn numbered(self, message: Published) -> Letter {
+        Letter {
+            id: Some((self.node.writer, self.channels.next_number())),
+            message,
+            onward: Onward::Clients,
         }
-        // Longer names have no subscribers. They would make the frame too long, which closes the connection.
-        let is_contacted = |name: &&[u8]| name.len() <= CHANNEL_BYTES_MAX;
-        let mut encoded = Vec::new();
-        let wanted = names.iter().copied().filter(is_contacted);
-        let wanted: Vec<&ByteSlice> = wanted.map(ByteSlice::new).collect();
-        encode(&wanted, &mut encoded);
-        let mut operations = self.operations();
-        operations.push(&Operation::Subscribers(kind, ByteSlice::new(&encoded)));
-        let counted = self.call_members(&operations, |response| {
-            Ok(match response.answers.read()? {
-                Answer::Subscribers(counts) => FrameReader::new(counts).read::<Vec<u32>>()?,
-                _ => Vec::new(),
-            })
-        });
-        for counts in counted.await {
-            let asked = sums.iter_mut().zip(names);
-            let asked = asked.filter(|(_, name)| is_contacted(name));
-            for ((sum, _), count) in asked.zip(counts) {
-                *sum += u64::from(count);
-            }
+    }
+
+    fn frame(self, to: NodeTag, letters: &[(&Letter, Onward)]) -> Operations {
+        let (mut operations, has_numbers) = (self.operations(), self.node.speaks(to, ATTACH_SINCE));
+        for (letter, onward) in letters {
+            let operation = if has_numbers {
+                letter.operation(*onward)
+            } else {
+                letter.older_operation()
+            };
+            operations.push_sharing(&operation, &letter.message.text);
         }
-        sums
+        operations
+    }
+
+    fn peers(self, view: &View) -> Vec<NodeTag> {
+        self.node.neighbours.peers(self.node.self_tag, view)
     }
 
     fn operations(self) -> Operations {
         self.node.frame(self.node.env.clock.wall())
     }
-
-    /// Asks the other reachable members. Returns the answers that arrive in time.
-    async fn call_members<T: Send + 'static>(
-        self,
-        operations: &Operations,
-        read: fn(&mut Response<'_>) -> Result<T, FrameError>,
-    ) -> Vec<T> {
-        let view = Arc::clone(&self.node.view.borrow());
-        let peers = self.peers(&view).collect();
-        let replies = canvass(self.node, peers, operations, 0, read).await;
-        replies.into_iter().map(|(_, answer)| answer).collect()
-    }
 }
 
-/// The operation that delivers a message.
-fn delivery<'a>(kind: ChannelKind, channel: &'a Bytes, text: &'a Bytes) -> Operation<'a> {
-    let (to, text) = (ByteSlice::new(channel), ByteSlice::new(text));
-    match kind {
-        ChannelKind::Shard => Operation::PublishSharded(to, text),
-        ChannelKind::Channel | ChannelKind::Pattern => Operation::Publish(to, text),
-    }
+/// How many clients have received each message of a frame, where the node says so.
+fn read_counts(response: &mut Response<'_>) -> Result<Vec<Option<u32>>, FrameError> {
+    (0..response.count)
+        .map(|_| {
+            Ok(match response.answers.read()? {
+                Answer::Delivered(clients) => Some(clients),
+                _ => None,
+            })
+        })
+        .collect()
 }
 
 /// A node with very many patterns needs about a millisecond for each message.

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use thiserror::Error;
 
+use super::Respondents;
 use crate::command::{
     ChannelQuery, Command, Pattern, PatternTooLong, Reply, RingCommand, RingQuery,
 };
@@ -36,7 +37,10 @@ impl Coordinator {
             ChannelQuery::Subscribers(kind, names) => {
                 let mut counted = Vec::with_capacity(2 * names.len());
                 for some in Vec::from_iter(names.iter()).chunks(NAMES_PER_FRAME) {
-                    let others = self.broadcast().subscribers(kind, some).await;
+                    let others = self
+                        .broadcast()
+                        .subscribers(Respondents::Others, kind, some)
+                        .await;
                     for (name, others) in some.iter().zip(others) {
                         let own = self.0.channels.count(kind, name) as u64;
                         counted.extend([Reply::bulk(name), Reply::integer(own + others)]);
@@ -74,9 +78,12 @@ async fn names(
             .0
             .channels
             .names(kind, &compiled, after.as_deref(), &mut own.names);
-        let others = coordinator
-            .broadcast()
-            .channel_names(kind, pattern, after.as_ref());
+        let others = coordinator.broadcast().channel_names(
+            Respondents::Others,
+            kind,
+            pattern,
+            after.as_deref(),
+        );
         let mut lists = others.await;
         lists.push(own);
         // All nodes continue after the same name. What some have listed beyond it is listed again.

@@ -1,0 +1,161 @@
+//! Publishes the state of this node, and applies what others publish: hints, flushes, versions and ring-wide settings.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::watch;
+use tokio::time::sleep;
+use tracing::warn;
+
+use super::versions::PeerVersions;
+use crate::cluster::membership::Load;
+use crate::cluster::status::{Mismatch, NodeStatus};
+use crate::env::until_tick;
+use crate::model::{NodeId, lock};
+use crate::node::handoff::Owed;
+use crate::node::pubsub::KeyEvent;
+use crate::wire::ATTACH_SINCE;
+
+/// Runs for as long as the environment's tasks run.
+pub(super) async fn publish(status: NodeStatus, owed: watch::Sender<Arc<Owed>>) {
+    let own = status.self_id.tag();
+    let directory = &status.membership;
+    // In a ring that never changes, no node is upgraded either.
+    let is_remembered = directory.keeper().is_some();
+    let is_first_start = directory.is_first_start() || !is_remembered;
+    let mut versions = PeerVersions::open(own, &*status.env.disk, is_first_start);
+    if is_remembered {
+        status.env.tasks.spawn(versions.store(&status.env));
+        status.env.tasks.spawn(Arc::clone(&status.policy).store());
+    }
+    let (mut ring, mut changes, mut mismatches) =
+        (directory.view(), directory.changes(), Vec::new());
+    loop {
+        changes.iter_mut().for_each(watch::Receiver::mark_unchanged);
+        let policy_changed = status.policy.changed();
+        publish_load(&status);
+        let view = Arc::clone(&ring.borrow_and_update());
+        let loads = directory.loads();
+        loads
+            .values()
+            .for_each(|load| status.follow_flushes(&load.flushes));
+        follow_policy(&status, &loads);
+        follow_settings(&status, &loads, &mut mismatches);
+        // A proxy gets these from the members.
+        if directory.attachment().is_none() {
+            let published = loads.iter().map(|(id, load)| (id.tag(), load.wire_version));
+            status
+                .replica
+                .versions
+                .set_oldest_peer(versions.on_gossip(&view, published));
+            let place = view
+                .members()
+                .iter()
+                .filter(|member| member.tag < own)
+                .count();
+            status
+                .env
+                .tasks
+                .watchdog()
+                .set_place(place, view.members().len() + lock(&status.proxies).len());
+        }
+        let now = owed_by(&status, &loads);
+        owed.send_if_modified(|before| {
+            let has_changed = **before != now;
+            if has_changed {
+                *before = Arc::new(now);
+            }
+            has_changed
+        });
+        tokio::select! {
+            biased;
+            // Readers must soon know which home nodes miss writes.
+            () = status.handoff.changed() => {}
+            // A node that has joined or restarted may have another version.
+            Ok(()) = ring.changed() => {}
+            () = policy_changed => {}
+            () = publish_until_news(&status, changes.as_ref()) => {}
+        }
+    }
+}
+
+fn follow_policy(status: &NodeStatus, loads: &BTreeMap<NodeId, Load>) {
+    let (policy, view) = (&status.policy, status.coordinator.view());
+    let (mut of_peers, mut of_older) = (0, 0);
+    for (id, load) in loads {
+        policy.merge(&load.details.overrides);
+        if load.wire_version < ATTACH_SINCE {
+            of_older |= load.key_events;
+            load.policy.inspect(|change| policy.merge_older(*change));
+        } else if view.is_reachable(id.tag()) {
+            of_peers |= load.key_events;
+        }
+    }
+    policy.follow_events(of_peers, of_older);
+    let events = status.coordinator.broadcast().channels.key_events();
+    status
+        .store
+        .set_names_wanted(events.wants(KeyEvent::Evicted));
+}
+
+/// The hints of this node, and those that others publish.
+fn owed_by(status: &NodeStatus, loads: &BTreeMap<NodeId, Load>) -> Owed {
+    let own = status.self_id.tag();
+    let homes = status.handoff.summaries().into_keys();
+    let mut held: Vec<_> = homes.map(|home| (own, home)).collect();
+    let mut sloppy = Vec::from_iter(status.handoff.has_sloppy().then_some(own));
+    for (id, load) in loads {
+        held.extend(load.hints_for.iter().map(|&home| (id.tag(), home)));
+        sloppy.extend(load.has_sloppy.then(|| id.tag()));
+    }
+    Owed::new(held).with_sloppy(sloppy)
+}
+
+fn publish_load(status: &NodeStatus) {
+    status.membership.publish_load(status.load());
+    status.note_change();
+}
+
+/// Keeps publishing this node's load until that of another node has changed.
+async fn publish_until_news(status: &NodeStatus, changes: Option<&watch::Receiver<()>>) {
+    let Some(changes) = changes else {
+        return sleep(PUBLISH_INTERVAL).await;
+    };
+    for _ in 0..UNCHANGED_INTERVALS_MAX {
+        sleep(until_tick(&*status.env.clock, PUBLISH_INTERVAL)).await;
+        if changes.has_changed().unwrap_or(true) {
+            return;
+        }
+        publish_load(status);
+    }
+}
+
+/// Logs each setting once that differs from those of the members, and holds back the rules that not all of them have.
+fn follow_settings(
+    status: &NodeStatus,
+    loads: &BTreeMap<NodeId, Load>,
+    logged: &mut Vec<Mismatch>,
+) {
+    let found = status.mismatches(loads);
+    for mismatch in found.iter().filter(|mismatch| !logged.contains(mismatch)) {
+        warn!("{mismatch}: give all nodes the same value");
+    }
+    *logged = found;
+    let view = status.coordinator.view();
+    let of_members = view
+        .members()
+        .iter()
+        .filter_map(|member| loads.get(&member.id)?.details.conflict_rules.as_deref());
+    status.coordinator.merging().compare_rules(
+        &of_members
+            .chain(status.proxy_rules().iter().map(Vec::as_slice))
+            .collect::<Vec<_>>(),
+    );
+}
+
+/// About two gossip rounds: the information that others have about this node is about as old
+/// anyway.
+const PUBLISH_INTERVAL: Duration = Duration::from_millis(500);
+/// A flush that was refused because of its clock is tried again after so many intervals.
+const UNCHANGED_INTERVALS_MAX: u32 = 20;

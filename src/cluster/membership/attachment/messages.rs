@@ -1,0 +1,180 @@
+//! What proxies and members tell each other. Fields are encoded with their names, so that later versions can add some.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_bytes::{ByteBuf, Bytes as ByteSlice};
+
+use crate::cluster::membership::published::{Details, Load};
+use crate::cluster::membership::roster::Candidate;
+use crate::model::{NodeId, NodeTag};
+use crate::net::{CallError, Lane};
+use crate::node::context::NodeContext;
+use crate::ring::{LossState, Member, Phase, epoch_of};
+use crate::wire::{ATTACH_SINCE, Answer, FrameReader, Operation};
+
+/// The argument of [`Operation::Proxy`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum ProxyRequest {
+    /// To a seed. The reply is an [`Outline`].
+    Outline,
+    /// To a member. The reply is a [`Briefing`].
+    CheckIn(Box<CheckIn>),
+    /// To a proxy: check in now.
+    Prompt,
+    /// To a member. The reply is a list of [`AttachedProxy`].
+    List,
+    /// To a member: an encoded request of an administrator. The reply is the text of its error, if it has one.
+    Change(ByteBuf),
+    /// From a member that has just started. The reply is a [`Company`].
+    Company,
+}
+
+/// A proxy's sign of life.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct CheckIn {
+    pub(crate) proxy: AttachedProxy,
+    /// Orders the check-ins of one process.
+    pub(crate) number: u64,
+    /// The ID of its ring, if it knows one.
+    pub(crate) ring_id: Option<u64>,
+    /// The hash of the member's last outline.
+    pub(crate) known: u64,
+    /// The filter of the messages that the member is to pass on; empty for none.
+    pub(crate) filter: ByteBuf,
+    /// The nodes whose loads it cannot get from themselves.
+    pub(crate) unreached: BTreeSet<NodeTag>,
+    /// A node that has this proxy as its seed, and is looking for members.
+    pub(crate) stranger: Option<SocketAddr>,
+}
+
+/// What a proxy says about itself.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct AttachedProxy {
+    /// Its name and addresses. The state is `Left` after `ring leave`.
+    pub node: Member,
+    /// Its state.
+    pub load: WholeLoad,
+}
+
+/// A load that is encoded together with its details.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(from = "(Load, Details)", into = "(Load, Details)")]
+pub struct WholeLoad(pub Load);
+
+/// A member's reply to a check-in.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Briefing {
+    /// An encoded [`Outline`]; empty if the proxy knows it.
+    pub(crate) outline: ByteBuf,
+    pub(crate) load: WholeLoad,
+    /// See [`CheckIn::unreached`].
+    pub(crate) others: BTreeMap<NodeId, WholeLoad>,
+    /// All publishers send the member what the filter admits.
+    pub(crate) is_announced: bool,
+    /// The position of the proxy among all nodes, and their number. Scripts on different nodes see different times by it.
+    pub(crate) place: (usize, usize),
+}
+
+/// The ring as one node sees it.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct Outline {
+    pub(crate) n: u8,
+    pub(crate) partitions: u32,
+    pub(crate) ring_id: u64,
+    pub(crate) version: u64,
+    pub(crate) phase: Phase,
+    pub(crate) loss_state: LossState,
+    pub(crate) loss_epoch: u64,
+    pub(crate) members: Vec<Member>,
+    /// The nodes that run and may have subscribers, but are no reachable members.
+    pub(crate) outsiders: Vec<Member>,
+    /// The members and the nodes that want to join.
+    pub(crate) candidates: Vec<Candidate>,
+    /// The oldest wire version in the ring.
+    pub(crate) oldest_peer: u32,
+    /// A member with data cannot take proxies yet.
+    pub(crate) has_older_member: bool,
+    /// The [conflict rules](Details::conflict_rules) of proxies, where they are not the node's own.
+    pub(crate) proxy_rules: BTreeSet<Vec<u32>>,
+    pub(crate) background_port: Option<u16>,
+    /// Some publishers may not be connected to the node yet.
+    pub(crate) is_arriving: bool,
+}
+
+/// The nodes that are connected to a member.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Company {
+    pub(crate) peers: Vec<NodeTag>,
+    pub(crate) proxies: BTreeSet<NodeTag>,
+}
+
+impl ProxyRequest {
+    /// Sends it at once. A refusal is reported as `Busy`.
+    pub(crate) fn send<T: DeserializeOwned + Send + 'static>(
+        &self,
+        node: &NodeContext,
+        to: NodeTag,
+        wait: Duration,
+    ) -> impl Future<Output = Result<T, CallError>> + use<T> {
+        let (hybrid, clock) = (node.clock.clone(), node.env.clock.clone());
+        let call = node.call(to, Lane::Foreground, clock.monotonic() + wait);
+        let sent = node.speaks(to, ATTACH_SINCE).then(|| {
+            call.send_one(
+                &Operation::Proxy(ByteSlice::new(&with_names(self))),
+                move |response| {
+                    hybrid.note(response.clock, clock.wall());
+                    Ok(match response.answers.read()? {
+                        Answer::Proxy(reply) => Some(FrameReader::new(reply).read()?),
+                        _ => None,
+                    })
+                },
+            )
+        });
+        async {
+            sent.ok_or(CallError::Unreachable)??
+                .await?
+                .ok_or(CallError::Busy)
+        }
+    }
+}
+
+impl Outline {
+    /// The ID of the ring, once that is decided.
+    pub(crate) fn ring(&self) -> Option<u64> {
+        epoch_of(self.version).map(|_| self.ring_id)
+    }
+
+    /// Whether its node is connected to this one.
+    pub(super) fn vouches_for(&self, node: NodeTag) -> bool {
+        self.members
+            .iter()
+            .chain(&self.outsiders)
+            .any(|of| of.tag == node && of.reachable)
+    }
+}
+
+impl From<(Load, Details)> for WholeLoad {
+    fn from((load, details): (Load, Details)) -> Self {
+        Self(Load { details, ..load })
+    }
+}
+
+impl From<WholeLoad> for (Load, Details) {
+    fn from(WholeLoad(mut load): WholeLoad) -> Self {
+        let details = std::mem::take(&mut load.details);
+        (load, details)
+    }
+}
+
+/// Encodes a request or a reply.
+pub(crate) fn with_names(message: &impl Serialize) -> Vec<u8> {
+    // This cannot fail: they contain only text and numbers.
+    rmp_serde::to_vec_named(message).unwrap_or_default()
+}
+
+/// As long as gossip waits for a reply.
+pub(crate) const BRIEFING_MAX: Duration = Duration::from_millis(1_200);

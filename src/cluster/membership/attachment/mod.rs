@@ -1,0 +1,232 @@
+//! The [`Directory`] of a proxy. It does not gossip or vote: members brief it. `docs/proxies.md` has the argument.
+
+mod check_ins;
+pub(crate) mod messages;
+mod search;
+mod sightings;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{Notify, watch};
+
+use self::messages::{AttachedProxy, Outline, WholeLoad};
+use self::sightings::Sightings;
+use super::config::own_entry;
+use super::incarnation::{next_incarnation, plausible};
+use super::table_file::TableFile;
+use super::{
+    Absence, Birth, Candidate, Config, Directory, IncompatiblePeer, Load, MembershipError,
+    Published, Wanted, read_table,
+};
+use crate::cluster::anti_entropy::DigestGossip;
+use crate::digest::DigestSet;
+use crate::env::{Env, Tasks};
+use crate::model::{NodeId, NodeTag, lock};
+use crate::net::Dialler;
+use crate::ring::{Member, MemberEntry, MemberState, MemberTable, Share, View};
+
+/// How a proxy is attached to the members. Clones share it.
+#[derive(Debug, Clone)]
+pub struct Attachment(Arc<AttachmentState>);
+
+#[derive(Debug)]
+struct AttachmentState {
+    config: Config,
+    dialler: Arc<dyn Dialler>,
+    own: Mutex<(MemberEntry, Load)>,
+    /// The table of its last run.
+    remembered: MemberTable,
+    table_file: TableFile,
+    sightings: Mutex<Sightings>,
+    /// The task that checks in with each node, and what wakes it. Locked after `sightings`.
+    followers: Mutex<BTreeMap<NodeTag, (Tasks, Arc<Notify>)>>,
+    check_ins: AtomicU64,
+    /// See [`messages::CheckIn::stranger`].
+    stranger: Mutex<Option<SocketAddr>>,
+    view: watch::Sender<Arc<View>>,
+    changes: watch::Sender<()>,
+}
+
+impl Attachment {
+    /// A proxy that knows no ring yet. It looks for one once it is [started](Self::start).
+    pub fn open(
+        config: Config,
+        env: &Env,
+        dialler: Arc<dyn Dialler>,
+    ) -> Result<Self, MembershipError> {
+        let params = config.params.clone();
+        let mut remembered = plausible(
+            &read_table(&*env.disk, &params)?.unwrap_or_default(),
+            env.clock.wall(),
+        );
+        let own = own_entry(&config, next_incarnation(env, &config.id, &remembered));
+        let table_file = TableFile::new(Arc::clone(&env.disk), params.clone());
+        remembered.merge_entry(own.clone());
+        // Otherwise the wall clock makes the next incarnation greater.
+        if own.incarnation > env.clock.wall().0 {
+            table_file.save(|| remembered.clone())?;
+        }
+        let waiting = Member {
+            state: MemberState::Joining,
+            ..own.to_member(true)
+        };
+        Ok(Self(Arc::new(AttachmentState {
+            sightings: Mutex::new(Sightings::new(config.id.tag(), params.clone())),
+            view: watch::Sender::new(Arc::new(View::new(params, vec![waiting]))),
+            own: Mutex::new((own, Load::at_start())),
+            config,
+            dialler,
+            remembered,
+            table_file,
+            followers: Mutex::default(),
+            check_ins: AtomicU64::new(0),
+            stranger: Mutex::default(),
+            changes: watch::Sender::default(),
+        })))
+    }
+
+    /// Checks in with a member now.
+    pub fn prompt(&self, member: NodeTag) {
+        if let Some((_, wake)) = lock(&self.0.followers).get(&member) {
+            wake.notify_one();
+        }
+    }
+
+    fn prompt_all(&self) {
+        lock(&self.0.followers)
+            .values()
+            .for_each(|(_, wake)| wake.notify_one());
+    }
+
+    /// What this proxy says about itself.
+    pub(crate) fn introduction(&self) -> AttachedProxy {
+        let (entry, load) = &*lock(&self.0.own);
+        AttachedProxy {
+            node: entry.to_member(true),
+            load: WholeLoad(load.clone()),
+        }
+    }
+
+    /// The ring as a member has outlined it.
+    pub(crate) fn outline(&self) -> Option<Arc<Outline>> {
+        lock(&self.0.sightings).adopted.clone()
+    }
+}
+
+impl Directory for Attachment {
+    fn attachment(&self) -> Option<&Attachment> {
+        Some(self)
+    }
+
+    fn view(&self) -> watch::Receiver<Arc<View>> {
+        self.0.view.subscribe()
+    }
+
+    fn loss_epoch(&self) -> u64 {
+        self.outline().map_or(0, |outline| outline.loss_epoch)
+    }
+
+    fn incarnation(&self) -> u64 {
+        lock(&self.0.own).0.incarnation
+    }
+
+    /// It has acknowledged nothing in an earlier run.
+    fn is_first_start(&self) -> bool {
+        true
+    }
+
+    fn publish_load(&self, load: Load) {
+        let mut own = lock(&self.0.own);
+        let is_urgent = load.details.overrides != own.1.details.overrides;
+        own.1 = Load {
+            is_stopping: own.1.is_stopping,
+            ..load
+        };
+        drop(own);
+        if is_urgent {
+            self.prompt_all();
+        }
+    }
+
+    fn loads(&self) -> BTreeMap<NodeId, Load> {
+        lock(&self.0.sightings).loads()
+    }
+
+    fn absences(&self) -> BTreeMap<NodeId, Absence> {
+        lock(&self.0.sightings).absences()
+    }
+
+    fn publish_stopping(&self, is_stopping: bool) -> Published<'_> {
+        lock(&self.0.own).1.is_stopping = is_stopping;
+        self.prompt_all();
+        Box::pin(tokio::time::sleep(FAREWELL))
+    }
+
+    fn table_bytes(&self) -> Bytes {
+        Bytes::new()
+    }
+
+    fn incompatible_peers(&self) -> Vec<IncompatiblePeer> {
+        lock(&self.0.sightings).incompatible_peers()
+    }
+
+    fn birth(&self) -> Birth {
+        Birth::Waits(lock(&self.0.sightings).wait.clone())
+    }
+
+    fn candidates(&self) -> Vec<Candidate> {
+        self.outline()
+            .map(|outline| outline.candidates.clone())
+            .unwrap_or_default()
+    }
+
+    fn set_wanted(&self, id: &NodeId, wanted: Wanted) -> bool {
+        let is_own = *id == self.0.config.id;
+        if is_own {
+            lock(&self.0.own).0.state = if wanted == Wanted::Stays {
+                MemberState::Up
+            } else {
+                MemberState::Left
+            };
+            self.prompt_all();
+        }
+        is_own
+    }
+
+    fn set_share(&self, share: Share) {
+        lock(&self.0.own).0.zone = share.zone;
+    }
+
+    fn refused_messages(&self) -> u64 {
+        0
+    }
+}
+
+/// A proxy has no records to compare.
+impl DigestGossip for Attachment {
+    fn publish(&self, _digest_set: Arc<DigestSet>) {}
+
+    fn received(&self) -> BTreeMap<NodeTag, Arc<DigestSet>> {
+        BTreeMap::new()
+    }
+
+    fn complete_in(&self, _version: u64) -> BTreeSet<NodeTag> {
+        BTreeSet::new()
+    }
+
+    fn set_comparing(&self, _is_comparing: bool) -> bool {
+        false
+    }
+
+    fn changes(&self) -> Option<watch::Receiver<()>> {
+        Some(self.0.changes.subscribe())
+    }
+}
+
+/// Time for the last check-in to leave, and for the ends of its leases.
+const FAREWELL: Duration = Duration::from_millis(100);

@@ -1,0 +1,87 @@
+//! What a member tells all its proxies. It is made once, however many ask.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::cluster::membership::Load;
+use crate::cluster::membership::attachment::messages::{Outline, with_names};
+use crate::cluster::status::NodeStatus;
+use crate::model::NodeId;
+use crate::ring::{MemberState, Role};
+use crate::wire::ATTACH_SINCE;
+
+#[derive(Debug)]
+pub(super) struct Bulletin {
+    /// An encoded [`Outline`].
+    pub(super) outline: Vec<u8>,
+    pub(super) hash: u64,
+    pub(super) load: Load,
+    pub(super) others: BTreeMap<NodeId, Load>,
+}
+
+impl Bulletin {
+    pub(super) fn of(status: &NodeStatus) -> Self {
+        let outline = with_names(&outline(status));
+        Self {
+            hash: xxh3_64(&outline),
+            outline,
+            load: Load {
+                is_stopping: status.is_stopping.load(Ordering::Relaxed),
+                ..status.load()
+            },
+            others: status.membership.loads(),
+        }
+    }
+
+    pub(super) fn is_news_after(&self, before: &Self) -> bool {
+        self.hash != before.hash || self.load.concerns_proxies(&before.load)
+    }
+}
+
+fn outline(status: &NodeStatus) -> Outline {
+    let (directory, node, view) = (
+        &status.membership,
+        status.coordinator.node(),
+        status.coordinator.view(),
+    );
+    let (mut candidates, mut outsiders) = (directory.candidates(), directory.connected_nodes());
+    outsiders.extend(
+        candidates
+            .iter()
+            .map(|of| &of.entry)
+            .find(|entry| entry.id == status.self_id)
+            .cloned(),
+    );
+    outsiders.retain(|entry| entry.role == Role::Member && !view.is_reachable(entry.id.tag()));
+    candidates.retain(|of| {
+        view.member(of.entry.id.tag()).is_some()
+            || (of.is_reachable && of.entry.state != MemberState::Left)
+    });
+    let mut with_data = view.members().iter().filter(|of| of.role == Role::Member);
+    Outline {
+        n: view.params().n,
+        partitions: view.params().partitions.count(),
+        ring_id: view.ring_id(),
+        version: view.version(),
+        phase: view.phase(),
+        loss_state: view.loss_state(),
+        loss_epoch: directory.loss_epoch(),
+        members: view.members().to_vec(),
+        outsiders: outsiders
+            .iter()
+            .map(|entry| entry.to_member(true))
+            .collect(),
+        candidates,
+        oldest_peer: node.versions.oldest(),
+        has_older_member: with_data.any(|of| {
+            node.transport
+                .wire_version(of.tag)
+                .is_some_and(|version| version < ATTACH_SINCE)
+        }),
+        proxy_rules: status.proxy_rules(),
+        background_port: directory.background_port(),
+        is_arriving: *node.neighbours.is_arriving.borrow(),
+    }
+}

@@ -1,0 +1,307 @@
+//! A member's side of its proxies: it briefs them, prompts them when there is news, and forgets the silent ones.
+
+mod arrival;
+mod bulletin;
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::{Notify, oneshot, watch};
+use tokio::time::{sleep_until, timeout};
+use tracing::{debug, warn};
+
+use self::bulletin::Bulletin;
+use super::membership::attachment::messages::{
+    BRIEFING_MAX, Briefing, CheckIn, Company, ProxyRequest, with_names,
+};
+use super::membership::{Wanted, WholeLoad};
+use super::status::NodeStatus;
+use crate::env::until_tick;
+use crate::model::{NodeTag, lock};
+use crate::node::coordinator::Coordinator;
+use crate::node::handoff::Owed;
+use crate::ring::{Member, Role};
+use crate::wire::{ATTACH_SINCE, FrameReader};
+
+/// Answers the requests that concern proxies.
+#[derive(Debug)]
+pub struct ProxyHost {
+    status: NodeStatus,
+    /// Locked while a proxy is added or forgotten.
+    visits: Mutex<BTreeMap<NodeTag, LastVisit>>,
+    /// `None` while no proxy needs it.
+    bulletin: Mutex<Option<Arc<Bulletin>>>,
+    wake: Notify,
+}
+
+/// The last check-in of a proxy.
+#[derive(Debug)]
+struct LastVisit {
+    /// The incarnation of the proxy, and the number of the check-in.
+    order: (u64, u64),
+    /// Ticks are counted, not time, so that a pause of this node is not blamed on the proxy.
+    silent_ticks: u32,
+    had_connection: bool,
+}
+
+impl ProxyHost {
+    /// A host without proxies.
+    #[must_use]
+    pub fn new(status: NodeStatus) -> Arc<Self> {
+        Arc::new(Self {
+            status,
+            visits: Mutex::default(),
+            bulletin: Mutex::default(),
+            wake: Notify::new(),
+        })
+    }
+
+    /// The coordinator of its node.
+    #[must_use]
+    pub const fn coordinator(&self) -> &Coordinator {
+        &self.status.coordinator
+    }
+
+    /// Starts the work of a member, until its tasks are stopped.
+    pub fn start(self: &Arc<Self>, owed: watch::Receiver<Arc<Owed>>) {
+        let tasks = &self.status.env.tasks;
+        tasks.spawn(Arc::clone(self).keep_informed(owed));
+        if self.status.membership.keeper().is_some() {
+            tasks.spawn(arrival::arrive(self.coordinator().node().clone()));
+        }
+    }
+
+    /// The encoded reply to an encoded request. `None`: it is refused.
+    pub async fn answer(&self, from: NodeTag, request: &[u8]) -> Option<Vec<u8>> {
+        let (status, node) = (&self.status, self.coordinator().node());
+        let request = FrameReader::new(request.get(..REQUEST_BYTES_MAX).unwrap_or(request))
+            .read()
+            .ok()?;
+        Some(match (request, status.membership.attachment()) {
+            (ProxyRequest::Prompt, Some(attachment)) => {
+                attachment.prompt(from);
+                with_names(&())
+            }
+            (ProxyRequest::Outline, Some(attachment)) => with_names(&*attachment.outline()?),
+            (ProxyRequest::Prompt, None) | (_, Some(_)) => return None,
+            (ProxyRequest::Outline, None) => Bulletin::of(status).outline,
+            (ProxyRequest::CheckIn(check_in), None) => {
+                with_names(&Box::pin(self.brief(from, check_in)).await?)
+            }
+            (ProxyRequest::List, None) => with_names(&Vec::from_iter(
+                status.attached_proxies().iter().map(Arc::as_ref),
+            )),
+            (ProxyRequest::Change(request), None) => {
+                let request = FrameReader::new(&request).read().ok()?;
+                with_names(
+                    &Box::pin(status.ring_admin().change_ring(request))
+                        .await
+                        .err()
+                        .map(|why| why.to_string()),
+                )
+            }
+            (ProxyRequest::Company, None) => with_names(&Company {
+                peers: node
+                    .neighbours
+                    .peers(node.self_tag, &status.coordinator.view()),
+                proxies: node.neighbours.proxies(),
+            }),
+        })
+    }
+
+    async fn brief(&self, from: NodeTag, check_in: Box<CheckIn>) -> Option<Briefing> {
+        let (status, channels) = (&self.status, self.coordinator().broadcast().channels);
+        let view = status.coordinator.view();
+        let ring_id = view.epoch().map(|_| view.ring_id());
+        let is_of_ring = check_in
+            .ring_id
+            .zip(ring_id)
+            .is_none_or(|(theirs, ours)| theirs == ours);
+        if is_of_ring {
+            self.admit(from, &check_in)?;
+            status
+                .policy
+                .merge(&check_in.proxy.load.0.details.overrides);
+            check_in
+                .stranger
+                .inspect(|address| status.membership.greet(*address));
+        }
+        if !channels.is_announced(from) {
+            let (coordinator, (done, recalled)) =
+                (self.coordinator().clone(), oneshot::channel::<()>());
+            status.env.tasks.spawn(async move {
+                coordinator.broadcast().recall_filters().await;
+                drop(done);
+            });
+            // If a publisher is silent, the proxy asks again. News of the ring must not wait for that.
+            let _is_late = timeout(BRIEFING_MAX / 4, recalled).await;
+        }
+        let fresh = || Arc::new(Bulletin::of(status));
+        let bulletin = if is_of_ring {
+            Arc::clone(lock(&self.bulletin).get_or_insert_with(fresh))
+        } else {
+            fresh()
+        };
+        let others = bulletin
+            .others
+            .iter()
+            .filter(|(id, _)| check_in.unreached.contains(&id.tag()));
+        let (members, visits) = (view.members().len(), lock(&self.visits));
+        Some(Briefing {
+            place: (
+                members + visits.range(..from).count(),
+                members + visits.len(),
+            ),
+            outline: if bulletin.hash == check_in.known {
+                Vec::new()
+            } else {
+                bulletin.outline.clone()
+            }
+            .into(),
+            load: WholeLoad(bulletin.load.clone()),
+            others: others
+                .map(|(id, load)| (id.clone(), WholeLoad(load.clone())))
+                .collect(),
+            is_announced: is_of_ring && channels.is_announced(from),
+        })
+    }
+
+    /// Notes a check-in. `None`: it is refused.
+    fn admit(&self, from: NodeTag, check_in: &CheckIn) -> Option<()> {
+        let (status, node) = (&self.status, self.coordinator().node());
+        let Member {
+            id,
+            tag,
+            role,
+            incarnation,
+            ..
+        } = &check_in.proxy.node;
+        let role_in_ring = status.coordinator.view().member(from).map(|of| of.role);
+        let mut visits = lock(&self.visits);
+        let is_overtaken = visits
+            .get(&from)
+            .is_some_and(|last| last.order.0 == *incarnation && last.order.1 > check_in.number);
+        if is_overtaken
+            || [id.tag(), *tag] != [from; 2]
+            || *role != Role::Proxy
+            || role_in_ring == Some(Role::Member)
+        {
+            return None;
+        }
+        let is_new = !visits.contains_key(&from);
+        if is_new && visits.len() >= PROXIES_MAX {
+            warn!(proxy = %id, "a proxy is refused: {PROXIES_MAX} are attached already");
+            return None;
+        }
+        visits.insert(
+            from,
+            LastVisit {
+                order: (*incarnation, check_in.number),
+                silent_ticks: 0,
+                had_connection: node.transport.connection(from).is_some(),
+            },
+        );
+        lock(&status.proxies).insert(from, Arc::new(check_in.proxy.clone()));
+        self.coordinator()
+            .broadcast()
+            .channels
+            .set_relayed(from, &check_in.filter);
+        if is_new {
+            debug!(proxy = %id, "a proxy has attached");
+            node.neighbours.set_attached(from, true);
+            status.membership.set_proxies(node.neighbours.proxies());
+            self.wake.notify_one();
+        }
+        if is_new || role_in_ring.is_some() {
+            // Before its upgrade, it was in the ring.
+            status.membership.set_wanted(id, Wanted::Leaves);
+        }
+        Some(())
+    }
+
+    async fn keep_informed(self: Arc<Self>, mut owed: watch::Receiver<Arc<Owed>>) {
+        let (directory, node) = (&self.status.membership, self.coordinator().node());
+        let (mut view, mut changes, clock) =
+            (directory.view(), directory.changes(), &node.env.clock);
+        let mut tick_at = clock.monotonic();
+        loop {
+            node.neighbours.set_connected(
+                directory
+                    .connected_nodes()
+                    .iter()
+                    .map(|entry| entry.id.tag())
+                    .collect(),
+            );
+            if clock.monotonic() >= tick_at {
+                tick_at = clock.monotonic() + until_tick(&**clock, PROXY_TICK);
+                self.forget_silent();
+            }
+            let has_proxies = self.refresh();
+            let gossiped = async {
+                match &mut changes {
+                    Some(changes) => changes.changed().await,
+                    None => pending().await,
+                }
+            };
+            tokio::select! {
+                biased;
+                () = self.wake.notified() => {}
+                Ok(()) = gossiped => {}
+                Ok(()) = view.changed(), if has_proxies => {}
+                Ok(()) = owed.changed(), if has_proxies => {}
+                () = sleep_until(tick_at), if has_proxies => {}
+            }
+        }
+    }
+
+    /// Updates the bulletin, and prompts the proxies if they need it. Returns whether there are any.
+    fn refresh(&self) -> bool {
+        let node = self.coordinator().node();
+        let next = node
+            .neighbours
+            .has_proxies()
+            .then(|| Arc::new(Bulletin::of(&self.status)));
+        let before = std::mem::replace(&mut *lock(&self.bulletin), next.clone());
+        if before.is_some_and(|before| next.as_ref().is_none_or(|next| next.is_news_after(&before)))
+        {
+            for proxy in node.neighbours.proxies() {
+                drop(ProxyRequest::Prompt.send::<()>(node, proxy, BRIEFING_MAX));
+            }
+        }
+        next.is_some()
+    }
+
+    fn forget_silent(&self) {
+        let (status, node) = (&self.status, self.coordinator().node());
+        let mut visits = lock(&self.visits);
+        let before = visits.len();
+        visits.retain(|&proxy, last| {
+            last.silent_ticks += 1;
+            let is_silent = last.silent_ticks > SILENT_TICKS_MAX;
+            let has_ended = (last.had_connection && node.transport.connection(proxy).is_none())
+                || !node.speaks(proxy, ATTACH_SINCE);
+            if is_silent {
+                node.transport.disconnect(proxy);
+            }
+            if is_silent || has_ended {
+                lock(&status.proxies).remove(&proxy);
+                self.coordinator().broadcast().channels.forget_peer(proxy);
+                node.neighbours.set_attached(proxy, false);
+            }
+            !is_silent && !has_ended
+        });
+        if visits.len() < before {
+            status.membership.set_proxies(node.neighbours.proxies());
+        }
+    }
+}
+
+const PROXY_TICK: Duration = Duration::from_millis(500);
+/// Three check-ins in a row are missing.
+const SILENT_TICKS_MAX: u32 = 9;
+/// An endpoint takes 2,000 connections of nodes.
+const PROXIES_MAX: usize = 1_500;
+/// A check-in has 2 KiB, and nine bytes for each member that is out of reach.
+const REQUEST_BYTES_MAX: usize = 32 * 1024;

@@ -1,0 +1,44 @@
+//! The settings that clients have changed for the whole ring.
+
+use super::{Doctor, Finding};
+use crate::model::EvictionPolicy;
+use crate::net::utc_text;
+
+impl Doctor {
+    pub(super) fn overrides(&self) -> Vec<Finding> {
+        let policy = &self.status.policy;
+        let (overrides, configured) = (policy.overrides(), policy.configured());
+        let eviction = |policy| {
+            match policy {
+                EvictionPolicy::None => "none",
+                EvictionPolicy::Volatile => "volatile",
+                EvictionPolicy::All => "s3-fifo",
+            }
+            .to_owned()
+        };
+        let settings = [
+            (
+                "maxmemory-policy",
+                "eviction",
+                overrides.eviction,
+                [self.status.replica.memory().policy(), configured.eviction].map(eviction),
+            ),
+            (
+                "notify-keyspace-events",
+                "notify_keyspace_events",
+                overrides.events,
+                [policy.own_events(), configured.events].map(|classes| classes.to_string()),
+            ),
+        ];
+        let changed = settings
+            .into_iter()
+            .filter(|(_, _, change, [value, configured])| {
+                change.value.is_some() && value != configured
+            });
+        changed.map(|(name, key, change, [value, configured])| Finding::warning(
+            "overrides",
+            format!("{key} is \"{value}\" in the whole ring, not \"{configured}\": a client ran CONFIG SET {name} at {}", utc_text(change.at)),
+            format!("to keep it, set {key} in the configuration; any new value there ends the override"),
+        )).collect()
+    }
+}

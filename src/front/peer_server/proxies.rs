@@ -1,0 +1,106 @@
+//! The requests with which proxies attach, and those that they put to each other through this node.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::StreamExt;
+use serde_bytes::Bytes as ByteSlice;
+
+use super::PeerServer;
+use super::deferred::DeferredReply;
+use crate::model::NodeTag;
+use crate::net::LateResponse;
+use crate::node::coordinator::{ChannelNames, Coordinator, Respondents};
+use crate::wire::{
+    Answer, FrameReader, Operation, RESPONSE_VALUES_BYTES_MAX, ResponseHeader, encode,
+};
+
+impl PeerServer {
+    /// Answers [`Operation::Proxy`].
+    pub(super) fn attend(
+        &self,
+        from: NodeTag,
+        request: Bytes,
+        header: ResponseHeader<'static>,
+    ) -> LateResponse {
+        let (host, replica) = (Arc::clone(&self.host), Arc::clone(&self.service.replica));
+        Box::pin(async move {
+            let mut reply = DeferredReply::new(&header);
+            if let Some(encoded) = host.answer(from, &request).await {
+                reply.push(&Answer::Proxy(ByteSlice::new(&encoded)));
+            }
+            reply.finish(&replica, true)
+        })
+    }
+
+    /// Answers [`Operation::Gather`].
+    pub(super) fn gather(
+        &self,
+        from: NodeTag,
+        question: Bytes,
+        header: ResponseHeader<'static>,
+    ) -> LateResponse {
+        let (coordinator, replica) = (
+            self.host.coordinator().clone(),
+            Arc::clone(&self.service.replica),
+        );
+        Box::pin(async move {
+            let mut reply = DeferredReply::new(&header);
+            ask_proxies(
+                &coordinator,
+                Respondents::ProxiesBut(from),
+                &question,
+                &mut reply,
+            )
+            .await;
+            reply.finish(&replica, true)
+        })
+    }
+}
+
+/// Any other question gets no answer, and is thus refused.
+async fn ask_proxies(
+    coordinator: &Coordinator,
+    whom: Respondents,
+    question: &[u8],
+    reply: &mut DeferredReply,
+) {
+    let (broadcast, mut encoded) = (coordinator.broadcast(), Vec::new());
+    match FrameReader::new(question).read() {
+        Ok(Operation::Channels(kind, pattern, after)) => {
+            let page = ChannelNames::merged(
+                broadcast
+                    .channel_names(whom, kind, pattern, after.map(|after| &after[..]))
+                    .await,
+            );
+            encode(
+                &Vec::from_iter(page.names.iter().map(|name| ByteSlice::new(name))),
+                &mut encoded,
+            );
+            reply.push(&Answer::Channels(
+                ByteSlice::new(&encoded),
+                page.next.as_deref().map(ByteSlice::new),
+            ));
+        }
+        Ok(Operation::Subscribers(kind, names)) => {
+            let names: Vec<&[u8]> = FrameReader::new(names).read().unwrap_or_default();
+            let counts = broadcast.subscribers(whom, kind, &names).await.into_iter();
+            encode(
+                &Vec::from_iter(counts.map(|count| u32::try_from(count).unwrap_or(u32::MAX))),
+                &mut encoded,
+            );
+            reply.push(&Answer::Subscribers(ByteSlice::new(&encoded)));
+        }
+        Ok(Operation::Survey(topic)) => {
+            let mut reports: Vec<_> = coordinator.encoded_survey(whom, topic).collect().await;
+            let mut bytes = 0;
+            reports.retain(|(_, report)| {
+                bytes += report.len();
+                bytes <= RESPONSE_VALUES_BYTES_MAX
+            });
+            encode(&reports, &mut encoded);
+            reply.push(&Answer::Surveys(ByteSlice::new(&encoded)));
+        }
+        _ => {}
+    }
+}

@@ -1,0 +1,87 @@
+//! A message on its way between nodes.
+
+use bytes::Bytes;
+use serde_bytes::Bytes as ByteSlice;
+
+use crate::model::{ChannelKind, Published};
+use crate::net::LARGE_BYTES;
+use crate::wire::{MessageId, Onward, Operation, WireMessage};
+
+/// A [`WireMessage`] that owns its text.
+#[derive(Debug)]
+pub struct Letter {
+    /// See [`WireMessage::id`].
+    pub id: Option<MessageId>,
+    /// What subscribers get.
+    pub message: Published,
+    /// See [`WireMessage::onward`].
+    pub onward: Onward,
+}
+
+impl Letter {
+    /// The message in an operation of this frame, if it has one.
+    #[must_use]
+    pub fn received(frame: &Bytes, operation: &Operation<'_>) -> Option<Self> {
+        let older = |kind, channel, text| WireMessage {
+            id: None,
+            kind,
+            channel,
+            text,
+            onward: Onward::Clients,
+        };
+        let WireMessage {
+            id,
+            kind,
+            channel,
+            text,
+            onward,
+        } = match *operation {
+            Operation::Message(message) => message,
+            Operation::Publish(channel, text) => older(ChannelKind::Channel, channel, text),
+            Operation::PublishSharded(channel, text) => older(ChannelKind::Shard, channel, text),
+            _ => return None,
+        };
+        // A long text is most of its frame.
+        let text = if text.len() < LARGE_BYTES {
+            Bytes::copy_from_slice(text)
+        } else {
+            frame.slice_ref(text)
+        };
+        Some(Self {
+            id,
+            message: Published {
+                kind,
+                channel: Bytes::copy_from_slice(channel),
+                text,
+            },
+            onward,
+        })
+    }
+
+    pub(super) fn operation(&self, onward: Onward) -> Operation<'_> {
+        let Published {
+            kind,
+            channel,
+            text,
+        } = &self.message;
+        Operation::Message(WireMessage {
+            id: self.id,
+            kind: *kind,
+            channel: ByteSlice::new(channel),
+            text: ByteSlice::new(text),
+            onward,
+        })
+    }
+
+    /// For a node of the previous release.
+    pub(super) fn older_operation(&self) -> Operation<'_> {
+        let (to, text) = (
+            ByteSlice::new(&self.message.channel),
+            ByteSlice::new(&self.message.text),
+        );
+        match self.message.kind {
+            ChannelKind::Shard => Operation::PublishSharded(to, text),
+            ChannelKind::Channel | ChannelKind::Pattern => Operation::Publish(to, text),
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! The nodes that have clients, but that the epoch does not name or that get no requests for keys.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, RwLock};
+
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use crate::model::{NodeTag, read_lock, write_lock};
+use crate::protocol::Contacts;
+use crate::ring::{Role, View};
+
+/// Whom messages and questions about clients must reach.
+#[derive(Debug, Default)]
+pub struct Neighbours {
+    is_proxy: AtomicBool,
+    connected: RwLock<Vec<NodeTag>>,
+    proxies: RwLock<BTreeSet<NodeTag>>,
+    has_proxies: AtomicBool,
+    /// Apart from those of members, which requests for keys go through.
+    pub(crate) proxy_contacts: Arc<Contacts<Instant>>,
+    /// This node has just started, and some publishers may not be connected to it yet.
+    pub is_arriving: watch::Sender<bool>,
+}
+
+impl Neighbours {
+    /// Makes this node a proxy, which talks to no other proxy.
+    pub fn set_proxy(&self) {
+        self.is_proxy.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether this node is a proxy.
+    #[must_use]
+    pub fn is_proxy(&self) -> bool {
+        self.is_proxy.load(Ordering::Relaxed)
+    }
+
+    /// Sets the connected nodes that gossip, also those that are yet to join, have left or are stopping.
+    pub fn set_connected(&self, nodes: Vec<NodeTag>) {
+        *write_lock(&self.connected) = nodes;
+    }
+
+    /// A proxy has attached to this node, or is forgotten.
+    pub fn set_attached(&self, proxy: NodeTag, is_attached: bool) {
+        let mut proxies = write_lock(&self.proxies);
+        if is_attached {
+            proxies.insert(proxy);
+        } else {
+            proxies.remove(&proxy);
+        }
+        self.proxy_contacts.forget(proxy);
+        self.has_proxies
+            .store(!proxies.is_empty(), Ordering::SeqCst);
+    }
+
+    /// Whether a proxy is attached to this node.
+    #[must_use]
+    pub fn has_proxies(&self) -> bool {
+        self.has_proxies.load(Ordering::SeqCst)
+    }
+
+    /// The proxies that are attached to this node.
+    #[must_use]
+    pub fn proxies(&self) -> BTreeSet<NodeTag> {
+        read_lock(&self.proxies).clone()
+    }
+
+    /// The other nodes that this one addresses directly, without its attached proxies.
+    pub(crate) fn peers(&self, own: NodeTag, view: &View) -> Vec<NodeTag> {
+        let is_direct = |tag| {
+            view.member(tag)
+                .is_some_and(|of| of.reachable && !(self.is_proxy() && of.role == Role::Proxy))
+        };
+        let mut peers = Vec::from_iter(
+            view.members()
+                .iter()
+                .map(|member| member.tag)
+                .filter(|tag| is_direct(*tag)),
+        );
+        peers.extend(
+            read_lock(&self.connected)
+                .iter()
+                .filter(|tag| !is_direct(**tag)),
+        );
+        let proxies = read_lock(&self.proxies);
+        peers.retain(|peer| *peer != own && !proxies.contains(peer));
+        peers
+    }
+}
+
+/// The reachable proxies of the previous release.
+pub(crate) fn older_proxies(view: &View) -> impl Iterator<Item = NodeTag> {
+    view.members()
+        .iter()
+        .filter(|of| of.reachable && of.role == Role::Proxy)
+        .map(|of| of.tag)
+}

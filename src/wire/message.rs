@@ -1,0 +1,40 @@
+//! A published message that can reach a proxy through several members.
+
+use serde::{Deserialize, Serialize};
+use serde_bytes::Bytes;
+
+use crate::model::{ChannelKind, NodeTag};
+
+/// The writer ID of the publishing process, and its number for the message.
+pub type MessageId = (NodeTag, u64);
+
+/// The argument of [`Operation::Message`](super::Operation::Message).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WireMessage<'a> {
+    /// `None`: it was published by an earlier release.
+    pub id: Option<MessageId>,
+    /// Whether the channel is sharded.
+    pub kind: ChannelKind,
+    /// The channel.
+    #[serde(borrow)]
+    pub channel: &'a Bytes,
+    /// The message.
+    #[serde(borrow)]
+    pub text: &'a Bytes,
+    /// Who gets it besides the proxies for which the receiver is a relay.
+    pub onward: Onward,
+}
+
+/// See [`WireMessage::onward`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Onward {
+    /// Nobody.
+    #[serde(rename = "n")]
+    Nobody,
+    /// The receiver's clients.
+    #[serde(rename = "c")]
+    Clients,
+    /// Those, and the proxies of the previous release, which are in the ring.
+    #[serde(rename = "o")]
+    OlderProxies,
+}
