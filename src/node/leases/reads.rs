@@ -15,10 +15,11 @@ use crate::net::{CallError, FrameContext, LARGE_BYTES, Lane, Response};
 use crate::node::context::NodeContext;
 use crate::node::handoff::Owed;
 use crate::node::replica::serve::ReplicaService;
-use crate::protocol::{LeaseCall, Lookup, SESSION_AT_HOLDER, grants_needed};
+use crate::protocol::{Holder, LeaseCall, Lookup, SESSION_AT_HOLDER, grants_needed};
 use crate::ring::View;
 use crate::wire::{
-    Answer, FrameError, FrameReader, Granted, LeaseRequest, Operation, Renewed, encode,
+    Answer, CARRY_OVER_SINCE, FrameError, FrameReader, Granted, LeaseRequest, Operation, Renewed,
+    encode,
 };
 
 /// A node as a holder of leases.
@@ -122,7 +123,7 @@ impl LocalReads {
             let calls = leases.with_holder(|holder| {
                 // Read under the lock, so that the holder never goes back to an earlier ring.
                 let (view, now) = (self.node.view.borrow().clone(), leases.now());
-                holder.on_ring(view.version());
+                self.follow_ring(holder, &view);
                 let mut wanted = BTreeMap::<NodeTag, (Vec<u64>, Vec<(Bytes, bool)>)>::new();
                 for key in keys
                     .iter()
@@ -151,6 +152,17 @@ impl LocalReads {
                 self.send(call, keys);
             }
         }
+    }
+
+    /// Drops the copies whose homes change.
+    fn follow_ring(&self, holder: &mut Holder<WeakFollower>, view: &View) {
+        holder.on_ring(view.version(), |hash, home| {
+            let partition = self.service.partitions.of(hash);
+            // A home of the previous release forgets its grants with each epoch.
+            self.node.versions.oldest() >= CARRY_OVER_SINCE
+                && view.others(partition).is_none()
+                && view.homes(partition).contains(&home)
+        });
     }
 
     /// The homes to ask for a key: this node first, then the fastest.
@@ -183,7 +195,8 @@ impl LocalReads {
             return leases.with_holder(|holder| holder.end_session(home));
         }
         let call = leases.with_holder(|holder| {
-            holder.on_ring(self.node.view.borrow().version());
+            let view = self.node.view.borrow().clone();
+            self.follow_ring(holder, &view);
             holder.call(home, [], leases.now())
         });
         self.send(call, Vec::new());

@@ -514,7 +514,8 @@ impl ReplicaService {
         self.replica.permit.require(true);
         self.replica.give_up(&losses.emptied, self.clock.wall());
         self.replica.set_fresh(fresh, record.epoch);
-        if losses.is_closed {
+        let before = Arc::clone(&self.view.borrow());
+        if losses.is_closed || losses.reopened_in > before.version() {
             self.leases.revoke_all();
         }
     }

@@ -81,7 +81,7 @@ impl Grantor {
         }
     }
 
-    /// Begins or prolongs a session, if the holder has this home's `ring`. The reply has no grants yet.
+    /// Begins or prolongs a session, if the holder has this home's `ring` or the next. The reply has no grants yet.
     pub fn renew(
         &mut self,
         node: NodeTag,
@@ -89,7 +89,7 @@ impl Grantor {
         ring: u64,
         now: Uptime,
     ) -> Option<Renewed> {
-        if renewal.ring != ring {
+        if renewal.ring.wrapping_sub(ring) > 1 {
             return None;
         }
         let id = self.session_of(node, renewal, now)?;
@@ -120,9 +120,10 @@ impl Grantor {
         now: Uptime,
     ) -> Option<u64> {
         if let Some(&id) = self.of_holders.get(&holder) {
-            let session = self.sessions.get(&id)?;
-            // A holder drops all copies before it names another ring.
-            if session.ring == ring && (!session.is_revoked || now < session.until) {
+            let session = self.sessions.get_mut(&id)?;
+            if !session.is_revoked || now < session.until {
+                // A holder drops the copies of keys that move before it names another ring.
+                session.ring = ring;
                 return Some(id);
             }
             self.end(holder, id);

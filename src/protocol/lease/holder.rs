@@ -161,10 +161,22 @@ impl<F: PartialEq> Holder<F> {
         })
     }
 
-    /// Sets the version of the ring. Copies of another one are dropped.
-    pub fn on_ring(&mut self, ring: u64) {
-        if std::mem::replace(&mut self.ring, ring) != ring {
+    /// Sets the version of the ring. A copy is kept only if `stays` is true for the hash of its key and each home that has
+    /// granted it.
+    pub fn on_ring(&mut self, ring: u64, stays: impl Fn(u64, NodeTag) -> bool) {
+        let before = std::mem::replace(&mut self.ring, ring);
+        if before == ring {
+            return;
+        }
+        if ring.wrapping_sub(before) > EPOCHS_SKIPPED_MAX {
             self.end_all();
+        }
+        let moved = self.slots.iter().filter(|(hash, slot)| {
+            slot.grants.len() < self.need
+                || !slot.grants.iter().all(|(home, _)| stays(**hash, *home))
+        });
+        for hash in BTreeSet::from_iter(moved.map(|(hash, _)| *hash)) {
+            self.remove(hash);
         }
     }
 
@@ -520,6 +532,8 @@ impl<F> Slot<F> {
     }
 }
 
+/// A partition that moves away and back takes more.
+const EPOCHS_SKIPPED_MAX: u64 = 3;
 /// A renewal without a reply is repeated after this time.
 const RENEWAL_GAP: Duration = Duration::from_millis(50);
 

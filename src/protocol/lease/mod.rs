@@ -26,8 +26,8 @@
 //!   sessions of those that it has missed must have ended.
 //! - *A flush* shows as soon as one node knows it. So homes end all sessions in its first round, and the second round
 //!   waits for that.
-//! - *A change of the ring.* A session belongs to one epoch, and partitions that move are not granted. Reads move to the new
-//!   homes only when the sessions of earlier epochs have ended.
+//! - *A change of the ring.* Partitions that move are not granted, and a holder drops their copies before it renews a session
+//!   in the new epoch. Reads move to the new homes only when no session is left in an earlier one. Other copies stay.
 //! - *Expiry.* A copy ends shortly before its value does. If a clock that is further ahead reaches a home, it recalls the key.
 
 mod demand;

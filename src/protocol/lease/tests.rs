@@ -203,7 +203,7 @@ fn a_revoked_session_does_not_come_back_with_a_late_reply() {
 }
 
 #[test]
-fn sessions_belong_to_one_ring() {
+fn a_copy_ends_with_an_epoch_only_if_its_homes_change() {
     let mut world = World::new().with_copy(0);
     let call = world.holder.call(NodeTag(0), None, ms(100));
     assert_eq!(world.homes[0].renew(HOLDER, call.renewal, 1, ms(100)), None);
@@ -211,8 +211,19 @@ fn sessions_belong_to_one_ring() {
         world.homes[0].has_sessions_before(1, ms(299))
             && !world.homes[0].has_sessions_before(1, ms(300))
     );
-    world.holder.on_ring(1);
+    world.holder.on_ring(1, |_, _| true);
+    let call = world.holder.call(NodeTag(0), None, ms(100));
+    let renewed = world.homes[0]
+        .renew(HOLDER, call.renewal, 1, ms(100))
+        .unwrap();
+    assert_eq!(Some(renewed.session), call.renewal.session);
+    assert!(world.hits(101) && !world.homes[0].has_sessions_before(1, ms(101)));
+    world.holder.on_ring(2, |_, home| home != NodeTag(0));
     assert!(!world.hits(101));
+
+    let mut world = World::new().with_copy(0);
+    world.holder.on_ring(4, |_, _| true);
+    assert!(!world.hits(101), "the key may have moved away and back");
 }
 
 #[test]
