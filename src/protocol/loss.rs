@@ -110,6 +110,15 @@ impl Survey<'_> {
     /// Whether an acknowledged write may be on none of the copies that are left, even if all absent members are complete.
     fn lacks_copies(&self, partition: PartitionId) -> bool {
         let (homes, least) = (self.view.homes(partition), self.view.sources_min());
+        let is_proven = |home| {
+            self.present
+                .get(home)
+                .is_some_and(|of| of.is_proven && of.has(partition))
+        };
+        // A home that is lost may have gone on alone.
+        if homes.iter().any(is_proven) && !homes.iter().any(|home| self.lost.contains(home)) {
+            return false;
+        }
         let may_have = |home: &&NodeTag| {
             self.present
                 .get(home)
@@ -198,6 +207,7 @@ mod tests {
         };
         let members = Vec::from_iter(record.members.iter().map(|of| Member::new(of.id.clone())));
         let census = NodeCensus {
+            is_proven: false,
             epoch: 2,
             disk: 1,
             sources: vec![u8::MAX; 2],

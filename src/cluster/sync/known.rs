@@ -21,16 +21,20 @@ impl SyncTask {
         let (mut unknown, mut room) = (Vec::new(), KNOWN_KEYS_MAX);
         for &partition in &*partitions {
             let copying = &progress.homes[&partition];
-            let image = self
-                .restart
-                .as_ref()
-                .filter(|of| copying.copied.is_empty() && of.bytes(partition).is_some());
+            let image = self.restart.as_ref().filter(|of| {
+                copying.copied.is_empty()
+                    && !self.replica.is_complete(partition)
+                    && of.bytes(partition).is_some()
+            });
             match copying.at.get(&source) {
                 Some(begun) => {
                     room =
                         room.saturating_sub(begun.known.as_ref().map_or(0, |of| of.states.len()));
                 }
-                None if image.is_some() || !copying.copied.is_empty() => {
+                None if image.is_some()
+                    || !copying.copied.is_empty()
+                    || self.replica.is_complete(partition) =>
+                {
                     unknown.push((partition, image.cloned()));
                 }
                 None => {}

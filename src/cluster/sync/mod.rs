@@ -37,6 +37,7 @@
 
 pub mod buckets;
 mod known;
+mod proven;
 pub(crate) mod received_pages;
 pub mod record_pages;
 pub mod restore;
@@ -113,6 +114,8 @@ struct Progress {
     has_sealed: bool,
     /// See [`View::collects`]: the partitions that are done in this ring. `None`: this node need not.
     collected: Option<BTreeSet<PartitionId>>,
+    /// The homes whose copy is enough by itself in this ring.
+    proven: BTreeSet<NodeTag>,
 }
 
 impl Progress {
@@ -318,6 +321,7 @@ impl SyncTask {
             self.follow(&view, &mut progress);
             let before = progress.homes.len();
             if before > 0 && !self.waits_for_room() {
+                self.find_proven(&view, &mut progress).await;
                 self.copy(&mut progress).await;
             }
             if before > 0 && progress.homes.is_empty() {
@@ -363,7 +367,10 @@ impl SyncTask {
             .take()
             .filter(|_| is_same)
             .unwrap_or_default();
-        progress.collected = view.collects(self.node.self_tag).then_some(collected);
+        let collects =
+            view.collects(self.node.self_tag) && !self.replica.has_collected(view.version());
+        progress.collected = collects.then_some(collected);
+        progress.proven.retain(|_| is_same);
         let members = view.members().iter();
         let holders = members.filter(|member| {
             member.reachable && member.tag != self.node.self_tag && view.homes_held(member.tag) > 0
@@ -453,11 +460,10 @@ impl SyncTask {
     /// Marks those of these partitions as complete that have been copied.
     fn conclude(&self, progress: &mut Progress, partitions: BTreeSet<PartitionId>) {
         for partition in partitions {
-            let Some(copying) = progress
-                .homes
-                .get(&partition)
-                .filter(|of| of.is_done(self.n, self.w, &progress.holders))
-            else {
+            let Some(copying) = progress.homes.get(&partition).filter(|of| {
+                of.is_done(self.n, self.w, &progress.holders)
+                    || !of.complete.is_disjoint(&progress.proven)
+            }) else {
                 continue;
             };
             if let Some(restart) = &self.restart

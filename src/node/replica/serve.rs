@@ -387,6 +387,12 @@ impl ReplicaService {
         evicted.unwrap_or_else(|| expiry_answer(changed))
     }
 
+    /// Whether each of its complete partitions holds all acknowledged writes: see [`View::collects`].
+    #[must_use]
+    pub fn is_proven(&self, view: &View) -> bool {
+        view.collects(self.self_tag) && self.replica.has_collected(view.version())
+    }
+
     /// How far this node is with the present change of the ring. `disk` is the number of its data directory.
     #[must_use]
     pub fn ring_progress(&self, disk: u64) -> RingProgress {
@@ -399,7 +405,7 @@ impl ReplicaService {
         let is_waiting = !self.replica.has_waited(self.clock.monotonic());
         let missing = view.params().partitions.all().filter(is_missing).count();
         let is_collecting =
-            view.collects(self.self_tag) && !self.replica.has_collected(view.version());
+            view.takes_over(self.self_tag) && !self.replica.has_collected(view.version());
         let missing = missing + usize::from(is_waiting || is_collecting);
         let wall = self.clock.wall();
         let since = {
@@ -515,6 +521,9 @@ impl ReplicaService {
         self.replica.give_up(&losses.emptied, self.clock.wall());
         self.replica.set_fresh(fresh, record.epoch);
         let before = Arc::clone(&self.view.borrow());
+        if before.version().checked_add(1) == Some(record.epoch) && self.is_proven(&before) {
+            self.replica.set_collected(record.epoch);
+        }
         if losses.is_closed || losses.reopened_in > before.version() {
             self.leases.revoke_all();
         }

@@ -33,7 +33,7 @@ pub struct SyncState {
     changes: AtomicU64,
     /// Partitions that are complete as soon as this node acts by the epoch in which they begin empty.
     fresh: Mutex<BTreeMap<PartitionId, u64>>,
-    /// See [`View::collects`](crate::ring::View::collects): the last epoch in which that was done.
+    /// See [`View::collects`](crate::ring::View::collects): the last epoch for which that is done.
     collected_in: AtomicU64,
     /// See [`Replica::saw_reopening`].
     saw_reopening: AtomicBool,
@@ -260,7 +260,7 @@ impl Replica {
     /// See [`Self::set_collected`].
     #[must_use]
     pub fn has_collected(&self, epoch: u64) -> bool {
-        self.sync_state.collected_in.load(Ordering::Acquire) == epoch
+        self.sync_state.collected_in.load(Ordering::Acquire) >= epoch
     }
 
     /// Records of a partition were lost: it must be synced again.

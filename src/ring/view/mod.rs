@@ -417,14 +417,34 @@ impl View {
         (n + 1 - majority(n)).min(self.homes(PartitionId(0)).len())
     }
 
-    /// Whether a node is one of so few next homes that it must copy from the others, even if it is complete.
+    /// Whether a node is one of so few homes, present or next, that each write needs all of them. It then copies from the
+    /// others even if it is complete. After that its copy alone is proven, and outlives their restart.
     #[must_use]
     pub fn collects(&self, tag: NodeTag) -> bool {
-        let next = self.others(PartitionId(0)).unwrap_or_default();
+        self.is_one_of_few(tag, self.homes(PartitionId(0))) || self.takes_over(tag)
+    }
+
+    /// The same for the next homes only. The change waits until they have collected.
+    #[must_use]
+    pub fn takes_over(&self, tag: NodeTag) -> bool {
+        self.phase() == Phase::Copying
+            && self.is_one_of_few(tag, self.others(PartitionId(0)).unwrap_or_default())
+    }
+
+    /// Whether each write needs all the homes that reads ask, in a ring that continues.
+    #[must_use]
+    pub fn has_few_homes(&self) -> bool {
+        let homes = self.homes(PartitionId(0));
+        homes
+            .first()
+            .is_some_and(|home| self.is_one_of_few(*home, homes))
+    }
+
+    fn is_one_of_few(&self, tag: NodeTag, homes: &[NodeTag]) -> bool {
         self.continues()
-            && self.phase() == Phase::Copying
-            && next.len() < self.sources_min()
-            && next.contains(&tag)
+            && self.params.n > 2
+            && homes.len() <= majority(self.params.n.into())
+            && homes.contains(&tag)
     }
 
     /// The parameters on which all members agree.

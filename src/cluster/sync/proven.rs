@@ -1,0 +1,40 @@
+//! Finds the homes whose copy is enough by itself: see [`View::collects`].
+
+use std::collections::BTreeSet;
+
+use super::{Progress, SyncTask};
+use crate::model::PartitionId;
+use crate::net::Lane;
+use crate::ring::View;
+use crate::wire::{Answer, FrameReader, NodeCensus, Operation};
+
+impl SyncTask {
+    /// Asks the other homes, if they are few. Only pages that are read after their answer count.
+    pub(super) async fn find_proven(&self, view: &View, progress: &mut Progress) {
+        if !view.has_few_homes() {
+            return;
+        }
+        let homes = BTreeSet::from_iter(view.homes(PartitionId(0)).iter().copied());
+        for home in &(&homes & &progress.holders) - &progress.proven {
+            let deadline = self.node.env.clock.monotonic() + self.node.timeout;
+            let census = self.node.call(home, Lane::Foreground, deadline).ask(
+                &Operation::Census,
+                |answer| match answer {
+                    Answer::Census(census) => FrameReader::new(census).read::<NodeCensus>().ok(),
+                    _ => None,
+                },
+            );
+            if census
+                .await
+                .is_some_and(|of| of.is_proven && of.epoch == progress.ring)
+            {
+                progress.proven.insert(home);
+                for copying in progress.homes.values_mut() {
+                    copying.complete.remove(&home);
+                    copying.copied.remove(&home);
+                    copying.at.remove(&home);
+                }
+            }
+        }
+    }
+}
