@@ -205,6 +205,31 @@ impl RingRecord {
         }
     }
 
+    /// The same epoch as the first of a ring that goes on without most voters. If those run somewhere after all, the two sides
+    /// are then different rings, which do not mix.
+    #[must_use]
+    pub const fn renamed(mut self, random: u64) -> Self {
+        self.ring = self.ring.wrapping_add(1 + random % RENAMED_MAX);
+        self
+    }
+
+    /// Whether this epoch is closed, and the ring with that ID may have been [renamed](Self::renamed) from it.
+    #[must_use]
+    pub fn may_become(&self, ring: u64) -> bool {
+        self.loss_state() == LossState::Closed
+            && (1..=RENAMED_MAX).contains(&ring.wrapping_sub(self.ring))
+    }
+
+    /// Whether this ring was renamed from that one, when it was closed in about that epoch.
+    #[must_use]
+    pub fn comes_from(&self, ring: u64, epoch: u64) -> bool {
+        (1..=RENAMED_MAX).contains(&self.ring.wrapping_sub(ring))
+            && self
+                .losses
+                .as_ref()
+                .is_some_and(|of| of.closed_in.wrapping_sub(epoch) <= 1)
+    }
+
     /// How this epoch deals with losses.
     #[must_use]
     pub const fn loss_state(&self) -> LossState {
@@ -417,6 +442,8 @@ const FORMAT: u32 = 1;
 /// How many epochs a forced removal skips at least: more than lost nodes could decide until someone finds them running
 /// after all.
 pub const FORCED_AHEAD: u64 = 1 << 20;
+/// The IDs of unrelated rings are never so close.
+const RENAMED_MAX: u64 = 1 << 24;
 /// More do not make decisions safer, but slower.
 pub const VOTERS_MAX: usize = 7;
 /// A node that has missed more changes copies all of its partitions again.

@@ -164,6 +164,17 @@ impl Store {
         is_news
     }
 
+    /// Forgets which partitions were emptied, and the floors of evictions and purges.
+    pub fn forget_floors(&self) {
+        self.flushes.state_mut().emptied = None;
+        for mut group in self.groups.iter_mut() {
+            group.purges = None;
+            if let Some(evictions) = &mut group.evictions {
+                evictions.forget_after(Version::default());
+            }
+        }
+    }
+
     /// Forgets everything in a group with a later version than this, which no other node has. Returns
     /// the partitions that have lost records that way; promises are dropped in all of them.
     pub fn forget_after(&self, number: u16, last: Version) -> Vec<PartitionId> {

@@ -241,6 +241,12 @@ impl RingKeeper {
         let is_news = match known.as_deref() {
             _ if *lock(&self.forgotten) == Some(record.ring) => false,
             None => true,
+            Some(known)
+                if known.may_become(record.ring) && record.comes_from(known.ring, known.epoch) =>
+            {
+                true
+            }
+            Some(known) if known.comes_from(record.ring, record.epoch) => false,
             Some(known) if known.ring != record.ring => {
                 warn!(
                     our_members = record_names(known),

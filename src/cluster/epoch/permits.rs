@@ -30,12 +30,18 @@ impl Proposing {
             let pause = match record {
                 Some(record) => {
                     let asked = service.leases.now();
-                    attempts.push(async move { self.is_confirmed(&record).await.then_some(asked) });
-                    let Ok(Some(Some(asked))) = timeout(REPLY_USUAL, attempts.next()).await else {
+                    attempts.push(async move {
+                        self.is_confirmed(&record)
+                            .await
+                            .then_some((asked, record.ring))
+                    });
+                    let Ok(Some(Some((asked, ring)))) = timeout(REPLY_USUAL, attempts.next()).await
+                    else {
                         sleep(RETRY_AFTER).await;
                         continue;
                     };
                     attempts.clear();
+                    permit.on_confirmed(ring, service.leases.now(), service.clock.wall());
                     permit.extend(asked + PERMIT_AT_HOLDER);
                     (asked + RENEW_AFTER).saturating_sub(service.leases.now())
                 }

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use super::{Absence, Attachment, Birth, Candidate, IncompatiblePeer, Load, Seeds, Wanted};
 use crate::cluster::anti_entropy::DigestGossip;
 use crate::cluster::epoch::keeper::RingKeeper;
-use crate::model::{NodeId, NodeTag};
+use crate::model::{Millis, NodeId, NodeTag};
 use crate::ring::{MemberEntry, Share, View};
 
 /// The ring, and what its nodes publish about themselves. Implemented by [`Membership`](super::Membership), by [`Attachment`], and
@@ -72,6 +72,16 @@ pub trait Directory: DigestGossip {
     /// Whether discovery lists nodes that this one cannot reach, and all of them belong to another ring.
     fn has_other_ring_only(&self) -> bool {
         false
+    }
+
+    /// Of the other rings that discovery lists, the one that has [served](super::Details::serving) longest.
+    fn oldest_rival(&self) -> Option<(Millis, u64)> {
+        None
+    }
+
+    /// The addresses that discovery has listed several times, but at which no node of this ring is known.
+    fn strangers(&self) -> Vec<SocketAddr> {
+        Vec::new()
     }
 
     /// The incarnation that this node has stored before this start; 0: none.

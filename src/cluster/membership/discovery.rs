@@ -1,17 +1,19 @@
-//! Follows the list of the nodes that exist, while the ring is in doubt.
+//! Follows the list of the nodes that exist: closely while the ring is in doubt, and slowly for ever, because an answer may
+//! have been outdated.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 use tracing::warn;
 
 use super::Inner;
 use super::gossip::partners::sample;
 use crate::env::Discovery;
 use crate::model::lock;
+use crate::ring::{Role, View};
 
 impl Inner {
     /// Runs for as long as the environment's tasks run. Nodes that are listed and not reachable are greeted like seeds.
@@ -21,7 +23,8 @@ impl Inner {
             tokio::select! {
                 biased;
                 () = self.discovery_wanted.notified() => {}
-                _ = view.wait_for(|view| view.epoch().is_none() || !view.is_whole()) => {}
+                _ = view.wait_for(|view| is_in_doubt(view)) => {}
+                () = sleep(CALM_PAUSE) => {}
             }
             let asked = self.env.clock.monotonic();
             let mut listed = discovery
@@ -36,6 +39,7 @@ impl Inner {
             has_warned = listed.is_empty();
             // A pod with two address families is listed twice.
             listed.retain(|addr| addr.is_ipv4() == own.is_ipv4());
+            listed = &listed - &self.proxy_addresses();
             let nodes = self.roster().candidates().into_iter();
             let known = BTreeSet::from_iter(
                 nodes
@@ -49,9 +53,53 @@ impl Inner {
             ) {
                 self.gossip_with(addr);
             }
+            self.note_strangers(&listed, asked);
             *lock(&self.discovered) = Some((asked, listed));
             sleep(PAUSE).await;
         }
+    }
+
+    fn note_strangers(&self, listed: &BTreeSet<SocketAddr>, now: Instant) {
+        let unknown = listed - &self.known_addresses();
+        let mut since = lock(&self.unknown_since);
+        *since = unknown
+            .into_iter()
+            .map(|address| (address, since.get(&address).copied().unwrap_or(now)))
+            .collect();
+    }
+
+    /// See [`Directory::strangers`](super::Directory::strangers).
+    pub(super) fn strangers(&self) -> Vec<SocketAddr> {
+        let (known, now) = (self.known_addresses(), self.env.clock.monotonic());
+        let unknown = lock(&self.unknown_since);
+        unknown
+            .iter()
+            .filter(|(address, since)| now >= **since + 2 * CALM_PAUSE && !known.contains(address))
+            .map(|(address, _)| *address)
+            .collect()
+    }
+
+    /// Those of members, of the nodes that may join, and of proxies.
+    fn known_addresses(&self) -> BTreeSet<SocketAddr> {
+        let view = Arc::clone(&self.view.borrow());
+        let nodes = self.roster().candidates().into_iter();
+        let nodes =
+            nodes.filter(|node| node.is_reachable || view.member(node.entry.id.tag()).is_some());
+        nodes
+            .map(|node| node.entry.quic)
+            .chain(self.proxy_addresses())
+            .collect()
+    }
+
+    /// A list may name proxies too.
+    fn proxy_addresses(&self) -> BTreeSet<SocketAddr> {
+        let peers = Arc::clone(&self.net.peers().borrow());
+        let proxies = self.proxies.borrow();
+        peers
+            .iter()
+            .filter(|(id, _)| proxies.contains(&id.tag()))
+            .map(|(_, address)| *address)
+            .collect()
     }
 
     /// The list, if it is recent.
@@ -68,5 +116,14 @@ impl Inner {
     }
 }
 
+fn is_in_doubt(view: &View) -> bool {
+    view.epoch().is_none()
+        || view
+            .members()
+            .iter()
+            .any(|of| !of.reachable && of.role == Role::Member)
+}
+
+const CALM_PAUSE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_secs(1);
 const GREETED_MAX: usize = 3;

@@ -100,7 +100,7 @@ use super::anti_entropy::DigestGossip;
 use super::epoch::keeper::{RingKeeper, RingKeeperError, TWO_RINGS_ADVICE};
 use crate::digest::DigestSet;
 use crate::env::{Disk, DiskError, Env};
-use crate::model::{NodeId, NodeTag, lock};
+use crate::model::{Millis, NodeId, NodeTag, lock};
 use crate::net::GossipNet;
 use crate::ring::{
     Member, MemberEntry, MemberTable, RingParams, RingRecord, Share, TableError, View,
@@ -156,6 +156,8 @@ struct Inner {
     /// The last list of discovery, and when it was requested.
     discovered: Mutex<Option<(Instant, BTreeSet<SocketAddr>)>>,
     discovery_wanted: Notify,
+    /// Since when it has listed each address at which no node of this ring is known.
+    unknown_since: Mutex<BTreeMap<SocketAddr, Instant>>,
     /// See [`Directory::set_proxies`].
     proxies: watch::Sender<BTreeSet<NodeTag>>,
     signals: Arc<Signals>,
@@ -239,6 +241,7 @@ impl Membership {
             table_changed: Notify::new(),
             discovered: Mutex::default(),
             discovery_wanted: Notify::new(),
+            unknown_since: Mutex::default(),
             proxies: watch::Sender::default(),
             signals,
             changes: watch::Sender::default(),
@@ -357,6 +360,22 @@ impl Directory for Membership {
         self.0
             .listed()
             .is_some_and(|listed| self.0.roster().has_other_ring_only(listed))
+    }
+
+    fn oldest_rival(&self) -> Option<(Millis, u64)> {
+        let rivals = self.0.roster().rivals().into_iter();
+        rivals
+            .filter(|(address, _)| {
+                self.0
+                    .listed()
+                    .is_some_and(|listed| listed.contains(address))
+            })
+            .map(|(_, serving)| serving)
+            .min()
+    }
+
+    fn strangers(&self) -> Vec<SocketAddr> {
+        self.0.strangers()
     }
 
     fn candidates(&self) -> Vec<Candidate> {

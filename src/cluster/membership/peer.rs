@@ -11,6 +11,7 @@ use crate::ring::MemberEntry;
 
 /// Another node.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Peer {
     /// The incarnation and the version of its keys that were read last.
     pub(super) seen: (u64, u64),
@@ -24,6 +25,8 @@ pub(super) struct Peer {
     pub(super) ring_id: Option<u64>,
     /// The ID of another ring, once it was reported that the node belongs to that.
     pub(super) reported_ring_id: Option<u64>,
+    /// Its ring is being renamed together with this node's, so the IDs may differ for a moment.
+    pub(super) is_renaming: bool,
     /// The hash of its setting `birth`, if it has one.
     pub(super) birth: Option<u64>,
     pub(super) joins_only: bool,
@@ -65,7 +68,7 @@ impl Peer {
     /// with each other, so neither node may count the other for anything.
     pub(super) fn other_ring(&self, own_ring_id: Option<u64>) -> Option<u64> {
         self.ring_id
-            .filter(|theirs| own_ring_id.is_some_and(|ours| ours != *theirs))
+            .filter(|theirs| own_ring_id.is_some_and(|ours| ours != *theirs) && !self.is_renaming)
     }
 
     /// Whether it has announced that it is about to stop. Its next start resets this.

@@ -131,6 +131,9 @@ pub struct Details {
     /// Its native clients with an older protocol, the oldest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub older_clients: Vec<OlderClient>,
+    /// If it has a permit: since when its ring has served without a break, and the ID of that ring.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub serving: Option<(Millis, u64)>,
     /// What clients have changed for the whole ring.
     pub overrides: Overrides,
     /// There are more older clients than gossip has room for.

@@ -131,6 +131,11 @@ impl NodeStatus {
                 restoring: self.replica.seals.count(),
                 older_clients: self.replica.versions.older_clients(),
                 has_more_clients: false,
+                serving: self
+                    .coordinator
+                    .node()
+                    .leases()
+                    .and_then(|leases| self.replica.permit.serving(leases.now())),
                 overrides: self.policy.overrides(),
                 abstains: !self.replica.has_waited(self.env.clock.monotonic()),
             },

@@ -1,7 +1,9 @@
 //! Whether this node may answer for keys, in a ring that gives up what is lost.
 
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use crate::model::{Millis, lock};
 use crate::protocol::Uptime;
 
 /// The permit of this node.
@@ -9,6 +11,8 @@ use crate::protocol::Uptime;
 pub struct RingPermit {
     is_required: AtomicBool,
     until_ms: AtomicU64,
+    /// Since when its ring has served without a break, and the ID of that ring.
+    serving: Mutex<(Millis, u64)>,
 }
 
 impl RingPermit {
@@ -23,6 +27,27 @@ impl RingPermit {
             u64::try_from(until.as_millis()).unwrap_or(0),
             Ordering::SeqCst,
         );
+    }
+
+    /// It is about to be extended in this ring. After a lapse, or in another ring, the time of service begins again.
+    pub fn on_confirmed(&self, ring: u64, now: Uptime, wall: Millis) {
+        if self.serving(now).is_none_or(|(_, before)| before != ring) {
+            *lock(&self.serving) = (wall, ring);
+        }
+    }
+
+    /// Takes over the time of service of another member, which may have started earlier.
+    pub fn inherit(&self, (since, ring): (Millis, u64)) {
+        let mut serving = lock(&self.serving);
+        if serving.1 == ring {
+            serving.0 = serving.0.min(since);
+        }
+    }
+
+    /// Since when its ring has served without a break, and the ID of that ring. `None`: it is not valid.
+    #[must_use]
+    pub fn serving(&self, now: Uptime) -> Option<(Millis, u64)> {
+        (now < self.end()?).then(|| *lock(&self.serving))
     }
 
     /// When it ends. `None`: the node needs none.

@@ -224,6 +224,11 @@ impl Replica {
         }
     }
 
+    /// Forgets what its former ring has given up, evicted or purged: the next one may have older records.
+    pub fn forget_floors(&self) {
+        self.store.forget_floors();
+    }
+
     /// These partitions begin empty in this epoch, and this node has acknowledged nothing in it yet.
     pub fn set_fresh(&self, partitions: &[PartitionId], epoch: u64) {
         let lacking = partitions

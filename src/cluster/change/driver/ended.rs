@@ -1,4 +1,5 @@
 //! The exit for a node whose ring has ended: its voters no longer exist, and their successors have begun a new one.
+//! Or it went on because discovery was outdated, while another side kept the majority.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,6 +9,7 @@ use tracing::warn;
 
 use super::RingChanges;
 use crate::cluster::membership::Wanted;
+use crate::env::until_tick;
 use crate::model::{NodeTag, majority};
 use crate::protocol::PERMIT_AT_VOTER;
 use crate::ring::RingRecord;
@@ -16,27 +18,45 @@ impl RingChanges {
     /// Forgets a ring that has ended, so that this node joins the new one like any other.
     pub(super) async fn leave_ended_rings(&self) {
         let (mut views, mut since) = (self.view.clone(), None);
-        while views
-            .wait_for(|view| view.continues() && !view.is_whole())
-            .await
-            .is_ok()
-        {
-            sleep(CHECK_INTERVAL).await;
-            let ended =
-                self.proposing.keeper.record().filter(|record| {
-                    !self.has_voters(record) && self.directory.has_other_ring_only()
-                });
+        while views.wait_for(|view| view.continues()).await.is_ok() {
+            sleep(until_tick(&*self.service.clock, CHECK_INTERVAL)).await;
+            let is_outlived = self.is_outlived();
+            let ended = self.proposing.keeper.record().filter(|record| {
+                is_outlived || (!self.has_voters(record) && self.directory.has_other_ring_only())
+            });
             let Some(record) = ended else {
                 since = None;
                 continue;
             };
-            if self.now() >= *since.get_or_insert_with(|| self.now()) + PERMIT_AT_VOTER
+            if (is_outlived
+                || self.now() >= *since.get_or_insert_with(|| self.now()) + PERMIT_AT_VOTER)
                 && self.service.handoff.is_loaded()
             {
                 since = None;
                 self.forget(&record).await;
             }
         }
+    }
+
+    /// Whether another ring has served for longer than this one. A side that has lost its majority has had a break.
+    fn is_outlived(&self) -> bool {
+        let (view, permit) = (
+            Arc::clone(&self.view.borrow()),
+            &self.service.replica.permit,
+        );
+        let loads = self
+            .directory
+            .loads()
+            .into_iter()
+            .filter(|(id, _)| view.is_reachable(id.tag()));
+        loads
+            .filter_map(|(_, load)| load.details.serving)
+            .for_each(|serving| permit.inherit(serving));
+        let own = permit
+            .serving(self.service.leases.now())
+            .filter(|(_, ring)| *ring == view.ring_id());
+        own.zip(self.directory.oldest_rival())
+            .is_some_and(|(own, rival)| rival < own)
     }
 
     /// Whether most voters are reachable, and still have their votes.
@@ -68,8 +88,14 @@ impl RingChanges {
             service.handoff.drop_all(home);
         }
         service.handoff.flush().await;
+        let running = self.directory.incompatible_peers();
         for node in self.directory.candidates() {
-            if !node.is_reachable && record.member(&node.entry.id).is_some() {
+            // The other ring will read this table, and must not take its own members for lost.
+            if running.iter().any(|peer| peer.id == node.entry.id) {
+                if node.entry.is_lost() {
+                    self.directory.set_wanted(&node.entry.id, Wanted::Stays);
+                }
+            } else if !node.is_reachable && record.member(&node.entry.id).is_some() {
                 self.directory.set_wanted(&node.entry.id, Wanted::Lost);
             }
         }
@@ -78,6 +104,8 @@ impl RingChanges {
                 .replica
                 .begin(&Vec::from_iter(service.partitions.all()));
             service.replica.set_collected(0);
+            service.replica.forget_floors();
+            service.leases.revoke_all();
             keeper.forget()
         };
         match self.proposing.node.env.tasks.offload(forget).await {

@@ -16,7 +16,7 @@ use crate::model::{NodeId, NodeTag};
 use crate::node::peers::call::Collector;
 use crate::protocol::Survey;
 use crate::ring::{LossState, MemberState, RingMember, RingRecord, Role, View};
-use crate::wire::{Answer, FrameReader, NodeCensus, Operation};
+use crate::wire::{Answer, CARRY_OVER_SINCE, FrameReader, NodeCensus, Operation};
 
 impl RingChanges {
     /// Whether these members want to continue, if all with data agree and all nodes could read such an epoch.
@@ -42,9 +42,11 @@ impl RingChanges {
         wishes.all(|wish| wish == Some(first)).then_some(first)
     }
 
-    /// A node that was removed while it was cut off joins again.
+    /// A node that was removed while it was cut off joins again, or stays if that has not begun.
     pub(super) fn come_back(&self, record: &RingRecord, nodes: &[Candidate]) {
-        if record.member(&self.self_id).is_none()
+        if record
+            .member(&self.self_id)
+            .is_none_or(|own| own.state == MemberState::Up)
             && nodes
                 .iter()
                 .any(|node| node.entry.id == self.self_id && node.entry.is_lost())
@@ -99,7 +101,16 @@ impl RingChanges {
             lasted(&mut seen.broken_since, record.epoch, self.now()),
         );
         let next = if is_closed {
-            survey.reopening(broken_for, node.clock.tick(node.env.clock.wall()))
+            let renames = survey.is_unanimous() && node.versions.oldest() >= CARRY_OVER_SINCE;
+            survey
+                .reopening(broken_for, node.clock.tick(node.env.clock.wall()))
+                .map(|next| {
+                    if renames {
+                        next.renamed(node.env.rng.next_u64())
+                    } else {
+                        next
+                    }
+                })
         } else {
             // Replies are of different moments, so one census is no proof.
             survey.closing().filter(|_| broken_for >= PROGRESS_MAX)

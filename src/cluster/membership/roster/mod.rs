@@ -10,6 +10,8 @@
 //! Gossip forgets a node within seconds after it has died. What it published last is kept here for longer, and the
 //! table keeps the node itself.
 
+mod other_rings;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -59,6 +61,7 @@ pub(super) struct Roster {
     ring: BTreeSet<NodeId>,
     /// The ID of that ring.
     ring_id: Option<u64>,
+    record: Option<RingRecord>,
     /// When this node began to listen to others.
     began: Option<Instant>,
     /// When a member was greeted last: see [`Todo::greet`].
@@ -196,6 +199,7 @@ impl Roster {
             refused: Vec::new(),
             ring: BTreeSet::new(),
             ring_id: None,
+            record: None,
             began: None,
             greeted_at: None,
             first_rounds: FIRST_ROUNDS,
@@ -522,17 +526,6 @@ impl Roster {
         waiting.count() > RUSH_ABOVE.max(self.peers.len() / 2)
     }
 
-    /// Reports each node of another ring once.
-    fn note_other_rings(&mut self) {
-        for (id, peer) in &mut self.peers {
-            let other = peer.other_ring(self.ring_id);
-            if std::mem::replace(&mut peer.reported_ring_id, other) != other {
-                let refused = IncompatiblePeer::of_other_ring(id, peer, self.ring_id);
-                self.refused.extend(refused.map(Refused::OtherRing));
-            }
-        }
-    }
-
     /// Adds the entries of connected nodes to the table.
     fn merge_entries(&mut self) {
         let mut has_news = false;
@@ -610,30 +603,10 @@ impl Roster {
         self.founding.birth(&reachable)
     }
 
-    /// See [`Directory::has_other_ring_only`](super::Directory::has_other_ring_only).
-    pub(super) fn has_other_ring_only(&self, mut listed: BTreeSet<SocketAddr>) -> bool {
-        for entry in self
-            .table
-            .entries()
-            .filter(|entry| self.is_reachable(&entry.id))
-        {
-            listed.remove(&entry.quic);
-        }
-        let others = self
-            .peers
-            .values()
-            .filter(|peer| peer.live && peer.other_ring(self.ring_id).is_some());
-        !listed.is_empty()
-            && listed.is_subset(
-                &others
-                    .filter_map(|peer| Some(peer.entry.as_ref()?.quic))
-                    .collect(),
-            )
-    }
-
     /// [`Self::members`], also after a ring was forgotten.
     pub(super) fn members_without_ring(&mut self) -> Vec<Member> {
         self.ring_id = None;
+        self.record = None;
         self.ring.clear();
         self.members()
     }
@@ -738,6 +711,14 @@ impl Roster {
             .iter()
             .map(|member| member.id.clone())
             .collect();
+        if self
+            .record
+            .as_ref()
+            .is_none_or(|known| (known.ring, known.epoch) != (record.ring, record.epoch))
+        {
+            self.record = Some(record.clone());
+            self.note_renaming();
+        }
         let member = |member: &RingMember| {
             let entry = self.table.get(&member.id);
             let reachable = self.is_reachable(&member.id);
