@@ -255,7 +255,7 @@ mod tests {
             }
         };
         let patience = Duration::from_secs(60);
-        tokio::time::timeout(patience, steps).await.unwrap();
+        timeout(patience, steps).await.unwrap();
         env.tasks.stop();
         endpoint.close_now();
     }

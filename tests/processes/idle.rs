@@ -30,7 +30,12 @@ fn await_all(cluster: &Cluster) {
 }
 
 /// Each round publishes to a new channel before and just after a subscription to it.
-fn subscriptions_count_at_once(cluster: &Cluster, from: usize, to: usize, rounds: Range<u32>) {
+pub(crate) fn subscriptions_count_at_once(
+    cluster: &Cluster,
+    from: usize,
+    to: usize,
+    rounds: Range<u32>,
+) {
     let (mut publisher, mut connection) = (cluster.connect(from), cluster.connect(to));
     let mut subscriber = connection.as_pubsub();
     for round in rounds {
@@ -88,28 +93,41 @@ fn messages_skip_nodes_without_subscribers_and_miss_no_subscriber() {
 }
 
 #[test]
-#[ignore = "waits until connections are parked"]
-fn proxies_park_their_connection_and_open_it_for_messages() {
+#[ignore = "waits for restarts"]
+fn proxies_exchange_messages_through_members_and_a_dead_one_is_forgotten() {
     let mut cluster = start();
-    cluster.join_with(2, &[("QUORATE_ROLE", "proxy")]);
+    let epoch = cluster.metric(0, "quorate_ring_epoch");
+    let host = "h".repeat(200);
+    let proxy = [("QUORATE_ROLE", "proxy"), ("QUORATE_ZONE", &host)];
+    cluster.join_with(2, &proxy);
     await_all(&cluster);
-    let await_parked = |cluster: &Cluster| {
-        let parked = |node| cluster.metric(node, "quorate_peer_connections_parked");
-        eventually("only the proxies have parked", PATIENCE, || {
-            (0..5).map(parked).eq([0, 0, 0, 1, 1].map(Some))
-        });
-    };
-    await_parked(&cluster);
-    subscriptions_count_at_once(&cluster, 3, 4, 0..6);
-    // The publisher keeps its filter, so this time the recall opens the connection.
-    await_parked(&cluster);
-    subscriptions_count_at_once(&cluster, 3, 4, 6..12);
-    await_parked(&cluster);
+    subscriptions_count_at_once(&cluster, 3, 4, 0..30);
+    subscriptions_count_at_once(&cluster, 0, 4, 30..60);
+    assert_eq!(
+        cluster.metric(3, "quorate_peer_packets_sent_total{peer=\"node-4\"}"),
+        None
+    );
     cluster.kill(4);
-    eventually("the other proxy learns of the failure", PATIENCE, || {
-        cluster.reachable(3) == [true, true, true, true, false]
+    eventually("it is forgotten", PATIENCE, || {
+        (0..4).all(|node| cluster.reachable(node) == [true; 4])
     });
-    cluster.restart_with(4, &[("QUORATE_ROLE", "proxy")]);
-    await_all(&cluster);
-    subscriptions_count_at_once(&cluster, 3, 4, 12..18);
+    for node in [0, 3] {
+        let (report, is_healthy) = cluster.doctor(node);
+        assert!(is_healthy && !report.contains("node-4"), "{report}");
+    }
+    // Its only seed is down, so it needs the addresses that it has stored.
+    cluster.end(0);
+    cluster.restart_with(4, &proxy);
+    eventually("it is back", PATIENCE, || {
+        cluster.reachable(4) == [false, true, true, true, true]
+    });
+    subscriptions_count_at_once(&cluster, 3, 4, 60..70);
+    assert_eq!(cluster.metric(4, "quorate_ring_epoch"), epoch);
+
+    cluster.restart(0);
+    let seed = cluster.nodes[3].quic.clone();
+    for role in ["proxy", "member"] {
+        cluster.join_with(1, &[("QUORATE_ROLE", role), ("QUORATE_SEEDS", &seed)]);
+        await_all(&cluster);
+    }
 }

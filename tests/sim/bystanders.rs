@@ -11,7 +11,7 @@ use crate::decisions::split;
 use crate::deployed::{Deployed, SECOND};
 use crate::run::run_seed_with;
 
-fn with_ring(
+pub(crate) fn with_ring(
     seed: u64,
     members: u8,
     settings: &'static [&str],

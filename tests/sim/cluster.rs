@@ -5,11 +5,10 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use crate::world::sidecars::Sidecars;
 use quorate::app::{self, Doors, Work};
 use quorate::cluster::anti_entropy::AntiEntropy;
-use quorate::cluster::membership::{
-    Directory, Membership as RealMembership, MemoryBoard, MemoryDirectory,
-};
+use quorate::cluster::membership::{Attachment, Directory, MemoryBoard, MemoryDirectory};
 use quorate::cluster::status::NodeStatus;
 use quorate::command::{Command, FillCommand, Reply};
 use quorate::config::{Settings, Sources};
@@ -138,7 +137,6 @@ pub(crate) struct Node {
 struct Running {
     node: app::Node,
     tasks: Tasks,
-    membership: Option<RealMembership>,
 }
 
 impl Node {
@@ -157,6 +155,13 @@ pub(crate) struct Door {
 }
 
 impl Door {
+    pub(crate) fn of(status: &NodeStatus) -> Self {
+        Self {
+            coordinator: status.coordinator.clone(),
+            tasks: status.env.tasks.clone(),
+        }
+    }
+
     /// `None`: the node was killed before it replied.
     pub(crate) async fn run(&self, request: Request) -> Option<Outcome> {
         tokio::select! {
@@ -260,7 +265,8 @@ pub(crate) struct Cluster {
     /// Nodes without a memory limit act as if they were close to one: they purge tombstones at once, but evict nothing.
     pub(crate) is_scarce: bool,
     /// Some nodes speak only the protocol of the [previous](crate::previous) release.
-    has_previous_release: bool,
+    pub(crate) has_previous_release: bool,
+    pub(crate) sidecars: Option<Arc<Sidecars>>,
     pub(crate) network: Network,
     pub(crate) nodes: Vec<Node>,
     hasher: KeyHasher,
@@ -417,7 +423,8 @@ impl Cluster {
             choices,
             board: MemoryBoard::default(),
             is_scarce: plan.breakage.is_none() && seed % 3 == 1,
-            has_previous_release: seed % 7 >= 5,
+            has_previous_release: crate::previous::is_in(seed),
+            sidecars: None,
             more_settings: Vec::from_iter(
                 (breakage.is_none() && seed % 4 == 1).then(|| "persist=shutdown".into()),
             ),
@@ -452,10 +459,7 @@ impl Cluster {
         let doors = Doors {
             env,
             transport: Arc::new(self.network.transport(node.id.tag(), node.epoch)),
-            directory: match &membership {
-                Some(membership) => Arc::new(membership.clone()),
-                None => self.oracle(node, is_new),
-            },
+            directory: membership.unwrap_or_else(|| self.oracle(node, is_new)),
             certificate_until: watch::Sender::new(None).subscribe(),
             memory_limit: Arc::new(MemoryLimit::new(self.plan.memory.map(|bytes| {
                 let is_small = self.plan.has_small && number == 0;
@@ -482,6 +486,10 @@ impl Cluster {
             self.copy(&held, &started.status.store);
         }
         self.network.connect(tag, epoch, &started);
+        self.network
+            .lock()
+            .addresses
+            .insert(gossip::addr(number).to_string(), tag);
         let ring = self.rings[self.nodes[number].ring].version();
         self.network.set_ring(tag, ring);
         let works = Work::ALL.into_iter();
@@ -490,7 +498,6 @@ impl Cluster {
         self.nodes[number].running = Some(Running {
             node: started,
             tasks,
-            membership,
         });
     }
 
@@ -514,6 +521,11 @@ impl Cluster {
         started
     }
 
+    pub(crate) fn settings(&self, number: usize) -> Settings {
+        self.plan
+            .settings(&self.nodes[number].id, &self.more_settings)
+    }
+
     fn new_store(&self) -> Arc<Store> {
         let limits = Limits {
             partitions: self.plan.partitions,
@@ -523,13 +535,33 @@ impl Cluster {
     }
 
     /// `None` without gossip.
-    fn start_membership(&self, number: usize, env: &Env) -> Option<RealMembership> {
+    fn start_membership(&self, number: usize, env: &Env) -> Option<Arc<dyn Directory>> {
         let (gossip, node) = (self.gossip.as_ref()?, &self.nodes[number]);
         // A node that has to write to its disk and cannot does not start. Here the disk works for that moment.
         let is_failing = node.disk.is_failing();
         node.disk.set_failing(false);
         let params = self.view().params().clone();
-        let membership = gossip::start(gossip, number, node, params, &self.contacts, env);
+        let membership: Arc<dyn Directory> =
+            if node.role == Role::Proxy && !self.has_previous_release {
+                let dialler = Arc::new(self.network.transport(node.id.tag(), node.epoch));
+                Arc::new(
+                    Attachment::open(
+                        self.contacts.of_proxy(&node.id, number, params),
+                        env,
+                        dialler,
+                    )
+                    .expect("the disk works"),
+                )
+            } else {
+                Arc::new(gossip::start(
+                    gossip,
+                    number,
+                    node,
+                    params,
+                    &self.contacts,
+                    env,
+                ))
+            };
         node.disk.set_failing(is_failing);
         Some(membership)
     }
@@ -638,7 +670,7 @@ impl Cluster {
             if let Some(gossip) = &self.gossip {
                 gossip.silence(&node.id);
             }
-            running.membership.iter().for_each(RealMembership::stop);
+            running.node.status.membership.stop();
             running.tasks.stop();
             running
                 .node
@@ -794,11 +826,7 @@ impl Cluster {
 
     /// A connection to a node, if it is up.
     pub(crate) fn door(&self, number: usize) -> Option<Door> {
-        let running = self.nodes[number].running.as_ref()?;
-        Some(Door {
-            coordinator: running.node.status.coordinator.clone(),
-            tasks: running.tasks.clone(),
-        })
+        self.status(number).map(Door::of)
     }
 
     /// Starts the RESP server of a node that is up.

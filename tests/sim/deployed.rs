@@ -1,5 +1,6 @@
 //! Members and proxies with real gossip, and Redis clients that talk to them.
 
+use quorate::model::Quorum;
 use std::cell::{Ref, RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -38,6 +39,7 @@ impl Deployed {
             seed,
             members + 3,
             Plan {
+                quorum: Quorum::majority(members.min(3)).unwrap(),
                 partitions: 32,
                 breakage,
                 ..plan()
@@ -68,6 +70,18 @@ impl Deployed {
         // A node that has just started does not vote.
         sleep(3 * SECOND).await;
         ring
+    }
+
+    /// See [`Cluster::with_sidecars`].
+    pub(crate) fn with_sidecars(self, seed: u64, is_usual: bool) -> Self {
+        Self {
+            cluster: self
+                .cluster
+                .into_inner()
+                .with_sidecars(seed, is_usual)
+                .into(),
+            ..self
+        }
     }
 
     pub(crate) fn cluster(&self) -> Ref<'_, Cluster> {
@@ -155,7 +169,7 @@ impl Deployed {
             .cloned()
     }
 
-    async fn server(&self, node: usize) -> Option<Rc<RespServer>> {
+    pub(crate) async fn server(&self, node: usize) -> Option<Rc<RespServer>> {
         self.cluster().status(node)?;
         let start = (node, self.cluster().nodes[node].epoch);
         if !self.servers.borrow().contains_key(&start) {
@@ -167,7 +181,7 @@ impl Deployed {
     }
 }
 
-fn words(reply: &[u8]) -> String {
+pub(crate) fn words(reply: &[u8]) -> String {
     let text = String::from_utf8_lossy(reply);
     let words = text.lines().filter_map(|line| match line {
         "$-1" | "*-1" | "*0" => Some("nil"),

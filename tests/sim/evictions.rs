@@ -124,7 +124,7 @@ async fn simulate(seed: u64, variant: Variant) -> Result<Tally, String> {
         ..plain_plan()
     };
     let world = World {
-        cluster: Arc::new(Mutex::new(Cluster::start(seed, nodes, plan))),
+        cluster: Arc::new(Mutex::new(Cluster::of_run(seed, nodes, plan, variant))),
         history: Arc::default(),
         started: now(),
     };
@@ -227,7 +227,7 @@ impl World {
         action: Action,
         level: Level,
     ) -> Option<Outcome> {
-        let door = self.cluster().door(node)?;
+        let door = self.cluster().client_door(node)?;
         let (at, what) = (self.started.elapsed().as_millis(), format!("{action:?}"));
         let request = Request {
             key: Bytes::from(key.to_owned()),
@@ -375,7 +375,7 @@ impl World {
     }
 
     async fn read(&self, node: usize, key: &str, level: Level) {
-        let Some(door) = self.cluster().door(node) else {
+        let Some(door) = self.cluster().client_door(node) else {
             return;
         };
         let incomplete = door.incomplete_reads();

@@ -110,11 +110,10 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
         breakage,
         ..plain_plan()
     };
-    let cluster = Arc::new(Mutex::new(Cluster::start(
-        seed,
-        3 + u8::try_from(seed % 3).unwrap(),
-        plan,
-    )));
+    let cluster = Arc::new(Mutex::new(
+        Cluster::start(seed, 3 + u8::try_from(seed % 3).unwrap(), plan)
+            .with_sidecars(seed, plan.breakage.is_none()),
+    ));
     sleep(Duration::from_secs(2)).await;
     let (until, nodes) = (now() + Duration::from_secs(12), lock(&cluster).nodes.len());
     spawn(full::fill(Arc::clone(&cluster), memory, seed, until));
@@ -162,7 +161,7 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
 impl World {
     async fn read(&self, node: usize) -> Result<(), String> {
         while self.pause(20).await {
-            let Some(door) = lock(&self.cluster).door(node) else {
+            let Some(door) = lock(&self.cluster).client_door(node) else {
                 continue;
             };
             let key = self.below(KEYS.len());
@@ -323,7 +322,7 @@ impl World {
 
     fn any_door(&self) -> Option<Door> {
         let cluster = lock(&self.cluster);
-        cluster.door(self.below(cluster.nodes.len()))
+        cluster.client_door(self.below(cluster.nodes.len()))
     }
 
     /// Waits for up to so many milliseconds. Returns whether the run goes on.

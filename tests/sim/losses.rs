@@ -36,7 +36,7 @@ fn a_fleet_carries_on_as_one_ring_without_stale_values() {
 
 /// The nodes that exist.
 #[derive(Debug, Default)]
-struct Pods(Mutex<BTreeSet<usize>>);
+pub(crate) struct Pods(pub(crate) Mutex<BTreeSet<usize>>);
 
 #[async_trait]
 impl Discovery for Pods {
@@ -79,7 +79,7 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<usize, String
         .more_settings
         .extend((seed % 8 == 5 && seed % 3 == 2).then(|| "persist=shutdown".into()));
     let fleet = Fleet {
-        cluster: Mutex::new(cluster),
+        cluster: Mutex::new(cluster.with_sidecars(seed, breakage.is_none())),
         pods,
         rng: SeededRng::from_seed(seed),
         sloppy: Mutex::default(),
@@ -284,7 +284,7 @@ impl Fleet {
         for number in 1..u64::MAX {
             sleep(Duration::from_millis(200)).await;
             let (key, node) = (300 + self.below(8), self.any_node());
-            let Some(door) = lock(&self.cluster).door(node) else {
+            let Some(door) = lock(&self.cluster).client_door(node) else {
                 continue;
             };
             let request = Request {
@@ -373,7 +373,13 @@ impl Fleet {
     }
 
     async fn ask(&self, node: usize, key: usize, action: Action, level: Level) -> Option<Outcome> {
-        let door = lock(&self.cluster).door(node)?;
+        // Only the clients of these keys expect that their proxy may die.
+        let open = if key < KEYS {
+            Cluster::client_door
+        } else {
+            Cluster::door
+        };
+        let door = open(&lock(&self.cluster), node)?;
         Box::pin(door.run(Request {
             key: format!("key:{key}").into(),
             action,

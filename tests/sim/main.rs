@@ -18,6 +18,7 @@ mod deployed;
 mod entropy;
 mod evictions;
 mod fills;
+mod fleet;
 mod leases;
 mod losses;
 mod merging;

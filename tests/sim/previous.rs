@@ -17,6 +17,11 @@ use crate::cluster::{Cluster, Memory, Node};
 use crate::merging::plain_plan;
 use crate::run::run_seed;
 
+/// Whether the run of a seed has such nodes. Its proxies are then those of that release too, which join the ring.
+pub(crate) const fn is_in(seed: u64) -> bool {
+    seed % 7 >= 5
+}
+
 /// Whether a node runs the previous release now. Half of the nodes begin with it, and each restart switches.
 pub(crate) fn runs_it(node: &Node) -> bool {
     let digit = node.id.as_str().bytes().next_back().unwrap();

@@ -139,7 +139,7 @@ async fn simulate(seed: u64, variant: Variant, setting: Setting, table: Table) -
         has_all_changes: true,
         ..plain_plan()
     };
-    let mut cluster = Cluster::start(seed, setting.nodes, plan);
+    let mut cluster = Cluster::of_run(seed, setting.nodes, plan, variant);
     if variant == Variant::Usual && seed % 4 == 2 {
         cluster.more_settings.push(
             concat!(

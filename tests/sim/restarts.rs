@@ -300,7 +300,7 @@ async fn filled_with(seed: u64, nodes: u8, breakage: Option<Breakage>) -> Cluste
         breakage,
         ..plain_plan()
     };
-    let mut cluster = Cluster::new(seed, nodes, plan);
+    let mut cluster = Cluster::new(seed, nodes, plan).with_sidecars(seed, plan.breakage.is_none());
     // These scenarios decide themselves what becomes of a tombstone.
     cluster.is_scarce = false;
     cluster.more_settings.push("persist=shutdown".into());

@@ -298,7 +298,11 @@ impl World {
     fn open(&self, node: usize) -> Option<Door> {
         let cluster = self.cluster();
         let is_paused = cluster.network.is_paused(cluster.tag(node));
-        if is_paused { None } else { cluster.door(node) }
+        if is_paused {
+            None
+        } else {
+            cluster.client_door(node)
+        }
     }
 
     async fn client(self, client: u32, seed: u64, until: Instant) {
@@ -443,7 +447,7 @@ fn log(level: &str) -> DefaultGuard {
 async fn simulate(seed: u64, setting: Setting) -> Result<Report, String> {
     let (is_of_hints, scenario) = (setting.is_of_hints(), setting.scenario(seed));
     let plan = setting.plan(seed);
-    let cluster = Cluster::start(seed, scenario.nodes, plan);
+    let cluster = Cluster::of_run(seed, scenario.nodes, plan, setting.variant);
     let started = now();
     let world = World {
         cluster: Arc::new(Mutex::new(cluster)),

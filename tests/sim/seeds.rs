@@ -129,7 +129,9 @@ impl Family {
             // So do native clients for their own.
             Self::Fills => true,
         };
-        has_gossip || (self != Self::Zombies && ring::changes_in(seed, variant.target()))
+        has_gossip
+            || (variant.breakage().is_none() && crate::world::sidecars::are_in(seed))
+            || (self != Self::Zombies && ring::changes_in(seed, variant.target()))
     }
 
     /// Runs the test `one_seed` in its own process. `Err`: it crashed.

@@ -53,7 +53,7 @@ pub(crate) fn run(seed: u64) -> Result<Vec<String>, String> {
 }
 
 async fn simulate(seed: u64, has_pauses: bool) -> Result<Vec<String>, String> {
-    let mut cluster = start(seed);
+    let mut cluster = start(seed).with_sidecars(seed, true);
     let mut members: Vec<usize> = (0..NODES - 1).collect();
     settle(&mut cluster, &members).await;
     let latencies = Latencies::default();

@@ -130,7 +130,11 @@ impl World {
     fn open(&self, node: usize) -> Option<Door> {
         let cluster = self.cluster();
         let is_paused = cluster.network.is_paused(cluster.tag(node));
-        if is_paused { None } else { cluster.door(node) }
+        if is_paused {
+            None
+        } else {
+            cluster.client_door(node)
+        }
     }
 
     fn note(&self, node: usize, (call, end): (u64, u64), what: &str) {
@@ -548,7 +552,7 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
         has_ring_changes: ring::changes_in(seed, breakage),
         has_all_changes: false,
     };
-    let cluster = Cluster::start(seed, nodes, plan);
+    let cluster = Cluster::start(seed, nodes, plan).with_sidecars(seed, plan.breakage.is_none());
     let network = cluster.network.clone();
     // As in QUIC. The duplicate of an update that was not applied could still be applied.
     network.deliver_once();

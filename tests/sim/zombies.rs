@@ -95,7 +95,7 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
         has_ring_changes: false,
         ..plain_plan()
     };
-    let cluster = Cluster::start(seed, nodes, plan);
+    let cluster = Cluster::start(seed, nodes, plan).with_sidecars(seed, plan.breakage.is_none());
     let victim = usize::try_from(rng.next_u64() % u64::from(nodes)).unwrap_or(0);
     let absence = Absence::ALL[usize::try_from(seed % 5).unwrap_or(0)];
     let mut world = World {
@@ -180,7 +180,7 @@ impl World {
         action: Action,
         level: Level,
     ) -> Option<Outcome> {
-        let door = self.cluster().door(node)?;
+        let door = self.cluster().client_door(node)?;
         let request = Request {
             key: Bytes::from(name(key)),
             action,

@@ -165,8 +165,8 @@ mod tests {
             let classes = EventClasses::from_letters(given.as_bytes()).unwrap();
             assert_eq!(classes.to_string(), shown);
         }
-        assert_eq!(EventClasses(OF_COMMANDS).to_string(), "g$lshznm");
-        assert_eq!(EventClasses(CHANNELS).to_string(), "KE");
+        assert_eq!(EventClasses::of_bits(OF_COMMANDS).to_string(), "g$lshznm");
+        assert_eq!(EventClasses::of_bits(CHANNELS).to_string(), "KE");
         assert_eq!(EventClasses::from_letters(b"Eq"), None);
     }
 

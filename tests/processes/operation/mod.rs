@@ -7,6 +7,7 @@ pub(crate) mod doors;
 pub(crate) mod info;
 pub(crate) mod operate;
 pub(crate) mod outside;
+mod overrides;
 pub(crate) mod takeover;
 pub(crate) mod top;
 pub(crate) mod trust;

@@ -7,8 +7,9 @@ use std::process::{Command, Stdio};
 use redis::Commands;
 use serde_json::{Value, json};
 
-use crate::common::{Cluster, LOAD_TIMEOUT, PATIENCE, eventually, skipped};
+use crate::common::{Clients, Cluster, LOAD_TIMEOUT, PATIENCE, eventually, program, skipped};
 use crate::deployed::{self, MEMBER, OTHER_PROXY, PROXY};
+use crate::idle::subscriptions_count_at_once;
 
 #[test]
 #[ignore = "needs the programs of earlier releases"]
@@ -77,12 +78,12 @@ fn a_node_of_the_previous_release_is_named_and_an_older_one_is_refused() {
     };
     let mut cluster = Cluster::start(3, &[LOAD_TIMEOUT]);
     assert_eq!(older(&cluster, 0), json!([]));
-    replace_last(&mut cluster, &mut previous);
+    replace(&mut cluster, 2, &mut previous);
     eventually("it is back", PATIENCE, || cluster.settled());
     is_named(&cluster, 0, "node-2 speaks the older protocol 13");
     assert_eq!(older(&cluster, 1)[0]["id"], "node-2");
 
-    replace_last(&mut cluster, &mut outdated);
+    replace(&mut cluster, 2, &mut outdated);
     let path = "upgrade all nodes to release 6ac89314 (protocol 13) first, and then to 0.2.0";
     is_named(&cluster, 0, "node-2 speaks the older protocol 12");
     is_named(&cluster, 0, path);
@@ -93,11 +94,66 @@ fn a_node_of_the_previous_release_is_named_and_an_older_one_is_refused() {
     assert_eq!(cluster.connect(0).incr("count", 1), Ok(1));
 }
 
-/// Restarts the last node with another program, and only with settings that all releases have.
-fn replace_last(cluster: &mut Cluster, program: &mut Command) {
-    const KEPT: &str = "cluster node data_dir ca_file cert_file key_file resp_listen quic_listen http_listen admin_socket seeds request_timeout";
-    cluster.end(2);
-    let config = &cluster.nodes[2].config;
+#[test]
+#[ignore = "needs the programs of earlier releases"]
+fn a_ring_with_proxies_upgrades_members_first() {
+    if released("6ac89314", "quorate").is_none() {
+        return;
+    }
+    let mut cluster = Cluster::start_dev(5, &["--nodes=3", "--proxies=2"], &[LOAD_TIMEOUT]);
+    let epoch = |cluster: &Cluster| cluster.metric(0, "quorate_ring_epoch");
+    // A rollback takes the opposite order.
+    for node in (0..5).rev() {
+        replace(
+            &mut cluster,
+            node,
+            &mut released("6ac89314", "quorate").unwrap(),
+        );
+        eventually("it is back", PATIENCE, || {
+            cluster.ask(node, &["health", "--ready"]).1
+        });
+    }
+    eventually("the proxies are in the ring", PATIENCE, || {
+        cluster.settled()
+    });
+    replace(&mut cluster, 4, &mut program());
+    eventually("a new proxy says why it waits", PATIENCE, || {
+        cluster.log(4).contains("upgrade all members first")
+    });
+
+    let load = Clients::start(&[cluster.nodes[3].resp.clone()], 2);
+    for node in 0..3 {
+        replace(&mut cluster, node, &mut program());
+        eventually("it is back", PATIENCE, || {
+            cluster.ask(node, &["health", "--ready"]).1
+        });
+        load.go_on(50);
+    }
+    let is_attached = |cluster: &Cluster, node: usize| {
+        cluster.ring_status(node)["nodes"][node]["attached"] == true
+            && cluster.reachable(node) == [true; 5]
+    };
+    eventually("the new proxy has left the epoch", PATIENCE, || {
+        is_attached(&cluster, 4)
+    });
+    subscriptions_count_at_once(&cluster, 3, 4, 0..10);
+    subscriptions_count_at_once(&cluster, 4, 3, 10..20);
+    assert_eq!(load.finish().1, [""; 0]);
+
+    let before = epoch(&cluster);
+    replace(&mut cluster, 3, &mut program());
+    eventually("so has the other", PATIENCE, || {
+        is_attached(&cluster, 3) && epoch(&cluster) > before
+    });
+    assert_eq!(older(&cluster, 0), json!([]));
+    subscriptions_count_at_once(&cluster, 3, 4, 20..30);
+}
+
+/// Restarts a node with another program, and only with settings that all releases have.
+fn replace(cluster: &mut Cluster, node: usize, program: &mut Command) {
+    const KEPT: &str = "cluster node role data_dir ca_file cert_file key_file resp_listen quic_listen http_listen admin_socket seeds request_timeout";
+    cluster.end(node);
+    let config = &cluster.nodes[node].config;
     let text = std::fs::read_to_string(config).unwrap();
     let lines = text.lines().filter(|line| {
         KEPT.split(' ')
@@ -107,10 +163,10 @@ fn replace_last(cluster: &mut Cluster, program: &mut Command) {
     let child = program
         .args(["run", "--config"])
         .arg(config)
-        .stderr(cluster.log_file(2))
+        .stderr(cluster.log_file(node))
         .spawn()
         .unwrap();
-    cluster.follow(2, child);
+    cluster.follow(node, child);
 }
 
 fn is_named(cluster: &Cluster, node: usize, text: &str) {

@@ -600,6 +600,7 @@ pub(crate) fn has_to_wait(request: &Bytes) -> bool {
                 | Operation::Ring(_)
                 | Operation::RingPromise(..)
                 | Operation::RingAccept(..)
+                | Operation::Proxy(_)
                 | Operation::Describe(_)
                 | Operation::Relay(_)
         )

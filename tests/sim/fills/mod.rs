@@ -85,7 +85,9 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
         breakage,
         ..plain_plan()
     };
-    let cluster = start(seed, 3 + u8::try_from(seed % 3).unwrap(), plan).await;
+    let cluster = start(seed, 3 + u8::try_from(seed % 3).unwrap(), plan)
+        .await
+        .with_sidecars(seed, plan.breakage.is_none());
     let clients = [
         connect(&cluster, 1, 0).await.0,
         connect(&cluster, 2, 0).await.0,
@@ -132,7 +134,7 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
 impl World {
     async fn read(&self, node: usize) -> Result<(), String> {
         while self.pause(80).await {
-            let Some(door) = lock(&self.cluster).door(node) else {
+            let Some(door) = lock(&self.cluster).client_door(node) else {
                 continue;
             };
             let key = self.below(STRING);
@@ -260,7 +262,7 @@ impl World {
 
     fn any_door(&self) -> Option<Door> {
         let cluster = lock(&self.cluster);
-        cluster.door(self.below(cluster.nodes.len()))
+        cluster.client_door(self.below(cluster.nodes.len()))
     }
 
     /// Waits for up to so many milliseconds. Returns whether the run goes on.

@@ -145,7 +145,9 @@ async fn simulate(seed: u64, breakage: Option<Breakage>) -> Result<Tally, String
 
 impl World {
     async fn start(seed: u64, nodes: u8, plan: Plan, is_sloppy: bool) -> Arc<Self> {
-        let cluster = Arc::new(Mutex::new(Cluster::start(seed, nodes, plan)));
+        let cluster = Arc::new(Mutex::new(
+            Cluster::start(seed, nodes, plan).with_sidecars(seed, plan.breakage.is_none()),
+        ));
         sleep(Duration::from_secs(8)).await;
         Arc::new(Self {
             cluster,
@@ -184,7 +186,7 @@ impl World {
     fn any_door(&self) -> Option<(usize, Door)> {
         let cluster = lock(&self.cluster);
         let node = usize::try_from(self.below(cluster.nodes.len() as u64)).unwrap();
-        Some((node, cluster.door(node)?))
+        Some((node, cluster.client_door(node)?))
     }
 
     /// Runs a request through any node. Also returns whether it has read all acknowledged writes. `None`: it failed.

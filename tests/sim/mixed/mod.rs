@@ -179,7 +179,7 @@ async fn simulate(seed: u64, variant: Variant) -> Result<Tally, String> {
     let started = now();
     let plan = swarm.plan(seed, variant);
     let memory = plan.memory;
-    let cluster = Cluster::start(seed, swarm.nodes, plan);
+    let cluster = Cluster::of_run(seed, swarm.nodes, plan, variant);
     let network = cluster.network.clone();
     network.deliver_once();
     let world = World {

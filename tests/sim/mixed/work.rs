@@ -203,7 +203,11 @@ impl World {
     fn open(&self, node: usize) -> Option<Door> {
         let cluster = self.cluster();
         let is_paused = cluster.network.is_paused(cluster.tag(node));
-        if is_paused { None } else { cluster.door(node) }
+        if is_paused {
+            None
+        } else {
+            cluster.client_door(node)
+        }
     }
 
     /// Runs several requests together, as in a pipeline.

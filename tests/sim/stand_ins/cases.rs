@@ -86,7 +86,9 @@ pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<(), String> {
     run_seed_with(seed, async move || {
         let number = usize::try_from(seed).unwrap();
         let steps = CASES[number % CASES.len()];
-        let ring = Box::pin(Deployed::start(seed, 5, breakage, &[])).await;
+        let ring = Box::pin(Deployed::start(seed, 5, breakage, &[]))
+            .await
+            .with_sidecars(seed, breakage.is_none());
         let case = Case {
             places: ring.places("k"),
             ring,

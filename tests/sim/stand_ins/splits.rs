@@ -53,7 +53,8 @@ pub(crate) fn run(seed: u64, breakage: Option<Breakage>) -> Result<[u64; 2], Str
             breakage,
             &["keyspace_sloppy=strict=false"],
         ))
-        .await;
+        .await
+        .with_sidecars(seed, breakage.is_none());
         ring.cluster().network.lock().weather.loss =
             [0.0, 0.005][usize::from(seed.is_multiple_of(5))];
         let run = Run {
@@ -112,6 +113,11 @@ impl Run {
             self.pause(8_000).await;
             if self.below(3) == 0 {
                 self.restart(self.below(5));
+            }
+            if self.below(3) == 0 && !ring.cluster().has_previous_release {
+                let proxy = ring.proxies[self.below(2)];
+                ring.cluster_mut().crash(proxy);
+                ring.cluster_mut().start_node(proxy, &Memory::Kept);
             }
             self.pause(4_000).await;
             tracing::info!("heal");

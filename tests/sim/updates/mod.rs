@@ -137,7 +137,11 @@ impl World {
     fn open(&self, node: usize) -> Option<Door> {
         let cluster = self.cluster();
         let is_paused = cluster.network.is_paused(cluster.tag(node));
-        if is_paused { None } else { cluster.door(node) }
+        if is_paused {
+            None
+        } else {
+            cluster.client_door(node)
+        }
     }
 
     /// Runs one request. Returns when it began and ended, and its outcome.
@@ -583,7 +587,7 @@ async fn simulate(seed: u64, variant: Variant) -> Result<Tally, String> {
     });
     let plan = plan(seed, variant);
     let memory = plan.memory;
-    let cluster = Cluster::start(seed, scenario.nodes, plan);
+    let cluster = Cluster::of_run(seed, scenario.nodes, plan, variant);
     let world = World {
         cluster: Arc::new(Mutex::new(cluster)),
         history: Arc::default(),

@@ -217,6 +217,10 @@ impl Faults {
             Self::undo(cure.undo, cluster);
         }
         cluster.network.heal();
+        cluster
+            .sidecars
+            .iter()
+            .for_each(|sidecars| sidecars.end_faults());
         for one in 0..cluster.nodes.len() {
             for other in 0..one {
                 cluster.cut(one, other, false);

@@ -13,12 +13,13 @@ use quorate::cluster::membership::{Config, Directory, Membership};
 use quorate::env::{Discovery, Env, SeededRng};
 use quorate::model::NodeId;
 use quorate::net::MemoryGossip;
-use quorate::ring::{MemberEntry, MemberState, Phase, RingParams, View};
+use quorate::ring::{MemberEntry, MemberState, Phase, RingParams, Role, View};
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, Node, now};
 
 /// The settings by which nodes find each other and begin a ring.
+#[derive(Clone)]
 pub(crate) struct Contacts {
     seeds: Vec<String>,
     birth: Vec<NodeId>,
@@ -28,6 +29,26 @@ pub(crate) struct Contacts {
 }
 
 impl Contacts {
+    /// The settings of a proxy.
+    pub(crate) fn of_proxy(&self, id: &NodeId, number: usize, params: RingParams) -> Config {
+        Config {
+            params,
+            id: id.clone(),
+            role: Role::Proxy,
+            zone: String::new(),
+            weight: 1,
+            quic: addr(number),
+            resp: String::new(),
+            http: String::new(),
+            seeds: self.seeds.clone(),
+            birth: self.birth.clone(),
+            birth_count: self.birth_count,
+            joins_only: self.joins_only,
+            discovery: self.discovery.clone(),
+            gossip_interval: Duration::from_millis(300),
+        }
+    }
+
     /// With the nodes of these numbers.
     pub(crate) fn new(seeds: &[usize], birth: &[usize]) -> Self {
         let name = |number| format!("n{number}").parse().unwrap();
@@ -51,21 +72,12 @@ pub(crate) fn start(
     env: &Env,
 ) -> Membership {
     let id = &node.id;
+
     let config = Config {
-        params,
-        id: id.clone(),
         role: node.role,
         zone: node.share.zone.clone(),
         weight: node.share.weight,
-        quic: addr(number),
-        resp: String::new(),
-        http: String::new(),
-        seeds: contacts.seeds.clone(),
-        birth: contacts.birth.clone(),
-        birth_count: contacts.birth_count,
-        joins_only: contacts.joins_only,
-        discovery: contacts.discovery.clone(),
-        gossip_interval: Duration::from_millis(300),
+        ..contacts.of_proxy(id, number, params)
     };
     let end = Arc::new(gossip.join(id, config.quic));
     // With seeds that are addresses it has nothing to wait for.

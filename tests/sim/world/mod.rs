@@ -6,3 +6,4 @@ pub(crate) mod faults;
 pub(crate) mod full;
 pub(crate) mod gossip;
 pub(crate) mod network;
+pub(crate) mod sidecars;

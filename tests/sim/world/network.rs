@@ -10,7 +10,9 @@ use bytes::{Bytes, BytesMut};
 use quorate::app::Node;
 use quorate::env::SeededRng;
 use quorate::model::{NodeTag, RecordRef};
-use quorate::net::{CallError, Lane, Operations, PeerService, ReplySink, Response, Transport};
+use quorate::net::{
+    CallError, DialError, Dialler, Lane, Operations, PeerService, ReplySink, Response, Transport,
+};
 use quorate::store::Store;
 use quorate::wire::{
     Answer, FrameReader, LENGTH_BYTES, Operation, ResponseHeader, WireRecord, finish_frame,
@@ -35,6 +37,10 @@ pub(crate) struct State {
     rng: SeededRng,
     peers: BTreeMap<NodeTag, Peer>,
     clients: BTreeSet<NodeTag>,
+    /// Who listens where.
+    pub(crate) addresses: BTreeMap<String, NodeTag>,
+    /// The node on whose machine each sidecar runs. They are cut off together.
+    pub(crate) hosts: BTreeMap<NodeTag, NodeTag>,
     /// From, to: all messages are lost.
     cut_links: BTreeSet<(NodeTag, NodeTag)>,
     /// From, to: the sender believes that there is no connection.
@@ -122,6 +128,8 @@ impl Network {
             rng: SeededRng::from_seed(seed ^ 0x006e_6574),
             peers: BTreeMap::new(),
             clients: BTreeSet::new(),
+            addresses: BTreeMap::new(),
+            hosts: BTreeMap::new(),
             cut_links: BTreeSet::new(),
             believed_away: BTreeSet::new(),
             dead: BTreeSet::new(),
@@ -227,8 +235,7 @@ impl Network {
             let peer = state.peers.get(&tag);
             peer.is_some_and(|peer: &Peer| peer.is_up && !peer.is_paused)
         };
-        let is_cut =
-            state.cut_links.contains(&(one, other)) || state.cut_links.contains(&(other, one));
+        let is_cut = state.is_cut(one, other) || state.is_cut(other, one);
         is_up(one) && is_up(other) && !is_cut
     }
 
@@ -476,7 +483,12 @@ impl State {
 
     fn is_lost(&self, from: NodeTag, to: NodeTag) -> bool {
         let loss = self.weather.loss;
-        self.cut_links.contains(&(from, to)) || self.chance(loss)
+        self.is_cut(from, to) || self.chance(loss)
+    }
+
+    fn is_cut(&self, from: NodeTag, to: NodeTag) -> bool {
+        let host = |node| self.hosts.get(&node).copied().unwrap_or(node);
+        self.cut_links.contains(&(host(from), host(to)))
     }
 
     fn is_bulk_lost(&self) -> bool {
@@ -524,7 +536,31 @@ impl State {
     }
 }
 
+#[async_trait::async_trait]
+impl Dialler for SimTransport {
+    async fn dial(&self, address: &str, expected: Option<NodeTag>) -> Result<NodeTag, DialError> {
+        let node = expected.or_else(|| self.network.lock().addresses.get(address).copied());
+        // As QUIC repeats its first packet.
+        for pause_ms in [150, 300, 600, 450] {
+            self.network.until_running(self.from).await;
+            if let Some(node) = node.filter(|node| self.network.is_connected(self.from, *node)) {
+                return Ok(node);
+            }
+            sleep(Duration::from_millis(pause_ms)).await;
+        }
+        Err(DialError::Silent)
+    }
+}
+
 impl Transport for SimTransport {
+    fn wire_version(&self, to: NodeTag) -> Option<u32> {
+        let state = self.network.lock();
+        [self.from, to]
+            .iter()
+            .filter_map(|end| Some(state.peers.get(end)?.wire_version))
+            .min()
+    }
+
     fn call(
         &self,
         to: NodeTag,
@@ -543,9 +579,13 @@ impl Transport for SimTransport {
             if state.believed_away.contains(&(from, to)) || state.dead.contains(&to) {
                 return Err(CallError::Unreachable);
             }
-            let everyone: Vec<NodeTag> = state.peers.keys().copied().collect();
             let to = match state.breakage {
-                Some(breakage) => broken_call(breakage, from, to, &everyone),
+                Some(breakage) => broken_call(
+                    breakage,
+                    from,
+                    to,
+                    &Vec::from_iter(state.peers.keys().copied()),
+                ),
                 None => to,
             };
             let duplication = state.weather.duplication;

@@ -1,0 +1,157 @@
+//! A confirmed subscription gets every message, once and in order.
+
+use std::cell::Cell;
+
+use quorate::ring::Role;
+use tokio::time::sleep;
+
+use crate::bystanders::with_ring;
+use crate::cluster::Memory;
+use crate::deployed::{Deployed, SECOND};
+
+/// Publishes through these nodes in turn while something happens. A subscriber on that node must get all of it.
+async fn assert_delivered(
+    ring: &Deployed,
+    publishers: &[usize],
+    subscriber: usize,
+    event: impl Future<Output = ()>,
+) {
+    let (mut listener, is_over) = (
+        ring.listen(subscriber, "SUBSCRIBE news").await,
+        Cell::new(false),
+    );
+    let publish = async {
+        for (number, node) in publishers
+            .iter()
+            .cycle()
+            .enumerate()
+            .take_while(|_| !is_over.get())
+        {
+            let count = ring.send(*node, &format!("PUBLISH news {number}")).await;
+            assert_eq!(
+                listener.received().await,
+                [number.to_string()],
+                "n{node} to n{subscriber}"
+            );
+            assert!(["0", "1"].contains(&count.as_str()), "{count}");
+        }
+    };
+    let event = async {
+        event.await;
+        sleep(3 * SECOND).await;
+        is_over.set(true);
+    };
+    tokio::join!(biased; Box::pin(publish), Box::pin(event));
+}
+
+#[test]
+fn a_pod_gets_messages_from_its_start_until_after_its_hook() {
+    for role in [Role::Proxy, Role::Member] {
+        with_ring(0, 3, &[], async move |ring| {
+            ring.cluster_mut().nodes[ring.spare].role = role;
+            ring.start_spare();
+            assert_delivered(&ring, &[3, 0, 4, 1, 2], ring.spare, async {
+                ring.settle().await.unwrap();
+                ring.depart(ring.spare).await;
+                let status = ring.cluster().status(ring.spare).unwrap().clone();
+                status.drain(true).await;
+            })
+            .await;
+        });
+    }
+}
+
+#[test]
+#[ignore = "slow without optimisation"]
+fn no_stop_or_crash_of_one_member_loses_a_message_between_proxies() {
+    for (seed, members) in [(0, 3), (1, 3), (2, 5)] {
+        with_ring(seed, members, &[], async |ring| {
+            let maintenance = Box::pin(async {
+                for (node, how) in ring
+                    .members
+                    .clone()
+                    .flat_map(|node| ["crash", "stop", "leave"].map(|how| (node, how)))
+                {
+                    let status = ring.cluster().status(node).unwrap().clone();
+                    if how == "leave" {
+                        ring.depart(node).await;
+                    }
+                    if how != "crash" {
+                        status.drain(true).await;
+                    }
+                    ring.cluster_mut().kill(node);
+                    sleep(SECOND).await;
+                    ring.cluster_mut().start_node(node, &Memory::Kept);
+                    ring.settle().await.unwrap();
+                }
+            });
+            assert_delivered(&ring, &ring.proxies[..1], ring.proxies[1], maintenance).await;
+        });
+    }
+}
+
+#[test]
+fn subscribers_are_counted_once_and_events_arrive_once_on_every_node() {
+    with_ring(0, 4, &["notify_keyspace_events=Ex"], async |ring| {
+        let mut listeners = Vec::new();
+        for node in 0..ring.spare {
+            listeners.push(
+                ring.listen(
+                    node,
+                    &format!("SUBSCRIBE all;SUBSCRIBE own{node};PSUBSCRIBE __keyevent*"),
+                )
+                .await,
+            );
+        }
+        for node in 0..ring.spare {
+            assert_eq!(ring.send(node, "PUBLISH all plain").await, "6");
+            assert_eq!(
+                ring.send(node, "PUBSUB NUMSUB all own5").await,
+                "all 6 own5 1"
+            );
+            assert_eq!(
+                ring.send(node, "PUBSUB CHANNELS own*").await,
+                "own0 own1 own2 own3 own4 own5"
+            );
+            ring.send(
+                node,
+                &format!("EVAL redis.call('PUBLISH','all','script') 0;SET k{node} v PX 200"),
+            )
+            .await;
+            sleep(2 * SECOND).await;
+            for listener in &mut listeners {
+                assert_eq!(
+                    listener.received().await,
+                    ["plain", "script", &format!("k{node}")]
+                );
+            }
+        }
+    });
+}
+
+#[test]
+fn new_proxies_wait_for_the_members_and_then_work_beside_old_ones() {
+    with_ring(5, 3, &[], async |ring| {
+        ring.cluster_mut().has_previous_release = false;
+        let [old, new] = ring.proxies;
+        ring.restart(new, &Memory::Kept);
+        let status = ring.cluster().status(new).unwrap().clone();
+        status.clone().finish_start().await;
+        assert!(!status.has_joined());
+        assert!(
+            status
+                .readiness()
+                .unwrap_err()
+                .to_string()
+                .contains("upgrade all members first")
+        );
+
+        ring.restart(1, &Memory::Kept);
+        ring.settle().await.unwrap();
+        assert!(
+            status.has_joined() && ring.cluster().is_member(old) && !ring.cluster().is_member(new)
+        );
+        assert_delivered(&ring, &[old, 0], new, async {}).await;
+        assert_delivered(&ring, &[new, 0], old, async {}).await;
+    });
+}
