@@ -303,7 +303,8 @@ impl World {
             match self.request(node, key, Action::Get, Level::Quorum).await {
                 Some(Outcome::Value(Some(_))) => return Ok(()),
                 Some(Outcome::Value(None)) if self.is_full => return Ok(()),
-                Some(Outcome::Failed(_)) => {}
+                // Without a reply, the proxy has died.
+                None | Some(Outcome::Failed(_)) => {}
                 other => return Err(format!("{} is lost: {other:?}", name(key))),
             }
         }
