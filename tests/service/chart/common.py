@@ -81,3 +81,16 @@ def node_container(workload: Object) -> Object:
     containers: list[Object] = pod.get("initContainers", []) + pod["containers"]
     [node] = [container for container in containers if container["name"] == "quorate"]
     return node
+
+
+def volume_files(objects: list[Object], program: str, certs: Path) -> dict[str, dict[str, str]]:
+    """The files of each ConfigMap and Secret. Does the work of cert-manager, in the directory `certs`."""
+    files = {found["metadata"]["name"]: found["data"] for found in of_kind(objects, "ConfigMap")}
+    run(program, "certs", "init", "--dir", certs)
+    for certificate in of_kind(objects, "Certificate"):
+        for uri in certificate["spec"].get("uris", []):
+            prefix = uri.rpartition("/")[2].removesuffix("*")
+            assert f"{uri}," in run(program, "certs", "issue", "--dir", certs, "--node-prefix", prefix)
+            names = {"ca.crt": "ca.pem", "tls.crt": f"{prefix}.pem", "tls.key": f"{prefix}.key"}
+            files[certificate["spec"]["secretName"]] = {key: (certs / name).read_text() for key, name in names.items()}
+    return files

@@ -24,6 +24,7 @@ from common import (
     render,
     run,
     running,
+    volume_files,
 )
 
 PROGRAM = "/run/program"
@@ -40,20 +41,7 @@ class Cluster:
         self.work.chmod(0o755)
         self.addresses = (f"{subnet}{number}" for number in range(2, 100))
         self.pods: list[Pod] = []
-        self.files = {found["metadata"]["name"]: found["data"] for found in of_kind(objects, "ConfigMap")}
-        self.issue_certificates()
-
-    def issue_certificates(self) -> None:
-        """Does the work of cert-manager."""
-        certs = self.work / "certs"
-        run(PROGRAM, "certs", "init", "--dir", certs)
-        for certificate in of_kind(self.objects, "Certificate"):
-            for uri in certificate["spec"].get("uris", []):
-                prefix = uri.rpartition("/")[2].removesuffix("*")
-                assert f"{uri}," in run(PROGRAM, "certs", "issue", "--dir", certs, "--node-prefix", prefix)
-                names = {"ca.crt": "ca.pem", "tls.crt": f"{prefix}.pem", "tls.key": f"{prefix}.key"}
-                secret = {key: (certs / name).read_text() for key, name in names.items()}
-                self.files[certificate["spec"]["secretName"]] = secret
+        self.files = volume_files(objects, PROGRAM, self.work / "certs")
 
     def start(self, workload: Object, ordinal: int) -> "Pod":
         suffix = ordinal if workload["kind"] == "StatefulSet" else secrets.token_hex(5)
@@ -118,7 +106,9 @@ class Pod:
         return text
 
     def inside(self, *command: str) -> list[str]:
-        fields = {"metadata.name": self.name, "status.podIP": self.address, "spec.nodeName": f"{self.network}.internal"}
+        # Longer than a zone may be, and different only at the end.
+        host = f"{'long-' * 12}name.{self.network}"
+        fields = {"metadata.name": self.name, "status.podIP": self.address, "spec.nodeName": host}
         variables = {"RESOLV_MULTI": "on", "QUORATE_SOCKET": self.relocated("/var/lib/quorate/admin.sock")}
         for variable in self.container["env"]:
             value = variable.get("value") or fields[variable["valueFrom"]["fieldRef"]["fieldPath"]]
@@ -170,7 +160,8 @@ def check(cluster: Cluster) -> None:
     eventually(all_are_known)
 
 
-def main() -> None:
+def isolate() -> None:
+    """Starts this script again in private namespaces, and prepares them for pods."""
     if sys.argv[2:] != ["--isolated"]:
         os.execvp("unshare", ["unshare", "--net", "--mount", sys.executable, *sys.argv[:2], "--isolated"])
     os.umask(0o022)
@@ -179,6 +170,10 @@ def main() -> None:
     HOSTS.touch()
     run("mount", "--bind", HOSTS, "/etc/hosts")
     run("ip", "link", "add", "name", "pods", "up", "type", "bridge")
+
+
+def main() -> None:
+    isolate()
     for number, layout in enumerate(LAYOUTS):
         # The machine may be busy.
         objects = render(f"layout={layout},certManager.enabled=true,settings.request_timeout=3s")
