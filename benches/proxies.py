@@ -6,6 +6,8 @@ Needs Linux and redis-py. Both fleets have three members and run during the same
 import argparse
 import contextlib
 import json
+import os
+import signal
 import statistics
 import subprocess
 import time
@@ -14,7 +16,6 @@ from pathlib import Path
 from typing import Any
 
 import redis
-
 from idle import MEMORY_MIB, Usage
 from nodes import Cluster, cluster, resident_mib
 
@@ -58,6 +59,21 @@ def fleet(args: argparse.Namespace, count: int, port: int, cleanup: contextlib.E
     return [Cluster(args.program, nodes), ring]
 
 
+def recovery(proxies: Cluster, members: Cluster) -> float:
+    """Pauses the members until all connections have ended. Returns the seconds until all proxies are attached again."""
+    for sent, seconds in (signal.SIGSTOP, 8), (signal.SIGCONT, 0):
+        for node in members.nodes:
+            os.kill(node["pid"], sent)
+        time.sleep(seconds)
+    begun = time.monotonic()
+    for node in proxies.nodes:
+        while Cluster(proxies.program, [node]).metric("peer_reachable") != [3]:
+            if time.monotonic() > begun + 120:
+                raise SystemExit("the proxies do not come back")
+            time.sleep(0.1)
+    return time.monotonic() - begun
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)
     parser.add_argument("program", help="a build of quorate")
@@ -78,6 +94,7 @@ def main() -> None:
         for kind, group, some, rate, (packets, at) in zip(["proxies", "members"] * 2, groups, pids, rates, sent, strict=True):
             packets = (sum(group.metric("peer_packets_sent_total")) - packets) / len(some) / (time.monotonic() - at)
             print(f"{len(some):3} {kind}  {rate.cpu_ms:10.2f}  {packets:9.1f}  {statistics.mean(map(resident_mib, some)):4.1f}")
+        print(f"after a pause of all members, all proxies are back within {recovery(*groups[2:]):.1f} s")
 
 
 if __name__ == "__main__":

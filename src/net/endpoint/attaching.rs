@@ -30,7 +30,7 @@ impl Dialler for Endpoint {
                 .then(|| DialTurn::take(hub, address))
                 .flatten();
             if turn.is_some() {
-                let (connection, generation) = hub.connect(address).await?;
+                let (connection, generation) = hub.connect(address, ATTACH_MAX).await?;
                 hub.env
                     .tasks
                     .spawn(Arc::clone(hub).admit(connection, generation, Some(None)));
@@ -71,4 +71,5 @@ impl Drop for DialTurn<'_> {
     }
 }
 
-const ATTACH_MAX: Duration = Duration::from_millis(1_500);
+/// A member that hundreds of proxies dial at once is slow. A handshake that is given up has cost it as much as one that ends.
+const ATTACH_MAX: Duration = Duration::from_secs(3);

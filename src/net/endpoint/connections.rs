@@ -54,6 +54,8 @@ impl Hub {
                     Err(_) => debug!(%from, "a handshake took too long"),
                 }
             });
+            // Each costs a signature. When all proxies dial at once, the open connections must not fall silent.
+            tokio::task::yield_now().await;
         }
     }
 
@@ -96,7 +98,7 @@ impl Hub {
     }
 
     pub(super) async fn dial(self: Arc<Self>, addr: SocketAddr, expected: Option<NodeId>) {
-        let connected = self.connect(addr).await;
+        let connected = self.connect(addr, DIAL_MAX).await;
         // A node that is too old is retried as slowly as one that is down.
         let agreed = connected
             .as_ref()
@@ -112,7 +114,11 @@ impl Hub {
 
     /// Connects to an address. Also returns the generation of this node's certificate that was
     /// used.
-    pub(super) async fn connect(&self, addr: SocketAddr) -> Option<(quinn::Connection, u64)> {
+    pub(super) async fn connect(
+        &self,
+        addr: SocketAddr,
+        wait_max: Duration,
+    ) -> Option<(quinn::Connection, u64)> {
         let (dialling, generation) = {
             let trust = self.trust();
             (trust.dialling.clone(), trust.generation)
@@ -124,7 +130,7 @@ impl Hub {
                 return None;
             }
         };
-        match timeout(DIAL_MAX, connecting).await {
+        match timeout(wait_max, connecting).await {
             Ok(Ok(connection)) => Some((connection, generation)),
             Ok(Err(error)) => {
                 let is_ours = matches!(error, quinn::ConnectionError::TransportError(_));
@@ -164,7 +170,7 @@ impl Hub {
     /// Replaces the connection to a peer. The old one is in use until the new one is ready.
     pub(crate) async fn replace(self: Arc<Self>, link: Arc<Link>, otherwise: Otherwise) {
         let addr = link.connection.remote_address();
-        match (self.connect(addr).await, otherwise) {
+        match (self.connect(addr, DIAL_MAX).await, otherwise) {
             (Some((connection, generation)), _) => {
                 let expected = Some(Some(link.id.clone()));
                 if otherwise == Otherwise::Close {

@@ -111,14 +111,14 @@ impl Attending {
         loop {
             if !Box::pin(self.connect(member, &wake)).await {
                 self.set_touch(member, Touch::Lost);
-                let _elapsed = timeout(backoff.take(), wake.notified()).await;
+                let _elapsed = timeout(self.jittered(&mut backoff), wake.notified()).await;
                 continue;
             }
             match Box::pin(self.check_in(member, &mut known)).await {
                 Ok(()) if self.is_foreign(member) => {
                     // Its replies must count in no quorum.
                     self.node.transport.disconnect(member);
-                    sleep(backoff.take()).await;
+                    sleep(self.jittered(&mut backoff)).await;
                 }
                 Ok(()) => {
                     backoff = RETRIES;
@@ -139,10 +139,17 @@ impl Attending {
                             Touch::Silent
                         },
                     );
-                    sleep(backoff.take()).await;
+                    sleep(self.jittered(&mut backoff)).await;
                 }
             }
         }
+    }
+
+    /// Proxies that have lost a member together must not all come back together.
+    fn jittered(&self, backoff: &mut Backoff) -> Duration {
+        backoff
+            .take()
+            .mul_f64(1.0 - self.node.env.rng.fraction() / 2.0)
     }
 
     /// All check-ins of a proxy share one wake-up, and those of different proxies are spread out.
@@ -191,7 +198,15 @@ impl Attending {
         let briefing: Box<Briefing> = request.send(&self.node, member, BRIEFING_MAX).await?;
         self.channels
             .on_offer_ended(member, if briefing.is_announced { &filter } else { &[] });
-        let outline = FrameReader::new(&briefing.outline).read::<Outline>().ok();
+        let outline = FrameReader::new(&briefing.outline)
+            .read::<Outline>()
+            .ok()
+            .map(Arc::new);
+        if let Some(outline) = &outline {
+            // First, because it may show that the node belongs to another ring.
+            *known = xxh3_64(&briefing.outline);
+            self.on_outline(member, outline);
+        }
 
         let mut sightings = lock(&state.sightings);
         if is_first_relay {
@@ -218,15 +233,11 @@ impl Attending {
                 .as_ref()
                 .is_none_or(|before| before.concerns_proxies(&load));
         (node.touch, node.load, node.replied_at) = (Touch::Replies, Some(load), clock.monotonic());
-        let outline = outline.map(|outline| Arc::clone(node.outline.insert(Arc::new(outline))));
         if let Some(port) = node.outline.as_ref().and_then(|of| of.background_port) {
             state.dialler.set_background_port(member, port);
         }
         drop(sightings);
-        if let Some(outline) = outline {
-            *known = xxh3_64(&briefing.outline);
-            self.on_outline(member, &outline);
-        } else if is_news {
+        if is_news {
             self.revise(|_| ());
         }
         Ok(())

@@ -74,9 +74,10 @@ impl Sightings {
         outline: &Arc<Outline>,
         now: Instant,
     ) -> Vec<NodeTag> {
-        self.nodes
-            .entry(from)
-            .and_modify(|node| node.outline = Some(Arc::clone(outline)));
+        let before = self
+            .nodes
+            .get_mut(&from)
+            .and_then(|node| node.outline.replace(Arc::clone(outline)));
         self.consider(outline);
         self.conclude(now);
         let named = || outline.members.iter().chain(&outline.outsiders);
@@ -92,8 +93,15 @@ impl Sightings {
             if has_restarted {
                 node.member = member.clone();
             }
-            if has_restarted || member.reachable != (node.touch == Touch::Replies) {
-                doubted.push(member.tag);
+            let is_news = || {
+                before
+                    .as_ref()
+                    .is_none_or(|of| of.vouches_for(member.tag) != member.reachable)
+            };
+            if has_restarted || (member.reachable != (node.touch == Touch::Replies) && is_news()) {
+                doubted.extend(
+                    (member.tag != from || node.touch == Touch::Lost).then_some(member.tag),
+                );
             }
         }
         doubted
