@@ -8,13 +8,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tokio::sync::watch;
 
-use super::{Absence, Attachment, Birth, Candidate, IncompatiblePeer, Load, Seeds, Wanted};
+use super::briefing::{AttachedProxy, Outline};
+use super::{Absence, Birth, Candidate, IncompatiblePeer, Load, Seeds, Wanted};
 use crate::cluster::anti_entropy::DigestGossip;
 use crate::cluster::epoch::keeper::RingKeeper;
 use crate::model::{Millis, NodeId, NodeTag};
+use crate::node::context::NodeContext;
+use crate::node::pubsub::Channels;
 use crate::ring::{MemberEntry, Share, View};
 
-/// The ring, and what its nodes publish about themselves. Implemented by [`Membership`](super::Membership), by [`Attachment`], and
+/// The ring, and what its nodes publish about themselves. Implemented by [`Membership`](super::Membership), by [`Attachment`](super::Attachment), and
 /// by an in-memory version for tests.
 pub trait Directory: DigestGossip {
     /// The ring, as it changes.
@@ -112,7 +115,7 @@ pub trait Directory: DigestGossip {
     fn stop(&self) {}
 
     /// How this node is attached to the members, if it is a proxy.
-    fn attachment(&self) -> Option<&Attachment> {
+    fn attachment(&self) -> Option<&dyn ProxySide> {
         None
     }
 
@@ -141,6 +144,21 @@ pub trait Directory: DigestGossip {
 
     /// The number of gossip messages that failed their validation.
     fn refused_messages(&self) -> u64;
+}
+
+/// What only the directory of a proxy can do.
+pub trait ProxySide: Send + Sync {
+    /// Attaches its node to the members, until the tasks of that are stopped.
+    fn start(&self, node: NodeContext, channels: Arc<Channels>);
+
+    /// Checks in with a member now.
+    fn prompt(&self, member: NodeTag);
+
+    /// What this proxy says about itself.
+    fn introduction(&self) -> AttachedProxy;
+
+    /// The ring as a member has outlined it.
+    fn outline(&self) -> Option<Arc<Outline>>;
 }
 
 /// Resolves when something has been published.

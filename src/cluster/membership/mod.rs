@@ -25,8 +25,9 @@
 //! within five intervals, in which each member is contacted once. A connection that is lost while others still reach the
 //! node shows 2.5 s after it is next used: 2 s of silence and 0.5 s to reconnect.
 
-pub(crate) mod attachment;
+mod attachment;
 mod birth;
+pub(crate) mod briefing;
 mod config;
 mod directory;
 mod discovery;
@@ -66,11 +67,11 @@ use tokio::sync::{Notify, watch};
 use tracing::{error, info, warn};
 
 pub use self::attachment::Attachment;
-pub use self::attachment::messages::{AttachedProxy, WholeLoad};
 pub use self::birth::{Birth, BirthWait, Seeds};
+pub use self::briefing::{AttachedProxy, Outline, WholeLoad};
 pub use self::config::Config;
 use self::config::own_entry;
-pub use self::directory::{Directory, Published};
+pub use self::directory::{Directory, ProxySide, Published};
 use self::gossip::digest_pages::DigestPages;
 use self::gossip::gossip_id::GossipId;
 use self::gossip::known_ids::{KnownIds, Members};

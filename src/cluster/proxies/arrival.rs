@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::membership::attachment::messages::{BRIEFING_MAX, Company, ProxyRequest};
+use crate::cluster::membership::briefing::{BRIEFING_MAX, Company, ProxyRequest};
 use crate::node::context::NodeContext;
 use crate::wire::ATTACH_SINCE;
 

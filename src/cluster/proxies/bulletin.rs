@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::cluster::membership::Load;
-use crate::cluster::membership::attachment::messages::{Outline, with_names};
+use crate::cluster::membership::briefing::{Outline, with_names};
 use crate::cluster::status::NodeStatus;
 use crate::model::NodeId;
 use crate::ring::{MemberState, Role};

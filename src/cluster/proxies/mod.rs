@@ -13,7 +13,7 @@ use tokio::time::{sleep_until, timeout};
 use tracing::{debug, warn};
 
 use self::bulletin::Bulletin;
-use super::membership::attachment::messages::{
+use super::membership::briefing::{
     BRIEFING_MAX, Briefing, CheckIn, Company, ProxyRequest, with_names,
 };
 use super::membership::{Wanted, WholeLoad};

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
 
 use super::NodeStatus;
-use crate::cluster::membership::AttachedProxy;
-use crate::cluster::membership::attachment::messages::{BRIEFING_MAX, ProxyRequest};
+use crate::cluster::membership::briefing::{BRIEFING_MAX, ProxyRequest};
+use crate::cluster::membership::{AttachedProxy, ProxySide};
 use crate::model::{NodeTag, lock};
 use crate::ring::MemberState;
 
@@ -46,7 +46,7 @@ impl NodeStatus {
     /// The conflict rules of proxies, where they are not those of the members.
     #[must_use]
     pub fn proxy_rules(&self) -> BTreeSet<Vec<u32>> {
-        if let Some(outline) = self.membership.attachment().and_then(|of| of.outline()) {
+        if let Some(outline) = self.membership.attachment().and_then(ProxySide::outline) {
             return outline.proxy_rules.clone();
         }
         let own = self.coordinator.merging().published_rules();

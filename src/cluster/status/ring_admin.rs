@@ -6,7 +6,7 @@ use crate::cluster::change::error::RingRequestError;
 use crate::cluster::change::plan::{PlanRequest, RingPlan};
 use crate::cluster::change::requests::{RingDesk, RingLoss, RingRequest, StuckRing};
 use crate::cluster::membership::Wanted;
-use crate::cluster::membership::attachment::messages::{BRIEFING_MAX, ProxyRequest, with_names};
+use crate::cluster::membership::briefing::{BRIEFING_MAX, ProxyRequest, with_names};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 

@@ -37,7 +37,7 @@ impl RingPermit {
     }
 
     /// Takes over the time of service of another member, which may have started earlier.
-    pub fn inherit(&self, (since, ring): (Millis, u64)) {
+    pub fn inherit(&self, since: Millis, ring: u64) {
         let mut serving = lock(&self.serving);
         if serving.1 == ring {
             serving.0 = serving.0.min(since);

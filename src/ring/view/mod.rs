@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::content::content_hash;
 use super::losses::LossState;
 use super::{Candidate, Partitions, Placement};
-use crate::model::{NodeId, NodeTag, PartitionId, majority};
+use crate::model::{Level, NodeId, NodeTag, PartitionId, majority};
 
 /// What all members of a ring agree on.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -161,6 +161,8 @@ pub struct View {
     by_tag: Arc<[(NodeTag, usize)]>,
     is_whole: bool,
     has_zones: bool,
+    /// The proxy whose view this is, and its zone.
+    proxy: Option<(NodeTag, String)>,
     loss_state: LossState,
     homes: Homes,
     /// The versions of the previous rings and their homes, the latest first.
@@ -303,6 +305,7 @@ impl View {
             version: version(&params, &members),
             is_whole: members.iter().all(|member| member.reachable),
             has_zones: has_zones(&members),
+            proxy: None,
             loss_state: LossState::Waits,
             by_tag: by_tag(&members),
             homes: Homes::new(&params, Phase::Stable, &members, None),
@@ -344,6 +347,7 @@ impl View {
             version,
             is_whole: members.iter().all(|member| member.reachable),
             has_zones: has_zones(&members),
+            proxy: None,
             loss_state: LossState::Waits,
             by_tag: by_tag(&members),
             members,
@@ -440,6 +444,23 @@ impl View {
             .is_some_and(|home| self.is_one_of_few(*home, homes))
     }
 
+    /// The level at which a write runs. While homes [collect](Self::collects), a weaker one would leave a proven copy stale.
+    #[must_use]
+    pub fn write_level(&self, wanted: Level) -> Level {
+        let is_weak = matches!(wanted, Level::One | Level::LocalQuorum);
+        if is_weak
+            && self.continues()
+            && self
+                .writers(PartitionId(0))
+                .iter()
+                .any(|home| self.collects(*home))
+        {
+            Level::Quorum
+        } else {
+            wanted
+        }
+    }
+
     fn is_one_of_few(&self, tag: NodeTag, homes: &[NodeTag]) -> bool {
         self.continues()
             && self.params.n > 2
@@ -490,10 +511,30 @@ impl View {
         self.is_whole
     }
 
-    /// Whether its members are in more than one zone.
+    /// Whether its nodes are in more than one zone.
     #[must_use]
     pub const fn has_zones(&self) -> bool {
         self.has_zones
+    }
+
+    /// The same ring, as a proxy in this zone sees it.
+    #[must_use]
+    pub fn seen_by(mut self, proxy: NodeTag, zone: String) -> Self {
+        self.has_zones |= self
+            .members
+            .first()
+            .is_some_and(|member| member.zone != zone);
+        self.proxy = Some((proxy, zone));
+        self
+    }
+
+    /// The zone of a member, or of the proxy whose view this is.
+    #[must_use]
+    pub fn zone_of(&self, tag: NodeTag) -> Option<&str> {
+        match &self.proxy {
+            Some((proxy, zone)) if *proxy == tag => Some(zone),
+            _ => Some(&self.member(tag)?.zone),
+        }
     }
 
     /// The member with this tag.

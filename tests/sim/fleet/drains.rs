@@ -51,6 +51,28 @@ fn after_a_drain_or_a_removal_one_restart_at_a_time_loses_nothing() {
 }
 
 #[test]
+fn in_a_ring_of_two_no_level_writes_past_a_proven_copy() {
+    with_ring(0, 3, CONTINUES, async |ring| {
+        ring.depart(2).await;
+        delete(&ring, 2);
+        ring.settle().await.unwrap();
+        for is_cut in [false, true] {
+            ring.cluster().network.believe_away(
+                ring.cluster().tag(1),
+                ring.cluster().tag(0),
+                is_cut,
+            );
+            for write in ["SET a v", "EXPIRE a 99", "DEL a"] {
+                let reply = ring
+                    .send(1, &format!("QUORATE LEVEL WRITE one;{write}"))
+                    .await;
+                assert_eq!(reply.starts_with('-'), is_cut, "{write}: {reply}");
+            }
+        }
+    });
+}
+
+#[test]
 fn a_copy_that_is_not_proven_is_given_up() {
     with_ring(0, 3, CONTINUES, async |ring| {
         write_past_first(&ring).await;

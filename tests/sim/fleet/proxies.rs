@@ -132,6 +132,25 @@ fn a_proxy_passes_changes_of_the_ring_on_to_a_member() {
 }
 
 #[test]
+fn local_quorum_needs_only_the_homes_in_the_zone_of_a_proxy() {
+    with_ring(0, 3, &[], async |ring| {
+        for (node, zone) in ["a", "b", "c", "a", "b"].into_iter().enumerate() {
+            ring.cluster()
+                .status(node)
+                .unwrap()
+                .membership
+                .set_share(quorate::ring::Share::of(zone, 1));
+        }
+        ring.settle().await.unwrap();
+        (1..3).for_each(|node| ring.cluster_mut().kill(node));
+        let commands =
+            "QUORATE LEVEL WRITE local_quorum;QUORATE LEVEL READ local_quorum;SET a v;GET a";
+        assert_eq!(ring.send(3, commands).await, "v");
+        assert!(ring.send(4, commands).await.starts_with('-'));
+    });
+}
+
+#[test]
 fn a_single_member_waits_for_the_leases_of_its_proxies() {
     with_ring(0, 1, &[], async |ring| {
         for number in 0..20 {

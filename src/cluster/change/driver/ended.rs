@@ -51,7 +51,7 @@ impl RingChanges {
             .filter(|(id, _)| view.is_reachable(id.tag()));
         loads
             .filter_map(|(_, load)| load.details.serving)
-            .for_each(|serving| permit.inherit(serving));
+            .for_each(|(since, ring)| permit.inherit(since, ring));
         let own = permit
             .serving(self.service.leases.now())
             .filter(|(_, ring)| *ring == view.ring_id());

@@ -12,8 +12,11 @@ use tracing::info;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Attachment;
-use super::messages::{BRIEFING_MAX, Briefing, CheckIn, Outline, ProxyRequest};
 use super::sightings::{Sightings, Touch};
+use crate::cluster::membership::briefing::{
+    BRIEFING_MAX, Briefing, CheckIn, Outline, ProxyRequest,
+};
+use crate::cluster::membership::directory::ProxySide;
 use crate::cluster::membership::peer::LOST_GRACE;
 use crate::cluster::membership::views::log_changes;
 use crate::env::until_tick;
@@ -84,6 +87,7 @@ impl Attending {
                 .fold(ring.oldest_peer, u32::min),
         );
         let members = sightings.members();
+        let (own, zone) = (self.node.self_tag, lock(&state.own).0.zone.clone());
         let view = if before.ring_id() != ring.ring_id {
             info!(
                 epoch = ring.version,
@@ -92,7 +96,10 @@ impl Attending {
             );
             // The epochs of another ring mean nothing in this one.
             View::new(before.params().clone(), Vec::new()).turn(ring.version, ring.phase, members)
-        } else if before.version() != ring.version || before.members() != members {
+        } else if before.version() != ring.version
+            || before.members() != members
+            || before.zone_of(own) != Some(&zone)
+        {
             let view = before.turn(ring.version, ring.phase, members);
             log_changes(&before, &view);
             view
@@ -101,7 +108,8 @@ impl Attending {
         };
         state.view.send_replace(Arc::new(
             view.with_loss_state(ring.loss_state)
-                .with_ring_id(ring.ring_id),
+                .with_ring_id(ring.ring_id)
+                .seen_by(own, zone),
         ));
     }
 
@@ -110,6 +118,8 @@ impl Attending {
         let (mut known, mut backoff) = (0, RETRIES);
         loop {
             if !Box::pin(self.connect(member, &wake)).await {
+                // The search may replace its outline meanwhile.
+                known = 0;
                 self.set_touch(member, Touch::Lost);
                 let _elapsed = timeout(self.jittered(&mut backoff), wake.notified()).await;
                 continue;

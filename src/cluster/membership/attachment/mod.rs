@@ -1,7 +1,6 @@
 //! The [`Directory`] of a proxy. It does not gossip or vote: members brief it. `docs/proxies.md` has the argument.
 
 mod check_ins;
-pub(crate) mod messages;
 mod search;
 mod sightings;
 
@@ -14,7 +13,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::{Notify, watch};
 
-use self::messages::{AttachedProxy, Outline, WholeLoad};
 use self::sightings::Sightings;
 use super::config::own_entry;
 use super::incarnation::{next_incarnation, plausible};
@@ -24,10 +22,14 @@ use super::{
     Published, Wanted, read_table,
 };
 use crate::cluster::anti_entropy::DigestGossip;
+use crate::cluster::membership::briefing::{AttachedProxy, Outline, WholeLoad};
+use crate::cluster::membership::directory::ProxySide;
 use crate::digest::DigestSet;
 use crate::env::{Env, Tasks};
 use crate::model::{NodeId, NodeTag, lock};
 use crate::net::Dialler;
+use crate::node::context::NodeContext;
+use crate::node::pubsub::Channels;
 use crate::ring::{Member, MemberEntry, MemberState, MemberTable, Share, View};
 
 /// How a proxy is attached to the members. Clones share it.
@@ -46,14 +48,14 @@ struct AttachmentState {
     /// The task that checks in with each node, and what wakes it. Locked after `sightings`.
     followers: Mutex<BTreeMap<NodeTag, (Tasks, Arc<Notify>)>>,
     check_ins: AtomicU64,
-    /// See [`messages::CheckIn::stranger`].
+    /// See [`CheckIn::stranger`](super::briefing::CheckIn::stranger).
     stranger: Mutex<Option<SocketAddr>>,
     view: watch::Sender<Arc<View>>,
     changes: watch::Sender<()>,
 }
 
 impl Attachment {
-    /// A proxy that knows no ring yet. It looks for one once it is [started](Self::start).
+    /// A proxy that knows no ring yet. It looks for one once it is [started](ProxySide::start).
     pub fn open(
         config: Config,
         env: &Env,
@@ -90,21 +92,25 @@ impl Attachment {
         })))
     }
 
-    /// Checks in with a member now.
-    pub fn prompt(&self, member: NodeTag) {
-        if let Some((_, wake)) = lock(&self.0.followers).get(&member) {
-            wake.notify_one();
-        }
-    }
-
     fn prompt_all(&self) {
         lock(&self.0.followers)
             .values()
             .for_each(|(_, wake)| wake.notify_one());
     }
+}
 
-    /// What this proxy says about itself.
-    pub(crate) fn introduction(&self) -> AttachedProxy {
+impl ProxySide for Attachment {
+    fn start(&self, node: NodeContext, channels: Arc<Channels>) {
+        self.spawn_searches(node, channels);
+    }
+
+    fn prompt(&self, member: NodeTag) {
+        if let Some((_, wake)) = lock(&self.0.followers).get(&member) {
+            wake.notify_one();
+        }
+    }
+
+    fn introduction(&self) -> AttachedProxy {
         let (entry, load) = &*lock(&self.0.own);
         AttachedProxy {
             node: entry.to_member(true),
@@ -112,14 +118,13 @@ impl Attachment {
         }
     }
 
-    /// The ring as a member has outlined it.
-    pub(crate) fn outline(&self) -> Option<Arc<Outline>> {
+    fn outline(&self) -> Option<Arc<Outline>> {
         lock(&self.0.sightings).adopted.clone()
     }
 }
 
 impl Directory for Attachment {
-    fn attachment(&self) -> Option<&Attachment> {
+    fn attachment(&self) -> Option<&dyn ProxySide> {
         Some(self)
     }
 
@@ -199,7 +204,10 @@ impl Directory for Attachment {
     }
 
     fn set_share(&self, share: Share) {
-        lock(&self.0.own).0.zone = share.zone;
+        lock(&self.0.own).0.zone.clone_from(&share.zone);
+        self.0.view.send_modify(|view| {
+            *view = Arc::new(View::clone(view).seen_by(self.0.config.id.tag(), share.zone))
+        });
     }
 
     fn refused_messages(&self) -> u64 {

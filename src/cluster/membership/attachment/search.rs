@@ -13,9 +13,10 @@ use tracing::warn;
 
 use super::Attachment;
 use super::check_ins::Attending;
-use super::messages::{BRIEFING_MAX, ProxyRequest};
 use super::sightings::Touch;
 use crate::cluster::membership::birth::BirthWait;
+use crate::cluster::membership::briefing::{BRIEFING_MAX, ProxyRequest};
+use crate::cluster::membership::directory::ProxySide;
 use crate::cluster::membership::gossip::partners::sample;
 use crate::cluster::membership::seeds::{WARN_AFTER, is_own};
 use crate::env::{Discovery, Tasks};
@@ -34,8 +35,7 @@ enum Lead {
 }
 
 impl Attachment {
-    /// Attaches a node, until its tasks are stopped.
-    pub fn start(&self, node: NodeContext, channels: Arc<Channels>) {
+    pub(super) fn spawn_searches(&self, node: NodeContext, channels: Arc<Channels>) {
         node.neighbours.set_proxy();
         let (config, tasks) = (&self.0.config, node.env.tasks.clone());
         let attending = Arc::new(Attending {

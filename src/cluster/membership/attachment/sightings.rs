@@ -6,8 +6,8 @@ use std::sync::Arc;
 use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::messages::Outline;
 use crate::cluster::membership::birth::BirthWait;
+use crate::cluster::membership::briefing::Outline;
 use crate::cluster::membership::published::Load;
 use crate::cluster::membership::roster::{Absence, IncompatiblePeer};
 use crate::model::{NodeId, NodeTag};

@@ -151,6 +151,7 @@ impl Item {
         item
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each action")]
     fn of(start: &Start<'_>, request: Request) -> Self {
         let Start {
             shared,
@@ -166,6 +167,12 @@ impl Item {
             level,
             is_sloppy,
         } = request;
+        let is_read = matches!(action, Action::Get | Action::Summary);
+        let level = if is_read {
+            level
+        } else {
+            view.write_level(level)
+        };
         let HashedKey {
             hash, partition, ..
         } = shared.node.hashed(view, &key);
@@ -551,7 +558,7 @@ struct BothSides {
 impl<'a> Homes<'a> {
     fn of(shared: &Inner, view: &'a View, partition: PartitionId) -> Self {
         let homes = view.homes(partition);
-        let zone = |tag| view.member(tag).map(|member| member.zone.as_str());
+        let zone = |tag| view.zone_of(tag);
         let own_zone = zone(shared.node.self_tag);
         let is_all_near = own_zone.is_some() && !view.has_zones();
         let is_near = |&home: &NodeTag| is_all_near || zone(home) == own_zone;
@@ -730,14 +737,10 @@ pub(crate) fn beyond_majority(shared: &Inner, view: &View, request: &Request) ->
         is_ordered: true,
         ..Homes::of(shared, view, partition)
     };
-    let need = view.needed(
-        request
-            .level
-            .write(shared.node.quorum, homes.in_zone())
-            .count,
-    );
+    let level = view.write_level(request.level);
+    let need = view.needed(level.write(shared.node.quorum, homes.in_zone()).count);
     homes
-        .orders(request.level, need)
+        .orders(level, need)
         .then(|| usize::from(need) - majority(homes.count()))
 }
 

@@ -157,7 +157,7 @@ impl Batch {
         used: &[StandIn],
     ) -> Option<(usize, NodeTag)> {
         let stand_ins = || self.view.stand_ins(partition).enumerate();
-        let zone = |tag: NodeTag| self.view.member(tag).map(|member| member.zone.as_str());
+        let zone = |tag: NodeTag| self.view.zone_of(tag);
         let homes = self.view.writers(partition).iter().enumerate();
         let others = homes
             .filter(|(number, _)| *number != home)
@@ -204,7 +204,7 @@ impl Batch {
     }
 
     fn is_near(&self, tag: NodeTag) -> bool {
-        let zone = |tag| self.view.member(tag).map(|member| &member.zone);
+        let zone = |tag| self.view.zone_of(tag);
         zone(tag) == zone(self.shared.node.self_tag)
     }
 }

@@ -123,7 +123,7 @@ impl<'a> Reading<'a> {
         let inner = merger.inner;
         let view = Arc::clone(&inner.node.view.borrow());
         let partition = inner.node.hashed(&view, merger.key).partition;
-        let zone = |tag| view.member(tag).map(|member| &member.zone);
+        let zone = |tag| view.zone_of(tag);
         let is_near = |home: NodeTag| zone(home) == zone(inner.node.self_tag);
         let mut homes = view.homes(partition).to_vec();
         let near = homes.iter().filter(|home| is_near(**home)).count();

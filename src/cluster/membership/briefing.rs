@@ -81,7 +81,7 @@ pub(crate) struct Briefing {
 
 /// The ring as one node sees it.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
-pub(crate) struct Outline {
+pub struct Outline {
     pub(crate) n: u8,
     pub(crate) partitions: u32,
     pub(crate) ring_id: u64,
@@ -158,7 +158,8 @@ impl Outline {
 }
 
 impl From<(Load, Details)> for WholeLoad {
-    fn from((load, details): (Load, Details)) -> Self {
+    fn from(both: (Load, Details)) -> Self {
+        let (load, details) = both;
         Self(Load { details, ..load })
     }
 }
