@@ -198,7 +198,8 @@ impl Replica {
     pub fn set_copied(&self, partition: PartitionId, begun: u64, wall: Millis) -> bool {
         let present = self.sync_state.begun(partition);
         let is_same = present.as_deref() == Some(&begun);
-        if is_same {
+        // A home that only collects has forgotten no promise. To void them would leave updates in progress uncertain.
+        if is_same && !self.is_complete(partition) {
             self.set_complete(partition, true, wall);
             lock(&self.sync_state.fresh).remove(&partition);
         }

@@ -73,6 +73,39 @@ fn in_a_ring_of_two_no_level_writes_past_a_proven_copy() {
 }
 
 #[test]
+#[ignore = "slow without optimisation"]
+fn a_drain_ends_under_load_and_fails_no_update() {
+    for seed in 0..5 {
+        with_ring(seed, 3, CONTINUES, async |ring| {
+            let clients = (0..40).map(async |client| {
+                for round in 0..100_000 {
+                    // Every fourth client has one hot key, and the others always use new ones.
+                    let (key, count) = if client % 4 == 0 {
+                        (0, round + 1)
+                    } else {
+                        (round, 1)
+                    };
+                    assert_eq!(
+                        ring.send(client % ring.spare, &format!("INCR {client}:{key}"))
+                            .await,
+                        count.to_string()
+                    );
+                }
+            });
+            let drain = async {
+                ring.depart(2).await;
+                sleep(SECOND).await;
+            };
+            tokio::select! {
+                biased;
+                () = drain => {}
+                _ = futures_util::future::join_all(clients) => panic!("the drain does not end"),
+            }
+        });
+    }
+}
+
+#[test]
 fn a_copy_that_is_not_proven_is_given_up() {
     with_ring(0, 3, CONTINUES, async |ring| {
         write_past_first(&ring).await;
