@@ -201,7 +201,8 @@ impl Service {
     pub fn summary(&self) -> String {
         let view = self.status.coordinator.view();
         let members = view.members();
-        let reachable = members.iter().filter(|member| member.reachable).count();
+        let proxies = self.status.coordinator.node().neighbours.proxy_count();
+        let reachable = proxies + members.iter().filter(|member| member.reachable).count();
         let ready = match self.status.readiness() {
             Ok(()) => "ready".to_owned(),
             Err(why) if self.status.replica.seals.count() > 0 => format!(
@@ -212,7 +213,7 @@ impl Service {
         };
         format!(
             "{ready}; {reachable} of {} nodes reachable, {} keys, {} hints",
-            members.len(),
+            members.len() + proxies,
             self.status.store.keys(),
             self.status.handoff.count()
         )

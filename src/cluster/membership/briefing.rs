@@ -75,8 +75,10 @@ pub(crate) struct Briefing {
     pub(crate) others: BTreeMap<NodeId, WholeLoad>,
     /// All publishers send the member what the filter admits.
     pub(crate) is_announced: bool,
-    /// The position of the proxy among all nodes, and their number. Scripts on different nodes see different times by it.
-    pub(crate) place: (usize, usize),
+    /// The position of the proxy among the attached ones. Scripts on different nodes see different times by it.
+    pub(crate) place: u16,
+    /// How many are attached.
+    pub(crate) proxies: u16,
 }
 
 /// The ring as one node sees it.

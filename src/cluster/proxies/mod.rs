@@ -148,12 +148,10 @@ impl ProxyHost {
             .others
             .iter()
             .filter(|(id, _)| check_in.unreached.contains(&id.tag()));
-        let (members, visits) = (view.members().len(), lock(&self.visits));
+        let visits = lock(&self.visits);
         Some(Briefing {
-            place: (
-                members + visits.range(..from).count(),
-                members + visits.len(),
-            ),
+            place: u16::try_from(visits.range(..from).count()).ok()?,
+            proxies: u16::try_from(visits.len()).ok()?,
             outline: if bulletin.hash == check_in.known {
                 Vec::new()
             } else {

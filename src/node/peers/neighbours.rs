@@ -1,7 +1,7 @@
 //! The nodes that have clients, but that the epoch does not name or that get no requests for keys.
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, RwLock};
 
 use tokio::sync::watch;
@@ -17,7 +17,7 @@ pub struct Neighbours {
     is_proxy: AtomicBool,
     connected: RwLock<Vec<NodeTag>>,
     proxies: RwLock<BTreeSet<NodeTag>>,
-    has_proxies: AtomicBool,
+    proxy_count: AtomicUsize,
     /// Apart from those of members, which requests for keys go through.
     pub(crate) proxy_contacts: Arc<Contacts<Instant>>,
     /// This node has just started, and some publishers may not be connected to it yet.
@@ -50,14 +50,24 @@ impl Neighbours {
             proxies.remove(&proxy);
         }
         self.proxy_contacts.forget(proxy);
-        self.has_proxies
-            .store(!proxies.is_empty(), Ordering::SeqCst);
+        self.set_proxy_count(proxies.len());
     }
 
-    /// Whether a proxy is attached to this node.
+    /// Sets how many proxies the ring has. A proxy learns that from a member.
+    pub fn set_proxy_count(&self, count: usize) {
+        self.proxy_count.store(count, Ordering::SeqCst);
+    }
+
+    /// How many proxies the ring has outside its epoch.
+    #[must_use]
+    pub fn proxy_count(&self) -> usize {
+        self.proxy_count.load(Ordering::SeqCst)
+    }
+
+    /// Whether it has any.
     #[must_use]
     pub fn has_proxies(&self) -> bool {
-        self.has_proxies.load(Ordering::SeqCst)
+        self.proxy_count() > 0
     }
 
     /// The proxies that are attached to this node.

@@ -220,11 +220,16 @@ impl Attending {
 
         let mut sightings = lock(&state.sightings);
         if is_first_relay {
+            let (members, proxies) = (
+                state.view.borrow().members().len(),
+                usize::from(briefing.proxies),
+            );
             self.node
                 .env
                 .tasks
                 .watchdog()
-                .set_place(briefing.place.0, briefing.place.1);
+                .set_place(members + usize::from(briefing.place), members + proxies);
+            self.node.neighbours.set_proxy_count(proxies);
             sightings.hearsay = briefing
                 .others
                 .into_iter()

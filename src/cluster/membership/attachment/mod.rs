@@ -206,7 +206,7 @@ impl Directory for Attachment {
     fn set_share(&self, share: Share) {
         lock(&self.0.own).0.zone.clone_from(&share.zone);
         self.0.view.send_modify(|view| {
-            *view = Arc::new(View::clone(view).seen_by(self.0.config.id.tag(), share.zone))
+            *view = Arc::new(View::clone(view).seen_by(self.0.config.id.tag(), share.zone));
         });
     }
 

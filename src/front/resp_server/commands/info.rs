@@ -346,11 +346,12 @@ fn quorate(shared: &Shared, text: &mut String) {
     line!(text, "w:{}", config.quorum.w());
     line!(text, "partitions:{}", view.params().partitions.count());
     line!(text, "ring_version:{:016x}", view.version());
-    line!(text, "members:{}", view.members().len());
+    let proxies = shared.coordinator.node().neighbours.proxy_count();
+    line!(text, "members:{}", view.members().len() + proxies);
     line!(
         text,
         "members_reachable:{}",
-        view.members().iter().filter(|m| m.reachable).count()
+        view.members().iter().filter(|m| m.reachable).count() + proxies
     );
     line!(text, "local_keys:{}", facts.keys);
     line!(text, "local_tombstones:{}", facts.tombstones);
