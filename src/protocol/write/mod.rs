@@ -411,7 +411,12 @@ impl WriteOp {
 
     /// The deadline has passed.
     pub fn on_deadline(&mut self, actions: &mut Vec<WriteAction>) {
-        if self.outcome.is_none() {
+        if self.outcome.is_some() {
+            return;
+        }
+        if self.stage != Stage::Voting && self.count(Replica::has_applied) >= self.plan.need {
+            self.succeed(actions);
+        } else {
             self.fail(actions);
         }
     }
@@ -469,9 +474,10 @@ impl WriteOp {
         let has_applied = Replica::has_applied;
         let is_awaited = |replica: &Replica| replica.state == State::Waiting && !replica.is_late;
         if self.count(has_applied) >= self.plan.need {
-            self.was_sloppy = self.homes_that(has_applied) < self.plan.need;
-            self.outcome = Some(Ok(self.prior));
-            actions.push(WriteAction::Finished);
+            // Only a home knows what the write replaces, which is the reply of `DEL`.
+            if self.homes_that(has_applied) > 0 || self.homes_that(is_awaited) == 0 {
+                self.succeed(actions);
+            }
             return;
         }
         let is_left = match self.refusal {
@@ -485,6 +491,12 @@ impl WriteOp {
         if !is_left && !seeks_stand_ins {
             self.fail(actions);
         }
+    }
+
+    fn succeed(&mut self, actions: &mut Vec<WriteAction>) {
+        self.was_sloppy = self.homes_that(Replica::has_applied) < self.plan.need;
+        self.outcome = Some(Ok(self.prior));
+        actions.push(WriteAction::Finished);
     }
 
     fn fail(&mut self, actions: &mut Vec<WriteAction>) {

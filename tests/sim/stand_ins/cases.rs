@@ -70,6 +70,11 @@ fn a_deleted_session_stays_deleted() {
 }
 
 #[test]
+fn del_counts_a_key_whose_home_replies_after_the_stand_ins() {
+    Family::StandIns.check(670_244);
+}
+
+#[test]
 #[ignore = "slow: many seeds"]
 fn each_case_ends_as_the_manual_says() {
     Family::StandIns.run_all(series(2 * CASES.len() as u64), |seed| run(seed, None));
