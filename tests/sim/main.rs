@@ -251,6 +251,11 @@ fn breakages_of_updates_are_noticed() {
 }
 
 #[test]
+fn a_member_and_its_sidecar_recover_from_one_wrong_clock() {
+    Family::Transfers.check(670_019);
+}
+
+#[test]
 #[ignore = "slow: many breakages"]
 fn breakages_of_transactions_are_noticed() {
     are_noticed(Family::Transfers, Breakage::OF_TRANSACTIONS);

@@ -128,7 +128,7 @@ impl ProxyRequest {
             call.send_one(
                 &Operation::Proxy(ByteSlice::new(&with_names(self))),
                 move |response| {
-                    hybrid.note(response.clock, clock.wall());
+                    hybrid.note_of(false, response.clock, clock.wall());
                     Ok(match response.answers.read()? {
                         Answer::Proxy(reply) => Some(FrameReader::new(reply).read()?),
                         _ => None,

@@ -220,6 +220,9 @@ impl ClockProbe {
         };
         let (mut present, ahead) = is_refused();
         let may_drop = present.is_refused() && self.has_nobody_followed(drift_max, members);
+        if may_drop && self.node.neighbours.is_proxy() {
+            self.replica.clock.forget_followers();
+        }
         if let Some(drift) = ahead.filter(|_| may_drop)
             && self.replica.drop_clock(self.node.env.clock.wall())
         {

@@ -573,7 +573,8 @@ impl PeerServer {
         let count = request.count;
         let (wall, replica) = (now.wall, &self.service.replica);
         self.tasks.activity().on_input(frame.len());
-        replica.clock.note(request.clock, wall);
+        let is_in_epoch = matches!(requester, Requester::Node(from) if self.service.view.borrow().member(from).is_some());
+        replica.clock.note_of(is_in_epoch, request.clock, wall);
         // Before any operation runs: a caller that knows of a flush must not see the values that it removed.
         replica
             .flushes

@@ -68,6 +68,21 @@ impl NodeClock {
         }
     }
 
+    /// Like [`Self::note`], for a caller that may be outside the epoch. Such a one holds no copies, so its reading does not
+    /// prevent a reset: a member and its sidecar share a wrong clock, and would wait for each other.
+    pub fn note_of(&self, is_in_epoch: bool, seen: HlcTime, wall: Millis) {
+        if is_in_epoch {
+            self.note(seen, wall);
+        } else {
+            _ = self.hlc.observe(seen, wall);
+        }
+    }
+
+    /// Allows a reset whatever others have read so far. Only for a proxy, which has no copies to lose by it.
+    pub fn forget_followers(&self) {
+        self.shared.store(0, Ordering::Release);
+    }
+
     /// Notes the clock reading in a peer's reply.
     pub fn note_peer(&self, peer: NodeTag, clock: HlcTime, now: Instant) {
         self.peer_clocks.note(peer, clock, now);

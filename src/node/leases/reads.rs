@@ -246,11 +246,13 @@ impl LocalReads {
             ..operations.context().clone()
         });
         operations.push(&Operation::Lease(serde_bytes::Bytes::new(&encoded)));
+        let is_in_epoch = node.view.borrow().member(to).is_some();
         let sink = move |response: Result<Response<'_>, CallError>| {
             let Ok(mut response) = response else {
                 return on_answer(None);
             };
-            node.clock.note(response.clock, node.env.clock.wall());
+            node.clock
+                .note_of(is_in_epoch, response.clock, node.env.clock.wall());
             on_answer(Some(response.answers.read()?))
         };
         self.node.transport.call(
