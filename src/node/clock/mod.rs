@@ -68,7 +68,7 @@ impl NodeClock {
         }
     }
 
-    /// Like [`Self::note`], for a caller that may be outside the epoch. Such a one holds no copies, so its reading does not
+    /// Like [`Self::note`], for a caller that may be outside the epoch. Such a caller holds no copies, so its reading does not
     /// prevent a reset: a member and its sidecar share a wrong clock, and would wait for each other.
     pub fn note_of(&self, is_in_epoch: bool, seen: HlcTime, wall: Millis) {
         if is_in_epoch {
