@@ -21,6 +21,7 @@ mod call_counts;
 mod call_name;
 mod cursor;
 mod draw;
+mod effort;
 mod error;
 mod event_classes;
 mod events;

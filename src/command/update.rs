@@ -166,37 +166,6 @@ impl Update {
         self.apply(&mut State::default(), context)
     }
 
-    /// Executes a read that needs only a short part of the value, without copying the value. `None`
-    /// if this is not possible.
-    #[must_use]
-    pub fn peek(&self, value: &[u8], kind: Kind) -> Option<Reply> {
-        match (self, kind) {
-            (Self::String(update), Kind::String) => update.peek(value),
-            (Self::Bits(update), Kind::String) => update.peek(value),
-            (
-                Self::Hash(_) | Self::Set(_) | Self::SortedSet(_) | Self::List(_) | Self::Key(_),
-                _,
-            )
-            | (Self::Fields(_) | Self::Siblings(_) | Self::Fill(_) | Self::Reporting(_), _)
-            | (Self::Expiry(_) | Self::Metadata(_) | Self::Script(_), _)
-            | (
-                Self::String(_) | Self::Bits(_),
-                Kind::Hash
-                | Kind::Set
-                | Kind::SortedSet
-                | Kind::List
-                | Kind::Locked
-                | Kind::TimedHash
-                | Kind::Siblings
-                | Kind::Counter
-                | Kind::MergeableSet
-                | Kind::Cached
-                | Kind::Pending
-                | Kind::Tag,
-            ) => None,
-        }
-    }
-
     /// What is needed to execute it.
     #[must_use]
     pub fn needs(&self) -> Needs {
@@ -294,6 +263,20 @@ impl Update {
             Self::Reporting(update) => update.replies_value(),
             Self::Hash(update) => update.is_read(),
             Self::Fields(_) | Self::Siblings(_) => true,
+            Self::List(
+                ListUpdate::Push(..)
+                | ListUpdate::Trim(..)
+                | ListUpdate::Set(..)
+                | ListUpdate::Remove(..)
+                | ListUpdate::Insert(..),
+            )
+            | Self::Set(SetUpdate::Add(_) | SetUpdate::Remove(_))
+            | Self::SortedSet(
+                SortedSetUpdate::Add(..)
+                | SortedSetUpdate::Increment(..)
+                | SortedSetUpdate::Remove(_)
+                | SortedSetUpdate::RemoveRange(_),
+            ) => false,
             // Also removed entries.
             Self::Set(_) | Self::SortedSet(_) | Self::List(_) | Self::Script(_) => true,
         }
@@ -316,55 +299,6 @@ impl Update {
             Self::Siblings(update) => update.bytes(),
             Self::Fill(update) => update.bytes(),
             Self::Script(script) => script.bytes(),
-        }
-    }
-
-    /// Whether it looks at a few entries of a collection only, however many there are.
-    #[must_use]
-    pub const fn is_local(&self) -> bool {
-        match self {
-            Self::Hash(update) => update.is_local(),
-            Self::Siblings(_) => false,
-            Self::Set(update) => update.is_local(),
-            Self::SortedSet(update) => update.is_local(),
-            Self::List(update) => update.is_local(),
-            Self::Reporting(update) => update.is_local(),
-            Self::Metadata(_) | Self::Fields(_) | Self::Expiry(_) => true,
-            Self::Fill(_) | Self::Key(_) | Self::Script(_) => false,
-            // They do not fit the type of the value.
-            Self::String(_) | Self::Bits(_) => true,
-        }
-    }
-
-    /// Whether it takes less than a millisecond on this large collection.
-    #[must_use]
-    pub fn is_quick_on(&self, stored: &StoredCollection) -> bool {
-        let is_short =
-            !self.copies_entries() || stored.collection.mean_bytes() <= SHORT_ENTRY_BYTES;
-        is_short && stored.kind != Kind::Locked && self.is_local_on(stored) && !self.is_slow(0)
-    }
-
-    fn is_local_on(&self, stored: &StoredCollection) -> bool {
-        // Random fields are drawn after all expired ones are removed.
-        self.is_local() && !(self.is_random() && stored.expiries.is_some())
-    }
-
-    /// Whether it may return several entries of a collection.
-    const fn copies_entries(&self) -> bool {
-        match self {
-            Self::Reporting(update) => update.copies_entries(),
-            Self::Hash(update) => matches!(update, HashUpdate::Pick(..)),
-            Self::Set(update) => matches!(update, SetUpdate::Pick(_) | SetUpdate::Take(Some(_))),
-            Self::SortedSet(update) => matches!(
-                update,
-                SortedSetUpdate::Range(..) | SortedSetUpdate::Pick(..) | SortedSetUpdate::Pop(..)
-            ),
-            Self::List(update) => {
-                matches!(update, ListUpdate::Range(..) | ListUpdate::Pop(_, Some(_)))
-            }
-            Self::Metadata(_) | Self::Key(_) | Self::Expiry(_) | Self::String(_) => false,
-            Self::Bits(_) | Self::Fields(_) | Self::Script(_) | Self::Siblings(_) => false,
-            Self::Fill(_) => false,
         }
     }
 
@@ -655,7 +589,7 @@ impl Change {
         } else if let Self::ReadUpTo(bytes_max, _) = self {
             *bytes_max as usize <= LOCAL_BYTES
         } else {
-            !self.is_read() && self.updates().iter().all(|of| of.is_local_on(stored))
+            !self.is_read() && self.updates().iter().all(|of| of.is_quick_on(stored))
         }
     }
 
@@ -753,8 +687,6 @@ pub(super) const TOO_LONG: &str =
 const SLOW_BYTES: usize = 2 * 1024 * 1024;
 /// The size of a collection whose entries can be found in a millisecond.
 const SLOW_ENTRIES_BYTES: usize = 512 * 1024;
-/// A thousand entries of this length are copied in a fraction of a millisecond.
-const SHORT_ENTRY_BYTES: usize = 1_024;
 /// To change one entry takes as long as to find so many.
 const CHANGED_BYTES: usize = 32;
 /// The most that a random selection of entries may have.

@@ -34,8 +34,8 @@ pub use backoff::Backoff;
 pub use channel::{ChannelKind, Published};
 pub use collection::{
     Collected, Collection, Damaged, Elements, Entries, FieldExpiries, Fields, Form,
-    LARGE_COLLECTION_BYTES, LargeCollection, Members, Parts, Ranking, Score, StoredCollection,
-    changed_bytes_max, own_expiry,
+    LARGE_COLLECTION_BYTES, LargeCollection, Members, PagedString, Parts, Ranking, SCANNED_AT_ONCE,
+    Score, StoredCollection, changed_bytes_max, own_expiry,
 };
 pub use database::{Database, NoDatabase};
 pub use fill::{CacheEntry, FillId, FillLease, Filled, Tag, TagList};
@@ -57,7 +57,7 @@ pub use metric::{HistogramFamily, HistogramSeries, Metric, MetricValue};
 pub use node::{NODE_NAME_BYTES_MAX, NodeId, NodeIdError, NodeTag};
 pub use order::LineageScope;
 pub use packed::{PART_OVERHEAD_BYTES, Packed, PackedParts, packed_bytes, put_part, split_part};
-pub use patch::{Splice, changes, difference, difference_with_heads, patched};
+pub use patch::{Splice, changes, difference, patched};
 pub use quorum::{Quorum, QuorumError, REPLICAS_MAX, majority, majority_u8};
 pub use record::{Body, Expiry, Prior, Record, RecordRef, Stamp, Summary, Version};
 pub use transaction::{KeyLock, LockedValue, TransactionId};

@@ -69,6 +69,7 @@ impl<'a> Iterator for PackedParts<'a> {
 
 /// The first of the packed byte strings, and the rest; `None`: there is none, or it is damaged.
 #[must_use]
+#[inline]
 pub fn split_part(packed: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = packed.split_first_chunk()?;
     rest.split_at_checked(usize::try_from(u32::from_le_bytes(*length)).ok()?)

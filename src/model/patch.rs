@@ -23,15 +23,6 @@ pub fn difference(old: &[Bytes], new: &[Bytes]) -> Option<Bytes> {
     (out.len() <= bytes / 2).then(|| out.freeze())
 }
 
-/// The [`difference`] between two values that each consist of a head and a body, which are compared separately.
-#[must_use]
-pub fn difference_with_heads(old: &[Bytes; 2], new: &[Bytes; 2]) -> Option<Bytes> {
-    let mut out = BytesMut::new();
-    put_difference(0, &old[..1], &new[..1], &mut out);
-    put_difference(old[0].len(), &old[1..], &new[1..], &mut out);
-    (out.len() <= new[1].len() / 2).then(|| out.freeze())
-}
-
 /// Adds the changes between the parts of two values from this offset on.
 pub(super) fn put_difference(mut offset: usize, old: &[Bytes], new: &[Bytes], out: &mut BytesMut) {
     let joined = |parts: &[Bytes]| match parts {
@@ -45,7 +36,7 @@ pub(super) fn put_difference(mut offset: usize, old: &[Bytes], new: &[Bytes], ou
             .map(Bytes::len)
             .sum::<usize>();
         passed = removed.start;
-        put(&joined(&old[removed]), offset, &joined(&new[added]), out);
+        put_change(&joined(&old[removed]), offset, &joined(&new[added]), out);
     }
 }
 
@@ -79,21 +70,44 @@ pub(super) fn unshared<T, I: Ord>(
 }
 
 /// Adds one change, without the bytes that stay the same at its beginning and end.
-fn put(removed: &[u8], offset: usize, added: &[u8], out: &mut BytesMut) {
+pub(super) fn put_change(removed: &[u8], offset: usize, added: &[u8], out: &mut BytesMut) {
     let same = |(a, b): &(&u8, &u8)| a == b;
-    let begin = removed.iter().zip(added).take_while(same).count();
+    let blocks = removed
+        .as_chunks::<BLOCK_BYTES>()
+        .0
+        .iter()
+        .zip(added.as_chunks::<BLOCK_BYTES>().0);
+    let begin = BLOCK_BYTES * blocks.take_while(|(a, b)| a == b).count();
+    let begin = begin
+        + removed[begin..]
+            .iter()
+            .zip(&added[begin..])
+            .take_while(same)
+            .count();
     let (removed, added) = (&removed[begin..], &added[begin..]);
-    let end = removed
+    let blocks = removed
+        .as_rchunks::<BLOCK_BYTES>()
+        .1
         .iter()
         .rev()
-        .zip(added.iter().rev())
-        .take_while(same)
-        .count();
+        .zip(added.as_rchunks::<BLOCK_BYTES>().1.iter().rev());
+    let end = BLOCK_BYTES * blocks.take_while(|(a, b)| a == b).count();
+    let end = end
+        + removed
+            .iter()
+            .rev()
+            .skip(end)
+            .zip(added.iter().rev().skip(end))
+            .take_while(same)
+            .count();
     let (removed, added) = (&removed[..removed.len() - end], &added[..added.len() - end]);
     if !removed.is_empty() || !added.is_empty() {
         put_splice((offset + begin, removed.len(), added), out);
     }
 }
+
+/// So many bytes are compared at a time.
+const BLOCK_BYTES: usize = 32;
 
 /// Adds one change as it is.
 pub(super) fn put_splice(splice: Splice<'_>, out: &mut BytesMut) {

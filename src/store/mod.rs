@@ -242,7 +242,7 @@ impl Store {
         })
     }
 
-    /// The record of a key, if its value is a large collection. It shares the memory of the store.
+    /// The record of a key, if its value is a large collection or a long string. It shares the memory of the store.
     #[must_use]
     pub fn collection(&self, key: HashedKey<'_>, now: Millis) -> Option<Record> {
         {
@@ -307,7 +307,13 @@ impl Store {
         self.apply_arriving(key, arriving, now)
     }
 
-    fn apply_arriving(&self, key: HashedKey<'_>, arriving: Arriving<'_>, now: Millis) -> Applied {
+    fn apply_arriving(
+        &self,
+        key: HashedKey<'_>,
+        mut arriving: Arriving<'_>,
+        now: Millis,
+    ) -> Applied {
+        arriving.pack_if_large(key);
         let mut group = self.group_mut(key.partition);
         // Under the lock: once a flush has freed the older records of this group, no older one can be
         // added.
@@ -326,7 +332,7 @@ impl Store {
         &self,
         group: &mut Group,
         key: HashedKey<'_>,
-        arriving: Arriving<'_>,
+        mut arriving: Arriving<'_>,
         now: Millis,
     ) -> Applied {
         let Group {
@@ -339,7 +345,7 @@ impl Store {
             expired,
             ..
         } = group;
-        let record = arriving.record;
+        let record = arriving.pack_if_large(key).record;
         self.note_kind(record.kind);
         if table.len() == table.capacity() {
             self.rebuild(table, slab);
@@ -692,6 +698,14 @@ impl<'a> Arriving<'a> {
             is_merged: false,
             origin: Origin::Unknown,
         }
+    }
+
+    #[inline]
+    fn pack_if_large(&mut self, key: HashedKey<'_>) -> &Self {
+        if self.ready.is_none() && ReadyRecord::is_kept_apart(self.record) {
+            self.ready = Some(ReadyRecord::new(key.bytes, self.record));
+        }
+        self
     }
 }
 

@@ -24,8 +24,9 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::{Xxh3Default, xxh3_64};
 
 use crate::model::{
-    Body, Expiry, HlcTime, KEY_BYTES_MAX, KeyLock, Kind, LARGE_COLLECTION_BYTES, LockedValue,
-    Millis, NodeTag, Record, RecordRef, Stamp, StoredCollection, Summary, Version,
+    Body, Collection, Expiry, HlcTime, KEY_BYTES_MAX, KeyLock, Kind, LARGE_COLLECTION_BYTES,
+    LockedValue, Millis, NodeTag, PagedString, Record, RecordRef, Stamp, StoredCollection, Summary,
+    Version,
 };
 
 /// A record in place.
@@ -33,7 +34,7 @@ use crate::model::{
 pub(super) struct Packed<'a> {
     bytes: &'a [u8],
     head: Head,
-    /// The value, if that is a large collection. Then the one in `bytes` is empty.
+    /// The value, if that is a large collection or a long string. Then the one in `bytes` is empty.
     entries: Option<&'a StoredCollection>,
 }
 
@@ -229,7 +230,9 @@ impl<'a> Packed<'a> {
     /// Whether it is unaltered. The check of the header was verified when it was read.
     pub(super) fn is_intact(self) -> bool {
         let (checks, body) = self.bytes[self.head.check_at()..].split_at(CHECKSUM_BYTES);
+        let value = self.entries.map(|stored| &stored.collection);
         checks[1..] == body_check(xxh3_64(body))
+            && !matches!(value, Some(Collection::String(string)) if !string.is_intact())
     }
 
     fn has(self, flag: u8) -> bool {
@@ -278,8 +281,13 @@ impl ReadyRecord {
     #[must_use]
     pub fn in_parts(key: &[u8], record: RecordRef<'_>, pause: impl Fn()) -> Self {
         let value = record.value.unwrap_or_default();
-        if value.len() >= LARGE_COLLECTION_BYTES
-            && StoredCollection::is_in(record.kind, value)
+        if Self::is_kept_apart(record) && record.kind == Kind::String {
+            let (mut bytes, mut hash) = (Vec::with_capacity(value.len()), Xxh3Default::new());
+            copy_in_parts(value, &mut bytes, &mut hash, pause);
+            let string = Collection::String(PagedString::checked(bytes, hash.digest()));
+            return Self::of_collection(key, record, string.into());
+        }
+        if Self::is_kept_apart(record)
             && let Some(entries) =
                 StoredCollection::decode(record.kind, &Bytes::copy_from_slice(value))
         {
@@ -290,16 +298,20 @@ impl ReadyRecord {
         let check_at = layout.write_head(key, record, &mut bytes);
         let mut hash = Xxh3Default::new();
         hash.update(&bytes[check_at + CHECKSUM_BYTES..]);
-        for part in value.chunks(PART_BYTES) {
-            bytes.extend_from_slice(part);
-            hash.update(part);
-            pause();
-        }
+        copy_in_parts(value, &mut bytes, &mut hash, pause);
         put_checks(&mut bytes, check_at, hash.digest());
         Self {
             bytes,
             entries: None,
         }
+    }
+
+    /// Whether the value of a record is stored apart from its header, so that either can change without a copy of the whole.
+    #[inline]
+    pub(super) fn is_kept_apart(record: RecordRef<'_>) -> bool {
+        record.value.is_some_and(|value| {
+            value.len() >= LARGE_COLLECTION_BYTES && StoredCollection::is_in(record.kind, value)
+        })
     }
 
     /// The same for a record whose value is this collection. It must have its own memory.
@@ -350,6 +362,14 @@ impl ReadyRecord {
             bytes: bytes.into_boxed_slice(),
             entries: self.entries,
         }
+    }
+}
+
+fn copy_in_parts(value: &[u8], out: &mut Vec<u8>, hash: &mut Xxh3Default, pause: impl Fn()) {
+    for part in value.chunks(PART_BYTES) {
+        out.extend_from_slice(part);
+        hash.update(part);
+        pause();
     }
 }
 

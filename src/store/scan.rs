@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::packed::Packed;
 use super::{Store, group_of, place_in_group, table_hash};
-use crate::model::{Digest, KeyLock, Kind, Millis, PartitionId, RecordRef};
+use crate::model::{Digest, KeyLock, Kind, Millis, PartitionId, RecordRef, StoredCollection};
 
 /// The part of a partition to scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -204,7 +204,7 @@ impl Store {
             for slot in group.table.iter_hash(table_hash(hash)) {
                 let packed = group.slab.get(slot.place());
                 let key = packed.key();
-                bytes += packed.as_bytes().len();
+                bytes += packed.len() + packed.entries().map_or(0, StoredCollection::bytes);
                 // First, because the damage may be in the key.
                 if packed.is_unreadable() || !packed.is_intact() {
                     goes_on &= show(None);

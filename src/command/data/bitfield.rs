@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::strings::edit;
 use crate::command::{Call, CommandError, Context, Reply, State};
+use crate::model::PagedString;
 use crate::resp::integer;
 
 /// An operation on one number in a string.
@@ -59,7 +58,7 @@ pub enum Overflow {
 pub(crate) fn apply(
     operations: &[FieldOperation],
     state: &mut State,
-    held: Bytes,
+    held: PagedString,
     context: Context<'_>,
 ) -> Result<Reply, Reply> {
     // They may come from another node.
@@ -71,11 +70,7 @@ pub(crate) fn apply(
     let writes = writes.filter(|operation| operation.action != FieldAction::Get);
     // The string grows before the first operation, also if a number then does not fit.
     let needed = writes.map(|operation| (operation.offset + u64::from(operation.bits)).div_ceil(8));
-    let Some(needed) = needed.max() else {
-        let read = |operation: &FieldOperation| Reply::Integer(get(&held, operation));
-        return Ok(Reply::Array(operations.iter().map(read).collect()));
-    };
-    let needed = usize::try_from(needed).unwrap_or(usize::MAX);
+    let needed = usize::try_from(needed.max().unwrap_or(0)).unwrap_or(usize::MAX);
     if needed > context.value_bytes_max {
         return Err(Reply::too_long(context.value_bytes_max));
     }
@@ -84,13 +79,7 @@ pub(crate) fn apply(
     let mut replies = Vec::with_capacity(operations.len());
     for operation in operations {
         let first = usize::try_from(operation.offset / 8).unwrap_or(usize::MAX);
-        let byte = |at: usize| {
-            changed
-                .get(&at)
-                .or_else(|| held.get(at))
-                .copied()
-                .unwrap_or(0)
-        };
+        let byte = |at: usize| changed.get(&at).copied().unwrap_or_else(|| held.byte(at));
         let old: [u8; 9] = std::array::from_fn(|place| byte(first + place));
         let mut value = old;
         let operation = &FieldOperation {
@@ -128,11 +117,17 @@ pub(crate) fn apply(
                 .filter(|(at, byte)| *byte != old[at - first]),
         );
     }
-    if needed > held.len() || !changed.is_empty() {
-        drop(held);
-        edit(state, needed, context, |value| {
-            changed.into_iter().for_each(|(at, byte)| value[at] = byte);
-        })?;
+    let grows = needed > held.len();
+    drop(held);
+    if grows {
+        state.write_at(needed, &[], context)?;
+    }
+    for adjacent in Vec::from_iter(changed).chunk_by(|a, b| a.0 + 1 == b.0) {
+        state.write_at(
+            adjacent[0].0,
+            &Vec::from_iter(adjacent.iter().map(|(_, byte)| *byte)),
+            context,
+        )?;
     }
     Ok(Reply::Array(replies))
 }

@@ -1,11 +1,11 @@
 //! Commands on the bits of strings.
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::bitfield::{self, BITS_MAX, FieldAction, FieldOperation};
-use super::strings::{bounds, edit};
+use super::strings::bounds;
 use crate::command::{Call, CommandError, Context, DataCommand, Reply, State};
+use crate::model::PagedString;
 
 /// An operation on the bits of a string. Bit 0 is the highest bit of the first byte.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -79,18 +79,8 @@ impl BitsUpdate {
         }
     }
 
-    /// Reads a single bit without copying the string.
-    pub(crate) fn peek(&self, value: &[u8]) -> Option<Reply> {
-        match self {
-            Self::Get(offset) => Some(bit(value, *offset).into()),
-            Self::Set(..) | Self::Count(_) | Self::CountWrong(_) => None,
-            Self::Position(..) | Self::PositionWrong(..) => None,
-            Self::ReadFields(_) | Self::Fields(_) => None,
-        }
-    }
-
     pub(crate) fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
-        let value = state.string()?;
+        let value = state.paged()?;
         match self {
             Self::Get(offset) => Ok(bit(&value.unwrap_or_default(), *offset).into()),
             Self::Set(offset, bit) => {
@@ -135,7 +125,7 @@ impl BitsUpdate {
 
 fn set_bit(
     state: &mut State,
-    held: Bytes,
+    held: PagedString,
     offset: u64,
     is_set: bool,
     context: Context<'_>,
@@ -146,42 +136,46 @@ fn set_bit(
     };
     let before = bit(&held, offset);
     if before != is_set || at >= held.len() {
+        let byte = held.byte(at) ^ u8::from(before != is_set) << (7 - offset % 8);
         drop(held);
-        let flipped = u8::from(before != is_set) << (7 - offset % 8);
-        edit(state, at + 1, context, |value| value[at] ^= flipped)?;
+        state.write_at(at, &[byte], context)?;
     }
     Ok(before.into())
 }
 
 /// One bit; 0 beyond the end.
-fn bit(value: &[u8], offset: u64) -> bool {
-    let at = usize::try_from(offset / 8).ok();
-    let byte = at.and_then(|at| value.get(at));
-    byte.is_some_and(|byte| byte >> (7 - offset % 8) & 1 == 1)
+fn bit(value: &PagedString, offset: u64) -> bool {
+    usize::try_from(offset / 8).is_ok_and(|at| value.byte(at) >> (7 - offset % 8) & 1 == 1)
 }
 
 /// The number of bits that are set.
-fn count_ones(value: &[u8], range: Option<BitRange>) -> u64 {
-    let ones = |bytes: &[u8]| bytes.iter().map(|byte| u64::from(byte.count_ones())).sum();
+fn count_ones(value: &PagedString, range: Option<BitRange>) -> u64 {
+    let ones = |bytes| {
+        value
+            .pieces(bytes)
+            .flatten()
+            .map(|byte| u64::from(byte.count_ones()))
+            .sum()
+    };
     let Some(range) = range else {
-        return ones(value);
+        return ones(0..value.len());
     };
     let per_byte = if range.is_of_bits { 8 } else { 1 };
     let Some((first, last)) = bounds(value.len() * per_byte, range.start, range.end) else {
         return 0;
     };
-    let all: u64 = ones(&value[first / per_byte..=last / per_byte]);
+    let all: u64 = ones(first / per_byte..last / per_byte + 1);
     if !range.is_of_bits {
         return all;
     }
     // The bits of the whole bytes, minus those before the first and after the last position.
-    let before = u32::from(value[first / 8]) >> (8 - first % 8);
-    let after = u32::from(value[last / 8]) & ((1 << (7 - last % 8)) - 1);
+    let before = u32::from(value.byte(first / 8)) >> (8 - first % 8);
+    let after = u32::from(value.byte(last / 8)) & ((1 << (7 - last % 8)) - 1);
     all - u64::from(before.count_ones() + after.count_ones())
 }
 
 /// The position of the first bit with this value; -1: there is none.
-fn position(value: &[u8], bit: bool, range: PositionRange) -> i64 {
+fn position(value: &PagedString, bit: bool, range: PositionRange) -> i64 {
     let per_byte = if range.is_of_bits { 1 } else { 8 };
     let length = i64::try_from(value.len()).unwrap_or(i64::MAX / 8) * 8 / per_byte;
     let place = |place: i64| match place {
@@ -210,21 +204,21 @@ const fn position_in_none(bit: bool) -> i64 {
 }
 
 /// The first bit with this value between two positions, both included.
-fn find_bit(value: &[u8], bit: bool, first: i64, last: i64) -> Option<i64> {
+fn find_bit(value: &PagedString, bit: bool, first: i64, last: i64) -> Option<i64> {
     // Bytes without the bit are skipped as a whole.
     let without = if bit { 0 } else { 0xff };
     let (from, to) = (usize::try_from(first).ok()?, usize::try_from(last).ok()?);
-    let bytes = value.get(from / 8..=to / 8)?;
+    let mut bytes = value.pieces(from / 8..to / 8 + 1).flatten();
     let found = |at: usize, byte: u8| {
         let place = (from / 8 + at) * 8 + byte.leading_zeros() as usize;
         (place <= to).then(|| i64::try_from(place).unwrap_or(i64::MAX))
     };
-    let begun = (bytes.first()? ^ without) & (0xff >> (from % 8));
+    let begun = (bytes.next()? ^ without) & (0xff >> (from % 8));
     if begun != 0 {
         return found(0, begun);
     }
-    let at = 1 + bytes[1..].iter().position(|byte| *byte != without)?;
-    found(at, bytes[at] ^ without)
+    let at = 1 + bytes.position(|byte| *byte != without)?;
+    found(at, value.byte(from / 8 + at) ^ without)
 }
 
 /// `GETBIT key offset`

@@ -1,11 +1,10 @@
 //! What the commands on hashes, sets, sorted sets and lists have in common.
 
 use serde::{Deserialize, Serialize};
-use siphasher::sip::SipHasher13;
 
 use crate::command::draw::distinct;
 use crate::command::{Context, Cursor, Pattern, Reply, ScanPage, Show, Shown, State};
-use crate::model::{Collected, Form, Parts};
+use crate::model::{Collected, Collection, Form, Millis, Parts};
 
 /// Reads a collection. Without a value it is empty.
 ///
@@ -57,43 +56,32 @@ pub(crate) fn change<C: Collected>(
     }
 }
 
-/// Returns a page of a collection, ordered by a hash of the names. So an entry that exists during the whole scan is
-/// returned exactly once, even if others are added and removed between two pages. A small collection is returned as a
-/// whole, as in Redis.
-pub(crate) fn scan<C: Collected>(page: &ScanPage, state: &mut State) -> Result<Reply, Reply> {
+/// Returns a page of a collection: see [`Collection::page`].
+pub(crate) fn scan<C: Collected>(
+    page: &ScanPage,
+    state: &mut State,
+    now: Millis,
+) -> Result<Reply, Reply> {
     let pattern = page.pattern.as_deref().map(Pattern::new).transpose();
     let pattern = pattern.map_err(|error| Reply::Error(format!("ERR {error}")))?;
     let Cursor(start) = Cursor::of_client(page.cursor, f64::MANTISSA_DIGITS);
-    read::<C>(state, |collection| {
-        let placed = collection.entries().map(|entry| (place_of(entry.0), entry));
-        let mut left: Vec<_> = placed.filter(|(place, _)| *place >= start).collect();
-        let count = match collection.len() {
-            ..=SCANNED_AT_ONCE => SCANNED_AT_ONCE,
-            // Each page has to look at all entries, so the number of pages is limited.
-            total => page.count.max(total / SCAN_PAGES_MAX),
-        };
-        let mut next = 0;
-        if count < left.len() {
-            let (_, (place, _), _) = left.select_nth_unstable_by_key(count, |(place, _)| *place);
-            // Many names may share the first position.
-            next = (*place).max(start + 1);
-            left.retain(|(place, _)| *place < next);
-        }
-        let is_wanted = |name: &[u8]| pattern.as_ref().is_none_or(|pattern| pattern.matches(name));
-        let found = left.iter().map(|(_, entry)| *entry);
-        let found = found.filter(|(name, _)| is_wanted(name));
-        let show = match page.is_without_values || C::FORM == Form::Names {
-            true => Show::Names,
-            false => Show::Flat,
-        };
-        let next = Reply::bulk(next.to_string().as_bytes());
-        Reply::Array(vec![next, Reply::Entries(Shown::of(C::FORM, found, show))])
-    })
-}
-
-/// The position of an entry in a scan.
-fn place_of(name: &[u8]) -> u64 {
-    Cursor::of_hash(SipHasher13::new().hash(name)).0
+    let collection = state.take::<C>()?;
+    state.keep(collection.clone());
+    let collection: Collection = collection.into();
+    let (mut found, next) = collection.page(start, page.count);
+    found.retain(|(name, _)| {
+        state.field_expiry(name).is_none_or(|at| at > now)
+            && pattern.as_ref().is_none_or(|pattern| pattern.matches(name))
+    });
+    let show = match page.is_without_values || C::FORM == Form::Names {
+        true => Show::Names,
+        false => Show::Flat,
+    };
+    let next = Reply::bulk(next.to_string().as_bytes());
+    Ok(Reply::Array(vec![
+        next,
+        Reply::Entries(Shown::of(C::FORM, found.iter().copied(), show)),
+    ]))
 }
 
 /// How many random entries a command wants.
@@ -110,17 +98,12 @@ pub enum Picked {
     Any(u32),
 }
 
-/// Whether so many entries are found and shown at once; `None`: one.
-pub(super) const fn are_few(count: Option<u64>) -> bool {
-    matches!(count, None | Some(0..=FEW_MAX))
-}
-
 impl Picked {
-    pub(super) const fn are_few(self) -> bool {
+    pub(crate) fn count(self) -> u64 {
         match self {
-            Self::One => true,
-            Self::Distinct(count) => are_few(Some(count)),
-            Self::Any(count) => are_few(Some(count as u64)),
+            Self::One => 1,
+            Self::Distinct(count) => count,
+            Self::Any(count) => count.into(),
         }
     }
 
@@ -196,7 +179,7 @@ fn shown_in<'a, C: Collected, P: Iterator<Item = Parts<'a>> + Clone>(
 
 /// The entries from `start` to `end`, both included, as Redis counts them: negative numbers from the end. Returns the first
 /// and how many there are.
-pub(super) fn span(start: i64, end: i64, total: usize) -> (usize, usize) {
+pub(crate) fn span(start: i64, end: i64, total: usize) -> (usize, usize) {
     let total_signed = i64::try_from(total).unwrap_or(i64::MAX);
     let from_begin = |place: i64| match place {
         ..0 => place.saturating_add(total_signed),
@@ -213,20 +196,8 @@ pub(super) fn span(start: i64, end: i64, total: usize) -> (usize, usize) {
     }
 }
 
-/// Whether a range has few entries, whatever the size of the collection.
-pub(crate) const fn is_short(start: i64, end: i64) -> bool {
-    (start < 0) == (end < 0) && end.saturating_sub(start) < SHORT_RANGE
-}
-
-/// So many entries are copied in a fraction of a millisecond.
-const SHORT_RANGE: i64 = 1_000;
 /// So many entries are passed in the time in which one is found by its number.
 const PASSED_FOR_ONE: usize = 64;
-/// Up to this size Redis stores a hash as a listpack by default, and returns it in one page.
-const SCANNED_AT_ONCE: usize = 512;
-const SCAN_PAGES_MAX: usize = 64;
-/// They are found and shown in some microseconds.
-const FEW_MAX: u64 = 256;
 /// About what each requested entry costs.
 const PICKED_BYTES: usize = 16;
 /// How many entries can be requested of which some may be the same.

@@ -85,18 +85,6 @@ impl HashUpdate {
         }
     }
 
-    /// Whether it looks at a few fields only, however many there are.
-    pub(crate) const fn is_local(&self) -> bool {
-        match self {
-            Self::All | Self::Fields | Self::Values | Self::Scan(_) => false,
-            Self::Pick(picked, _) => picked.are_few(),
-            Self::Get(_) | Self::GetMany(_) | Self::Exists(_) => true,
-            Self::Length | Self::ValueLength(_) => true,
-            Self::Set(..) | Self::SetAbsent(..) | Self::Delete(_) => true,
-            Self::Add(..) | Self::AddDecimal(..) => true,
-        }
-    }
-
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Get(field) | Self::Exists(field) | Self::ValueLength(field) => field.len(),
@@ -125,7 +113,8 @@ impl HashUpdate {
                 let live = |all: &mut Fields| Reply::integer(all.len().saturating_sub(expired));
                 return read(state, live);
             }
-            Self::All | Self::Fields | Self::Values | Self::Scan(_) | Self::Pick(..) => {
+            Self::Scan(_) => return self.make(state, context),
+            Self::All | Self::Fields | Self::Values | Self::Pick(..) => {
                 state.drop_expired_fields(context.now);
                 return self.make(state, context);
             }
@@ -144,7 +133,7 @@ impl HashUpdate {
             Self::Exists(_) | Self::Length | Self::ValueLength(_) => {
                 read(state, |fields: &mut Fields| self.query(fields))
             }
-            Self::Scan(page) => scan_entries::<Fields>(page, state),
+            Self::Scan(page) => scan_entries::<Fields>(page, state, context.now),
             Self::Pick(picked, with_values) => {
                 let show = if *with_values {
                     Show::Pairs

@@ -99,14 +99,19 @@ impl Condition {
         }
     }
 
-    pub(crate) fn is_met(&self, held: Option<&Held>) -> bool {
-        match self {
+    pub(crate) fn is_met_by(&self, state: &State) -> Result<bool, Reply> {
+        let is = |value: &Bytes| {
+            state
+                .string_up_to(value.len() + 1)
+                .map(|held| held.as_ref() == Some(value))
+        };
+        Ok(match self {
             Self::Always => true,
-            Self::Absent => held.is_none(),
-            Self::Present => held.is_some(),
-            Self::Equal(value) => held.is_some_and(|held| held.value == value),
-            Self::NotEqual(value) => held.is_none_or(|held| held.value != value),
-        }
+            Self::Absent => state.is_missing(),
+            Self::Present => !state.is_missing(),
+            Self::Equal(value) => is(value)?,
+            Self::NotEqual(value) => !is(value)?,
+        })
     }
 
     pub(crate) const fn bytes(&self) -> usize {
@@ -138,17 +143,22 @@ impl KeyUpdate {
                 if !condition.compares() {
                     return Ok(state.delete().into());
                 }
-                state.string()?;
-                let held = state.held();
-                let is_deleted = held.is_some() && condition.is_met(held);
+                let is_deleted = condition.is_met_by(state)? && !state.is_missing();
                 if is_deleted {
                     state.set(None);
                 }
                 Ok(is_deleted.into())
             }
-            Self::Object(query) => match (state.held_if(*query == ObjectQuery::Encoding), query) {
+            Self::Object(query) => match (
+                state.beginning(if *query == ObjectQuery::Encoding {
+                    PACKED_FIELDS_MAX + 1
+                } else {
+                    0
+                }),
+                query,
+            ) {
                 (None, _) => Ok(Reply::Nil),
-                (Some(held), ObjectQuery::Encoding) => Ok(Reply::bulk(encoding(held).as_bytes())),
+                (Some(held), ObjectQuery::Encoding) => Ok(Reply::bulk(encoding(&held).as_bytes())),
                 // The script or transaction that asks has just used the key.
                 (Some(_), ObjectQuery::IdleTime) => Ok(Reply::Integer(0)),
                 (Some(_), ObjectQuery::References | ObjectQuery::Frequency) => {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::collections::{are_few, change, is_short, read, span};
+use super::collections::{change, read, span};
 use crate::command::shown::{Show, Shown};
 use crate::command::{Call, CommandError, Context, DataCommand, Reply, State};
 use crate::model::{Collected, Elements, Packed};
@@ -85,17 +85,6 @@ impl ListUpdate {
             Self::Push(..) | Self::Pop(..) | Self::Move(..) | Self::Set(..) => false,
             Self::Insert(..) | Self::Remove(..) | Self::Trim(..) => false,
             Self::Length | Self::Range(..) | Self::Element(_) | Self::Find(..) => true,
-        }
-    }
-
-    /// Whether it looks at a few elements only, however many there are.
-    pub(crate) const fn is_local(&self) -> bool {
-        match self {
-            Self::Push(..) | Self::Move(..) | Self::Set(..) => true,
-            Self::Pop(_, count) => are_few(*count),
-            Self::Length | Self::Element(_) => true,
-            Self::Range(start, end) => is_short(*start, *end),
-            Self::Insert(..) | Self::Remove(..) | Self::Trim(..) | Self::Find(..) => false,
         }
     }
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::collections::{PICKED_MAX, Picked, are_few, change, pick, read, scan as scan_entries};
+use super::collections::{PICKED_MAX, Picked, change, pick, read, scan as scan_entries};
 use crate::command::draw::distinct;
 use crate::command::shown::{Show, Shown};
 use crate::command::{Call, CommandError, Context, DataCommand, Reply, ScanPage, State};
@@ -51,17 +51,6 @@ impl SetUpdate {
         }
     }
 
-    /// Whether it looks at a few members only, however many there are.
-    pub(crate) const fn is_local(&self) -> bool {
-        match self {
-            Self::Members | Self::Scan(_) => false,
-            Self::Take(count) => are_few(*count),
-            Self::Pick(picked) => picked.are_few(),
-            Self::Add(_) | Self::Remove(_) => true,
-            Self::Contains(_) | Self::ContainsMany(_) | Self::Length => true,
-        }
-    }
-
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Add(members) | Self::Remove(members) | Self::ContainsMany(members) => {
@@ -96,7 +85,7 @@ impl SetUpdate {
                 pick::<Members>(*picked, Show::Names, state, context).map(in_order)
             }
             Self::Pick(picked) => pick::<Members>(*picked, Show::Names, state, context),
-            Self::Scan(page) => scan_entries::<Members>(page, state).map(in_order),
+            Self::Scan(page) => scan_entries::<Members>(page, state, context.now).map(in_order),
         }
     }
 

@@ -1,15 +1,17 @@
 //! Commands on strings.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use std::ops::Range;
 
 use super::expiry::{ExpiryOption, Unit};
 use super::keys::Condition;
+use super::metadata::Known;
 use crate::command::number::{Sum, add as add_numbers};
 use crate::command::{
-    Call, CommandError, Context, DataCommand, ExpiryArg, Held, MetadataQuery, Pairs, Reply, State,
+    Call, CommandError, Context, DataCommand, ExpiryArg, MetadataQuery, Pairs, Reply, State,
 };
-use crate::model::{Kind, Millis, check_key_name};
+use crate::model::{Millis, check_key_name};
 use crate::resp::integer;
 
 /// An operation on a string.
@@ -104,16 +106,14 @@ impl SetIf {
     }
 
     fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
-        let needs_string = self.reply == SetReply::Before || self.condition.compares();
-        let before = match state.string() {
-            Err(error) if needs_string => return Err(error),
-            before => before.unwrap_or_default(),
+        let before = if self.reply == SetReply::Before {
+            state.string()?
+        } else {
+            None
         };
-        let is_met = self
-            .condition
-            .is_met(state.held_if(self.condition.compares()));
+        let is_met = self.condition.is_met_by(state)?;
         if is_met {
-            let expires_at = self.expiry.moment(state.held_if(false), context.now);
+            let expires_at = self.expiry.moment(state.known(), context.now);
             state.write(&self.value, expires_at, context)?;
         }
         Ok(match self.reply {
@@ -126,7 +126,7 @@ impl SetIf {
 }
 
 impl NewExpiry {
-    fn moment(self, before: Option<&Held>, now: Millis) -> Option<Millis> {
+    fn moment(self, before: Option<Known>, now: Millis) -> Option<Millis> {
         match self {
             Self::Never => None,
             Self::Keep => before.and_then(|before| before.expires_at),
@@ -165,15 +165,6 @@ impl StringUpdate {
         }
     }
 
-    /// Reads a short part of the string without copying the string.
-    pub(crate) fn peek(&self, value: &[u8]) -> Option<Reply> {
-        let Self::Range(start, end) = self else {
-            return None;
-        };
-        let part = part(value, *start, *end);
-        (part.len() <= PEEKED_BYTES_MAX).then(|| Reply::bulk(part))
-    }
-
     pub(crate) fn apply(&self, state: &mut State, context: Context<'_>) -> Result<Reply, Reply> {
         match self {
             Self::Get => Ok(state.string()?.into()),
@@ -183,8 +174,12 @@ impl StringUpdate {
                 Ok(Reply::Array(vec![value.into(); (*times).min(TIMES_MAX)]))
             }
             Self::Range(start, end) => {
-                let value = state.string()?.unwrap_or_default();
-                Ok(Reply::Bulk(value.slice_ref(part(&value, *start, *end))))
+                let value = state.paged()?.unwrap_or_default();
+                Ok(Reply::Bulk(value.slice(byte_range(
+                    value.len(),
+                    *start,
+                    *end,
+                ))))
             }
             Self::Set(set) => set.apply(state, context),
             Self::GetDelete => {
@@ -196,21 +191,20 @@ impl StringUpdate {
             }
             Self::GetExpire(expiry) => {
                 let value = state.string()?;
-                if let Some(held) = state.held().cloned() {
-                    let expires_at = expiry.moment(Some(&held), context.now);
+                if let Some(held) = state.known() {
+                    let expires_at = expiry.moment(Some(held), context.now);
                     if held.expires_at != expires_at || matches!(expiry, NewExpiry::At(_)) {
-                        let held = Held { expires_at, ..held };
-                        state.edit(held.unless_expired(context.now));
+                        state.expire(expires_at, context.now);
                     }
                 }
                 Ok(value.into())
             }
-            Self::GetExpireWrong(error) => match state.string()? {
+            Self::GetExpireWrong(error) => match state.paged()? {
                 Some(_) => Err(Reply::Error(error.clone())),
                 None => Ok(Reply::Nil),
             },
             Self::Add(by) => {
-                let value = state.string()?;
+                let value = state.string_up_to(NUMBER_BYTES_MAX)?;
                 let number = value.map_or(Some(0), |value| integer(&value));
                 let number = number.ok_or_else(|| Reply::error(NO_INTEGER))?;
                 let sum = number.checked_add(*by);
@@ -219,7 +213,7 @@ impl StringUpdate {
                 Ok(Reply::Integer(sum))
             }
             Self::AddDecimal(by) => {
-                let value = state.string()?;
+                let value = state.string_up_to(NUMBER_BYTES_MAX)?;
                 let sum = match add_numbers(value.as_deref().unwrap_or(b"0"), by) {
                     Sum::Is(sum) => sum,
                     Sum::NoNumber => return Err(Reply::error(NO_FLOAT)),
@@ -229,8 +223,8 @@ impl StringUpdate {
                 Ok(Reply::bulk(sum.as_bytes()))
             }
             Self::Append(more) => {
-                let start = state.string()?.map_or(0, |held| held.len());
-                write_at(state, start, more, context)
+                let start = state.paged()?.map_or(0, |held| held.len());
+                state.write_at(start, more, context).map(Reply::integer)
             }
             Self::SetRange(offset, part) => set_part(state, *offset, part, context),
         }
@@ -261,71 +255,17 @@ fn set_part(
     context: Context<'_>,
 ) -> Result<Reply, Reply> {
     if part.is_empty() {
-        return Ok(Reply::integer(state.string()?.map_or(0, |held| held.len())));
+        return Ok(Reply::integer(state.paged()?.map_or(0, |held| held.len())));
     }
-    write_at(
-        state,
-        usize::try_from(offset).unwrap_or(usize::MAX),
-        part,
-        context,
-    )
-}
-
-/// Overwrites a part of the string, and replies with its new length.
-fn write_at(
-    state: &mut State,
-    start: usize,
-    part: &[u8],
-    context: Context<'_>,
-) -> Result<Reply, Reply> {
-    let end = start.saturating_add(part.len());
-    edit(state, end, context, |value| {
-        value[start..end].copy_from_slice(part);
-        Reply::integer(value.len())
-    })
-}
-
-/// Pads the string with zeros to at least this length, and changes it. It is copied only if it is shared, so that a
-/// script or a batch of updates pays for its size once.
-pub(super) fn edit<T>(
-    state: &mut State,
-    length: usize,
-    context: Context<'_>,
-    change: impl FnOnce(&mut [u8]) -> T,
-) -> Result<T, Reply> {
-    let held = state.string()?.unwrap_or_default();
-    let length = length.max(held.len());
-    if length > context.value_bytes_max {
-        return Err(Reply::too_long(context.value_bytes_max));
-    }
-    let expires_at = state.known().and_then(|known| known.expires_at);
-    let string = |value| {
-        Some(Held {
-            value,
-            kind: Kind::String,
-            expires_at,
-        })
-    };
-    // Drops the state's own reference.
-    state.edit(string(Bytes::new()));
-    let mut value = held.try_into_mut().unwrap_or_else(|shared| {
-        let mut copy = BytesMut::with_capacity(length);
-        copy.extend_from_slice(&shared);
-        copy
-    });
-    value.resize(length, 0);
-    let result = change(&mut value);
-    state.edit(string(value.freeze()));
-    Ok(result)
+    state
+        .write_at(usize::try_from(offset).unwrap_or(usize::MAX), part, context)
+        .map(Reply::integer)
 }
 
 /// The bytes from `start` to `end`, both included, with the rules of Redis for negative and too
 /// large positions.
-fn part(value: &[u8], start: i64, end: i64) -> &[u8] {
-    match bounds(value.len(), start, end) {
-        Some((first, last)) => &value[first..=last],
-        None => &[],
-    }
+pub(crate) fn byte_range(length: usize, start: i64, end: i64) -> Range<usize> {
+    bounds(length, start, end).map_or(0..0, |(first, last)| first..last + 1)
 }
 
 /// Converts a range to the first and last index in a sequence of this length; `None` if it is
@@ -522,8 +462,8 @@ pub(crate) fn add_decimal(call: Call<'_>) -> Result<DataCommand<'_>, CommandErro
     call.update(StringUpdate::AddDecimal(call.bytes(2)))
 }
 
-/// This much is copied in a microsecond.
-const PEEKED_BYTES_MAX: usize = 16 * 1024;
+/// No string of this length is a number, whatever follows.
+const NUMBER_BYTES_MAX: usize = 5 * 1024 + 1;
 /// The maximum number of arguments of a request. Checked here because the number comes from another
 /// node.
 const TIMES_MAX: usize = 1024 * 1024;

@@ -87,7 +87,7 @@ impl FillUpdate {
                 return claim.apply(CacheEntry::default(), state, context);
             }
             (Self::Claim(claim), _) if claim.is_for_string => {
-                return state.string().map(|_| Reply::Nil);
+                return state.paged().map(|_| Reply::Nil);
             }
             (Self::Claim(_), _) => return Err(Reply::wrong_type()),
             (Self::Store(value), Some(kind)) => value.apply(entry, kind, state, context)?,

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::command::Held;
 use crate::model::{
     Body, Collected, Collection, FieldExpiries, Fields, KeyLock, Kind, LARGE_COLLECTION_BYTES,
-    LockedValue, Millis, StoredCollection, difference_with_heads, patched,
+    LockedValue, Millis, StoredCollection, difference, patched,
 };
 
 /// What clients can see of a key. Knows nothing of versions. Clones share the value.
@@ -13,7 +13,7 @@ use crate::model::{
 pub(crate) struct Content {
     /// If `is_apart`, its `value` is outdated.
     pub(crate) held: Option<Held>,
-    /// The entries of a hash, set, sorted set or list. They are kept so that several commands find them only once.
+    /// The entries of a hash, set, sorted set or list, or the pages of a long string. They are kept so that several commands find them only once.
     pub(crate) collection: Option<Collection>,
     /// `collection` is newer than the value in `held`.
     pub(crate) is_apart: bool,
@@ -39,6 +39,17 @@ impl From<Option<Held>> for Content {
 }
 
 impl Content {
+    /// The content of a record that has arrived in one piece. A long string is prepared for changes.
+    pub(super) fn of_stored(held: Held) -> Self {
+        if held.kind != Kind::String || held.value.len() < LARGE_COLLECTION_BYTES {
+            return Some(held).into();
+        }
+        Self {
+            collection: Collection::decode(held.kind, &held.value),
+            is_borrowed: true,
+            ..Some(held).into()
+        }
+    }
     /// A collection, without its lock.
     pub(super) fn of_collection(stored: StoredCollection, expires_at: Option<Millis>) -> Self {
         let held = Held {
@@ -169,13 +180,22 @@ impl Content {
         if before.len() < LARGE_COLLECTION_BYTES {
             return None;
         }
-        if let Some(stored) = self.as_collection(lock) {
-            return stored.difference(&StoredCollection::decode(kind, before)?);
+        match StoredCollection::decode(kind, before) {
+            Some(before) => self.difference_from(lock, &before),
+            None => difference(std::slice::from_ref(before), &[self.encode(lock)]),
         }
-        // The lock is a part of its own, so that the string behind it is recognised without being read.
-        let (head, string) = before.split_at(kind.added_bytes());
-        let old = [before.slice_ref(head), before.slice_ref(string)];
-        difference_with_heads(&old, &[self.head(lock), self.held.as_ref()?.value.clone()])
+    }
+
+    /// The same for a stored value that is decoded.
+    pub(super) fn difference_from(
+        &self,
+        lock: Option<&KeyLock>,
+        before: &StoredCollection,
+    ) -> Option<Bytes> {
+        if self.stored_bytes() < LARGE_COLLECTION_BYTES {
+            return None;
+        }
+        self.as_collection(lock)?.difference(before)
     }
 
     /// The value with this lock, if it is a collection.

@@ -6,6 +6,7 @@ pub(crate) mod held;
 pub(crate) mod locks;
 pub(crate) mod origin;
 mod placeholder;
+mod strings;
 
 use bytes::Bytes;
 
@@ -17,7 +18,7 @@ use super::draw::Draw;
 use super::{Held, Known, Limit, Reply, Show, Shown, StepReply, Write};
 use crate::model::{
     Body, Collected, Damaged, Database, Fields, KeyLock, Kind, LARGE_COLLECTION_BYTES,
-    LargeCollection, LockedValue, Millis, Record, Stamp, Summary, Version, own_expiry,
+    LargeCollection, LockedValue, Millis, Record, Stamp, Summary, Version, difference, own_expiry,
 };
 
 /// The state of a key while commands work on it. Clones share the value.
@@ -151,11 +152,11 @@ impl State {
         }
         Some(match large {
             Some(stored) => Content::of_collection(stored.clone(), expires_at),
-            None => Content::from(Some(Held {
+            None => Content::of_stored(Held {
                 value,
                 kind,
                 expires_at,
-            })),
+            }),
         })
     }
 
@@ -295,12 +296,13 @@ impl State {
         self.content.held.as_ref()
     }
 
-    /// The current value, or only its type and expiry: a collection is encoded only if `needs_value`.
-    pub(super) fn held_if(&mut self, needs_value: bool) -> Option<&Held> {
-        match needs_value {
-            true => self.held(),
-            false => self.content.held.as_ref(),
+    /// The current value, cut off after so many entries if it is large.
+    pub(super) fn beginning(&self, entries: usize) -> Option<Held> {
+        let mut held = self.content.held.clone()?;
+        if let Some(collection) = &self.content.collection {
+            held.value = collection.first_bytes(entries);
         }
+        Some(held)
     }
 
     /// The metadata of the current value.
@@ -316,15 +318,6 @@ impl State {
     #[must_use]
     pub fn held_bytes(&self) -> usize {
         self.content.bytes()
-    }
-
-    /// The size of the value in a new state, or 0 if it shares the entries of a stored collection.
-    #[must_use]
-    pub fn copied_bytes(&self) -> usize {
-        self.content
-            .held
-            .as_ref()
-            .map_or(0, |held| held.value.len())
     }
 
     /// See [`Kind::work_bytes`].
@@ -414,7 +407,7 @@ impl State {
             return None;
         }
         match &before.body {
-            Body::Large(large) => content.as_collection(lock)?.difference(large.entries()),
+            Body::Large(large) => content.difference_from(lock, large.entries()),
             Body::Value(value) => content.difference(lock, before.kind, value),
             Body::Tombstone => None,
         }
@@ -439,10 +432,8 @@ impl State {
         let change = base.map(Self::stored).and_then(|base| {
             let (kind, expires_at) = self.content.stored()?;
             let value = match base.as_collection(None) {
-                Some(base) => self.content.as_collection(None)?.difference(&base),
-                None => self
-                    .content
-                    .difference(None, Kind::String, &base.whole()?.value),
+                Some(base) => self.content.difference_from(None, &base),
+                None => difference(&[base.whole()?.value], &[self.content.whole()?.value]),
             }?;
             let held = Held {
                 value,
@@ -558,59 +549,13 @@ impl State {
         self.on_write();
     }
 
-    /// The value as a string, if there is one.
-    ///
-    /// # Errors
-    /// The error reply, if the value has another type.
-    pub(super) fn string(&self) -> Result<Option<Bytes>, Reply> {
-        match &self.content.held {
-            None => Ok(None),
-            Some(held) if held.kind == Kind::String => Ok(Some(held.value.clone())),
-            Some(_) => Err(Reply::wrong_type()),
-        }
-    }
-
-    /// Sets a string.
-    ///
-    /// # Errors
-    /// The error reply, if it is too large.
-    pub(super) fn write(
-        &mut self,
-        value: &[u8],
-        expires_at: Option<Millis>,
-        context: Context<'_>,
-    ) -> Result<(), Reply> {
-        if value.len() > context.value_bytes_max {
-            return Err(Reply::too_long(context.value_bytes_max));
-        }
-        let held = Held {
-            value: Bytes::copy_from_slice(value),
-            kind: Kind::String,
-            expires_at,
-        };
-        self.set(held.unless_expired(context.now));
-        Ok(())
-    }
-
-    /// Sets a string and keeps the current expiry.
-    pub(super) fn rewrite(&mut self, value: &[u8], context: Context<'_>) -> Result<(), Reply> {
-        let expires_at = self.content.held.as_ref().and_then(|held| held.expires_at);
-        let kept = (!self.is_missing()).then_some(self.origin);
-        self.write(value, expires_at, context)?;
-        self.origin = kept.unwrap_or(ContentOrigin::New);
-        Ok(())
-    }
-
     /// Takes the value as a collection, which must be returned with `keep` or `put`. Without a value it is empty.
     ///
     /// # Errors
     /// The error reply, if the value has another type.
     pub(super) fn take<C: Collected>(&mut self) -> Result<C, Reply> {
-        if let Some(collection) = self.content.collection.take() {
-            return C::of(collection).map_err(|other| {
-                self.content.collection = Some(other);
-                Reply::wrong_type()
-            });
+        if let Some(collection) = self.content.collection.take_if(|of| of.kind() == C::KIND) {
+            return C::of(collection).ok_or_else(Reply::wrong_type);
         }
         match &self.content.held {
             None => Ok(C::default()),

@@ -123,19 +123,19 @@ impl FieldExpiries {
 
     /// How many fields expire.
     #[must_use]
-    pub const fn len(&self) -> usize {
+    pub fn len(&self) -> usize {
         self.by_name.len()
     }
 
     /// Whether no field expires.
     #[must_use]
-    pub const fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
     /// The encoded size, with the head.
     #[must_use]
-    pub const fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         HEAD_BYTES + self.by_name.bytes()
     }
 

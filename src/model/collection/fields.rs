@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::index::NameIndex;
 use super::runs::{EntryPlace, Form, Runs};
 use super::sorted_by_name;
 
@@ -13,6 +14,8 @@ use super::sorted_by_name;
 pub struct Fields {
     runs: Runs,
     is_sorted: bool,
+    /// Only a large one has it.
+    pub(super) index: Option<NameIndex>,
 }
 
 impl Default for Fields {
@@ -20,6 +23,7 @@ impl Default for Fields {
         Self {
             runs: Runs::new(Form::Fields),
             is_sorted: false,
+            index: None,
         }
     }
 }
@@ -30,6 +34,7 @@ impl Fields {
         let mut fields = Self {
             runs,
             is_sorted: false,
+            index: None,
         };
         fields.sort_if_many();
         Some(fields)
@@ -38,7 +43,11 @@ impl Fields {
     pub(super) fn with(&self, runs: Runs) -> Self {
         // Another node, which has seen only the few fields that are left, adds the next ones at the end.
         let is_sorted = self.is_sorted && runs.len() > WRITTEN_MAX;
-        let mut fields = Self { runs, is_sorted };
+        let mut fields = Self {
+            runs,
+            is_sorted,
+            index: None,
+        };
         fields.sort_if_many();
         fields
     }
@@ -54,6 +63,10 @@ impl Fields {
         self.runs.share(place).map(|(_, value)| value)
     }
 
+    pub(super) fn value(&self, field: &[u8]) -> Option<&[u8]> {
+        Some(self.runs.get(self.place(field).ok()?)?.1)
+    }
+
     /// Sets a field. Returns whether it is new.
     pub fn set(&mut self, field: &[u8], value: &[u8]) -> bool {
         match self.place(field) {
@@ -64,6 +77,9 @@ impl Fields {
             Err(place) => {
                 self.runs.splice(place, 0, &[(field, value)]);
                 self.sort_if_many();
+                if let Some(index) = &mut self.index {
+                    index.put(field, Some(value));
+                }
                 true
             }
         }
@@ -74,6 +90,9 @@ impl Fields {
         let place = self.place(field);
         if let Ok(place) = place {
             self.runs.splice(place, 1, &[]);
+            if let Some(index) = &mut self.index {
+                index.put(field, None);
+            }
         }
         place.is_ok()
     }
@@ -91,7 +110,7 @@ impl Fields {
     /// The place of a field, or the one that it would have.
     fn place(&self, field: &[u8]) -> Result<EntryPlace, EntryPlace> {
         let place = match self.is_sorted {
-            true => self.runs.find(|(name, _)| name < field),
+            true => self.runs.find_name(field),
             false => {
                 let number = self.runs.iter().position(|(name, _)| name == field);
                 self.runs.place(number.unwrap_or(self.runs.len()))

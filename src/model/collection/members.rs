@@ -2,18 +2,22 @@
 
 use bytes::Bytes;
 
+use super::index::NameIndex;
 use super::runs::{EntryPlace, Form, Runs};
 
 /// The members of a set, sorted, so that each is found in O(log n) time.
 #[derive(Debug, Clone)]
 pub struct Members {
     runs: Runs,
+    /// Only a large one has it.
+    pub(super) index: Option<NameIndex>,
 }
 
 impl Default for Members {
     fn default() -> Self {
         Self {
             runs: Runs::new(Form::Names),
+            index: None,
         }
     }
 }
@@ -22,12 +26,12 @@ impl Members {
     pub(super) fn find_entries(value: &Bytes) -> Option<Self> {
         let runs = Runs::decode(Form::Names, value)?;
         let is_sorted = runs.iter().is_sorted_by(|a, b| a < b);
-        is_sorted.then_some(Self { runs })
+        is_sorted.then_some(Self { runs, index: None })
     }
 
     #[expect(clippy::unused_self, reason = "all collections have the same method")]
     pub(super) const fn with(&self, runs: Runs) -> Self {
-        Self { runs }
+        Self { runs, index: None }
     }
 
     pub(super) const fn runs(&self) -> &Runs {
@@ -40,7 +44,7 @@ impl Members {
         let members: Vec<_> = members.map(|member| (member, &[][..])).collect();
         let mut runs = Runs::new(Form::Names);
         runs.splice(EntryPlace::default(), 0, &members);
-        Self { runs }
+        Self { runs, index: None }
     }
 
     /// Whether it is a member.
@@ -54,6 +58,9 @@ impl Members {
         let place = self.place(member);
         if let Err(place) = place {
             self.runs.splice(place, 0, &[(member, &[])]);
+            if let Some(index) = &mut self.index {
+                index.put(member, Some(&[]));
+            }
         }
         place.is_err()
     }
@@ -62,7 +69,7 @@ impl Members {
     pub fn remove(&mut self, member: &[u8]) -> bool {
         let place = self.place(member);
         if let Ok(place) = place {
-            self.runs.splice(place, 1, &[]);
+            self.remove_at(place);
         }
         place.is_ok()
     }
@@ -71,7 +78,7 @@ impl Members {
     pub fn take(&mut self, number: usize) -> Option<Bytes> {
         let place = self.runs.place(number);
         let (member, _) = self.runs.share(place)?;
-        self.runs.splice(place, 1, &[]);
+        self.remove_at(place);
         Some(member)
     }
 
@@ -83,7 +90,7 @@ impl Members {
             let taken = Form::Names.encode(found.filter_map(|place| self.runs.get(place)));
             // From the end, so that the numbers of the others stay the same.
             for number in numbers.iter().rev() {
-                self.runs.splice(self.runs.place(*number), 1, &[]);
+                self.remove_at(self.runs.place(*number));
             }
             return taken;
         }
@@ -100,12 +107,20 @@ impl Members {
         // They were encoded here, so they can be decoded.
         let left = Runs::decode(Form::Names, &left);
         self.runs = left.map_or_else(|| Runs::new(Form::Names), |left| left.owned());
+        self.index = None;
         taken
+    }
+
+    fn remove_at(&mut self, place: EntryPlace) {
+        if let Some((index, entry)) = self.index.as_mut().zip(self.runs.get(place)) {
+            index.put(entry.0, None);
+        }
+        self.runs.splice(place, 1, &[]);
     }
 
     /// The place of a member, or the one that it would have.
     fn place(&self, member: &[u8]) -> Result<EntryPlace, EntryPlace> {
-        let place = self.runs.find(|(other, _)| other < member);
+        let place = self.runs.find_name(member);
         match self
             .runs
             .get(place)

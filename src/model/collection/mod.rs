@@ -7,25 +7,32 @@
 mod elements;
 mod expiries;
 mod fields;
+mod index;
 mod members;
+mod paged;
 mod ranking;
 mod runs;
+mod scan;
 mod stored;
+mod tree;
 
 use std::sync::OnceLock;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use thiserror::Error;
 
+use self::index::NameIndex;
 use super::Kind;
 use super::patch::Splice;
 pub use elements::Elements;
 pub use expiries::{FieldExpiries, own_expiry};
 pub use fields::Fields;
 pub use members::Members;
+pub use paged::PagedString;
 pub use ranking::{Ranking, Score};
 use runs::Runs;
 pub use runs::{Entries, Form, Parts};
+pub use scan::SCANNED_AT_ONCE;
 pub use stored::StoredCollection;
 
 /// The value does not have the form of its type.
@@ -47,10 +54,7 @@ pub trait Collected: Default + Clone + Into<Collection> {
     fn decode(value: &Bytes) -> Result<Self, Damaged>;
 
     /// The collection, if it is of this type.
-    ///
-    /// # Errors
-    /// The same collection, if it is of another type.
-    fn of(collection: Collection) -> Result<Self, Collection>;
+    fn of(collection: Collection) -> Option<Self>;
 
     /// All entries, in order.
     fn entries(&self) -> impl Iterator<Item = Parts<'_>> + Clone;
@@ -75,23 +79,27 @@ pub trait Collected: Default + Clone + Into<Collection> {
 
 macro_rules! collections {
     ($($(#[$doc:meta])* $kind:ident($of:ident, $form:ident)),+ $(,)?) => {
-        /// A collection of any type.
+        /// A collection of any type, or a long string.
         #[derive(Debug, Clone)]
         pub enum Collection {
             $($(#[$doc])* $kind($of),)+
+            /// A string.
+            String(PagedString),
         }
 
         impl Collection {
-            fn runs(&self) -> &Runs {
+            fn runs(&self) -> Option<&Runs> {
                 match self {
-                    $(Self::$kind(of) => of.runs(),)+
+                    $(Self::$kind(of) => Some(of.runs()),)+
+                    Self::String(_) => None,
                 }
             }
 
-            /// The same collection with other runs.
+            /// The same collection with other runs, and without an index.
             fn with(&self, runs: Runs) -> Self {
                 match self {
                     $(Self::$kind(of) => Self::$kind(of.with(runs)),)+
+                    Self::String(_) => self.clone(),
                 }
             }
 
@@ -100,14 +108,16 @@ macro_rules! collections {
             pub const fn kind(&self) -> Kind {
                 match self {
                     $(Self::$kind(_) => Kind::$kind,)+
+                    Self::String(_) => Kind::String,
                 }
             }
 
-            /// Finds the entries of a value. `None`: it is a string, or damaged.
+            /// Finds the entries of a value. `None`: it has another kind, or is damaged.
             #[must_use]
             pub fn decode(kind: Kind, value: &Bytes) -> Option<Self> {
                 match kind {
-                    Kind::String | Kind::Locked | Kind::TimedHash => None,
+                    Kind::String => Some(Self::String(value.clone().into())),
+                    Kind::Locked | Kind::TimedHash => None,
                     Kind::Siblings | Kind::Counter | Kind::MergeableSet => None,
                     Kind::Cached | Kind::Pending | Kind::Tag => None,
                     $(Kind::$kind => $of::find_entries(value).map(Self::$kind),)+
@@ -130,10 +140,10 @@ macro_rules! collections {
                     Self::find_entries(value).ok_or(Damaged)
                 }
 
-                fn of(collection: Collection) -> Result<Self, Collection> {
+                fn of(collection: Collection) -> Option<Self> {
                     match collection {
-                        Collection::$kind(of) => Ok(of),
-                        other => Err(other),
+                        Collection::$kind(of) => Some(of),
+                        _ => None,
                     }
                 }
 
@@ -176,68 +186,128 @@ impl Collection {
     /// The value. It is copied if it was changed.
     #[must_use]
     pub fn encode(&self) -> Bytes {
-        self.runs().encode()
+        self.first_bytes(usize::MAX)
+    }
+
+    /// The encoding of so many entries at the beginning. Those of a string are its bytes.
+    #[must_use]
+    pub fn first_bytes(&self, entries: usize) -> Bytes {
+        if let Self::String(string) = self {
+            return string.slice(0..entries.min(string.len()));
+        }
+        self.runs()
+            .map(|runs| runs.slice(runs.place(0), entries.min(runs.len())))
+            .unwrap_or_default()
     }
 
     /// The collection after the changes of a [`difference`](crate::model::difference); `None`: that is from another value.
     #[must_use]
     pub fn patched(&self, changes: &[Splice<'_>]) -> Option<Self> {
-        let mut runs = self.runs().clone();
+        if let Self::String(string) = self {
+            return string.patched(changes).map(Self::String);
+        }
+        let mut runs = self.runs()?.clone();
         // From the end, so that the offsets of the others stay the same.
         let changes = changes.iter().copied().rev();
         let replaced = changes.map(|(offset, removed, added)| runs.patch(offset, removed, added));
         let replaced: Vec<_> = replaced.collect::<Option<_>>()?;
-        Some(match self {
-            Self::SortedSet(members) => Self::SortedSet(members.changed(runs, &replaced)),
-            Self::Hash(_) | Self::Set(_) | Self::List(_) => self.with(runs),
-        })
+        let index = self.index().and_then(|index| index.patched(&replaced));
+        Some(self.with(runs).with_index(index).indexed())
     }
 
-    /// The same collection, prepared for many changes and searches: each takes O(log n) time from now on.
+    /// The same collection, prepared for many changes, searches and scans: each takes O(log n) time from now on.
     #[must_use]
-    pub fn indexed(mut self) -> Self {
-        if let Self::SortedSet(members) = &mut self {
-            members.index();
+    pub fn indexed(self) -> Self {
+        let needs_index = match &self {
+            Self::Hash(_) | Self::Set(_) => self.count() > SCANNED_AT_ONCE,
+            Self::SortedSet(_) => true,
+            Self::List(_) | Self::String(_) => false,
+        };
+        if !needs_index || self.index().is_some() {
+            return self;
         }
-        self
+        let index = self.runs().map(NameIndex::of);
+        self.with_index(index)
     }
 
     /// A copy that shares no memory with the value that it was decoded from.
     #[must_use]
     pub fn owned(&self) -> Self {
-        self.with(self.runs().owned())
+        if let Self::String(string) = self {
+            return Self::String(string.owned());
+        }
+        self.runs().map_or_else(
+            || self.clone(),
+            |runs| self.with(runs.owned()).with_index(self.index().cloned()),
+        )
     }
 
     /// About how much memory it takes.
     #[must_use]
     pub fn memory(&self) -> usize {
-        match self {
-            // The members are sorted by name too.
-            Self::SortedSet(_) => 2 * self.runs().memory(),
-            Self::Hash(_) | Self::Set(_) | Self::List(_) => self.runs().memory(),
+        if let Self::String(string) = self {
+            return string.memory();
         }
+        self.runs().map_or(0, Runs::memory) + self.index().map_or(0, NameIndex::memory)
     }
 
     /// The value in parts. Those that were not changed share the memory of the value that it was decoded from.
     #[must_use]
     pub fn parts(&self) -> Vec<Bytes> {
-        self.runs().parts()
+        self.runs().map_or_else(|| vec![self.encode()], Runs::parts)
     }
 
     /// The size of the value.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.runs().bytes()
+        if let Self::String(string) = self {
+            return string.len();
+        }
+        self.runs().map_or(0, Runs::bytes)
+    }
+
+    /// The number of entries.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.runs().map_or_else(|| self.bytes(), Runs::len)
     }
 
     /// The mean size of an entry.
     #[must_use]
     pub fn mean_bytes(&self) -> usize {
-        self.runs().bytes() / self.runs().len().max(1)
+        self.bytes() / self.count().max(1)
+    }
+
+    /// Adds the changes since an earlier state, which begins at this offset. `None`: it is another value altogether.
+    fn put_difference(&self, before: &Self, offset: usize, out: &mut BytesMut) -> Option<()> {
+        if let (Self::String(new), Self::String(old)) = (self, before) {
+            return new.put_difference(old, offset, out);
+        }
+        let (new, old) = self.runs().zip(before.runs())?;
+        (self.kind() == before.kind()).then(|| new.put_difference(old, offset, out))
+    }
+
+    const fn index(&self) -> Option<&NameIndex> {
+        match self {
+            Self::Hash(Fields { index, .. })
+            | Self::Set(Members { index, .. })
+            | Self::SortedSet(Ranking { index, .. }) => index.as_ref(),
+            Self::List(_) | Self::String(_) => None,
+        }
+    }
+
+    fn with_index(mut self, new: Option<NameIndex>) -> Self {
+        if let Self::Hash(Fields { index, .. })
+        | Self::Set(Members { index, .. })
+        | Self::SortedSet(Ranking { index, .. }) = &mut self
+        {
+            *index = new;
+        }
+        self
     }
 }
 
-/// The value of a record that is a large collection. It is put together only where it is needed as a whole.
+/// The value of a record that is a large collection or a long string. It is put together only where it is needed as a whole.
 #[derive(Debug, Clone)]
 pub struct LargeCollection {
     entries: StoredCollection,
@@ -288,7 +358,7 @@ impl Eq for Collection {}
 pub const LARGE_COLLECTION_BYTES: usize = 8 * 1024;
 
 /// The maximum memory that is needed to change a collection whose value has this size: for the old value, the new one,
-/// and the index of a sorted set.
+/// and the index.
 #[must_use]
 pub const fn changed_bytes_max(value_bytes: usize) -> usize {
     5 * value_bytes

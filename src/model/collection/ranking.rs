@@ -1,12 +1,11 @@
 //! The members of a sorted set, with their scores.
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::runs::{EntryPlace, Form, Parts, Replaced, Runs};
-use super::sorted_by_name;
+use super::index::NameIndex;
+use super::runs::{EntryPlace, Form, Parts, Runs, is_less};
 
 /// A score: any number except NaN.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -31,9 +30,11 @@ impl Score {
     /// Decodes a score. Missing bytes at the end are zeros: those of most numbers are.
     #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut all = [0; size_of::<f64>()];
-        all.get_mut(..bytes.len())?.copy_from_slice(bytes);
-        Self::new(f64::from_be_bytes(all))
+        let zeros = size_of::<f64>().checked_sub(bytes.len())?;
+        let bits = bytes
+            .iter()
+            .fold(0_u64, |bits, byte| bits << 8 | u64::from(*byte));
+        Self::new(f64::from_bits(bits << (8 * zeros.min(7))))
     }
 
     fn encode(self) -> ([u8; size_of::<f64>()], usize) {
@@ -62,9 +63,9 @@ impl Ord for Score {
 #[derive(Debug, Clone)]
 pub struct Ranking {
     runs: Runs,
-    /// The same, sorted by name. The store keeps it with each large sorted set. For a smaller one it is only created if
+    /// The store keeps it with each large sorted set. For a smaller one it is only created if
     /// several members are looked up.
-    names: Option<Box<Runs>>,
+    pub(super) index: Option<NameIndex>,
     searches: usize,
 }
 
@@ -72,7 +73,7 @@ impl Default for Ranking {
     fn default() -> Self {
         Self {
             runs: Runs::new(Form::Pairs),
-            names: None,
+            index: None,
             searches: 0,
         }
     }
@@ -95,50 +96,11 @@ impl Ranking {
         })
     }
 
-    /// The same members in other memory.
-    pub(super) fn with(&self, runs: Runs) -> Self {
+    pub(super) const fn with(&self, runs: Runs) -> Self {
         Self {
             runs,
-            names: self.names.clone(),
+            index: None,
             searches: self.searches,
-        }
-    }
-
-    /// The members after some runs were replaced.
-    pub(super) fn changed(&self, runs: Runs, replaced: &[Replaced]) -> Self {
-        let mut changed = self.with(runs);
-        let Some(names) = &mut changed.names else {
-            return changed;
-        };
-        // A member that moves to another run is removed from one and added to another, in any order.
-        let (mut removed, mut added) = (Vec::new(), BTreeMap::new());
-        for runs in replaced {
-            let (before, after) = runs.differing(Form::Pairs);
-            removed.extend(before);
-            added.extend(after);
-        }
-        if are_many(removed.len() + added.len(), changed.runs.len()) {
-            changed.names = None;
-            changed.index();
-            return changed;
-        }
-        removed.retain(|(name, _)| !added.contains_key(name));
-        for (name, _) in removed {
-            put_name(names, name, None);
-        }
-        for (name, score) in added {
-            put_name(names, name, Some(score));
-        }
-        changed
-    }
-
-    /// Sorts the members by name too, so that each is found in O(log n) time from now on.
-    pub(super) fn index(&mut self) {
-        if self.names.is_none() {
-            let mut names = Runs::new(Form::Pairs);
-            let sorted = sorted_by_name(self.runs.iter());
-            names.splice(EntryPlace::default(), 0, &sorted);
-            self.names = Some(Box::new(names));
         }
     }
 
@@ -167,18 +129,16 @@ impl Ranking {
 
     /// The score of a member.
     pub fn score(&mut self, member: &[u8]) -> Option<Score> {
-        if self.names.is_none() && self.runs.len() > SEARCHED_MAX {
+        if self.index.is_none() && self.runs.len() > SEARCHED_MAX {
             self.searches += 1;
             if self.searches > SEARCHES_MAX {
-                self.index();
+                self.index = Some(NameIndex::of(&self.runs));
             }
         }
-        let found = match &self.names {
-            Some(names) => names.get(names.find(|(name, _)| name < member)),
-            None => self.runs.iter().find(|(name, _)| *name == member),
-        };
-        let (_, score) = found.filter(|(name, _)| *name == member)?;
-        Score::decode(score)
+        Score::decode(match &self.index {
+            Some(index) => index.get(member)?,
+            None => self.runs.iter().find(|(name, _)| *name == member)?.1,
+        })
     }
 
     /// Sets the score of a member.
@@ -193,8 +153,8 @@ impl Ranking {
         let (bytes, length) = score.encode();
         let entry = (member, &bytes[..length]);
         self.runs.splice(self.place(score, member), 0, &[entry]);
-        if let Some(names) = &mut self.names {
-            put_name(names, member, Some(entry.1));
+        if let Some(index) = &mut self.index {
+            index.put(member, Some(entry.1));
         }
     }
 
@@ -203,8 +163,8 @@ impl Ranking {
         let score = self.score(member);
         if let Some(score) = score {
             self.runs.splice(self.place(score, member), 1, &[]);
-            if let Some(names) = &mut self.names {
-                put_name(names, member, None);
+            if let Some(index) = &mut self.index {
+                index.put(member, None);
             }
         }
         score.is_some()
@@ -213,13 +173,11 @@ impl Ranking {
     /// Removes so many members from this rank on.
     pub fn remove_ranks(&mut self, from: usize, count: usize) {
         let place = self.runs.place(from);
-        if are_many(count, self.runs.len()) {
-            // They are sorted again when they are needed.
-            self.names = None;
-        }
-        if let Some(names) = &mut self.names {
+        // It is made again when it is needed.
+        self.index.take_if(|index| index.are_many(count));
+        if let Some(index) = &mut self.index {
             let removed = self.runs.iter_from(place).take(count);
-            removed.for_each(|(member, _)| put_name(names, member, None));
+            removed.for_each(|(member, _)| index.put(member, None));
         }
         self.runs.splice(place, count, &[]);
     }
@@ -244,26 +202,11 @@ impl Ranking {
     }
 
     fn place(&self, score: Score, member: &[u8]) -> EntryPlace {
-        self.runs
-            .find(|entry| (score_of(entry), entry.0) < (score, member))
+        self.runs.find(|entry| match score_of(entry).cmp(&score) {
+            Ordering::Equal => is_less(entry.0, member),
+            order => order.is_lt(),
+        })
     }
-}
-
-/// Whether it takes less time to sort all members by name again than to change so many of them.
-const fn are_many(changed: usize, len: usize) -> bool {
-    changed > len / 8
-}
-
-/// Sets the score of a member in a list that is sorted by name; `None` removes it.
-fn put_name(names: &mut Runs, member: &[u8], score: Option<&[u8]>) {
-    let place = names.find(|(name, _)| name < member);
-    let held = names.get(place).filter(|(name, _)| *name == member);
-    if held.map(|(_, score)| score) == score {
-        return;
-    }
-    let removed = usize::from(held.is_some());
-    let added = score.map(|score| (member, score));
-    names.splice(place, removed, added.as_slice());
 }
 
 /// The scores were checked when the value was decoded.

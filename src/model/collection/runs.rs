@@ -1,18 +1,15 @@
-//! Entries one after the other, in *runs* of some kilobytes.
+//! Entries one after the other, in *runs* of about a kilobyte.
 //!
-//! A change copies only the run in which it takes place, and the list of its neighbours. All others are shared with the
-//! states before, so a change costs about the same in a collection of any size, and a copy of a collection takes next to
-//! no time and memory. These are the leaves of a B-tree. There are a few thousand of them at most, so that two levels are
-//! enough.
+//! A change copies only the run in which it takes place. All others are shared with the states before, so a copy of a
+//! collection takes next to no time and memory.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
+use super::tree::{Run, Tree};
 use crate::model::packed::{packed_bytes, put_part, split_part};
-use crate::model::patch::{put_difference, unshared};
 
 /// A name and a value. In collections without one of them, the value is empty.
 pub type Parts<'a> = (&'a [u8], &'a [u8]);
@@ -36,6 +33,7 @@ pub enum Form {
 
 impl Form {
     /// The first entry, and the rest; `None`: there is none, or it is damaged.
+    #[inline]
     fn split(self, bytes: &[u8]) -> Option<(Parts<'_>, &[u8])> {
         let (name, rest) = match self {
             Self::Fields | Self::Times => split_part(bytes)?,
@@ -96,7 +94,11 @@ impl Form {
 
 /// Splits off a part whose length has seven bits in each byte, the lowest first, and the top bit set in all but the last
 /// byte (LEB128).
+#[inline]
 fn split_short(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    if let [length @ ..0x80, rest @ ..] = bytes {
+        return rest.split_at_checked((*length).into());
+    }
     let mut length = 0_usize;
     for (place, &byte) in bytes.iter().enumerate().take(LENGTH_BYTES_MAX) {
         length |= usize::from(byte & 0x7f) << (7 * place);
@@ -155,40 +157,7 @@ impl<'a> Iterator for Entries<'a> {
 #[derive(Debug, Clone)]
 pub(super) struct Runs {
     form: Form,
-    groups: Vec<Arc<Group>>,
-    len: usize,
-    bytes: usize,
-}
-
-/// Some dozens of runs. They are shared until one of them changes.
-#[derive(Debug, Clone, Default)]
-struct Group {
-    runs: Vec<Run>,
-    /// How many entries they have.
-    len: usize,
-    bytes: usize,
-}
-
-#[derive(Debug, Clone)]
-struct Run {
-    entries: Bytes,
-    len: u32,
-}
-
-impl Group {
-    fn of(runs: Vec<Run>) -> Self {
-        let mut group = Self {
-            runs,
-            ..Self::default()
-        };
-        group.count();
-        group
-    }
-
-    fn count(&mut self) {
-        self.len = self.runs.iter().map(|run| run.len as usize).sum();
-        self.bytes = self.runs.iter().map(|run| run.entries.len()).sum();
-    }
+    tree: Tree,
 }
 
 /// The position of an entry, or the end.
@@ -241,116 +210,75 @@ impl Replaced {
 }
 
 impl Runs {
-    pub(super) const fn new(form: Form) -> Self {
+    pub(super) fn new(form: Form) -> Self {
         Self {
             form,
-            groups: Vec::new(),
-            len: 0,
-            bytes: 0,
+            tree: Tree::default(),
         }
     }
 
     /// Finds the entries of a value, which is not copied; `None`: it is damaged.
     pub(super) fn decode(form: Form, value: &Bytes) -> Option<Self> {
-        Some(Self::of(form, cut(form, value, |part| part)?))
+        if value.len() >= RUN_BYTES_MAX {
+            return Some(Self::of(form, cut(form, value, |part| part)?));
+        }
+        let mut runs = Self::new(form);
+        runs.replace(0..0, value.clone())?;
+        Some(runs)
     }
 
     fn of(form: Form, runs: Vec<Run>) -> Self {
-        let mut all = Self::new(form);
-        all.groups = grouped(runs).collect();
-        all.count();
-        all
+        Self {
+            form,
+            tree: Tree::of(runs),
+        }
     }
 
-    fn count(&mut self) {
-        self.len = self.groups.iter().map(|group| group.len).sum();
-        self.bytes = self.groups.iter().map(|group| group.bytes).sum();
-    }
-
-    pub(super) fn encode(&self) -> Bytes {
-        self.slice(EntryPlace::default(), self.len)
+    #[cfg(test)]
+    fn encode(&self) -> Bytes {
+        self.slice(EntryPlace::default(), self.len())
     }
 
     pub(super) fn parts(&self) -> Vec<Bytes> {
-        let runs = self.runs_from(0);
-        runs.map(|run| run.entries.clone()).collect()
+        self.tree
+            .iter_from(0)
+            .map(|run| run.entries.clone())
+            .collect()
     }
 
-    /// Adds the changes since an earlier state, which begins at this offset. Groups that both share are not looked into.
-    pub(super) fn put_difference(&self, before: &Self, mut offset: usize, out: &mut BytesMut) {
-        let parts = |groups: &[Arc<Group>]| -> Vec<Bytes> {
-            let runs = groups.iter().flat_map(|group| &group.runs);
-            runs.map(|run| run.entries.clone()).collect()
-        };
-        let (old, new, mut passed) = (&before.groups, &self.groups, 0);
-        for (removed, added) in unshared(old, new, Arc::as_ptr) {
-            let between = old[passed..removed.start].iter();
-            offset += between.map(|group| group.bytes).sum::<usize>();
-            passed = removed.start;
-            put_difference(offset, &parts(&old[removed]), &parts(&new[added]), out);
-        }
+    /// Adds the changes since an earlier state, which begins at this offset.
+    pub(super) fn put_difference(&self, before: &Self, offset: usize, out: &mut BytesMut) {
+        self.tree.put_difference(&before.tree, offset, out);
     }
 
-    pub(super) const fn len(&self) -> usize {
-        self.len
+    pub(super) fn len(&self) -> usize {
+        self.tree.extent().entries
     }
 
     /// The encoded size.
-    pub(super) const fn bytes(&self) -> usize {
-        self.bytes
-    }
-
-    /// The run with this number.
-    fn run(&self, number: usize) -> Option<&Run> {
-        self.runs_from(number).next()
-    }
-
-    fn runs_from(&self, number: usize) -> impl Iterator<Item = &Run> + Clone {
-        let (group, run) = self.gap(number);
-        let first = self.groups.get(group);
-        let first = first.map_or(&[][..], |group| &group.runs[run..]);
-        let rest = self.groups.iter().skip(group + 1);
-        first.iter().chain(rest.flat_map(|group| &group.runs))
-    }
-
-    /// The group of the run with this number, and its number there; or the end of the last group.
-    fn gap(&self, mut number: usize) -> (usize, usize) {
-        for (place, group) in self.groups.iter().enumerate() {
-            let is_last = place + 1 == self.groups.len();
-            if number < group.runs.len() || is_last {
-                return (place, number.min(group.runs.len()));
-            }
-            number -= group.runs.len();
-        }
-        (0, 0)
+    pub(super) fn bytes(&self) -> usize {
+        self.tree.extent().bytes
     }
 
     fn run_count(&self) -> usize {
-        self.groups.iter().map(|group| group.runs.len()).sum()
+        self.tree.extent().runs
     }
 
     /// The place of the entry with this number.
     pub(super) fn place(&self, number: usize) -> EntryPlace {
-        let (mut left, mut run) = (number, 0);
-        for group in &self.groups {
-            if left >= group.len {
-                (left, run) = (left - group.len, run + group.runs.len());
-                continue;
-            }
-            for Run { entries, len } in &group.runs {
-                if left < *len as usize {
-                    return EntryPlace {
-                        run,
-                        entry: left,
-                        at: self.skipped(entries, left),
-                    };
+        match self.tree.seek(number, |extent| extent.entries) {
+            Some((run, before)) if number < self.len() => {
+                let entry = number - before.entries;
+                EntryPlace {
+                    run: before.runs,
+                    entry,
+                    at: self.skipped(&run.entries, entry),
                 }
-                (left, run) = (left - *len as usize, run + 1);
             }
-        }
-        EntryPlace {
-            run,
-            ..EntryPlace::default()
+            Some(_) | None => EntryPlace {
+                run: self.run_count(),
+                ..EntryPlace::default()
+            },
         }
     }
 
@@ -363,21 +291,16 @@ impl Runs {
 
     /// The number of the entry at this place.
     pub(super) fn number(&self, place: EntryPlace) -> usize {
-        let (mut number, mut runs) = (place.entry, place.run);
-        for group in &self.groups {
-            if runs < group.runs.len() {
-                let before = group.runs[..runs].iter().map(|run| run.len as usize);
-                return number + before.sum::<usize>();
-            }
-            (number, runs) = (number + group.len, runs - group.runs.len());
+        match self.tree.seek(place.run, |extent| extent.runs) {
+            Some((_, before)) if before.runs == place.run => before.entries + place.entry,
+            Some(_) | None => self.len(),
         }
-        number
     }
 
     /// The place so many entries behind another one.
     fn advance(&self, place: EntryPlace, count: usize) -> EntryPlace {
-        match self.run(place.run) {
-            Some(run) if place.entry + count < run.len as usize => EntryPlace {
+        match self.tree.get(place.run) {
+            Some(run) if place.entry + count < run.len => EntryPlace {
                 run: place.run,
                 entry: place.entry + count,
                 at: place.at + self.skipped(&run.entries[place.at..], count),
@@ -388,27 +311,19 @@ impl Runs {
 
     /// The first entry that is not before something. Those before it must be at the beginning.
     pub(super) fn find(&self, mut is_before: impl FnMut(Parts<'_>) -> bool) -> EntryPlace {
-        let mut begins_before = |run: &Run| {
+        let begins_before = |run: &Run| {
             let first = Entries::of(self.form, &run.entries).next();
             first.is_some_and(&mut is_before)
         };
-        let group = self
-            .groups
-            .partition_point(|group| group.runs.first().is_some_and(&mut begins_before));
-        let Some(group) = group.checked_sub(1) else {
+        let Some((Run { entries, .. }, run)) = self.tree.last_where(begins_before) else {
             return EntryPlace::default();
         };
-        let runs = &self.groups[group].runs;
-        let number = runs.partition_point(&mut begins_before).saturating_sub(1);
-        let entries = &runs[number].entries;
         let (mut entry, mut rest) = (0, &entries[..]);
         while let Some((parts, behind)) = self.form.split(rest)
             && is_before(parts)
         {
             (entry, rest) = (entry + 1, behind);
         }
-        let before = self.groups[..group].iter().map(|group| group.runs.len());
-        let run = before.sum::<usize>() + number;
         match rest.is_empty() {
             true => EntryPlace {
                 run: run + 1,
@@ -422,15 +337,24 @@ impl Runs {
         }
     }
 
+    /// The first entry whose name is not less than this one, if they are sorted by name.
+    pub(super) fn find_name(&self, name: &[u8]) -> EntryPlace {
+        self.find(|(other, _)| is_less(other, name))
+    }
+
+    pub(super) const fn form(&self) -> Form {
+        self.form
+    }
+
     /// The entry at this place.
     pub(super) fn get(&self, place: EntryPlace) -> Option<Parts<'_>> {
-        let run = self.run(place.run)?;
+        let run = self.tree.get(place.run)?;
         Entries::of(self.form, &run.entries[place.at..]).next()
     }
 
     /// The entry at this place, shared.
     pub(super) fn share(&self, place: EntryPlace) -> Option<(Bytes, Bytes)> {
-        let run = self.run(place.run)?;
+        let run = self.tree.get(place.run)?;
         let (name, value) = self.get(place)?;
         Some((run.entries.slice_ref(name), run.entries.slice_ref(value)))
     }
@@ -443,7 +367,7 @@ impl Runs {
     /// The entries from this place on.
     pub(super) fn iter_from(&self, place: EntryPlace) -> impl Iterator<Item = Parts<'_>> + Clone {
         let form = self.form;
-        let mut runs = self.runs_from(place.run);
+        let mut runs = self.tree.iter_from(place.run);
         let first = runs.next();
         let first = first.map_or(&[][..], |run| &run.entries[place.at..]);
         let first = Entries::of(form, first);
@@ -453,7 +377,7 @@ impl Runs {
     /// So many entries from a place on, encoded. They are not copied if they are in one run.
     pub(super) fn slice(&self, from: EntryPlace, count: usize) -> Bytes {
         let end = self.advance(from, count);
-        let runs = (from.run..=end.run).zip(self.runs_from(from.run));
+        let runs = (from.run..=end.run).zip(self.tree.iter_from(from.run));
         let parts = runs.filter_map(|(number, run)| {
             let begin = if number == from.run { from.at } else { 0 };
             let end = if number == end.run {
@@ -474,9 +398,12 @@ impl Runs {
 
     /// Removes so many entries from a place on, and adds others there.
     pub(super) fn splice(&mut self, from: EntryPlace, removed: usize, added: &[Parts<'_>]) {
+        if self.splice_within_run(from, removed, added).is_some() {
+            return;
+        }
         let end = self.advance(from, removed);
         let (mut first, mut last) = (from.run, end.run + usize::from(end.at > 0));
-        let run = |number| Some(&self.run(number)?.entries);
+        let run = |number| Some(&self.tree.get(number)?.entries);
         let head = run(from.run).map_or(&[][..], |run| &run[..from.at]);
         let tail = run(end.run).filter(|_| end.at > 0);
         let tail = tail.map_or(&[][..], |run| &run[end.at..]);
@@ -507,23 +434,40 @@ impl Runs {
         debug_assert!(replaced.is_some(), "they were encoded here");
     }
 
-    /// The run with the byte at this offset, or the last one; and the offset at which it begins.
-    fn run_at(&self, offset: usize) -> (usize, usize) {
-        let (mut number, mut begin) = (0, 0);
-        for group in &self.groups[..self.groups.len().saturating_sub(1)] {
-            if begin + group.bytes > offset {
-                break;
-            }
-            (number, begin) = (number + group.runs.len(), begin + group.bytes);
+    /// The usual case of [`Self::splice`]. `None`: runs have to be split or joined.
+    fn splice_within_run(
+        &mut self,
+        from: EntryPlace,
+        removed: usize,
+        added: &[Parts<'_>],
+    ) -> Option<()> {
+        let run = self
+            .tree
+            .get(from.run)
+            .filter(|run| from.entry + removed <= run.len)?;
+        let (head, rest) = run.entries.split_at(from.at);
+        let tail = &rest[self.skipped(rest, removed)..];
+        let size = head.len()
+            + added
+                .iter()
+                .map(|entry| self.form.bytes(*entry))
+                .sum::<usize>()
+            + tail.len();
+        if size >= RUN_BYTES_MAX || size < run.entries.len().min(RUN_BYTES) {
+            return None;
         }
-        let mut runs = self.runs_from(number).peekable();
-        while let Some(run) = runs.next()
-            && begin + run.entries.len() <= offset
-            && runs.peek().is_some()
-        {
-            (number, begin) = (number + 1, begin + run.entries.len());
-        }
-        (number, begin)
+        let mut out = BytesMut::with_capacity(size);
+        out.put_slice(head);
+        added
+            .iter()
+            .for_each(|entry| self.form.put(*entry, &mut out));
+        out.put_slice(tail);
+        let run = Run {
+            entries: out.freeze(),
+            len: run.len - removed + added.len(),
+        };
+        self.tree.splice(from.run..from.run + 1, [run]);
+        Some(())
     }
 
     /// Replaces so many bytes from an offset in the encoded value on. `None`: then these are no entries.
@@ -533,10 +477,11 @@ impl Runs {
         removed: usize,
         added: &[u8],
     ) -> Option<Replaced> {
-        let (first, begin) = self.run_at(offset);
+        let found = self.tree.seek(offset, |extent| extent.bytes);
+        let (first, begin) = found.map_or((0, 0), |(_, before)| (before.runs, before.bytes));
         let stop = offset.checked_add(removed)?;
         let (mut last, mut end, mut before) = (first, begin, Vec::new());
-        for run in self.runs_from(first) {
+        for run in self.tree.iter_from(first) {
             if last > first && end >= stop {
                 break;
             }
@@ -562,7 +507,7 @@ impl Runs {
 
     /// A copy whose runs have memory of their own: they may be slices of a long value, which would stay in memory.
     pub(super) fn owned(&self) -> Self {
-        let copied = self.runs_from(0).map(|run| Run {
+        let copied = self.tree.iter_from(0).map(|run| Run {
             entries: Bytes::copy_from_slice(&run.entries),
             len: run.len,
         });
@@ -571,70 +516,51 @@ impl Runs {
 
     /// About how much memory they take.
     pub(super) fn memory(&self) -> usize {
-        self.bytes + self.run_count() * RUN_OVERHEAD_BYTES
+        self.bytes() + self.run_count() * RUN_OVERHEAD_BYTES
     }
 
     /// Replaces whole runs. `None`: the bytes are no entries, and nothing is changed.
     fn replace(&mut self, range: Range<usize>, bytes: Bytes) -> Option<()> {
-        let new = match bytes.len() {
-            0 => Vec::new(),
+        if bytes.len() >= RUN_BYTES_MAX {
             // Runs of their own, and not parts of a larger one, which would stay in memory.
-            RUN_BYTES_MAX.. => cut(self.form, &bytes, |part| Bytes::copy_from_slice(&part))?,
-            _ => {
-                let mut entries = Entries::of(self.form, &bytes);
-                let len = entries.by_ref().count();
-                if !entries.rest.is_empty() {
-                    return None;
-                }
-                vec![Run {
-                    entries: bytes,
-                    len: u32::try_from(len).unwrap_or(u32::MAX),
-                }]
-            }
-        };
-        if self.groups.is_empty() {
-            self.groups.push(Arc::default());
+            let runs = cut(self.form, &bytes, |part| Bytes::copy_from_slice(&part))?;
+            self.tree.splice(range, runs);
+            return Some(());
         }
-        let (first, from) = self.gap(range.start);
-        let (last, to) = match self.gap(range.end) {
-            (last, 0) if last > first => (last - 1, self.groups[last - 1].runs.len()),
-            end => end,
-        };
-        let behind = (first < last).then(|| self.groups[last].runs[to..].to_vec());
-        let group = Arc::make_mut(&mut self.groups[first]);
-        let to = if first < last { group.runs.len() } else { to };
-        let new = new.into_iter().chain(behind.into_iter().flatten());
-        group.runs.splice(from..to, new);
-        group.count();
-        self.groups.drain(first + 1..=last);
-        self.balance(first);
-        self.count();
+        let mut entries = Entries::of(self.form, &bytes);
+        let len = entries.by_ref().count();
+        if !entries.rest.is_empty() {
+            return None;
+        }
+        self.tree.splice(
+            range,
+            (len > 0).then_some(Run {
+                entries: bytes,
+                len,
+            }),
+        );
         Some(())
     }
+}
 
-    /// Splits a group that has grown, or joins it with a neighbour, so that there are never many short groups.
-    fn balance(&mut self, place: usize) {
-        let count = |place: usize| self.groups.get(place).map_or(0, |group| group.runs.len());
-        let range = match count(place) {
-            0 => place..place + 1,
-            len if len > GROUP_RUNS_MAX => place..place + 1,
-            len if place > 0 && len + count(place - 1) <= GROUP_RUNS => place - 1..place + 1,
-            len if place + 1 < self.groups.len() && len + count(place + 1) <= GROUP_RUNS => {
-                place..place + 2
-            }
-            _ => return,
-        };
-        let groups = &self.groups[range.clone()];
-        let runs = groups.iter().flat_map(|group| group.runs.iter().cloned());
-        let runs: Vec<Run> = runs.collect();
-        self.groups.splice(range, grouped(runs));
+/// The same as `a < b`, but several times faster for short names, because it is inlined.
+#[inline]
+pub(super) fn is_less(mut a: &[u8], mut b: &[u8]) -> bool {
+    while let Some(((first_a, rest_a), (first_b, rest_b))) =
+        a.split_first_chunk().zip(b.split_first_chunk())
+    {
+        if first_a != first_b {
+            return u64::from_be_bytes(*first_a) < u64::from_be_bytes(*first_b);
+        }
+        (a, b) = (rest_a, rest_b);
     }
+    a.iter().lt(b)
 }
 
 /// Splits bytes into runs; `None`: they are no entries.
 fn cut(form: Form, bytes: &Bytes, keep: impl Fn(Bytes) -> Bytes) -> Option<Vec<Run>> {
     let mut entries = Entries::of(form, bytes);
-    let (mut runs, mut from, mut len) = (Vec::new(), 0, 0_u32);
+    let (mut runs, mut from, mut len) = (Vec::new(), 0, 0);
     while entries.next().is_some() {
         len += 1;
         let end = bytes.len() - entries.rest.len();
@@ -647,25 +573,12 @@ fn cut(form: Form, bytes: &Bytes, keep: impl Fn(Bytes) -> Bytes) -> Option<Vec<R
     entries.rest.is_empty().then_some(runs)
 }
 
-fn grouped(runs: Vec<Run>) -> impl Iterator<Item = Arc<Group>> {
-    let mut runs = runs.into_iter().peekable();
-    std::iter::from_fn(move || {
-        runs.peek()?;
-        let group = runs.by_ref().take(GROUP_RUNS).collect();
-        Some(Arc::new(Group::of(group)))
-    })
-}
-
 /// From this size on, runs are not extended.
-const RUN_BYTES: usize = 2 * 1024;
+const RUN_BYTES: usize = 768;
 /// Longer runs are split.
 const RUN_BYTES_MAX: usize = 2 * RUN_BYTES;
 /// What a run takes in memory in addition to its entries.
 const RUN_OVERHEAD_BYTES: usize = 96;
-/// From this length on, groups are not joined.
-const GROUP_RUNS: usize = 24;
-/// Longer groups are split.
-const GROUP_RUNS_MAX: usize = 2 * GROUP_RUNS;
 /// Enough for parts of 32 GiB.
 const LENGTH_BYTES_MAX: usize = 5;
 
@@ -704,7 +617,6 @@ mod tests {
                 prop_assert_eq!(runs.encode().len(), runs.bytes());
                 // There are never many short runs.
                 prop_assert!(runs.run_count() <= 3 * runs.bytes() / RUN_BYTES + 2);
-                prop_assert!(runs.groups.len() <= 3 * runs.run_count() / GROUP_RUNS + 2);
             }
             let from = runs.place(list.len() / 3);
             let slice = runs.slice(from, list.len() / 2);

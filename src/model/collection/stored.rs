@@ -17,7 +17,7 @@ use super::{Collection, FieldExpiries};
 use crate::model::patch::{Splice, changes, put_splice};
 use crate::model::{Kind, LockedValue};
 
-/// The value of a record that holds a collection. Clones share the entries.
+/// The value of a record that holds a collection or a long string. Clones share the entries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoredCollection {
     /// The kind of the record.
@@ -114,7 +114,7 @@ impl StoredCollection {
     /// Whether a difference has the form that [`Self::patched`] needs.
     #[must_use]
     pub fn takes(&self, kind: Kind, difference: &[u8]) -> bool {
-        self.sections(kind, difference).is_some()
+        self.sections(kind, difference).is_some_and(|(_, sections)| !matches!(&self.collection, Collection::String(string) if !string.takes(&sections.entries)))
     }
 
     /// How it differs from an earlier state, as [`difference`](crate::model::difference) does. This takes as long as the
@@ -130,14 +130,17 @@ impl StoredCollection {
             new.put_difference(old, before.head.len(), &mut out);
             put_splice((before.entries_at(), 0, &[]), &mut out);
         }
-        let (old, new) = (before.collection.runs(), self.collection.runs());
-        new.put_difference(old, before.entries_at(), &mut out);
+        self.collection
+            .put_difference(&before.collection, before.entries_at(), &mut out)?;
         (out.len() <= self.bytes() / 2).then(|| out.freeze())
     }
 
-    /// The whole value, copied.
+    /// The whole value.
     #[must_use]
     pub fn encode(&self) -> Bytes {
+        if self.head.is_empty() {
+            return self.collection.encode();
+        }
         let mut parts = vec![self.head.clone()];
         parts.extend(self.expiries.iter().flat_map(|expiries| expiries.parts()));
         parts.extend(self.collection.parts());
@@ -216,12 +219,12 @@ impl Layout {
                 expiries: Some(count_in(rest)?),
                 kind: Kind::Hash,
             }),
-            Kind::Hash | Kind::Set | Kind::SortedSet | Kind::List => Some(Self {
+            Kind::Hash | Kind::Set | Kind::SortedSet | Kind::List | Kind::String => Some(Self {
                 head_bytes,
                 expiries: None,
                 kind,
             }),
-            Kind::String | Kind::Locked => None,
+            Kind::Locked => None,
             Kind::Siblings | Kind::Counter | Kind::MergeableSet => None,
             Kind::Cached | Kind::Pending | Kind::Tag => None,
         }

@@ -167,6 +167,11 @@ impl AsUpdate<'_> {
         };
         let Record { body, kind, .. } = state.record(Version::default());
         match body {
+            Body::Large(large)
+                if kind == Kind::String && matches!(self.request.action, Action::Get) =>
+            {
+                Outcome::Value(Some(large.value().clone()))
+            }
             Body::Large(large) => Outcome::Large(large),
             Body::Value(value) if kind == Kind::String => Outcome::Value(Some(value)),
             Body::Value(value) => Outcome::Collection(kind, value),

@@ -203,7 +203,11 @@ impl<'a> Local<'a> {
             let held = match replica.collection(key) {
                 Some(large) if large.kind == Kind::Locked => return None,
                 Some(large) if is_quick(&large) => Some(large),
-                _ => read()?,
+                Some(large) if update.is_slow(large.kind.work_bytes(large.value_bytes())) => {
+                    return None;
+                }
+                Some(large) => Some(large),
+                None => read()?,
             };
             let context = Context {
                 now: self.now(),

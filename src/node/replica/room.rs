@@ -591,7 +591,12 @@ impl Replica {
         wall: Millis,
     ) -> Result<(), Refusal> {
         let value_bytes = record.value_bytes().max(packed_bytes);
-        let needed = value_bytes + key.bytes.len();
+        // A large value that was changed shares most of its memory with the one that it replaces.
+        let is_edit = packed_bytes > 0 && record.value_bytes() == 0;
+        let shared = is_edit
+            .then(|| self.summary(key)?.value_bytes?.try_into().ok())
+            .flatten();
+        let needed = value_bytes.saturating_sub(shared.unwrap_or(0)) + key.bytes.len();
         let Err(reason) = self.try_make_room(needed, wall) else {
             return Ok(());
         };

@@ -10,7 +10,7 @@ use super::older_callers::without_placeholder;
 use super::{Followed, Replica, Written};
 use crate::env::{Clock, Now};
 use crate::model::{
-    HashedKey, KeyHasher, KeyUsage, Millis, NodeTag, PartitionId, Record, RecordRef, Summary,
+    HashedKey, KeyHasher, KeyUsage, Kind, Millis, NodeTag, PartitionId, Record, RecordRef, Summary,
     Version, changes, check_key, lock,
 };
 use crate::net::LARGE_BYTES;
@@ -345,7 +345,9 @@ impl ReplicaService {
         }
         // Checked before the read, because the partition may become complete meanwhile.
         let is_complete = self.replica.is_complete(key.partition);
-        Some((self.replica.collection(key)?, is_complete))
+        let record = self.replica.collection(key)?;
+        // A whole string is admitted and put together like one from a peer.
+        (record.kind != Kind::String).then_some((record, is_complete))
     }
 
     /// Shows the record that this node holds, or up to which version it has evicted others.

@@ -7,7 +7,7 @@ mod selection;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::collections::{Picked, are_few, change, pick, read, scan as scan_entries};
+use super::collections::{Picked, change, pick, read, scan as scan_entries};
 use crate::command::number::score_text;
 use crate::command::shown::{Show, Shown};
 use crate::command::{Context, Reply, ScanPage, State};
@@ -77,20 +77,6 @@ impl SortedSetUpdate {
         }
     }
 
-    /// Whether it looks at a few members only, however many there are.
-    pub(crate) const fn is_local(&self) -> bool {
-        match self {
-            Self::Range(selection, page) => selection.is_short() || page.is_short(),
-            Self::RemoveRange(selection) => selection.is_short(),
-            Self::Pick(picked, _) => picked.are_few(),
-            Self::Pop(_, count) => are_few(*count),
-            Self::Scan(_) => false,
-            Self::Add(..) | Self::Increment(..) | Self::Remove(_) => true,
-            Self::Score(_) | Self::Scores(_) | Self::Length => true,
-            Self::Count(_) | Self::Rank { .. } => true,
-        }
-    }
-
     pub(crate) fn bytes(&self) -> usize {
         match self {
             Self::Add(_, members) | Self::Remove(members) | Self::Scores(members) => {
@@ -135,7 +121,7 @@ impl SortedSetUpdate {
                 };
                 pick::<Ranking>(*picked, show, state, context)
             }
-            Self::Scan(page) => scan_entries::<Ranking>(page, state),
+            Self::Scan(page) => scan_entries::<Ranking>(page, state, context.now),
             Self::Score(_) | Self::Scores(_) | Self::Length | Self::Count(_) => {
                 read(state, |set: &mut Ranking| self.query(set))
             }

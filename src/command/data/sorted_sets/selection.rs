@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::super::collections::{is_short, span};
+use super::super::collections::span;
 use crate::command::CommandError;
 use crate::command::number::bound;
 use crate::command::shown::{Show, Shown};
@@ -138,13 +138,6 @@ impl Selection {
         (from, end.saturating_sub(from))
     }
 
-    pub(super) const fn is_short(&self) -> bool {
-        match self {
-            Self::Ranks(start, end) | Self::RanksFromEnd(start, end) => is_short(*start, *end),
-            Self::Scores(..) | Self::Names(..) => false,
-        }
-    }
-
     pub(super) const fn bytes(&self) -> usize {
         match self {
             Self::Ranks(..) | Self::RanksFromEnd(..) | Self::Scores(..) => 0,
@@ -165,8 +158,11 @@ pub struct Page {
 }
 
 impl Page {
-    pub(super) const fn is_short(self) -> bool {
-        matches!(self.limit, Some((_, count)) if count >= 0 && is_short(0, count))
+    /// How many members it shows at most.
+    pub(in crate::command) fn count_max(self) -> usize {
+        self.limit
+            .and_then(|(_, count)| count.try_into().ok())
+            .unwrap_or(usize::MAX)
     }
 
     pub(in crate::command) fn show(self, selection: &Selection, set: &Ranking) -> Shown {

@@ -116,7 +116,9 @@ fn answer(
     reply: &mut Encoder<'_>,
 ) -> Option<bool> {
     let large = local.collection(key);
-    let is_quick = |large: &LargeCollection| update.is_quick_on(large.entries());
+    let is_quick = |large: &LargeCollection| {
+        large.entries().kind != Kind::Locked && update.is_quick_on(large.entries())
+    };
     let is_long = |large: &LargeCollection| large.entries().bytes() >= LARGE_BYTES;
     if large
         .as_ref()
@@ -135,26 +137,23 @@ fn answer(
     }
     let read = local.get(key.into(), |record| {
         let Some((value, kind)) = record else {
-            return Some(Err(None));
+            return Some(None);
         };
         if kind == Kind::Locked {
             return None;
         }
-        if let Some(answer) = update.peek(value, kind) {
-            return Some(Ok(answer));
-        }
         let work = kind.work_bytes(value.len());
         let is_short = value.len() < LARGE_BYTES && !update.is_slow(work);
         is_short.then(|| {
-            Err(Some(Held {
+            Some(Held {
                 value: Bytes::copy_from_slice(value),
                 kind,
                 expires_at: None,
-            }))
+            })
         })
     })?;
-    let is_hit = !matches!(read, Err(None));
-    let answer = read.unwrap_or_else(|held| update.answer(held.into(), now, local.random()));
+    let is_hit = read.is_some();
+    let answer = update.answer(read.into(), now, local.random());
     // The same field may be requested many times. Such a reply must be sent in parts.
     if answer.bytes() > LARGE_BYTES {
         return None;

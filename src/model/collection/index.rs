@@ -1,0 +1,148 @@
+//! The names of a large collection in the order of their hashes, in which a scan visits them.
+
+use std::collections::BTreeMap;
+
+use siphasher::sip::SipHasher13;
+use smallvec::SmallVec;
+
+use super::runs::{EntryPlace, Form, Parts, Replaced, Runs};
+
+/// Each name follows its position. Only a sorted set has its values here too: it has no other way to find a member.
+#[derive(Debug, Clone)]
+pub(super) struct NameIndex {
+    runs: Runs,
+    of: Form,
+}
+
+impl NameIndex {
+    /// Takes O(n log n) time.
+    pub(super) fn of(entries: &Runs) -> Self {
+        let mut index = Self {
+            runs: Runs::new(Form::Pairs),
+            of: entries.form(),
+        };
+        let mut sorted = Vec::new();
+        // In several passes, because the list takes much more memory than short entries do.
+        let passes = entries.len().div_ceil(SORTED_AT_ONCE).min(PASSES_MAX) as u64;
+        for pass in 0..passes {
+            let placed = entries.iter().map(|entry| (scan_position(entry.0), entry));
+            sorted.clear();
+            sorted.extend(
+                placed.filter(|(position, _)| (position * passes) >> POSITION_BITS == pass),
+            );
+            sorted.sort_unstable();
+            for some in sorted.chunks(ENCODED_AT_ONCE) {
+                let keys = Vec::from_iter(
+                    some.iter()
+                        .map(|(position, entry)| key_at(*position, entry.0)),
+                );
+                let added = Vec::from_iter(
+                    keys.iter()
+                        .zip(some)
+                        .map(|(key, (_, entry))| (&key[..], index.kept(entry.1))),
+                );
+                index
+                    .runs
+                    .splice(index.runs.place(index.runs.len()), 0, &added);
+            }
+        }
+        index
+    }
+
+    /// The index after some runs of a collection were replaced. `None`: it takes less time to make a new one.
+    pub(super) fn patched(&self, replaced: &[Replaced]) -> Option<Self> {
+        // An entry that moves to another run is removed from one and added to another, in any order.
+        let mut changes = BTreeMap::<Parts<'_>, isize>::new();
+        for runs in replaced {
+            let (removed, added) = runs.differing(self.of);
+            if self.are_many(changes.len() + removed.len() + added.len()) {
+                return None;
+            }
+            for (entries, change) in [(removed, -1), (added, 1)] {
+                for (name, value) in entries {
+                    *changes.entry((name, self.kept(value))).or_default() += change;
+                }
+            }
+        }
+        let mut index = self.clone();
+        for (entry, _) in changes.iter().filter(|(_, change)| **change < 0) {
+            index.put(entry.0, None);
+        }
+        for (entry, _) in changes.iter().filter(|(_, change)| **change > 0) {
+            index.put(entry.0, Some(entry.1));
+        }
+        Some(index)
+    }
+
+    /// Whether it takes less time to make a new index than to change so many names.
+    pub(super) fn are_many(&self, changed: usize) -> bool {
+        changed > (self.runs.len() / 8).max(FEW_CHANGES)
+    }
+
+    pub(super) fn get(&self, name: &[u8]) -> Option<&[u8]> {
+        self.find(&key_at(scan_position(name), name)).1
+    }
+
+    /// Adds or replaces a name; `None` removes it.
+    pub(super) fn put(&mut self, name: &[u8], value: Option<&[u8]>) {
+        let (key, value) = (
+            key_at(scan_position(name), name),
+            value.map(|value| self.kept(value)),
+        );
+        let (place, held) = self.find(&key);
+        if held != value {
+            let removed = usize::from(held.is_some());
+            self.runs.splice(
+                place,
+                removed,
+                value.map(|value| (&key[..], value)).as_slice(),
+            );
+        }
+    }
+
+    /// The entries from a position on, each with its own.
+    pub(super) fn iter_from(&self, position: u64) -> impl Iterator<Item = (u64, Parts<'_>)> {
+        let (place, _) = self.find(&key_at(position, &[]));
+        self.runs.iter_from(place).map(|(key, value)| {
+            let (position, name) = key.split_at(POSITION_BYTES);
+            (
+                position
+                    .iter()
+                    .fold(0, |sum, byte| sum << 8 | u64::from(*byte)),
+                (name, value),
+            )
+        })
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        self.runs.memory()
+    }
+
+    fn find(&self, key: &[u8]) -> (EntryPlace, Option<&[u8]>) {
+        let place = self.runs.find_name(key);
+        let found = self.runs.get(place).filter(|entry| entry.0 == key);
+        (place, found.map(|entry| entry.1))
+    }
+
+    fn kept<'a>(&self, value: &'a [u8]) -> &'a [u8] {
+        if self.of == Form::Pairs { value } else { &[] }
+    }
+}
+
+/// The position of a name in a scan. Cursors are such positions, so it is the same in all releases.
+pub(super) fn scan_position(name: &[u8]) -> u64 {
+    SipHasher13::new().hash(name) >> (64 - POSITION_BITS)
+}
+
+fn key_at(position: u64, name: &[u8]) -> SmallVec<[u8; 64]> {
+    let mut key = SmallVec::from_slice(&position.to_be_bytes()[8 - POSITION_BYTES..]);
+    key.extend_from_slice(name);
+    key
+}
+
+const POSITION_BYTES: usize = 5;
+pub(super) const POSITION_BITS: usize = 8 * POSITION_BYTES;
+const SORTED_AT_ONCE: usize = 65_536;
+const PASSES_MAX: usize = 4;
+const ENCODED_AT_ONCE: usize = 1_024;
+const FEW_CHANGES: usize = 8;
