@@ -229,12 +229,13 @@ fn checked(outcome: Outcome) -> Result<Outcome, Error> {
 
 const fn is_read(action: &Action) -> bool {
     match action {
-        Action::Get | Action::Summary => true,
+        Action::Query(_) | Action::Get | Action::Summary => true,
         Action::Update(Change::Update(update)) => update.is_read(),
         Action::Set { .. }
         | Action::Delete
         | Action::Expire { .. }
         | Action::Update(_)
+        | Action::Barrier(_)
         | Action::Merge(_) => false,
     }
 }

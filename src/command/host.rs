@@ -85,6 +85,11 @@ impl Host {
         }
     }
 
+    /// From now on, each run sees the times of the one before it.
+    pub fn replay_times(&mut self) {
+        self.restarts = self.restarts.max(2);
+    }
+
     /// Whether a script waits for the answer to a query. Then nothing of this run may be written.
     #[must_use]
     pub const fn is_incomplete(&self) -> bool {

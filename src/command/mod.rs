@@ -31,6 +31,7 @@ mod host;
 mod joint;
 mod key_event;
 mod number;
+mod queries;
 mod reply;
 mod script;
 mod shown;
@@ -80,6 +81,7 @@ pub use self::host::{Host, RingQuery, ScriptReads};
 use self::joint::JointOperation;
 pub use self::joint::{Commands, Guess, Joint, Listing, Listings, States, apply_all_in};
 pub use self::key_event::KeyEvent;
+pub use self::queries::{Effort, Queries};
 pub use self::reply::{Reply, Typed, WRONG_TYPE};
 pub use self::script::{
     Ended, Limit, Script, ScriptError, Watch, check_script, script_bytes_max, script_name,
@@ -90,6 +92,7 @@ pub use self::state::content_version::{Sighting, is_unchanged};
 pub use self::state::held::{Held, StepReply, Write, WrittenValue};
 pub use self::state::locks::{Step, committed_writes};
 pub use self::state::origin::SloppyWrite;
+pub use self::state::remote::{Lack, RemoteCalls};
 pub use self::state::{Context, State};
 pub use self::table::kind::{commands, keys_in};
 pub use self::table::{CommandFacts, CommandKind};

@@ -13,7 +13,7 @@ use super::{
 use crate::model::{
     Database, Flushes, HlcTime, KeyLock, Kind, Millis, StoredCollection, TransactionId, Version,
 };
-use crate::wire::TRY_SCRIPT_SINCE;
+use crate::wire::{QUERIES_SINCE, TRY_SCRIPT_SINCE};
 
 /// The operation of a command on its key: a read or a change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -103,6 +103,9 @@ from_groups!(
 impl Update {
     /// Executes it.
     pub fn apply(&self, state: &mut State, context: Context<'_>) -> Reply {
+        if let Some(reply) = state.call_remote(self, context) {
+            return reply;
+        }
         self.void_placeholder(state);
         let replied = match self {
             Self::Metadata(query) => Ok(query.reply(state.known(), context.now)),
@@ -375,6 +378,10 @@ pub enum Change {
     /// can return.
     #[serde(rename = "S")]
     TryScript(Update),
+    /// Execute commands that can also run singly. If their replies have more bytes than this, nothing is changed, and the reply
+    /// is an error.
+    #[serde(rename = "c")]
+    Combined(usize, Vec<Update>),
 }
 
 /// A value that is copied from another key.
@@ -443,7 +450,7 @@ impl Change {
             Self::ReadUpTo(_, seen) => seen.is_none_or(|seen| lock.id == seen),
             Self::Read | Self::Set(..) | Self::Delete | Self::Put(_) | Self::Expire(_) => true,
             Self::Plain(_) | Self::Update(_) | Self::Together(_) | Self::TryScript(_) => true,
-            Self::Transaction(..) | Self::LiveTransaction(..) => true,
+            Self::Combined(..) | Self::Transaction(..) | Self::LiveTransaction(..) => true,
         };
         if let Some(lock) = state.lock().filter(must_wait) {
             return Reply::Step(StepReply::Locked(lock));
@@ -495,6 +502,9 @@ impl Change {
                 }
             }
             Self::Together(updates) => transaction(updates, state, context),
+            Self::Combined(bytes, updates) => {
+                transaction_within((*bytes).min(REPLIES_BYTES_MAX), updates, state, context)
+            }
             Self::Transaction(seen, updates) if state.is_as_seen(*seen, false) => {
                 transaction(updates, state, context)
             }
@@ -529,6 +539,7 @@ impl Change {
         let own = match self {
             Self::Step(step) => step.wire_version(),
             Self::TryScript(_) => TRY_SCRIPT_SINCE,
+            Self::Combined(..) => QUERIES_SINCE,
             Self::Plain(_)
             | Self::ReadUpTo(..)
             | Self::LiveTransaction(..)
@@ -559,6 +570,13 @@ impl Change {
         if self.is_read() {
             return held_bytes > SLOW_BYTES;
         }
+        if let Self::Step(Step::Evaluate(calls)) = self {
+            let count = calls.updates().count();
+            return count > CALLS_AT_ONCE
+                || calls
+                    .updates()
+                    .any(|update| update.is_slow(held_bytes.saturating_mul(count)));
+        }
         if let Self::Step(step) = self {
             return held_bytes.saturating_add(step.bytes()) > SLOW_BYTES;
         }
@@ -585,7 +603,7 @@ impl Change {
     #[must_use]
     pub fn is_local_on(&self, stored: &StoredCollection) -> bool {
         if let Self::Step(step) = self {
-            step.is_local()
+            step.is_local_on(stored)
         } else if let Self::ReadUpTo(bytes_max, _) = self {
             *bytes_max as usize <= LOCAL_BYTES
         } else {
@@ -597,6 +615,28 @@ impl Change {
     #[must_use]
     pub const fn is_read(&self) -> bool {
         matches!(self, Self::Read | Self::ReadAfter(_) | Self::ReadUpTo(..))
+    }
+
+    /// Whether it can never change anything, so that it may be repeated.
+    #[must_use]
+    pub fn only_reads(&self) -> bool {
+        self.is_read()
+            || matches!(self, Self::Step(Step::Evaluate(_)))
+            || (!self.updates().is_empty() && self.updates().iter().all(Update::is_read))
+    }
+
+    /// Whether its reply is short, however large the value is.
+    #[must_use]
+    pub fn has_short_reply(&self) -> bool {
+        if let Self::Step(Step::Evaluate(calls)) = self {
+            return !calls.updates().any(Update::replies_value);
+        }
+        !matches!(
+            self,
+            Self::Read
+                | Self::ReadAfter(_)
+                | Self::Step(Step::Lock(_) | Step::Abort(..) | Step::Inspect(..))
+        ) && !self.updates().iter().any(Update::replies_value)
     }
 
     /// The change to make when the key is unlocked. `is_first`: none but reads wait before it.
@@ -626,7 +666,7 @@ impl Change {
             Self::Read | Self::ReadAfter(_) | Self::Set(..) | Self::Delete | Self::Put(..) => &[],
             Self::Plain(_) | Self::Expire(_) | Self::Step(_) | Self::ReadUpTo(..) => &[],
             Self::Update(update) | Self::TryScript(update) => std::slice::from_ref(update),
-            Self::Together(updates) => updates.as_slice(),
+            Self::Combined(_, updates) | Self::Together(updates) => updates.as_slice(),
             Self::Transaction(_, updates) | Self::LiveTransaction(_, updates) => updates.as_slice(),
         }
     }
@@ -644,6 +684,7 @@ impl Change {
             Self::Plain(write) => write.change.bytes(),
             Self::Transaction(_, updates)
             | Self::LiveTransaction(_, updates)
+            | Self::Combined(_, updates)
             | Self::Together(updates) => {
                 let bytes = updates.iter().map(|update| update.bytes() + OVERHEAD_BYTES);
                 bytes.sum()
@@ -655,8 +696,21 @@ impl Change {
 
 /// Executes all commands, or none if their replies are too large or they take too long.
 fn transaction(updates: &[Update], state: &mut State, context: Context<'_>) -> Reply {
+    transaction_within(
+        context.value_bytes_max.saturating_add(REPLIES_BYTES_MAX),
+        updates,
+        state,
+        context,
+    )
+}
+
+fn transaction_within(
+    mut room: usize,
+    updates: &[Update],
+    state: &mut State,
+    context: Context<'_>,
+) -> Reply {
     let (before, mut replies) = (state.clone(), Vec::new());
-    let mut room = context.value_bytes_max.saturating_add(REPLIES_BYTES_MAX);
     for update in updates {
         let is_late = !replies.is_empty() && context.limit.is_over();
         let reply = (!is_late).then(|| update.apply(state, context));
@@ -683,6 +737,8 @@ const OVERHEAD_BYTES: usize = 32;
 pub(super) const REPLIES_BYTES_MAX: usize = 4 * 1024 * 1024;
 pub(super) const TOO_LONG: &str =
     "ERR the replies of the transaction are too large; nothing was changed";
+/// So many short commands take less than a millisecond.
+const CALLS_AT_ONCE: usize = 128;
 /// The amount that can be copied in a millisecond.
 const SLOW_BYTES: usize = 2 * 1024 * 1024;
 /// The size of a collection whose entries can be found in a millisecond.

@@ -99,5 +99,17 @@ pub struct PartitionKeys {
     pub databases: Vec<(usize, KeyCounts)>,
 }
 
+impl PartitionKeys {
+    /// How many keys a database has in it.
+    #[must_use]
+    pub fn count(&self, database: Database) -> u32 {
+        let found = self
+            .databases
+            .iter()
+            .find(|(number, _)| *number == database.number());
+        found.map_or(0, |(_, counts)| counts.keys.try_into().unwrap_or(u32::MAX))
+    }
+}
+
 /// How many of the hottest and of the largest keys are reported.
 pub const TOP_KEYS: usize = 50;

@@ -90,7 +90,7 @@ pub struct Expiry {
 pub enum Body {
     /// A value.
     Value(Bytes),
-    /// A value that is a large collection.
+    /// A value that is a large collection or a long string.
     Large(Box<LargeCollection>),
     /// The key was deleted.
     Tombstone,
@@ -145,6 +145,19 @@ impl Record {
             covers: false,
             origin_age: 0,
             is_sloppy: false,
+        }
+    }
+
+    /// Stands for a state whose value has stayed on its home. It must never be stored.
+    #[must_use]
+    pub(crate) fn without_value(held: Summary) -> Self {
+        Self {
+            expiry: Expiry {
+                version: held.stamp.expiry,
+                at: held.expires_at,
+            },
+            kind: held.kind,
+            ..Self::value(held.stamp.value, None, Bytes::new())
         }
     }
 

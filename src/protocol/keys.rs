@@ -9,11 +9,12 @@ use bytes::Bytes;
 use super::quorum::QuorumNotMet;
 use super::read::rank;
 use crate::model::{Kind, Millis, PartitionId, Stamp, Summary, Version};
+use crate::wire::ListedKeys;
 
 /// What one home holds of a partition, starting from some key hash.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KeysPage {
-    /// Keys, tombstones too, in the order of their hashes.
+    /// Keys, tombstones too.
     pub entries: Vec<(Bytes, Summary)>,
     /// The hash after which the next page starts; `None`: this is the last page.
     pub next: Option<u64>,
@@ -28,6 +29,23 @@ pub struct HomeKeys {
     pub pages: Vec<KeysPage>,
 }
 
+impl HomeKeys {
+    /// The reply to a request for so many partitions.
+    #[must_use]
+    pub fn of(listed: ListedKeys, asked: usize, is_complete: bool) -> Self {
+        let mut pages = vec![KeysPage::default(); listed.covered.min(asked)];
+        for (place, key, held) in listed.keys {
+            if let Some(page) = pages.get_mut(place) {
+                page.entries.push((key, held));
+            }
+        }
+        if let Some(last) = pages.last_mut() {
+            last.next = listed.until;
+        }
+        Self { is_complete, pages }
+    }
+}
+
 /// The replies received so far.
 #[derive(Debug)]
 pub struct KeysReplies {
@@ -36,6 +54,8 @@ pub struct KeysReplies {
     counts: BTreeMap<PartitionId, (u8, u8)>,
     pages: BTreeMap<PartitionId, Vec<KeysPage>>,
     bytes: usize,
+    /// The first partition that a home has left out, after others that it has listed.
+    left_out: Option<PartitionId>,
 }
 
 /// A live key.
@@ -67,6 +87,7 @@ impl KeysReplies {
             counts: partitions.iter().map(|&p| (p, (0, 0))).collect(),
             pages: BTreeMap::new(),
             bytes: 0,
+            left_out: None,
         }
     }
 
@@ -78,6 +99,10 @@ impl KeysReplies {
 
     /// A home has replied for these partitions.
     pub fn on_reply(&mut self, partitions: &[PartitionId], reply: HomeKeys) {
+        let left_out = partitions
+            .get(reply.pages.len())
+            .filter(|_| !reply.pages.is_empty());
+        self.left_out = self.left_out.into_iter().chain(left_out.copied()).min();
         for (partition, page) in partitions.iter().zip(reply.pages) {
             let Some((complete, all)) = self.counts.get_mut(partition) else {
                 continue;
@@ -86,7 +111,9 @@ impl KeysReplies {
             *complete += u8::from(reply.is_complete);
             let bytes = |(key, _): &(Bytes, Summary)| key.len() + SUMMARY_BYTES;
             self.bytes += page.entries.iter().map(bytes).sum::<usize>();
-            self.pages.entry(*partition).or_default().push(page);
+            if page != KeysPage::default() {
+                self.pages.entry(*partition).or_default().push(page);
+            }
         }
     }
 
@@ -101,9 +128,36 @@ impl KeysReplies {
     /// Whether no further reply is needed: enough complete homes have replied.
     #[must_use]
     pub fn is_enough(&self) -> bool {
-        self.counts
-            .values()
-            .all(|(complete, _)| *complete >= self.need)
+        let mut covered = self
+            .counts
+            .iter()
+            .take_while(|(partition, _)| self.covers(**partition));
+        covered.all(|(_, (complete, _))| *complete >= self.need)
+    }
+
+    /// Whether a partition comes before any that a home has left to the next page.
+    #[must_use]
+    pub fn covers(&self, partition: PartitionId) -> bool {
+        self.left_out.is_none_or(|first| partition < first)
+    }
+
+    /// Whether all homes that have replied have listed each of these keys. If they filter by type, only then it is certain that
+    /// none has a newer value of another type.
+    #[must_use]
+    pub fn agree_on(&self, partition: PartitionId, keys: &[FoundKey]) -> bool {
+        let mut reports = BTreeMap::<&Bytes, u8>::new();
+        for (key, _) in self
+            .pages
+            .get(&partition)
+            .into_iter()
+            .flatten()
+            .flat_map(|page| &page.entries)
+        {
+            let count = reports.entry(key).or_default();
+            *count = count.saturating_add(1);
+        }
+        let homes = self.counts.get(&partition).map(|(_, all)| all);
+        keys.iter().all(|found| reports.get(&found.key) == homes)
     }
 
     /// Whether enough complete homes have replied for a partition. Otherwise keys may be missing.

@@ -28,6 +28,7 @@ pub(crate) mod times;
 mod write;
 
 pub use agreement::{Agreement, PeerAgreement};
+pub(crate) use caspaxos::differences::DifferenceLog;
 pub use caspaxos::{
     Evaluated, Evaluation, HeldPromise, Lineage, Promise, Proposed, UpdateAction, UpdateId,
     UpdateOp, UpdatePlan, Updated, Updates,

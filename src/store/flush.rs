@@ -253,25 +253,12 @@ impl Store {
         database: Database,
         now: Millis,
     ) -> Vec<(PartitionId, u32)> {
-        let mut counts: Vec<(PartitionId, u32)> =
-            Self::partitions_of(number).map(|p| (p, 0)).collect();
-        let Some(group) = self.groups.get(&number) else {
-            return counts;
-        };
-        for packed in group.slab.iter() {
-            let key = packed.key();
-            let counts_here = packed.is_live(now)
-                && Database::split(key).0 == database
-                && !self.flushes.covers(key, packed.stamp());
-            if counts_here {
-                let partition = self.partition_of(self.hasher.hash(key));
-                let place = usize::from(partition.0 - number * super::digests::GROUP);
-                if let Some((_, count)) = counts.get_mut(place) {
-                    *count += 1;
-                }
-            }
-        }
-        counts
+        let mut counted = Vec::new();
+        self.count_keys(number, now, true, &mut counted);
+        counted
+            .iter()
+            .map(|keys| (keys.partition, keys.count(database)))
+            .collect()
     }
 }
 

@@ -1,16 +1,13 @@
-//! Counts keys and finds the largest ones by a scan, so that neither writes nor records pay for it.
+//! The keys of a store in figures. The largest ones are found by a scan, so that neither writes nor records pay for it.
 
-use super::digests::GROUP;
+use super::Store;
 use super::packed::Packed;
-use super::{Store, place_in_group};
-use crate::model::{
-    Database, KeyCounts, KeyLabel, Kind, LargeKey, Millis, PartitionKeys, TOP_KEYS,
-};
+use crate::model::{Database, KeyLabel, Kind, LargeKey, Millis, PartitionKeys, TOP_KEYS};
 
 /// What a store holds for clients. Its size does not depend on the number of records.
 #[derive(Debug, Default)]
 pub struct Inventory {
-    /// The keys of each partition that was scanned.
+    /// The keys of each partition that was counted.
     pub partitions: Vec<PartitionKeys>,
     /// At most [`TOP_KEYS`], the largest first.
     pub largest: Vec<LargeKey>,
@@ -21,41 +18,37 @@ pub struct Inventory {
 }
 
 impl Store {
-    /// Adds a group to an inventory. It goes through all records of the group under its lock.
+    /// Adds the counts of a group to an inventory. Once that has read many records, expired keys may count until they
+    /// are freed, as in Redis: many clients send `INFO` when they connect, and must not wait.
     pub fn take_inventory(&self, number: u16, now: Millis, inventory: &mut Inventory) {
-        let mut counts = [[KeyCounts::default(); Database::COUNT]; GROUP as usize];
-        if let Some(group) = self.groups.get(&number) {
-            inventory.expired += group.expired;
-            for packed in group.slab.iter() {
-                inventory.records += 1;
-                let key = packed.key();
-                let database = Database::split(key).0;
-                if database.is_hidden()
-                    || !packed.is_live(now)
-                    || self.flushes.covers(key, packed.stamp())
-                {
-                    inventory.expired += u64::from(self.counts_as_expired(packed, now));
-                    continue;
-                }
-                let place = place_in_group(self.partition_of(self.hasher.hash(key)));
-                let ttl_ms = packed.expires_at().map(|at| at.0.saturating_sub(now.0));
-                counts[place][database.number()].add(KeyCounts {
-                    keys: 1,
-                    expires: ttl_ms.is_some().into(),
-                    ttl_ms: ttl_ms.unwrap_or(0),
-                });
+        self.add_counts(number, now, inventory.records < READ_MAX, inventory);
+    }
+
+    /// The same without any expired key.
+    pub fn take_exact_inventory(&self, number: u16, now: Millis, inventory: &mut Inventory) {
+        self.add_counts(number, now, true, inventory);
+    }
+
+    fn add_counts(&self, number: u16, now: Millis, is_exact: bool, inventory: &mut Inventory) {
+        let (expired, read) = self.count_keys(number, now, is_exact, &mut inventory.partitions);
+        inventory.expired += expired;
+        inventory.records += read as u64;
+    }
+
+    /// Adds its largest keys. It goes through all records of the group under its lock.
+    pub fn find_largest(&self, number: u16, now: Millis, inventory: &mut Inventory) {
+        let Some(group) = self.groups.get(&number) else {
+            return;
+        };
+        for packed in group.slab.iter() {
+            inventory.records += 1;
+            let key = packed.key();
+            if !Database::split(key).0.is_hidden()
+                && packed.is_live(now)
+                && !self.flushes.covers(key, packed.stamp())
+            {
                 inventory.rank(packed);
             }
-        }
-        let partitions =
-            Self::partitions_of(number).filter(|of| u32::from(of.0) < self.limits.partitions);
-        for (partition, counts) in partitions.zip(&counts) {
-            let databases = counts.iter().copied().enumerate();
-            let databases = databases.filter(|(_, counts)| counts.keys > 0).collect();
-            inventory.partitions.push(PartitionKeys {
-                partition,
-                databases,
-            });
         }
     }
 
@@ -96,3 +89,6 @@ impl Inventory {
         self.largest.truncate(TOP_KEYS);
     }
 }
+
+/// Some milliseconds of work.
+const READ_MAX: u64 = 100_000;

@@ -9,6 +9,7 @@
 mod acceptor;
 mod account;
 mod cache_line;
+mod catalog;
 mod changes;
 mod compare;
 mod digests;
@@ -17,7 +18,9 @@ mod evict;
 mod expired;
 mod expiry;
 mod flush;
+mod in_place;
 mod inventory;
+mod listing;
 mod merge;
 mod observed;
 mod packed;
@@ -45,6 +48,7 @@ use packed::Packed;
 use slab::{Slab, SlabPlace, Slot};
 
 use self::acceptor::promises::Promises;
+use self::catalog::Catalog;
 use self::changes::ChangeLog;
 use self::packed::Layout;
 use self::purge::{Churn, Purges};
@@ -64,6 +68,7 @@ pub use evict::{
 pub use expired::{ExpiredKey, ExpiryObserver};
 pub use expiry::ExpiryChange;
 pub use inventory::Inventory;
+pub use listing::ListedKey;
 pub use merge::Merge;
 pub use observed::ChangeObserver;
 pub use packed::ReadyRecord;
@@ -103,6 +108,8 @@ pub struct Store {
     changes: ChangeLog,
     observer: OnceLock<Arc<dyn ChangeObserver>>,
     expiries: ExpiryWatch,
+    /// The groups in which scans have lately needed an order.
+    ordered: std::sync::Mutex<Vec<u16>>,
 }
 
 /// The settings of a store.
@@ -161,6 +168,7 @@ impl Store {
             changes: ChangeLog::default(),
             observer: OnceLock::new(),
             expiries: ExpiryWatch::default(),
+            ordered: std::sync::Mutex::default(),
         }
     }
 
@@ -555,7 +563,7 @@ impl Store {
             Some(group) => group,
             None => {
                 let epoch = Epoch(self.epoch.load(Ordering::Relaxed));
-                let new = || Group::new(epoch);
+                let new = || Group::new(epoch, Catalog::new(self.hasher, self.limits.partitions));
                 self.groups.entry(number).or_insert_with(new)
             }
         }
@@ -787,10 +795,10 @@ struct Group {
 }
 
 impl Group {
-    fn new(epoch: Epoch) -> Self {
+    fn new(epoch: Epoch, catalog: Catalog) -> Self {
         Self {
             table: HashTable::new(),
-            slab: Slab::default(),
+            slab: Slab::new(catalog),
             due: Due::default(),
             digests: Digests::new(epoch),
             has_aged: false,

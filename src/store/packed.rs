@@ -169,13 +169,34 @@ impl<'a> Packed<'a> {
     /// Whether the key exists at `now`. A locked record may stand for a missing key.
     #[inline]
     pub(super) fn is_live(self, now: Millis) -> bool {
-        let exists = |(_, _, at): (_, _, Option<Millis>)| at.is_none_or(|at| at > now);
-        self.is_value()
-            && !self.is_expired(now)
-            && match self.kind() {
-                Kind::Locked => self.locked().and_then(|of| of.value).is_some_and(exists),
-                kind => kind != Kind::Pending,
-            }
+        self.live_until().is_some_and(|until| until > now)
+    }
+
+    /// When the key ceases to exist, which is the greatest time if it has no expiry. `None`: it does not exist.
+    #[inline]
+    pub(super) fn live_until(self) -> Option<Millis> {
+        let until = self.expires_at().unwrap_or(Millis(u64::MAX));
+        match self.kind() {
+            Kind::Locked => Some(self.locked()?.value?.2.map_or(until, |at| at.min(until))),
+            kind => (self.is_value() && kind != Kind::Pending).then_some(until),
+        }
+    }
+
+    /// The summary of the value, also if that is behind a lock.
+    pub(super) fn unlocked_summary(self) -> Summary {
+        let summary = self.summary();
+        match (summary.kind == Kind::Locked).then(|| self.locked()?.value) {
+            None => summary,
+            Some(None) => Summary {
+                value_bytes: None,
+                ..summary
+            },
+            Some(Some((_, kind, expires_at))) => Summary {
+                kind,
+                expires_at,
+                ..summary
+            },
+        }
     }
 
     /// The lock of a transaction, if it has one.

@@ -6,7 +6,9 @@ use bytes::Bytes;
 
 use super::packed::Packed;
 use super::{Store, group_of, place_in_group, table_hash};
-use crate::model::{Digest, KeyLock, Kind, Millis, PartitionId, RecordRef, StoredCollection};
+use crate::model::{
+    Digest, KeyLock, Kind, Millis, PartitionId, RecordRef, StoredCollection, Summary,
+};
 
 /// The part of a partition to scan.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -101,21 +103,34 @@ impl Store {
     ) -> Option<u64> {
         let slice = ScanSlice { partition, after };
         let mut next = None;
-        self.scan_group(
+        self.scan_records(
             &[slice],
-            |_, key, record| show(key, record),
+            |_, packed| packed.show(|record| show(packed.key(), record)),
             |_, n| next = n,
         );
         next
     }
 
-    /// The same for several partitions of one group, under one lock and in one pass through the group.
+    /// The same without values, for several partitions of one group, under one lock and in one pass through the group.
     /// `show` gets the number of the slice with each record. `end` is called at the end of each slice,
     /// with the hash to continue after. Returns how many bytes of keys and headers were read.
     pub fn scan_group(
         &self,
         slices: &[ScanSlice],
-        mut show: impl FnMut(usize, &[u8], RecordRef<'_>) -> bool,
+        mut show: impl FnMut(usize, &[u8], Summary) -> bool,
+        end: impl FnMut(usize, Option<u64>),
+    ) -> usize {
+        self.scan_records(
+            slices,
+            |number, packed| show(number, packed.key(), packed.summary()),
+            end,
+        )
+    }
+
+    fn scan_records(
+        &self,
+        slices: &[ScanSlice],
+        mut show: impl FnMut(usize, Packed<'_>) -> bool,
         mut end: impl FnMut(usize, Option<u64>),
     ) -> usize {
         let group = slices.first().map(|slice| group_of(slice.partition));
@@ -137,8 +152,7 @@ impl Store {
         }
         for (number, mut found) in of.into_iter().enumerate() {
             found.sort_unstable_by_key(|(hash, _)| *hash);
-            let show =
-                |packed: Packed<'_>| packed.show(|record| show(number, packed.key(), record));
+            let show = |packed: Packed<'_>| show(number, packed);
             end(number, self.show_in_order(&found, show));
         }
         bytes_read

@@ -12,8 +12,9 @@ use hashbrown::HashTable;
 use smallvec::SmallVec;
 
 use super::cache_line::{fetch, fetch_bytes};
+use super::catalog::{Catalog, Span};
 use super::packed::{Layout, Long, Packed, ReadyRecord, kill};
-use crate::model::{RecordRef, Version};
+use crate::model::{Millis, RecordRef, StoredCollection, Version};
 
 /// The position of a record in its slab.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -125,8 +126,10 @@ impl Slot {
 }
 
 /// The records of one group.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Slab {
+    /// Boxed: no look-up needs it.
+    pub(super) catalog: Box<Catalog>,
     segments: SmallVec<[Segment; 1]>,
     /// The segment to which new records are added.
     open: usize,
@@ -158,6 +161,15 @@ impl Long {
 }
 
 impl Slab {
+    pub(super) fn new(catalog: Catalog) -> Self {
+        Self {
+            catalog: Box::new(catalog),
+            segments: SmallVec::new(),
+            open: 0,
+            rest: None,
+        }
+    }
+
     /// Bytes between records: those of removed ones, and room for new ones.
     pub(super) fn gaps(&self) -> usize {
         let gaps =
@@ -168,12 +180,7 @@ impl Slab {
     /// The record at `place`.
     #[inline(always)]
     pub(super) fn get(&self, place: SlabPlace) -> Packed<'_> {
-        match place.kind() {
-            Kind::Short { segment, offset } => Packed::at(self.segments[segment].from(offset)),
-            Kind::Long(index) => self
-                .long(index)
-                .map_or_else(|| Packed::at(&[]), Long::packed),
-        }
+        record_at(&self.segments, self.rest.as_deref(), place)
     }
 
     /// The record of each item, several times faster than with [`Slab::get`]: the next headers are loaded meanwhile.
@@ -250,6 +257,11 @@ impl Slab {
 
     /// Adds a record.
     pub(super) fn insert(&mut self, key: &[u8], record: RecordRef<'_>) -> SlabPlace {
+        let place = self.store(key, record);
+        self.on_added(place)
+    }
+
+    fn store(&mut self, key: &[u8], record: RecordRef<'_>) -> SlabPlace {
         let layout = Layout::of(key, record);
         let is_short = layout.tells_its_length() && layout.total() <= SHORT_RECORD_BYTES_MAX;
         if is_short && let Some((place, segment)) = self.place_for(layout.total()) {
@@ -258,7 +270,7 @@ impl Slab {
         }
         let mut bytes = Vec::with_capacity(layout.total());
         layout.write(key, record, &mut bytes);
-        self.insert_long(Long {
+        self.store_long(Long {
             bytes: bytes.into_boxed_slice(),
             entries: None,
         })
@@ -266,6 +278,25 @@ impl Slab {
 
     /// Adds a record that is packed already and has its own allocation.
     pub(super) fn insert_long(&mut self, run: Long) -> SlabPlace {
+        let place = self.store_long(run);
+        self.on_added(place)
+    }
+
+    fn on_added(&mut self, place: SlabPlace) -> SlabPlace {
+        self.catalog
+            .add(record_at(&self.segments, self.rest.as_deref(), place));
+        place
+    }
+
+    fn on_replaced(&mut self, before: Span, place: SlabPlace) -> SlabPlace {
+        self.catalog.replace(
+            before,
+            record_at(&self.segments, self.rest.as_deref(), place),
+        );
+        place
+    }
+
+    fn store_long(&mut self, run: Long) -> SlabPlace {
         let rest = self.rest.get_or_insert_default();
         let index = rest.free_long.pop().map_or(rest.long.len(), |i| i as usize);
         if index == rest.long.len() {
@@ -277,8 +308,18 @@ impl Slab {
 
     /// Replaces the record at `place` by one of the same key that is packed already. Returns its place.
     pub(super) fn replace_by_long(&mut self, place: SlabPlace, run: Long) -> SlabPlace {
-        self.remove(place);
-        self.insert_long(run)
+        let before = Span::of(self.get(place));
+        let place = match place.kind() {
+            Kind::Long(index) if let Some(long) = self.long_mut(index) => {
+                *long = run;
+                place
+            }
+            _ => {
+                self.free(place);
+                self.store_long(run)
+            }
+        };
+        self.on_replaced(before, place)
     }
 
     /// Replaces the record at `place` by another of the same key. Returns its place.
@@ -286,6 +327,7 @@ impl Slab {
         let before = self.get(place);
         let layout = Layout::of(before.key(), record);
         let is_collection = before.entries().is_some();
+        let span = Span::of(before);
         let run = match place.kind() {
             Kind::Short { segment, offset } => &mut self.segments[segment].bytes[offset..],
             Kind::Long(index) => self
@@ -293,11 +335,18 @@ impl Slab {
                 .map_or(&mut [][..], |long| &mut long.bytes[..]),
         };
         if !is_collection && layout.write_over(record, run) {
-            return place;
+            // It has the same flags and the same kind.
+            let is_same = record.expiry.at.is_none() && record.kind != crate::model::Kind::Locked;
+            return if is_same {
+                place
+            } else {
+                self.on_replaced(span, place)
+            };
         }
         let key: SmallVec<[u8; 64]> = self.get(place).key().into();
-        self.remove(place);
-        self.insert(&key, record)
+        self.free(place);
+        let place = self.store(&key, record);
+        self.on_replaced(span, place)
     }
 
     /// Changes everything but the value and the key of the record at `place`. Returns its place.
@@ -307,12 +356,9 @@ impl Slab {
         change: impl FnOnce(RecordRef<'_>) -> RecordRef<'_>,
     ) -> SlabPlace {
         let packed = self.get(place);
-        if packed.entries().is_some() {
+        if let Some(entries) = packed.entries() {
             let changed = ReadyRecord::new(packed.key(), change(packed.record()));
-            let entries = match place.kind() {
-                Kind::Long(index) => self.long_mut(index).and_then(|long| long.entries.take()),
-                Kind::Short { .. } => None,
-            };
+            let entries = Some(Box::new(entries.clone()));
             let changed = Long {
                 entries,
                 // Whether it covers others is in its flags already.
@@ -323,6 +369,18 @@ impl Slab {
         // The record is its own source: the value is copied out before it is moved.
         let record = packed.record().to_record();
         self.replace(place, change((&record).into()))
+    }
+
+    /// Takes the collection out of a long record, or puts it back.
+    pub(super) fn swap_entries(
+        &mut self,
+        place: SlabPlace,
+        entries: Option<Box<StoredCollection>>,
+    ) -> Option<Box<StoredCollection>> {
+        let Kind::Long(index) = place.kind() else {
+            return None;
+        };
+        std::mem::replace(&mut self.long_mut(index)?.entries, entries)
     }
 
     /// The bytes of the record at `place`.
@@ -375,10 +433,17 @@ impl Slab {
                 slot.set_place(new);
             }
         }
+        *self.catalog = self.catalog.of(self.iter(), Millis(0));
     }
 
     /// Removes the record at `place`.
     pub(super) fn remove(&mut self, place: SlabPlace) {
+        self.catalog
+            .remove(record_at(&self.segments, self.rest.as_deref(), place));
+        self.free(place);
+    }
+
+    fn free(&mut self, place: SlabPlace) {
         match place.kind() {
             Kind::Short { segment, offset } => {
                 let index = segment;
@@ -447,6 +512,16 @@ impl Slab {
 
     fn long_mut(&mut self, index: usize) -> Option<&mut Long> {
         self.rest.as_mut()?.long[index].as_mut()
+    }
+}
+
+#[inline(always)]
+fn record_at<'a>(segments: &'a [Segment], rest: Option<&'a Rest>, place: SlabPlace) -> Packed<'a> {
+    match place.kind() {
+        Kind::Short { segment, offset } => Packed::at(segments[segment].from(offset)),
+        Kind::Long(index) => rest
+            .and_then(|rest| rest.long[index].as_ref())
+            .map_or_else(|| Packed::at(&[]), Long::packed),
     }
 }
 
@@ -575,7 +650,7 @@ mod tests {
         fn a_slab_holds_what_a_map_does(
             steps in prop::collection::vec((0u16..400, prop_oneof![Just(None), (0usize..1_200).prop_map(Some)]), 1..1_500)
         ) {
-            let mut slab = Slab::default();
+            let mut slab = Slab::new(Catalog::new(crate::model::KeyHasher::new("test"), 16));
             let mut held: BTreeMap<Vec<u8>, (SlabPlace, Record)> = BTreeMap::new();
             for (step, (key, length)) in steps.into_iter().enumerate() {
                 let key = key.to_string().into_bytes();
@@ -614,7 +689,7 @@ mod tests {
 
     #[test]
     fn a_record_of_the_same_length_is_overwritten_in_place() {
-        let mut slab = Slab::default();
+        let mut slab = Slab::new(Catalog::new(crate::model::KeyHasher::new("test"), 16));
         for length in [0, 100, 5_000] {
             let place = slab.insert(b"k", (&record(1, length)).into());
             assert_eq!(slab.replace(place, (&record(2, length)).into()), place);

@@ -552,3 +552,49 @@ fn locked_keys_are_looked_for_until_they_are_old() {
         assert_eq!(locked(before), expected);
     }
 }
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(16))]
+    /// With more keys and expiries than a catalog keeps.
+    #[test]
+    fn counts_and_listings_are_those_of_a_pass(
+        steps in prop::collection::vec((0..120_u8, 0..8_u8, 0..400_u64, 0..3_usize), 300..600),
+    ) {
+        use crate::model::Database;
+        let store = store();
+        for (time, (name, action, ttl, length)) in (1_000..).zip(steps) {
+            let database = Database::try_from(i64::from(name % 10 == 0)).unwrap();
+            let bytes = database.key(&[b'k', name]).into_owned();
+            let hash = store.hasher.hash(&bytes);
+            let key = HashedKey { bytes: &bytes, hash, partition: store.partition_of(hash) };
+            let (now, version, at) = (Millis(time), version(time), (ttl < 300).then_some(Millis(time + ttl)));
+            match action {
+                0 => drop(store.apply(key, (&Record::tombstone(version)).into(), now)),
+                1 => drop(store.change_expiry(key, Expiry { version, at }, now)),
+                2 => drop(store.evict_key(key, version, store.digest_epoch())),
+                _ => drop(store.apply(key, (&Record::value(version, at, vec![0; [1, 9, 9_000][length]].into())).into(), now)),
+            }
+            if ttl % 8 != 0 {
+                continue;
+            }
+            let (mut hashes, mut live, mut ttls) = (Vec::new(), 0, 0);
+            store.sizes(0, |of| {
+                if Database::split(of.key).0 == database {
+                    hashes.push(store.hasher.hash(of.key));
+                    live += u64::from(Summary::of(of.record).is_live(now));
+                    ttls += of.record.expiry.at.map_or(0, |at| at.0.saturating_sub(time));
+                }
+            });
+            let (mut counted, mut listed) = (Vec::new(), Vec::new());
+            store.count_keys(0, now, true, &mut counted);
+            let counted = counted.iter().flat_map(|of| &of.databases).filter(|of| of.0 == database.number());
+            prop_assert_eq!(counted.fold((0, 0), |sum, of| (sum.0 + of.1.keys, sum.1 + of.1.ttl_ms)), (live, ttls));
+            store.list_in_order(0, database, 0..=u64::MAX, |record| {
+                listed.push(record.position().0);
+                std::ops::ControlFlow::Continue(())
+            });
+            hashes.sort_unstable();
+            prop_assert_eq!(listed, hashes);
+        }
+    }
+}

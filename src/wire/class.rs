@@ -67,8 +67,12 @@ impl<'a> Operation<'a> {
         };
         let open = C::FOR_CLIENTS;
         match *self {
-            Self::Read(key) | Self::Summary(key) => on(key, Read, open | C::NEEDS_IMAGE),
-            Self::ReadLarge(key) => on(key, Read, open | C::NEEDS_IMAGE | C::LARGE_ANSWER),
+            Self::Read(key) | Self::Summary(key) | Self::Query(key, _) => {
+                on(key, Read, open | C::NEEDS_IMAGE)
+            }
+            Self::ReadLarge(key) | Self::QueryLarge(key, _) => {
+                on(key, Read, open | C::NEEDS_IMAGE | C::LARGE_ANSWER)
+            }
             Self::State(key, wanted) => {
                 let large = u8::from(wanted.takes_large) * C::LARGE_ANSWER;
                 on(key, Read, open | C::NEEDS_IMAGE | C::ALONE | large)
@@ -81,9 +85,9 @@ impl<'a> Operation<'a> {
             Self::Promise(key, _, ring) | Self::Prepare(key, _, ring) => {
                 on(key, Vote(ring), open | C::NEEDS_ONLY_IMAGE)
             }
-            Self::Accept(key, _, ring) | Self::AcceptChange(key, .., ring) => {
-                on(key, Vote(ring), open)
-            }
+            Self::Accept(key, _, ring)
+            | Self::AcceptChange(key, .., ring)
+            | Self::AcceptChanges(key, .., ring) => on(key, Vote(ring), open),
             Self::Release(key, _) | Self::Decided(key, _) => on(key, Notice, open),
             Self::HintedRead(key) | Self::HintedSummary(key) => on(key, Other, open),
             Self::HintedReadLarge(key) => on(key, Other, open | C::LARGE_ANSWER),
@@ -91,6 +95,7 @@ impl<'a> Operation<'a> {
             Self::Usage(key) => on(key, Other, 0),
             Self::Keys(..) => keyless(open | C::SCANS),
             Self::Scan(..) | Self::ScanDiffering(_) | Self::Count(_) => keyless(C::SCANS),
+            Self::List(_) => keyless(open | C::SCANS | C::ALONE),
             Self::Touch(_) => keyless(open | C::ALONE),
             Self::Lease(_) | Self::Census | Self::Proxy(_) | Self::Gather(_) => keyless(C::ALONE),
             Self::AwaitRecalls(_)

@@ -12,6 +12,7 @@ mod client;
 mod comparison;
 mod frame;
 mod lease;
+mod listing;
 mod merge;
 mod message;
 mod older_client;
@@ -28,6 +29,7 @@ pub use frame::{
     finish_frame, split_frame, start_frame,
 };
 pub use lease::{Granted, LeaseMarks, LeaseRequest, Renewal, Renewed, pack_hashes, unpack_hashes};
+pub use listing::{KeyQuery, KeysRequest, ListedKeys};
 pub use merge::{DotsWanted, StatePart, StateWanted};
 pub use message::{MessageId, Onward, WireMessage};
 pub use older_client::OlderClient;
@@ -74,6 +76,9 @@ pub const TRY_SCRIPT_SINCE: u32 = 14;
 pub const ATTACH_SINCE: u32 = 14;
 /// The first version that keeps leases and proven copies across epochs, and renames a ring that goes on without its voters.
 pub const CARRY_OVER_SINCE: u32 = 14;
+
+/// The first version whose homes evaluate parts of large values, filter listings, and catch up by several differences.
+pub const QUERIES_SINCE: u32 = 14;
 
 /// The maximum size of all values in one response frame, in bytes. For further values the replica
 /// replies with summaries. Many large values are then fetched a few at a time, so that the size of
@@ -351,6 +356,23 @@ pub enum Operation<'a> {
     /// the only operation in its frame. Since [`ATTACH_SINCE`].
     #[serde(rename = "ga", borrow)]
     Gather(&'a Bytes),
+    /// Like `Read`, but of a large value return only the replies to these encoded `Queries`. Since [`QUERIES_SINCE`].
+    #[serde(rename = "rq")]
+    Query(#[serde(borrow)] &'a Bytes, #[serde(borrow)] &'a Bytes),
+    /// The same, even if that takes long. This is the only operation in its frame. Since [`QUERIES_SINCE`].
+    #[serde(rename = "gq")]
+    QueryLarge(#[serde(borrow)] &'a Bytes, #[serde(borrow)] &'a Bytes),
+    /// Like `AcceptChange`, with a list of differences, each with the kind of its result. Since [`QUERIES_SINCE`].
+    #[serde(rename = "Cs")]
+    AcceptChanges(
+        #[serde(borrow)] &'a Bytes,
+        #[serde(borrow)] WireProposal<'a>,
+        Stamp,
+        u64,
+    ),
+    /// Return the keys that an encoded `KeysRequest` asks for. This is the only operation in its frame. Since [`QUERIES_SINCE`].
+    #[serde(rename = "ls", borrow)]
+    List(&'a Bytes),
 }
 
 /// Records that a home has evicted from a group of neighbouring partitions.
@@ -643,6 +665,12 @@ pub enum Answer<'a> {
     /// To `Gather` with a `Survey`: a list of proxies, each with its encoded report.
     #[serde(rename = "ga", borrow)]
     Surveys(&'a Bytes),
+    /// To `Query`: the state, and the encoded replies. `None`: they take too long, and need `QueryLarge`.
+    #[serde(rename = "rq")]
+    Replies(Summary, #[serde(borrow)] Option<&'a Bytes>),
+    /// To `List`: the encoded `ListedKeys`.
+    #[serde(rename = "ls", borrow)]
+    Listed(&'a Bytes),
     /// To any operation: refused.
     #[serde(rename = "f")]
     Refused(Refusal),

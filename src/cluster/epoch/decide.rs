@@ -173,6 +173,7 @@ impl Proposing {
             let mut operations = self.node.frame(wall);
             operations.push(&request.operation());
             let waiting = Waiting {
+                delivery: None,
                 home,
                 ballot,
                 queue: replies.clone(),

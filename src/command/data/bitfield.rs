@@ -297,7 +297,12 @@ mod tests {
         };
         for (offset, bits) in [(0, 0), (0, 65), (0, 255), (u64::MAX, 8)] {
             let operations = [field(offset, true, bits)];
-            let reply = apply(&operations, &mut State::default(), Bytes::new(), context);
+            let reply = apply(
+                &operations,
+                &mut State::default(),
+                PagedString::default(),
+                context,
+            );
             assert!(matches!(reply, Err(Reply::Error(_))), "{offset} {bits}");
         }
     }

@@ -329,6 +329,10 @@ fn offset(call: Call<'_>) -> Result<u64, CommandError> {
 mod tests {
     use super::*;
 
+    fn paged(value: &[u8]) -> PagedString {
+        bytes::Bytes::copy_from_slice(value).into()
+    }
+
     #[test]
     fn the_first_bit_is_found() {
         let value = [0xff, 0xf0, 0x00, 0x01];
@@ -349,22 +353,26 @@ mod tests {
                 end,
                 is_of_bits,
             };
-            assert_eq!(position(&value, bit, range), place, "{bit} {range:?}");
+            assert_eq!(
+                position(&paged(&value), bit, range),
+                place,
+                "{bit} {range:?}"
+            );
         }
         let all = PositionRange {
             start: 0,
             end: None,
             is_of_bits: false,
         };
-        assert_eq!(position(&[0xff; 3], false, all), 24);
-        assert_eq!(position(&[], false, all), -1);
+        assert_eq!(position(&paged(&[0xff; 3]), false, all), 24);
+        assert_eq!(position(&paged(&[]), false, all), -1);
     }
 
     #[test]
     fn bits_are_those_of_redis() {
         // 0110 0001
-        assert!(bit(b"a", 1) && bit(b"a", 2) && bit(b"a", 7));
-        assert!(!bit(b"a", 0) && !bit(b"a", 8) && !bit(b"a", u64::MAX));
+        assert!(bit(&paged(b"a"), 1) && bit(&paged(b"a"), 2) && bit(&paged(b"a"), 7));
+        assert!(!bit(&paged(b"a"), 0) && !bit(&paged(b"a"), 8) && !bit(&paged(b"a"), u64::MAX));
         for (range, ones) in [
             (None, 26),
             (Some((0, 0, false)), 4),
@@ -377,7 +385,7 @@ mod tests {
                 end,
                 is_of_bits,
             });
-            assert_eq!(count_ones(b"foobar", range), ones, "{range:?}");
+            assert_eq!(count_ones(&paged(b"foobar"), range), ones, "{range:?}");
         }
     }
 }

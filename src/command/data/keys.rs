@@ -92,7 +92,7 @@ impl ObjectQuery {
 
 impl Condition {
     /// Whether it compares the value, which must then be a string.
-    pub(super) const fn compares(&self) -> bool {
+    pub(crate) const fn compares(&self) -> bool {
         match self {
             Self::Equal(_) | Self::NotEqual(_) => true,
             Self::Always | Self::Absent | Self::Present => false,

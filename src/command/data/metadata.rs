@@ -3,7 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::command::Reply;
-use crate::model::{Kind, Millis, Summary};
+use crate::command::state::held::StepReply;
+use crate::model::{Kind, Millis, Stamp, Summary};
 
 /// A query that needs only the metadata of a value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +25,9 @@ pub enum MetadataQuery {
     /// there is one.
     #[serde(rename = "e")]
     Exists(usize),
+    /// All of the metadata, for a coordinator: see [`Reply::omitted`].
+    #[serde(rename = "s")]
+    Summary,
 }
 
 /// How an expiry is returned.
@@ -101,7 +105,20 @@ impl MetadataQuery {
                 Kind::Siblings | Kind::Counter | Kind::MergeableSet => Reply::wrong_type(),
                 Kind::Cached | Kind::Pending | Kind::Tag => Reply::wrong_type(),
             },
-            (Self::Usage(_), None) => Reply::Nil,
+            (Self::Usage(_) | Self::Summary, None) => Reply::Nil,
+            (
+                Self::Summary,
+                Some(Known {
+                    kind,
+                    bytes,
+                    expires_at,
+                }),
+            ) => Reply::Step(StepReply::Omitted(Box::new(Summary {
+                stamp: Stamp::default(),
+                expires_at,
+                value_bytes: Some(bytes as u64),
+                kind,
+            }))),
             (Self::Usage(key_bytes), Some(value)) => {
                 Reply::integer(key_bytes.saturating_add(value.bytes + RECORD_BYTES))
             }
@@ -113,6 +130,7 @@ impl MetadataQuery {
     pub(crate) const fn wire_version(&self) -> u32 {
         match self {
             Self::Ttl(..) | Self::Type | Self::Length | Self::Usage(..) | Self::Exists(..) => 13,
+            Self::Summary => 14,
         }
     }
 }

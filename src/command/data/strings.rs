@@ -474,7 +474,6 @@ pub(super) const INFINITE: &str = "ERR increment would produce NaN or Infinity";
 
 #[cfg(test)]
 mod tests {
-    use super::*;
 
     #[test]
     fn ranges_are_those_of_redis() {
@@ -491,9 +490,9 @@ mod tests {
             (5, 9, ""),
             (i64::MIN, i64::MAX, "hello"),
         ] {
-            let range = part(b"hello", start, end);
+            let range = &b"hello"[super::byte_range(5, start, end)];
             assert_eq!(range, expected.as_bytes(), "{start} {end}");
         }
-        assert_eq!(part(b"", 0, -1), b"");
+        assert_eq!(super::byte_range(0, 0, -1), 0..0);
     }
 }

@@ -28,7 +28,7 @@ impl BitsJoint {
             return Ok(Reply::Nil);
         };
         let sources = sources.iter().map(|key| {
-            let value = states.get(key)?.string()?;
+            let value = states.with_value(key)?.string()?;
             Ok(value.unwrap_or_default())
         });
         let sources: Vec<Bytes> = sources.collect::<Result<_, Reply>>()?;

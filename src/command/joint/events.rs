@@ -102,7 +102,11 @@ impl Before {
                     of.changed(&[E::SAdd], last);
                 }
             }
-            O::SetAll(_) | O::Rename(_) | O::MoveElement(..) | O::Sets(SetsJoint::Move(_)) => {}
+            O::Publish(_)
+            | O::SetAll(_)
+            | O::Rename(_)
+            | O::MoveElement(..)
+            | O::Sets(SetsJoint::Move(_)) => {}
         }
     }
 }

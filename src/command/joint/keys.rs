@@ -12,7 +12,7 @@ use super::super::{
 use super::{JointOperation, States, keys_from};
 use crate::command::data::expiry::ExpiryOption;
 use crate::command::data::strings::set_absent as set_absent_alone;
-use crate::model::Database;
+use crate::model::{Database, Kind};
 
 type Replied = Result<Reply, Reply>;
 
@@ -54,7 +54,10 @@ impl SetAll {
 pub(super) fn get(keys: &[Bytes], states: &mut States) -> Replied {
     let values = keys.iter().map(|key| {
         // A value of another type counts as none, as in Redis.
-        let value = states.get(key)?.string();
+        if states.bytes_of(key, Kind::String).is_err() {
+            return Ok(Reply::Nil);
+        }
+        let value = states.with_value(key)?.string();
         Ok(Reply::from(value.unwrap_or_default()))
     });
     Ok(Reply::Array(values.collect::<Result<_, Reply>>()?))
@@ -91,12 +94,13 @@ pub(super) fn exists(keys: &[Bytes], states: &mut States) -> Replied {
 }
 
 pub(super) fn rename_in(from: &[u8], to: &[u8], if_absent: bool, states: &mut States) -> Replied {
-    let Some(held) = states.get(from)?.whole() else {
+    if states.get(from)?.is_missing() {
         return Err(Reply::error("ERR no such key"));
-    };
+    }
     let is_free = from != to && states.get(to)?.known().is_none();
     if from != to && (is_free || !if_absent) {
-        states.get(to)?.set(Some(held));
+        let held = states.with_value(from)?.whole();
+        states.get(to)?.set(held);
         states.get(from)?.set(None);
     }
     Ok(match if_absent {
@@ -120,7 +124,7 @@ pub(super) fn copy_in(
             "ERR source and destination objects are the same",
         ));
     }
-    let Some(held) = states.get(from)?.whole() else {
+    let Some(held) = states.with_value(from)?.whole() else {
         return Ok(Reply::Integer(0));
     };
     let target = states.get_in(into, to)?;

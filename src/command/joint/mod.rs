@@ -7,6 +7,7 @@ pub(super) mod bits;
 mod blind;
 mod events;
 pub(super) mod keys;
+mod operands;
 pub(super) mod pop;
 pub(super) mod sets;
 pub(super) mod sorted_sets;
@@ -28,7 +29,7 @@ use super::update::{REPLIES_BYTES_MAX, TOO_LONG};
 use super::{
     Call, CommandError, Context, DataCommand, End, Host, ListUpdate, Reply, Script, Update,
 };
-use crate::model::{Collected, Database, Elements, Packed};
+use crate::model::{Database, Kind, Packed, Published};
 
 /// A command with all its keys. It owns them, so that it can run in a task of its own, and more than once.
 #[derive(Debug, Clone)]
@@ -71,9 +72,42 @@ pub(super) enum JointOperation {
     Subsequence(Subsequence),
     /// `EVAL`
     Script(Script),
+    /// `PUBLISH`. Its reply is the place of its message: see [`States::messages`].
+    Publish(Box<Published>),
 }
 
 impl Joint {
+    /// An operation on one key.
+    #[must_use]
+    pub fn of_update(key: Bytes, update: Update) -> Self {
+        if let Update::Script(script) = update {
+            return Self::of_script(script);
+        }
+        Self {
+            keys: vec![key],
+            operation: JointOperation::One(update),
+        }
+    }
+
+    /// A `PUBLISH`.
+    #[must_use]
+    pub fn of_message(message: Published) -> Self {
+        Self {
+            keys: Vec::new(),
+            operation: JointOperation::Publish(Box::new(message)),
+        }
+    }
+
+    /// Its message, if it is a `PUBLISH`.
+    #[must_use]
+    pub fn message(&self) -> Option<&Published> {
+        if let JointOperation::Publish(message) = &self.operation {
+            Some(message)
+        } else {
+            None
+        }
+    }
+
     /// A script that names at most one key.
     #[must_use]
     pub fn of_script(script: Script) -> Self {
@@ -98,6 +132,7 @@ impl Joint {
             | JointOperation::Copy(None, _)
             | JointOperation::MoveElement(..)
             | JointOperation::Pop(_)
+            | JointOperation::Publish(_)
             | JointOperation::Sets(_)
             | JointOperation::Ranked(_)
             | JointOperation::Bits(_)
@@ -127,6 +162,7 @@ impl Joint {
             | JointOperation::Copy(..)
             | JointOperation::MoveElement(..)
             | JointOperation::Pop(_)
+            | JointOperation::Publish(_)
             | JointOperation::Sets(_)
             | JointOperation::Ranked(_)
             | JointOperation::Bits(_)
@@ -150,6 +186,7 @@ impl Joint {
             | JointOperation::Copy(..)
             | JointOperation::MoveElement(..)
             | JointOperation::Pop(_)
+            | JointOperation::Publish(_)
             | JointOperation::Sets(_)
             | JointOperation::Ranked(_)
             | JointOperation::Bits(_)
@@ -177,6 +214,7 @@ impl Joint {
             | JointOperation::Copy(..)
             | JointOperation::MoveElement(..)
             | JointOperation::Pop(_)
+            | JointOperation::Publish(_)
             | JointOperation::Sets(_)
             | JointOperation::Ranked(_)
             | JointOperation::Bits(_)
@@ -210,6 +248,7 @@ impl Joint {
             | JointOperation::Copy(..)
             | JointOperation::MoveElement(..)
             | JointOperation::Pop(_)
+            | JointOperation::Publish(_)
             | JointOperation::Bits(_) => false,
         }
     }
@@ -243,6 +282,7 @@ impl Joint {
             | JointOperation::Copy(..)
             | JointOperation::MoveElement(..)
             | JointOperation::Pop(_)
+            | JointOperation::Publish(_)
             | JointOperation::Sets(_)
             | JointOperation::Ranked(_)
             | JointOperation::Bits(_)
@@ -264,6 +304,7 @@ impl Joint {
         let replied = match &self.operation {
             JointOperation::One(update) => apply_one(update, self.key(0), states, host, context),
             JointOperation::Pop(update) => pop::apply(update, &self.keys, states, host, context),
+            JointOperation::Publish(message) => Ok(states.add_message(message)),
             JointOperation::Get => keys::get(&self.keys, states),
             JointOperation::Set(values) => keys::set(&self.keys, values, states, context),
             JointOperation::Delete => keys::delete(&self.keys, states),
@@ -307,20 +348,21 @@ impl Joint {
         if states.get(source)?.known().is_none() {
             return Ok(Reply::Nil);
         }
-        let elements = states.collection::<Elements>(source)?;
-        states.collection::<Elements>(target)?;
+        states.bytes_of(source, Kind::List)?;
+        states.bytes_of(target, Kind::List)?;
         if source == target {
-            return ListUpdate::Move(from, to).apply(states.get(source)?, context);
+            return states.apply(source, ListUpdate::Move(from, to), context);
         }
         let number = match from {
             End::Left => 0,
-            End::Right => elements.len() - 1,
+            End::Right => -1,
         };
-        let element = elements.at(number).unwrap_or_default();
-        // Added first: the target may be full.
-        let added = Packed::new(std::iter::once(&element[..]));
-        ListUpdate::Push(to, added, false).apply(states.get(target)?, context)?;
-        ListUpdate::Pop(from, None).apply(states.get(source)?, context)
+        if let Reply::Bulk(element) = states.apply(source, ListUpdate::Element(number), context)? {
+            // Added first: the target may be full.
+            let added = Packed::new(std::iter::once(&element[..]));
+            states.apply(target, ListUpdate::Push(to, added, false), context)?;
+        }
+        states.apply(source, ListUpdate::Pop(from, None), context)
     }
 }
 

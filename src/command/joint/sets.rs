@@ -6,9 +6,10 @@ use bytes::Bytes;
 
 use super::super::shown::{Show, Shown};
 use super::super::{Call, CommandError, Context, DataCommand, Reply, SetUpdate};
+use super::operands::Candidates;
 use super::{JointOperation, States, keys_from};
 use crate::command::data::sets::in_order;
-use crate::model::{Collected, Members, Packed};
+use crate::model::{Collected, Kind, Members, Packed};
 
 /// A command on several sets.
 #[derive(Debug, Clone)]
@@ -45,19 +46,24 @@ impl SetsJoint {
     ) -> Result<Reply, Reply> {
         match self {
             Self::Combine(how, false) => {
-                let sets = sets(keys, states)?;
+                let sets = sets(*how, keys, states, context)?;
                 let combined = how.of(&sets);
                 Ok(in_order(Reply::Entries(Shown::all(&combined, Show::Set))))
             }
             Self::Combine(how, true) => {
                 let (target, sources) = keys.split_first().unwrap_or((&NO_KEY, &[]));
-                let combined = how.of(&sets(sources, states)?);
+                let combined = how.of(&sets(*how, sources, states, context)?);
                 let count = combined.len();
                 states.store(target, combined, context)?;
                 Ok(Reply::integer(count))
             }
             Self::Count(most) => {
-                let common = Combined::Intersection.of(&sets(keys, states)?);
+                let common = Combined::Intersection.of(&sets(
+                    Combined::Intersection,
+                    keys,
+                    states,
+                    context,
+                )?);
                 let count = common.len();
                 Ok(Reply::integer(match *most {
                     0 => count,
@@ -71,16 +77,14 @@ impl SetsJoint {
                 if states.get(from)?.known().is_none() {
                     return Ok(Reply::Integer(0));
                 }
-                let is_there = states.collection::<Members>(from)?.contains(member);
-                states.collection::<Members>(to)?;
+                states.bytes_of(to, Kind::Set)?;
+                let is_there = states.apply(from, SetUpdate::Contains(member.clone()), context)?
+                    != Reply::Integer(0);
                 if is_there && from != to {
                     let member = || Packed::new(std::iter::once(&member[..]));
                     // Added first: the target may be full. It may have the member already, which is no error.
-                    let added = SetUpdate::Add(member()).apply(states.get(to)?, context);
-                    if let Err(error @ Reply::Error(_)) = added {
-                        return Err(error);
-                    }
-                    SetUpdate::Remove(member()).apply(states.get(from)?, context)?;
+                    states.apply(to, SetUpdate::Add(member()), context)?;
+                    states.apply(from, SetUpdate::Remove(member()), context)?;
                 }
                 Ok(is_there.into())
             }
@@ -118,11 +122,17 @@ impl Combined {
 }
 
 /// The first set and the others, each of them once: to name one again makes no difference.
-fn sets(keys: &[Bytes], states: &mut States) -> Result<Vec<Members>, Reply> {
+fn sets(
+    how: Combined,
+    keys: &[Bytes],
+    states: &mut States,
+    context: Context<'_>,
+) -> Result<Vec<Members>, Reply> {
+    let candidates = Candidates::of(how, keys, states)?;
     let mut others = HashSet::new();
     let keys = keys.iter().enumerate();
     let distinct = keys.filter(|(place, key)| *place == 0 || others.insert(*key));
-    let sets = distinct.map(|(_, key)| states.collection(key));
+    let sets = distinct.map(|(_, key)| candidates.set(key, states, context));
     sets.collect()
 }
 
@@ -184,7 +194,14 @@ mod tests {
         let keys: Vec<Bytes> = vec![Bytes::from_static(b"k"); 1_000];
         let mut states = States::new(Database::default());
         states.add(keys[0].clone(), None, None, Millis(0));
-        let sets = sets(&keys, &mut states).unwrap();
+        let context = Context {
+            now: Millis(0),
+            database: states.database(),
+            value_bytes_max: usize::MAX,
+            seed: 0,
+            limit: &crate::command::Limit::at_once(),
+        };
+        let sets = sets(Combined::Union, &keys, &mut states, context).unwrap();
         // The first one, and the others, of which it is one.
         assert_eq!(sets.len(), 2);
     }

@@ -7,9 +7,11 @@ use bytes::Bytes;
 use super::super::number::float;
 use super::super::shown::{Show, Shown};
 use super::super::{Call, CommandError, Context, DataCommand, Page, Reply, Selection};
+use super::operands::Candidates;
 use super::sets::{Combined, counted};
 use super::{JointOperation, States, in_time, keys_from};
-use crate::command::data::sorted_sets::selected;
+use crate::command::data::sets::SetUpdate;
+use crate::command::data::sorted_sets::{SortedSetUpdate, selected};
 use crate::model::{Collected, Kind, Members, Ranking, Score};
 
 /// A command on several sorted sets. Sets count as sorted sets whose members have score 1.
@@ -59,13 +61,6 @@ enum Source {
 }
 
 impl Source {
-    fn len(&self) -> usize {
-        match self {
-            Self::Set(set) => set.len(),
-            Self::Ranked(set) => set.len(),
-        }
-    }
-
     /// Its members with their scores.
     fn members(&self) -> impl Iterator<Item = (&[u8], f64)> {
         let (set, ranked) = match self {
@@ -81,7 +76,7 @@ impl Source {
 
 /// The sources of a command. It can name each of them many times, with different weights.
 struct Sources<'a> {
-    of: HashMap<&'a Bytes, Source>,
+    of: HashMap<&'a Bytes, (Source, i64)>,
     uses: Vec<(&'a Bytes, f64)>,
 }
 
@@ -108,7 +103,7 @@ impl RankedJoint {
                 is_stored: false,
                 with_scores,
             } => {
-                let sources = sources(keys, weights, states)?;
+                let sources = sources(*how, keys, weights, states, context)?;
                 let combined = combined(*how, *aggregate, sources, context)?;
                 let show = if *with_scores {
                     Show::Pairs
@@ -123,12 +118,18 @@ impl RankedJoint {
                 aggregate,
                 ..
             } => {
-                let sources = sources(keys.get(1..).unwrap_or_default(), weights, states)?;
+                let sources = sources(
+                    *how,
+                    keys.get(1..).unwrap_or_default(),
+                    weights,
+                    states,
+                    context,
+                )?;
                 let combined = combined(*how, *aggregate, sources, context)?;
                 store(keys, combined, states, context)
             }
             Self::Count(most) => {
-                let sources = sources(keys, &[], states)?;
+                let sources = sources(Combined::Intersection, keys, &[], states, context)?;
                 let count =
                     combined(Combined::Intersection, Aggregate::Sum, sources, context)?.len();
                 Ok(Reply::integer(match *most {
@@ -138,8 +139,14 @@ impl RankedJoint {
             }
             Self::StoreRange(selection, page) => {
                 let source = keys.get(1).map_or(&[][..], |key| key);
-                let set = states.collection::<Ranking>(source)?;
-                let shown = page.show(selection, &set);
+                let Reply::Entries(shown) = states.apply(
+                    source,
+                    SortedSetUpdate::Range(selection.clone(), *page),
+                    context,
+                )?
+                else {
+                    return Ok(Reply::Integer(0));
+                };
                 let found = shown.entries();
                 let found = found.filter_map(|(name, score)| Some((name, Score::decode(score)?)));
                 store(keys, Ranking::of_members(found), states, context)
@@ -161,14 +168,17 @@ fn store(
 }
 
 fn sources<'a>(
+    how: Combined,
     keys: &'a [Bytes],
     weights: &[f64],
     states: &mut States,
+    context: Context<'_>,
 ) -> Result<Sources<'a>, Reply> {
+    let candidates = Candidates::of(how, keys, states)?;
     let mut of = HashMap::new();
     for key in keys {
         if !of.contains_key(key) {
-            of.insert(key, source(key, states)?);
+            of.insert(key, source(key, &candidates, states, context)?);
         }
     }
     let weights = weights.iter().copied().chain(std::iter::repeat(1.0));
@@ -176,12 +186,32 @@ fn sources<'a>(
     Ok(Sources { of, uses })
 }
 
-fn source(key: &Bytes, states: &mut States) -> Result<Source, Reply> {
-    let known = states.get(key)?.known();
-    Ok(match known.is_some_and(|known| known.kind == Kind::Set) {
-        true => Source::Set(states.collection(key)?),
-        false => Source::Ranked(states.collection(key)?),
-    })
+/// An operand, or the part of it that matters, and how many members it has in all.
+fn source(
+    key: &Bytes,
+    candidates: &Candidates,
+    states: &mut States,
+    context: Context<'_>,
+) -> Result<(Source, i64), Reply> {
+    let (source, length) = if states.bytes_of(key, Kind::Set).is_ok() {
+        (
+            Source::Set(candidates.set(key, states, context)?),
+            states.apply(key, SetUpdate::Length, context)?,
+        )
+    } else {
+        (
+            Source::Ranked(candidates.sorted_set(key, states, context)?),
+            states.apply(key, SortedSetUpdate::Length, context)?,
+        )
+    };
+    Ok((
+        source,
+        if let Reply::Integer(length) = length {
+            length
+        } else {
+            0
+        },
+    ))
 }
 
 fn combined(
@@ -194,13 +224,13 @@ fn combined(
     let (count, mut used) = (uses.len(), HashSet::new());
     if how != Combined::Difference {
         // Redis adds in this order, which matters for the last digits.
-        uses.sort_by_key(|(key, _)| of[*key].len());
+        uses.sort_by_key(|(key, _)| of[*key].1);
     }
     for (place, (key, weight)) in uses.into_iter().enumerate() {
         if !used.insert(key) {
             in_time(context)?;
         }
-        for (name, score) in of[key].members() {
+        for (name, score) in of[key].0.members() {
             if how == Combined::Difference && place > 0 {
                 found.remove(name);
                 continue;

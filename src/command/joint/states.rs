@@ -6,7 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::super::{Context, Held, Reply, State, Write};
-use crate::model::{Collected, Database, Millis, Published, Version};
+use crate::command::update::Update;
+use crate::model::{Collected, Database, Kind, Millis, Published, Version};
 
 /// A database, and a pattern for keys in it.
 pub type Listing = (Database, Bytes);
@@ -52,6 +53,8 @@ pub struct States {
     messages: Option<Vec<Published>>,
     /// Scripts wanted to publish something, but could not.
     must_publish: bool,
+    /// How many messages have exceeded the limit.
+    refused_messages: usize,
 }
 
 impl States {
@@ -77,6 +80,17 @@ impl States {
         }
         state.drop_if_expired(now);
         self.of.insert(key, state);
+    }
+
+    /// The keys whose values are on other nodes.
+    pub fn remote(&self) -> impl Iterator<Item = (&Bytes, &State)> {
+        self.of.iter().filter(|(_, state)| state.is_remote())
+    }
+
+    /// Replaces the state of such a key. `first` is the one in which it was read or locked.
+    pub fn bring(&mut self, key: Bytes, first: State, present: State) {
+        self.insert(key.clone(), first, Millis(0));
+        self.of.insert(key, present);
     }
 
     /// A copy of the states of these keys, for commands that may have to be undone.
@@ -149,6 +163,19 @@ impl States {
             .unwrap_or_default()
     }
 
+    /// Whether a script has exceeded the limit for messages.
+    #[must_use]
+    pub const fn has_refused_message(&self) -> bool {
+        self.refused_messages > 0
+    }
+
+    /// Adds the message of a `PUBLISH`, and replies with its place among all.
+    pub(super) fn add_message(&mut self, message: &Published) -> Reply {
+        let messages = self.messages.get_or_insert_default();
+        messages.push(message.clone());
+        Reply::integer(messages.len() - 1)
+    }
+
     /// These keys, as the ring uses them.
     pub fn missing(&mut self) -> BTreeSet<Bytes> {
         std::mem::take(&mut self.missing)
@@ -168,7 +195,7 @@ impl States {
         writes.collect()
     }
 
-    /// The state of a key.
+    /// The state of a key. Its value may be remote, and is then only for [`Update::apply`].
     ///
     /// # Errors
     /// It is not known. The reply is worthless.
@@ -192,7 +219,41 @@ impl States {
         {
             undo.entry(key.clone()).or_insert_with(|| state.clone());
         }
-        self.of.get_mut(&key[..]).ok_or(Reply::Nil)
+        let state = self.of.get_mut(&key[..]).ok_or(Reply::Nil)?;
+        self.lacks_state |= state.has_guessed_enough();
+        Ok(state)
+    }
+
+    /// The same as [`Self::get`], for a command that works on the whole value.
+    pub(super) fn with_value(&mut self, key: &[u8]) -> Result<&mut State, Reply> {
+        if self.get(key)?.misses_value() {
+            self.lacks_state = true;
+            return Err(Reply::Nil);
+        }
+        self.get(key)
+    }
+
+    /// Executes an operation as a part of another command. An error reply is the `Err`.
+    pub(super) fn apply(
+        &mut self,
+        key: &[u8],
+        update: impl Into<Update>,
+        context: Context<'_>,
+    ) -> Result<Reply, Reply> {
+        let reply = update.into().apply(self.get(key)?, context);
+        if matches!(reply, Reply::Error(_)) {
+            Err(reply)
+        } else {
+            Ok(reply)
+        }
+    }
+
+    /// The length of a value, which must be of this kind; 0 if there is none.
+    pub(super) fn bytes_of(&mut self, key: &[u8], kind: Kind) -> Result<usize, Reply> {
+        match self.get(key)?.known() {
+            Some(known) if known.kind != kind => Err(Reply::wrong_type()),
+            known => Ok(known.map_or(0, |known| known.bytes)),
+        }
     }
 
     /// A collection. Without a value it is empty.
@@ -200,7 +261,7 @@ impl States {
     /// # Errors
     /// The error reply, if the value has another type.
     pub(super) fn collection<C: Collected>(&mut self, key: &[u8]) -> Result<C, Reply> {
-        let state = self.get(key)?;
+        let state = self.with_value(key)?;
         let collection: C = state.take()?;
         state.keep(collection.clone());
         Ok(collection)
@@ -283,6 +344,7 @@ impl States {
         let bytes = messages.iter().map(Published::bytes).sum::<usize>();
         let bytes = bytes + channel.len() + text.len();
         if messages.len() >= MESSAGES_MAX || bytes > MESSAGES_BYTES_MAX {
+            self.refused_messages += 1;
             return Reply::error(TOO_MANY_MESSAGES);
         }
         let [channel, text] = [channel, text].map(Bytes::copy_from_slice);

@@ -29,7 +29,7 @@ impl Subsequence {
         context: Context<'_>,
     ) -> Result<Reply, Reply> {
         let strings = keys.iter().map(|key| {
-            let value = states.get(key)?.string();
+            let value = states.with_value(key)?.string();
             let value = value.map_err(|_type| Reply::error(NO_STRINGS))?;
             Ok(value.unwrap_or_default())
         });

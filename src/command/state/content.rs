@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use super::remote::RemoteValue;
 use crate::command::Held;
 use crate::model::{
     Body, Collected, Collection, FieldExpiries, Fields, KeyLock, Kind, LARGE_COLLECTION_BYTES,
@@ -21,6 +22,8 @@ pub(crate) struct Content {
     pub(super) is_borrowed: bool,
     /// When fields of a hash expire; never empty. Fields that have expired may still be there.
     pub(crate) expiries: Option<Box<FieldExpiries>>,
+    /// The value is on other nodes, and that in `held` is empty.
+    pub(super) remote: Option<Box<RemoteValue>>,
 }
 
 impl From<Option<Held>> for Content {
@@ -62,6 +65,7 @@ impl Content {
             collection: Some(stored.collection),
             is_apart: true,
             is_borrowed: false,
+            remote: None,
             expiries: stored.expiries.filter(|expiries| !expiries.is_empty()),
         }
     }
@@ -133,7 +137,10 @@ impl Content {
     pub(crate) fn bytes(&self) -> usize {
         match (&self.held, &self.collection) {
             (Some(_), Some(collection)) if self.is_apart => collection.bytes(),
-            (Some(held), _) => held.value.len(),
+            (Some(held), _) => self
+                .remote
+                .as_ref()
+                .map_or(held.value.len(), |remote| remote.bytes),
             (None, _) => 0,
         }
     }

@@ -7,8 +7,9 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::LOCKED_MS_MAX;
+use super::remote::RemoteCalls;
 use crate::command::{Context, Held, Reply, SloppyWrite, State, StepReply, Write};
-use crate::model::{KeyLock, Kind, Millis, TransactionId, changes};
+use crate::model::{KeyLock, Kind, Millis, StoredCollection, TransactionId, changes};
 use crate::wire::{FrameReader, encode};
 
 /// A step of a transaction.
@@ -38,6 +39,9 @@ pub enum Step {
     /// Outside any transaction: apply a write from a hint, unless the content goes back to it or to a later one.
     #[serde(rename = "r")]
     Replay(Box<SloppyWrite>),
+    /// Evaluate commands on a copy of the value, whether it is locked or not.
+    #[serde(rename = "e")]
+    Evaluate(Box<RemoteCalls>),
 }
 
 /// The value of a decision record.
@@ -53,6 +57,7 @@ impl Step {
     pub(crate) fn apply(&self, state: &mut State, context: Context<'_>) -> Reply {
         let reply = match self {
             Self::Replay(write) => return state.replay(write, context.now),
+            Self::Evaluate(calls) => return calls.apply(state, context),
             Self::Lock(lock) => return lock_key(state, *lock, u32::MAX),
             Self::LockUpTo(lock, bytes_max) => return lock_key(state, *lock, *bytes_max),
             Self::Unlock(id, write) => {
@@ -79,8 +84,9 @@ impl Step {
     }
 
     /// Whether it leaves nearly all entries of a large collection alone.
-    pub(crate) fn is_local(&self) -> bool {
+    pub(crate) fn is_local_on(&self, stored: &StoredCollection) -> bool {
         match self {
+            Self::Evaluate(calls) => calls.updates().all(|update| update.is_quick_on(stored)),
             Self::LockUpTo(_, bytes_max) => *bytes_max as usize <= LOCAL_BYTES,
             Self::Unlock(_, Write::Change(change)) => {
                 let changes = changes(&change.value).unwrap_or_default();
@@ -98,7 +104,7 @@ impl Step {
         match self {
             Self::LockUpTo(..) | Self::Lock(_) | Self::Unlock(..) | Self::Commit(..) => 13,
             Self::Abort(..) | Self::Finish(_) | Self::Inspect(..) => 13,
-            Self::Replay(_) => 14,
+            Self::Evaluate(_) | Self::Replay(_) => 14,
         }
     }
 
@@ -106,6 +112,7 @@ impl Step {
         match self {
             Self::Lock(_) | Self::LockUpTo(..) | Self::Finish(_) => 0,
             Self::Unlock(_, write) => write.bytes(),
+            Self::Evaluate(calls) => calls.bytes(),
             Self::Replay(write) => write.value.as_ref().map_or(0, Bytes::len),
             Self::Commit(_, writes) => {
                 let bytes = writes.iter().map(|(key, write)| key.len() + write.bytes());

@@ -6,6 +6,7 @@ pub(crate) mod held;
 pub(crate) mod locks;
 pub(crate) mod origin;
 mod placeholder;
+pub(crate) mod remote;
 mod strings;
 
 use bytes::Bytes;
@@ -418,12 +419,16 @@ impl State {
         let content = self.stored();
         let stays =
             self.version.is_kept || (content.expiries.is_none() && content.ends_at().is_none());
-        stays && content.stored_bytes() >= LARGE_COLLECTION_BYTES
+        !self.is_remote() && stays && content.stored_bytes() >= LARGE_COLLECTION_BYTES
     }
 
     /// What a transaction writes to leave this state. `base`: the state that it has locked, if a difference may refer to it.
     #[must_use]
     pub fn to_write(&self, base: Option<&Self>) -> Write {
+        if self.is_remote() {
+            debug_assert!(self.remote_write().is_some(), "see `lack_of_write`");
+            return self.remote_write().unwrap_or(Write::Nothing);
+        }
         if self.needs_tombstone() && !self.is_changed {
             // `Delete` would be a change for `WATCH`.
             return Write::Change(WrittenValue::NO_VALUE);

@@ -511,7 +511,10 @@ pub(crate) fn reply_to(outcome: Outcome, now: Millis) -> AdminReply {
         Outcome::Deleted(existed) => AdminReply::Deleted(existed),
         Outcome::Failed(error) => AdminReply::Error(error.to_string()),
         // No admin request has such a result.
-        Outcome::Summary(_) | Outcome::Expiry { .. } | Outcome::Updated(_) => {
+        Outcome::Summary(_)
+        | Outcome::Answered(_)
+        | Outcome::Expiry { .. }
+        | Outcome::Updated(_) => {
             AdminReply::Error("the node returned a result of the wrong kind".to_owned())
         }
     }

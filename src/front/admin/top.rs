@@ -112,7 +112,7 @@ pub(super) async fn sample(status: &NodeStatus, resp: &RespServer) -> TopSample 
     let mut traffic_replies = coordinator.survey::<NodeTraffic>(SurveyTopic::Traffic);
     let mut large_replies = coordinator.survey::<Vec<LargeKey>>(SurveyTopic::Largest);
     let mut traffic = BTreeMap::from([(status.self_id.tag(), resp.traffic())]);
-    let mut large = coordinator.inventory().await.largest.clone();
+    let mut large = coordinator.largest().await.largest.clone();
     while let Some((node, report)) = traffic_replies.next().await {
         traffic.extend(report.map(|report| (node, report)));
     }

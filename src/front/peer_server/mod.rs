@@ -4,6 +4,7 @@ mod channels;
 pub mod client_server;
 mod deferred;
 mod flushes;
+mod keys;
 mod large;
 mod leases;
 mod load;
@@ -33,11 +34,10 @@ use crate::cluster::sync::buckets::Buckets;
 use crate::cluster::sync::record_pages::{Comparisons, PageReader, RecordPages};
 use crate::command::{Change, Reply};
 use crate::env::{ByteSemaphore, Now, Tasks};
-use crate::model::{Database, DatabaseSet, MemoryShare, Millis, NodeTag, Stamp};
+use crate::model::{DatabaseSet, MemoryShare, Millis, NodeTag, Stamp};
 use crate::net::{LARGE_BYTES, LateResponse, PeerService};
 use crate::node::consensus::Proposer;
 use crate::node::replica::Replica;
-use crate::node::replica::key_pages::{KeysWanted, key_pages};
 use crate::node::replica::serve::{CallerRing, Context, ReplicaService, hint_answer, new_hint};
 use crate::protocol::{RingProgress, UpdateId, Updated, Updates};
 use crate::ring::RingRecord;
@@ -171,7 +171,12 @@ impl PeerServer {
             Operation::Hint(..) | Operation::HintExpiry(..) => {
                 Late::Response(self.keep(frame, ring, header)?)
             }
-            Operation::Keys(..) | Operation::Count(_) if self.service.is_barred() => Late::No,
+            Operation::List(_) | Operation::Keys(..) | Operation::Count(_)
+                if self.service.is_barred() =>
+            {
+                Late::No
+            }
+            Operation::List(request) if is_alone => Late::Response(self.list(request, header)),
             Operation::Keys(..) => Late::Response(self.keys(frame, header)?),
             Operation::Scan(..) | Operation::ScanDiffering(_) => {
                 Late::Response(self.pages(frame, header)?)
@@ -192,13 +197,15 @@ impl PeerServer {
                 Late::Response(self.ring(frame, header))
             }
             // Served in the order of arrival: each change is made to the result of the one before.
-            Operation::AcceptChange(key, ref proposal, ..)
-                if self.service.changes_entries(key, proposal) =>
+            Operation::AcceptChange(..) | Operation::AcceptChanges(..)
+                if self.service.changes_at_once(operation) =>
             {
                 Late::No
             }
             Operation::ReadLarge(_)
             | Operation::HintedReadLarge(_)
+            | Operation::QueryLarge(..)
+            | Operation::AcceptChanges(..)
             | Operation::AcceptChange(..)
                 if is_alone =>
             {
@@ -282,25 +289,6 @@ impl PeerServer {
             }
             reply.finish(&replica, false)
         }))
-    }
-
-    /// Counts the live keys of a database. This takes a while: responses to later frames can be sent before it.
-    fn count(&self, database: u8, header: ResponseHeader<'static>) -> LateResponse {
-        let replica = Arc::clone(&self.service.replica);
-        let wall = self.service.clock.wall();
-        Box::pin(async move {
-            let mut reply = DeferredReply::new(&header);
-            let mut counts = Vec::new();
-            if let Ok(database) = Database::try_from(i64::from(database)) {
-                for (partition, count) in replica.count_live(database, wall).await {
-                    if replica.is_complete(partition) {
-                        encode(&(partition, count), &mut counts);
-                    }
-                }
-            }
-            reply.push(&Answer::Counts(ByteSlice::new(&counts)));
-            reply.finish(&replica, true)
-        })
     }
 
     fn submit(
@@ -499,45 +487,6 @@ impl PeerServer {
             let out = reply.finish(&replica, is_complete);
             sleep(load.pause(begun, clock.monotonic())).await;
             out
-        }))
-    }
-
-    /// Lists the keys of some partitions, for a frame that contains only such requests. This takes a while:
-    /// responses to later frames can be sent before it. The caller asks again for partitions that are left out.
-    fn keys(
-        &self,
-        frame: &Bytes,
-        mut header: ResponseHeader<'static>,
-    ) -> Result<LateResponse, FrameError> {
-        let mut wanted = Vec::new();
-        for operation in deferred::operations(frame)? {
-            let Operation::Keys(partition, after, limit) = operation? else {
-                return Err(FrameError::Mixed);
-            };
-            if wanted.len() < KEYS_WANTED_MAX {
-                wanted.push(KeysWanted {
-                    partition,
-                    after,
-                    limit: usize::try_from(limit).unwrap_or(usize::MAX),
-                });
-            }
-        }
-        header.is_complete = false;
-        let replica = Arc::clone(&self.service.replica);
-        Ok(Box::pin(async move {
-            let pages = key_pages(&replica, &wanted).await;
-            let mut reply = DeferredReply::new(&header);
-            for page in &pages {
-                let mut entries = Vec::new();
-                for (key, held) in &page.entries {
-                    encode(&(ByteSlice::new(key), held), &mut entries);
-                }
-                let count = u32::try_from(page.entries.len()).unwrap_or(u32::MAX);
-                reply.push(&Answer::Keys(count, ByteSlice::new(&entries), page.next));
-            }
-            let is_complete = |wanted: &KeysWanted| replica.is_complete(wanted.partition);
-            let is_complete = wanted.iter().take(pages.len()).all(is_complete);
-            reply.finish(&replica, is_complete)
         }))
     }
 }
@@ -832,7 +781,5 @@ impl PeerServer {
     }
 }
 
-/// Twice as many partitions as a coordinator asks for at once.
-const KEYS_WANTED_MAX: usize = 1_024;
 /// More partitions than a node copies at once from one other.
 const PAGES_WANTED_MAX: usize = 1_024;

@@ -40,12 +40,12 @@ async fn report(topic: SurveyTopic, service: &ReplicaService, tasks: &Tasks) -> 
         SurveyTopic::Keyspace | SurveyTopic::Largest if service.is_barred() => return None,
         SurveyTopic::Largest => {
             encode(
-                &replica.inventory(&service.clock, tasks).await.largest,
+                &replica.largest(&service.clock, tasks).await.largest,
                 &mut out,
             );
         }
         SurveyTopic::Keyspace => {
-            let inventory = replica.inventory(&service.clock, tasks).await;
+            let inventory = replica.inventory(service.clock.wall()).await;
             let view = Arc::clone(&service.view.borrow());
             let keys = replica.complete_keys(&inventory, &view, service.self_tag);
             // Even with all databases in use, so many fit into a frame.

@@ -321,6 +321,12 @@ impl LargeCollection {
         &self.entries
     }
 
+    /// The same, owned.
+    #[must_use]
+    pub fn into_entries(self) -> StoredCollection {
+        self.entries
+    }
+
     /// The whole value.
     #[must_use]
     pub fn value(&self) -> &Bytes {

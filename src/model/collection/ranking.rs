@@ -223,6 +223,7 @@ const SEARCHES_MAX: usize = 4;
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
 
     use proptest::prelude::*;
 
@@ -301,8 +302,8 @@ mod tests {
                 let copy = copy.patched(&crate::model::changes(&difference).unwrap()).unwrap();
                 prop_assert_eq!(copy.encode(), after.runs.encode());
                 let mut copy = Ranking::of(copy).unwrap();
-                let names = copy.names.clone().unwrap();
-                prop_assert_eq!(names.len(), copy.len());
+                let names = copy.index.clone().unwrap();
+                prop_assert_eq!(names.iter_from(0).count(), copy.len());
                 for (member, score) in after.runs.iter() {
                     prop_assert_eq!(copy.score(member), Score::decode(score));
                 }

@@ -235,7 +235,7 @@ impl Runs {
     }
 
     #[cfg(test)]
-    fn encode(&self) -> Bytes {
+    pub(super) fn encode(&self) -> Bytes {
         self.slice(EntryPlace::default(), self.len())
     }
 

@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::Updater;
 use super::attempt::{Attempt, CallOutcome, Replied, read_updated};
+use crate::command::Change;
 use crate::model::NodeTag;
 use crate::net::{CallError, LARGE_BYTES, Lane, Operations, Response};
 use crate::protocol::times::{SILENCE_CHECK, SILENCE_MIN, absent_after};
@@ -44,11 +45,16 @@ impl Updater {
         let Some(operations) = self.update_request(key, attempt).await else {
             return CallOutcome::Unreached;
         };
-        // The reply may be as long as the value.
-        let lane = match operations.bytes().max(attempt.value_bytes) {
+        let is_short = attempt.updates.changes.iter().all(Change::has_short_reply);
+        // Otherwise the reply may be as long as the value.
+        let lane = match operations
+            .bytes()
+            .max(if is_short { 0 } else { attempt.value_bytes })
+        {
             LARGE_BYTES.. => Lane::Large,
             _ => Lane::Foreground,
         };
+        let is_on_large = attempt.value_bytes >= LARGE_BYTES;
         let this = Arc::clone(node);
         let read = move |response: &mut Response<'_>| {
             this.clock.note(response.clock, this.env.clock.wall());
@@ -61,11 +67,11 @@ impl Updater {
         let Ok(replied) = called else {
             return CallOutcome::Unreached;
         };
-        if lane == Lane::Foreground {
+        if lane == Lane::Foreground && !is_on_large {
             node.contacts.on_sent(home, sent);
         }
         let mut reply = Box::pin(replied);
-        let replied = if attempt.has_script() {
+        let replied = if attempt.has_script() || (is_on_large && operations.bytes() < LARGE_BYTES) {
             self.reply_while_alive(home, end, &mut reply).await
         } else if lane == Lane::Foreground {
             self.reply_by(home, end, &mut reply).await
@@ -128,8 +134,8 @@ impl Updater {
         }
     }
 
-    /// Waits for the reply to a script, for as long as its home answers other requests. A script may take long, and a second
-    /// proposer would only preempt the first.
+    /// Waits for the reply to a script or to an update of a large value, for as long as its home answers other requests.
+    /// These may take long, and a second proposer would only preempt the first.
     async fn reply_while_alive<T>(
         &self,
         home: NodeTag,

@@ -41,7 +41,7 @@ pub use self::proposer::{Proposer, ProposerStats};
 pub(crate) use self::steps::Unlocked;
 use super::peers::ring_wait::wait_for_ring;
 use crate::command::{Change, Reply, StepReply};
-use crate::model::{Backoff, HlcTime, KeyLock, NodeTag, lock};
+use crate::model::{Backoff, HlcTime, KeyLock, LARGE_COLLECTION_BYTES, NodeTag, lock};
 use crate::node::clock::writer_after;
 use crate::node::context::NodeContext;
 use crate::node::handoff::Owed;
@@ -449,7 +449,7 @@ impl Updater {
             started,
             is_own_first: false,
             // This node's own copy may be a different one, but usually has about that length.
-            value_bytes: self.0.proposer.held_bytes(key),
+            value_bytes: self.0.proposer.known_bytes(key, started),
             sent_bytes: updates.changes.iter().map(Change::bytes).sum(),
             doubts: updates.is_open.into(),
             updates,
@@ -543,7 +543,8 @@ impl Updater {
             // Another home might not be able to read them, or would not know their replies.
             return own;
         }
-        let precedence = if attempt.is_own_first {
+        // A large value keeps one proposer, whose differences reach each home in their order.
+        let precedence = if attempt.is_own_first && attempt.value_bytes < LARGE_COLLECTION_BYTES {
             Precedence::First
         } else if self.0.proposer.is_willing(now) {
             Precedence::InOrder

@@ -9,19 +9,25 @@ use tokio::time::{Instant, sleep};
 
 use super::{UpdateError, Updater};
 use crate::command::{Change, Reply, State, Step};
-use crate::model::{HashedKey, KeyLock, LARGE_COLLECTION_BYTES, Record, Version};
+use crate::model::{HashedKey, KeyLock, LARGE_COLLECTION_BYTES, Record, Summary, Version};
 use crate::net::LARGE_BYTES;
 use crate::node::context::NodeContext;
 
 impl Updater {
-    /// The step that locks a key whose value is needed. Its reply is for [`Self::state_of`].
-    #[must_use]
-    pub fn lock_step(&self, key: &Bytes, lock: KeyLock) -> Step {
-        if self.has_large_copy(key) {
-            Step::LockUpTo(lock, SENT_BYTES_MAX)
-        } else {
-            Step::Lock(lock)
-        }
+    /// Up to which length a read or a lock must return the value, for [`Self::state_of`]; `None`: any.
+    pub(in crate::node) fn bytes_wanted(&self, key: &Bytes) -> Option<u32> {
+        self.has_large_copy(key).then_some(SENT_BYTES_MAX)
+    }
+
+    /// The state in a reply that has this summary in place of its value, which is not fetched.
+    pub(in crate::node) async fn own_or_remote(
+        &self,
+        key: &Bytes,
+        reply: &Reply,
+        summary: Summary,
+    ) -> State {
+        let own = self.own_copy(key, summary.stamp.content()).await;
+        State::of_reply(reply, own.as_ref()).unwrap_or_else(|| State::remote(&summary))
     }
 
     /// The change that reads a key whose value is needed. Its reply is for [`Self::state_of`].

@@ -5,9 +5,10 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::request::OutcomeShape;
 use super::{Action, Inner, Outcome, Request, RequestError, change};
 use crate::command::{Change, PlainWrite, Reply};
-use crate::model::{Body, HlcTime, Kind, Level, Record, Version};
+use crate::model::{Body, HlcTime, Kind, LARGE_COLLECTION_BYTES, Level, Record, Version};
 use crate::net::time_budget;
 use crate::node::consensus::{PendingUpdate, UpdateError};
 use crate::protocol::times::absent_after;
@@ -141,7 +142,11 @@ impl AsUpdate<'_> {
 
     /// The change that carries out a request. Its reply is for [`Self::outcome`].
     pub(super) fn change(self) -> Change {
-        if matches!(self.request.action, Action::Get) {
+        if let Action::Query(reads) = &self.request.action
+            && self.has_large_value()
+        {
+            Change::Together(reads.clone())
+        } else if matches!(self.request.action, Action::Get | Action::Query(_)) {
             self.shared.updater.read_change(&self.request.key)
         } else if matches!(self.request.action, Action::Summary) {
             Change::ReadUpTo(0, None)
@@ -150,8 +155,26 @@ impl AsUpdate<'_> {
         }
     }
 
+    fn has_large_value(self) -> bool {
+        let now = self.shared.node.env.clock.monotonic();
+        self.shared
+            .updater
+            .proposer()
+            .known_bytes(&self.request.key, now)
+            >= LARGE_COLLECTION_BYTES
+    }
+
     /// The outcome of a request whose change has this reply.
     pub(super) async fn outcome(self, reply: Reply) -> Outcome {
+        let reply = match (&self.request.action, reply) {
+            (Action::Query(_), Reply::Array(replies)) => return Outcome::Answered(replies),
+            // The replies are longer than the value may be.
+            (Action::Query(_), Reply::Error(_)) => {
+                let whole = self.shared.updater.submit(&self.request.key, Change::Read);
+                return OutcomeShape::Get.outcome(self.shared.wait_for_update(whole).await);
+            }
+            (_, reply) => reply,
+        };
         match reply.omitted() {
             None => change(self.request.action.clone()).1.outcome(Ok(reply)),
             summary if matches!(self.request.action, Action::Summary) => Outcome::Summary(summary),

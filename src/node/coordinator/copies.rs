@@ -1,6 +1,7 @@
 //! What plain writes promise beyond consensus, which involves only a majority of the homes: w acknowledgements, hints for
 //! homes that are down, and that earlier hints are taken into account.
 
+use futures_util::future::join_all;
 use std::sync::Arc;
 
 use super::batch::Batch;
@@ -83,6 +84,30 @@ impl Copies<'_> {
         }
     }
 
+    /// Copies the results of those of these writes for which a home is away.
+    pub(super) async fn leave_hints(self, writes: &[Request]) {
+        let node = &self.0.node;
+        if node
+            .liveness(&node.view.borrow(), node.env.clock.monotonic())
+            .missing()
+            .is_empty()
+        {
+            return;
+        }
+        let missed = Vec::from_iter(
+            writes
+                .iter()
+                .filter(|write| node.presence(&write.key, write.is_sloppy).takes_hints()),
+        );
+        for some in missed.chunks(COPIED_AT_ONCE) {
+            join_all(
+                some.iter()
+                    .map(|write| Box::pin(self.copy_result(write, false))),
+            )
+            .await;
+        }
+    }
+
     fn too_few_copies(self, write: &Request) -> RequestError {
         let quorum = self.0.node.quorum;
         RequestError::Write(QuorumNotMet {
@@ -107,3 +132,6 @@ fn read(write: &Request, action: Action) -> Request {
         is_sloppy: write.is_sloppy,
     }
 }
+
+/// Each holds a value in memory.
+pub(super) const COPIED_AT_ONCE: usize = 32;

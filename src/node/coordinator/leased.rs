@@ -96,7 +96,7 @@ impl Coordinator {
         requests.retain(|request| {
             let hash = self.0.node.hasher.hash(&request.key);
             if let Some(reads) = &self.0.local_reads
-                && matches!(request.action, Action::Get | Action::Summary)
+                && request.is_read()
                 && takes_copies(request.level)
             {
                 match reads.look_up(
@@ -161,6 +161,11 @@ fn outcome_of(copy: &LocalValue<'_>, action: &Action, room: &mut usize) -> Optio
     let held = copy.summary();
     if matches!(action, Action::Summary) {
         return Some(Outcome::Summary(held));
+    }
+    if matches!(action, Action::Query(_))
+        && let Some(Body::Large(large)) = copy.shared()
+    {
+        return Some(Outcome::Large(large));
     }
     let left = room
         .checked_sub(usize::try_from(held.and_then(|held| held.value_bytes).unwrap_or(0)).ok()?)?;

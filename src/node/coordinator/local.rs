@@ -9,8 +9,8 @@ use super::Inner;
 use super::admission::Admission;
 use crate::command::{Context, Limit, Reply, State, Update};
 use crate::model::{
-    Body, Database, Expiry, HashedKey, Kind, LargeCollection, Millis, Record, RecordRef, Summary,
-    Version,
+    Body, Database, Expiry, HashedKey, Kind, LARGE_COLLECTION_BYTES, LargeCollection, Millis,
+    Record, RecordRef, Summary, Version,
 };
 use crate::node::replica::{Replica, Written};
 use crate::ring::View;
@@ -186,6 +186,17 @@ impl<'a> Local<'a> {
         let key = self.database.key(key);
         let key = self.inner.node.hashed(&self.view, &key);
         let replica = self.replica;
+        let context = Context {
+            now: self.now(),
+            database: self.database,
+            value_bytes_max: self.inner.node.result_bytes_max(),
+            seed: self.random(),
+            limit: &Limit::at_once(),
+        };
+        let may_be_large = replica.longest() >= LARGE_COLLECTION_BYTES as u64;
+        if may_be_large && let Some(reply) = self.update_in_place(key, update, context) {
+            return Some(Ok(reply));
+        }
         loop {
             let read = || {
                 replica.read(key, |record| {
@@ -200,7 +211,7 @@ impl<'a> Local<'a> {
                 Body::Large(large) => update.is_quick_on(large.entries()),
                 Body::Value(_) | Body::Tombstone => false,
             };
-            let held = match replica.collection(key) {
+            let held = match may_be_large.then(|| replica.collection(key)).flatten() {
                 Some(large) if large.kind == Kind::Locked => return None,
                 Some(large) if is_quick(&large) => Some(large),
                 Some(large) if update.is_slow(large.kind.work_bytes(large.value_bytes())) => {
@@ -208,13 +219,6 @@ impl<'a> Local<'a> {
                 }
                 Some(large) => Some(large),
                 None => read()?,
-            };
-            let context = Context {
-                now: self.now(),
-                database: self.database,
-                value_bytes_max: self.inner.node.result_bytes_max(),
-                seed: self.random(),
-                limit: &Limit::at_once(),
             };
             let mut state = State::of(held.as_ref(), context.now);
             // It has to wait for the transaction.
@@ -233,6 +237,39 @@ impl<'a> Local<'a> {
                 Err(refusal) => return Some(Err(refusal)),
             }
         }
+    }
+
+    /// `None`: it is no short change of a large collection.
+    fn update_in_place(
+        &self,
+        key: HashedKey<'_>,
+        update: &Update,
+        context: Context<'_>,
+    ) -> Option<Reply> {
+        if !matches!(
+            update,
+            Update::Hash(_) | Update::Set(_) | Update::SortedSet(_) | Update::List(_)
+        ) {
+            return None;
+        }
+        let mut reply = None;
+        let change = |held: Record, version| {
+            let (mut state, before) = (State::of(Some(&held), context.now), held.version);
+            drop(held);
+            reply = Some(update.apply(&mut state, context));
+            state.record(if state.is_changed() { version } else { before })
+        };
+        let store = self
+            .replica
+            .store_with_room(update.bytes() + key.bytes.len(), self.wall)?;
+        store.change_in_place(
+            key,
+            || self.stamp(),
+            context.now,
+            |entries| update.is_quick_on(entries),
+            change,
+        );
+        reply
     }
 
     /// Replaces a record by the result of an update. Returns `false` if the record has changed meanwhile.

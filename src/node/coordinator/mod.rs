@@ -8,7 +8,9 @@
 pub(crate) mod admission;
 mod as_update;
 pub(crate) mod backlog;
+mod barriers;
 mod batch;
+mod combined;
 mod copies;
 mod errors;
 mod fill;
@@ -44,7 +46,7 @@ pub use self::fill::local_hit::CheckedTags;
 pub use self::fill::stats::FillStats;
 pub use self::local::{Local, LocalKey};
 use self::plain::PlainRequests;
-pub use self::request::{Action, Outcome, Request, RequestError};
+pub use self::request::{Action, Barrier, Outcome, Request, RequestError};
 use self::request::{OutcomeShape, change, is_update};
 pub use self::ring_wide::channels::{Broadcast, ChannelNames, Letter, Respondents};
 pub use self::ring_wide::databases::Databases;
@@ -159,6 +161,7 @@ impl Coordinator {
         Keyspace {
             node: &self.0.node,
             incomplete_reads: &self.0.stats.incomplete_reads,
+            query: None,
         }
     }
 
@@ -255,6 +258,13 @@ impl Coordinator {
         let mut of_others = of_others.outcomes.into_iter().enumerate();
         for pending in all_pending {
             match pending {
+                // Its requests are counted one by one.
+                Awaited::Update(Ok(pending), OutcomeShape::Combined) => {
+                    ran.outcomes.push(
+                        OutcomeShape::Update
+                            .outcome(pending.await.unwrap_or(Err(UpdateError::Uncertain))),
+                    );
+                }
                 Awaited::Update(pending, shape) => {
                     ran.outcomes
                         .push(shape.outcome(self.0.wait_for_update(pending).await));
@@ -293,7 +303,12 @@ impl Coordinator {
                 Action::Set { value, .. } if is_update(request) => of_updates += value.len(),
                 Action::Set { value, .. } => of_others += value.len(),
                 Action::Merge(record) => of_others += record.value_bytes(),
-                Action::Get | Action::Summary | Action::Delete | Action::Expire { .. } => {}
+                Action::Query(_)
+                | Action::Barrier(_)
+                | Action::Get
+                | Action::Summary
+                | Action::Delete
+                | Action::Expire { .. } => {}
             }
         }
         let (admission, timeout) = (&self.0.admission, self.0.node.timeout);

@@ -7,13 +7,16 @@
 //! - A write that commonly announces other writes (a flag, a queue entry, the release of a lock) waits for earlier writes
 //!   of the other kinds. These barriers are one-way: later writes to other keys may go ahead, so a thousand pairs of
 //!   `HSET job` and `RPUSH queue` take two waves.
-//! - A script that may become a transaction runs alone.
+//! - A transaction, or a script that may become one, runs alone, and so do consecutive messages.
+//!
+//! Where that takes many waves, requests are [combined](super::combined).
 
 use std::collections::BTreeMap;
 
 use smallvec::SmallVec;
 
 use super::merge::TOGETHER_MAX;
+use super::request::Barrier;
 use super::{Action, Coordinator, Request, is_update};
 use crate::command::{Change, KeyUpdate, ListUpdate, SortedSetUpdate, StringUpdate, Update};
 use crate::model::Level;
@@ -27,6 +30,8 @@ pub(super) struct Schedule {
     pub(super) waves: Vec<usize>,
     /// In the order of their places.
     pub(super) rereads: Vec<Reread>,
+    /// Which of them are fused with the others on their key in the same wave. Empty if none is.
+    pub(super) fused: Vec<bool>,
 }
 
 /// A read that follows another read of its key.
@@ -41,12 +46,26 @@ pub(super) struct Reread {
 
 impl Coordinator {
     /// Schedules as many of the first requests as possible, and at least one. Mergeable values are not mixed with others.
-    pub(super) fn schedule(&self, requests: &[Request]) -> Schedule {
+    pub(super) fn schedule(&self, requests: &[Request], may_fuse: bool) -> Schedule {
         let [first, _, ..] = requests else {
             return Schedule {
                 count: requests.len(),
                 ..Schedule::default()
             };
+        };
+        if is_full_barrier(first) {
+            let messages = requests
+                .iter()
+                .take_while(|request| matches!(request.barrier(), Some(Barrier::Publish(_))));
+            return Schedule {
+                count: messages.count().max(1),
+                ..Schedule::default()
+            };
+        }
+        let fused = if may_fuse {
+            self.fused(requests)
+        } else {
+            Vec::new()
         };
         let is_merging = self.is_mergeable(&first.key);
         let count_max = if is_merging { TOGETHER_MAX } else { usize::MAX };
@@ -54,9 +73,16 @@ impl Coordinator {
             .iter()
             .take(count_max)
             .take_while(|request| self.is_mergeable(&request.key) == is_merging);
-        let mut schedule = Schedule::of(alike.map(|request| {
+        let mut schedule = Schedule::of(alike.enumerate().map(|(place, request)| {
             let class = match Class::of(request) {
-                Class::Get(_) | Class::Summary(_) | Class::Write | Class::Update if is_merging => {
+                _ if fused.get(place) == Some(&true) => Class::Fused,
+                Class::Query(_)
+                | Class::Get(_)
+                | Class::Summary(_)
+                | Class::Write
+                | Class::Update
+                    if is_merging =>
+                {
                     Class::Alone
                 }
                 class => class,
@@ -67,6 +93,7 @@ impl Coordinator {
                 kind: WriteKind::of(&request.action),
             }
         }));
+        schedule.fused = fused;
         for reread in &mut schedule.rereads {
             // Different keys may have the same hash.
             let (read, before) = (&requests[reread.place], &requests[reread.follows]);
@@ -76,7 +103,16 @@ impl Coordinator {
     }
 }
 
+/// Whether all earlier requests precede it, and all later ones follow.
+pub(super) fn is_full_barrier(request: &Request) -> bool {
+    Class::of(request) == Class::Transaction
+}
+
 impl Schedule {
+    pub(super) fn wave_count(&self) -> usize {
+        self.waves.iter().max().map_or(1, |last| last + 1)
+    }
+
     /// Takes O(n log n) time for the n requests that it covers.
     fn of(accesses: impl Iterator<Item = Access>) -> Self {
         let mut schedule = Self::default();
@@ -131,12 +167,14 @@ struct Access {
 enum Class {
     Get(Level),
     Summary(Level),
+    Query(Level),
     Write,
     /// Updates have a queue of their own.
     Update,
+    Fused,
     /// Its result depends on the current value.
     Alone,
-    /// A script that may use other keys or publish. Then it runs again, as a transaction.
+    /// A barrier, or a script that may use other keys or publish. Then that runs again, as a transaction.
     Transaction,
 }
 
@@ -145,6 +183,8 @@ impl Class {
         match &request.action {
             Action::Get => Self::Get(request.level),
             Action::Summary => Self::Summary(request.level),
+            Action::Query(_) => Self::Query(request.level),
+            Action::Barrier(_) => Self::Transaction,
             Action::Update(Change::Update(Update::Script(script))) if !script.is_confined() => {
                 Self::Transaction
             }
@@ -157,7 +197,7 @@ impl Class {
     }
 
     const fn is_read(self) -> bool {
-        matches!(self, Self::Get(_) | Self::Summary(_))
+        matches!(self, Self::Get(_) | Self::Summary(_) | Self::Query(_))
     }
 
     fn travels_with(self, other: Self) -> bool {
@@ -181,12 +221,14 @@ impl WriteKind {
 
     const fn of(action: &Action) -> Option<Self> {
         match action {
-            Action::Get | Action::Summary => None,
+            Action::Query(_) | Action::Get | Action::Summary => None,
             Action::Set { .. } => Some(Self::Set),
             Action::Delete => Some(Self::Delete),
             Action::Update(Change::Update(update)) if update.is_read() => None,
             Action::Update(Change::Update(update)) => Some(Self::of_update(update)),
-            Action::Expire { .. } | Action::Update(_) | Action::Merge(_) => Some(Self::Other),
+            Action::Expire { .. } | Action::Update(_) | Action::Barrier(_) | Action::Merge(_) => {
+                Some(Self::Other)
+            }
         }
     }
 

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::as_update::AsUpdate;
 use super::batch::Batch;
 use super::batch::item::{Deferred, FollowUp, Mode, beyond_majority};
-use super::copies::Copies;
+use super::copies::{COPIED_AT_ONCE, Copies};
 use super::{Action, Inner, Outcome, Ran, Request, RequestError, change};
 use crate::protocol::FirstTry;
 use crate::ring::View;
@@ -234,6 +234,3 @@ struct Remainder {
 const fn depends_on_value(request: &Request) -> bool {
     matches!(request.action, Action::Delete | Action::Expire { .. })
 }
-
-/// Each holds a value in memory.
-const COPIED_AT_ONCE: usize = 32;

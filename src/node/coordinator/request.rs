@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use thiserror::Error;
 
-use crate::command::{Change, Held, Reply, State};
-use crate::model::{Kind, LargeCollection, Level, Millis, Record, Stamp, Summary};
+use crate::command::{Change, Commands, Held, Reply, State, Update};
+use crate::model::{Kind, LargeCollection, Level, Millis, Published, Record, Stamp, Summary};
 use crate::node::consensus::UpdateError;
 use crate::protocol::{MergeError, QuorumNotMet};
 
@@ -23,7 +23,15 @@ pub struct Request {
 
 impl Request {
     pub(super) const fn is_read(&self) -> bool {
-        matches!(self.action, Action::Get | Action::Summary)
+        self.action.is_read()
+    }
+
+    pub(super) fn barrier(&self) -> Option<&Barrier> {
+        if let Action::Barrier(barrier) = &self.action {
+            Some(barrier)
+        } else {
+            None
+        }
     }
 }
 
@@ -34,6 +42,8 @@ pub enum Action {
     Get,
     /// Read everything but the value.
     Summary,
+    /// Read the value for these commands. If it is large, a home may evaluate them instead.
+    Query(Vec<Update>),
     /// Write a value.
     Set {
         /// The value.
@@ -52,9 +62,26 @@ pub enum Action {
     Update(Change),
     /// Send a delta of a mergeable value, or a record that is decided. The coordinator makes this of other actions.
     Merge(Box<Record>),
+    /// Something that all earlier requests precede, and all later ones follow.  It has no key of its own.
+    Barrier(Box<Barrier>),
+}
+
+/// See [`Action::Barrier`].
+#[derive(Debug, Clone)]
+pub enum Barrier {
+    /// Nothing else.
+    Fence,
+    /// Publish a message. The reply is the number of its receivers.
+    Publish(Published),
+    /// Execute commands together. The reply is that of `Coordinator::run_commands`.
+    Commands(Commands),
 }
 
 impl Action {
+    pub(super) const fn is_read(&self) -> bool {
+        matches!(self, Self::Get | Self::Summary | Self::Query(_))
+    }
+
     /// About how many bytes of it are sent to each home.
     #[must_use]
     pub fn bytes(&self) -> usize {
@@ -62,7 +89,12 @@ impl Action {
             Self::Set { value, .. } => value.len(),
             Self::Update(change) => change.bytes(),
             Self::Merge(record) => record.value_bytes(),
-            Self::Get | Self::Summary | Self::Delete | Self::Expire { .. } => 0,
+            Self::Query(_)
+            | Self::Barrier(_)
+            | Self::Get
+            | Self::Summary
+            | Self::Delete
+            | Self::Expire { .. } => 0,
         }
     }
 }
@@ -76,6 +108,8 @@ pub enum Outcome {
     Collection(Kind, Bytes),
     /// Of `Get`: the value, which is a large collection.
     Large(Box<LargeCollection>),
+    /// Of `Query`, if a home has evaluated it: the replies. Otherwise it has the outcome of `Get`.
+    Answered(Vec<Reply>),
     /// Of `Summary`: a live value's summary, if there is one.
     Summary(Option<Summary>),
     /// Of `Set`.
@@ -89,7 +123,7 @@ pub enum Outcome {
         /// Whether it had an expiry before.
         had_end: bool,
     },
-    /// Of `Update`.
+    /// Of `Update` and `Barrier`.
     Updated(Reply),
     /// Of any.
     Failed(RequestError),
@@ -105,6 +139,7 @@ impl Outcome {
             Self::Large(large) => return Some(State::from(*large)),
             Self::Summary(_)
             | Self::Written
+            | Self::Answered(_)
             | Self::Deleted(_)
             | Self::Expiry { .. }
             | Self::Updated(_)
@@ -159,7 +194,11 @@ pub(super) fn is_update(request: &Request) -> bool {
         Action::Set { .. } | Action::Delete | Action::Expire { .. } => {
             request.level == Level::Linearizable
         }
-        Action::Get | Action::Summary | Action::Merge(_) => false,
+        Action::Query(_)
+        | Action::Barrier(_)
+        | Action::Get
+        | Action::Summary
+        | Action::Merge(_) => false,
     }
 }
 
@@ -167,6 +206,7 @@ pub(super) fn is_update(request: &Request) -> bool {
 #[derive(Debug, Clone, Copy)]
 pub(super) enum OutcomeShape {
     Update,
+    Combined,
     Write,
     Delete,
     Expire,
@@ -176,12 +216,15 @@ pub(super) enum OutcomeShape {
 
 pub(super) fn change(action: Action) -> (Change, OutcomeShape) {
     match action {
-        Action::Get => (Change::Read, OutcomeShape::Get),
-        // A delta never becomes an update.
-        Action::Summary | Action::Merge(_) => (Change::Read, OutcomeShape::Summary),
+        Action::Get | Action::Query(_) => (Change::Read, OutcomeShape::Get),
+        // A delta or a barrier never becomes an update.
+        Action::Barrier(_) | Action::Summary | Action::Merge(_) => {
+            (Change::Read, OutcomeShape::Summary)
+        }
         Action::Set { value, expires_at } => (Change::Set(value, expires_at), OutcomeShape::Write),
         Action::Delete => (Change::Delete, OutcomeShape::Delete),
         Action::Expire { at } => (Change::Expire(at), OutcomeShape::Expire),
+        Action::Update(change @ Change::Combined(..)) => (change, OutcomeShape::Combined),
         Action::Update(change) => (change, OutcomeShape::Update),
     }
 }

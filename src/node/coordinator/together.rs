@@ -1,6 +1,6 @@
 //! Commands on several keys together, and scripts that turn out to use several.
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
@@ -8,10 +8,10 @@ use super::{Action, Coordinator, Inner, Request, RequestError};
 use crate::command::{
     Change, Commands, Host, Joint, Pattern, Reply, Script, ScriptReads, StepReply,
 };
-use crate::model::{Database, lock};
+use crate::model::{Database, Level, lock};
 use crate::node::consensus::{PendingUpdate, UpdateError};
-use crate::node::transactions::{KEYS_MAX, Transactions, WatchedKey, Work};
-use crate::wire::TRY_SCRIPT_SINCE;
+use crate::node::transactions::{KEYS_MAX, Notes, SLICE_COMMANDS, Transactions, WatchedKey, Work};
+use crate::wire::{KeyQuery, TRY_SCRIPT_SINCE};
 
 /// Commands that are executed together.
 #[derive(Debug)]
@@ -20,6 +20,47 @@ pub struct Together {
     pub commands: Commands,
     /// If one of these has changed, nothing is executed.
     pub watched: Vec<WatchedKey>,
+}
+
+impl Together {
+    /// Converts a short transaction on one key to an update of that key, which takes fewer messages.
+    pub(crate) fn into_update(self) -> Result<Request, Self> {
+        let Some(key) = only_key(&self.commands, &self.watched) else {
+            return Err(self);
+        };
+        let commands = self.commands.into_iter();
+        let updates = commands.filter_map(|(_, joint)| Some(joint.into_update()?.1));
+        let updates = updates.collect();
+        let change = match self.watched.first().map(|watched| watched.seen) {
+            None => Change::Together(updates),
+            Some(seen) => match seen.version {
+                Some(version) if seen.is_live => Change::LiveTransaction(version, updates),
+                version => Change::Transaction(version, updates),
+            },
+        };
+        Ok(Request {
+            key,
+            action: Action::Update(change),
+            level: Level::Quorum,
+            is_sloppy: false,
+        })
+    }
+}
+
+pub(super) fn only_key(commands: &Commands, watched: &[WatchedKey]) -> Option<Bytes> {
+    let joints = || commands.iter().map(|(_, joint)| joint);
+    let fits = commands.len() <= SLICE_COMMANDS
+        // A script may use other keys than the one that it names.
+        && joints().all(|joint| joint.has_one_key() && joint.script().is_none())
+        && joints().map(Joint::bytes).sum::<usize>() <= UPDATE_BYTES_MAX;
+    if !fits {
+        return None;
+    }
+    let named = commands
+        .iter()
+        .flat_map(|(database, joint)| joint.ring_keys(*database));
+    let mut keys = named.chain(watched.iter().map(|watched| watched.key.clone()));
+    keys.next().filter(|key| keys.all(|other| other == *key))
 }
 
 impl Coordinator {
@@ -41,12 +82,33 @@ impl Coordinator {
         together: Together,
         reads: Option<&mut ScriptReads>,
     ) -> Result<Reply, RequestError> {
+        let wants_reads = reads.is_some();
+        let (reply, notes) = self
+            .run_adjusted(together, |work| {
+                if wants_reads {
+                    lock(&work.notes).host.collect_reads();
+                }
+            })
+            .await?;
+        if let Some(reads) = reads {
+            *reads = lock(&notes).host.take_reads();
+        }
+        self.0.count_update(&reply);
+        reply.map_err(RequestError::Update)
+    }
+
+    /// Admits and runs a transaction, after `adjust` has seen it.
+    pub(super) async fn run_adjusted(
+        &self,
+        together: Together,
+        adjust: impl FnOnce(&mut Work),
+    ) -> Result<(Result<Reply, UpdateError>, Arc<Mutex<Notes>>), RequestError> {
         let uses: usize = together
             .commands
             .iter()
             .map(|(_, joint)| joint.uses())
             .sum();
-        let (work, held) = if uses + together.watched.len() > FEW_KEYS {
+        let (mut work, held) = if uses + together.watched.len() > FEW_KEYS {
             let this = self.clone();
             let planned = self.tasks().compute(move || this.work(together)).await;
             planned.map_err(|_no_thread| RequestError::Overloaded)?
@@ -67,15 +129,8 @@ impl Coordinator {
             return Err(RequestError::Overloaded);
         };
         let notes = Arc::clone(&work.notes);
-        if reads.is_some() {
-            lock(&notes).host.collect_reads();
-        }
-        let reply = self.transact(work).await;
-        if let Some(reads) = reads {
-            *reads = lock(&notes).host.take_reads();
-        }
-        self.0.count_update(&reply);
-        reply.map_err(RequestError::Update)
+        adjust(&mut work);
+        Ok((self.transact(work).await, notes))
     }
 
     /// Reads the versions of keys for `WATCH`.
@@ -155,7 +210,7 @@ impl Coordinator {
                     Ok(pattern) => pattern,
                     Err(error) => return Ok(Reply::Error(format!("TOOBIG {error}"))),
                 };
-                let keys = Box::pin(self.matching(database, &pattern))
+                let keys = Box::pin(self.matching(database, &text, &pattern))
                     .await
                     .map_err(of_query)?;
                 work.add_listing((database, text), keys);
@@ -189,11 +244,21 @@ impl Coordinator {
     async fn matching(
         &self,
         database: Database,
+        text: &Bytes,
         pattern: &Pattern,
     ) -> Result<Vec<Bytes>, RequestError> {
+        let query = KeyQuery {
+            database: database.number(),
+            pattern: Some(text.clone()),
+            kind: None,
+        };
         let (mut found, mut cursor, mut steps) = (Vec::new(), 0, 0);
         loop {
-            let page = self.keyspace().keys(cursor, FEW_KEYS).await?;
+            let page = self
+                .keyspace()
+                .narrowed(&query)
+                .keys(cursor, KEYS_MAX)
+                .await?;
             for key in page.keys {
                 let (own, rest) = Database::split(&key.key);
                 if own == database && pattern.matches_counted(rest, &mut steps) {
@@ -266,3 +331,5 @@ impl KeyScript {
 const FEW_KEYS: usize = 1_024;
 /// About half a millisecond.
 const STEPS_A_TURN: usize = 500_000;
+/// A longer transaction is not sent as one update.
+const UPDATE_BYTES_MAX: usize = 1024 * 1024;

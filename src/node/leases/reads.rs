@@ -333,16 +333,23 @@ impl LocalValue<'_> {
         if let Some(value) = &self.state.value {
             return Some(Body::Value(value.clone()));
         }
-        if let Some(held) = self.summary().filter(|held| held.kind != Kind::String)
-            && let Some(record) = self.service.replica.collection(self.key)
+        if self.summary().is_some_and(|held| held.kind != Kind::String)
+            && let Some(shared) = self.shared()
         {
-            return (record.stamp() == held.stamp).then_some(record.body);
+            return Some(shared);
         }
         self.show(|found| {
             found.map_or(Body::Tombstone, |(value, _)| {
                 Body::Value(Bytes::copy_from_slice(value))
             })
         })
+    }
+
+    /// A large value in this node's store, which is not copied.
+    pub(crate) fn shared(&self) -> Option<Body> {
+        let held = self.summary().filter(|_| self.state.value.is_none())?;
+        let record = self.service.replica.collection(self.key)?;
+        (record.stamp() == held.stamp).then_some(record.body)
     }
 
     /// A read was answered with it.

@@ -1,4 +1,4 @@
-//! Pages of the keys that a home node holds, for `SCAN`.
+//! Pages of the keys that a home node holds, in all databases.
 //!
 //! The work for one answer is limited by the bytes that are examined, not by the keys that are found:
 //! tombstones and keys of other partitions cost as much as live keys.
@@ -6,7 +6,7 @@
 use bytes::Bytes;
 
 use super::Replica;
-use crate::model::{PartitionId, Summary};
+use crate::model::PartitionId;
 use crate::protocol::KeysPage;
 use crate::store::{ScanSlice, Store};
 use crate::wire::PAGE_BYTES_MAX;
@@ -62,9 +62,9 @@ fn pages_of_group(replica: &Replica, some: &[KeysWanted], pages: &mut Vec<KeysPa
     let (mut copied, mut page_bytes) = (0, vec![0; some.len()]);
     let looked_at = replica.scan_group(
         &slices,
-        |number, key, record| {
+        |number, key, held| {
             let entries = &mut pages[first + number].entries;
-            entries.push((Bytes::copy_from_slice(key), Summary::of(record)));
+            entries.push((Bytes::copy_from_slice(key), held));
             copied += key.len();
             page_bytes[number] += key.len();
             entries.len() < some[number].limit && page_bytes[number] < PAGE_BYTES_MAX

@@ -3,9 +3,11 @@
 
 use bytes::Bytes;
 
+use super::differences::Differences;
 use super::serve::{
     Caller, CallerRing, ReplicaService, accept_answer, evicted_answer, write_answer,
 };
+use crate::command::Effort;
 use crate::env::Now;
 use crate::env::give_way;
 use crate::model::{
@@ -31,8 +33,10 @@ pub enum LargeOperation {
     WriteOnce(OwnedKey, Record, Option<u64>),
     /// Accept the result of an update.
     Accept(OwnedKey, Accepting),
-    /// The same, but its value is how it differs from that of the state with this stamp.
-    AcceptChange(OwnedKey, Accepting, Stamp),
+    /// The same, with differences in place of its value.
+    AcceptChange(OwnedKey, Accepting, Differences),
+    /// Return the replies to these encoded queries, or the record if that is not much longer.
+    Query(OwnedKey, Bytes),
 }
 
 /// The result of an update, with what a replica needs to accept it.
@@ -105,8 +109,16 @@ impl ReplicaService {
             Operation::Accept(bytes, proposal, ring) => {
                 LargeOperation::Accept(key(bytes)?, accepting(proposal, ring))
             }
-            Operation::AcceptChange(bytes, proposal, base, ring) => {
-                LargeOperation::AcceptChange(key(bytes)?, accepting(proposal, ring), base)
+            Operation::QueryLarge(bytes, queries) => {
+                LargeOperation::Query(key(bytes)?, keep(queries))
+            }
+            Operation::AcceptChange(bytes, proposal, base, ring)
+            | Operation::AcceptChanges(bytes, proposal, base, ring) => {
+                LargeOperation::AcceptChange(
+                    key(bytes)?,
+                    accepting(proposal, ring),
+                    Differences::of(operation, base)?,
+                )
             }
             _ => return Err(Refusal::Busy),
         })
@@ -116,7 +128,8 @@ impl ReplicaService {
     #[must_use]
     pub fn bytes_moved(&self, operation: &LargeOperation) -> usize {
         match operation {
-            LargeOperation::Read(key)
+            LargeOperation::Query(key, _)
+            | LargeOperation::Read(key)
             | LargeOperation::State(key, _)
             | LargeOperation::AcceptChange(key, ..) => {
                 let held = self.replica.summary(key.hashed());
@@ -139,7 +152,13 @@ impl ReplicaService {
         reply: impl FnOnce(Answer<'_>, bool) -> T,
     ) -> T {
         match operation {
-            LargeOperation::Read(key) => {
+            LargeOperation::Query(key, queries)
+                if let Some(queried) =
+                    self.query(key.hashed(), queries, caller.wall, Effort::Any) =>
+            {
+                reply(queried.answer(), queried.is_complete)
+            }
+            LargeOperation::Read(key) | LargeOperation::Query(key, _) => {
                 let is_complete = self.replica.is_complete(key.hashed().partition);
                 self.replica.read_with_floor(key.hashed(), |record, floor| {
                     let evicted = evicted_answer(floor).filter(|_| record.is_none());
@@ -176,8 +195,8 @@ impl ReplicaService {
                 accept_answer(self.accept_large(key, accepting, caller)),
                 true,
             ),
-            LargeOperation::AcceptChange(key, accepting, base) => {
-                let accepted = self.accept_change(key, accepting, *base, caller);
+            LargeOperation::AcceptChange(key, accepting, changes) => {
+                let accepted = self.accept_change(key, accepting, changes, caller);
                 reply(accept_answer(accepted), true)
             }
         }
@@ -193,17 +212,23 @@ impl ReplicaService {
         &self,
         key: &OwnedKey,
         accepting: &Accepting,
-        base: Stamp,
+        changes: &Differences,
         caller: Caller,
     ) -> Result<Accepted, Refusal> {
-        let proposal = accepting.proposal();
-        if self.replica.takes_change(key.hashed(), proposal.record) {
-            return self.change_entries(key.hashed(), proposal, base, accepting.ring, caller);
-        }
-        let change = proposal.record.value;
+        let accepted = self.change_entries(
+            key.hashed(),
+            accepting.proposal(),
+            changes,
+            accepting.ring,
+            caller,
+        );
+        let (Err(Refusal::OtherBase), [(_, change)]) = (accepted, &changes.steps[..]) else {
+            return accepted;
+        };
+        // The difference applies only to the value in one piece.
+        let base = changes.base;
         let value = self.replica.read(key.hashed(), |held| {
-            let held = held.filter(|held| held.stamp() == base)?;
-            patched(held.value?, change?)
+            patched(held.filter(|held| held.stamp() == base)?.value?, change)
         });
         let record = Record {
             body: Body::Value(value.ok_or(Refusal::OtherBase)?.into()),
@@ -217,36 +242,6 @@ impl ReplicaService {
             ..*accepting
         };
         self.accept_large(key, &accepting, caller)
-    }
-
-    /// Accepts a change of a large collection, which takes no longer than that of a small one.
-    pub(super) fn change_entries(
-        &self,
-        key: HashedKey<'_>,
-        proposal: Proposal<'_>,
-        base: Stamp,
-        ring: u64,
-        caller: Caller,
-    ) -> Result<Accepted, Refusal> {
-        let record = proposal.record;
-        let held = self.replica.collection(key);
-        let held = held.filter(|held| held.stamp() == base);
-        let Some((Body::Large(large), change)) = held.map(|held| held.body).zip(record.value)
-        else {
-            return Err(Refusal::OtherBase);
-        };
-        let changed = large.entries().patched(record.kind, change);
-        let proposal = Proposal {
-            record: RecordRef {
-                value: Some(&[]),
-                ..record
-            },
-            // It may be replaced before this result is stored.
-            base: Some(base),
-            ..proposal
-        };
-        let changed = changed.ok_or(Refusal::OtherBase)?;
-        self.accept_entries(key, proposal, changed, ring, caller)
     }
 
     /// Accepts the result of an update whose value is a large collection, in this node's own copy.
@@ -271,7 +266,7 @@ impl ReplicaService {
         self.accept_entries(key, proposal, entries, ring, Caller::own(wall))
     }
 
-    fn accept_entries(
+    pub(super) fn accept_entries(
         &self,
         key: HashedKey<'_>,
         proposal: Proposal<'_>,

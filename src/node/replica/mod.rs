@@ -1,16 +1,19 @@
 //! This node as a replica: its own copies of records, for its own requests and those of peers.
 
+mod differences;
 mod flushes;
 pub(crate) mod holds;
 pub mod key_pages;
 pub mod large;
 mod late_writes;
+mod listing;
 mod merge;
 mod older_callers;
 mod order;
 pub(crate) mod own;
 mod permit;
 mod purge;
+mod queries;
 mod room;
 mod seals;
 pub mod serve;
@@ -25,6 +28,8 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+pub use self::differences::Differences;
+pub(crate) use self::differences::is_short_change;
 use self::holds::Holds;
 use self::late_writes::LateWrites;
 pub use self::merge::Merging;
@@ -231,11 +236,16 @@ impl Replica {
         self.store.scan(partition, after, show)
     }
 
+    /// The store, for a change that needs at most so many bytes and that no other node sees. `None`: it has no room, or no collections.
+    pub(crate) fn store_with_room(&self, bytes: usize, wall: Millis) -> Option<&Store> {
+        (self.store.may_have_collections() && self.make_room(bytes, wall)).then_some(&*self.store)
+    }
+
     /// Shows the records of several partitions of a group; see [`Store::scan_group`].
     pub fn scan_group(
         &self,
         slices: &[ScanSlice],
-        show: impl FnMut(usize, &[u8], RecordRef<'_>) -> bool,
+        show: impl FnMut(usize, &[u8], Summary) -> bool,
         end: impl FnMut(usize, Option<u64>),
     ) -> usize {
         self.store.scan_group(slices, show, end)
@@ -377,13 +387,14 @@ impl Replica {
 
     /// How many live values it holds of a database, by partition.
     pub async fn count_live(&self, database: Database, wall: Millis) -> Vec<(PartitionId, u32)> {
-        let now = self.clock.read(wall).millis();
-        let mut counts = Vec::new();
-        for group in 0..self.store.groups() {
-            counts.extend(self.store.count_live(group, database, now));
-            tokio::task::yield_now().await;
-        }
-        counts
+        let inventory = self
+            .go_through_groups(wall, Store::take_exact_inventory)
+            .await;
+        inventory
+            .partitions
+            .iter()
+            .map(|keys| (keys.partition, keys.count(database)))
+            .collect()
     }
 
     /// Promises to accept nothing older than `ballot` for a key, and passes the current record, its

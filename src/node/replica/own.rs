@@ -113,6 +113,7 @@ impl SlowOperation {
             LargeOperation::State(..) => true,
             LargeOperation::Write(_, record, _) => record.value_bytes() < LARGE_BYTES,
             LargeOperation::Read(_)
+            | LargeOperation::Query(..)
             | LargeOperation::WriteOnce(..)
             | LargeOperation::HintedRead(_)
             | LargeOperation::Accept(..)
@@ -131,7 +132,7 @@ impl SlowOperation {
 pub(in crate::node) const fn transfers_large(operation: &Operation<'_>, value: &Bytes) -> bool {
     let is_read = matches!(
         operation,
-        Operation::ReadLarge(_) | Operation::HintedReadLarge(_)
+        Operation::ReadLarge(_) | Operation::QueryLarge(..) | Operation::HintedReadLarge(_)
     );
     is_read || value.len() >= LARGE_BYTES
 }

@@ -5,13 +5,15 @@ use std::time::Duration;
 
 use tokio::sync::watch;
 
+use super::differences::Differences;
 use super::merge::{Merging, reply_with_state};
 use super::older_callers::without_placeholder;
 use super::{Followed, Replica, Written};
+use crate::command::Effort;
 use crate::env::{Clock, Now};
 use crate::model::{
     HashedKey, KeyHasher, KeyUsage, Kind, Millis, NodeTag, PartitionId, Record, RecordRef, Summary,
-    Version, changes, check_key, lock,
+    Version, check_key, lock,
 };
 use crate::net::LARGE_BYTES;
 use crate::node::handoff::{Handoff, HintReply, MissedRef, NewHint};
@@ -172,13 +174,8 @@ impl ReplicaService {
             return refuse(Refusal::OtherRing);
         }
         match *operation {
-            Operation::Read(_) if let Some(large) = self.large_summary(key) => {
-                let is_complete = self.replica.is_complete(key.partition);
-                reply(Answer::Summary(Some(large)), is_complete)
-            }
-            Operation::Read(_) => {
-                self.read_own(key, reply, |record| record_answer(record, context.room > 0))
-            }
+            Operation::Read(_) => self.read(key, None, context, reply),
+            Operation::Query(_, queries) => self.read(key, Some(queries), context, reply),
             Operation::Summary(_) => self.read_summary(key, reply),
             Operation::HintedRead(_) => self.read_hint(key.bytes, |record| {
                 reply(record_answer(record, context.room > 0), false)
@@ -212,9 +209,11 @@ impl ReplicaService {
                 let accepted = self.accept(key, proposal, ring, context);
                 reply(accept_answer(accepted), true)
             }
-            Operation::AcceptChange(_, proposal, base, ring) => {
-                let accepted =
-                    self.change_entries(key, proposed(&proposal), base, ring, context.caller());
+            Operation::AcceptChange(_, proposal, base, ring)
+            | Operation::AcceptChanges(_, proposal, base, ring) => {
+                let accepted = Differences::of(operation, base).and_then(|changes| {
+                    self.change_entries(key, proposed(&proposal), &changes, ring, context.caller())
+                });
                 reply(accept_answer(accepted), true)
             }
             Operation::State(_, wanted) if context.room > 0 => self.read_state(key, wanted, reply),
@@ -225,6 +224,28 @@ impl ReplicaService {
                 reply(Answer::Released, true)
             }
             _ => refuse(Refusal::Busy),
+        }
+    }
+
+    #[inline]
+    fn read<T>(
+        &self,
+        key: HashedKey<'_>,
+        queries: Option<&[u8]>,
+        context: &Context<'_>,
+        mut reply: impl FnMut(Answer<'_>, bool) -> T,
+    ) -> T {
+        if let Some(queries) = queries.filter(|_| context.room > 0)
+            && let Some(queried) = self.query(key, queries, context.now.wall, Effort::Quick)
+        {
+            return reply(queried.answer(), queried.is_complete);
+        }
+        match self.large_summary(key) {
+            Some(large) => reply(
+                Answer::Summary(Some(large)),
+                self.replica.is_complete(key.partition),
+            ),
+            None => self.read_own(key, reply, |record| record_answer(record, context.room > 0)),
         }
     }
 
@@ -302,7 +323,7 @@ impl ReplicaService {
     }
 
     /// The summary of the record of a key, if its value is too long for a reply with others. The value is not touched.
-    fn large_summary(&self, key: HashedKey<'_>) -> Option<Summary> {
+    pub(super) fn large_summary(&self, key: HashedKey<'_>) -> Option<Summary> {
         if self.replica.longest() < LARGE_BYTES as u64 {
             return None;
         }
@@ -313,19 +334,6 @@ impl ReplicaService {
         })
     }
 
-    /// Whether a result changes few entries of a large collection that this node holds, which can be done at once.
-    #[must_use]
-    pub fn changes_entries(&self, key: &[u8], proposal: &WireProposal<'_>) -> bool {
-        let record = RecordRef::from(proposal.record);
-        let Some(changes) = record.value.and_then(changes) else {
-            return false;
-        };
-        let changed = changes.iter().map(|(_, gone, added)| gone + added.len());
-        let is_short = changed.sum::<usize>() <= CHANGED_AT_ONCE_BYTES;
-        let key = self.hashed(key).ok().filter(|_| is_short);
-        key.is_some_and(|key| self.replica.takes_change(key, record))
-    }
-
     /// The record that a read of this node itself returns, if it is a large collection, and whether this node's copy is
     /// complete. It is not copied.
     pub(super) fn collection(
@@ -333,10 +341,12 @@ impl ReplicaService {
         operation: &Operation<'_>,
         ring: &CallerRing,
     ) -> Option<(Record, bool)> {
-        let (Operation::Read(key) | Operation::ReadLarge(key)) = operation else {
-            return None;
+        let (key, is_whole) = match operation {
+            Operation::Read(key) | Operation::ReadLarge(key) => (key, true),
+            Operation::Query(key, _) | Operation::QueryLarge(key, _) => (key, false),
+            _ => return None,
         };
-        if !self.replica.store.may_have_collections() {
+        if is_whole && !self.replica.store.may_have_collections() {
             return None;
         }
         let key = self.hashed(key).ok()?;
@@ -347,7 +357,7 @@ impl ReplicaService {
         let is_complete = self.replica.is_complete(key.partition);
         let record = self.replica.collection(key)?;
         // A whole string is admitted and put together like one from a peer.
-        (record.kind != Kind::String).then_some((record, is_complete))
+        (!is_whole || record.kind != Kind::String).then_some((record, is_complete))
     }
 
     /// Shows the record that this node holds, or up to which version it has evicted others.
@@ -714,6 +724,3 @@ pub(super) fn proposed<'a>(proposal: &WireProposal<'a>) -> Proposal<'a> {
         next: proposal.next(),
     }
 }
-
-/// So many bytes of entries are removed and added in a few milliseconds, even if the entries are very short.
-const CHANGED_AT_ONCE_BYTES: usize = 64 * 1024;

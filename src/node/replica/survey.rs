@@ -8,7 +8,7 @@ use super::Replica;
 use crate::env::{Clock, Rationed, Tasks};
 use crate::model::{Flushes, Millis, NodeTag, PartitionKeys};
 use crate::ring::View;
-use crate::store::Inventory;
+use crate::store::{Inventory, Store};
 use crate::wire::NodeTraffic;
 
 /// Knows what the Redis clients of this node do.
@@ -37,9 +37,35 @@ struct Scan {
 }
 
 impl Replica {
-    /// What the store holds. Frequent callers share a scan, and nobody waits for that of a large store if there is a recent
+    /// How many keys the store holds.
+    pub async fn inventory(&self, wall: Millis) -> Inventory {
+        self.go_through_groups(wall, Store::take_inventory).await
+    }
+
+    pub(super) async fn go_through_groups(
+        &self,
+        wall: Millis,
+        visit: fn(&Store, u16, Millis, &mut Inventory),
+    ) -> Inventory {
+        let (mut inventory, mut yielded_at) = (Inventory::default(), 0);
+        for group in 0..self.store.groups() {
+            visit(
+                &self.store,
+                group,
+                self.clock.read(wall).millis(),
+                &mut inventory,
+            );
+            if inventory.records >= yielded_at + RECORDS_PER_TURN {
+                yielded_at = inventory.records;
+                tokio::task::yield_now().await;
+            }
+        }
+        inventory
+    }
+
+    /// Its largest keys. Frequent callers share a scan, and nobody waits for that of a large store if there is a recent
     /// one.
-    pub async fn inventory(
+    pub async fn largest(
         self: &Arc<Self>,
         clock: &Arc<dyn Clock>,
         tasks: &Tasks,
@@ -60,7 +86,7 @@ impl Replica {
         Arc::clone(&recent.inventory)
     }
 
-    /// For a caller that cannot wait: the inventory of as many partitions as can be scanned in a few milliseconds.
+    /// For a caller that cannot wait: the inventory of as many partitions as can be counted in a few milliseconds.
     #[must_use]
     pub fn partial_inventory(&self, wall: Millis) -> Inventory {
         let (now, mut inventory) = (self.clock.read(wall).millis(), Inventory::default());
@@ -90,16 +116,7 @@ impl Replica {
         let interval = INTERVAL_MIN + Duration::from_micros(records * INTERVAL_US_PER_RECORD);
         let scan = async {
             let (begun, basis) = (clock.wall(), self.scan_basis());
-            let now = self.clock.read(begun).millis();
-            let (mut inventory, mut yielded_at) = (Inventory::default(), 0);
-            for group in 0..self.store.groups() {
-                self.store.take_inventory(group, now, &mut inventory);
-                if inventory.records >= yielded_at + RECORDS_PER_TURN {
-                    yielded_at = inventory.records;
-                    tokio::task::yield_now().await;
-                }
-            }
-            let inventory = Arc::new(inventory);
+            let inventory = Arc::new(self.go_through_groups(begun, Store::find_largest).await);
             Scan {
                 inventory,
                 begun,
@@ -123,7 +140,7 @@ impl Replica {
 /// The time between scans grows with their cost, so that constant polling takes a small, fixed part of one processor.
 const INTERVAL_US_PER_RECORD: u64 = 2;
 const INTERVAL_MIN: Duration = Duration::from_millis(10);
-/// Many clients send `INFO` when they connect, and must not wait for a longer scan.
+/// A survey must not wait for a longer scan.
 const AWAITED_RECORDS_MAX: u64 = 2_000_000;
 /// Longer than the usual intervals between scrapes.
 const AGE_MAX: Duration = Duration::from_secs(150);

@@ -9,6 +9,7 @@ use tokio::time::sleep;
 use super::locks::LockSet;
 use super::placement::FEW_SLOTS;
 use super::slots::Slot;
+use super::work::Publisher;
 use super::{SHORT_BYTES, Setback, Transactions, not_applied};
 use crate::command::{LOCKED_MS_MAX, Reply, Step, StepReply, Write};
 use crate::model::TransactionId;
@@ -22,6 +23,7 @@ impl Transactions {
         locks: LockSet<'_>,
         id: TransactionId,
         slot: Slot,
+        publishers: Vec<Publisher>,
     ) -> Result<bool, Setback> {
         let (updater, env) = (&self.0.updater, &self.0.node.env);
         let (keys, states) = (Vec::from_iter(locks.held.into_keys()), locks.states);
@@ -34,7 +36,7 @@ impl Transactions {
         } else {
             states.writes()
         };
-        if writes.is_empty() {
+        if writes.is_empty() && publishers.is_empty() {
             // If all keys were locked until now, the replies are right.
             return match self.release(keys, id).await {
                 Unlocked::All => Ok(false),
@@ -53,6 +55,9 @@ impl Transactions {
                 self.release(keys, id).await;
             }
             return Err(setback);
+        }
+        for Publisher(publish) in publishers {
+            publish().await;
         }
         let mut all = BTreeMap::from_iter(keys.into_iter().map(|key| (key, Write::Nothing)));
         all.extend(writes);

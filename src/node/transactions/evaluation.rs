@@ -19,6 +19,8 @@ pub(super) enum Effect {
     Refused(Reply),
     /// Scripts have used further keys, which were added to the work.
     NeedsKeys,
+    /// It lacks something of remote values. The states are made up, but show what later transactions will probably ask.
+    Lacking(Box<States>),
 }
 
 impl Transactions {
@@ -27,9 +29,9 @@ impl Transactions {
         &self,
         work: &mut Work,
         all: &States,
+        now: Millis,
         until: Instant,
     ) -> Result<Effect, UpdateError> {
-        let now = self.0.updater.expiry_time();
         let mut states = Box::new(all.part(work.keys.keys().cloned(), now));
         lock(&work.notes).host.begin();
         let replied;
@@ -42,6 +44,15 @@ impl Transactions {
         } else {
             (states, Err(Reply::NoArray))
         };
+        if work
+            .keys
+            .keys()
+            .filter_map(|key| all.of(key))
+            .any(State::is_lacking)
+        {
+            lock(&work.notes).host.replay_times();
+            return Ok(Effect::Lacking(states));
+        }
         let missing = states.missing();
         if !missing.is_empty() {
             self.0.stats.reruns.fetch_add(1, Ordering::Relaxed);
@@ -64,7 +75,11 @@ impl Transactions {
         let env = &self.0.node.env;
         let (seed, value_bytes_max) = (work.seed, self.0.node.result_bytes_max());
         let held = work.keys.keys().filter_map(|key| states.of(key));
-        let longest = held.map(State::held_bytes).max().unwrap_or(0);
+        let longest = held
+            .filter(|state| !state.is_remote())
+            .map(State::held_bytes)
+            .max()
+            .unwrap_or(0);
         let is_slow = work.is_slow || longest.saturating_mul(work.uses) > SHORT_BYTES;
         let (mut replies, mut bytes) = (Vec::new(), 0);
         for slice in 0..work.slices.len() {
@@ -95,6 +110,12 @@ impl Transactions {
                 Ok(more) => {
                     bytes += more.iter().map(Reply::bytes).sum::<usize>();
                     self.check_read(bytes)?;
+                    if work
+                        .replies_max
+                        .is_some_and(|most| bytes > most || states.has_refused_message())
+                    {
+                        return Ok((states, Err(Reply::NoArray)));
+                    }
                     replies.extend(more);
                 }
                 Err(reply) => return Ok((states, Err(reply))),

@@ -11,8 +11,8 @@ use super::locks::{Lease, LockSet};
 use super::placement::KEYS_CONSIDERED;
 use super::queues::{QueueId, Ticket};
 use super::{PAUSE, SHORT_BYTES, Setback, Transactions};
-use crate::command::Reply;
-use crate::model::{HlcTime, KeyLock, TransactionId};
+use crate::command::{Reply, State, States};
+use crate::model::{HlcTime, KeyLock, Millis, TransactionId, lock};
 use crate::node::consensus::UpdateError;
 
 /// Transactions that are committed together.
@@ -24,6 +24,8 @@ struct CommitGroup<'a> {
     conflicts: u32,
     /// When the attempt began. One that has given way passes this on, so that the group becomes the oldest in the end.
     begun: Option<HlcTime>,
+    /// The time for which homes have answered calls on remote values. It stands still until further keys are locked.
+    asked_at: Option<Millis>,
 }
 
 impl Transactions {
@@ -37,6 +39,7 @@ impl Transactions {
                     tickets: vec![first],
                     conflicts: 0,
                     begun: None,
+                    asked_at: None,
                 };
                 group.run().await;
             }
@@ -140,7 +143,16 @@ impl CommitGroup<'_> {
         let attempt = Box::pin(async {
             match self.prepare(&mut locks).await {
                 Ok(replies) => {
-                    if transactions.commit(locks, id, slot).await? {
+                    let applied = self
+                        .tickets
+                        .iter()
+                        .zip(&replies)
+                        .filter(|(_, reply)| matches!(reply, Reply::Array(_)));
+                    let publishers = applied
+                        .filter(|(ticket, _)| !lock(&ticket.work.notes).messages.is_empty())
+                        .filter_map(|(ticket, _)| ticket.work.publisher.clone())
+                        .collect();
+                    if transactions.commit(locks, id, slot, publishers).await? {
                         self.count(&replies);
                     }
                     Ok(replies)
@@ -181,6 +193,7 @@ impl CommitGroup<'_> {
     async fn prepare(&mut self, locks: &mut LockSet<'_>) -> Result<Vec<Reply>, Setback> {
         let inner = &self.transactions.0;
         let mut wanted = 0;
+        self.asked_at = None;
         loop {
             for ticket in &self.tickets[wanted..] {
                 locks.want(&ticket.work);
@@ -207,6 +220,7 @@ impl CommitGroup<'_> {
             }
             tokio::task::consume_budget().await;
         }
+        while locks.supply(State::lack_of_write).await? {}
         if locks.was_flushed() {
             return Err(Setback::Conflict);
         }
@@ -222,8 +236,11 @@ impl CommitGroup<'_> {
         let transactions = self.transactions;
         loop {
             let ticket = &mut self.tickets[place];
+            let now = self
+                .asked_at
+                .unwrap_or_else(|| transactions.0.updater.expiry_time());
             match transactions
-                .evaluate(&mut ticket.work, &locks.states, ticket.until)
+                .evaluate(&mut ticket.work, &locks.states, now, ticket.until)
                 .await
             {
                 Ok(Effect::Applied(replies, states)) => {
@@ -231,7 +248,14 @@ impl CommitGroup<'_> {
                     return Ok(Some(Reply::Array(replies)));
                 }
                 Ok(Effect::Refused(reply)) => return Ok(Some(reply)),
-                Ok(Effect::NeedsKeys) => {}
+                Ok(Effect::NeedsKeys) => self.asked_at = None,
+                Ok(Effect::Lacking(states)) => {
+                    if self.asked_at.replace(now).is_none() {
+                        Box::pin(self.rehearse(place + 1, &locks.states, *states, now)).await;
+                    }
+                    locks.supply(State::lack).await?;
+                    continue;
+                }
                 Err(error) => {
                     self.tickets.remove(place).reply(Err(error));
                     return Ok(None);
@@ -247,6 +271,29 @@ impl CommitGroup<'_> {
             }
             locks.want(&ticket.work);
             while !locks.advance().await? {}
+        }
+    }
+
+    /// Runs the transactions from this place on for their calls alone, so that one exchange answers those of all.
+    async fn rehearse(&self, first: usize, locked: &States, made_up: States, now: Millis) {
+        if first == self.tickets.len() {
+            return;
+        }
+        let node = &self.transactions.0.node;
+        let end = node.env.clock.monotonic() + node.timeout / EVALUATIONS_PER_TIMEOUT;
+        let mut all = locked.clone();
+        all.merge(made_up);
+        for ticket in &self.tickets[first..] {
+            if node.env.clock.monotonic() >= end {
+                break;
+            }
+            if let Ok(Effect::Applied(_, states) | Effect::Lacking(states)) = self
+                .transactions
+                .evaluate(&mut ticket.work.clone(), &all, now, ticket.until)
+                .await
+            {
+                all.merge(*states);
+            }
         }
     }
 

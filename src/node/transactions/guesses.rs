@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 
-use super::work::Work;
+use super::work::{Need, Work};
 use super::{KEYS_MAX, Transactions};
 use crate::command::{Change, Guess, State};
 use crate::model::lock;
@@ -61,7 +61,11 @@ impl Guesses {
         }
         let node = &self.transactions.0.node;
         let (updater, key) = (self.transactions.0.updater.clone(), key.clone());
-        let read = async move { updater.submit(&key, Change::Read).ok()?.await.ok()?.ok() };
+        let change = self
+            .transactions
+            .bytes_wanted(&key, Need::Value)
+            .map_or(Change::Read, |bytes| Change::ReadUpTo(bytes, None));
+        let read = async move { updater.submit(&key, change).ok()?.await.ok()?.ok() };
         State::of_reply(
             &node
                 .env

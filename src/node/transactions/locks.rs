@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::work::{Need, Work};
 use super::{KEYS_AT_ONCE, Setback, Transactions, not_applied};
-use crate::command::{Reply, State, States, Step, StepReply};
+use crate::command::{Lack, Reply, State, States, Step, StepReply};
 use crate::model::{Database, HlcTime, KeyLock, Millis, NodeTag};
 use crate::node::consensus::{INQUIRE_AFTER, LockWait, UpdateError, Updater, Waited};
 
@@ -156,6 +156,18 @@ impl<'a> LockSet<'a> {
         Ok(false)
     }
 
+    /// See [`Transactions::supply`].
+    pub(super) async fn supply(
+        &mut self,
+        lack: fn(&State) -> Option<Lack>,
+    ) -> Result<bool, Setback> {
+        Box::pin(
+            self.transactions
+                .supply(&mut self.states, Some(self.lease.lock), lack),
+        )
+        .await
+    }
+
     /// Whether a database of the keys was flushed since the attempt began: some of the values may be from before that.
     pub(super) fn was_flushed(&self) -> bool {
         let flushes = self.transactions.0.node.flushes.all();
@@ -194,11 +206,9 @@ impl<'a> LockSet<'a> {
         let updater = &transactions.0.updater;
         while let Some(round) = transactions.next_round(&mut keys) {
             let steps = Vec::from_iter(round.iter().map(|(key, need)| {
-                let step = if *need == Need::Version {
-                    Step::LockUpTo(lock, 0)
-                } else {
-                    updater.lock_step(key, lock)
-                };
+                let step = transactions
+                    .bytes_wanted(key, *need)
+                    .map_or(Step::Lock(lock), |bytes| Step::LockUpTo(lock, bytes));
                 (key.clone(), step)
             }));
             let replies = updater.steps(steps, transactions.step_deadline()).await;

@@ -5,7 +5,8 @@
 //! Processing Using Distributed Transactions and Notifications*, OSDI 2010):
 //!
 //! 1. **Lock.** Each key gets a lock that names the transaction; its value stays behind the lock.
-//! 2. **Run** the commands on these values, on the client's node.
+//! 2. **Run** the commands on these values, on the client's node. Those on a large value of other nodes run on one of its homes
+//!    (`remote.rs`).
 //! 3. **Commit.** The *decision record* of the transaction gets what it writes. This is one update of one key, so it
 //!    happens or does not. From then on, the transaction is committed.
 //! 4. **Unlock** each key, with its new value.
@@ -53,6 +54,7 @@ mod hot_keys;
 mod locks;
 mod placement;
 mod queues;
+mod remote;
 mod slots;
 mod snapshot;
 mod work;
@@ -70,7 +72,7 @@ use tokio::time::Instant;
 use self::hot_keys::HotKeys;
 use self::queues::{Queues, Ticket};
 use self::slots::Slots;
-pub(crate) use self::work::Work;
+pub(crate) use self::work::{Notes, Publisher, Work};
 pub use self::work::{SLICE_COMMANDS, WatchedKey};
 use super::consensus::{UPDATED_BYTES_MAX, UpdateError, Updater};
 use super::replica::Replica;

@@ -7,10 +7,11 @@ use tokio::time::{Instant, sleep};
 
 use super::evaluation::Effect;
 use super::work::{Need, WatchedKey, Work};
-use super::{KEYS_AT_ONCE, PAUSE, Transactions, not_applied};
+use super::{KEYS_AT_ONCE, PAUSE, Setback, Transactions, not_applied};
 use crate::command::{Change, Reply, Sighting, State, States};
-use crate::model::{Database, KeyLock, Millis};
-use crate::node::consensus::UpdateError;
+use crate::model::{Database, KeyLock, LARGE_COLLECTION_BYTES, Millis};
+use crate::node::consensus::{PendingUpdate, UpdateError};
+use crate::wire::QUERIES_SINCE;
 
 impl Transactions {
     /// The content version of each key. Waits for transactions that have locked them.
@@ -58,6 +59,8 @@ impl Transactions {
         until: Instant,
     ) -> Result<Option<Reply>, UpdateError> {
         let (mut states, mut seen, mut bytes) = (States::new(Database::default()), Vec::new(), 0);
+        // Answers about remote values hold for one time.
+        let mut asked_at = None;
         let reply = loop {
             let unread = work.keys.iter().filter(|(key, _)| states.of(key).is_none());
             let unread = Vec::from_iter(unread.map(|(key, need)| (key.clone(), *need)));
@@ -74,7 +77,19 @@ impl Transactions {
                     states.insert(key.clone(), state, Millis(0));
                 }
             }
-            match self.evaluate(work, &states, until).await? {
+            let now = asked_at
+                .take()
+                .unwrap_or_else(|| self.0.updater.expiry_time());
+            match self.evaluate(work, &states, now, until).await? {
+                Effect::Lacking(_) => {
+                    match Box::pin(self.supply(&mut states, None, State::lack)).await {
+                        Ok(_) => asked_at = Some(now),
+                        Err(Setback::Unavailable(_, error) | Setback::Failed(error)) => {
+                            return Err(error);
+                        }
+                        Err(_) => return Ok(None),
+                    }
+                }
                 Effect::Applied(replies, _) => break Reply::Array(replies),
                 Effect::Refused(reply) => return Ok(Some(reply)),
                 Effect::NeedsKeys => {}
@@ -89,7 +104,12 @@ impl Transactions {
         &self,
         rest: &mut &'a [(Bytes, Need)],
     ) -> Option<&'a [(Bytes, Need)]> {
-        let (values_max, mut values) = (self.values_at_once(), 0);
+        let values_max = if self.has_remote_values() {
+            KEYS_AT_ONCE
+        } else {
+            self.values_at_once()
+        };
+        let mut values = 0;
         let fitting = rest.iter().take(KEYS_AT_ONCE).take_while(|(_, need)| {
             values += usize::from(*need != Need::Version);
             values <= values_max
@@ -110,39 +130,65 @@ impl Transactions {
             return Ok(State::without_value(&summary));
         }
         let updater = &self.0.updater;
+        if let Some(summary) = reply.omitted().filter(|_| self.has_remote_values()) {
+            return Ok(updater.own_or_remote(key, &reply, summary).await);
+        }
         let state = updater
             .state_of(key, reply, lock, self.step_deadline())
             .await;
         state.map_err(not_applied)?.ok_or(UpdateError::Unanswered)
     }
 
-    /// Reads keys at the same time. A read whose reply is lost is repeated.
+    /// Reads keys at the same time.
     async fn read_round(&self, keys: &[(Bytes, Need)]) -> Result<Vec<Reply>, UpdateError> {
-        let (node, until) = (&self.0.node, self.step_deadline());
-        let submit = |(key, need): &(Bytes, Need)| {
-            let change = if *need == Need::Version {
-                Change::ReadUpTo(0, None)
-            } else {
-                self.0.updater.read_change(key)
-            };
-            self.0.updater.submit(key, change)
-        };
-        let submitted = Vec::from_iter(keys.iter().map(submit));
+        let until = self.step_deadline();
+        let submitted = Vec::from_iter(keys.iter().map(|(key, need)| {
+            let change = self
+                .bytes_wanted(key, *need)
+                .map_or(Change::Read, |bytes| Change::ReadUpTo(bytes, None));
+            (key, change.clone(), self.0.updater.submit(key, change))
+        }));
         let mut replies = Vec::with_capacity(keys.len());
-        for (key, mut pending) in keys.iter().zip(submitted) {
-            replies.push(loop {
-                match pending?.await.unwrap_or(Err(UpdateError::Unanswered)) {
-                    Err(UpdateError::Uncertain | UpdateError::AnswerLost)
-                        if node.env.clock.monotonic() < until =>
-                    {
-                        sleep(PAUSE).await;
-                        pending = submit(key);
-                    }
-                    reply => break reply.map_err(not_applied)?,
-                }
-            });
+        for (key, change, pending) in submitted {
+            replies.push(self.finish_read(key, change, pending, until).await?);
         }
         Ok(replies)
+    }
+
+    /// Waits for a read, and repeats it if its reply is lost.
+    pub(super) async fn finish_read(
+        &self,
+        key: &Bytes,
+        change: Change,
+        mut pending: Result<PendingUpdate, UpdateError>,
+        until: Instant,
+    ) -> Result<Reply, UpdateError> {
+        loop {
+            match pending?.await.unwrap_or(Err(UpdateError::Unanswered)) {
+                Err(UpdateError::Uncertain | UpdateError::AnswerLost)
+                    if self.0.node.env.clock.monotonic() < until =>
+                {
+                    sleep(PAUSE).await;
+                    pending = self.0.updater.submit(key, change.clone());
+                }
+                reply => return reply.map_err(not_applied),
+            }
+        }
+    }
+
+    /// Up to which length a read or a lock returns the value; `None`: any.
+    pub(super) fn bytes_wanted(&self, key: &Bytes, need: Need) -> Option<u32> {
+        match need {
+            Need::Version => Some(0),
+            Need::Value if self.has_remote_values() => {
+                u32::try_from(LARGE_COLLECTION_BYTES - 1).ok()
+            }
+            Need::Value => self.0.updater.bytes_wanted(key),
+        }
+    }
+
+    fn has_remote_values(&self) -> bool {
+        self.0.node.versions.oldest() >= QUERIES_SINCE
     }
 }
 

@@ -1,6 +1,8 @@
 //! What a transaction does. Knows nothing of locks or other nodes.
 
+use futures_util::future::BoxFuture;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
@@ -33,6 +35,21 @@ pub(crate) struct Work {
     /// How often it has found undeclared keys, and how many it found last.
     pub(super) reruns: u32,
     pub(super) found_last: usize,
+    /// It stands for commands that can also run singly, and is refused if its replies have more bytes than this, or if it reaches
+    /// a limit that they would not.
+    pub(in crate::node) replies_max: Option<usize>,
+    pub(in crate::node) publisher: Option<Publisher>,
+}
+
+/// Sends the messages of a transaction between its commit and its unlock. So whoever gets one finds all its writes, and
+/// whoever finds a write has been sent all its messages.
+#[derive(Clone)]
+pub(crate) struct Publisher(pub(crate) Arc<dyn Fn() -> BoxFuture<'static, ()> + Send + Sync>);
+
+impl fmt::Debug for Publisher {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Publisher")
+    }
 }
 
 /// What a transaction must know of a key.
@@ -51,6 +68,8 @@ pub(crate) struct Notes {
     pub(in crate::node) unlisted: BTreeSet<Listing>,
     /// What scripts have published.
     pub(crate) messages: Vec<Published>,
+    /// How many clients have received each message of a [`Publisher`].
+    pub(crate) receivers: Vec<u64>,
 }
 
 /// A key that must not have changed since `WATCH`.
@@ -97,6 +116,8 @@ impl Work {
             seed,
             reruns: 0,
             found_last: 0,
+            replies_max: None,
+            publisher: None,
             slices: sliced(commands),
         }
     }

@@ -251,7 +251,7 @@ fn is_open(updates: &Updates) -> bool {
 }
 
 fn are_reads(updates: &Updates) -> bool {
-    updates.changes.iter().all(Change::is_read)
+    updates.changes.iter().all(Change::only_reads)
 }
 
 /// With more work than this, even reads of a hash with fields that expire take longer than a millisecond.

@@ -40,6 +40,7 @@
 //! majority there may have accepted it. When the change is complete, that majority alone decides, and a result that did
 //! not build on this state would replace it.
 
+pub(crate) mod differences;
 mod evaluation;
 mod lineage;
 mod newest;
@@ -265,6 +266,21 @@ impl UpdateOp {
         }
         let base = promise.record.as_ref().map(Record::stamp);
         self.evaluate(promise, Basis::HeldPromise { base })
+    }
+
+    /// Whether a home has promised with a state that replaces this one for certain. Then the value of this one is not needed.
+    #[must_use]
+    pub fn has_newer(&self, stamp: Stamp) -> bool {
+        let Phase::Preparing(votes) = &self.phase else {
+            return false;
+        };
+        let informing = votes
+            .iter()
+            .enumerate()
+            .filter(|(home, _)| self.plan.informs(*home));
+        let mut stamps = informing.filter_map(|(_, vote)| vote.as_ref()?.yes()?.stamp());
+        // A write that was sent once may give way to an older lock.
+        stamps.any(|other| other > stamp && !other.value.is_sent_once())
     }
 
     /// A home has promised the ballot.

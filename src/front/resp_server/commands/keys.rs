@@ -11,6 +11,7 @@ use crate::model::{Database, Kind, MemoryPart, MemoryShare};
 use crate::node::coordinator::{Coordinator, PAGE_RECEIVED_BYTES_MAX, RequestError, error_text};
 use crate::protocol::FoundKey;
 use crate::resp::Protocol;
+use crate::wire::KeyQuery;
 
 /// What was found.
 #[derive(Debug)]
@@ -61,8 +62,21 @@ pub(crate) async fn answer(
     listings: &Listings,
     env: &Env,
 ) -> Result<Found, KeysError> {
+    let (pattern, kind) = match *query {
+        KeysQuery::Scan { pattern, kind, .. } => (pattern, kind),
+        KeysQuery::All { pattern } => (Some(pattern), None),
+        KeysQuery::Random => (None, None),
+    };
+    // Before it is sent to the homes.
+    pattern.map(Pattern::new).transpose()?;
+    let wanted = &KeyQuery {
+        database: database.number(),
+        pattern: pattern.map(Bytes::copy_from_slice),
+        kind: kind.map(|kind| Bytes::copy_from_slice(&kind[..kind.len().min(KIND_BYTES_MAX)])),
+    };
     let of = Of {
         coordinator,
+        wanted,
         listings,
         database,
     };
@@ -98,13 +112,19 @@ pub(crate) async fn answer(
 struct Of<'a> {
     coordinator: &'a Coordinator,
     listings: &'a Listings,
+    wanted: &'a KeyQuery,
     database: Database,
 }
 
 async fn page(of: Of<'_>, cursor: u64, count: usize) -> Result<(Vec<FoundKey>, u64), KeysError> {
     // The semaphore is never closed.
     let _turn = of.listings.pages.acquire().await;
-    let page = of.coordinator.keyspace().scan(cursor, count).await?;
+    let page = of
+        .coordinator
+        .keyspace()
+        .narrowed(of.wanted)
+        .scan(cursor, count)
+        .await?;
     let keys = page.keys.into_iter().filter_map(|found| {
         let (database, rest) = Database::split(&found.key);
         let key = (database == of.database).then(|| found.key.slice_ref(rest))?;
@@ -205,7 +225,10 @@ pub(crate) async fn send(found: Result<Found, KeysError>, output: &mut Output, p
 
 /// About half a millisecond.
 const STEPS_A_TURN: usize = 500_000;
-const KEYS_A_PAGE: usize = 1_000;
+/// No type has such a long name.
+const KIND_BYTES_MAX: usize = 16;
+/// The homes end a page sooner if many of these match.
+const KEYS_A_PAGE: usize = 50_000;
 const RANDOM_A_PAGE: usize = 10;
 /// What one reply may hold.
 const KEYS_MAX: usize = 1_000_000;

@@ -8,7 +8,7 @@ use crate::front::resp_server::Shared;
 use crate::front::resp_server::executor::replier::Replier;
 use crate::front::resp_server::executor::replies::number;
 use crate::front::resp_server::plan::Plan;
-use crate::model::{ChannelKind, Database};
+use crate::model::{ChannelKind, Database, Published};
 use crate::node::coordinator::error_text;
 
 /// Runs a command and replies to it. Returns whether it succeeded.
@@ -51,13 +51,13 @@ async fn list_keys(
 ) -> bool {
     let mut found = Err(KeysError::Closed);
     let listing = async {
-        found = keys::answer(
+        found = Box::pin(keys::answer(
             query,
             database,
             &shared.coordinator,
             &shared.listings,
             &shared.env,
-        )
+        ))
         .await;
     };
     out.output.unless_over(listing).await;
@@ -83,12 +83,10 @@ async fn flush(is_all: bool, database: Database, shared: &Shared) -> Reply {
 
 /// Delivers a message to the subscribers of all nodes.
 async fn publish(kind: ChannelKind, channel: &[u8], message: Bytes, shared: &Shared) -> Reply {
-    let channel = Bytes::copy_from_slice(channel);
-    let now = shared.env.clock.monotonic();
-    let own = shared.channels.publish(kind, &channel, &message, now);
-    let others = shared
-        .coordinator
-        .broadcast()
-        .publish(kind, &channel, &message);
-    number(own as u64 + others.await)
+    let message = [Published {
+        kind,
+        channel: Bytes::copy_from_slice(channel),
+        text: message,
+    }];
+    number(shared.coordinator.broadcast().deliver(&message).await[0])
 }

@@ -62,7 +62,7 @@ impl Shared {
     }
 
     /// Reads the counters that other parts of the node keep. Returns what this node holds.
-    pub(super) async fn collect_counters(&self) -> Arc<Inventory> {
+    pub(super) async fn collect_counters(&self) -> Inventory {
         let (own, evictions) = (self.coordinator.inventory().await, self.facts.evictions());
         self.stats.expired.fetch_max(own.expired, Ordering::Relaxed);
         self.stats

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use tracing::warn;
 
 use crate::command::{
-    Change, ClientCommand, Command, CommandError, CommandKind, Commands, DataCommand, Joint, Keys,
-    Reply, RingCommand, ScriptReads, SessionCommand, TrackingCommand,
+    ClientCommand, Command, CommandError, CommandKind, Commands, DataCommand, Joint, Keys, Reply,
+    RingCommand, ScriptReads, SessionCommand, TrackingCommand,
 };
 use crate::front::resp_server::Shared;
 use crate::front::resp_server::buffers::output::{BYTES_PER_COMMAND, Closed};
@@ -21,8 +21,8 @@ use crate::front::resp_server::state::session::{Next, Queue, Session};
 use crate::model::{Database, Level};
 use crate::net::LARGE_BYTES;
 use crate::node::consensus::UpdateError;
-use crate::node::coordinator::{Action, Outcome, Request, RequestError, Together, error_text};
-use crate::node::transactions::{KEYS_MAX, SLICE_COMMANDS, WatchedKey};
+use crate::node::coordinator::{RequestError, Together, error_text};
+use crate::node::transactions::{KEYS_MAX, WatchedKey};
 use crate::resp::{QueueReader, Received, RequestQueue};
 
 /// How the commands on keys of a `MULTI` are executed.
@@ -104,6 +104,10 @@ impl Executor<'_> {
                 return self.refuse(error.to_string()).await;
             }
         };
+        if self.may_plan(&joint) {
+            self.plan.push_joint(kind, joint);
+            return self.flush_if_full().await;
+        }
         let reply = self.transact_one(joint).await;
         self.send_result(kind, None, reply).await;
     }
@@ -180,8 +184,11 @@ impl Executor<'_> {
     /// millions may be queued.
     pub(crate) async fn run_transaction(&mut self, queued: &Queue) -> Next {
         let queue = &queued.requests;
-        self.flush().await;
         let mut watched = self.session.take_watched();
+        if watched.is_empty() && Box::pin(self.plan_transaction(queued)).await {
+            return Next::Go;
+        }
+        self.flush().await;
         // A client would repeat it without its `WATCH`.
         let retry = Retry(self.config.tryagain && watched.is_empty());
         let extent = self.measure(queue).await;
@@ -425,13 +432,8 @@ impl Executor<'_> {
         if self.has_unfollowed() {
             Box::pin(self.follow_planned()).await;
         }
-        let replied = match of_one_key(Together { commands, watched }) {
-            Ok(request) => match coordinator.run(vec![request]).await.outcomes.pop() {
-                Some(Outcome::Updated(reply)) => Ok(reply),
-                Some(Outcome::Failed(error)) => Err(error),
-                // One request has one outcome, and this one is an update.
-                _ => Err(UpdateError::AnswerLost.into()),
-            },
+        let replied = match (Together { commands, watched }).into_update() {
+            Ok(request) => Box::pin(coordinator.run_update(request)).await,
             Err(together) if self.tracks_reads() => {
                 let mut reads = ScriptReads::new();
                 let replied = coordinator
@@ -479,45 +481,6 @@ impl NotExecuted {
             Self::Failed(error) => Reply::Error(retry.error(error)),
         }
     }
-}
-
-/// Converts a short transaction on one key to an update of that key, which takes fewer messages.
-fn of_one_key(together: Together) -> Result<Request, Together> {
-    let Some(key) = only_key(&together) else {
-        return Err(together);
-    };
-    let commands = together.commands.into_iter();
-    let updates = commands.filter_map(|(_, joint)| Some(joint.into_update()?.1));
-    let updates = updates.collect();
-    let change = match together.watched.first().map(|watched| watched.seen) {
-        None => Change::Together(updates),
-        Some(seen) => match seen.version {
-            Some(version) if seen.is_live => Change::LiveTransaction(version, updates),
-            version => Change::Transaction(version, updates),
-        },
-    };
-    Ok(Request {
-        key,
-        action: Action::Update(change),
-        level: Level::Quorum,
-        is_sloppy: false,
-    })
-}
-
-fn only_key(Together { commands, watched }: &Together) -> Option<Bytes> {
-    let joints = || commands.iter().map(|(_, joint)| joint);
-    let fits = commands.len() <= SLICE_COMMANDS
-        // A script may use other keys than the one that it names.
-        && joints().all(|joint| joint.has_one_key() && joint.script().is_none())
-        && joints().map(Joint::bytes).sum::<usize>() <= PART_BYTES_MAX;
-    if !fits {
-        return None;
-    }
-    let named = commands
-        .iter()
-        .flat_map(|(database, joint)| joint.ring_keys(*database));
-    let mut keys = named.chain(watched.iter().map(|watched| watched.key.clone()));
-    keys.next().filter(|key| keys.all(|other| other == *key))
 }
 
 /// Whether a command matters although nobody receives its reply.

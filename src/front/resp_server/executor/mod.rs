@@ -1,5 +1,6 @@
 //! Runs the commands of a connection and collects their replies.
 
+mod barriers;
 mod fill;
 pub(crate) mod local;
 mod metering;
@@ -317,11 +318,15 @@ impl Executor<'_> {
         match dispatch {
             Dispatch::Run(command) => self.run(command, request.bytes).await,
             Dispatch::Simple(text) => {
-                self.flush().await;
                 if let Some(kind) = kind {
                     self.session.note(kind, self.now);
                 }
-                self.reply().simple(text);
+                if self.plan.is_empty() {
+                    self.reply().simple(text);
+                } else {
+                    self.plan.push_simple(text);
+                    self.flush_if_full().await;
+                }
                 Next::Go
             }
             Dispatch::Refuse(text) => {
@@ -337,6 +342,7 @@ impl Executor<'_> {
     pub(super) async fn run(&mut self, command: Command<'_>, bytes: usize) -> Next {
         match command {
             Command::Data(kind, command) => self.run_on_keys(kind, command, bytes).await,
+            _ if self.plan_keyless(&command) => self.flush_if_full().await,
             Command::Fill(kind, command) => {
                 if !self.begin_alone(kind, WORK_OF_UPDATES).await {
                     return Next::Close;
@@ -474,9 +480,7 @@ impl Executor<'_> {
                 Some(wide) => Box::pin(self.plan_wide(kind, wide)).await,
                 None => self.plan_narrow(kind, command),
             }
-            if self.plan.is_full() {
-                self.flush().await;
-            }
+            self.flush_if_full().await;
         }
     }
 
@@ -724,9 +728,7 @@ impl Executor<'_> {
     pub(super) async fn refuse(&mut self, text: String) {
         self.output.calls.on_failure();
         self.plan.push_error(self.retry().refusal(text));
-        if self.plan.is_full() {
-            self.flush().await;
-        }
+        self.flush_if_full().await;
     }
 
     /// Runs the plan, so that all replies so far are in the output. Boxed, so that the futures of all commands do not

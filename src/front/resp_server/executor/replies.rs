@@ -18,6 +18,7 @@ macro_rules! plain_outcome {
             | Outcome::Collection(..)
             | Outcome::Large(_)
             | Outcome::Summary(_)
+            | Outcome::Answered(_)
             | Outcome::Written
             | Outcome::Deleted(_)
             | Outcome::Expiry { .. }
@@ -294,8 +295,9 @@ const fn looked(outcomes: &[Outcome]) -> Option<Summary> {
     }
 }
 
-pub(crate) const fn value_bytes(outcome: &Outcome) -> usize {
+pub(crate) fn value_bytes(outcome: &Outcome) -> usize {
     match outcome {
+        Outcome::Answered(replies) => replies.iter().map(Reply::bytes).sum(),
         Outcome::Value(Some(value)) | Outcome::Collection(_, value) => value.len(),
         _ => 0,
     }

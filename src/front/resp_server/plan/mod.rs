@@ -5,6 +5,7 @@
 //! request. The plan runs in parts: at most [`VALUES_BYTES_MAX`] of values are read before the client has received the
 //! previous ones.
 
+mod barriers;
 mod run;
 pub(crate) mod shapes;
 pub(crate) mod step;
@@ -80,6 +81,18 @@ enum Planned {
         steps: Range<usize>,
     },
     Error(String),
+    Simple(&'static str),
+    /// No reply, for a step that only keeps an order.
+    Fence,
+    /// The start of the reply to an `EXEC` whose commands are planned singly, and the end of these.
+    BeginArray(usize),
+    EndArray,
+    /// The commands of this step. `is_exec`: the reply is an array.
+    Together {
+        step: usize,
+        kinds: Vec<CommandKind>,
+        is_exec: bool,
+    },
 }
 
 impl Plan {
@@ -253,7 +266,7 @@ impl Plan {
                 self.push_update(key.unwrap_or_default(), Update::Script(script), now)
             }
             // The names of known scripts were replaced with their sources before.
-            // Commands on several keys together do not run in a plan.
+            // Commands on several keys together have `push_joint`.
             DataCommand::NamedScript { .. } | DataCommand::Joint(_) => {
                 return self.push_error(super::state::scripts::NotRun::Unknown.to_string());
             }
@@ -273,8 +286,17 @@ impl Plan {
                 self.apart_bytes += update.bytes();
                 self.queries.push(update);
                 match self.was_read_last(key) {
-                    true => Shape::AnswerAgain(number),
-                    false => self.step(key, Verb::Get, Shape::Answer(number)),
+                    true => {
+                        if let Some(KeyStep {
+                            verb: Verb::Query(range),
+                            ..
+                        }) = self.steps.last_mut()
+                        {
+                            range.end += 1;
+                        }
+                        Shape::AnswerAgain(number)
+                    }
+                    false => self.step(key, Verb::Query(number..number + 1), Shape::Answer(number)),
                 }
             }
             Needs::Expiry(expiry) => match expiry.map(|expiry| expiry.moment(now)) {
@@ -394,7 +416,7 @@ impl Plan {
         let mut updating = updates.drain(..);
         let requests = steps
             .iter()
-            .map(|step| step.request(&buffer, &shared, levels, &mut updating));
+            .map(|step| step.request(&buffer, &shared, levels, &queries, &mut updating));
         let mut run = Run {
             coordinator,
             levels,
@@ -410,21 +432,19 @@ impl Plan {
             last_read: None,
             retry,
             window,
-            stream: coordinator.stream(requests, room).with_window(window),
+            stream: coordinator
+                .stream(requests, room)
+                .with_window(window)
+                .combining(),
         };
-        for planned in replies.drain(..) {
-            if run.output.closed().is_some() {
-                // Nobody would receive the replies to the rest.
-                break;
-            }
-            match planned {
-                Planned::Command { kind, shape, steps } => run.command(kind, shape, steps).await,
-                Planned::Error(text) => run.reply().error(&text),
-            }
-            if run.output.is_relief_due() {
-                run.output.relieve_now().await;
-            }
-        }
+        let must_finish = must_finish
+            || replies.iter().any(|planned| {
+                matches!(
+                    planned,
+                    Planned::BeginArray(_) | Planned::Together { is_exec: true, .. }
+                )
+            });
+        run.reply_to_all(&mut replies.drain(..)).await;
         while must_finish && run.stream.next().await.is_some() {}
         run.output.release();
         self.values_max = self.values_max.after(run.replied_bytes > VALUES_BYTES_MAX);

@@ -2,7 +2,8 @@
 
 use std::ops::Range;
 
-use super::{Run, VALUES_BYTES_MAX};
+use super::step::Verb;
+use super::{Planned, Run, VALUES_BYTES_MAX};
 use crate::command::{CommandKind, Reply, State};
 use crate::front::resp_server::buffers::output::{BYTES_PER_COMMAND, Closed};
 use crate::front::resp_server::executor::replies::{
@@ -23,8 +24,37 @@ struct Folded {
 }
 
 impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
+    pub(super) async fn reply_to_all(&mut self, replies: &mut impl Iterator<Item = Planned>) {
+        let retry = self.retry;
+        for planned in replies {
+            if self.output.closed().is_some() {
+                // Nobody would receive the replies to the rest.
+                break;
+            }
+            match planned {
+                Planned::Command { kind, shape, steps } => self.command(kind, shape, steps).await,
+                Planned::Error(text) => self.reply().error(&text),
+                Planned::Simple(text) => self.reply().simple(text),
+                Planned::Fence => drop(Box::pin(self.stream.next()).await),
+                Planned::BeginArray(length) => {
+                    self.reply().array(length);
+                    self.retry = Retry::NEVER;
+                }
+                Planned::EndArray => self.retry = retry,
+                Planned::Together {
+                    step,
+                    kinds,
+                    is_exec,
+                } => Box::pin(self.together(step, &kinds, is_exec)).await,
+            }
+            if self.output.is_relief_due() {
+                self.output.relieve_now().await;
+            }
+        }
+    }
+
     /// Runs a command and adds its reply to the output.
-    pub(super) async fn command(&mut self, kind: CommandKind, shape: Shape, steps: Range<usize>) {
+    async fn command(&mut self, kind: CommandKind, shape: Shape, steps: Range<usize>) {
         let count = steps.len();
         let bytes_before = self.read_bytes + self.replied_bytes;
         self.output.calls.current = Some(CallStage::Running(kind.into()));
@@ -59,7 +89,10 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
             }
         };
         self.output.calls.current = None;
-        let first = self.steps.get(steps.start);
+        let first = self
+            .steps
+            .get(steps.start)
+            .filter(|step| !matches!(step.verb, Verb::Barrier(_)));
         let bytes = self.read_bytes + self.replied_bytes - bytes_before;
         if let Some(step) = first.filter(|_| bytes > FEW_BYTES) {
             let (database, key) = Database::split(&self.buffer[step.key.clone()]);
@@ -105,12 +138,24 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
             self.reply_error(error);
             return Some((0, error));
         }
+        if let Some(Outcome::Answered(replies)) = &mut self.last_read {
+            let reply = replies
+                .drain(..replies.len().min(1))
+                .next()
+                .unwrap_or(Reply::Nil);
+            count_read(self.counters.stats, true);
+            self.output.hold(reply.memory());
+            replies::send(&reply, self.output, self.protocol).await;
+            return None;
+        }
         let found = self.last_read.clone().and_then(Outcome::found);
         count_read(self.counters.stats, found.is_some());
         let held_bytes = found.as_ref().map_or(0, State::held_bytes);
         let is_short =
             matches!(&self.last_read, Some(Outcome::Large(of)) if query.is_quick_on(of.entries()));
-        self.output.spend(held_bytes / BYTES_PER_COMMAND);
+        if !is_short {
+            self.output.spend(held_bytes / BYTES_PER_COMMAND);
+        }
         let seed = match query.is_random() {
             true => self.coordinator.random(),
             false => 0,
@@ -324,7 +369,7 @@ impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
         folded.failed
     }
 
-    fn reply_error(&mut self, error: RequestError) {
+    pub(super) fn reply_error(&mut self, error: RequestError) {
         let text = self.retry.error(error);
         self.reply().error(&text);
     }

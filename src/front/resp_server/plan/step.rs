@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::command::{Change, Update};
 use crate::model::{Database, Level, Levels, Millis};
-use crate::node::coordinator::{Action, Request};
+use crate::node::coordinator::{Action, Barrier, Request};
 
 /// The levels of requests on a key, and whether other nodes may stand in for its home nodes.
 pub(crate) type LevelsOf<'a> = &'a (dyn Fn(&[u8]) -> (Levels, bool) + Sync);
@@ -21,6 +21,9 @@ pub(crate) struct KeyStep {
 #[derive(Debug)]
 pub(crate) enum Verb {
     Get,
+    /// For these queries of the plan.
+    Query(Range<usize>),
+    Barrier(Box<Barrier>),
     Summary,
     Set {
         value: Span,
@@ -61,10 +64,13 @@ impl KeyStep {
         buffer: &Bytes,
         shared: &[Bytes],
         levels: LevelsOf<'_>,
+        queries: &[Update],
         updates: &mut impl Iterator<Item = Update>,
     ) -> Request {
         let action = match &self.verb {
             Verb::Get => Action::Get,
+            Verb::Query(range) => Action::Query(queries[range.clone()].to_vec()),
+            Verb::Barrier(barrier) => Action::Barrier(barrier.clone()),
             Verb::Summary => Action::Summary,
             Verb::Set { value, expires_at } => Action::Set {
                 value: value.bytes(buffer, shared),
@@ -95,8 +101,12 @@ impl KeyStep {
     pub(crate) fn level(&self, buffer: &[u8], levels: LevelsOf<'_>) -> (Level, bool) {
         let (levels, is_sloppy) = levels(Database::split(&buffer[self.key.clone()]).1);
         let level = match self.verb {
-            Verb::Get | Verb::Summary | Verb::MergedRead => levels.read,
-            Verb::Set { .. } | Verb::Delete | Verb::Expire { .. } | Verb::Update => levels.write,
+            Verb::Get | Verb::Summary | Verb::Query(_) | Verb::MergedRead => levels.read,
+            Verb::Set { .. }
+            | Verb::Delete
+            | Verb::Expire { .. }
+            | Verb::Barrier(_)
+            | Verb::Update => levels.write,
         };
         (level, is_sloppy)
     }

@@ -74,7 +74,7 @@ impl Executor<'_> {
         self.session.client().set_tracking(None);
     }
 
-    fn opt(&mut self, wants_caching: Option<bool>) -> Result<(), &'static str> {
+    pub(crate) fn opt(&mut self, wants_caching: Option<bool>) -> Result<(), &'static str> {
         let tracking = self.tracking.as_mut().ok_or(NOT_TRACKING)?;
         let (mode, error) = match wants_caching {
             Some(true) => (TrackingMode::OptIn, NOT_OPT_IN),

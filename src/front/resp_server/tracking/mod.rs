@@ -15,7 +15,8 @@ use self::state::Tracking;
 use super::executor::Executor;
 use super::state::session::Next;
 use crate::command::{
-    Command, CommandError, CommandKind, DataCommand, ScriptReads, TrackingMode, is_unchanged,
+    ClientCommand, Command, CommandError, CommandKind, DataCommand, RingCommand, ScriptReads,
+    SessionCommand, TrackingCommand, TrackingMode, is_unchanged,
 };
 use crate::model::Database;
 use crate::node::leases::Follower;
@@ -57,7 +58,10 @@ impl Executor<'_> {
         let keeps_opted = command
             .as_ref()
             .is_ok_and(|command| command.kind() == CommandKind::Client);
-        if !matches!(&command, Ok(Command::Data(_, command)) if self.may_join_plan(command)) {
+        if !command
+            .as_ref()
+            .is_ok_and(|command| self.may_join_plan(command))
+        {
             self.push_invalidations().await;
         }
         let prediction = match &command {
@@ -209,12 +213,23 @@ impl Executor<'_> {
     }
 
     /// Whether no invalidation is due before the reply to this command. Sent later, it would void the new value too.
-    fn may_join_plan(&self, command: &DataCommand<'_>) -> bool {
+    fn may_join_plan(&self, command: &Command<'_>) -> bool {
+        use SessionCommand as C;
+        let may_read = match command {
+            Command::Data(_, command) => command.is_read(),
+            Command::Session(_, C::Exec) => true,
+            Command::Ring(_, RingCommand::Publish { .. })
+            | Command::Session(
+                _,
+                C::Multi | C::Client(ClientCommand::Tracking(TrackingCommand::Caching(_))),
+            ) => false,
+            _ => return false,
+        };
         !self.session.client().invalidations.has_any()
             && self
                 .tracking
                 .as_ref()
                 .is_none_or(|tracking| !tracking.tracker.has_deferred())
-            && (self.plan.is_read_only() || !command.is_read())
+            && (self.plan.is_read_only() || !may_read || !self.tracks_reads())
     }
 }

@@ -141,7 +141,7 @@ fn promise(record: Option<Record>, lineage: Option<&[u8]>, floor: HlcTime) -> Pr
 fn large_promise(home: usize, held: Summary, lineage: Option<&[u8]>) -> LargePromise {
     LargePromise {
         home,
-        stamp: held.stamp,
+        held,
         bytes: usize::try_from(held.value_bytes.unwrap_or(0)).unwrap_or(usize::MAX),
         lineage: lineage_of(held.stamp.value, lineage),
     }

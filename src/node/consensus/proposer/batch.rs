@@ -256,7 +256,10 @@ impl Proposer {
     fn on_reply_together(&self, item: &mut Item<'_>, reply: HomeReply) -> Step {
         item.awaited = match reply {
             // Only a home knows how long the value is, and how much time it takes.
-            HomeReply::PromisedLarge { .. } => return Step::Ended,
+            HomeReply::PromisedLarge { promise, .. } => {
+                self.note_large(item.round.key, promise.bytes);
+                return Step::Ended;
+            }
             HomeReply::Promised { .. } => item.awaited.saturating_sub(1),
             HomeReply::Failed { home, .. } => {
                 item.round.homes.on_no_vote(home);

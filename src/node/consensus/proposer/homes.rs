@@ -9,11 +9,12 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::answer::{HomeReply, home_reply};
-use super::outbox::Outbox;
+use super::laggards::{Offer, frame};
+use super::outbox::{Call, Outbox};
 use super::reply_queue::{ReplyQueue, Waiting};
 use crate::env::Now;
-use crate::model::{Body, Database, HashedKey, NodeTag, RecordRef, Stamp, Version};
-use crate::net::LARGE_BYTES;
+use crate::model::{Body, Database, HashedKey, NodeTag, Record, RecordRef, Stamp, Version};
+use crate::net::{LARGE_BYTES, Lane};
 use crate::node::context::NodeContext;
 use crate::node::peers::joint::voters;
 use crate::node::replica::own::{NO_VALUE, OwnReply, OwnRequest, SlowOperation};
@@ -107,6 +108,7 @@ impl<'a> Homes<'a> {
         let key = ByteSlice::new(self.key.bytes);
         let request = Operation::Prepare(key, to_wire(ballot), self.ring);
         let to = self.waiting_for(asked, ballot, queue);
+        let to = to.filter(|(tag, _)| !self.outbox.laggards.is_catching_up(self.key.hash, *tag));
         self.outbox.send(to, &request, &NO_VALUE, deadline);
         self.own().filter(|home| asked.contains(*home))?;
         self.serve(&request, &NO_VALUE, ballot, queue)
@@ -177,7 +179,16 @@ impl<'a> Homes<'a> {
         let read = Operation::ReadLarge(ByteSlice::new(self.key.bytes));
         if !self.is_own(home) {
             let waiting = self.waiting(home, ballot, queue);
-            Outbox::send_alone(self.node, tag, &read, deadline, waiting);
+            Outbox::send_alone(
+                self.node,
+                Call {
+                    to: tag,
+                    lane: Lane::Large,
+                    deadline,
+                },
+                frame(&read, &NO_VALUE),
+                waiting,
+            );
         } else if let Some(reply) = self.serve(&read, &NO_VALUE, ballot, queue) {
             queue.push(reply);
         }
@@ -192,37 +203,20 @@ impl<'a> Homes<'a> {
         queue: &ReplyQueue,
     ) {
         let to = self.waiting_for(Voters::EVERYONE, proposed.record.version, queue);
-        if let Some((base, change)) = &proposed.change {
-            let record = RecordRef {
-                value: Some(change),
-                ..proposed.record.header()
+        if proposed.change.is_some() {
+            let offer = Offer {
+                node: Arc::clone(self.node),
+                laggards: Arc::clone(&self.outbox.laggards),
+                key: Bytes::copy_from_slice(self.key.bytes),
+                key_hash: self.key.hash,
+                proposed: proposed.clone(),
+                lineage: Bytes::copy_from_slice(lineage),
+                ring: self.ring,
             };
-            let proposal = WireProposal::new(record, lineage, proposed.next).on(proposed.base);
-            let key = ByteSlice::new(self.key.bytes);
-            let accept = Operation::AcceptChange(key, proposal, *base, self.ring);
-            for (tag, waiting) in to {
-                Outbox::send_alone(self.node, tag, &accept, deadline, waiting);
-            }
-            return;
+            return offer.send(to, deadline);
         }
         let (accept, value) = self.accept(proposed, lineage);
         self.outbox.send(to, &accept, value, deadline);
-    }
-
-    /// Sends the whole result to a home that does not hold the state that was changed.
-    pub(super) fn send_whole(
-        &self,
-        home: usize,
-        proposed: &Proposed,
-        deadline: Instant,
-        queue: &ReplyQueue,
-    ) {
-        let lineage = proposed.lineage.encode();
-        let (accept, _) = self.accept(proposed, &lineage);
-        if let Some(&tag) = self.homes.get(home) {
-            let waiting = self.waiting(home, proposed.record.version, queue);
-            Outbox::send_alone(self.node, tag, &accept, deadline, waiting);
-        }
     }
 
     fn waiting(&self, home: usize, ballot: Version, queue: &ReplyQueue) -> Waiting {
@@ -230,6 +224,7 @@ impl<'a> Homes<'a> {
             home,
             ballot,
             queue: queue.clone(),
+            delivery: None,
         }
     }
 
@@ -301,6 +296,14 @@ impl<'a> Homes<'a> {
     /// Whether a majority may hold this state. Not if this node is a home and holds a different one.
     pub(super) fn may_be_held(&self, stamp: Option<Stamp>) -> bool {
         self.own().is_none() || self.held() == stamp
+    }
+
+    /// This node's record, if it is large and has this stamp. It is not copied.
+    pub(super) fn own_record(&self, stamp: Stamp) -> Option<Record> {
+        self.node
+            .replica()?
+            .collection(self.key)
+            .filter(|record| record.stamp() == stamp)
     }
 
     /// What this node's copy holds.

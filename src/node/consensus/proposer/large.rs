@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use crate::env::{BytePermit, ByteSemaphore};
-use crate::model::{MemoryLimit, MemoryShare, Record, Stamp};
+use crate::model::{MemoryLimit, MemoryShare, Record, Stamp, Summary};
 use crate::net::LARGE_BYTES;
 use crate::protocol::Lineage;
 
@@ -38,8 +38,7 @@ pub const UPDATED_BYTES_MAX: usize = 64 * 1024 * 1024;
 #[derive(Debug)]
 pub(crate) struct LargePromise {
     pub(crate) home: usize,
-    /// The stamp of the record that it holds.
-    pub(crate) stamp: Stamp,
+    pub(crate) held: Summary,
     /// The length of the value.
     pub(crate) bytes: usize,
     pub(crate) lineage: Lineage,
@@ -52,7 +51,7 @@ pub(crate) struct LargePromises(Vec<LargePromise>, Option<Record>);
 impl LargePromises {
     /// Adds a promise. Returns the home to fetch the value from, unless the same value is already requested.
     pub(super) fn add(&mut self, promise: LargePromise) -> Option<usize> {
-        let is_same = |other: &LargePromise| other.stamp == promise.stamp;
+        let is_same = |other: &LargePromise| other.held.stamp == promise.held.stamp;
         let is_fetched = self.0.iter().any(is_same);
         let home = promise.home;
         self.0.push(promise);
@@ -61,7 +60,7 @@ impl LargePromises {
 
     /// The value of a promise, if it has arrived with an earlier one.
     pub(super) fn value_of(&self, promise: &LargePromise) -> Option<&Record> {
-        let is_same = |record: &&Record| record.stamp() == promise.stamp;
+        let is_same = |record: &&Record| record.stamp() == promise.held.stamp;
         self.1.as_ref().filter(is_same)
     }
 
@@ -77,14 +76,14 @@ impl LargePromises {
     /// The stamp of a home's record whose value has not arrived yet.
     pub(super) fn stamp_of(&self, home: usize) -> Option<Stamp> {
         let of_home = self.0.iter().find(|promise| promise.home == home);
-        of_home.map(|promise| promise.stamp)
+        of_home.map(|promise| promise.held.stamp)
     }
 
     /// Removes and returns the promises with this stamp: their value has arrived.
     pub(crate) fn take(&mut self, stamp: Stamp) -> Vec<LargePromise> {
         let (taken, left) = std::mem::take(&mut self.0)
             .into_iter()
-            .partition(|promise| promise.stamp == stamp);
+            .partition(|promise| promise.held.stamp == stamp);
         self.0 = left;
         taken
     }
@@ -94,7 +93,7 @@ impl LargePromises {
     pub(crate) fn on_failed(&mut self, home: usize) -> Option<(usize, usize)> {
         let stamp = self.stamp_of(home)?;
         self.0.retain(|promise| promise.home != home);
-        let other = self.0.iter().find(|promise| promise.stamp == stamp)?;
+        let other = self.0.iter().find(|promise| promise.held.stamp == stamp)?;
         Some((other.home, other.bytes))
     }
 

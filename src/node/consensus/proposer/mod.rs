@@ -7,6 +7,7 @@ pub(crate) mod answer;
 pub(crate) mod batch;
 mod held;
 pub(crate) mod homes;
+pub(crate) mod laggards;
 pub(crate) mod large;
 pub(crate) mod outbox;
 pub(crate) mod reply_queue;
@@ -22,7 +23,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::{timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use self::answer::HomeReply;
 pub(super) use self::held::BEGUN_BEHIND;
@@ -39,8 +40,7 @@ use crate::env::{ComputeError, Now};
 use crate::model::{HashedKey, HlcTime, Record, Version, counters, lock};
 use crate::node::context::NodeContext;
 use crate::protocol::{
-    Evaluated, HeldPromise, Promise, Proposed, UpdateAction, UpdateOp, UpdatePlan, Updated,
-    Updates, Voters,
+    Evaluated, HeldPromise, Promise, UpdateAction, UpdateOp, UpdatePlan, Updated, Updates, Voters,
 };
 use crate::ring::View;
 use crate::wire::Refusal;
@@ -76,7 +76,7 @@ struct Waiting {
 
 impl Proposer {
     pub(crate) fn new(node: Arc<NodeContext>) -> Self {
-        let outbox = Arc::<Outbox>::default();
+        let outbox = Arc::new(Outbox::new(&node));
         let sending = Arc::clone(&outbox).run(Arc::clone(&node));
         node.env.tasks.spawn(sending);
         let large = LargeTurns::new(&node.memory);
@@ -101,6 +101,27 @@ impl Proposer {
     #[must_use]
     pub fn held_bytes(&self, key: &Bytes) -> usize {
         held_bytes(&self.0.node, key)
+    }
+
+    /// The same, or else the length that a home has reported lately.
+    pub(crate) fn known_bytes(&self, key: &Bytes, now: Instant) -> usize {
+        let node = &self.0.node;
+        match self.held_bytes(key) {
+            0 => lock(&self.0.routes)
+                .large_bytes(node.hasher.hash(key), now)
+                .unwrap_or(0),
+            held => held,
+        }
+    }
+
+    /// A home has reported a large value.
+    pub(crate) fn note_large(&self, key: &[u8], bytes: usize) {
+        let node = &self.0.node;
+        lock(&self.0.routes).on_large(
+            node.hasher.hash(key),
+            bytes.min(node.value_bytes_max),
+            node.env.clock.monotonic(),
+        );
     }
 
     /// Whether it applies updates of this key now, or expects more.
@@ -429,10 +450,26 @@ impl Proposer {
         let has_change = change.is_some();
         round.begin_request(bytes);
         let lineage = proposed.lineage.encode();
+        if has_change {
+            let own = round.homes.accept_here(proposed, &lineage, &round.replies);
+            if let Some(HomeReply::Preempted { ballot, by, .. }) = own {
+                // If others took it, this node or they would need a whole copy before the next update.
+                for (home, _) in round.homes.peers(Voters::EVERYONE) {
+                    round
+                        .replies
+                        .push(HomeReply::Preempted { home, ballot, by });
+                }
+            } else {
+                round
+                    .homes
+                    .send_accept(proposed, &lineage, round.end, &round.replies);
+            }
+            return own;
+        }
         round
             .homes
             .send_accept(proposed, &lineage, round.end, &round.replies);
-        round.own_waits = is_large(proposed) && !has_change && round.need > 1;
+        round.own_waits = is_large(proposed) && round.need > 1;
         if round.own_waits {
             return None;
         }
@@ -590,12 +627,13 @@ impl Proposer {
                 Err(refusal) => op.on_failed(home, ballot, Some(refusal)),
             },
             HomeReply::Failed {
-                home,
                 ballot,
                 refusal: Some(Refusal::OtherBase),
+                ..
             } => {
                 if let Some(proposed) = op.proposal().filter(|_| ballot == op.ballot()) {
-                    self.send_whole(home, proposed, round);
+                    // The home may need a whole copy.
+                    round.extend(proposed.record.value_bytes());
                 }
                 None
             }
@@ -626,15 +664,6 @@ impl Proposer {
         }
     }
 
-    /// Sends a home the whole record, because it does not have the one whose difference it was sent.
-    fn send_whole(&self, home: usize, proposed: &Proposed, round: &mut Round<'_>) {
-        let bytes = proposed.record.value_bytes();
-        round.extend(bytes);
-        round
-            .homes
-            .send_whole(home, proposed, round.end, &round.replies);
-    }
-
     /// A home that holds a large value has promised.
     fn on_promised_large(
         &self,
@@ -648,7 +677,7 @@ impl Proposer {
             return None;
         }
         let flushed = self.0.node.flushes.of(round.key);
-        if let Some(up_to) = flushed.filter(|up_to| promise.stamp.value <= *up_to) {
+        if let Some(up_to) = flushed.filter(|up_to| promise.held.stamp.value <= *up_to) {
             let mut lineage = promise.lineage;
             lineage.on_flush(up_to, true);
             let promise = Promise {
@@ -663,10 +692,19 @@ impl Proposer {
             };
             return self.on_reply(op, reply, round);
         }
-        if let Err(refusal) = self.observe_moment(promise.stamp.newest().hlc) {
+        if let Err(refusal) = self.observe_moment(promise.held.stamp.newest().hlc) {
             return op.on_failed(home, ballot, Some(refusal));
         }
-        if let Some(record) = round.large.value_of(&promise).cloned() {
+        let at_hand = if op.has_newer(promise.held.stamp) {
+            Some(Record::without_value(promise.held))
+        } else {
+            round
+                .large
+                .value_of(&promise)
+                .cloned()
+                .or_else(|| round.homes.own_record(promise.held.stamp))
+        };
+        if let Some(record) = at_hand {
             let reply = HomeReply::Promised {
                 home,
                 ballot,

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::{Instant, timeout};
 
+use super::laggards::Laggards;
 use super::reply_queue::Waiting;
 use crate::model::{NodeTag, RecordRef, lock};
 use crate::net::{CallError, LARGE_BYTES, Lane, Operations, ReplySink, Response};
@@ -17,8 +18,9 @@ use crate::node::context::NodeContext;
 use crate::wire::{FrameError, Operation, encode};
 
 /// Requests that wait to be sent.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Outbox {
+    pub(super) laggards: Arc<Laggards>,
     waiting: Mutex<Batches>,
     wake: Notify,
     /// Requests wait whose replies are not needed.
@@ -42,7 +44,25 @@ struct PeerBatch {
     waiting: Vec<Waiting>,
 }
 
+/// Where a frame goes, and until when its reply is awaited.
+#[derive(Clone, Copy)]
+pub(super) struct Call {
+    pub(super) to: NodeTag,
+    pub(super) lane: Lane,
+    pub(super) deadline: Instant,
+}
+
 impl Outbox {
+    pub(super) fn new(node: &NodeContext) -> Self {
+        Self {
+            laggards: Arc::new(Laggards::new(node)),
+            waiting: Mutex::default(),
+            wake: Notify::new(),
+            has_notices: AtomicBool::new(false),
+            on_notice: Notify::new(),
+        }
+    }
+
     /// Sends a request, with the value in it, to these peers in the next frames. Each `Waiting` gets exactly one reply.
     pub(crate) fn send(
         &self,
@@ -55,22 +75,19 @@ impl Outbox {
         self.wake.notify_one();
     }
 
-    /// Sends a request whose reply is large, in a frame of its own.
+    /// Sends a frame with one request at once.
     pub(super) fn send_alone(
         node: &Arc<NodeContext>,
-        to: NodeTag,
-        operation: &Operation<'_>,
-        deadline: Instant,
+        Call { to, lane, deadline }: Call,
+        operations: Operations,
         waiting: Waiting,
     ) {
-        let mut operations = Operations::default();
-        operations.push(operation);
         let batch = PeerBatch {
             operations,
             deadline,
             waiting: vec![waiting],
         };
-        send(node, to, batch, Lane::Large);
+        send(node, to, batch, lane);
     }
 
     /// Sends a request whose reply is not needed, along with the next frame. A frame is sent for

@@ -7,9 +7,10 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, timeout_at};
 
 use super::answer::{HomeReply, failed, home_reply};
+use super::laggards::Delivery;
 use crate::model::{RecordRef, Version, lock};
 use crate::net::Response;
-use crate::wire::FrameError;
+use crate::wire::{FrameError, Refusal};
 
 /// Received replies. Clones share them. Bounded by the number of requests, as each gets one reply.
 #[derive(Debug, Clone, Default)]
@@ -74,6 +75,8 @@ pub(crate) struct Waiting {
     pub(crate) home: usize,
     pub(crate) ballot: Version,
     pub(crate) queue: ReplyQueue,
+    /// What the home was sent, if it may lack the base of that.
+    pub(crate) delivery: Option<Delivery>,
 }
 
 impl Waiting {
@@ -83,11 +86,24 @@ impl Waiting {
         self.queue.push(reply);
     }
 
+    pub(super) fn report(&self, reply: HomeReply) {
+        match (&self.delivery, reply) {
+            (
+                Some(delivery),
+                HomeReply::Failed {
+                    refusal: Some(Refusal::OtherBase),
+                    ..
+                },
+            ) => delivery.clone().on_other_base(self.clone()),
+            (_, reply) => self.queue.push(reply),
+        }
+    }
+
     /// Reads the next answer of a response.
     pub(crate) fn read(&self, response: &mut Response<'_>) -> Result<(), FrameError> {
         match self.answer(response) {
             Ok(reply) => {
-                self.queue.push(reply);
+                self.report(reply);
                 Ok(())
             }
             Err(error) => {

@@ -31,6 +31,8 @@ pub(crate) struct Routes {
     contended: HashMap<u64, Instant>,
     /// The last key of each of some classes of hashes. Only frequent keys stay long enough to be found again.
     recent: Box<[Option<Recent>]>,
+    /// The lengths of large values that homes have reported, and until when they are believed.
+    large: HashMap<u64, (usize, Instant)>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -45,6 +47,7 @@ impl Default for Routes {
     fn default() -> Self {
         Self {
             contended: HashMap::new(),
+            large: HashMap::new(),
             recent: vec![None; RECENT_KEYS.into()].into(),
         }
     }
@@ -79,6 +82,19 @@ impl Routes {
         }
     }
 
+    pub(super) fn on_large(&mut self, key_hash: u64, bytes: usize, now: Instant) {
+        if self.large.len() >= LARGE_MAX {
+            self.large.clear();
+        }
+        self.large.insert(key_hash, (bytes, now + LARGE_FOR));
+    }
+
+    /// The length of a value, if it was large lately.
+    pub(super) fn large_bytes(&self, key_hash: u64, now: Instant) -> Option<usize> {
+        let (bytes, until) = self.large.get(&key_hash)?;
+        (now < *until).then_some(*bytes)
+    }
+
     /// This node has met another proposer. Returns whether the key is handed over to its first home because of that.
     pub(crate) fn on_preempted(&mut self, key_hash: u64, now: Instant) -> bool {
         if self.contended.len() >= CONTENDED_MAX {
@@ -96,6 +112,9 @@ const CONTENDED_FOR: Duration = Duration::from_secs(1);
 const CONTENDED_PAUSE_MAX: Duration = Duration::from_millis(250);
 /// Of further keys, each update is tried together with others first.
 const CONTENDED_MAX: usize = 10_000;
+/// A value whose length is forgotten costs one round trip more.
+const LARGE_FOR: Duration = Duration::from_secs(10);
+const LARGE_MAX: usize = 4_096;
 const RECENT_KEYS: u8 = 128;
 /// A promise in advance makes other writers of the key retry, so a few updates in a row are not worth one.
 const STREAK_MIN: u8 = 8;

@@ -10,6 +10,12 @@ use crate::wire::Refusal;
 impl Batch {
     /// Handles the answer of one replica to one operation.
     pub(super) fn on_reply(&self, state: &mut State, expected: Expected, reply: ReplicaReply) {
+        let reply = match reply {
+            ReplicaReply::Evaluated(read, replies) => {
+                state.on_evaluated(expected.item, read, replies)
+            }
+            reply => reply,
+        };
         // This node will know the new homes in a moment.
         let is_other_ring = matches!(reply, ReplicaReply::Failed(Some(Refusal::OtherRing)));
         state.items[expected.item].is_to_retry |= is_other_ring;
@@ -260,6 +266,7 @@ fn without_flushed(reply: ReplicaReply, up_to: Version) -> ReplicaReply {
         },
         ReplicaReply::Stored
         | ReplicaReply::Written(_)
+        | ReplicaReply::Evaluated(..)
         | ReplicaReply::Expiry { .. }
         | ReplicaReply::Failed(_) => reply,
     }

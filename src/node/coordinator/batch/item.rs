@@ -4,6 +4,7 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
+use super::partial::PartialRead;
 use crate::model::{
     Body, Expiry, HashedKey, Kind, Level, Millis, NodeTag, PartitionId, Record, Stamp, Summary,
     Version, majority,
@@ -30,6 +31,7 @@ pub(crate) struct Item {
     pub(crate) deferred: Option<Deferred>,
     /// A home was not connected, or has another ring: a retry in a moment may succeed.
     pub(crate) is_to_retry: bool,
+    pub(super) partial: Option<Box<PartialRead>>,
     wanted: Wanted,
     pub(crate) operation: Op,
 }
@@ -125,6 +127,7 @@ pub(crate) struct ExpireOp {
 /// What a batch was started with.
 pub(crate) struct Start<'a> {
     pub(crate) mode: Mode,
+    pub(crate) takes_large: bool,
     pub(crate) shared: &'a Inner,
     pub(crate) view: &'a View,
     /// The wall clock, and the monotonic one.
@@ -163,11 +166,12 @@ impl Item {
         } = *start;
         let Request {
             key,
-            action,
+            mut action,
             level,
             is_sloppy,
         } = request;
-        let is_read = matches!(action, Action::Get | Action::Summary);
+        let partial = PartialRead::of(start, &mut action);
+        let is_read = action.is_read();
         let level = if is_read {
             level
         } else {
@@ -202,12 +206,14 @@ impl Item {
             Op::Write { op, payload }
         };
         let operation = match action {
-            Action::Get => Op::Read(read(reads, Want::Record)),
+            Action::Get | Action::Query(_) => Op::Read(read(reads, Want::Record)),
             Action::Set { value, expires_at } => write(Some(value), expires_at),
             Action::Delete => write(None, None),
             Action::Merge(record) => homes.copy(level, writes, &record),
-            // Updates have a queue of their own and never get here.
-            Action::Summary | Action::Update(_) => Op::Read(read(reads, Want::Summary)),
+            // Updates and barriers never get here.
+            Action::Summary | Action::Update(_) | Action::Barrier(_) => {
+                Op::Read(read(reads, Want::Summary))
+            }
             Action::Expire { at } => {
                 let plan = homes.read_plan(level, writes, Want::Summary, now);
                 let version = version();
@@ -229,6 +235,7 @@ impl Item {
             is_contended: homes.others.is_some() && matches!(operation, Op::Expire(_)),
             deferred: None,
             is_to_retry,
+            partial,
             wanted: Wanted { level, is_sloppy },
             operation,
         }
@@ -237,9 +244,10 @@ impl Item {
     /// The read, as it was requested.
     pub(super) fn read_request(&self) -> Request {
         let is_summary = matches!(&self.operation, Op::Read(op) if !op.wants_record());
-        self.request(match is_summary {
-            true => Action::Summary,
-            false => Action::Get,
+        self.request(match &self.partial {
+            _ if is_summary => Action::Summary,
+            Some(partial) if !partial.needs_whole => Action::Query(partial.queries.reads.clone()),
+            Some(_) | None => Action::Get,
         })
     }
 
@@ -324,8 +332,7 @@ impl Item {
         let (action, earlier) = match &self.operation {
             // The homes that have replied can decide by an update, without the missing one.
             Op::Read(_) if self.is_prevented() && self.wanted.level != Level::One => return None,
-            Op::Read(op) if op.wants_record() => (Action::Get, None),
-            Op::Read(_) => (Action::Summary, None),
+            Op::Read(_) => (self.read_request().action, None),
             Op::Write { op, .. } if op.is_undecided() => return None,
             Op::Write { op, payload } if op.is_decided() => {
                 (Action::Merge(Box::new(payload.record(op.version()))), None)
@@ -366,7 +373,9 @@ impl Item {
             Op::Read(_) if is_prevented => (self.wanted.level != Level::One || self.is_unclear())
                 .then(|| FollowUp::Undecided(self.read_request(), FirstTry::Prevented)),
             Op::Read(op) => {
-                let record = op.answered().filter(|_| !self.has_failed())?;
+                let record = op
+                    .answered()
+                    .filter(|_| !self.has_failed() && self.partial.is_none())?;
                 Some(FollowUp::Copy(
                     self.request(Action::Merge(Box::new(record.clone()))),
                 ))
@@ -424,6 +433,9 @@ impl Item {
             Op::Read(op) => match op.outcome() {
                 Some(Ok(held)) if op.wants_record() => {
                     let record = live(held).and_then(|_| op.answered());
+                    if let Some(replies) = record.and_then(|record| self.replies_for(record)) {
+                        return Outcome::Answered(replies.to_vec());
+                    }
                     match record.map(|record| (&record.body, record.kind)) {
                         Some((Body::Value(value), Kind::String)) => {
                             Outcome::Value(Some(value.clone()))

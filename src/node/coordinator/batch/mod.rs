@@ -4,6 +4,7 @@ mod answer;
 pub(crate) mod item;
 mod leases;
 pub(crate) mod outbox;
+mod partial;
 mod perform;
 pub(crate) mod reply;
 mod send;
@@ -25,6 +26,7 @@ use self::reply::ReplicaReply;
 use super::admission::Admitted;
 use super::retries::Retries;
 use super::{Inner, Outcome, Ran, Request, RequestError};
+use crate::command::Reply;
 use crate::env::Now;
 use crate::model::{Millis, NodeTag, PartitionId, Prior, Summary, lock};
 use crate::net::{CallError, FrameContext, LARGE_BYTES, Lane, ReplySink, Response, time_budget};
@@ -227,6 +229,7 @@ impl Batch {
         let start = Start {
             mode: budget.mode,
             shared,
+            takes_large: budget.takes_large,
             view: &view,
             wall: now.wall,
             moment: now.monotonic,
@@ -239,7 +242,10 @@ impl Batch {
             now,
             items,
             unanswered,
-            outbox: Outbox::for_about(unanswered, budget.bytes),
+            outbox: Outbox::for_about(
+                unanswered,
+                if budget.takes_large { 0 } else { budget.bytes },
+            ),
             room: Room::of(budget.room),
         };
         let batch = Arc::new(Self {
@@ -282,6 +288,9 @@ impl Batch {
             false => Vec::new(),
         };
         self.note_reads(&state);
+        for (number, _) in &ran.prevented {
+            self.note_large(&state.items[*number]);
+        }
         let tried = Tried {
             leases_run_out: self.leases_run_out(&state),
             ring: self.view.version(),
@@ -701,8 +710,9 @@ fn latest(earlier: &Outcome, outcome: Outcome) -> Outcome {
     }
 }
 
-const fn value_bytes(outcome: &Outcome) -> usize {
+fn value_bytes(outcome: &Outcome) -> usize {
     match outcome {
+        Outcome::Answered(replies) => replies.iter().map(Reply::bytes).sum(),
         Outcome::Value(Some(value)) | Outcome::Collection(_, value) => value.len(),
         // It shares the memory of the store.
         Outcome::Large(_)

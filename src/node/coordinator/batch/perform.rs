@@ -16,7 +16,7 @@ impl State {
     }
 
     /// Defers a read whose value does not fit, or is large and must be admitted first.
-    fn defer(&mut self, number: usize, deferred: Deferred) {
+    pub(super) fn defer(&mut self, number: usize, deferred: Deferred) {
         let item = &mut self.items[number];
         if let Op::Read(op) = &mut item.operation {
             op.refuse(Refusal::Busy);
@@ -36,7 +36,7 @@ impl State {
 
 impl Batch {
     /// Why a value must not be fetched now; `None` if it may be.
-    fn defers(&self, state: &State, item: usize) -> Option<Deferred> {
+    fn defers(&self, state: &State, item: usize, replica: usize) -> Option<Deferred> {
         let item = &state.items[item];
         let Op::Read(op) = &item.operation else {
             return None;
@@ -44,7 +44,7 @@ impl Batch {
         let bytes = item.newest_bytes();
         if op.outcome().is_some() {
             None
-        } else if !self.takes_large && bytes >= LARGE_BYTES {
+        } else if !self.takes_large && bytes >= LARGE_BYTES && !item.is_evaluated_by(replica) {
             // Even if only a repair needs it.
             Some(Deferred::Large { bytes })
         } else {
@@ -67,12 +67,13 @@ impl Batch {
                 ReadAction::Contact { replica } => {
                     self.send_first(state, item, replica);
                 }
-                ReadAction::Fetch { replica } => match self.defers(state, item) {
+                ReadAction::Fetch { replica } => match self.defers(state, item, replica) {
                     Some(deferred) => return state.defer(item, deferred),
                     None if self.is_left_to_others(state, item) => {}
                     None => self.send_read(state, item, replica, true),
                 },
                 ReadAction::StandIns { home } => self.replace_reader(state, item, home),
+                ReadAction::Repair { replica } if self.avoids_repair(state, item, replica) => {}
                 ReadAction::Repair { replica } => self.repair(state, item, replica),
                 ReadAction::Finished => {
                     self.retry_if_reconnecting(state, item);

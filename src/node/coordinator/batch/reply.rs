@@ -1,15 +1,18 @@
 //! One replica's answer to one operation.
 
+use crate::command::Reply;
 use crate::model::{Record, RecordRef, Summary, Version};
 use crate::net::{LARGE_BYTES, Response};
 use crate::node::replica::Written;
 use crate::protocol::ReadReply;
 use crate::store::ExpiryChange;
-use crate::wire::{Answer, FrameError, Refusal, from_wire};
+use crate::wire::{Answer, FrameError, FrameReader, Refusal, from_wire};
 
 /// An answer that no longer borrows from its frame.
 pub(crate) enum ReplicaReply {
     Read(ReadReply),
+    /// See [`Answer::Replies`].
+    Evaluated(ReadReply, Option<Vec<Reply>>),
     Written(Written),
     /// See [`Answer::Stored`].
     Stored,
@@ -61,6 +64,21 @@ impl ReplicaReply {
                 read(held, record.and_then(keep), Version::default())
             }
             Answer::Summary(held) => read(held, None, Version::default()),
+            Answer::Replies(held, replies) => match replies
+                .map(|replies| FrameReader::new(replies).read())
+                .transpose()
+            {
+                Ok(replies) => Self::Evaluated(
+                    ReadReply {
+                        held: Some(held),
+                        record: None,
+                        is_complete,
+                        floor: Version::default(),
+                    },
+                    replies,
+                ),
+                Err(_) => Self::Failed(None),
+            },
             Answer::Evicted(floor) => read(None, None, from_wire(floor)),
             Answer::Applied(prior) => Self::Written(Written::Applied(prior)),
             Answer::Superseded(by) => Self::Written(Written::Superseded(by)),
@@ -92,6 +110,7 @@ impl ReplicaReply {
             | Answer::Interest(_)
             | Answer::Clock(..)
             | Answer::Keys(..)
+            | Answer::Listed(_)
             | Answer::Page(..)
             | Answer::PageOfRest(..)
             | Answer::SealedPage(..)

@@ -177,7 +177,16 @@ impl Batch {
         let is_large =
             whole && (self.takes_large || state.items[item].newest_bytes() >= LARGE_BYTES);
         let key = ByteSlice::new(&state.items[item].key);
+        let partial = state.items[item].partial.as_ref().filter(|_| whole);
+        let queries = partial.map(|partial| partial.encode());
         let operation = match (stands_in, whole) {
+            (false, true) if let Some(queries) = &queries => {
+                if self.takes_large {
+                    Operation::QueryLarge(key, ByteSlice::new(queries))
+                } else {
+                    Operation::Query(key, ByteSlice::new(queries))
+                }
+            }
             (false, true) if is_large => Operation::ReadLarge(key),
             (false, true) => Operation::Read(key),
             (false, false) => Operation::Summary(key),

@@ -44,7 +44,7 @@ impl Intent {
         action: Action,
     ) -> Result<Self, MergeError> {
         let goal = match action {
-            Action::Get => Goal::Value,
+            Action::Get | Action::Query(_) => Goal::Value,
             Action::Summary => Goal::Summary,
             Action::Set { value, expires_at } if kind == Kind::Siblings => {
                 Goal::Edit(Edit::Put(Dots::default(), value, expires_at), |_, _| {
@@ -61,7 +61,7 @@ impl Intent {
                 had_end: before.expires_at().is_some(),
             }),
             Action::Update(Change::Update(update)) => Goal::of(&inner, &key, kind, update)?,
-            Action::Set { .. } | Action::Update(_) | Action::Merge(_) => {
+            Action::Set { .. } | Action::Update(_) | Action::Barrier(_) | Action::Merge(_) => {
                 return Err(MergeError::Unsupported(kind));
             }
         };

@@ -1,15 +1,15 @@
 //! Operations on whole databases: flush and count.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::env::Now;
 use crate::model::{
-    Database, DatabaseSet, HlcTime, Millis, NodeTag, PartitionId, Version, lock, majority,
+    Database, DatabaseSet, HlcTime, Millis, NodeTag, PartitionId, Version, majority,
 };
 use crate::node::context::NodeContext;
 use crate::node::coordinator::RequestError;
@@ -24,8 +24,6 @@ use crate::wire::{Answer, FrameReader, HoldWords, Operation, Refusal, to_wire};
 #[derive(Debug)]
 pub struct Databases {
     node: Arc<NodeContext>,
-    /// The last counts, reused for requests that follow soon.
-    counted: Mutex<BTreeMap<Database, (Instant, u64)>>,
     flushes_begun: AtomicU64,
 }
 
@@ -41,7 +39,6 @@ impl Databases {
     pub(crate) fn new(node: Arc<NodeContext>) -> Self {
         Self {
             node,
-            counted: Mutex::default(),
             flushes_begun: AtomicU64::new(0),
         }
     }
@@ -60,7 +57,6 @@ impl Databases {
             return Err(RequestError::ClockRefused(ahead_ms));
         }
         let databases: DatabaseSet = databases.iter().copied().collect();
-        self.forget_counts();
         let alone = self.node.alone_in(&self.node.view.borrow());
         if let Some(service) = alone {
             let stamp = || self.stamp(self.node.env.clock.wall());
@@ -78,7 +74,6 @@ impl Databases {
         loop {
             let begun = self.node.env.clock.monotonic();
             let flushed = self.flush_once(databases, deadline).await;
-            self.forget_counts();
             // If a home was slow and its hold expired, another attempt may succeed.
             let is_worth_it = self.node.env.clock.monotonic() + (HOLD / 2) < deadline;
             match flushed {
@@ -93,15 +88,10 @@ impl Databases {
         }
     }
 
-    /// How many live values a database has in the whole ring, each counted once. The count of a
-    /// large database is reused for a second.
+    /// How many live values a database has in the whole ring, each counted once.
     pub async fn count(&self, database: Database) -> Result<u64, RequestError> {
         let mut retries = Retries::new(&self.node);
         loop {
-            let now = self.node.env.clock.monotonic();
-            if let Some(count) = self.counted(database, now) {
-                return Ok(count);
-            }
             match self.count_now(database).await {
                 // Homes may get connected in a moment.
                 Err(_) if retries.wait().await => {}
@@ -121,7 +111,6 @@ impl Databases {
             }
             all = self.count_all(database).await?;
         }
-        self.note_count(database, all);
         Ok(all)
     }
 
@@ -353,25 +342,6 @@ impl Databases {
         }
         Ok(all)
     }
-
-    fn counted(&self, database: Database, now: Instant) -> Option<u64> {
-        let counted = lock(&self.counted);
-        let (at, count) = counted.get(&database)?;
-        (now < *at + COUNTED_FOR).then_some(*count)
-    }
-
-    fn note_count(&self, database: Database, count: u64) {
-        let now = self.node.env.clock.monotonic();
-        let mut counted = lock(&self.counted);
-        if count >= LARGE {
-            counted.insert(database, (now, count));
-        }
-    }
-
-    fn forget_counts(&self) {
-        let mut counted = lock(&self.counted);
-        counted.clear();
-    }
 }
 
 /// How long to wait for further counts, in all. `None`: each member with data has replied. Once a majority of the homes has
@@ -436,12 +406,9 @@ impl NotFlushed {
     }
 }
 
-/// Smaller databases are counted quickly, so their counts are not reused.
-const LARGE: u64 = 100_000;
 /// It is rare that a flush becomes known during a count, and very rare that it happens twice.
 const RECOUNTS_MAX: usize = 2;
 /// Between attempts to flush.
 const PAUSE: Duration = Duration::from_millis(50);
 /// How long a slow node may delay a flush that the others have acknowledged.
 const STRAGGLERS: Duration = Duration::from_millis(100);
-const COUNTED_FOR: Duration = Duration::from_secs(1);

@@ -19,10 +19,13 @@ use crate::node::context::NodeContext;
 use crate::node::coordinator::RequestError;
 use crate::node::coordinator::retries::Retries;
 use crate::node::peers::call::Collector;
+use crate::node::replica::Replica;
 use crate::node::replica::key_pages::{KeysWanted, key_pages};
 use crate::protocol::{FoundKey, HomeKeys, KeysPage, KeysReplies};
 use crate::ring::View;
-use crate::wire::{Answer, FrameError, FrameReader, Operation};
+use crate::wire::{
+    Answer, FrameError, FrameReader, KeyQuery, KeysRequest, Operation, QUERIES_SINCE, encode,
+};
 
 /// A page of keys, and the next cursor.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -39,13 +42,23 @@ pub struct Keyspace<'a> {
     pub(crate) node: &'a NodeContext,
     /// Counts each partition that is listed by too few complete homes.
     pub(crate) incomplete_reads: &'a AtomicU64,
+    pub(crate) query: Option<&'a KeyQuery>,
 }
 
-impl Keyspace<'_> {
+impl<'a> Keyspace<'a> {
+    /// Lets the homes leave out other keys than these. While some have an earlier version, they return all.
+    #[must_use]
+    pub fn narrowed(self, query: &'a KeyQuery) -> Self {
+        Self {
+            query: (self.node.versions.oldest() >= QUERIES_SINCE).then_some(query),
+            ..self
+        }
+    }
+
     /// Lists keys from a cursor on; 0 is the beginning. For every partition r home nodes must
     /// reply, and of each key the newest version counts.
     ///
-    /// A page ends with `count` keys, or once the homes have sent `PAGE_RECEIVED_BYTES_MAX` bytes of
+    /// A page ends when `count` keys were examined, or once the homes have sent `PAGE_RECEIVED_BYTES_MAX` bytes of
     /// keys and tombstones. So it may be empty without being the last.
     ///
     /// # Errors
@@ -59,8 +72,12 @@ impl Keyspace<'_> {
             next: cursor,
         };
         let mut received_bytes = 0;
-        let mut width = WIDTH_MIN;
-        let limit = count.clamp(LIMIT_MIN, LIMIT_MAX);
+        let mut width = if self.query.is_some() {
+            (count / KEYS_PER_WIDTH).clamp(WIDTH_MIN, WIDTH_MAX)
+        } else {
+            WIDTH_MIN
+        };
+        let limit = count.max(LIMIT_MIN);
         let mut retries = Retries::new(self.node);
         loop {
             let view = Arc::clone(&self.node.view.borrow());
@@ -74,7 +91,16 @@ impl Keyspace<'_> {
                 Err(_) if retries.wait().await => continue,
                 Err(error) => return Err(error),
             }
-            let is_full = page.keys.len() >= count || received_bytes >= PAGE_RECEIVED_BYTES_MAX;
+            let reached = usize::from(
+                view.params()
+                    .partitions
+                    .of(page.next)
+                    .0
+                    .saturating_sub(partitions[0].0),
+            );
+            let is_full = page.keys.len() >= count
+                || received_bytes >= PAGE_RECEIVED_BYTES_MAX
+                || (self.query.is_some() && reached < partitions.len());
             if page.next == 0 || is_full {
                 // The first homes may have replied before a flush that the last ones know of.
                 page.keys.retain(|found| {
@@ -85,9 +111,7 @@ impl Keyspace<'_> {
             }
             // Continue with as many partitions as fitted into a reply. If all of them did, they
             // hold few keys: request more at once.
-            let ring = view.params().partitions;
-            let reached = ring.of(page.next).0 - partitions.first().map_or(0, |first| first.0);
-            width = match usize::from(reached) {
+            width = match reached {
                 reached if reached < partitions.len() => reached.max(1),
                 _ => (width * 4).min(WIDTH_MAX),
             };
@@ -165,6 +189,9 @@ impl Keyspace<'_> {
         for (place, &partition) in partitions.iter().enumerate() {
             // Homes leave out partitions that do not fit into a reply, but never the first.
             match replies.check(partition) {
+                _ if !replies.covers(partition) => {
+                    return Ok(first_hash(u32::from(partition.0), count));
+                }
                 Err(_) if place > 0 => return Ok(first_hash(u32::from(partition.0), count)),
                 enough => enough.map_err(RequestError::Read)?,
             }
@@ -172,6 +199,27 @@ impl Keyspace<'_> {
                 self.incomplete_reads.fetch_add(1, Ordering::Relaxed);
             }
             let merged = replies.merge(partition, now, |key| self.node.hasher.hash(key));
+            if let Some(query) = self
+                .query
+                .filter(|query| query.kind.is_some() && !replies.agree_on(partition, &merged.keys))
+            {
+                let untyped = KeyQuery {
+                    kind: None,
+                    ..query.clone()
+                };
+                let all = Keyspace {
+                    query: Some(&untyped),
+                    ..self
+                };
+                return Box::pin(all.take_keys(
+                    view,
+                    &partitions[place..],
+                    limit,
+                    page,
+                    received_bytes,
+                ))
+                .await;
+            }
             page.keys.extend(merged.keys);
             if let Some(until) = merged.until {
                 return Ok(until.saturating_add(1));
@@ -206,20 +254,35 @@ impl Keyspace<'_> {
         let (collector, mut replies) = Collector::new(wanted.len(), read_pages);
         let mut collected = KeysReplies::new(partitions, view.needed(self.node.quorum.r()));
         let after = |partition| after(view, partition, cursor);
+        let request = |partitions: &[PartitionId]| {
+            self.query.map(|query| KeysRequest {
+                query: query.clone(),
+                partitions: partitions.to_vec(),
+                from: cursor,
+                count: limit,
+            })
+        };
+        let limit = limit.min(LIMIT_MAX);
         for (&home, partitions) in &wanted {
             if home == self.node.self_tag {
                 continue;
             }
             let mut operations = self.node.frame(self.node.env.clock.wall());
-            let limit = u32::try_from(limit).unwrap_or(u32::MAX);
-            partitions.iter().for_each(|&partition| {
-                operations.push(&Operation::Keys(partition, after(partition), limit));
-            });
+            if let Some(request) = request(partitions) {
+                let mut encoded = Vec::new();
+                encode(&request, &mut encoded);
+                operations.push(&Operation::List(ByteSlice::new(&encoded)));
+            } else {
+                let limit = u32::try_from(limit).unwrap_or(u32::MAX);
+                partitions.iter().for_each(|&partition| {
+                    operations.push(&Operation::Keys(partition, after(partition), limit));
+                });
+            }
             collector.call(&self.node.transport, home, &operations, deadline);
         }
         drop(collector);
         if let Some(partitions) = wanted.get(&self.node.self_tag)
-            && let Some(replica) = self.node.replica()
+            && let Some(service) = &self.node.service
             && !self.node.is_barred()
         {
             let own = |&partition: &PartitionId| KeysWanted {
@@ -227,11 +290,14 @@ impl Keyspace<'_> {
                 after: after(partition),
                 limit,
             };
-            let own: Vec<KeysWanted> = partitions.iter().map(own).collect();
-            let pages = key_pages(replica, &own).await;
-            let is_complete = |&partition: &PartitionId| replica.is_complete(partition);
-            let is_complete = partitions.iter().take(pages.len()).all(is_complete);
-            collected.on_reply(partitions, HomeKeys { is_complete, pages });
+            let keys = match request(partitions) {
+                Some(request) => {
+                    let (listed, is_complete) = service.list_keys(&request).await;
+                    HomeKeys::of(listed, partitions.len(), is_complete)
+                }
+                None => own_pages(&service.replica, partitions.iter().map(own).collect()).await,
+            };
+            collected.on_reply(partitions, keys);
         }
         while !collected.is_enough() {
             match timeout_at(deadline, replies.recv()).await {
@@ -246,6 +312,15 @@ impl Keyspace<'_> {
         collected.leave_out(|key, stamp| self.node.flushes.covers(key, stamp));
         collected
     }
+}
+
+async fn own_pages(replica: &Replica, wanted: Vec<KeysWanted>) -> HomeKeys {
+    let pages = key_pages(replica, &wanted).await;
+    let is_complete = wanted
+        .iter()
+        .take(pages.len())
+        .all(|of| replica.is_complete(of.partition));
+    HomeKeys { is_complete, pages }
 }
 
 /// After which hash to start in a partition, for a cursor.
@@ -268,9 +343,17 @@ fn first_hash(number: u32, count: u32) -> u64 {
 fn read_pages(response: &mut Response<'_>) -> Result<HomeKeys, FrameError> {
     let mut pages = Vec::new();
     for _ in 0..response.count {
-        let Answer::Keys(count, entries, next) = response.answers.read()? else {
+        let (count, entries, next) = match response.answers.read()? {
+            Answer::Keys(count, entries, next) => (count, entries, next),
+            Answer::Listed(listed) => {
+                return Ok(HomeKeys::of(
+                    FrameReader::new(listed).read()?,
+                    WIDTH_MAX,
+                    response.is_complete,
+                ));
+            }
             // Not a valid reply: those after it are ignored too.
-            break;
+            _ => break,
         };
         let mut reader = FrameReader::new(entries);
         let mut page = KeysPage {
@@ -292,6 +375,8 @@ fn read_pages(response: &mut Response<'_>) -> Result<HomeKeys, FrameError> {
 /// How many partitions the first request is for, and the largest one.
 const WIDTH_MIN: usize = 4;
 const WIDTH_MAX: usize = 512;
+/// Homes that filter stop at the count, so a long page can ask for more partitions at once.
+const KEYS_PER_WIDTH: usize = 16;
 /// How many bytes the homes may send for one page before it ends: some ten thousand short keys.
 pub const PAGE_RECEIVED_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Keys of a partition in one reply.

@@ -125,11 +125,19 @@ impl Coordinator {
         })
     }
 
-    /// What this node holds.
-    pub async fn inventory(&self) -> Arc<Inventory> {
+    /// How many keys this node holds.
+    pub async fn inventory(&self) -> Inventory {
+        match self.node().replica() {
+            Some(replica) => replica.inventory(self.node().env.clock.wall()).await,
+            None => Inventory::default(),
+        }
+    }
+
+    /// The largest keys that this node holds.
+    pub async fn largest(&self) -> Arc<Inventory> {
         let env = &self.node().env;
         match &self.node().service {
-            Some(service) => service.replica.inventory(&env.clock, &env.tasks).await,
+            Some(service) => service.replica.largest(&env.clock, &env.tasks).await,
             None => Arc::default(),
         }
     }

@@ -8,6 +8,7 @@ mod queries;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -39,28 +40,86 @@ pub struct Broadcast<'a> {
 impl Broadcast<'_> {
     /// Sends a message to the other nodes that may have subscribers. Returns how many clients received it.
     pub async fn publish(self, kind: ChannelKind, channel: &Bytes, message: &Bytes) -> u64 {
-        let view = Arc::clone(&self.node.view.borrow());
-        let bits = ChannelBits::of(kind, channel);
-        let letters = [self.numbered(Published {
+        let message = Published {
             kind,
             channel: channel.clone(),
             text: message.clone(),
-        })];
-        let peers = self.peers(&view).into_iter();
-        let frames = Vec::from_iter(peers.filter_map(|peer| {
-            let onward = self.route(&view, peer, Audience::Ring, &bits)?;
-            Some((peer, self.frame(peer, &[(&letters[0], onward)])))
+        };
+        self.publish_in_one_frame(&[message]).await[0]
+    }
+
+    /// Delivers messages to the subscribers of all nodes, in their order. Returns how many clients received each.
+    pub async fn deliver(self, messages: &[Published]) -> Vec<u64> {
+        let mut received = Vec::with_capacity(messages.len());
+        for some in messages.chunks(AWAITED_A_FRAME) {
+            let (first, mut turn) = (received.len(), self.node.env.clock.monotonic());
+            for Published {
+                kind,
+                channel,
+                text,
+            } in some
+            {
+                let now = self.node.env.clock.monotonic();
+                received.push(self.channels.publish(*kind, channel, text, now) as u64);
+                if now > turn + TURN {
+                    tokio::task::yield_now().await;
+                    turn = self.node.env.clock.monotonic();
+                }
+            }
+            for (sum, others) in received[first..]
+                .iter_mut()
+                .zip(self.publish_in_one_frame(some).await)
+            {
+                *sum += others;
+            }
+        }
+        received
+    }
+
+    /// Frames that wait for a busy peer may overtake each other, so each peer gets only one.
+    async fn publish_in_one_frame(self, messages: &[Published]) -> Vec<u64> {
+        let view = Arc::clone(&self.node.view.borrow());
+        let bits = Vec::from_iter(
+            messages
+                .iter()
+                .map(|message| ChannelBits::of(message.kind, &message.channel)),
+        );
+        let letters = Vec::from_iter(
+            messages
+                .iter()
+                .map(|message| self.numbered(message.clone())),
+        );
+        let frames = Vec::from_iter(self.peers(&view).into_iter().filter_map(|peer| {
+            let routed = |place: usize| {
+                Some((
+                    place,
+                    (
+                        &letters[place],
+                        self.route(&view, peer, Audience::Ring, &bits[place])?,
+                    ),
+                ))
+            };
+            let (places, routed): (Vec<_>, Vec<_>) = (0..letters.len()).filter_map(routed).unzip();
+            (!places.is_empty()).then(|| (peer, self.frame(peer, &routed), places))
         }));
-        let replies = join_all(frames.iter().map(|(peer, frame)| {
-            canvass(self.node, vec![*peer], frame, message.len(), read_counts)
+        let replies = join_all(frames.iter().map(|(peer, frame, _)| {
+            canvass(self.node, vec![*peer], frame, frame.bytes(), read_counts)
         }));
         let (replies, relayed) = join(replies, self.pass_on(self.node.self_tag, &letters)).await;
-        let mut received = u64::from(relayed[0]);
-        for (peer, counts) in replies.into_iter().flatten() {
-            match counts[..] {
-                [Some(0)] => self.channels.peer_interests().on_unwanted(peer, &bits),
-                [Some(clients)] => received += u64::from(clients),
-                _ => {}
+        let mut received = Vec::from_iter(relayed.into_iter().map(u64::from));
+        for ((peer, _, places), reply) in frames.iter().zip(replies) {
+            for (&place, count) in places
+                .iter()
+                .zip(reply.into_iter().flat_map(|(_, counts)| counts))
+            {
+                match count {
+                    Some(0) => self
+                        .channels
+                        .peer_interests()
+                        .on_unwanted(*peer, &bits[place]),
+                    Some(clients) => received[place] += u64::from(clients),
+                    None => {}
+                }
             }
         }
         received
@@ -244,3 +303,7 @@ fn read_counts(response: &mut Response<'_>) -> Result<Vec<Option<u32>>, FrameErr
 
 /// A node with very many patterns needs about a millisecond for each message.
 const MESSAGES_A_FRAME: usize = 8;
+/// The messages of a pipeline take one round trip for so many.
+const AWAITED_A_FRAME: usize = 64;
+/// After this time other tasks run.
+const TURN: Duration = Duration::from_micros(500);

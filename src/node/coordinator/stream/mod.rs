@@ -6,10 +6,13 @@
 //! that it depends on have their outcomes, values included. To make room for a value that does not
 //! fit, the caller can ask for its length first: [`Stream::next_beyond_room`].
 
+mod waves;
+
 use std::collections::{BTreeSet, VecDeque};
 
 use super::batch::item::Deferred;
-use super::order::Schedule;
+use super::combined::Attempted;
+use super::combined::choice::{Choice, FEW_WAVES};
 use super::{Coordinator, Outcome, Ran, Request};
 use crate::net::LARGE_BYTES;
 
@@ -31,6 +34,11 @@ pub struct Stream<'a, I> {
     sloppy_writes: u64,
     /// Whether its requests cause keyspace events.
     has_events: bool,
+    combines: bool,
+    /// So many of `next` form no group.
+    ungrouped: usize,
+    /// What follows `begun`, after a combination has left requests out. These are the gaps, and the first of `next`.
+    ahead: VecDeque<Option<Begun>>,
 }
 
 #[derive(Debug)]
@@ -52,6 +60,9 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
             window_max: WINDOW_MAX,
             sloppy_writes: 0,
             has_events: true,
+            combines: false,
+            ungrouped: 0,
+            ahead: VecDeque::new(),
         }
     }
 
@@ -70,6 +81,13 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
         self
     }
 
+    /// Lets requests be combined. Then `Get` returns no value other than a string, and `Summary` no stamp.
+    #[must_use]
+    pub const fn combining(mut self) -> Self {
+        self.combines = true;
+        self
+    }
+
     /// The outcome of the next request, if it is there already.
     pub fn take_done(&mut self) -> Option<Outcome> {
         match self.begun.pop_front() {
@@ -85,8 +103,10 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
     /// The maximum length of the value that the next request reads, if there is no room for it.
     /// [`Stream::next`] reads it nevertheless.
     pub async fn next_beyond_room(&mut self) -> Option<usize> {
-        if self.begun.is_empty() && !self.begin().await {
-            return None;
+        while self.begun.is_empty() {
+            if !self.begin().await {
+                return None;
+            }
         }
         match self.begun.front() {
             Some(Begun::Deferred(deferred)) => match deferred.1 {
@@ -122,6 +142,7 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
             let skipped = self.begun.pop_front().is_some()
                 || (!self.next.is_empty() && {
                     self.next.remove(0);
+                    self.close_gap();
                     true
                 });
             if !skipped {
@@ -141,93 +162,100 @@ impl<'a, I: Iterator<Item = Request>> Stream<'a, I> {
     async fn begin(&mut self) -> bool {
         let wanted = self.window.saturating_sub(self.next.len());
         self.next.extend(self.requests.by_ref().take(wanted));
-        let first = &self.next[..self.next.len().min(self.window)];
-        let schedule = self.coordinator.schedule(first);
+        let gaps = self.ahead.iter().filter(|begun| begun.is_none()).count();
+        let may_combine = self.combines && gaps == 0;
+        let first = &self.next[..self
+            .window
+            .min(if gaps > 0 { gaps } else { self.next.len() })];
+        let mut schedule = self.coordinator.schedule(first, may_combine);
         if schedule.count == 0 {
             return false;
         }
+        if may_combine && (schedule.count < first.len() || schedule.wave_count() > FEW_WAVES) {
+            if self.ungrouped == 0 {
+                match self.coordinator.choose(first) {
+                    Choice::Group(members) => {
+                        Box::pin(self.run_group(members)).await;
+                        return true;
+                    }
+                    Choice::Waves(count) => self.ungrouped = count,
+                }
+            }
+            if schedule.count > self.ungrouped && schedule.wave_count() > FEW_WAVES {
+                schedule = self.coordinator.schedule(&first[..self.ungrouped], true);
+            }
+        }
+        self.ungrouped = self.ungrouped.saturating_sub(schedule.count);
         let later = self.next.split_off(schedule.count);
         let requests = std::mem::replace(&mut self.next, later);
-        self.begun = if self.has_events && self.coordinator.is_notifying() {
+        // Boxed: plain reads and writes need none of their state.
+        let results = if requests[0].barrier().is_some() {
+            let outcomes = Box::pin(self.coordinator.run_barriers(requests)).await;
+            outcomes.into_iter().map(Begun::Done).map(Ok).collect()
+        } else if self.has_events && schedule.fused.is_empty() && self.coordinator.is_notifying() {
             Box::pin(self.run_notifying(requests, schedule)).await
-        } else if schedule.waves.is_empty() && schedule.rereads.is_empty() {
-            self.run(requests, self.room, None).await.into()
+        } else if gaps == 0
+            && schedule.waves.is_empty()
+            && schedule.rereads.is_empty()
+            && schedule.fused.is_empty()
+        {
+            self.begun = self.run(requests, self.room, None).await.into();
+            return true;
         } else {
-            // Boxed: plain reads and writes need none of its state.
             Box::pin(self.run_waves(requests, schedule)).await
         };
+        self.add(results);
         true
     }
 
-    /// Runs requests in their waves, and notes their keyspace events in the order of the requests.
-    async fn run_notifying(
-        &mut self,
-        mut requests: Vec<Request>,
-        schedule: Schedule,
-    ) -> VecDeque<Begun> {
-        let coordinator = self.coordinator;
-        let sent = Vec::from_iter(
-            requests
-                .iter_mut()
-                .map(|request| coordinator.ask_for_events(request)),
-        );
-        let mut results = self.run_waves(requests, schedule).await;
-        for ((key, action), result) in sent.into_iter().zip(&mut results) {
-            if let Begun::Done(outcome) = result {
-                coordinator.note_events(&key, action, outcome);
+    /// See [`Choice::Group`].
+    async fn run_group(&mut self, members: Vec<bool>) {
+        let (mut group, mut others) = (Vec::new(), Vec::new());
+        for (request, is_member) in self.next.drain(..members.len()).zip(&members) {
+            if *is_member {
+                group.push(request);
+            } else {
+                others.push(Err(Box::new(request)));
             }
         }
-        results
+        let (mut group, mut others) = (
+            self.coordinator.run_group(group).await.into_iter(),
+            others.into_iter(),
+        );
+        let results = members.iter().filter_map(|is_member| {
+            if *is_member {
+                group.next()
+            } else {
+                others.next()
+            }
+        });
+        self.add(results.map(|result| result.map(Begun::Done)).collect());
     }
 
-    /// Runs each request in its wave, and returns the results in the order of the requests.
-    async fn run_waves(&mut self, requests: Vec<Request>, schedule: Schedule) -> VecDeque<Begun> {
-        let Schedule {
-            count,
-            mut waves,
-            rereads,
-        } = schedule;
-        waves.resize(count, 0);
-        let mut by_wave = vec![Vec::new(); waves.iter().max().map_or(0, |last| last + 1)];
-        let (mut rereads, mut kept) = (rereads.into_iter().peekable(), Vec::new());
-        for (place, request) in requests.into_iter().enumerate() {
-            let Some(reread) = rereads.next_if(|reread| reread.place == place) else {
-                by_wave[waves[place]].push(request);
-                continue;
-            };
-            if !reread.is_shared {
-                by_wave[waves[place]].push(request.clone());
-            }
-            kept.push((reread, request));
-        }
-        let mut results = Vec::with_capacity(by_wave.len());
-        for wave in by_wave {
-            results.push(self.run(wave, self.room, None).await.into_iter());
-        }
-        let mut kept = kept.into_iter().peekable();
-        let mut all: VecDeque<Begun> = VecDeque::with_capacity(count);
-        for (place, wave) in waves.into_iter().enumerate() {
-            let Some((reread, request)) = kept.next_if(|(reread, _)| reread.place == place) else {
-                all.extend(results[wave].next());
-                continue;
-            };
-            let own = if reread.is_shared {
-                None
-            } else {
-                results[wave].next()
-            };
-            let begun = match (&all[reread.follows], own) {
-                (Begun::Done(outcome), None) => Begun::Done(outcome.clone()),
-                (Begun::Done(_), Some(own)) => own,
-                // The read before it is repeated, and may then find a newer value.
-                (Begun::Deferred(before), None) => Begun::Deferred(Box::new((request, before.1))),
-                (Begun::Deferred(_), Some(_)) => {
-                    Begun::Deferred(Box::new((request, Deferred::NoRoom)))
+    /// Takes the results of the first requests that had none.
+    fn add(&mut self, results: Vec<Attempted<Begun>>) {
+        let mut left_out = Vec::new();
+        for result in results {
+            match result {
+                Ok(begun) if left_out.is_empty() => {
+                    self.begun.push_back(begun);
+                    self.close_gap();
                 }
-            };
-            all.push_back(begun);
+                Ok(begun) => self.ahead.push_back(Some(begun)),
+                Err(request) => {
+                    left_out.push(*request);
+                    self.ahead.push_back(None);
+                }
+            }
         }
-        all
+        self.next.splice(..0, left_out);
+    }
+
+    fn close_gap(&mut self) {
+        self.ahead.pop_front();
+        while let Some(begun) = self.ahead.pop_front_if(|begun| begun.is_some()) {
+            self.begun.extend(begun);
+        }
     }
 
     /// Repeats reads whose values did not fit, as many as may fit now. A large one is run alone: a

@@ -1,0 +1,77 @@
+//! Reads of parts of a large value, which a home evaluates so that the value need not travel.
+
+use serde::{Deserialize, Serialize};
+
+use super::data::hashes::HashUpdate;
+use super::data::lists::ListUpdate;
+use super::data::sets::SetUpdate;
+use super::effort::{QUICK_BYTES, SEARCH_BYTES};
+use super::reply::Reply;
+use super::update::Update;
+use crate::model::{Kind, LargeCollection, Millis};
+
+/// Reads of one key.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Queries {
+    /// The commands.
+    pub reads: Vec<Update>,
+    /// For random entries.
+    pub seed: u64,
+}
+
+/// How long an evaluation may take.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Effort {
+    /// About a millisecond.
+    Quick,
+    /// As long as it needs, on a thread for that.
+    Any,
+}
+
+impl Queries {
+    /// The replies. `None`: they need more effort, or are so long that the value itself serves as well.
+    #[must_use]
+    pub fn answer(
+        &self,
+        value: &LargeCollection,
+        now: Millis,
+        effort: Effort,
+    ) -> Option<Vec<Reply>> {
+        let stored = value.entries();
+        if stored.kind == Kind::Locked {
+            // The reader has to wait for the transaction.
+            return Some(Vec::new());
+        }
+        let (mut work, mut room) = match effort {
+            Effort::Quick => (2 * QUICK_BYTES, QUICK_BYTES.min(stored.bytes()) * 3 / 4),
+            Effort::Any => (usize::MAX, stored.bytes() / 2),
+        };
+        let replies = self.reads.iter().zip(0..).map(|(read, number)| {
+            work = work
+                .checked_sub(read.effort_on(stored))?
+                .checked_sub(SEARCH_BYTES + NAME_EFFORT * read.bytes())?;
+            let reply = read
+                .is_read()
+                .then(|| read.answer(value.clone().into(), now, self.seed.wrapping_add(number)))?;
+            room = room.checked_sub(reply.bytes())?;
+            Some(reply)
+        });
+        replies.collect()
+    }
+}
+
+impl Update {
+    /// Whether it returns all entries, however many there are.
+    #[must_use]
+    pub const fn reads_all(&self) -> bool {
+        matches!(
+            self,
+            Self::Hash(HashUpdate::All)
+                | Self::Set(SetUpdate::Members)
+                | Self::List(ListUpdate::Range(0, -1))
+        )
+    }
+}
+
+/// The effort of looking up names, for each of their bytes.
+const NAME_EFFORT: usize = 8;

@@ -1,0 +1,372 @@
+//! Large values that stay on their homes while a transaction uses them.
+//!
+//! The transaction records its commands on such a key in a log, and goes on with made-up replies. A home evaluates the
+//! log, and the transaction runs again with the real ones. When a run has made only calls that the log answers, its result is
+//! right. Commands that do not depend on each other's replies therefore take one exchange in all.
+
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::content::Content;
+use super::held::{Held, Write};
+use super::{Context, State};
+use crate::command::data::keys::KeyUpdate;
+use crate::command::data::strings::StringUpdate;
+use crate::command::reply::Reply;
+use crate::command::update::Update;
+use crate::model::{Kind, Millis, Summary, Version, lock};
+use crate::wire::{FrameReader, encode};
+
+/// Stands for the value after some calls of a log.
+#[derive(Debug, Clone)]
+pub(crate) struct RemoteValue {
+    log: Arc<Mutex<CallLog>>,
+    calls: usize,
+    pub(super) bytes: usize,
+}
+
+/// The commands of a transaction on one remote value. All runs share it.
+#[derive(Debug, Default)]
+struct CallLog {
+    calls: Vec<RemoteCall>,
+    /// For the first calls.
+    answers: Vec<CallAnswer>,
+    /// What the transaction writes after so many calls.
+    write: Option<(usize, Write)>,
+    /// How many bytes and round trips were spent on it, both counted in bytes.
+    spent: usize,
+    needs_value: bool,
+}
+
+/// A command with all that its result depends on.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct RemoteCall {
+    update: Update,
+    now: Millis,
+    seed: u64,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct CallAnswer {
+    reply: Reply,
+    is_changed: bool,
+    /// The kind, length and expiry of the value afterwards.
+    value: Option<(Kind, usize, Option<Millis>)>,
+}
+
+/// Asks a home to evaluate commands on a copy of its value.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemoteCalls {
+    /// The content version that the transaction has found.
+    version: Option<Version>,
+    calls: Vec<RemoteCall>,
+    /// So many of them need no answer again.
+    answered: usize,
+}
+
+/// What a run lacks of a remote value.
+#[derive(Debug)]
+pub enum Lack {
+    /// The reply to these calls, for [`State::on_answers`].
+    Answers(RemoteCalls),
+    /// The value itself, for [`State::with_value`]: a command needs all of it, or further exchanges would cost more.
+    Value,
+}
+
+impl State {
+    /// A key whose value stays on its homes.
+    #[must_use]
+    pub fn remote(summary: &Summary) -> Self {
+        let kind = if summary.kind == Kind::TimedHash {
+            Kind::Hash
+        } else {
+            summary.kind
+        };
+        let mut state = Self::without_value(&Summary { kind, ..*summary });
+        let bytes = summary
+            .value_bytes
+            .unwrap_or(0)
+            .try_into()
+            .unwrap_or(usize::MAX);
+        state.content.remote = Some(Box::new(RemoteValue {
+            log: Arc::default(),
+            calls: 0,
+            bytes,
+        }));
+        state
+    }
+
+    /// Whether its value is on other nodes.
+    #[must_use]
+    pub const fn is_remote(&self) -> bool {
+        self.content.remote.is_some()
+    }
+
+    /// Whether commands have used its remote value.
+    #[must_use]
+    pub fn has_calls(&self) -> bool {
+        self.content
+            .remote
+            .as_ref()
+            .is_some_and(|remote| remote.calls > 0)
+    }
+
+    /// Whether a run that began with this state has used a reply that was made up, or could not go on.
+    #[must_use]
+    pub fn lack(&self) -> Option<Lack> {
+        let remote = self.content.remote.as_ref().filter(|_| self.is_lacking())?;
+        let log = lock(&remote.log);
+        let is_dear = log.spent > (remote.bytes + FREE_EXCHANGES * EXCHANGE_BYTES).min(SPENT_MAX);
+        let calls = self.calls(&log.calls, log.answers.len());
+        Some(
+            if log.needs_value || is_dear || calls.bytes() > CALLS_BYTES_MAX {
+                Lack::Value
+            } else {
+                Lack::Answers(calls)
+            },
+        )
+    }
+
+    /// Whether [`Self::lack`] finds something.
+    #[must_use]
+    pub fn is_lacking(&self) -> bool {
+        self.content.remote.as_ref().is_some_and(|remote| {
+            let log = lock(&remote.log);
+            log.needs_value || log.answers.len() < log.calls.len()
+        })
+    }
+
+    /// Whether it is not known yet what a transaction writes to leave this state.
+    #[must_use]
+    pub fn lack_of_write(&self) -> Option<Lack> {
+        let remote = self
+            .content
+            .remote
+            .as_ref()
+            .filter(|_| self.is_changed && self.remote_write().is_none())?;
+        let mut log = lock(&remote.log);
+        log.truncate(remote.calls);
+        Some(if log.needs_value {
+            Lack::Value
+        } else {
+            Lack::Answers(self.calls(&log.calls, remote.calls))
+        })
+    }
+
+    /// Takes a home's reply to [`Lack::Answers`]. Returns `false` if the key has other content by now.
+    #[must_use]
+    pub fn on_answers(&self, reply: &Reply) -> bool {
+        let (Some(remote), Reply::Bulk(encoded)) = (&self.content.remote, reply) else {
+            return false;
+        };
+        let mut log = lock(&remote.log);
+        match FrameReader::new(encoded).read::<(Vec<CallAnswer>, Write)>() {
+            Ok((answers, write)) if log.answers.len() + answers.len() == log.calls.len() => {
+                log.spent += EXCHANGE_BYTES + encoded.len();
+                log.answers.extend(answers);
+                log.write = Some((log.calls.len(), write));
+            }
+            Ok(_) | Err(_) => log.needs_value = true,
+        }
+        true
+    }
+
+    /// The same state with its value. `first` is the one that the transaction has found.
+    #[must_use]
+    pub fn with_value(&self, mut first: Self, context: Context<'_>) -> Self {
+        if let Some(remote) = &self.content.remote {
+            for call in &lock(&remote.log).calls[..remote.calls] {
+                call.apply(&mut first, context);
+            }
+        }
+        first
+    }
+
+    /// Notes that a command needs the whole value. Returns whether that is remote, so that the run has to end.
+    pub(in crate::command) fn misses_value(&self) -> bool {
+        self.content
+            .remote
+            .as_ref()
+            .inspect(|remote| lock(&remote.log).needs_value = true)
+            .is_some()
+    }
+
+    /// Whether so many replies were made up that the run should end: a script may wait for one that never comes.
+    pub(in crate::command) fn has_guessed_enough(&self) -> bool {
+        self.content
+            .remote
+            .as_ref()
+            .is_some_and(|remote| remote.calls > GUESSES_MIN + 4 * lock(&remote.log).answers.len())
+    }
+
+    /// Executes a command by the log. `None`: the value is here, or the command does not need it.
+    pub(in crate::command) fn call_remote(
+        &mut self,
+        update: &Update,
+        context: Context<'_>,
+    ) -> Option<Reply> {
+        let remote = self
+            .content
+            .remote
+            .as_mut()
+            .filter(|_| needs_content(update))?;
+        let call = RemoteCall {
+            update: update.clone(),
+            now: context.now,
+            seed: context.seed,
+        };
+        let answer = lock(&remote.log).answer(remote.calls, call);
+        remote.calls += 1;
+        let Some(answer) = answer else {
+            return Some(if update.replies_value() {
+                Reply::Nil
+            } else {
+                Reply::Integer(0)
+            });
+        };
+        match answer.value {
+            Some((kind, bytes, expires_at)) => {
+                remote.bytes = bytes;
+                self.content.held = Some(Held {
+                    value: Bytes::new(),
+                    kind,
+                    expires_at,
+                });
+            }
+            None if answer.is_changed => self.set(None),
+            // Its last field has expired.
+            None => self.content = Content::default(),
+        }
+        if answer.is_changed {
+            self.on_write();
+        }
+        Some(answer.reply)
+    }
+
+    pub(super) fn remote_write(&self) -> Option<Write> {
+        let remote = self.content.remote.as_ref()?;
+        let (calls, write) = lock(&remote.log).write.clone()?;
+        (calls == remote.calls).then_some(write)
+    }
+
+    fn calls(&self, calls: &[RemoteCall], answered: usize) -> RemoteCalls {
+        RemoteCalls {
+            version: self.version.first,
+            calls: calls.to_vec(),
+            answered,
+        }
+    }
+}
+
+impl CallLog {
+    /// The answer to the call with this number. A call that differs from the last run's replaces it and all later ones.
+    fn answer(&mut self, number: usize, call: RemoteCall) -> Option<CallAnswer> {
+        if self.calls.get(number) != Some(&call) {
+            self.truncate(number);
+            self.calls.push(call);
+        }
+        self.answers.get(number).cloned()
+    }
+
+    fn truncate(&mut self, count: usize) {
+        self.calls.truncate(count);
+        self.answers.truncate(count);
+        self.write.take_if(|(calls, _)| *calls > count);
+    }
+}
+
+impl RemoteCall {
+    fn apply(&self, state: &mut State, context: Context<'_>) -> CallAnswer {
+        state.drop_if_expired(self.now);
+        let was_changed = std::mem::take(&mut state.is_changed);
+        let reply = self.update.apply(
+            state,
+            Context {
+                now: self.now,
+                seed: self.seed,
+                ..context
+            },
+        );
+        let is_changed = state.is_changed;
+        state.is_changed |= was_changed;
+        CallAnswer {
+            reply,
+            is_changed,
+            value: state
+                .known()
+                .map(|known| (known.kind, known.bytes, known.expires_at)),
+        }
+    }
+}
+
+impl RemoteCalls {
+    /// Replies with the encoded answers and the write; with no bytes if they take too long or are too large; and with nil if
+    /// the content is another one.
+    pub(super) fn apply(&self, state: &mut State, context: Context<'_>) -> Reply {
+        if state.version.show() != self.version || state.stored().held.is_none() {
+            return Reply::Nil;
+        }
+        let first = State {
+            content: state.stored().clone(),
+            ..State::default()
+        };
+        let (mut copy, mut answers, mut bytes) = (first.clone(), Vec::new(), 0);
+        for (number, call) in self.calls.iter().enumerate() {
+            let answer = call.apply(&mut copy, context);
+            bytes += answer.reply.bytes();
+            if bytes > first.held_bytes() || context.limit.is_over() {
+                return Reply::Bulk(Bytes::new());
+            }
+            answers.extend((number >= self.answered).then_some(answer));
+        }
+        let write = if copy.is_changed {
+            copy.to_write(Some(&first))
+        } else {
+            Write::Nothing
+        };
+        let mut encoded = Vec::new();
+        if bytes + write.bytes() <= context.value_bytes_max {
+            encode(&(answers, write), &mut encoded);
+        }
+        Reply::Bulk(encoded.into())
+    }
+
+    pub(in crate::command) fn updates(&self) -> impl Iterator<Item = &Update> {
+        self.calls.iter().map(|call| &call.update)
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.updates()
+            .map(|update| CALL_BYTES + update.bytes())
+            .sum()
+    }
+}
+
+impl PartialEq for RemoteValue {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.log, &other.log) && self.calls == other.calls
+    }
+}
+
+impl Eq for RemoteValue {}
+
+/// Whether a command needs more than the kind, the length and the expiry of its value, or keeps the value.
+const fn needs_content(update: &Update) -> bool {
+    if let Update::String(StringUpdate::Set(set)) = update {
+        set.condition.compares() || update.replies_value()
+    } else if let Update::Key(KeyUpdate::Delete(condition)) = update {
+        condition.compares()
+    } else {
+        !matches!(update, Update::Metadata(_) | Update::Reporting(_))
+    }
+}
+
+/// An exchange takes about as long as the transfer of so many bytes.
+const EXCHANGE_BYTES: usize = 32 * 1024;
+const FREE_EXCHANGES: usize = 4;
+const SPENT_MAX: usize = 128 * EXCHANGE_BYTES;
+const CALLS_BYTES_MAX: usize = 1024 * 1024;
+const CALL_BYTES: usize = 32;
+const GUESSES_MIN: usize = 1_024;

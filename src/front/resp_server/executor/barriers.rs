@@ -1,0 +1,163 @@
+//! Adds short transactions and messages to the plan, so that they can share round trips with the commands around them.
+
+use bytes::Bytes;
+
+use super::Executor;
+use crate::command::{
+    ClientCommand, Command, CommandKind, DataCommand, Joint, RingCommand, SessionCommand,
+    TrackingCommand,
+};
+use crate::front::resp_server::state::session::Queue;
+use crate::model::Published;
+
+impl Executor<'_> {
+    /// Whether a command on several keys goes into the plan.
+    pub(crate) fn may_plan(&self, joint: &Joint) -> bool {
+        self.plans_barriers()
+            && joint.uses() <= USES_MAX
+            && joint.bytes() <= BYTES_MAX
+            // What a script has read is tracked right after it.
+            && !(joint.script().is_some() && self.tracks_reads())
+            && !joint.keys.iter().any(|key| self.is_mergeable(key))
+    }
+
+    /// Plans a command without keys, if it need not wait for the replies to earlier ones. Returns whether it did.
+    pub(super) fn plan_keyless(&mut self, command: &Command<'_>) -> bool {
+        let reply = match command {
+            _ if !self.plans_barriers() => return false,
+            _ if let Some(message) = message_of(command) => {
+                self.session.note(command.kind(), self.now);
+                self.plan.push_message(command.kind(), message);
+                return true;
+            }
+            _ if self.plan.is_empty() => return false,
+            Command::Session(
+                _,
+                SessionCommand::Client(ClientCommand::Tracking(TrackingCommand::Caching(wants))),
+            ) if self.opt(*wants).is_ok() => "OK",
+            _ => return false,
+        };
+        self.plan.push_simple(reply);
+        self.count(command.kind(), true);
+        true
+    }
+
+    /// Plans the commands of a `MULTI` without `WATCH`. Returns `false` if that is not possible, and nothing was done.
+    pub(crate) async fn plan_transaction(&mut self, queue: &Queue) -> bool {
+        let Some(commands) = self.short_commands(queue).await else {
+            return false;
+        };
+        let joints = || commands.iter().map(|(_, joint)| joint);
+        let on_keys = Vec::from_iter(joints().filter(|joint| joint.message().is_none()));
+        // One command on one key is atomic anyway, and keeps its level.
+        let is_single = on_keys.len() <= 1 && on_keys.iter().all(|joint| joint.has_one_key());
+        // Of these, the parts may exceed a limit too, and then need plans of their own.
+        let may_split = |(kind, _): &(CommandKind, Joint)| {
+            matches!(
+                kind,
+                CommandKind::MGet | CommandKind::Publish | CommandKind::SPublish
+            )
+        };
+        if !is_single
+            && on_keys.iter().all(|joint| joint.is_read())
+            && commands.iter().any(may_split)
+        {
+            return false;
+        }
+        if is_single {
+            self.plan.begin_exec(commands.len());
+        }
+        let mut reader = queue.requests.reader();
+        while let Some(request) = reader.read() {
+            let command = queue.parse(request.args);
+            self.meter_queued(&command, request);
+            match command {
+                Ok(Command::Data(kind, command)) => {
+                    self.track(self.session.database(), kind, &command);
+                    if is_single {
+                        self.plan_single(kind, command);
+                    }
+                }
+                Ok(command) if is_single => _ = self.plan_keyless(&command),
+                Ok(_) | Err(_) => {}
+            }
+        }
+        if is_single {
+            self.plan.end_exec();
+        } else {
+            self.plan.push_together(commands, true);
+        }
+        self.flush_if_full().await;
+        true
+    }
+
+    pub(crate) async fn flush_if_full(&mut self) {
+        if self.plan.is_full() {
+            self.flush().await;
+        }
+    }
+
+    fn plan_single(&mut self, kind: CommandKind, command: DataCommand<'_>) {
+        if let DataCommand::Joint(joint) = command {
+            self.plan.push_joint(kind, joint);
+        } else {
+            self.plan_narrow(kind, command);
+        }
+    }
+
+    /// The queued commands, if they are few, valid, and all on keys or channels.
+    async fn short_commands(&self, queue: &Queue) -> Option<Vec<(CommandKind, Joint)>> {
+        let (mut commands, mut uses, mut bytes) = (Vec::new(), USES_MAX, BYTES_MAX);
+        let mut reader = self.plans_barriers().then(|| queue.requests.reader())?;
+        while let Some(request) = reader.read() {
+            bytes = bytes.checked_sub(request.bytes)?;
+            let command = queue.parse(request.args).ok()?;
+            let kind = command.kind();
+            let joint = match command {
+                Command::Data(
+                    CommandKind::Object | CommandKind::EvalSha | CommandKind::EvalShaRo,
+                    _,
+                ) => return None,
+                Command::Data(_, command) => self
+                    .shared
+                    .scripts
+                    .prepare(command.joint()?, &self.shared.env.tasks)
+                    .await
+                    .ok()?,
+                command => Joint::of_message(message_of(&command)?),
+            };
+            uses = uses.checked_sub(joint.uses().max(1))?;
+            commands.push(self.may_plan(&joint).then_some((kind, joint))?);
+        }
+        Some(commands)
+    }
+
+    /// A node that is alone has no round trips to save.
+    fn plans_barriers(&self) -> bool {
+        self.local.is_none() && !self.is_ordered && !self.is_strict() && !self.listening.is_active()
+    }
+}
+
+/// The message of a short `PUBLISH`.
+fn message_of(command: &Command<'_>) -> Option<Published> {
+    let Command::Ring(
+        _,
+        RingCommand::Publish {
+            kind,
+            channel,
+            message,
+        },
+    ) = *command
+    else {
+        return None;
+    };
+    (channel.len() + message.len() <= BYTES_MAX).then(|| Published {
+        kind,
+        channel: Bytes::copy_from_slice(channel),
+        text: Bytes::copy_from_slice(message),
+    })
+}
+
+/// What is larger is a batch in itself.
+const USES_MAX: usize = 64;
+const BYTES_MAX: usize = 32 * 1024;

@@ -1,0 +1,180 @@
+//! Transactions and messages in a plan.
+
+use std::collections::BTreeSet;
+
+use tracing::warn;
+
+use super::step::{KeyStep, Verb};
+use super::{Plan, Planned, Run};
+use crate::command::{CommandKind, Commands, Joint, Reply};
+use crate::front::resp_server::executor::replies::{self, Shape};
+use crate::front::resp_server::executor::retry::Retry;
+use crate::front::resp_server::stats::calls::CallStage;
+use crate::model::Published;
+use crate::net::LARGE_BYTES;
+use crate::node::consensus::UpdateError;
+use crate::node::coordinator::{Barrier, Outcome, Request, RequestError};
+
+impl Plan {
+    /// Adds a reply that is known already.
+    pub(crate) fn push_simple(&mut self, text: &'static str) {
+        self.replies.push(Planned::Simple(text));
+    }
+
+    pub(crate) fn push_message(&mut self, kind: CommandKind, message: Published) {
+        self.apart_bytes += message.bytes();
+        let step = self.barrier(Barrier::Publish(message));
+        self.replies.push(Planned::Command {
+            kind,
+            shape: Shape::Update,
+            steps: step..step + 1,
+        });
+    }
+
+    /// Adds a command on several keys.
+    pub(crate) fn push_joint(&mut self, kind: CommandKind, joint: Joint) {
+        self.push_together(vec![(kind, joint)], false);
+    }
+
+    /// Adds commands that are executed together.
+    pub(crate) fn push_together(&mut self, commands: Vec<(CommandKind, Joint)>, is_exec: bool) {
+        for (_, joint) in &commands {
+            self.has_writes |= !joint.is_read();
+            self.apart_bytes +=
+                size_of::<Joint>() + joint.bytes() + joint.message().map_or(0, Published::bytes);
+        }
+        let (kinds, commands) = commands
+            .into_iter()
+            .map(|(kind, joint)| (kind, (self.database, joint)))
+            .unzip();
+        let step = self.barrier(Barrier::Commands(commands));
+        self.replies.push(Planned::Together {
+            step,
+            kinds,
+            is_exec,
+        });
+    }
+
+    /// The next commands are those of an `EXEC`, of which at most one has a key.
+    pub(crate) fn begin_exec(&mut self, commands: usize) {
+        self.barrier(Barrier::Fence);
+        self.replies
+            .extend([Planned::Fence, Planned::BeginArray(commands)]);
+    }
+
+    pub(crate) fn end_exec(&mut self) {
+        self.barrier(Barrier::Fence);
+        self.replies.extend([Planned::EndArray, Planned::Fence]);
+    }
+
+    fn barrier(&mut self, barrier: Barrier) -> usize {
+        self.steps.push(KeyStep {
+            key: 0..0,
+            verb: Verb::Barrier(Box::new(barrier)),
+        });
+        self.steps.len() - 1
+    }
+}
+
+impl<I: Iterator<Item = Request>> Run<'_, '_, I> {
+    /// See [`Planned::Together`].
+    pub(super) async fn together(&mut self, step: usize, kinds: &[CommandKind], is_exec: bool) {
+        let Verb::Barrier(barrier) = &self.steps[step].verb else {
+            return;
+        };
+        let Barrier::Commands(commands) = &**barrier else {
+            return;
+        };
+        let replied = self.execute(commands).await;
+        if !is_exec {
+            self.counters.tally.add(kinds[0], None);
+        }
+        let is_too_large = matches!(
+            replied,
+            Ok(Reply::Error(_)) | Err(RequestError::Update(UpdateError::TooManyBytes(_)))
+        );
+        match replied {
+            replied if !is_exec => {
+                self.send_reply(kinds[0], &only_reply(replied, self.retry))
+                    .await;
+            }
+            Ok(Reply::Array(replies)) => {
+                self.reply().array(replies.len());
+                for (kind, reply) in kinds.iter().zip(&replies) {
+                    self.send_reply(*kind, reply).await;
+                }
+            }
+            _ if is_too_large && commands.iter().all(|(_, joint)| joint.is_read()) => {
+                self.read_in_parts(kinds, commands).await;
+            }
+            failed => {
+                self.output.calls.current = Some(CallStage::Running(CommandKind::Exec.into()));
+                replies::send(&only_reply(failed, self.retry), self.output, self.protocol).await;
+            }
+        }
+        self.output.calls.current = None;
+        self.output.release();
+    }
+
+    async fn execute(&mut self, commands: &Commands) -> Result<Reply, RequestError> {
+        let mut outcome = self.stream.take_done();
+        if outcome.is_none() {
+            // The replies may contain the values.
+            let read = commands.iter().filter(|(_, joint)| !joint.is_blind());
+            let keys =
+                BTreeSet::from_iter(read.flat_map(|(database, joint)| joint.ring_keys(*database)));
+            let held = keys
+                .iter()
+                .map(|key| self.coordinator.updater().proposer().held_bytes(key))
+                .sum();
+            if held >= LARGE_BYTES {
+                self.output.reserve(held).await;
+            }
+            outcome = self.stream.next().await;
+        }
+        match outcome {
+            Some(Outcome::Updated(reply)) => Ok(reply),
+            Some(Outcome::Failed(error)) => Err(error),
+            _ => Err(UpdateError::AnswerLost.into()),
+        }
+    }
+
+    /// For reads whose values do not fit into one transaction. No later request has begun.
+    async fn read_in_parts(&mut self, kinds: &[CommandKind], commands: &Commands) {
+        self.coordinator.transactions().count_not_atomic();
+        warn!(
+            client = self.counters.client.address(),
+            why = "its values are too large",
+            "a transaction cannot be atomic and runs in parts: other clients may see it half done"
+        );
+        self.reply().array(commands.len());
+        for (kind, command) in kinds.iter().zip(commands) {
+            if self.output.closed().is_none() {
+                let replied = self
+                    .coordinator
+                    .run_then_publish(vec![command.clone()])
+                    .await;
+                self.send_reply(*kind, &only_reply(replied, Retry::NEVER))
+                    .await;
+            }
+        }
+    }
+
+    async fn send_reply(&mut self, kind: CommandKind, reply: &Reply) {
+        self.output.calls.current = Some(CallStage::Running(kind.into()));
+        self.counters
+            .stats
+            .count(kind, !matches!(reply, Reply::Error(_)));
+        replies::send(reply, self.output, self.protocol).await;
+        self.output.relieve().await;
+    }
+}
+
+/// The reply to the only command of a transaction, or the error of any transaction.
+fn only_reply(replied: Result<Reply, RequestError>, retry: Retry) -> Reply {
+    match replied {
+        Ok(Reply::Array(mut replies)) => replies.pop().unwrap_or(Reply::Nil),
+        Ok(error) => error,
+        Err(error) => Reply::Error(retry.error(error)),
+    }
+}

@@ -1,0 +1,348 @@
+//! Sends results as differences, and brings up to date the homes that lack their base.
+//!
+//! Such a *laggard* is asked what it holds, and gets the differences from there to the latest result, or else one copy.
+//! Meanwhile it gets nothing else about the key: further differences would miss their base too, and a promise of a later
+//! ballot would make it refuse what is on its way. To the protocol, these are lost and late messages.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use serde_bytes::Bytes as ByteSlice;
+use tokio::time::{Instant, sleep};
+
+use super::answer::{HomeReply, failed};
+use super::large::LargeTurns;
+use super::outbox::{Call, Outbox};
+use super::reply_queue::{ReplyQueue, Waiting};
+use crate::model::{Body, NodeTag, RecordRef, Stamp, lock};
+use crate::net::{Lane, Operations, time_budget};
+use crate::node::context::NodeContext;
+use crate::node::replica::is_short_change;
+use crate::protocol::{DifferenceLog, Proposed};
+use crate::wire::{Answer, Operation, QUERIES_SINCE, Refusal, WireProposal, encode};
+
+/// The laggards of one proposer. Its mutexes are never held across an await.
+#[derive(Debug)]
+pub(crate) struct Laggards {
+    log: Mutex<DifferenceLog>,
+    /// By the hash of the key and the home.
+    homes: Mutex<HashMap<(u64, NodeTag), Laggard>>,
+    copies: LargeTurns,
+}
+
+#[derive(Debug)]
+enum Laggard {
+    /// With the latest result that it still has to get.
+    CatchingUp(Option<(Delivery, Waiting)>),
+    /// It has just refused a copy, and would refuse the next one too.
+    Refusing(Refusal),
+}
+
+/// A result with a difference, and all that it takes to send it after its round has ended.
+#[derive(Debug)]
+pub(super) struct Offer {
+    pub(super) node: Arc<NodeContext>,
+    pub(super) laggards: Arc<Laggards>,
+    pub(super) key: Bytes,
+    pub(super) key_hash: u64,
+    pub(super) proposed: Proposed,
+    pub(super) lineage: Bytes,
+    pub(super) ring: u64,
+}
+
+/// An offer to one home.
+#[derive(Debug, Clone)]
+pub(crate) struct Delivery {
+    offer: Arc<Offer>,
+    to: NodeTag,
+    /// How often the home has lacked the base.
+    misses: u8,
+}
+
+impl Laggards {
+    pub(super) fn new(node: &NodeContext) -> Self {
+        Self {
+            log: Mutex::default(),
+            homes: Mutex::default(),
+            copies: LargeTurns::new(&node.memory),
+        }
+    }
+
+    pub(super) fn is_catching_up(&self, key_hash: u64, home: NodeTag) -> bool {
+        matches!(
+            lock(&self.homes).get(&(key_hash, home)),
+            Some(Laggard::CatchingUp(_))
+        )
+    }
+}
+
+impl Offer {
+    /// Sends the difference to these homes.
+    pub(super) fn send(self, homes: impl Iterator<Item = (NodeTag, Waiting)>, deadline: Instant) {
+        let offer = Arc::new(self);
+        let Some((base, change)) = &offer.proposed.change else {
+            return;
+        };
+        lock(&offer.laggards.log).add(offer.key_hash, &offer.proposed);
+        let is_short =
+            matches!(offer.proposed.record.body, Body::Large(_)) && is_short_change([change]);
+        for (to, waiting) in homes {
+            let delivery = Delivery {
+                offer: Arc::clone(&offer),
+                to,
+                misses: 0,
+            };
+            if offer.laggards.is_catching_up(offer.key_hash, to) {
+                delivery.on_other_base(waiting);
+                continue;
+            }
+            let accept =
+                Operation::AcceptChange(offer.key(), offer.proposal(change), *base, offer.ring);
+            // On the lane of prepares, so that the next one does not overtake it.
+            let lane = if is_short {
+                Lane::Foreground
+            } else {
+                Lane::Large
+            };
+            let waiting = Waiting {
+                delivery: Some(delivery),
+                ..waiting
+            };
+            Outbox::send_alone(
+                &offer.node,
+                Call { to, lane, deadline },
+                frame(&accept, change),
+                waiting,
+            );
+        }
+    }
+
+    fn key(&self) -> &ByteSlice {
+        ByteSlice::new(&self.key)
+    }
+
+    fn proposal<'a>(&'a self, value: &'a [u8]) -> WireProposal<'a> {
+        let record = RecordRef {
+            value: Some(value),
+            ..self.proposed.record.header()
+        };
+        WireProposal::new(record, &self.lineage, self.proposed.next).on(self.proposed.base)
+    }
+
+    fn whole(&self) -> Operations {
+        let value = self.proposed.record.whole().cloned().unwrap_or_default();
+        frame(
+            &Operation::Accept(self.key(), self.proposal(&value), self.ring),
+            &value,
+        )
+    }
+
+    fn deadline(&self, bytes: usize) -> Instant {
+        self.node.env.clock.monotonic() + time_budget(self.node.timeout, bytes)
+    }
+}
+
+impl Delivery {
+    /// The home lacks the base. Its round is told so at once, and gets the final reply later.
+    pub(super) fn on_other_base(mut self, waiting: Waiting) {
+        self.misses += 1;
+        let waiting = Waiting {
+            delivery: None,
+            ..waiting
+        };
+        let laggards = Arc::clone(&self.offer.laggards);
+        let mut homes = lock(&laggards.homes);
+        let is_full = homes.len() >= LAGGARDS_MAX;
+        let report = |refusal| {
+            waiting
+                .queue
+                .push(failed(waiting.home, waiting.ballot, Some(refusal)));
+        };
+        match homes.get_mut(&self.id()) {
+            Some(Laggard::Refusing(refusal)) => report(*refusal),
+            Some(Laggard::CatchingUp(Some((_, later)))) if later.ballot > waiting.ballot => {
+                waiting.fail();
+            }
+            Some(Laggard::CatchingUp(next)) => {
+                report(Refusal::OtherBase);
+                if let Some((_, earlier)) = next.replace((self, waiting)) {
+                    earlier.fail();
+                }
+            }
+            None if is_full => report(Refusal::Busy),
+            None => {
+                report(Refusal::OtherBase);
+                homes.insert(
+                    self.id(),
+                    Laggard::CatchingUp(Some((self.clone(), waiting))),
+                );
+                self.offer
+                    .node
+                    .env
+                    .tasks
+                    .clone()
+                    .spawn(Box::pin(self.catch_up()));
+            }
+        }
+    }
+
+    fn id(&self) -> (u64, NodeTag) {
+        (self.offer.key_hash, self.to)
+    }
+
+    /// Runs for as long as the home is a laggard. Each turn uses up one result, or one of its tries.
+    async fn catch_up(mut self) {
+        let (laggards, id) = (Arc::clone(&self.offer.laggards), self.id());
+        loop {
+            let held = self.ask_held().await;
+            let next = lock(&laggards.homes).insert(id, Laggard::CatchingUp(None));
+            let Some(Laggard::CatchingUp(Some((latest, waiting)))) = next else {
+                lock(&laggards.homes).remove(&id);
+                return;
+            };
+            self = latest;
+            let reply = match held {
+                Some(held) => self.deliver(held, &waiting).await,
+                None => Some(failed(waiting.home, waiting.ballot, None)),
+            };
+            if let Some(HomeReply::Failed {
+                refusal: Some(refusal),
+                ..
+            }) = reply
+                && refusal.is_final()
+            {
+                if let Some(Laggard::CatchingUp(Some((_, later)))) =
+                    lock(&laggards.homes).insert(id, Laggard::Refusing(refusal))
+                {
+                    later.fail();
+                }
+                waiting
+                    .queue
+                    .push(failed(waiting.home, waiting.ballot, Some(refusal)));
+                sleep(self.offer.node.timeout).await;
+                lock(&laggards.homes).remove(&id);
+                return;
+            }
+            // Before the reply, after which the next round may need this home.
+            let is_done = {
+                let mut homes = lock(&laggards.homes);
+                matches!(homes.get(&id), Some(Laggard::CatchingUp(None)))
+                    && homes.remove(&id).is_some()
+            };
+            if let Some(reply) = reply {
+                Waiting {
+                    delivery: Some(self.clone()).filter(Self::may_retry),
+                    ..waiting
+                }
+                .report(reply);
+            }
+            if is_done {
+                return;
+            }
+        }
+    }
+
+    /// The stamp of the home's record, which is the least one if there is none. `None`: it does not answer.
+    async fn ask_held(&self) -> Option<Stamp> {
+        let offer = &self.offer;
+        let call = offer
+            .node
+            .call(self.to, Lane::Foreground, offer.deadline(0));
+        call.ask(&Operation::Summary(offer.key()), |answer| match answer {
+            Answer::Summary(Some(held)) => Some(held.stamp),
+            _ => Some(Stamp::default()),
+        })
+        .await
+    }
+
+    const fn may_retry(&self) -> bool {
+        self.misses < MISSES_MAX
+    }
+
+    /// Sends the result to a home that holds this state. `None`: the next difference may follow at once, and the reply goes
+    /// straight to the round.
+    async fn deliver(&self, held: Stamp, waiting: &Waiting) -> Option<HomeReply> {
+        let (offer, node) = (&self.offer, &self.offer.node);
+        let (home, ballot, record) = (waiting.home, waiting.ballot, &offer.proposed.record);
+        if held.newest() > ballot {
+            return Some(HomeReply::Preempted {
+                home,
+                ballot,
+                by: held.newest(),
+            });
+        }
+        let chain = lock(&offer.laggards.log).between(offer.key_hash, held, record.stamp());
+        let (operations, _turn) = if let Some(chain) =
+            chain.filter(|_| self.may_retry() && node.speaks(self.to, QUERIES_SINCE))
+        {
+            let mut changes = Vec::new();
+            encode(&chain, &mut changes);
+            let changes = Bytes::from(changes);
+            let accept = frame(
+                &Operation::AcceptChanges(offer.key(), offer.proposal(&changes), held, offer.ring),
+                &changes,
+            );
+            if is_short_change(chain.iter().map(|(_, change)| change)) {
+                let waiting = Waiting {
+                    delivery: Some(self.clone()),
+                    ..waiting.clone()
+                };
+                Outbox::send_alone(
+                    node,
+                    Call {
+                        to: self.to,
+                        lane: Lane::Foreground,
+                        deadline: offer.deadline(0),
+                    },
+                    accept,
+                    waiting,
+                );
+                return None;
+            }
+            (accept, None)
+        } else {
+            let (turn, offer) = (
+                offer.laggards.copies.take(record.value_bytes()).await,
+                Arc::clone(offer),
+            );
+            // Without a frame, the node is stopping.
+            (
+                node.env.tasks.offload(move || offer.whole()).await.ok()?,
+                turn,
+            )
+        };
+        let (queue, deadline) = (ReplyQueue::default(), offer.deadline(operations.bytes()));
+        Outbox::send_alone(
+            node,
+            Call {
+                to: self.to,
+                lane: Lane::Large,
+                deadline,
+            },
+            operations,
+            Waiting {
+                queue: queue.clone(),
+                ..waiting.clone()
+            },
+        );
+        Some(
+            queue
+                .next(deadline)
+                .await
+                .unwrap_or_else(|| failed(home, ballot, None)),
+        )
+    }
+}
+
+/// A frame with one operation, whose value is not copied if it is large.
+pub(super) fn frame(operation: &Operation<'_>, value: &Bytes) -> Operations {
+    let mut operations = Operations::default();
+    operations.push_sharing(operation, value);
+    operations
+}
+
+/// Further ones wait for the next update or for anti-entropy.
+const LAGGARDS_MAX: usize = 1_024;
+/// After so many, a home gets a copy.
+const MISSES_MAX: u8 = 4;

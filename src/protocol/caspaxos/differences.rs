@@ -1,0 +1,67 @@
+//! The differences that a proposer has sent lately, for homes that have missed some of them.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+
+use super::Proposed;
+use crate::model::{Body, Kind, Stamp};
+
+/// The latest differences of all keys, up to [`BYTES_MAX`].
+#[derive(Debug, Default)]
+pub(crate) struct DifferenceLog {
+    entries: VecDeque<Logged>,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct Logged {
+    key_hash: u64,
+    from: Stamp,
+    to: Stamp,
+    kind: Kind,
+    difference: Bytes,
+}
+
+impl DifferenceLog {
+    pub(crate) fn add(&mut self, key_hash: u64, proposed: &Proposed) {
+        let (Some((from, difference)), Body::Large(_)) = (&proposed.change, &proposed.record.body)
+        else {
+            return;
+        };
+        self.bytes += size_of::<Logged>() + difference.len();
+        self.entries.push_back(Logged {
+            key_hash,
+            from: *from,
+            to: proposed.record.stamp(),
+            kind: proposed.record.kind,
+            difference: difference.clone(),
+        });
+        while self.bytes > BYTES_MAX
+            && let Some(oldest) = self.entries.pop_front()
+        {
+            self.bytes -= size_of::<Logged>() + oldest.difference.len();
+        }
+    }
+
+    /// The differences that lead from one state of a key to another, each with the kind of its result. `None`: the second
+    /// does not stem from the first, or some of them are forgotten.
+    pub(crate) fn between(
+        &self,
+        key_hash: u64,
+        from: Stamp,
+        mut to: Stamp,
+    ) -> Option<Vec<(Kind, Bytes)>> {
+        let (mut chain, mut earlier) = (Vec::new(), self.entries.iter().rev());
+        while to > from {
+            let logged = earlier.find(|logged| logged.key_hash == key_hash && logged.to == to)?;
+            chain.push((logged.kind, logged.difference.clone()));
+            to = logged.from;
+        }
+        chain.reverse();
+        (to == from).then_some(chain)
+    }
+}
+
+/// Several thousand short changes: those of a busy key while a copy of it travels.
+const BYTES_MAX: usize = 1024 * 1024;
