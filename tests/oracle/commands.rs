@@ -45,6 +45,20 @@ impl Table {
         ))
     }
 
+    /// Each form of each command, and the place of its type in [`TYPES`]; `None`: any.
+    #[allow(
+        clippy::allow_attributes,
+        dead_code,
+        reason = "only the simulator uses it"
+    )]
+    pub(crate) fn templates(&self) -> impl Iterator<Item = (&str, Option<usize>)> {
+        self.0.iter().flat_map(|row| {
+            row.templates
+                .iter()
+                .map(|template| (template.as_str(), row.value_type))
+        })
+    }
+
     pub(super) fn has(&self, name: &str) -> bool {
         self.0.iter().any(|row| row.name == name)
     }

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use quorate::command::{CommandKind, script_name};
 use quorate::env::SeededRng;
-use quorate::model::Millis;
+use quorate::model::{LARGE_COLLECTION_BYTES, Millis};
 
 use super::commands::{Arguments, Row, TYPES, Table};
 use super::history::{Call, Request};
@@ -19,10 +19,20 @@ pub(crate) enum Mix {
     OneKey,
     /// All commands on up to three keys, also in pipelines, transactions and scripts.
     Everything,
+    /// The same on values that are so large that they stay on their homes, and change by differences.
+    Large,
+    /// The same, and some pipelines are so long that they become transactions. Half of the rounds have large values.
+    Pipelined,
 }
 
 impl Mix {
-    pub(crate) const ALL: [Self; 3] = [Self::Dense, Self::OneKey, Self::Everything];
+    pub(crate) const ALL: [Self; 5] = [
+        Self::Dense,
+        Self::OneKey,
+        Self::Everything,
+        Self::Large,
+        Self::Pipelined,
+    ];
 }
 
 /// The requests of a round.
@@ -47,6 +57,13 @@ impl<'a> Round<'a> {
         now: Millis,
         rng: &SeededRng,
     ) -> Self {
+        let is_pipelined = mix == Mix::Pipelined;
+        let is_large = mix == Mix::Large || (is_pipelined && rng.fraction() < 0.5);
+        let mix = if is_large || is_pipelined {
+            Mix::Everything
+        } else {
+            mix
+        };
         let mut draw = Draw {
             table,
             mix,
@@ -55,6 +72,7 @@ impl<'a> Round<'a> {
             keys: vec![format!("{prefix}a")],
             value_type: 0,
             unique: Cell::new(0),
+            is_large,
         };
         if mix == Mix::Everything {
             let more = ["b", "c"].iter().take(*draw.one_of(&[0, 1, 1, 1, 2]));
@@ -63,9 +81,19 @@ impl<'a> Round<'a> {
         if mix != Mix::Dense && draw.below(3) > 0 {
             draw.value_type = draw.below(TYPES.len());
         }
-        let program = |_| (0..2 + draw.below(3)).flat_map(|_| draw.turn()).collect();
+        let program = |client| {
+            if is_pipelined && client == 0 {
+                vec![(0..8).map(|_| draw.request()).collect()]
+            } else {
+                (0..2 + draw.below(3)).flat_map(|_| draw.turn()).collect()
+            }
+        };
         Self {
-            setup: draw.setup(),
+            setup: draw
+                .setup()
+                .into_iter()
+                .chain(draw.padding().take_while(|_| is_large))
+                .collect(),
             programs: (0..3 + draw.below(3)).map(program).collect(),
             is_warmed: draw.below(2) == 0,
             table,
@@ -89,6 +117,7 @@ struct Draw<'a> {
     /// Most commands are for this one of [`TYPES`]. Otherwise nearly all would reply `WRONGTYPE`.
     value_type: usize,
     unique: Cell<u64>,
+    is_large: bool,
 }
 
 impl Draw<'_> {
@@ -100,6 +129,23 @@ impl Draw<'_> {
             templates.map(move |template| Request::plain(self.fill(template, key)))
         };
         self.keys.chunks(1).flat_map(of_key).collect()
+    }
+
+    /// Makes the first two values large. They have few entries, and are small again without one of the long ones.
+    fn padding(&self) -> impl Iterator<Item = Request> {
+        let template = [
+            "APPEND $k $x$y",
+            "HSET $k x $x y $y",
+            "RPUSH $k $x $y",
+            "SADD $k $x $y",
+            "ZADD $k 2 $x 9 $y",
+        ][self.value_type];
+        let long = |letter: &str| letter.repeat(LARGE_COLLECTION_BYTES / 2);
+        let template = template.replace("$x", &long("x")).replace("$y", &long("y"));
+        self.keys
+            .chunks(1)
+            .take(2)
+            .map(move |key| Request::plain(self.fill(&template, key)))
     }
 
     /// One pipeline, or the two of a transaction with `WATCH`.
@@ -172,7 +218,8 @@ impl Draw<'_> {
             let words = self.fill(template, &self.shuffled_keys());
             let is_wanted = self.mix == Mix::Everything || template.matches("$k").count() == 1;
             // Some commands refuse the same key twice.
-            if is_wanted && parse(&words).is_some() {
+            // On long strings, `LCS` takes a second.
+            if is_wanted && !(self.is_large && words[0] == "LCS") && parse(&words).is_some() {
                 return words;
             }
         }

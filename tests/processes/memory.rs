@@ -363,6 +363,60 @@ fn deletions_of_missing_keys_do_not_exceed_the_limit() {
 
 #[test]
 #[ignore = "slow: real processes"]
+fn bits_of_a_long_string_are_set_within_the_limit() {
+    const BYTES: usize = 12_000_000;
+    const LIMIT_KIB: u64 = 128 * 1024;
+    let cluster = Cluster::start(4, &["max_memory=128MiB", LONG_TIMEOUT]);
+    redis::cmd("SET")
+        .arg("bloom")
+        .arg(vec![0_u8; BYTES])
+        .exec(&mut cluster.connect(0))
+        .unwrap();
+    thread::scope(|scope| {
+        for node in 0..4 {
+            let mut connection = cluster.connect(node);
+            scope.spawn(move || {
+                for offset in (node * 20_000..8 * BYTES).step_by(80_000) {
+                    assert_eq!(
+                        redis::cmd("SETBIT")
+                            .arg("bloom")
+                            .arg(offset)
+                            .arg(1)
+                            .query(&mut connection),
+                        Ok(0)
+                    );
+                }
+            });
+        }
+    });
+    for (number, node) in cluster.nodes.iter().enumerate() {
+        assert_eq!(
+            redis::cmd("BITCOUNT")
+                .arg("bloom")
+                .query(&mut cluster.connect(number)),
+            Ok(8 * BYTES / 20_000)
+        );
+        let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid)).unwrap();
+        let kib = |name| {
+            status
+                .split_once(name)
+                .unwrap()
+                .1
+                .split_whitespace()
+                .next()
+                .unwrap()
+                .parse::<u64>()
+                .unwrap()
+        };
+        // The code of a test build is much larger than that of a release.
+        let peak = kib("VmHWM:") - kib("RssFile:");
+        println!("node {number}: {peak} KiB");
+        assert!(peak < LIMIT_KIB * 3 / 4);
+    }
+}
+
+#[test]
+#[ignore = "slow: real processes"]
 fn short_commands_do_not_take_much_memory() {
     let cluster = Cluster::start(
         1,

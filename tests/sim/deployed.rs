@@ -137,10 +137,19 @@ impl Deployed {
     /// An error begins with `-`. A space within an argument is written as `~`.
     pub(crate) async fn send(&self, node: usize, commands: &str) -> String {
         let replied = timeout(30 * SECOND, self.exchange(node, commands)).await;
-        replied.ok().flatten().unwrap_or_else(|| "-closed".into())
+        let replies = replied
+            .ok()
+            .flatten()
+            .unwrap_or_else(|| vec!["-closed".into()]);
+        let shown = replies
+            .iter()
+            .find(|reply| reply.starts_with('-'))
+            .or_else(|| replies.last());
+        shown.unwrap().clone()
     }
 
-    async fn exchange(&self, node: usize, commands: &str) -> Option<String> {
+    /// Like [`Self::send`], with all replies.
+    pub(crate) async fn exchange(&self, node: usize, commands: &str) -> Option<Vec<String>> {
         let mut client = self.server(node).await?.connect().await;
         let mut pipeline = redis::pipe();
         for command in commands.split(';') {
@@ -155,18 +164,15 @@ impl Deployed {
             .ok()?;
         let mut input = Vec::new();
         let mut replies = Vec::new();
-        while replies.len() < commands.split(';').count() {
+        let count = commands.split(';').count();
+        while replies.len() < count {
             if let Some((_, length)) = decode(&input).unwrap() {
                 replies.push(words(input.drain(..length).as_slice()));
             } else if client.read_buf(&mut input).await.ok()? == 0 {
                 return None;
             }
         }
-        replies
-            .iter()
-            .find(|reply| reply.starts_with('-'))
-            .or_else(|| replies.last())
-            .cloned()
+        Some(replies)
     }
 
     pub(crate) async fn server(&self, node: usize) -> Option<Rc<RespServer>> {

@@ -13,6 +13,7 @@ mod chains;
 mod changes;
 mod checker;
 mod cluster;
+mod costs;
 mod decisions;
 mod deployed;
 mod entropy;

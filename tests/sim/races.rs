@@ -78,7 +78,11 @@ impl Setting {
         let place = |number: u64, count: u64| usize::try_from(number % count).unwrap();
         let draw = |count| place(rng.next_u64(), count);
         let drawn = Self {
-            mix: Mix::ALL[place(seed, 3)],
+            mix: if seed % 60 < 30 {
+                Mix::ALL[place(seed, 3)]
+            } else {
+                Mix::ALL[3 + place(seed, 2)]
+            },
             condition: if ring::changes_in(seed, variant.target()) {
                 RingChanges
             } else {
@@ -334,8 +338,8 @@ impl World {
     }
 }
 
-/// Each mix in each condition, twice.
-const SEEDS: u64 = 30;
+/// Each mix in each condition, at least twice.
+const SEEDS: u64 = 50;
 /// Rounds that run at the same time.
 const LANES: usize = 4;
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(1);

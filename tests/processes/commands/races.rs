@@ -19,6 +19,17 @@ fn the_oracle_accepts_what_redis_does() {
     let Some(redis) = Redis::start() else {
         return skipped("races on Redis", "redis-server is not installed");
     };
+    // Otherwise Redis returns long entries in any order.
+    redis::cmd("CONFIG")
+        .arg(&[
+            "SET",
+            "hash-max-listpack-value",
+            "65536",
+            "zset-max-listpack-value",
+            "65536",
+        ])
+        .exec(&mut connect(&redis.address))
+        .unwrap();
     let known = redis::cmd("COMMAND")
         .arg("LIST")
         .query(&mut connect(&redis.address));

@@ -16,7 +16,7 @@ use crate::cluster::Memory;
 use crate::deployed::{Deployed, SECOND, words};
 
 /// A connection that stays open.
-struct Listener {
+pub(crate) struct Listener {
     stream: DuplexStream,
     input: Vec<u8>,
 }
@@ -40,6 +40,19 @@ impl Listener {
         listener
     }
 
+    /// The replies to a pipeline.
+    pub(crate) async fn pipeline(&mut self, commands: &str) -> Vec<String> {
+        self.stream
+            .write_all((commands.replace(';', "\r\n") + "\r\n").as_bytes())
+            .await
+            .unwrap();
+        let mut replies = Vec::new();
+        for _ in commands.split(';') {
+            replies.push(self.next().await);
+        }
+        replies
+    }
+
     async fn next(&mut self) -> String {
         loop {
             if let Some((_, length)) = decode(&self.input).unwrap() {
@@ -50,7 +63,7 @@ impl Listener {
     }
 
     /// The last word of each message that has arrived.
-    async fn received(&mut self) -> Vec<String> {
+    pub(crate) async fn received(&mut self) -> Vec<String> {
         let mut all = Vec::new();
         while let Ok(message) = timeout(SECOND / 100, self.next()).await {
             all.extend(message.rsplit(' ').next().map(str::to_owned));
@@ -60,7 +73,7 @@ impl Listener {
 }
 
 impl Deployed {
-    async fn listen(&self, node: usize, commands: &str) -> Listener {
+    pub(crate) async fn listen(&self, node: usize, commands: &str) -> Listener {
         Listener::after(&self.server(node).await.unwrap(), commands).await
     }
 

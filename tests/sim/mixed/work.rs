@@ -467,7 +467,11 @@ fn seen(outcome: Option<&Outcome>) -> Seen {
         Some(Outcome::Collection(_, value)) => Seen::Value(Some(value.clone())),
         Some(Outcome::Large(large)) => Seen::Value(Some(large.value().clone())),
         Some(
-            Outcome::Written | Outcome::Deleted(_) | Outcome::Expiry { .. } | Outcome::Summary(_),
+            Outcome::Written
+            | Outcome::Deleted(_)
+            | Outcome::Expiry { .. }
+            | Outcome::Answered(_)
+            | Outcome::Summary(_),
         ) => Seen::Done,
         Some(Outcome::Failed(RequestError::Update(
             UpdateError::NotApplied(_) | UpdateError::Busy,

@@ -58,6 +58,8 @@ pub(crate) struct State {
     trace: DefaultHasher,
     started: Instant,
     pub(crate) messages: u64,
+    /// Of requests and their responses, without gossip.
+    pub(crate) bytes: usize,
 
     /// See [`Newer`]. `None`: they are not counted.
     pub(crate) newer_dropped: Option<usize>,
@@ -142,6 +144,7 @@ impl Network {
             trace: DefaultHasher::new(),
             started: now(),
             messages: 0,
+            bytes: 0,
 
             newer_dropped: None,
             taken_below_floor: None,
@@ -310,6 +313,7 @@ impl Network {
         if is_older {
             previous::note(previous::check_response(&response));
         }
+        self.lock().bytes += request.len() + response.len();
         let response = self.lock().lose_pages(response);
         sleep(back).await;
         self.until_running(from).await;
