@@ -20,7 +20,9 @@ from nodes import MIB, cluster, resident_mib
 from speed import LOAD_CORE, SERVER_CORE, Server, Servers
 
 SIZES = (10_000, 200_000)
-TWO_KEYS = "EVAL \"redis.call('incr',KEYS[1]) return redis.call('incr',KEYS[2])\" 2 a# b#"
+TWO_KEYS = (
+    "EVAL \"redis.call('incr',KEYS[1]) return redis.call('incr',KEYS[2])\" 2 a# b#"
+)
 END = b"+PONG\r\n"
 NUMBERS = itertools.count()
 
@@ -28,14 +30,20 @@ NUMBERS = itertools.count()
 def ring(servers: Servers, members: int, *settings: str) -> Server:
     """The last address is that of a proxy."""
     count = f"{members + 1} --proxies 1"
-    nodes = servers.enter_context(cluster(servers.args, count, 4096, next(servers.ports), settings=settings))
+    nodes = servers.enter_context(
+        cluster(servers.args, count, 4096, next(servers.ports), settings=settings)
+    )
     time.sleep(3)
-    return Server("Quorate", nodes.addresses, [node["pid"] for node in nodes.nodes], nodes=nodes)
+    return Server(
+        "Quorate", nodes.addresses, [node["pid"] for node in nodes.nodes], nodes=nodes
+    )
 
 
 def valkey(servers: Servers, wrapper: Iterable[str] = ()) -> Server:
     port = servers.args.port + next(servers.ports)
-    return Server("Valkey", [f"127.0.0.1:{port}"], [servers.start("valkey-server", port, wrapper)])
+    return Server(
+        "Valkey", [f"127.0.0.1:{port}"], [servers.start("valkey-server", port, wrapper)]
+    )
 
 
 def connect(address: str) -> socket.socket:
@@ -48,7 +56,9 @@ def connect(address: str) -> socket.socket:
 def encode(template: str, numbers: Iterable[int]) -> bytes:
     """Commands are separated by semicolons, and `#` is the number. A `PING` marks the end of the replies."""
     lines = (template + ";").replace(";", "\r\n")
-    return ("".join(lines.replace("#", f"{number:08}") for number in numbers) + "PING\r\n").encode()
+    return (
+        "".join(lines.replace("#", f"{number:08}") for number in numbers) + "PING\r\n"
+    ).encode()
 
 
 def receive(connection: socket.socket) -> None:
@@ -66,19 +76,25 @@ def fill(address: str, template: str, count: int) -> None:
             receive(connection)
 
 
-def compare(servers: Servers, first: Callable[[], float], second: Callable[[], float]) -> str:
+def compare(
+    servers: Servers, first: Callable[[], float], second: Callable[[], float]
+) -> str:
     turns = [(first(), second()) for _ in range(servers.args.turns)]
     one, other = (median(side) for side in zip(*turns, strict=True))
     return f"{one:,.0f} / {other:,.0f} = {median(a / b for a, b in turns):.2f}"
 
 
-def processor_us(server: Server, addresses: list[str], template: str, count: int = 100) -> float:
+def processor_us(
+    server: Server, addresses: list[str], template: str, count: int = 100
+) -> float:
     """Of all processes for one request, through these addresses in turn."""
     connections = [connect(address) for address in addresses]
     before = server.processor_seconds()
     for connection in itertools.islice(itertools.cycle(connections), count):
         number = next(NUMBERS)
-        connection.sendall(encode(template.replace("%", str(100_000 + number)), [number % SIZES[0]]))
+        connection.sendall(
+            encode(template.replace("%", str(100_000 + number)), [number % SIZES[0]])
+        )
         receive(connection)
     used: float = server.processor_seconds() - before
     for connection in connections:
@@ -87,8 +103,19 @@ def processor_us(server: Server, addresses: list[str], template: str, count: int
 
 
 def rate(address: str, *options: str, wrapper: Iterable[str] = ()) -> float:
-    command = [*wrapper, "redis-benchmark", "-p", address.split(":")[1], "--csv", "-c", "50", *options]
-    lines = subprocess.run(command, check=True, capture_output=True, text=True).stdout.splitlines()
+    command = [
+        *wrapper,
+        "redis-benchmark",
+        "-p",
+        address.split(":")[1],
+        "--csv",
+        "-c",
+        "50",
+        *options,
+    ]
+    lines = subprocess.run(
+        command, check=True, capture_output=True, text=True
+    ).stdout.splitlines()
     return float(list(csv.reader(lines))[-1][1])
 
 
@@ -96,42 +123,84 @@ def values(servers: Servers) -> None:
     """Microseconds of processor time with 200,000 / 10,000 entries, or with strings of 10 MB / 500 kB."""
     ours, theirs = ring(servers, 4, "keyspace_local=cold=off"), valkey(servers)
     for server, size in itertools.product((ours, theirs), SIZES):
-        for template in ("HSET h@ entry-number# " + "v" * 30, "SADD s@ entry-number#", "ZADD z@ 1# #", "RPUSH l@ #"):
+        for template in (
+            "HSET h@ entry-number# " + "v" * 30,
+            "SADD s@ entry-number#",
+            "ZADD z@ 1# #",
+            "RPUSH l@ #",
+        ):
             fill(server.addresses[0], template.replace("@", str(size)), size)
-        redis.from_url("redis://" + server.addresses[0]).set(f"b{size}", bytes(50 * size))
-    reads = ["HGET h@ entry-number#", "HLEN h@", "SISMEMBER s@ entry-number#", "ZRANGE z@ 0 9", "ZRANK z@ #", "LLEN l@"]
+        redis.from_url("redis://" + server.addresses[0]).set(
+            f"b{size}", bytes(50 * size)
+        )
+    reads = [
+        "HGET h@ entry-number#",
+        "HLEN h@",
+        "SISMEMBER s@ entry-number#",
+        "ZRANGE z@ 0 9",
+        "ZRANK z@ #",
+        "LLEN l@",
+    ]
     reads += ["GETBIT b@ %", "GETRANGE b@ 0 9", "HSCAN h@ 0"]
     writes = ["HSET h@ entry-number# %", "MULTI;HSET h@ entry-number# %;INCR n;EXEC"]
     writes += ["SETBIT b@ % 1", "APPEND b@ x", "EXPIRE b@ %"]
-    ways = ("proxy", ours, ours.addresses[-1:]), ("all in turn", ours, ours.addresses), ("Valkey", theirs, theirs.addresses)
+    ways = (
+        ("proxy", ours, ours.addresses[-1:]),
+        ("all in turn", ours, ours.addresses),
+        ("Valkey", theirs, theirs.addresses),
+    )
     for template in reads + writes:
         print(f"{template:42}", end="")
         for name, server, addresses in ways:
-            small, large = (partial(processor_us, server, addresses, template.replace("@", str(n))) for n in SIZES)
+            small, large = (
+                partial(processor_us, server, addresses, template.replace("@", str(n)))
+                for n in SIZES
+            )
             print(f" | {name}: {compare(servers, large, small)}", end="")
         print()
     fill(ours.addresses[0], "SET cold " + "v" * 30, 1)
     load = partial(rate, ours.addresses[-1], "-n", "50000")
     hget = partial(load, "HGET", f"h{SIZES[1]}", "entry-number00000007")
-    print("HGET / GET without a lease, per second:", compare(servers, hget, partial(load, "GET", "cold")))
+    print(
+        "HGET / GET without a lease, per second:",
+        compare(servers, hget, partial(load, "GET", "cold")),
+    )
 
 
 def scan_us(server: Server) -> float:
     """For a thousand keys of a scan."""
-    before, keys = server.processor_seconds(), redis.from_url("redis://" + server.addresses[0]).scan_iter()
+    before, keys = (
+        server.processor_seconds(),
+        redis.from_url("redis://" + server.addresses[0]).scan_iter(),
+    )
     count = sum(1 for _ in itertools.islice(keys, 10_000))
     return float(server.processor_seconds() - before) * 1e9 / count
 
 
 def listings(servers: Servers) -> None:
     """Microseconds of processor time with 1,000,000 / 50,000 keys."""
-    for pair in (ring(servers, 3), ring(servers, 3)), (valkey(servers), valkey(servers)):
+    for pair in (
+        (ring(servers, 3), ring(servers, 3)),
+        (valkey(servers), valkey(servers)),
+    ):
         for server, keys in zip(pair, (1_000_000, 50_000), strict=True):
             fill(server.addresses[0], "SET key:# value", keys)
             fill(server.addresses[0], "SELECT 1;SET only one", 1)
-        print(pair[0].name, "SCAN, 1,000 keys:", compare(servers, *(partial(scan_us, server) for server in pair)))
-        for template, count in ("KEYS key:0000001*", 1), ("SELECT 1;KEYS *", 10), ("DBSIZE", 10), ("INFO keyspace", 10):
-            sides = (partial(processor_us, server, server.addresses[:1], template, count) for server in pair)
+        print(
+            pair[0].name,
+            "SCAN, 1,000 keys:",
+            compare(servers, *(partial(scan_us, server) for server in pair)),
+        )
+        for template, count in (
+            ("KEYS key:0000001*", 1),
+            ("SELECT 1;KEYS *", 10),
+            ("DBSIZE", 10),
+            ("INFO keyspace", 10),
+        ):
+            sides = (
+                partial(processor_us, server, server.addresses[:1], template, count)
+                for server in pair
+            )
             print(pair[0].name, f"{template}:", compare(servers, *sides))
 
 
@@ -146,12 +215,17 @@ def one_node(servers: Servers) -> None:
         return rate(server.addresses[0], *options.split(), wrapper=LOAD_CORE)
 
     for test in "set", "get", "incr", "hset", "sadd", "zadd", "lpush":
-        print(f"{test}:", compare(servers, *(partial(load, server, test) for server in pair)))
+        print(
+            f"{test}:",
+            compare(servers, *(partial(load, server, test) for server in pair)),
+        )
 
 
 def pipeline_us(address: str, templates: list[str]) -> float:
     numbers = list(itertools.islice(NUMBERS, 1000))
-    request = b"".join(encode(template, numbers).removesuffix(b"PING\r\n") for template in templates)
+    request = b"".join(
+        encode(template, numbers).removesuffix(b"PING\r\n") for template in templates
+    )
     with connect(address) as connection:
         begun = time.monotonic()
         connection.sendall(request + b"PING\r\n")
@@ -164,7 +238,14 @@ def callers(address: str, templates: list[str], connections: int) -> float:
     each, calls, forms = 64 // connections, 0, itertools.cycle(templates)
 
     def send(connection: socket.socket) -> None:
-        connection.sendall(encode(";".join(next(forms).replace("#", str(next(NUMBERS))) for _ in range(each)), [0]))
+        connection.sendall(
+            encode(
+                ";".join(
+                    next(forms).replace("#", str(next(NUMBERS))) for _ in range(each)
+                ),
+                [0],
+            )
+        )
 
     opened = [connect(address) for _ in range(connections)]
     with selectors.DefaultSelector() as selector:
@@ -190,13 +271,34 @@ def pipelines(servers: Servers) -> None:
     ours = ring(servers, 4)
     proxy = ours.addresses[-1]
     for pair in "DEL l#;RPUSH l# a", "SET k# 1;ZADD index 1 #":
-        sides = (partial(pipeline_us, proxy, templates) for templates in ([pair], pair.split(";")))
-        print(f"{pair}, microseconds for 1,000 pairs / grouped by kind:", compare(servers, *sides))
+        sides = (
+            partial(pipeline_us, proxy, templates)
+            for templates in ([pair], pair.split(";"))
+        )
+        print(
+            f"{pair}, microseconds for 1,000 pairs / grouped by kind:",
+            compare(servers, *sides),
+        )
     listen = ["redis-cli", "-p", ours.addresses[0].split(":")[1], "SUBSCRIBE", "news"]
-    servers.callback(servers.enter_context(subprocess.Popen(listen, stdout=subprocess.DEVNULL)).terminate)
-    for load in ["SET k# 1"], ["SET k# 1", "DEL k#"], ["PUBLISH news #"], ["MULTI;PTTL k#;GET k#;EXEC"], [TWO_KEYS]:
-        shared, apart = (partial(callers, proxy, load, connections) for connections in (1, 64))
-        print(f"{', '.join(load):.30}, per second on 1 / 64 connections:", compare(servers, shared, apart))
+    servers.callback(
+        servers.enter_context(
+            subprocess.Popen(listen, stdout=subprocess.DEVNULL)
+        ).terminate
+    )
+    for load in (
+        ["SET k# 1"],
+        ["SET k# 1", "DEL k#"],
+        ["PUBLISH news #"],
+        ["MULTI;PTTL k#;GET k#;EXEC"],
+        [TWO_KEYS],
+    ):
+        shared, apart = (
+            partial(callers, proxy, load, connections) for connections in (1, 64)
+        )
+        print(
+            f"{', '.join(load):.30}, per second on 1 / 64 connections:",
+            compare(servers, shared, apart),
+        )
 
 
 def memory(servers: Servers) -> None:
@@ -209,23 +311,37 @@ def memory(servers: Servers) -> None:
         with Servers(servers.args) as own:
             pair = next(own.quorate(3)), valkey(own)
             time.sleep(3)
-            before = [sum(resident_mib(pid, "RssAnon") for pid in server.pids) for server in pair]
+            before = [
+                sum(resident_mib(pid, "RssAnon") for pid in server.pids)
+                for server in pair
+            ]
             for server in pair:
                 fill(server.addresses[0], template, 200_000)
             # Until what is kept for retries of the updates is freed.
             time.sleep(20)
             ours, theirs = (
-                (sum(resident_mib(pid, "RssAnon") for pid in server.pids) - empty) * MIB / len(server.pids) / 200_000
+                (sum(resident_mib(pid, "RssAnon") for pid in server.pids) - empty)
+                * MIB
+                / len(server.pids)
+                / 200_000
                 for server, empty in zip(pair, before, strict=True)
             )
             print(f"{template:.10}: {ours:.0f} / {theirs:.0f} = {ours / theirs:.2f}")
 
 
 def main() -> None:
-    sections = {run.__name__: run for run in (values, listings, one_node, pipelines, memory)}
+    sections = {
+        run.__name__: run for run in (values, listings, one_node, pipelines, memory)
+    }
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("program")
-    parser.add_argument("--only", nargs="+", choices=sections, default=list(sections), help="these sections")
+    parser.add_argument(
+        "--only",
+        nargs="+",
+        choices=sections,
+        default=list(sections),
+        help="these sections",
+    )
     parser.add_argument("--turns", type=int, default=3)
     parser.add_argument("--port", type=int, default=18379, help="the first RESP port")
     parser.set_defaults(cgroup=None, other=[], set=[])

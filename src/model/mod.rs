@@ -4,6 +4,7 @@
 
 mod account;
 mod backoff;
+pub(crate) mod cache_line;
 mod channel;
 mod collection;
 mod database;

@@ -8,7 +8,7 @@ impl Store {
     /// The memory that it takes, by use.
     #[must_use]
     pub fn memory_uses(&self) -> [(MemoryUse, u64); 6] {
-        let (mut gaps, mut index, mut evictions, mut updates) = (0, 0, 0, 0);
+        let (mut gaps, mut index, mut evictions) = (0, 0, 0);
         for group in &self.groups {
             gaps += group.slab.gaps();
             // A byte of control data for each place, as hashbrown has it.
@@ -17,7 +17,6 @@ impl Store {
                 .evictions
                 .as_ref()
                 .map_or(0, |evictions| evictions.bytes());
-            updates += group.promises.bytes();
         }
         let tombstones = self.tombstone_bytes();
         let remembered = evictions as u64 + self.estimate.bytes();
@@ -27,8 +26,17 @@ impl Store {
             (MemoryUse::Gaps, gaps as u64),
             (MemoryUse::Index, index as u64),
             (MemoryUse::Evictions, remembered),
-            (MemoryUse::Updates, updates as u64),
+            (MemoryUse::Updates, self.update_bytes()),
         ]
+    }
+
+    /// The memory of promises and lineages.
+    #[must_use]
+    pub fn update_bytes(&self) -> u64 {
+        self.groups
+            .iter()
+            .map(|group| group.promises.bytes() as u64)
+            .sum()
     }
 
     /// What it has evicted so far.

@@ -11,7 +11,7 @@
 //! purged. When that begins depends only on the record and the digest epoch. So replicas agree on it
 //! even if their clocks differ, or if one of them frees expired records earlier.
 
-use super::cache_line::fetch;
+use crate::model::cache_line::fetch;
 use crate::model::{Digest, Epoch, Millis};
 
 /// The share of one record in the digest of its partition, and for how long it is counted.

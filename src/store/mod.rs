@@ -8,7 +8,6 @@
 
 mod acceptor;
 mod account;
-mod cache_line;
 mod catalog;
 mod changes;
 mod compare;

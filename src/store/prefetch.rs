@@ -6,9 +6,9 @@
 
 use smallvec::SmallVec;
 
-use super::cache_line::fetch;
 use super::slab::RECORD_BYTES_USUAL;
 use super::{Group, Store, group_of, place_in_group, table_hash};
+use crate::model::cache_line::fetch;
 
 /// About as many loads as a processor has in flight.
 pub const PREFETCH_KEYS: usize = 16;

@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use hashbrown::HashTable;
 use smallvec::SmallVec;
 
-use super::cache_line::{fetch, fetch_bytes};
 use super::catalog::{Catalog, Span};
 use super::packed::{Layout, Long, Packed, ReadyRecord, kill};
+use crate::model::cache_line::{fetch, fetch_bytes};
 use crate::model::{Millis, RecordRef, StoredCollection, Version};
 
 /// The position of a record in its slab.

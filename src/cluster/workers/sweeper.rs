@@ -20,10 +20,10 @@ pub async fn sweep(store: Arc<Store>, done: watch::Sender<Epoch>, env: Env) {
     let batch = usize::from(store.groups().div_ceil(ticks));
     let mut most = 0;
     loop {
-        // After a flush or many expiries, return the freed memory to the operating system.
-        let held = store.bytes();
+        // After a flush, many expiries or a burst of updates, return the freed memory to the operating system.
+        let held = store.bytes() + store.update_bytes();
         most = most.max(held);
-        if most.saturating_sub(held) >= TRIM_BYTES_MIN {
+        if most.saturating_sub(held) >= (held / 8).clamp(TRIM_BYTES_MIN, TRIM_BYTES_MAX) {
             most = held;
             // If there is no thread for it, it is tried again after as much has been freed again.
             let _ended = env.tasks.offload(trim_memory).await;
@@ -101,4 +101,6 @@ const TICK: Duration = Duration::from_millis(10);
 /// Groups in which nothing is due need no pause, until they have taken this long together.
 const WORK_MAX: Duration = Duration::from_micros(200);
 /// A smaller amount is soon in use again.
-const TRIM_BYTES_MIN: u64 = 32 * 1024 * 1024;
+const TRIM_BYTES_MIN: u64 = 4 * 1024 * 1024;
+/// So much is returned however much is held.
+const TRIM_BYTES_MAX: u64 = 32 * 1024 * 1024;

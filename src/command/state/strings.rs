@@ -29,6 +29,12 @@ impl State {
 
     /// The same, cut off after so many bytes.
     pub(in crate::command) fn string_up_to(&self, bytes: usize) -> Result<Option<Bytes>, Reply> {
+        if let (Some(held), None) = (&self.content.held, &self.content.collection)
+            && held.kind == Kind::String
+            && held.value.len() <= bytes
+        {
+            return Ok(Some(held.value.clone()));
+        }
         Ok(self
             .paged()?
             .map(|string| string.slice(0..bytes.min(string.len()))))

@@ -71,7 +71,9 @@ impl Fields {
     pub fn set(&mut self, field: &[u8], value: &[u8]) -> bool {
         match self.place(field) {
             Ok(place) => {
-                self.runs.splice(place, 1, &[(field, value)]);
+                if self.runs.get(place) != Some((field, value)) {
+                    self.runs.splice(place, 1, &[(field, value)]);
+                }
                 false
             }
             Err(place) => {

@@ -1,6 +1,7 @@
 //! The names of a large collection in the order of their hashes, in which a scan visits them.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use siphasher::sip::SipHasher13;
 use smallvec::SmallVec;
@@ -10,7 +11,8 @@ use super::runs::{EntryPlace, Form, Parts, Replaced, Runs};
 /// Each name follows its position. Only a sorted set has its values here too: it has no other way to find a member.
 #[derive(Debug, Clone)]
 pub(super) struct NameIndex {
-    runs: Runs,
+    /// Behind a pointer, because most collections have no index, and all are moved often.
+    runs: Arc<Runs>,
     of: Form,
 }
 
@@ -18,7 +20,7 @@ impl NameIndex {
     /// Takes O(n log n) time.
     pub(super) fn of(entries: &Runs) -> Self {
         let mut index = Self {
-            runs: Runs::new(Form::Pairs),
+            runs: Arc::new(Runs::new(Form::Pairs)),
             of: entries.form(),
         };
         let mut sorted = Vec::new();
@@ -41,9 +43,8 @@ impl NameIndex {
                         .zip(some)
                         .map(|(key, (_, entry))| (&key[..], index.kept(entry.1))),
                 );
-                index
-                    .runs
-                    .splice(index.runs.place(index.runs.len()), 0, &added);
+                let end = index.runs.place(index.runs.len());
+                Arc::make_mut(&mut index.runs).splice(end, 0, &added);
             }
         }
         index
@@ -92,7 +93,7 @@ impl NameIndex {
         let (place, held) = self.find(&key);
         if held != value {
             let removed = usize::from(held.is_some());
-            self.runs.splice(
+            Arc::make_mut(&mut self.runs).splice(
                 place,
                 removed,
                 value.map(|value| (&key[..], value)).as_slice(),

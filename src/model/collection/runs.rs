@@ -9,6 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::tree::{Run, Tree};
+use crate::model::cache_line::fetch_bytes;
 use crate::model::packed::{packed_bytes, put_part, split_part};
 
 /// A name and a value. In collections without one of them, the value is empty.
@@ -33,7 +34,7 @@ pub enum Form {
 
 impl Form {
     /// The first entry, and the rest; `None`: there is none, or it is damaged.
-    #[inline]
+    #[inline(always)]
     fn split(self, bytes: &[u8]) -> Option<(Parts<'_>, &[u8])> {
         let (name, rest) = match self {
             Self::Fields | Self::Times => split_part(bytes)?,
@@ -94,7 +95,7 @@ impl Form {
 
 /// Splits off a part whose length has seven bits in each byte, the lowest first, and the top bit set in all but the last
 /// byte (LEB128).
-#[inline]
+#[inline(always)]
 fn split_short(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     if let [length @ ..0x80, rest @ ..] = bytes {
         return rest.split_at_checked((*length).into());
@@ -318,6 +319,7 @@ impl Runs {
         let Some((Run { entries, .. }, run)) = self.tree.last_where(begins_before) else {
             return EntryPlace::default();
         };
+        fetch_bytes(entries, entries.len().clamp(1, RUN_BYTES_MAX));
         let (mut entry, mut rest) = (0, &entries[..]);
         while let Some((parts, behind)) = self.form.split(rest)
             && is_before(parts)

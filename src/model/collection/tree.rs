@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
+use crate::model::cache_line::fetch;
 use crate::model::patch::{put_difference, unshared};
 
 /// Some encoded entries: a leaf.
@@ -74,6 +75,12 @@ impl Tree {
             match node {
                 Node::Leaf(run) => return Some((run, number)),
                 Node::Branch(children, _) => {
+                    for child in &children[1..] {
+                        match child {
+                            Node::Leaf(run) => fetch(&*run.entries),
+                            Node::Branch(below, _) => fetch(below.as_slice()),
+                        }
+                    }
                     let place = children[1..].partition_point(|child| is_so(child.first()));
                     number += extent_of(&children[..place]).runs;
                     node = &children[place];

@@ -182,9 +182,9 @@ impl<'a> Local<'a> {
     }
 
     /// Updates a key and returns the reply. `None`: it may take long, and nothing was done.
-    pub fn update(&self, key: &[u8], update: &Update) -> Option<Result<Reply, Refusal>> {
-        let key = self.database.key(key);
-        let key = self.inner.node.hashed(&self.view, &key);
+    pub fn update(&self, key: LocalKey<'_>, update: &Update) -> Option<Result<Reply, Refusal>> {
+        let bytes = self.database.key(key.name);
+        let key = self.hashed(&bytes, key.hash);
         let replica = self.replica;
         let context = Context {
             now: self.now(),

@@ -11,8 +11,8 @@ use std::ops::Range;
 
 use hashbrown::HashTable;
 
+use crate::model::cache_line::{fetch, fetch_bytes};
 use crate::model::{HlcTime, Millis, NodeTag, PartitionId, Version};
-use crate::store::cache_line::{fetch, fetch_bytes};
 use crate::store::digests::GROUP;
 use crate::store::{place_in_group, table_hash};
 

@@ -104,10 +104,10 @@ use self::ghosts::Ghosts;
 use self::overtaken::Overtaken;
 use self::recent::RecentTurns;
 use self::victims::{Turn, choose};
-use super::cache_line::fetch;
 use super::digests::GROUP;
 use super::slab::{Arrival, Slot};
 use super::{Applied, Arriving, Group, Held, Store, place_in_group};
+use crate::model::cache_line::fetch;
 use crate::model::{
     Epoch, EvictionTurn, HashedKey, Mergeable, Metric, Millis, PartitionId, RecordRef, Version,
 };

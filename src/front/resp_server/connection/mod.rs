@@ -373,15 +373,15 @@ impl<'a> Connection<'a> {
                         {
                             break;
                         }
-                        if executor.take_at_once(&command, consumed) {
+                        let request = Received {
+                            args,
+                            bytes: consumed,
+                        };
+                        if executor.take_at_once(&command, request) {
                             if executor.plan.is_full() {
                                 executor.carry_out().await;
                             }
                         } else {
-                            let request = Received {
-                                args,
-                                bytes: consumed,
-                            };
                             next = executor.take(command, request).await;
                         }
                     }

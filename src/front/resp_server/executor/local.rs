@@ -90,7 +90,7 @@ pub(super) fn run_local(
                 None => (one(expire(local, key, None)?), Shape::Persisted),
             },
             Needs::Consensus => {
-                let updated = local.update(key, update)?;
+                let updated = local.update(first(key), update)?;
                 let outcome = updated.map_or_else(refused, Outcome::Updated);
                 (one(outcome), Shape::Update)
             }

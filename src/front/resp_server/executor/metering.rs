@@ -62,7 +62,7 @@ impl Executor<'_> {
         self.metering.sampler.follow(&self.shared.recent);
     }
 
-    /// Counts a plain read or write.
+    /// Counts a command on one key.
     #[inline(always)]
     pub(super) fn meter_plain(
         &mut self,
@@ -71,8 +71,11 @@ impl Executor<'_> {
         bytes: usize,
     ) {
         self.output.calls.on_call(kind.into());
-        if let DataCommand::Get { key } | DataCommand::Set { key, .. } = *command {
-            self.meter_key(key, matches!(command, DataCommand::Get { .. }), bytes);
+        if let DataCommand::Get { key }
+        | DataCommand::Set { key, .. }
+        | DataCommand::Update { key, .. } = *command
+        {
+            self.meter_key(key, command.is_read(), bytes);
         }
     }
 

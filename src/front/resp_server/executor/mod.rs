@@ -38,7 +38,7 @@ use super::tracking::state::{Tracking, read_level};
 use super::{Config, Shared};
 use crate::command::{
     ClientCommand, Command, CommandError, CommandKind, DataCommand, FillCommand, Joint, KeyUpdate,
-    ObjectQuery, Replies, Reply, RingCommand, Script, SessionCommand, SetUpdate, Update,
+    Needs, ObjectQuery, Replies, Reply, RingCommand, Script, SessionCommand, SetUpdate, Update,
     WRONG_TYPE,
 };
 use crate::env::Now;
@@ -180,13 +180,14 @@ impl Executor<'_> {
         }
     }
 
-    /// The fast path for plain reads and writes of one key. Returns whether the command was one. Most commands are, and
-    /// the futures for all other cases would cost more than the command itself.
+    /// The fast path for plain reads and writes of one key, and for updates on a single node. Returns whether the
+    /// command was one. Most commands are, and the futures for all other cases would cost more than the command itself.
     pub(super) fn take_at_once(
         &mut self,
         command: &Result<Command<'_>, CommandError>,
-        bytes: usize,
+        request: Received<'_>,
     ) -> bool {
+        let bytes = request.bytes;
         let is_plain = self.session.is_plain()
             && !self.listening.is_active()
             && !self.is_tracking()
@@ -196,6 +197,28 @@ impl Executor<'_> {
         let (kind, command) = match command {
             Ok(Command::Data(kind, command)) if is_plain && let Some(plain) = command.plain() => {
                 (kind, plain)
+            }
+            Ok(Command::Data(kind, command @ DataCommand::Update { key, update }))
+                if is_plain
+                    && self.local.is_some()
+                    && matches!(update.needs(), Needs::Consensus)
+                    && !matches!(update, Update::Key(_))
+                    && update.script().is_none()
+                    && std::ptr::eq(*key, request.args.word(1)) =>
+            {
+                self.meter_plain(*kind, command, bytes);
+                self.output.spend(WORK_OF_UPDATES);
+                let hash = self.prefetched.hash();
+                if !self.run_here(*kind, command, RequestFacts { bytes, hash }) {
+                    self.plan_narrow(
+                        *kind,
+                        DataCommand::Update {
+                            key,
+                            update: update.clone(),
+                        },
+                    );
+                }
+                return true;
             }
             Ok(Command::Fill(_, FillCommand::Fetch(args)))
                 if is_plain && self.fetch_here(args.key) =>

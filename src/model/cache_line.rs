@@ -5,13 +5,13 @@ use std::ptr;
 
 /// Begins to load the cache line in which this value begins, and does not wait for it.
 #[inline]
-pub(super) fn fetch<T: ?Sized>(value: &T) {
+pub(crate) fn fetch<T: ?Sized>(value: &T) {
     fetch_at(ptr::from_ref(value).cast());
 }
 
 /// The same for so many bytes from the beginning of `bytes`. They may reach beyond its end.
 #[inline]
-pub(super) fn fetch_bytes(bytes: &[u8], length: usize) {
+pub(crate) fn fetch_bytes(bytes: &[u8], length: usize) {
     for line in 0..length.div_ceil(LINE_BYTES) {
         fetch_at(bytes.as_ptr().wrapping_add(line * LINE_BYTES));
     }
